@@ -99,8 +99,10 @@ impl Record {
             parts.size() == parts.body.len()
         };
         let mut content = record.content();
-        let is_content = |chunk: &[u8]| content.next_u64().to_le_bytes()[..chunk.len()] == *chunk;
-        (envelope_is_right && rest.chunks(8).all(is_content)).then_some(record)
+        let (words, tail) = rest.as_chunks::<8>();
+        let is_content = words.iter().all(|word| u64::from_le_bytes(*word) == content.next_u64())
+            && content.next_u64().to_le_bytes().starts_with(tail);
+        (envelope_is_right && is_content).then_some(record)
     }
 
     /// What follows behind the name.

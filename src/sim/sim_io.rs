@@ -98,14 +98,10 @@ impl SimIo {
 
 impl Io for SimIo {
     fn turn(&mut self, _: Wait, events: &mut Vec<Event<Chunk>>) -> io::Result<()> {
-        for event in std::mem::take(&mut self.inbox) {
-            if self.owner_of(&event) != self.group {
-                self.inbox.push(event);
-                continue;
-            }
-            self.port.delivered(&event);
-            events.push(event);
-        }
+        let (mut inbox, first) = (std::mem::take(&mut self.inbox), events.len());
+        events.extend(inbox.extract_if(.., |event| self.owner_of(event) == self.group));
+        self.inbox = inbox;
+        events[first..].iter().for_each(|event| self.port.delivered(event));
         if self.woken.remove(&self.group) {
             events.push(Event::Woken);
         }

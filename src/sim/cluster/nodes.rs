@@ -367,8 +367,9 @@ impl Cluster {
         }
         checker.check_watermarks(id, watermarks)?;
         connections::check(id, served.node())?;
-        self.bounds.check(id, &served.server().gauges())?;
-        let progress = served.observe_progress(now, coverage);
+        let gauges = served.server().gauges();
+        self.bounds.check(id, &gauges)?;
+        let progress = served.observe_progress(now, &gauges, coverage);
         let (granted, lease) = (served.node().granted(), served.node().lease_until());
         if let Some((before, role)) = served.observe_role(now) {
             let number = match role {

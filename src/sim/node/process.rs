@@ -10,7 +10,7 @@ use crate::base::{BlockPool, GroupId, Slot};
 use crate::io::{Event, Io, Wait};
 use crate::node::{Node, NodeFailure};
 use crate::paxos::Role;
-use crate::server::{Server, StopStage, Turn};
+use crate::server::{Gauges, Server, StopStage, Turn};
 use crate::sim::clock::NodeClock;
 use crate::sim::coverage::{Branch, Coverage};
 use crate::sim::mutants;
@@ -127,6 +127,9 @@ impl Process {
 
     /// The thread of the first group tells the others how the cluster was founded.
     fn share_founding(&mut self) {
+        if !self.groups.iter().any(|served| served.node().is_blank()) {
+            return;
+        }
         let Some(founding) = self.groups[0].node().founding().cloned() else { return };
         for (group, served) in (0..).map(GroupId).zip(&mut self.groups) {
             if served.node().is_blank() && !served.has_left() {
@@ -319,10 +322,14 @@ impl GroupServer {
     }
 
     /// Counts what sessions, clients and the log did since the last call.
-    pub(crate) fn observe_progress(&mut self, now: Time, coverage: &mut Coverage) -> LogProgress {
+    pub(crate) fn observe_progress(
+        &mut self,
+        now: Time,
+        gauges: &Gauges,
+        coverage: &mut Coverage,
+    ) -> LogProgress {
         let sessions = self.node().sessions_status();
         let before = std::mem::replace(&mut self.sessions, sessions);
-        let gauges = self.server.gauges();
         if gauges.backpressured_clients > 0 {
             self.backpressured_at = Some(now);
         }

@@ -64,7 +64,9 @@ pub(crate) fn class_of(seed: u64) -> Option<Fault> {
 
 /// When the scenario begins: a leader is elected, and has led for a while.
 pub(crate) fn begins_after(plan: &Plan) -> Duration {
-    plan.core.election_timeout * 12 + plan.core.lease
+    // Only a slow leader is compared with the time before. Load without faults is all cost.
+    let timeouts = if plan.faults.has(Fault::LeaderDiskSlow) { 12 } else { 3 };
+    plan.core.election_timeout * timeouts + plan.core.lease
 }
 
 /// How soon a leader with a slow disk has transferred its leadership.
