@@ -1,10 +1,12 @@
 //! `loggos sim`: seeds to worlds, a progress bar, a summary of what was hit; stops at the first
 //! violation with everything that is needed to replay it.
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 use std::fs::File;
 use std::io::BufWriter;
 use std::path::Path;
+use std::sync::Mutex;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -52,10 +54,19 @@ pub(super) fn run(args: &SimArgs) -> Result<(), CliError> {
     report_panics();
     let bar = progress_bar(runs, first);
     let began = Instant::now();
-    let summary = run_seeds(first, runs, threads, &limits, &|summary| {
-        bar.set_position(summary.runs);
-        bar.set_message(format!("{:.0} virtual s", summary.virtual_s));
-    });
+    let told = Mutex::new(BTreeSet::new());
+    let summary =
+        run_seeds(first, runs, threads, args.violations_max.max(1), &limits, &|summary| {
+            // At once, so that nobody waits for the end of a long run to look into a seed.
+            let mut told = told.lock().expect("nothing panics while it is held");
+            for (seed, violation) in
+                summary.violations.iter().filter(|(seed, _)| told.insert(**seed))
+            {
+                bar.suspend(|| note!("seed {seed}: {violation}"));
+            }
+            bar.set_position(summary.runs);
+            bar.set_message(format!("{:.0} virtual s", summary.virtual_s));
+        });
     bar.finish_and_clear();
     let real_s = began.elapsed().as_secs_f64();
     let mut out = Output::stdout();
@@ -205,7 +216,7 @@ fn json_of(summary: &Summary, first: u64, real_s: f64) -> Value {
         "progress": json_of_spread(&summary.progress),
         "standstill": json_of_spread(&summary.standstill),
         "trace_hash": format!("{:016x}", summary.trace_hash),
-        "violation": failure })
+        "violation": failure, "failed_seeds": summary.violations.keys().collect::<Vec<_>>() })
 }
 
 /// What is told of times: most, nearly all, and the worst with its seed.

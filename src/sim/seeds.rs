@@ -1,4 +1,4 @@
-//! Runs many seeds on several threads, until all have run or one has failed.
+//! Runs many seeds on several threads, until all have run or too many have failed.
 //!
 //! Called by `loggos sim`. Guarantee: what a seed does depends on nothing but the seed and the
 //! limits, however many threads run; of several failing seeds the lowest one found is reported.
@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use super::checks::Violation;
 use super::coverage::Coverage;
 use super::plan::Limits;
 use super::run::{Report, run};
@@ -31,7 +32,9 @@ pub(crate) struct Summary {
     pub progress: Spread,
     /// The longest that appends stood still although some quorum was healthy.
     pub standstill: Spread,
-    /// The run that violates something.
+    /// What each failing seed violates.
+    pub violations: BTreeMap<u64, Violation>,
+    /// The run of the lowest of these seeds.
     pub failure: Option<Report>,
 }
 
@@ -49,6 +52,9 @@ impl Summary {
         if let Some(after) = report.progress_after {
             self.progress.add(after, report.seed);
         }
+        if let Some(finding) = &report.violation {
+            self.violations.insert(report.seed, finding.violation.clone());
+        }
         let earlier = self.failure.as_ref().is_some_and(|failure| failure.seed < report.seed);
         if report.violation.is_some() && !earlier {
             self.failure = Some(report);
@@ -56,12 +62,13 @@ impl Summary {
     }
 }
 
-/// Runs the seeds from `first` on, `runs` of them, on `threads` threads; stops at the first
-/// failure. `tick` is called after each run.
+/// Runs the seeds from `first` on, `runs` of them, on `threads` threads; stops once
+/// `violations_max` have failed. `tick` is called after each run.
 pub(crate) fn run_seeds(
     first: u64,
     runs: u64,
     threads: usize,
+    violations_max: usize,
     limits: &Limits,
     tick: &(dyn Fn(&Summary) + Sync),
 ) -> Summary {
@@ -75,9 +82,9 @@ pub(crate) fn run_seeds(
                 return;
             }
             let report = run(first.wrapping_add(index), limits);
-            failed.fetch_or(report.violation.is_some(), Ordering::Relaxed);
             let mut summary = summary.lock().expect("no worker panics while it adds");
             summary.add(report);
+            failed.fetch_or(summary.violations.len() >= violations_max, Ordering::Relaxed);
             tick(&summary);
         }
     };
@@ -96,7 +103,7 @@ mod tests {
     #[test]
     fn threads_change_nothing() {
         let run = |threads| {
-            let summary = run_seeds(40, 6, threads, &Limits::default(), &|_| {});
+            let summary = run_seeds(40, 6, threads, 1, &Limits::default(), &|_| {});
             assert!(summary.failure.is_none());
             (summary.trace_hash, summary.events, summary.progress)
         };

@@ -20,6 +20,9 @@ pub(crate) struct SimArgs {
     /// Threads, each with worlds of its own [default: one per core]
     #[arg(long, value_name = "N")]
     pub threads: Option<usize>,
+    /// Go on until so many seeds have failed, and list them all
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub violations_max: usize,
     /// Print one JSON object instead of text
     #[arg(long)]
     pub json: bool,
