@@ -29,6 +29,10 @@ use crate::base::{Instant, Slot};
 /// each question that is repeated adds to what holds the answers up.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
 
+/// After so many unanswered questions for a slot, a peer that has dropped it is asked for a
+/// snapshot.
+const UNANSWERED_BEFORE_SNAPSHOT: u32 = 3;
+
 /// The fetch that is outstanding.
 #[derive(Clone, Debug)]
 struct Fetch {
@@ -48,8 +52,10 @@ pub(super) struct CatchUp {
     fetch: Option<Fetch>,
     /// Bytes of the value that was learnt last.
     learnt_size: usize,
-    /// No peer that knows the next slot has it in its log any more. This one knows most.
+    /// No peer can send the next slot. This one has dropped it, and knows most.
     snapshot_source: Option<usize>,
+    /// A slot that some peer has dropped, and how often the others were asked for it in vain.
+    withheld: (Slot, u32),
 }
 
 impl CatchUp {
@@ -65,7 +71,7 @@ impl CatchUp {
             return;
         }
         let next = acceptor.chosen().next();
-        self.snapshot_source = snapshot_source(next, view);
+        self.snapshot_source = self.find_snapshot_source(next, view);
         if self.snapshot_source.is_some() {
             return;
         }
@@ -191,6 +197,17 @@ impl CatchUp {
         self.snapshot_source.filter(|_| self.fetch.is_none())
     }
 
+    /// A peer whose disk hangs stays connected, and never sends the slot that it alone still has.
+    /// Waiting for it would stop a quorum that needs this replica.
+    fn find_snapshot_source(&self, next: Slot, view: &GroupView) -> Option<usize> {
+        let is_withheld = self.times_withheld(next) >= UNANSWERED_BEFORE_SNAPSHOT;
+        snapshot_source(next, view).or_else(|| is_withheld.then(|| heard_without(next, view))?)
+    }
+
+    fn times_withheld(&self, slot: Slot) -> u32 {
+        if self.withheld.0 == slot { self.withheld.1 } else { 0 }
+    }
+
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.fetch.as_ref().map(|fetch| fetch.deadline)
     }
@@ -205,7 +222,11 @@ impl CatchUp {
     ) {
         let Some(fetch) = self.fetch.take_if(|fetch| view.now() >= fetch.deadline) else { return };
         counters.fetches_expired += 1;
-        if fetch.has_progressed || snapshot_source(acceptor.chosen().next(), view).is_some() {
+        let wanted = acceptor.chosen().next();
+        if !fetch.has_progressed && heard_without(wanted, view).is_some() {
+            self.withheld = (wanted, self.times_withheld(wanted) + 1);
+        }
+        if fetch.has_progressed || self.find_snapshot_source(wanted, view).is_some() {
             return self.start(Some(fetch.peer), acceptor, view, fx);
         }
         // The peer may not be able to read what it holds. Anybody else may have it, reported or
@@ -242,6 +263,16 @@ fn snapshot_source(next: Slot, view: &GroupView) -> Option<usize> {
     if is_dropped { furthest(knowing(), view) } else { None }
 }
 
+/// A peer that is heard, knows the slot as chosen, and has dropped it.
+fn heard_without(slot: Slot, view: &GroupView) -> Option<usize> {
+    let has_dropped = |index: &usize| {
+        let peer = view.peer(*index);
+        peer.is_connected() && peer.chosen() >= slot && peer.lacks_slot(slot)
+    };
+    furthest(view.peer_indices().filter(has_dropped), view)
+        .filter(|peer| view.was_heard_lately(*peer))
+}
+
 /// Whether more may be asked for: half of the disk's queue is left for the answers to what was
 /// asked already. Otherwise it is tried again once a write completes.
 fn may_fetch<V: Value>(acceptor: &Acceptor<V>, config: &Config) -> bool {
@@ -256,8 +287,8 @@ fn learnt_bytes_max(config: &Config) -> usize {
 
 impl StateFingerprint for CatchUp {
     fn hash_state<H: Hasher>(&self, hasher: &mut H) {
-        let CatchUp { fetch, learnt_size: _, snapshot_source } = self;
-        snapshot_source.hash(hasher);
+        let CatchUp { fetch, learnt_size: _, snapshot_source, withheld } = self;
+        (snapshot_source, withheld).hash(hasher);
         fetch.is_some().hash(hasher);
         if let Some(fetch) = fetch {
             let Fetch { peer, last, deadline: _, has_progressed, unanswered } = fetch;
@@ -273,18 +304,21 @@ mod tests {
     use crate::paxos::effect::Effect;
     use crate::paxos::testkit::Text;
 
+    fn behind_two_peers(connected: &[usize]) -> (GroupView, Acceptor<Text>) {
+        let members = [1, 2, 3].map(NodeId);
+        let mut view = GroupView::new(Config::new(members[0], members.to_vec()), Instant(1));
+        connected.iter().for_each(|peer| view.connected(*peer));
+        (1..3).for_each(|peer| view.note_chosen(peer, Slot(20)));
+        (view, Acceptor::new(Ballot::NONE, Slot::NONE, Vec::new()))
+    }
+
     /// A member that is gone may have the next slot, and all others have dropped it: a replica
     /// asked it for ever, and never for a snapshot (simulator seed 791).
     #[test]
     fn absent_peer_holds_up_no_snapshot() {
-        let members = [1, 2, 3].map(NodeId);
-        let config = Config::new(members[0], members.to_vec());
-        let timeout = config.resend_timeout;
-        let mut view = GroupView::new(config, Instant(1));
-        let acceptor = Acceptor::<Text>::new(Ballot::NONE, Slot::NONE, Vec::new());
+        let (mut view, acceptor) = behind_two_peers(&[1]);
+        let timeout = view.config().resend_timeout;
         let (mut catch_up, mut fx) = (CatchUp::default(), Vec::new());
-        view.connected(1);
-        (1..3).for_each(|peer| view.note_chosen(peer, Slot(20)));
         catch_up.start(None, &acceptor, &view, &mut fx);
         assert_eq!((fx.len(), catch_up.snapshot_source()), (1, None), "it may have the slot");
         view.note_trimmed(1, Slot(9));
@@ -293,6 +327,23 @@ mod tests {
             catch_up.tick(&acceptor, &view, &mut CoreCounters::default(), &mut fx);
             assert_eq!((fx.len(), catch_up.snapshot_source()), (1, Some(1)));
         }
+    }
+
+    /// The leader had dropped the next slot, and the disk of the only other member hung. A replica
+    /// asked that member for ever, and appends stopped once it had no room above its gap.
+    #[test]
+    fn peer_that_withholds_a_slot_holds_up_no_snapshot() {
+        let (mut view, acceptor) = behind_two_peers(&[1, 2]);
+        let (mut catch_up, mut fx) = (CatchUp::default(), Vec::new());
+        view.note_trimmed(1, Slot(9));
+        catch_up.start(None, &acceptor, &view, &mut fx);
+        for asked in 1..=UNANSWERED_BEFORE_SNAPSHOT as usize {
+            assert_eq!((fx.len(), catch_up.snapshot_source()), (asked, None));
+            view.advance_clock(catch_up.deadline().expect("an answer is awaited"));
+            view.note_contact(1);
+            catch_up.tick(&acceptor, &view, &mut CoreCounters::default(), &mut fx);
+        }
+        assert_eq!(catch_up.snapshot_source(), Some(1));
     }
 
     /// A member that was far ahead and is gone must not be asked for each slot, a timeout each.
