@@ -241,14 +241,8 @@ fn run_leases(seed: u64, trace: bool) -> Coverage {
 fn run_transfers(seed: u64, trace: bool) -> Coverage {
     let mut rng = Rng::new(seed ^ 0x7a4e);
     let count = [3, 3, 5][rng.below(3) as usize];
-    let mut cluster = Cluster::with(seed, count, trace, |config| {
-        config.heartbeat_interval = Duration::from_millis(5);
-        config.election_timeout = Duration::from_millis(30);
-        config.lease = Duration::from_millis(40);
-    });
+    let mut cluster = with_long_leases(seed, count, trace);
     let lease_ms = cluster.lease().as_millis() as u64;
-    cluster.faults.loss_percent = 0;
-    cluster.faults.disk_delay_max = Duration::from_millis(1);
     let mut proposed = 0;
     for _ in 0..30 {
         // A late `TimeoutNow` needs a network that is slow and keeps no order.
@@ -265,14 +259,7 @@ fn run_transfers(seed: u64, trace: bool) -> Coverage {
             cluster.run_until(cluster.now + soon);
             (0..count).for_each(|other| cluster.blocked[other][leader] = other != leader);
         }
-        let until = cluster.now + (1 + rng.below(lease_ms)) * MS;
-        while cluster.now < until {
-            cluster.run_until(cluster.now + MS);
-            for node in 0..count {
-                propose(&mut cluster, &mut proposed, node);
-                cluster.read(node, true);
-            }
-        }
+        propose_and_read(&mut cluster, &mut proposed, 1 + rng.below(lease_ms));
         for other in (0..count).filter(|other| deaf && *other != leader) {
             cluster.blocked[other][leader] = false;
             cluster.connect(other, leader);
@@ -288,6 +275,47 @@ fn run_transfers(seed: u64, trace: bool) -> Coverage {
         }
     }
     cluster.coverage.clone()
+}
+
+/// The target of a transfer sleeps until the leader has gone on, with new leases. Then it campaigns
+/// with the release of the old ones, and the leader hears nothing of that.
+fn run_late_transfer(seed: u64, trace: bool) -> Coverage {
+    let mut cluster = with_long_leases(seed, 3, trace);
+    cluster.faults.delay_max = Duration::from_millis(1);
+    let (mut proposed, lease_ms) = (0, cluster.lease().as_millis() as u64);
+    propose_and_read(&mut cluster, &mut proposed, 5 * lease_ms);
+    cluster.run_until(cluster.now + 20 * MS);
+    let leader = (0..3).find(|node| cluster.can_propose(*node)).unwrap_or(0);
+    let target = (leader + 1) % 3;
+    cluster.pause(target, Duration::from_millis(2 * lease_ms));
+    cluster.step(leader, Input::TransferTo(NodeId(target as u16 + 1)));
+    propose_and_read(&mut cluster, &mut proposed, 2 * lease_ms - 1);
+    keep_only(&mut cluster, &[(target, (leader + 2) % 3)]);
+    propose_and_read(&mut cluster, &mut proposed, 2 * lease_ms);
+    cluster.coverage.clone()
+}
+
+/// A cluster that loses nothing, and whose leases outlast an election timeout.
+fn with_long_leases(seed: u64, count: usize, trace: bool) -> Cluster {
+    let mut cluster = Cluster::with(seed, count, trace, |config| {
+        config.heartbeat_interval = Duration::from_millis(5);
+        config.election_timeout = Duration::from_millis(30);
+        config.lease = Duration::from_millis(40);
+    });
+    cluster.faults.loss_percent = 0;
+    cluster.faults.disk_delay_max = Duration::from_millis(1);
+    cluster
+}
+
+/// Proposes and reads by lease everywhere, once in each millisecond.
+fn propose_and_read(cluster: &mut Cluster, proposed: &mut u64, span_ms: u64) {
+    for _ in 0..span_ms {
+        cluster.run_until(cluster.now + MS);
+        for node in 0..cluster.count() {
+            propose(cluster, proposed, node);
+            cluster.read(node, true);
+        }
+    }
 }
 
 /// New values are chosen, and everybody in `all` gets to know them.
@@ -366,6 +394,12 @@ fn leases_end_before_a_transfer() {
     assert!(total.taken_over > TRANSFER_RUNS && total.kept > TRANSFER_RUNS, "{total:?}");
 }
 
+#[test]
+fn late_transfer_ends_no_later_lease() {
+    let kept: u64 = (0..TRANSFER_RUNS).map(|seed| run_late_transfer(seed, false).kept).sum();
+    assert!(kept > TRANSFER_RUNS / 2, "{kept} leaders went on");
+}
+
 #[cfg(feature = "mutants")]
 #[test]
 fn read_lease_and_transfer_mutants_are_caught() {
@@ -377,7 +411,7 @@ fn read_lease_and_transfer_mutants_are_caught() {
         let fails = |run: fn(u64, bool) -> Coverage, seed| {
             std::panic::catch_unwind(|| run(seed, false)).is_err()
         };
-        let runs = [run, run_leases, run_transfers];
+        let runs = [run, run_leases, run_transfers, run_late_transfer];
         let caught = (0..RUNS).find(|seed| runs.iter().any(|run| fails(*run, *seed)));
         plant(None);
         let caught = caught.unwrap_or_else(|| panic!("{} survives", mutant.name()));

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::fixture::{Fixture, SYNCS, Step, options, request};
+use super::fixture::{Fixture, SYNCS, Step, encode_tails, options, request};
 use super::reading::assert_positions;
 use super::toy_machine::{MANY_LOGS, PLAIN};
 use crate::base::rng::Rng;
@@ -97,6 +97,26 @@ pub(super) fn power_loss_after_every_completion() {
     }
     assert!(torn > 50, "torn tails are met often ({torn})");
     assert!(from_checkpoints > 50, "and checkpoints are used ({from_checkpoints})");
+}
+
+#[test]
+fn checkpoint_waits_for_the_entries_that_it_covers() {
+    checkpoint_behind_a_late_write();
+}
+
+/// A checkpoint takes several steps, so by chance it hardly ever overtakes a write.
+pub(super) fn checkpoint_behind_a_late_write() {
+    let mut fixture = Fixture::new(1, options());
+    fixture.play(&[Append(100), Drain, Append(100), Apply(2)], u32::MAX);
+    fixture.submit();
+    let late = fixture.disk.pop_next().expect("the entry is being written");
+    let (applied, state) = (fixture.model.applied, encode_tails(&fixture.model.tails));
+    fixture.log().checkpoint(applied, state);
+    fixture.play(&[Drain], u32::MAX);
+    assert_eq!((fixture.model.durable, fixture.log().stats().checkpoints), (1, 0));
+    fixture.complete(late);
+    fixture.play(&[Drain], u32::MAX);
+    assert_eq!((fixture.model.durable, fixture.log().stats().checkpoints), (2, 1));
 }
 
 #[test]

@@ -29,7 +29,7 @@ const FOUND_BY: &[(Mutant, fn())] = &[
     (Mutant::LayoutsDropped, reading::over_segments_and_restarts),
     (Mutant::OtherLogsNotSummarised, reading::over_segments_and_restarts),
     (Mutant::RoomForgottenAtRestart, crashes::room_for_layouts),
-    (Mutant::CheckpointBeforeDurable, crashes::power_loss_after_every_completion),
+    (Mutant::CheckpointBeforeDurable, crashes::checkpoint_behind_a_late_write),
     (Mutant::CheckpointAheadIgnored, fast_start::a_log_that_lost_what_a_checkpoint_counts_on),
     (Mutant::FooterWithoutChain, fast_start::a_footer_of_another_life),
     (Mutant::ScrubSkipsEntries, fast_start::damage_in_what_is_not_read),
