@@ -102,6 +102,8 @@ pub(super) struct Clients {
     failures: [u64; ErrorCode::ALL.len()],
     /// Connections with replies to flush.
     dirty: Vec<ConnId>,
+    /// The most bytes that have waited for a client while its input was decoded.
+    bytes_at_request_max: usize,
 }
 
 impl Clients {
@@ -114,6 +116,7 @@ impl Clients {
             refusals: LogRateLimiter::default(),
             failures: Default::default(),
             dirty: Vec::new(),
+            bytes_at_request_max: 0,
         }
     }
 
@@ -267,9 +270,17 @@ impl Clients {
         if is_migrating { Input::Done } else { Input::Decode }
     }
 
-    /// Takes the decoder while one of its frames is handled.
-    pub(super) fn take_decoder(&mut self, conn: ConnId) -> FrameDecoder {
-        std::mem::take(&mut self.client_mut(conn).decoder)
+    /// Takes the decoder while a frame of `input` is handled.
+    pub(super) fn take_decoder(&mut self, conn: ConnId, input: &[u8]) -> FrameDecoder {
+        let client = self.client_mut(conn);
+        let decoder = std::mem::take(&mut client.decoder);
+        let queued = if input.is_empty() { 0 } else { client.queue.queued_bytes() };
+        self.bytes_at_request_max = self.bytes_at_request_max.max(queued);
+        decoder
+    }
+
+    pub(super) fn bytes_at_request_max(&self) -> usize {
+        self.bytes_at_request_max
     }
 
     /// Gives the decoder back, if the connection still exists.

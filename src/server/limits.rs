@@ -67,6 +67,8 @@ pub(crate) struct Gauges {
     pub(crate) peer_bytes_max: usize,
     /// The most bytes that wait to be sent to one client.
     pub(crate) client_bytes_max: usize,
+    /// The most bytes that have ever waited for a client while more of its requests were taken.
+    pub(crate) client_bytes_at_request_max: usize,
     /// The most bytes of input that are held back for one client.
     pub(crate) backpressured_bytes_max: usize,
     /// Clients whose input is held back.

@@ -152,6 +152,7 @@ impl Server {
             block_bytes: self.node.block_bytes_live(),
             peer_bytes_max: self.node.peer_bytes_max(),
             client_bytes_max,
+            client_bytes_at_request_max: self.clients.bytes_at_request_max(),
             backpressured_bytes_max,
             backpressured_clients: self.backpressured.len(),
             clients: self.clients.admission().clients(),

@@ -75,7 +75,7 @@ impl Server {
                 return;
             };
             // Taken out, because the frame borrows it.
-            let mut decoder = self.clients.take_decoder(conn);
+            let mut decoder = self.clients.take_decoder(conn, rest);
             let result = match decoder.next(&mut rest, &self.pool) {
                 Ok(None) => return self.clients.return_decoder(conn, decoder),
                 Ok(Some(frame)) if phase == Phase::Client => self.on_frame(io, conn, &frame),

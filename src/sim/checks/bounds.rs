@@ -21,6 +21,8 @@ pub(crate) struct Bounds {
     pub peer_bytes_max: usize,
     /// Bytes that wait to be sent to one client.
     pub client_bytes_max: usize,
+    /// Bytes that wait for a client whose next request is taken.
+    pub client_bytes_at_request_max: usize,
     /// Bytes held back of one client's input.
     pub backpressured_bytes_max: usize,
 }
@@ -44,6 +46,7 @@ impl Bounds {
             block_bytes_max: held * 2 + reads + (peers + plan.clients + 8) * 4 * MIB,
             peer_bytes_max: 64 * MIB,
             client_bytes_max: plan.environment.client_bytes_max(&plan.workload).min(16 * MIB),
+            client_bytes_at_request_max: plan.environment.limits.server.client_queue_bytes_max,
             backpressured_bytes_max: plan.net.capacity + 2 * MIB,
         }
     }
@@ -57,6 +60,11 @@ impl Bounds {
             (gauges.block_bytes, self.block_bytes_max, "bytes of block memory"),
             (gauges.peer_bytes_max, self.peer_bytes_max, "bytes waiting for one peer"),
             (gauges.client_bytes_max, self.client_bytes_max, "bytes waiting for one client"),
+            (
+                gauges.client_bytes_at_request_max,
+                self.client_bytes_at_request_max,
+                "bytes for a client whose requests it takes",
+            ),
             (
                 gauges.backpressured_bytes_max,
                 self.backpressured_bytes_max,
