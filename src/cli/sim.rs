@@ -21,7 +21,7 @@ use crate::sim::coverage::Counter;
 use crate::sim::fault_class::{Fault, FaultSet};
 use crate::sim::spread::Spread;
 use crate::sim::time;
-use crate::sim::{Finding, Limits, Report, Summary, run_seeds};
+use crate::sim::{Finding, Focus, Limits, Report, Summary, run_seeds};
 
 mod hunt;
 mod shrink;
@@ -101,6 +101,7 @@ fn limits(args: &SimArgs) -> Result<Limits, CliError> {
     for name in &args.repeat {
         limits.repeated = limits.repeated.with(fault_of(name)?);
     }
+    limits.focus = args.focus.as_deref().map(focus_of).transpose()?;
     let at_least_one = |value: Option<usize>, default| value.unwrap_or(default).max(1);
     limits.nodes_max = at_least_one(args.nodes_max, limits.nodes_max);
     limits.clients_max = at_least_one(args.clients_max, limits.clients_max);
@@ -123,6 +124,13 @@ fn limits(args: &SimArgs) -> Result<Limits, CliError> {
 fn fault_of(name: &str) -> Result<Fault, CliError> {
     let named = Fault::ALL.iter().find(|fault| fault.name() == name);
     named.copied().ok_or_else(|| CliError::usage(format!("{name:?} is no fault's name")))
+}
+
+fn focus_of(name: &str) -> Result<Focus, CliError> {
+    Focus::ALL.iter().copied().find(|focus| focus.name() == name).ok_or_else(|| {
+        let names: Vec<&str> = Focus::ALL.iter().map(|focus| focus.name()).collect();
+        CliError::usage(format!("{name:?} is no focus: take one of {}", names.join(", ")))
+    })
 }
 
 /// A panic that is caught becomes a violation; where panics end the process, at least the seed
@@ -301,6 +309,9 @@ fn flags_of(limits: &Limits) -> String {
     }
     if limits.repeated != FaultSet::NONE {
         flags.push_str(&format!(" --repeat {:?}", names(limits.repeated)));
+    }
+    if let Some(focus) = limits.focus {
+        flags.push_str(&format!(" --focus {}", focus.name()));
     }
     let numbers = [
         ("nodes-max", limits.nodes_max as u64, default.nodes_max as u64),

@@ -69,6 +69,8 @@ pub(crate) struct SnapshotCounters {
 pub(crate) struct NodeCounters {
     /// Linearizable reads rejected: too many wait.
     pub confirming_reads_refused: u64,
+    /// Linearizable reads refused because too many wait for the next round of heartbeats.
+    pub(crate) round_reads_refused: u64,
     /// Leadership transfers rejected: too many wait.
     pub transfers_refused: u64,
     /// Leadership transfers rejected: this replica does not lead.

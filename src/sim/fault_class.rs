@@ -128,6 +128,8 @@ named! {
         LogTrimmed = "log trimmed by a client",
         AwayForLong = "node away until the others have dropped what it missed",
         LightTraffic = "light traffic with a far follower",
+        SnapshotStruck = "node struck while it gets a snapshot",
+        TargetStalled = "transfer to a node whose disk stands still",
     }
 }
 

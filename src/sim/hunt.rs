@@ -8,9 +8,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::explore::{explore, mutants::bounds};
-use super::plan::Limits;
+use super::plan::{Focus, Limits};
 use super::run::run;
 use crate::base::mutants::{Mutant, hits, plant};
+
+/// A mutant that the explorer finds for certain gets no more seeds than these.
+const SEEDS_BEFORE_EXPLORER: u64 = 64;
 
 /// What has detected a mutant.
 #[derive(Clone, Debug)]
@@ -67,10 +70,23 @@ pub(crate) fn left_to_test(mutant: Mutant) -> Option<&'static str> {
     }
 }
 
+/// The focus for a mutant that needs hundreds of seeds without one.
+fn focus_for(mutant: Mutant) -> Option<Focus> {
+    match mutant {
+        Mutant::ClientQueueUnbounded => Some(Focus::FullQueues),
+        Mutant::CutForgottenEarly => Some(Focus::LostVotes),
+        Mutant::StopWithoutTransfer => Some(Focus::Stops),
+        Mutant::ReleaseOfLaterLeases => Some(Focus::Transfers),
+        _ => None,
+    }
+}
+
 /// Runs seeds with one mutant from `first` on, until one has a violation.
 pub(crate) fn hunt(mutant: Mutant, first: u64, budget: u64, limits: &Limits) -> Hunt {
     let mut hunt = Hunt { mutant, seeds: 0, decisions: 0, caught: None };
-    let limits = Limits { mutant: Some(mutant), ..limits.clone() };
+    let focus = limits.focus.or(focus_for(mutant));
+    let limits = Limits { mutant: Some(mutant), focus, ..limits.clone() };
+    let budget = if bounds(mutant).is_some() { budget.min(SEEDS_BEFORE_EXPLORER) } else { budget };
     for seed in first..first.saturating_add(budget) {
         let report = run(seed, &limits);
         hunt.seeds += 1;

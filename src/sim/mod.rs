@@ -59,6 +59,6 @@ mod full_disk;
 #[cfg(test)]
 mod groups;
 
-pub(crate) use plan::Limits;
+pub(crate) use plan::{Focus, Limits};
 pub(crate) use run::{Finding, Report};
 pub(crate) use seeds::{Summary, run_seeds};

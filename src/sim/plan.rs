@@ -4,12 +4,14 @@
 //! What leaves out a fault class or lowers a size does not change the rest ([`Stream`]).
 
 mod environment;
+mod focus;
 mod replica;
 pub(super) mod scenario;
 mod stream;
 mod workload;
 
 pub(super) use environment::{CONSTANT_FAULTS, Environment};
+pub(crate) use focus::Focus;
 pub(super) use replica::LogPlan;
 pub(super) use stream::Stream;
 pub(super) use workload::Workload;
@@ -43,6 +45,8 @@ pub(crate) struct Limits {
     pub faults: FaultSet,
     /// If there are any: only these strike, in every run and many times.
     pub repeated: FaultSet,
+    /// Every plan has this focus.
+    pub focus: Option<Focus>,
     pub nodes_max: usize,
     pub clients_max: usize,
     /// The most operations of each client in the safety phase.
@@ -57,6 +61,7 @@ impl Default for Limits {
         Limits {
             faults: FaultSet::all(),
             repeated: FaultSet::NONE,
+            focus: None,
             nodes_max: NODES_MAX,
             clients_max: CLIENTS_MAX,
             operations_max: u64::MAX,
@@ -127,14 +132,7 @@ impl Plan {
         core.accept_ahead_bytes_max = core.accept_ahead_bytes_max.max(2 * log.entry_bytes_max);
         let operations = pick(rng, &[100, 300, 1000, 2500]);
         let mut workload = Workload::draw(rng, &log, safety, operations);
-        let mut net = draw_net(rng);
-        // A connection must carry all that the clients have in flight within a fraction of an
-        // election timeout: heartbeats queue behind it, and late heartbeats unseat the leader.
-        let appends = clients * workload.inflight * (log.entry_bytes_max / 2);
-        let under_way = appends.min(core.window_bytes_max + log.entry_bytes_max) as u128;
-        let share = (core.election_timeout / 8).as_nanos();
-        let needed = under_way * net.latency_max.as_nanos() / share;
-        net.capacity = net.capacity.max(needed as usize);
+        let net = draw_net(rng);
         let cache_bytes_max = pick(rng, &[4 * KIB, 64 * KIB, MIB, 8 * MIB]);
         let disk_timing = draw_disk(rng);
         let disk_slow_factor = pick(rng, &[20, 100, 1000, 20_000]);
@@ -181,7 +179,8 @@ impl Plan {
             operations_max: limits.operations_max.min(operations),
             environment: Environment::default(),
         };
-        match scenario::class_of(seed) {
+        plan.widen_network();
+        match scenario::class_of(seed).filter(|_| limits.focus.is_none()) {
             _ if limits.repeated != FaultSet::NONE => {
                 (plan.drawn, plan.faults) = (limits.repeated, limits.repeated);
                 plan.strike_every = REPEATED_EVERY;
@@ -191,9 +190,21 @@ impl Plan {
         }
         plan
     }
-}
 
-impl Plan {
+    /// The most bytes that the clients have in flight.
+    fn bytes_in_flight(&self) -> usize {
+        let appends = self.clients * self.workload.inflight * (self.log.entry_bytes_max / 2);
+        appends.min(self.core.window_bytes_max + self.log.entry_bytes_max)
+    }
+
+    /// A connection must carry all that the clients have in flight within a fraction of an election
+    /// timeout: heartbeats queue behind it, and late heartbeats unseat the leader.
+    fn widen_network(&mut self) {
+        let share = (self.core.election_timeout / 8).as_nanos();
+        let needed = self.bytes_in_flight() as u128 * self.net.latency_max.as_nanos() / share;
+        self.net.capacity = self.net.capacity.max(needed as usize);
+    }
+
     /// The number of hosts: nodes, then clients, then library clients.
     pub(crate) fn hosts(&self) -> usize {
         self.nodes + self.clients + self.library_clients

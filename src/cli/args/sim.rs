@@ -44,6 +44,10 @@ pub(crate) struct SimArgs {
         conflicts_with_all = ["only", "without"]
     )]
     pub repeat: Vec<String>,
+    /// Give every run this focus: a few faults that strike again and again, such as `transfers` or
+    /// `snapshots` [default: one run in six draws one]
+    #[arg(long, value_name = "FOCUS", conflicts_with = "repeat")]
+    pub focus: Option<String>,
     /// Shrink the failing --seed: print the smallest command that still fails in the same check
     #[arg(long)]
     pub shrink: bool,

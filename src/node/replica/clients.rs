@@ -108,9 +108,11 @@ impl Node {
             return Ok(true);
         }
         // Not as unavailable: the client would leave the leader for a node that must ask it.
-        if self.read_index.len() >= self.options.limits.confirming_reads_max
-            || !self.core.has_room_for_read(lease)
-        {
+        if !self.core.has_room_for_read(lease) {
+            self.counters.round_reads_refused += 1;
+            return Err(Rejection::Overloaded);
+        }
+        if self.read_index.len() >= self.options.limits.confirming_reads_max {
             self.counters.confirming_reads_refused += 1;
             return Err(Rejection::Overloaded);
         }

@@ -233,9 +233,11 @@ fn corrupt(
         cluster.node_mut(node).disk_health_mut().note_lie();
     }
     // The node finds corruption when it reads the block, which is often at its next start. A sealed
-    // segment is verified after the next start. A lie needs a write first.
+    // segment is verified after the next start, or by a scrub that goes round. A lie needs a write
+    // first.
+    let needs_start = fault == Fault::DamageSealed && cluster.plan().log.scrub_interval.is_none();
     let stop = FaultStep::StopNode { node, power_lost: rng.below(2) == 0, span };
-    if is_lie || fault == Fault::DamageSealed || rng.below(2) == 0 {
+    if is_lie || needs_start || rng.below(2) == 0 {
         let delay = if is_lie { span } else { Duration::ZERO };
         cluster.after(delay, SimEvent::FaultStep(stop));
     }

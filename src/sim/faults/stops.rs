@@ -19,9 +19,9 @@ use crate::base::{NodeId, Slot};
 use crate::node::RecoveredState;
 use crate::paxos::Role;
 use crate::sim::checks::Violation;
-use crate::sim::cluster::{Cluster, FaultStep, Injector, SimEvent};
+use crate::sim::cluster::{Cluster, FaultStep, Injector, Phase, SimEvent};
 use crate::sim::coverage::{Branch, Check};
-use crate::sim::fault_class::{Fault, FaultSet};
+use crate::sim::fault_class::Fault;
 use crate::sim::node::{DownReason, SimNode, StopProgress};
 use crate::sim::plan::{Plan, Stream};
 
@@ -73,7 +73,9 @@ impl CleanStops {
             1 => FaultStep::RepeatStop(node),
             _ => return,
         };
-        let after = rng.between(Duration::ZERO, CUT_WITHIN);
+        // On a fast disk it takes a small part of that.
+        let within = if rng.below(2) == 0 { CUT_WITHIN } else { CUT_WITHIN / 20 };
+        let after = rng.between(Duration::ZERO, within);
         cluster.after(after, SimEvent::FaultStep(cut));
     }
 }
@@ -126,7 +128,12 @@ fn check_transferred(cluster: &mut Cluster, node: usize, group: usize) -> Result
     cluster.hit(Branch::StopStillLed);
     let successor = successor_in_touch(cluster, node, group).filter(|_| led.in_touch);
     let is_early = cluster.now().since(led.at) < TRANSFER_WAIT_MIN;
-    let is_calm = cluster.plan().faults == FaultSet::NONE.with(Fault::StoppedCleanly);
+    // What is left broken for good breaks only when the safety phase ends.
+    let is_harmless = |fault: Fault| {
+        matches!(fault, Fault::StoppedCleanly | Fault::CrashedWhileFounding)
+            || fault.is_permanent() && cluster.phase() == Phase::Safety
+    };
+    let is_calm = cluster.plan().faults.iter().all(is_harmless);
     if sent_timeout_now || !(is_early || is_calm) {
         return Ok(());
     }

@@ -31,6 +31,7 @@ const STRIKES: &[Fault] = &[
     Fault::TransferStruck,
     Fault::TransferStruck,
     Fault::TransferStruck,
+    Fault::TargetStalled,
     Fault::LeaderStalled,
     Fault::LeaderStalled,
     Fault::LeaderDiskFull,
@@ -46,6 +47,8 @@ const STRIKES: &[Fault] = &[
 const LEADER_DISK_MAX: Duration = Duration::from_secs(8);
 /// With light traffic, the way to the far node takes this fraction of an election timeout.
 const FAR_PART: u32 = 5;
+/// About the time of a few chunks of a snapshot, or of writing it.
+const SNAPSHOT_STEPS: Duration = Duration::from_millis(2);
 /// The most starts in a row that end in a power cut.
 const START_CRASHES_MAX: u64 = 4;
 /// A start makes at most so many blocking calls before its power fails: some starts open one group,
@@ -74,6 +77,8 @@ pub(crate) struct TargetedFaults {
     start_crashes: Vec<u64>,
     /// Of each node: whether it was a candidate that fetches values after its last turn.
     recovering: Vec<bool>,
+    /// Of each node that got a snapshot after its last turn: whether all of it had come.
+    snapshots: Vec<Option<bool>>,
     /// Of each node: the power cut that waits for a step of its disk.
     power_cuts: Vec<Option<(Fault, Duration)>>,
 }
@@ -85,6 +90,7 @@ impl TargetedFaults {
             transfer: None,
             start_crashes: vec![0; plan.nodes],
             recovering: vec![false; plan.nodes],
+            snapshots: vec![None; plan.nodes],
             power_cuts: vec![None; plan.nodes],
         }
     }
@@ -144,6 +150,7 @@ impl TargetedFaults {
                 cluster.stop_node(node, true, span / 4);
             }
             Fault::TransferStruck => self.await_transfer(cluster, span, &mut rng),
+            Fault::TargetStalled => stall_target(cluster, node),
             Fault::LeaderStalled | Fault::LeaderDiskFull => strike_leaders_disk(cluster, fault),
             Fault::LightTraffic => self.change_leader(cluster, span, &mut rng),
             Fault::ClientPaused => cluster.pause_client(client, span),
@@ -213,22 +220,51 @@ impl TargetedFaults {
                 process.groups().iter().any(|group| group.node().is_recovering())
             });
             let before = std::mem::replace(&mut self.recovering[node], is_recovering);
-            if is_recovering && !before {
-                self.strike_candidate(cluster, node);
+            if is_recovering && !before && self.cut_from_a_peer(cluster, node) {
+                cluster.hit(Fault::CandidateStruck);
             }
+        }
+        if is_safety && cluster.plan().faults.has(Fault::SnapshotStruck) {
+            self.strike_snapshot(cluster, node);
         }
     }
 
-    /// Cuts a candidate that fetches values off from one of the nodes that may have them.
-    fn strike_candidate(&mut self, cluster: &mut Cluster, node: usize) {
+    /// Mostly strikes a node that has just got the first chunk of a snapshot, or the last.
+    fn strike_snapshot(&mut self, cluster: &mut Cluster, node: usize) {
+        let mut groups =
+            cluster.node(node).process().into_iter().flat_map(|process| process.groups());
+        let progress = groups.find_map(|group| group.node().snapshot_progress());
+        let has_come = progress.map(|(_, received, size)| received == size);
+        if std::mem::replace(&mut self.snapshots[node], has_come) == has_come {
+            return;
+        }
+        let Some(has_come) = has_come else { return };
+        if self.rng.below(if has_come { 2 } else { 3 }) == 0 {
+            let (power_lost, span) = (self.rng.below(2) == 0, SNAPSHOT_STEPS);
+            let after = self.rng.between(Duration::ZERO, SNAPSHOT_STEPS);
+            cluster
+                .after(after, SimEvent::FaultStep(FaultStep::StopNode { node, power_lost, span }));
+            cluster.hit(Fault::SnapshotStruck);
+        } else if !has_come && self.cut_from_a_peer(cluster, node) {
+            cluster.hit(Fault::SnapshotStruck);
+        }
+    }
+
+    /// Cuts a node that fetches something off from one of the nodes that may have it.
+    fn cut_from_a_peer(&mut self, cluster: &mut Cluster, node: usize) -> bool {
         let nodes = cluster.plan().nodes;
         let rng = &mut self.rng;
-        let other = (node + 1 + rng.below(nodes.max(2) as u64 - 1) as usize) % nodes;
+        let drawn = (node + 1 + rng.below(nodes.max(2) as u64 - 1) as usize) % nodes;
+        // Mostly the one that holds most: it is the one that is asked.
+        let holds = |peer: &usize| {
+            let group = cluster.node(*peer).process()?.group(cluster.leading_group());
+            Some((group.node().watermarks().durable, cluster.leader() == Some(*peer)))
+        };
+        let furthest = (0..nodes).filter(|peer| *peer != node).max_by_key(holds);
+        let other = furthest.filter(|_| rng.below(8) > 0).unwrap_or(drawn);
         let span = cluster.plan().core.election_timeout * (2 + rng.below(4) as u32);
         let is_apart = |a: usize, b: usize| (a, b) == (node, other) || (a, b) == (other, node);
-        if cluster.cut(pairs(nodes, is_apart), span) {
-            cluster.hit(Fault::CandidateStruck);
-        }
+        cluster.cut(pairs(nodes, is_apart), span)
     }
 
     // ---- transfers --------------------------------------------------------------------------
@@ -339,6 +375,17 @@ fn suspend(cluster: &mut Cluster, node: usize, span: Duration) {
         cluster.cut(pairs(hosts, |a, b| (a == node) != (b == node)), span);
         cluster.hit(Fault::HostSuspended);
     }
+}
+
+/// Asks for the leadership of a follower whose disk has stood still for so long that it must
+/// decline.
+fn stall_target(cluster: &mut Cluster, node: usize) {
+    let target = (node + usize::from(cluster.leader() == Some(node))) % cluster.plan().nodes;
+    let stall = cluster.plan().core.disk_stall_timeout.min(LEADER_DISK_MAX / 3);
+    let until = Instant((cluster.now() + stall * 3).0);
+    cluster.node_mut(target).disk_mut().stand_still(until);
+    cluster.after(stall * 3 / 2, SimEvent::FaultStep(FaultStep::RequestTransfer(target)));
+    cluster.hit(Fault::TargetStalled);
 }
 
 /// Stalls or fills the disk of the leader, for a little longer than it may lead with it.

@@ -29,6 +29,8 @@ pub(crate) const STRIKES: &[Fault] = &[
     Fault::FormattedAgain,
     Fault::MajorityFormattedAgain,
     Fault::MajorityFormattedAgain,
+    Fault::MajorityFormattedAgain,
+    Fault::MajorityFormattedAgain,
     Fault::DisksSwapped,
     Fault::DisksSwapped,
     Fault::DisksSwapped,

@@ -15,7 +15,7 @@
 //!   and a start may refuse for good.
 
 use crate::base::GroupId;
-use crate::log::classify::{FileKind, file_kind};
+use crate::log::classify::{FileKind, file_kind, promise_in};
 use crate::log::inspect::inspect;
 use crate::log::{Damage, DataDir};
 use crate::sim::disk::{Region, SimDisk, counts};
@@ -212,6 +212,9 @@ fn damage_in_segments(disk: &SimDisk, groups: usize) -> Vec<Option<String>> {
     // A disk that is no data directory any more has no segments.
     let Ok(report) = inspect(&mut scratch, &mut |_| {}) else { return vec![None; groups] };
     let of_group = |group: usize| {
+        // The promise file says where the log begins. Without it trimmed segments look missing,
+        // though after a kill the start may find a copy that is whole and not yet durable.
+        promise_in(&disk.durable_bytes(&file_of_group(disk, group, FileKind::Promise)?).ok()?)?;
         let folder = DataDir::group_folder(GroupId(group as u16));
         let in_segment =
             |damage: &&Damage| damage.file.starts_with(&folder) && damage.file.contains("segment-");

@@ -405,7 +405,7 @@ impl GroupServer {
             (Branch::FetchNextPeer, core.fetches_next_peer),
             (Branch::ReadsRestarted, core.reads_restarted),
             (Branch::ReadsExpired, core.reads_expired),
-            (Branch::ReadsRefused, core.reads_refused),
+            (Branch::ReadsRefused, core.reads_refused + own.round_reads_refused),
             (Branch::TransferBusy, core.transfers_busy),
             (Branch::TransferDisconnected, core.transfers_disconnected),
             (Branch::TransferDeclined, core.transfers_declined),

@@ -20,7 +20,7 @@ use crate::sim::fault_class::{Fault, FaultSet};
 use crate::sim::network::NetOptions;
 use crate::state_machine::{LOGS_MAX, SessionLimits};
 
-use super::{Limits, Plan, Stream, Workload};
+use super::{Focus, Limits, Plan, Stream, Workload, pick};
 
 /// The classes that are drawn here. Half of all plans have any of them; of these plans one in so
 /// many has the class.
@@ -52,6 +52,8 @@ const CLASSES: &[(Fault, u64)] = &[
     (Fault::LogTrimmed, 1),
     (Fault::AwayForLong, 2),
     (Fault::LightTraffic, 2),
+    (Fault::SnapshotStruck, 1),
+    (Fault::TargetStalled, 4),
 ];
 
 /// Of these, the ones that hold during the whole run, and are counted once.
@@ -182,18 +184,24 @@ pub(super) fn classes() -> impl Iterator<Item = Fault> {
     CLASSES.iter().map(|(class, _)| *class)
 }
 
-/// The most bytes that the clients have in flight.
-fn bytes_in_flight(plan: &Plan) -> usize {
-    let appends = plan.clients * plan.workload.inflight * (plan.log.entry_bytes_max / 2);
-    appends.min(plan.core.window_bytes_max + plan.log.entry_bytes_max)
+/// Draws the environment, and changes the plan for it. Half of the plans that get none of the
+/// [`CLASSES`] get a focus.
+pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
+    let rng = &mut Stream::Environment.rng(plan.seed);
+    if rng.below(2) > 0 && limits.focus.is_none() {
+        return add_classes(plan, draw_classes(rng), limits);
+    }
+    let drawn = Some(pick(rng, Focus::ALL)).filter(|_| rng.below(2) == 0);
+    let Some(focus) = limits.focus.or(drawn) else { return };
+    // These do not strike again and again, so they keep nothing else from it.
+    let kept = Fault::PERMANENT.into_iter().chain([Fault::NewerCommand, Fault::ShortLivedClients]);
+    let kept = kept.fold(FaultSet::NONE.with(Fault::CrashedWhileFounding), FaultSet::with);
+    (plan.drawn, plan.faults) = (plan.drawn.intersection(kept), plan.faults.intersection(kept));
+    focus.shape(plan, limits, rng);
+    add_classes(plan, focus.classes(), limits);
 }
 
-/// Draws the environment, and changes the plan for it.
-pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
-    let (permitted, rng) = (limits.faults, &mut Stream::Environment.rng(plan.seed));
-    if rng.below(2) == 0 {
-        return;
-    }
+fn draw_classes(rng: &mut Rng) -> FaultSet {
     let mut drawn = FaultSet::NONE;
     for (class, worlds) in CLASSES {
         if rng.below(*worlds) == 0 {
@@ -204,6 +212,12 @@ pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
         // These need a load that keeps the disks busy, or fills segments.
         drawn = drawn.without(Fault::LightTraffic);
     }
+    drawn
+}
+
+/// Gives the plan these classes, and what they need.
+fn add_classes(plan: &mut Plan, drawn: FaultSet, limits: &Limits) {
+    let permitted = limits.faults;
     plan.drawn = plan.drawn.union(drawn);
     plan.faults = plan.faults.union(drawn.intersection(permitted));
     // Each class has a stream of its own, so that leaving one out does not change the others.
@@ -341,7 +355,7 @@ fn shape_sessions(plan: &mut Plan, rng: &mut Rng) {
 }
 
 fn shape_links(plan: &mut Plan, has: impl Fn(Fault) -> bool) {
-    let carried = bytes_in_flight(plan) as u128;
+    let carried = plan.bytes_in_flight() as u128;
     let within = (plan.core.election_timeout / CARRIED_WITHIN).as_nanos();
     let distance_max = if has(Fault::FarApart) {
         plan.core.election_timeout / DISTANCE_PART

@@ -1,0 +1,176 @@
+//! Focused plans: a few fault classes strike again and again, in a cluster that recovers soon.
+//!
+//! Among fifty classes a cluster seldom works for long enough to be struck in the middle of a
+//! transfer, a recovery or a snapshot. `environment` gives some plans a focus instead, and the hunt
+//! for a rare mutant gives it to all. Guarantee: a focus changes what is drawn, and no check.
+
+use std::time::Duration;
+
+use crate::base::limits::{BLOCK_SIZE, KIB};
+use crate::base::rng::Rng;
+use crate::log::segment_bytes_min;
+use crate::sim::disk::DiskTiming;
+use crate::sim::fault_class::{Fault, FaultSet, named};
+
+use super::{CLIENTS_MAX, Limits, Plan, Workload, millis, pick};
+
+/// Many elections fit the safety phase.
+const ELECTION_TIMEOUT_MS: (u64, u64) = (100, 200);
+const SAFETY: Duration = Duration::from_secs(14);
+/// More than a client invokes in that time.
+const OPERATIONS_MAX: u64 = 10_000;
+
+named! {
+    /// What a plan is about.
+    Focus {
+        WrongDisks = "wrong-disks",
+        OldCopies = "old-copies",
+        LostVotes = "lost-votes",
+        Transfers = "transfers",
+        StalledTargets = "stalled-targets",
+        Recoveries = "recoveries",
+        Restarts = "restarts",
+        Stops = "stops",
+        FullQueues = "full-queues",
+        Snapshots = "snapshots",
+        Damage = "damage",
+        DiskErrors = "disk-errors",
+    }
+}
+
+impl Focus {
+    /// The classes that strike.
+    pub(super) fn classes(self) -> FaultSet {
+        use Fault::*;
+        let classes: &[Fault] = match self {
+            Focus::WrongDisks => {
+                &[FormattedAgain, MajorityFormattedAgain, DisksSwapped, ForeignDisk]
+            }
+            Focus::OldCopies => &[DiskOldCopy],
+            Focus::LostVotes => &[PowerCutAllBitRot],
+            Focus::Transfers => &[TransferStruck, TransferDelayed],
+            Focus::StalledTargets => &[TargetStalled],
+            Focus::Recoveries => &[Succession, CandidateStruck],
+            Focus::Restarts => {
+                &[CrashInStart, StoppedCleanly, CheckpointDamaged, CheckpointLost, CheckpointStale]
+            }
+            Focus::Stops => &[StoppedCleanly],
+            Focus::FullQueues => &[ClientReadsSlowly, ClientPaused, LogsManaged],
+            Focus::Snapshots => &[AwayForLong, LogTrimmed, SnapshotStruck],
+            Focus::Damage => &[DamageSealed, DamageFooters],
+            Focus::DiskErrors => {
+                &[DiskWriteFails, DiskWriteFull, DiskReadFails, DiskNameFails, LeaderDiskFull]
+            }
+        };
+        classes.iter().copied().fold(FaultSet::NONE, FaultSet::with)
+    }
+
+    /// Changes the plan so that these classes find something to strike.
+    pub(super) fn shape(self, plan: &mut Plan, limits: &Limits, rng: &mut Rng) {
+        shape_quick_cluster(plan, rng);
+        let (timeout, clients) = (plan.core.election_timeout, plan.clients);
+        match self {
+            Focus::WrongDisks => (plan.named, plan.strike_every) = (false, timeout * 2),
+            Focus::OldCopies => plan.nodes = 5,
+            Focus::Recoveries => (plan.nodes, plan.groups) = (5, 1),
+            Focus::StalledTargets => (plan.groups, plan.core.disk_stall_timeout) = (1, timeout),
+            Focus::LostVotes => plan.log.sync_entry_after = None,
+            Focus::Transfers => {
+                (plan.clients, plan.groups) = (CLIENTS_MAX, 1);
+                (plan.core.lease, plan.workload.append_percent) = (timeout, 50);
+                plan.strike_every = timeout * 3;
+                // So a leader mostly has something to drain.
+                (plan.disk_timing.write.1, plan.disk_timing.stragglers) = (timeout / 16, 0);
+                plan.environment.limits.node.transfers_max = pick(rng, &[1, 2, 8]);
+            }
+            Focus::Restarts => {
+                (plan.groups, plan.strike_every) = (pick(rng, &[2, 3]), timeout * 2);
+                shape_small_segments(plan);
+            }
+            Focus::Stops => {
+                plan.strike_every = timeout;
+                shape_small_segments(plan);
+            }
+            Focus::FullQueues => shape_full_queues(plan, rng),
+            Focus::Snapshots => {
+                plan.strike_every = timeout * 12;
+                // Few logs and sessions make a small state.
+                plan.environment.limits.node.snapshot_chunk_bytes = 32;
+            }
+            Focus::Damage => {
+                plan.nodes = plan.nodes.max(5);
+                plan.log.scrub_interval = Some(Duration::from_secs(1));
+                shape_small_segments(plan);
+            }
+            Focus::DiskErrors => {
+                plan.strike_every = timeout * 8;
+                plan.log.scrub_interval = Some(Duration::from_secs(3));
+                shape_small_segments(plan);
+            }
+        }
+        plan.nodes = plan.nodes.min(limits.nodes_max);
+        plan.groups = plan.groups.min(limits.clients_max);
+        plan.clients = plan.clients.max(plan.groups).min(limits.clients_max);
+        if plan.workload.session_life.is_some() && plan.clients > clients {
+            // The table was drawn to hold the present sessions of fewer clients.
+            let more = plan.clients - clients;
+            plan.session_limits.sessions_max += more;
+            plan.session_limits.results_max +=
+                more as u64 * u64::from(plan.workload.session_window());
+        }
+        plan.operations_max = limits.operations_max.min(OPERATIONS_MAX);
+        plan.widen_network();
+    }
+}
+
+/// Fast disks, a calm network, short timeouts, and a light load that lasts.
+fn shape_quick_cluster(plan: &mut Plan, rng: &mut Rng) {
+    let timeout = millis(rng, ELECTION_TIMEOUT_MS.0, ELECTION_TIMEOUT_MS.1);
+    let timeout = Duration::from_millis(timeout.as_millis() as u64);
+    let core = &mut plan.core;
+    (core.election_timeout, core.resend_timeout) = (timeout, timeout);
+    (core.heartbeat_interval, core.disk_stall_timeout) = (timeout / 4, timeout * 3);
+    core.lease = core.lease.min(timeout);
+    plan.nodes = plan.nodes.max(3);
+    plan.safety = SAFETY;
+    plan.strike_every = timeout * 4;
+    plan.disk_timing =
+        DiskTiming { stragglers: plan.disk_timing.stragglers, ..DiskTiming::MEASURED };
+    (plan.net.loss_ppm, plan.net.refuse_ppm) = (0, 0);
+    plan.workload = Workload {
+        inflight: plan.workload.inflight.min(2),
+        think_max: Duration::from_millis(100),
+        append_percent: plan.workload.append_percent.max(50),
+        timeout: timeout * 4,
+        ..plan.workload.clone()
+    };
+}
+
+/// A light load soon fills segments, and has checkpoints written.
+fn shape_small_segments(plan: &mut Plan) {
+    let log = &mut plan.log;
+    log.segment_bytes = segment_bytes_min(log.entry_bytes_max) + 6 * BLOCK_SIZE as u64;
+    (log.spare_segments, log.preallocated_segments, log.formatted_segments) = (1, 0, 0);
+    (log.checkpoint_bytes_min, log.checkpoint_factor) = (Some(32 * KIB as u64), 1);
+}
+
+/// Many requests in flight, and those limits tiny that are otherwise hidden behind another one.
+fn shape_full_queues(plan: &mut Plan, rng: &mut Rng) {
+    (plan.clients, plan.library_clients, plan.groups) = (3, 0, 1);
+    plan.workload = Workload {
+        inflight: 16,
+        think_max: Duration::from_millis(200),
+        append_percent: 50,
+        record_bytes_max: plan.workload.record_bytes_max.min(200),
+        logs: 5,
+        session_timeout: Some(Duration::from_secs(1)),
+        ..plan.workload.clone()
+    };
+    (plan.cache_bytes_max, plan.safety) = (4 * KIB, SAFETY / 2);
+    plan.core.waiting_reads_max = pick(rng, &[1, 2]);
+    plan.session_limits.results_max = pick(rng, &[16, 24]);
+    let limits = &mut plan.environment.limits;
+    limits.reads.reads_max = 2;
+    limits.logs_max = pick(rng, &[5, limits.logs_max]);
+    limits.server.client_queue_bytes_max = pick(rng, &[200, 4 * KIB]);
+}
