@@ -32,9 +32,9 @@ seed number *flags:
 mutants budget="400":
     tools/hunt-mutants --budget {{budget}}
 
-# Six of them, drawn by the commit; the build alone takes longer than CI has for it
-mutants-sample count="6":
-    tools/hunt-mutants --sample {{count}} --seed $(printf %d 0x$(git rev-parse --short=8 HEAD))
+# Those that are left to tests, and three drawn by the commit, as CI does
+mutants-sample:
+    tools/hunt-mutants --tests
 
 # Words, sizes, links, who may import whom: the rules that no compiler knows
 house *flags:

@@ -135,3 +135,33 @@ pub(crate) fn hunt_all(
     hunts.sort_by_key(|hunt| hunt.mutant);
     hunts
 }
+
+/// Leaves `count` of them, drawn by `seed`.
+pub(crate) fn draw(mutants: &mut Vec<Mutant>, count: usize, seed: u64) {
+    let mut rng = crate::base::rng::Rng::new(seed);
+    while mutants.len() > count {
+        mutants.swap_remove(rng.below(mutants.len() as u64) as usize);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SAMPLE: usize = 3;
+    /// Ten times what the rarest mutant has needed: worlds change with the code.
+    const BUDGET: u64 = 1000;
+
+    /// A test, so that one build serves it and the tests to which mutants are left.
+    #[test]
+    fn sample_drawn_by_the_commit_is_caught() {
+        let commit = option_env!("LOGGOS_COMMIT").unwrap_or("0");
+        let mut sample = Mutant::ALL.to_vec();
+        sample.retain(|mutant| left_to_test(*mutant).is_none());
+        draw(&mut sample, SAMPLE, u64::from_str_radix(commit, 16).unwrap());
+        for hunt in hunt_all(&sample, 1, BUDGET, SAMPLE, &Limits::default(), &|_| {}) {
+            println!("{}: {} seeds", hunt.mutant.name(), hunt.seeds);
+            assert!(hunt.caught.is_some() && hunt.decisions > 0, "{hunt:?}");
+        }
+    }
+}

@@ -35,7 +35,7 @@ pub(super) fn hunt_mutants(args: &SimArgs, limits: &Limits) -> Result<(), CliErr
 
     use super::super::error::Exit;
     use super::super::output::Output;
-    use crate::sim::hunt::{Detection, hunt_all};
+    use crate::sim::hunt::{Detection, draw, hunt_all};
 
     let mut mutants = if args.mutant.is_empty() { hunted() } else { mutants_of(args)? };
     if let Some(count) = args.sample {
@@ -92,15 +92,6 @@ fn hunted() -> Vec<Mutant> {
         }
     };
     Mutant::ALL.iter().copied().filter(is_hunted).collect()
-}
-
-/// Leaves `count` of them, drawn by `seed`.
-#[cfg(feature = "mutants")]
-fn draw(mutants: &mut Vec<Mutant>, count: usize, seed: u64) {
-    let mut rng = crate::base::rng::Rng::new(seed);
-    while mutants.len() > count {
-        mutants.swap_remove(rng.below(mutants.len() as u64) as usize);
-    }
 }
 
 #[cfg(feature = "mutants")]
