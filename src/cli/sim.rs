@@ -23,6 +23,7 @@ use crate::sim::spread::Spread;
 use crate::sim::time;
 use crate::sim::{Finding, Focus, Limits, Report, Summary, run_seeds};
 
+mod datacentres;
 mod hunt;
 mod shrink;
 
@@ -38,6 +39,9 @@ const NO_FAULT: &str = "none";
 pub(super) fn run(args: &SimArgs) -> Result<(), CliError> {
     if args.explore {
         return super::explore::run(args);
+    }
+    if !args.datacentres.is_empty() {
+        return datacentres::run(args);
     }
     let limits = limits(args)?;
     if args.mutants {

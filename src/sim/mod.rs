@@ -42,6 +42,7 @@ mod scenarios;
 mod simulator;
 
 // Many runs.
+pub(crate) mod datacentres;
 #[cfg(feature = "mutants")]
 pub(crate) mod hunt;
 mod seeds;

@@ -147,7 +147,7 @@ fn operations(cluster: &Cluster) -> impl Iterator<Item = &Operation> {
 }
 
 /// The median time of the appends that were invoked and acknowledged within these times.
-fn median_append(cluster: &Cluster, from: Time, to: Time) -> Option<Duration> {
+pub(super) fn median_append(cluster: &Cluster, from: Time, to: Time) -> Option<Duration> {
     let took = |operation: &Operation| {
         let at = operation.acknowledged()?;
         let is_within = operation.invoked >= from && at <= to;

@@ -73,10 +73,7 @@ impl Simulator {
     /// The first violation.
     pub(super) fn run(&mut self) -> Result<(), Violation> {
         if self.cluster.library_wake().is_none() {
-            while self.cluster.phase() != Phase::Over {
-                self.step()?;
-            }
-            return Ok(());
+            return self.run_until(|_| false);
         }
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
@@ -84,6 +81,20 @@ impl Simulator {
             .build()
             .expect("a runtime without sockets needs nothing of the host");
         runtime.block_on(self.run_beside_library())
+    }
+
+    /// Runs a plan without library clients until `is_reached`, or to the end.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub(super) fn run_until(
+        &mut self,
+        is_reached: impl Fn(&Cluster) -> bool,
+    ) -> Result<(), Violation> {
+        while self.cluster.phase() != Phase::Over && !is_reached(&self.cluster) {
+            self.step()?;
+        }
+        Ok(())
     }
 
     /// Runs to the end beside the tasks of the library clients.

@@ -9,7 +9,7 @@ use clap::Args;
 #[command(after_help = "Examples:\n  loggos sim --runs 1000\n  loggos sim --seed 42\n  \
     loggos sim --seed 42 --shrink\n  \
     LOGGOS_LOG=debug loggos sim --seed 42 --nodes-max 3 --strikes-max 7\n  \
-    loggos sim --explore\n\nExit 1 on a violation.")]
+    loggos sim --datacentres 10,50,60\n  loggos sim --explore\n\nExit 1 on a violation.")]
 pub(crate) struct SimArgs {
     /// The first seed [default: drawn from the clock, and printed]
     #[arg(long, value_name = "SEED")]
@@ -76,6 +76,16 @@ pub(crate) struct SimArgs {
     /// At most this many strikes of faults
     #[arg(long, value_name = "N")]
     pub strikes_max: Option<u64>,
+    /// Tell instead what an append takes over three datacentres, by where client and leader are.
+    /// Takes the round trips in milliseconds between A and B, A and C, B and C; with --json one
+    /// object per line
+    #[arg(
+        long,
+        value_name = "MS,MS,MS",
+        value_delimiter = ',',
+        conflicts_with_all = ["runs", "explore", "shrink", "mutants", "only", "without", "repeat"]
+    )]
+    pub datacentres: Vec<u64>,
     /// Visit every reachable state of small worlds instead (about half an hour, 2 GiB of memory);
     /// with --json one object per line
     #[arg(long, conflicts_with_all = ["seed", "runs"])]
