@@ -228,6 +228,8 @@ fn write_text(out: &mut String, diagnosis: &Diagnosis) -> std::fmt::Result {
         )?;
         row("durable bandwidth", format!("{}/s", bytes(floor.durable_bytes_per_s)))?;
         row("… to fresh blocks", format!("{}/s", bytes(floor.fresh_bytes_per_s)))?;
+        let (write, rate) = (floor.shared.durable_write, bytes(floor.shared.durable_bytes_per_s));
+        row("three writers", format!("4 KiB p50 {:.1} us, {rate}/s together", write.us_p50))?;
         let trip = floor.round_trip;
         row(
             "loopback round trip",

@@ -306,6 +306,12 @@ pub(crate) struct BaselineReport {
     pub durable_bytes_per_s: f64,
     /// The same to blocks that were reserved and never written, as a growing log's are.
     pub fresh_bytes_per_s: f64,
+    /// Median of the 4 KiB overwrite beside those of two other writers on the same disk.
+    pub shared_write_us_p50: f64,
+    /// The price of a commit with that write.
+    pub shared_commit_us: f64,
+    /// The bandwidth of durable 1 MiB overwrites of three writers together.
+    pub shared_bytes_per_s: f64,
 }
 
 impl BaselineReport {
@@ -313,8 +319,12 @@ impl BaselineReport {
     pub(crate) fn of_cluster(self, nodes: usize) -> BaselineReport {
         // Client to leader and, with peers, leader to peer.
         let round_trips = if nodes > 1 { 2.0 } else { 1.0 };
-        let commit_us = self.durable_write_us_p50 + round_trips * self.round_trip_us_p50;
-        BaselineReport { commit_us, ..self }
+        let network_us = round_trips * self.round_trip_us_p50;
+        BaselineReport {
+            commit_us: self.durable_write_us_p50 + network_us,
+            shared_commit_us: self.shared_write_us_p50 + network_us,
+            ..self
+        }
     }
 }
 

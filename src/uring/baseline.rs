@@ -13,9 +13,10 @@
 //!   processor of its own ([`round_trip`] says why);
 //! - durable 1 MiB writes to blocks that were reserved and never written, two in flight: the best
 //!   part counts. A log only grows, so its large writes get this once nothing is left that was
-//!   filled with zeros ahead.
+//!   filled with zeros ahead;
+//! - the first two again, by three writers at once ([`shared_disk`]).
 //!
-//! The first three take turns in short rounds; the last comes after them. A round in which other
+//! The first three take turns in short rounds; the rest comes after them. A round in which other
 //! programs used the processors does not count, as long as there are enough quiet ones: a thread
 //! that never sleeps makes a durable write cost 4 ms, and moves both ends of a round trip onto one
 //! processor. Without enough quiet rounds all of them count, and
@@ -25,6 +26,7 @@
 mod background_cpu;
 mod disk;
 mod round_trip;
+mod shared_disk;
 
 use std::io;
 use std::path::Path;
@@ -37,6 +39,7 @@ use crate::io::Io;
 pub(super) use background_cpu::BackgroundCpu;
 use disk::DiskBench;
 use round_trip::RoundTrips;
+use shared_disk::SharedDisk;
 
 /// The number of quiet rounds to make, each with a share of every part.
 const ROUNDS: u32 = 10;
@@ -78,7 +81,7 @@ impl BaselineError {
 }
 
 /// Latencies of one kind of operation.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Latency {
     /// The number of measured operations.
     pub count: u64,
@@ -97,6 +100,8 @@ pub(crate) struct HardwareBaseline {
     pub durable_bytes_per_s: f64,
     /// Durable writes of 1 MiB to blocks that were only reserved: bytes a second.
     pub fresh_bytes_per_s: f64,
+    /// The disk under three writers at once.
+    pub shared: SharedDisk,
     /// A TCP round trip of 64 bytes over loopback between two threads that sleep until woken.
     pub round_trip: Latency,
     /// The processors of those two threads. Absent if this process may use only one: then they
@@ -144,9 +149,9 @@ impl Round {
 pub(crate) fn measure<I: Io>(
     dir: &Path,
     duration: Duration,
-    open: impl FnOnce(&Path) -> Result<I, BaselineError>,
+    open: impl Fn(&Path) -> Result<I, BaselineError> + Sync,
 ) -> Result<HardwareBaseline, BaselineError> {
-    let mut disk = DiskBench::new(dir, open)?;
+    let mut disk = DiskBench::new(dir, &open)?;
     let mut trips = RoundTrips::start()?;
     let share = duration / ROUNDS;
     let mut rounds: Vec<Round> = Vec::new();
@@ -165,8 +170,10 @@ pub(crate) fn measure<I: Io>(
     if quiet >= QUIET_ROUNDS_MIN {
         rounds.retain(Round::is_quiet);
     }
+    // Before the fresh blocks: the disk is busy for a while after their file is removed.
+    let shared = shared_disk::measure(dir, duration, &open)?;
     let fresh_bytes_per_s = disk.fresh_bandwidth(duration)?;
-    Ok(HardwareBaseline { fresh_bytes_per_s, ..summarise(&rounds, trips.cpus) })
+    Ok(HardwareBaseline { fresh_bytes_per_s, shared, ..summarise(&rounds, trips.cpus) })
 }
 
 fn summarise(rounds: &[Round], round_trip_cpus: Option<[usize; 2]>) -> HardwareBaseline {
@@ -178,6 +185,7 @@ fn summarise(rounds: &[Round], round_trip_cpus: Option<[usize; 2]>) -> HardwareB
         durable_write: pooled(|round| &round.writes),
         durable_bytes_per_s: rounds.iter().map(|round| round.bytes_per_s).fold(0.0, f64::max),
         fresh_bytes_per_s: 0.0,
+        shared: SharedDisk::default(),
         round_trip: pooled(|round| &round.trips),
         round_trip_cpus,
         background_cpu: background / rounds.len().max(1) as f64,
@@ -215,10 +223,22 @@ mod tests {
         assert!(baseline.durable_write.count > 0 && baseline.durable_write.us_p50 > 5.0);
         assert!(baseline.durable_write.us_p99 >= baseline.durable_write.us_p50);
         assert!(baseline.durable_bytes_per_s > 0.0 && baseline.fresh_bytes_per_s > 0.0);
+        let shared = baseline.shared;
+        assert!(shared.durable_write.us_p50 > 5.0 && shared.durable_bytes_per_s > 0.0);
         assert!(baseline.round_trip.count > 0 && baseline.round_trip.us_p50 > 1.0);
         assert!(baseline.rounds >= QUIET_ROUNDS_MIN && baseline.rounds <= ROUNDS_MAX);
         assert_eq!(baseline.warning().is_some(), baseline.background_cpu > QUIET_SHARE_MAX);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "nothing is left behind");
+    }
+
+    #[test]
+    fn failed_writer_does_not_hold_up_the_others() {
+        let Some(()) = ring_or_skip() else { return };
+        let dir = tempfile::tempdir().unwrap();
+        let first = std::sync::Mutex::new(Some(BaselineError::backend("no ring")));
+        let open = |dir: &Path| first.lock().unwrap().take().map_or_else(|| ring(dir), Err);
+        let error = shared_disk::measure(dir.path(), Duration::ZERO, &open).unwrap_err();
+        assert_eq!(error.to_string(), "no ring");
     }
 
     #[test]

@@ -9,6 +9,9 @@ const BASELINE: BaselineReport = BaselineReport {
     commit_us: 0.0,
     durable_bytes_per_s: 2.2e9,
     fresh_bytes_per_s: 1.9e9,
+    shared_write_us_p50: 210.0,
+    shared_commit_us: 0.0,
+    shared_bytes_per_s: 2.4e9,
 };
 
 fn report() -> Report {
@@ -67,7 +70,8 @@ const GOLDEN: &str = concat!(
     r#""p9999":0.0,"max":0.0,"mean":0.0}},"reads":null,"#,
     r#""batching":{"slots":0,"records_per_slot_mean":0.0,"durable_writes":0,"log_bytes":0},"#,
     r#""floor":{"durable_write_us_p50":130.0,"round_trip_us_p50":35.0,"commit_us":200.0,"#,
-    r#""durable_bytes_per_s":2200000000.0,"fresh_bytes_per_s":1900000000.0},"#,
+    r#""durable_bytes_per_s":2200000000.0,"fresh_bytes_per_s":1900000000.0,"#,
+    r#""shared_write_us_p50":210.0,"shared_commit_us":280.0,"shared_bytes_per_s":2400000000.0},"#,
     r#""resources":{"server_cpu_s":1.5,"server_rss_bytes_max":1,"loadgen_cpu_s":0.5,"#,
     r#""server_cpu_us_per_append":1.5,"loadgen_cpu_us_per_op":0.5},"follow":null,"stages":null,"#,
     r#""pace":null,"agents":null,"interrupted":false}"#,

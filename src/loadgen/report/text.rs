@@ -212,6 +212,14 @@ impl Report {
                 bytes(floor.durable_bytes_per_s),
                 bytes(floor.fresh_bytes_per_s)
             )?;
+            writeln!(
+                out,
+                "          three writers at once: durable write {:.1} us, commit {:.1} us, \
+                 {}/s together",
+                floor.shared_write_us_p50,
+                floor.shared_commit_us,
+                bytes(floor.shared_bytes_per_s)
+            )?;
             // A null server writes nothing.
             let is_null = self.cluster.durability == DURABILITY_NULL;
             if floor.commit_us > 0.0 && self.appends.ok > 0 && !is_null {

@@ -99,10 +99,22 @@ impl<I: Io> DiskBench<I> {
         let mut best = 0.0_f64;
         let share = duration / BANDWIDTH_DEPTHS.len() as u32;
         for depth in BANDWIDTH_DEPTHS {
-            let mut places = (0..FILE_BYTES as u64).step_by(BANDWIDTH_WRITE_BYTES).cycle();
-            best = best.max(self.bandwidth_at(self.file, &mut places, depth, share)?);
+            best = best.max(self.overwrite_bandwidth(depth, share)?);
         }
         Ok(best)
+    }
+
+    /// The same with `depth` writes in flight.
+    ///
+    /// # Errors
+    /// When a write fails or takes too long.
+    pub(super) fn overwrite_bandwidth(
+        &mut self,
+        depth: u64,
+        duration: Duration,
+    ) -> Result<f64, BaselineError> {
+        let mut places = (0..FILE_BYTES as u64).step_by(BANDWIDTH_WRITE_BYTES).cycle();
+        self.bandwidth_at(self.file, &mut places, depth, duration)
     }
 
     /// Bytes a second of durable 1 MiB writes to the blocks of a file that is reserved and has
