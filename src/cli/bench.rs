@@ -2,6 +2,7 @@
 
 mod ramp;
 mod roles;
+mod steal;
 mod sweep;
 mod watch;
 

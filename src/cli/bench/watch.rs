@@ -9,6 +9,7 @@ use std::io::IsTerminal;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::super::stderr::progress_target;
+use super::steal::StealTime;
 use crate::base::GroupId;
 use crate::loadgen::local::{LocalCluster, Usage};
 use crate::loadgen::report::{BatchingReport, count};
@@ -24,6 +25,8 @@ pub(super) struct Counters {
     pub leaders: Option<Vec<NodeStatus>>,
     /// CPU and memory of all nodes together.
     pub usage: Option<Usage>,
+    /// Of the machine that the bench runs on.
+    steal: Option<StealTime>,
 }
 
 impl Counters {
@@ -80,6 +83,11 @@ impl<'a> Watch<'a> {
     /// The run is over: the live line stays as it is.
     pub(super) fn end(&mut self) {
         self.display.end();
+        let steal = |counters: &Option<Counters>| counters.as_ref()?.steal;
+        let ends = steal(&self.before).zip(steal(&self.after));
+        if let Some(warning) = ends.and_then(|(before, after)| before.warning_until(after)) {
+            note!("warning: {warning}");
+        }
     }
 
     fn counters(&self) -> Counters {
@@ -92,7 +100,7 @@ impl<'a> Watch<'a> {
             Some(cluster) => Some(cluster.usage()),
             None => self.usage_elsewhere(),
         };
-        Counters { leaders: leaders.ok(), usage }
+        Counters { leaders: leaders.ok(), usage, steal: StealTime::read() }
     }
 
     /// The members' own word on what they use; none unless all of them answer.
@@ -184,7 +192,8 @@ mod tests {
         status.batching.slots = slots;
         status.batching.records = slots * 40;
         status.batching.durable_writes = slots;
-        Counters { leaders: Some(vec![status]), usage: Some(Usage { cpu_s, rss_bytes_max: 1 }) }
+        let usage = Some(Usage { cpu_s, rss_bytes_max: 1 });
+        Counters { leaders: Some(vec![status]), usage, steal: None }
     }
 
     #[test]
