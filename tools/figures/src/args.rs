@@ -1,12 +1,14 @@
 //! The command line.
 
+use std::num::NonZeroU32;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 /// Measures Loggos over a matrix and beside other systems; keeps tables and plots of it.
 #[derive(Debug, Parser)]
-#[command(name = "figures", after_help = EXAMPLES)]
+#[command(name = "figures", version, after_help = EXAMPLES)]
 pub struct Cli {
     /// What is measured, compared or drawn.
     #[command(subcommand)]
@@ -21,6 +23,7 @@ Examples:
   figures hosts --hosts h1,h2,h3,h4 --load-hosts h5 --sizes 1,3    clusters on your hosts
   figures peers --only etcd                        Loggos, etcd, Loggos, on this host
   figures failover --nodes 3,5,7                   the leader is killed under load
+  figures predict doctor.json --cores 16 --gbit 100    what such hosts would give
   figures compare results/A results/B              what changed, and whether it is noise
   figures plot results/A                           tables and plots anew from the raw JSON
   figures page                                     results/index.html anew from the history
@@ -38,6 +41,11 @@ pub enum Command {
     Peers(PeersArgs),
     /// Kills the leader again and again, and tells how long nothing is acknowledged
     Failover(FailoverArgs),
+    /// Predicts the matrix of a cluster from the report of `loggos doctor --json` on one host
+    Predict(PredictArgs),
+    /// Loads another system; `hosts --peers` runs it on the load host
+    #[command(hide = true)]
+    Drive(DriveArgs),
     /// Prints the ratios B/A of runs that two results have in common, with the noise
     Compare(CompareArgs),
     /// Writes a results directory's tables and plots anew from its raw JSON
@@ -120,6 +128,17 @@ pub struct HostsArgs {
     /// How often the leader of each cluster of 3 nodes or more is killed under load
     #[arg(long, value_name = "N", default_value_t = 3)]
     pub kills: u32,
+    /// Measure again with each of these round trips added between the members, such as
+    /// 1ms,10ms,50ms. Needs netem on the hosts, and root or `sudo` without a password
+    #[arg(long, value_name = "TIME,…", value_delimiter = ',', value_parser = round_trip)]
+    pub rtt: Vec<Duration>,
+    /// Measure these systems too, where all members have them installed
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    pub peers: Vec<PeerName>,
+    /// So many bytes of log are filled with zeros on each node before a run [default: 1 GiB, as an
+    /// idle node does by itself; 0 with --quick]
+    #[arg(long, value_name = "BYTES")]
+    pub preallocate_bytes: Option<u64>,
     /// A port that is free on all hosts, and so are the two after it
     #[arg(long, value_name = "PORT", default_value_t = 7400,
           value_parser = clap::value_parser!(u16).range(1..=65533))]
@@ -148,8 +167,67 @@ pub enum PeerName {
     Etcd,
     /// Apache ZooKeeper, by writes to its nodes
     Zookeeper,
-    /// NATS JetStream, by messages to a replicated stream
+    /// NATS JetStream, by messages to a replicated stream; it answers before it flushes
     Nats,
+    /// The same with `sync_interval: always`
+    NatsSyncAlways,
+}
+
+impl PeerName {
+    /// Its name in flags and results.
+    pub fn name(self) -> String {
+        self.to_possible_value().expect("none is hidden").get_name().to_owned()
+    }
+}
+
+/// One load of another system.
+#[derive(Clone, Debug, Args)]
+pub struct DriveArgs {
+    pub peer: PeerName,
+    /// All its servers, in their order
+    #[arg(long, value_delimiter = ',', required = true)]
+    pub target: Vec<String>,
+    #[arg(long)]
+    pub depth: usize,
+    #[arg(long)]
+    pub record_bytes: usize,
+    #[arg(long)]
+    pub warmup: f64,
+    #[arg(long, value_parser = seconds)]
+    pub duration: f64,
+    /// The file that gets the latencies
+    #[arg(long)]
+    pub histogram: PathBuf,
+}
+
+/// The hosts of which `figures predict` tells.
+#[derive(Clone, Debug, Args)]
+pub struct PredictArgs {
+    /// A file with what `loggos doctor --json` has printed
+    pub doctor: PathBuf,
+    /// Replicas of each group
+    #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "1,3,5,7",
+          alias = "sizes", value_parser = clap::value_parser!(u16).range(1..=15))]
+    pub nodes: Vec<u16>,
+    /// Groups, each with the load of a row
+    #[arg(long, value_name = "N", default_value = "1")]
+    pub groups: NonZeroU32,
+    /// Hosts that the replicas are spread over; 1: all of them and the load share one, as in
+    /// `loggos bench` [default: as many as a group has replicas]
+    #[arg(long, value_name = "N")]
+    pub hosts: Option<NonZeroU32>,
+    /// Processors of each host [default: as reported]
+    #[arg(long, value_name = "N")]
+    pub cores: Option<NonZeroU32>,
+    /// Durable bandwidth of each host's disks in MB/s [default: as reported]
+    #[arg(long, value_name = "MB/S")]
+    pub disk_mb: Option<NonZeroU32>,
+    /// Bandwidth of each host's network in Gbit/s, in each direction
+    #[arg(long, value_name = "GBIT/S", default_value = "10")]
+    pub gbit: NonZeroU32,
+    /// The round trip between two members, such as 0.2ms [default: as reported of loopback]
+    #[arg(long, value_name = "TIME", value_parser = round_trip)]
+    pub rtt: Option<Duration>,
 }
 
 /// Which systems `figures peers` measures.
@@ -223,6 +301,16 @@ fn plain_name(text: &str) -> Result<String, String> {
     }
 }
 
+/// The default election timeout leaves room for no longer ones.
+fn round_trip(text: &str) -> Result<Duration, String> {
+    match text.strip_suffix("ms").map(str::parse::<f64>) {
+        Some(Ok(ms)) if (0.01..=200.0).contains(&ms) => {
+            Ok(Duration::from_micros((ms * 1e3).round() as u64))
+        }
+        _ => Err("a time from 0.01ms to 200ms".to_owned()),
+    }
+}
+
 fn seconds(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(value) if (0.1..=3600.0).contains(&value) => Ok(value),
@@ -252,6 +340,8 @@ mod tests {
         for bad in ["0", "nan", "-1", "x", "99999"] {
             assert!(seconds(bad).is_err(), "{bad}");
         }
+        assert_eq!(round_trip("0.5ms"), Ok(Duration::from_micros(500)));
+        assert!(["10", "0ms", "1s", "nanms"].iter().all(|bad| round_trip(bad).is_err()));
         assert!(plain_name("box-1").is_ok());
         assert!(plain_name("../x").is_err() && plain_name("").is_err());
     }

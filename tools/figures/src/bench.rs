@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::model;
+
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct BenchReport {
     /// The version of what was measured.
@@ -133,6 +135,9 @@ pub struct BaselineReport {
     pub round_trip_us_p50: f64,
     pub commit_us: f64,
     pub durable_bytes_per_s: f64,
+    /// The leader's network. None where all replicas share one machine and its disk.
+    #[serde(default)]
+    pub network_bytes_per_s: Option<f64>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -149,6 +154,9 @@ pub struct ResourcesReport {
     pub server_cpu_us_per_append: Option<f64>,
     #[serde(default)]
     pub loadgen_cpu_us_per_op: Option<f64>,
+    /// What all servers wrote to their disks for each append; of `figures hosts` only.
+    #[serde(default)]
+    pub server_written_bytes_per_append: Option<f64>,
 }
 
 /// The numbers that tables, plots and comparisons are made of.
@@ -166,10 +174,24 @@ pub struct Figures {
     pub client_cpu_us: Option<f64>,
     /// p50 over the price of a lone commit.
     pub over_commit: Option<f64>,
-    /// Payload that all replicas must write, over what the disk can write durably.
+    /// Payload that the replicas on one disk must write, over what it can write durably.
     pub of_bandwidth: Option<f64>,
     pub lost: f64,
+    /// Bytes that all servers wrote to their disks for each append.
+    pub written_bytes: Option<f64>,
+    /// What the model predicts from the baseline; of closed loops only.
+    pub model_per_s: Option<f64>,
+    pub model_p50_us: Option<f64>,
 }
+
+/// What is judged: name, unit, the number, and whether more is better.
+pub type Measure = (&'static str, &'static str, fn(&Figures) -> f64, bool);
+
+pub const MEASURES: [Measure; 3] = [
+    ("throughput", "/s", |f| f.per_s, true),
+    ("p50", "us", |f| f.p50_us, false),
+    ("p99", "us", |f| f.p99_us, false),
+];
 
 impl BenchReport {
     /// Operations in flight on all connections.
@@ -202,7 +224,9 @@ impl BenchReport {
         let tells = cost.loadgen_cpu_us_per_op.is_some();
         let each_us = |cpu_s: Option<f64>| over(cpu_s? * 1e6, ok).filter(|_| !tells);
         let floor = self.floor.as_ref();
-        let replicas = self.cluster.nodes as f64;
+        let has_own_disks = floor.is_some_and(|floor| floor.network_bytes_per_s.is_some());
+        let replicas = if has_own_disks { 1.0 } else { self.cluster.nodes as f64 };
+        let predicted = model::of_run(self);
         Figures {
             per_s: self.appends.per_s,
             mb_per_s: self.appends.bytes_per_s / 1e6,
@@ -215,6 +239,9 @@ impl BenchReport {
             of_bandwidth: floor
                 .and_then(|f| over(self.appends.bytes_per_s * replicas, f.durable_bytes_per_s)),
             lost: (self.appends.failed + self.appends.unknown) as f64,
+            written_bytes: cost.server_written_bytes_per_append,
+            model_per_s: predicted.map(|predicted| predicted.per_s),
+            model_p50_us: predicted.map(|predicted| predicted.latency_us),
         }
     }
 }
@@ -238,6 +265,9 @@ impl Figures {
             of_bandwidth: of(&|f| f.of_bandwidth),
             // What was lost is not smoothed away.
             lost: all.iter().map(|f| f.lost).sum(),
+            written_bytes: of(&|f| f.written_bytes),
+            model_per_s: of(&|f| f.model_per_s),
+            model_p50_us: of(&|f| f.model_p50_us),
         })
     }
 }
@@ -284,6 +314,10 @@ pub mod tests {
         assert_eq!(figures.over_commit, Some(report.appends.latency_us.p50 / floor.commit_us));
         let bandwidth = report.appends.bytes_per_s * 3.0 / floor.durable_bytes_per_s;
         assert_eq!(figures.of_bandwidth, Some(bandwidth));
+        let mut apart = report.clone();
+        apart.floor.as_mut().unwrap().network_bytes_per_s = Some(1e9);
+        let of_own_disk = report.appends.bytes_per_s / floor.durable_bytes_per_s;
+        assert_eq!(apart.figures().of_bandwidth, Some(of_own_disk));
     }
 
     #[test]

@@ -13,6 +13,14 @@ pub enum Error {
     /// A measurement or a system under measurement failed: exit 1.
     #[error("{0}")]
     Failed(String),
+    /// A command on another host failed: exit 1.
+    #[error("{host}: {said} ({script})")]
+    Remote {
+        host: String,
+        /// Its exit status and standard error.
+        said: String,
+        script: String,
+    },
     /// A system call failed: exit 1.
     #[error("{what}: {source}")]
     System {
@@ -46,6 +54,11 @@ impl Error {
             Error::Interrupted => 130,
             _ => 1,
         }
+    }
+
+    /// The command needs other systems' clients, which this build lacks.
+    pub fn without_peers() -> Error {
+        Error::Usage("built without the peers' clients (feature `peers`)".to_owned())
     }
 
     /// For `map_err` on what concerns `path`.

@@ -8,7 +8,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use crate::error::Error;
-use crate::record::{Meta, Run};
+use crate::record::{Meta, Results, Run};
 
 /// Its name in the folder of all results.
 pub const FILE: &str = "history.jsonl";
@@ -36,6 +36,23 @@ struct Line<'a> {
     /// How Loggos used disk and network.
     io: Option<&'a str>,
     lost: f64,
+}
+
+/// Tells the user of a run that was just made, and adds it to the history.
+pub fn announce(results: &Results, meta: &Meta, run: &Run) -> Result<(), Error> {
+    eprintln!("{}", progress(run));
+    append(&results.root, meta, &results.dir, run)
+}
+
+/// A line for a run that is done, and its remarks below it.
+fn progress(run: &Run) -> String {
+    let remarks: String = run.record.remarks.iter().map(|r| format!("\n    {r}")).collect();
+    let f = run.bench.figures();
+    let lost = if f.lost > 0.0 { format!("  {} LOST", f.lost) } else { String::new() };
+    format!(
+        "{:<17} {:<18} {:>9.0}/s {:>7.1} MB/s  p50 {:>9.1} us  p99 {:>9.1} us{lost}{remarks}",
+        run.record.system, run.record.name, f.per_s, f.mb_per_s, f.p50_us, f.p99_us
+    )
 }
 
 /// Adds the line of `run`, which is kept in `dir`, to the history in `root`.

@@ -14,6 +14,7 @@ mod host;
 mod hosts;
 mod markdown;
 mod matrix;
+mod model;
 mod page;
 #[cfg(feature = "peers")]
 mod peers;
@@ -41,10 +42,11 @@ fn run(command: Command) -> Result<(), Error> {
         Command::Matrix(args) => matrix::run(&args, &host::watch_signals()?),
         #[cfg(feature = "peers")]
         Command::Peers(args) => peers::run(&args, &host::watch_signals()?),
+        #[cfg(feature = "peers")]
+        Command::Drive(args) => peers::system::run_drive(&args, &host::watch_signals()?),
         #[cfg(not(feature = "peers"))]
-        Command::Peers(_) => {
-            Err(Error::Usage("built without the peers' clients (feature `peers`)".to_owned()))
-        }
+        Command::Peers(_) | Command::Drive(_) => Err(Error::without_peers()),
+        Command::Predict(args) => model::run(&args),
         Command::Hosts(args) => hosts::run(&args, &host::watch_signals()?),
         Command::Failover(args) => failover::run(&args, &host::watch_signals()?),
         Command::Compare(args) => compare::run(&args),

@@ -19,8 +19,8 @@ pub const BASE_BYTES: usize = 256;
 pub const BASE_DEPTH: usize = 256;
 
 const NODES: [usize; 4] = [1, 3, 5, 7];
-const DEPTHS: [usize; 7] = [1, 4, 16, 64, 256, 1024, 4096];
-const SIZES: [usize; 6] = [64, 256, 1024, 4096, 16384, 65536];
+pub const DEPTHS: [usize; 7] = [1, 4, 16, 64, 256, 1024, 4096];
+pub const SIZES: [usize; 6] = [64, 256, 1024, 4096, 16384, 65536];
 const RATES: [u32; 3] = [50, 80, 95];
 
 const QUICK_NODES: [usize; 2] = [1, 3];
@@ -91,15 +91,20 @@ impl Plan {
         })
     }
 
-    /// How many runs one pass makes.
-    pub fn count(&self) -> usize {
-        let closed = self.nodes.iter().map(|&nodes| self.chosen_closed(nodes).len());
-        let rates = self.nodes.iter().flat_map(|&nodes| self.rates(nodes, 1.0));
-        closed.sum::<usize>() + rates.filter(|settings| self.is_chosen(settings)).count()
+    /// The runs of one pass over one cluster size. The rates are not known yet.
+    pub fn chosen(&self, nodes: usize) -> Vec<Settings> {
+        let rates = self.rates(nodes, 1.0).filter(|settings| self.is_chosen(settings));
+        self.chosen_closed(nodes).into_iter().chain(rates).collect()
+    }
+
+    /// The runs for each distance between the members: a lone append, and the knee.
+    pub fn at_distance(&self) -> impl Iterator<Item = Settings> {
+        let of = |&nodes| [1, BASE_DEPTH].map(|n| self.settings(nodes, BASE_BYTES, Load::Depth(n)));
+        self.nodes.iter().filter(|nodes| **nodes > 1).flat_map(of)
     }
 
     /// Every run that can be chosen.
-    pub fn all(&self) -> impl Iterator<Item = Settings> {
+    fn all(&self) -> impl Iterator<Item = Settings> {
         self.nodes.iter().flat_map(|&n| self.closed(n).chain(self.rates(n, 1.0)))
     }
 
@@ -153,8 +158,11 @@ pub fn run(args: &MatrixArgs, stop: &Stop) -> Result<(), Error> {
         preallocate_bytes: args.sweep.quick.then_some(0),
         stop: stop.clone(),
     };
-    let measure = |settings: &Settings, repeat| runner.run(settings, repeat);
-    let ran = run_all(&plan, args.sweep.repeat, &measure, stop, &results, &meta);
+    let measure = |settings: &Settings, repeat| {
+        let run = runner.run(settings, repeat)?;
+        history::announce(&results, &meta, &run).map(|()| run)
+    };
+    let ran = run_all(&plan, args.sweep.repeat, &measure, stop);
     // What was measured before a failure is worth a report, too.
     let reported = report::regenerate(&results.dir).and_then(|()| page::write(&results.root));
     results.pack()?;
@@ -164,26 +172,18 @@ pub fn run(args: &MatrixArgs, stop: &Stop) -> Result<(), Error> {
     Ok(())
 }
 
-/// Makes the runs of the plan, each by `measure`, and keeps what comes of them.
+/// Makes the runs of the plan, each by `measure`, which keeps what comes of it.
 pub fn run_all(
     plan: &Plan,
     repeats: u32,
     measure: &dyn Fn(&Settings, u32) -> Result<Run, Error>,
     stop: &Stop,
-    results: &Results,
-    meta: &Meta,
 ) -> Result<(), Error> {
     // Known from the first pass on, so that all passes run at the same rates.
     let mut knees: Vec<Option<f64>> = vec![None; plan.nodes.len()];
     for repeat in 1..=repeats {
         for (&nodes, knee) in plan.nodes.iter().zip(&mut knees) {
-            let keep = |settings: &Settings| -> Result<Run, Error> {
-                stop.check()?;
-                let run = measure(settings, repeat)?;
-                history::append(&results.root, meta, &results.dir, &run)?;
-                eprintln!("{}", progress(&run));
-                Ok(run)
-            };
+            let keep = |settings: &Settings| stop.check().and_then(|()| measure(settings, repeat));
             for settings in plan.chosen_closed(nodes) {
                 let run = keep(&settings)?;
                 if is_knee(&settings) {
@@ -197,17 +197,6 @@ pub fn run_all(
         }
     }
     Ok(())
-}
-
-/// A line for a run that is done, and its remarks below it.
-pub fn progress(run: &Run) -> String {
-    let remarks: String = run.record.remarks.iter().map(|r| format!("\n    {r}")).collect();
-    let f = run.bench.figures();
-    let lost = if f.lost > 0.0 { format!("  {} LOST", f.lost) } else { String::new() };
-    format!(
-        "{:<17} {:<18} {:>9.0}/s {:>7.1} MB/s  p50 {:>9.1} us  p99 {:>9.1} us{lost}{remarks}",
-        run.record.system, run.record.name, f.per_s, f.mb_per_s, f.p50_us, f.p99_us
-    )
 }
 
 fn command_line(args: &MatrixArgs) -> String {

@@ -196,7 +196,7 @@ fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Error> {
     std::fs::write(path, text).map_err(Error::at(path))
 }
 
-fn read_json<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<T, Error> {
+pub fn read_json<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<T, Error> {
     let text = std::fs::read_to_string(path).map_err(Error::at(path))?;
     serde_json::from_str(&text).map_err(|why| Error::content(path, why))
 }

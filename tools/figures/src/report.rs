@@ -8,6 +8,7 @@ use crate::error::Error;
 use crate::hosts;
 use crate::markdown::{Table, count, maybe, percent, short, size};
 use crate::matrix::{BASE_BYTES, BASE_DEPTH};
+use crate::model;
 use crate::plots::{Chart, Series, Style, curve, read_histogram};
 use crate::record::{Group, Kind, LOGGOS, Meta, Run, groups, read_meta, read_runs};
 
@@ -20,7 +21,7 @@ pub fn regenerate(dir: &Path) -> Result<(), Error> {
         #[cfg(feature = "peers")]
         Kind::Peers => crate::peers::report::peers(&meta, &runs),
         #[cfg(not(feature = "peers"))]
-        Kind::Peers => return Err(Error::Usage("built without the feature `peers`".to_owned())),
+        Kind::Peers => return Err(Error::without_peers()),
     };
     let path = dir.join("README.md");
     std::fs::write(&path, text).map_err(Error::at(&path))
@@ -29,6 +30,8 @@ pub fn regenerate(dir: &Path) -> Result<(), Error> {
 const ONE_MACHINE: &str =
     "All replicas and the load generator share this one machine and its one disk.";
 const OWN_HOSTS: &str = "Each replica has a host of its own.";
+const SHARED_HOSTS: &str =
+    "**These hosts run on one kernel: they share its processors and its disk.**";
 
 /// What is said of every result on one machine: where, when, of what, and that it is durable.
 pub fn preamble(title: &str, meta: &Meta, runs: &[Run]) -> String {
@@ -92,24 +95,30 @@ fn matrix(dir: &Path, meta: &Meta, runs: &[Run]) -> Result<String, Error> {
     let mut text = preamble(TITLE, meta, runs);
     text.push_str(EXPLANATION);
     sweeps(dir, runs, &mut text)?;
-    Ok(text)
+    Ok(text + &remarks(runs))
 }
 
 fn on_hosts(dir: &Path, meta: &Meta, runs: &[Run]) -> Result<String, Error> {
-    let groups: Vec<Group<'_>> = groups(runs).into_values().collect();
-    let mut text = introduction(TITLE, OWN_HOSTS, meta, runs);
-    if let Some(fleet) = &meta.fleet {
-        text.push_str(&hosts::report::sizes(fleet, &groups));
-        text.push_str(&hosts::report::hosts(fleet));
-    }
-    sweeps(dir, runs, &mut text)?;
-    Ok(text)
+    let fleet = meta.fleet.clone().unwrap_or_default();
+    let (far, near): (Vec<Run>, Vec<Run>) =
+        runs.iter().cloned().partition(|run| hosts::added_for(run).is_some());
+    let ours: Vec<Run> = near.iter().filter(|run| run.record.system == LOGGOS).cloned().collect();
+    let place = if fleet.is_one_machine { SHARED_HOSTS } else { OWN_HOSTS };
+    let mut text = introduction(TITLE, place, meta, runs);
+    text.push_str(&hosts::report::sizes(&fleet, &groups(&ours).into_values().collect::<Vec<_>>()));
+    text.push_str(&hosts::report::distances(&far));
+    text.push_str(&hosts::report::peers(&near));
+    text.push_str(&hosts::report::hosts(&fleet));
+    text.push_str("\n## Depths and record sizes\n");
+    sweeps(dir, &ours, &mut text)?;
+    Ok(text + &remarks(runs))
 }
 
 /// The tables and plots of each cluster size, and those over all.
 fn sweeps(dir: &Path, runs: &[Run], text: &mut String) -> Result<(), Error> {
     let groups: Vec<Group<'_>> = groups(runs).into_values().collect();
     let sizes: BTreeSet<usize> = runs.iter().map(|run| run.bench.cluster.nodes).collect();
+    text.push_str(model::EXPLANATION);
     let general = [
         ("size-throughput", by_size(&groups, &sizes, "payload, MB/s", &|g| Some(g.mb_per_s))),
         ("size-appends", by_size(&groups, &sizes, "appends/s", &|g| Some(g.per_s))),
@@ -131,7 +140,6 @@ fn sweeps(dir: &Path, runs: &[Run], text: &mut String) -> Result<(), Error> {
         picture(dir, &format!("n{nodes}-latency"), latency_by_load(&mine, nodes), text)?;
         picture(dir, &format!("n{nodes}-percentiles"), percentiles(&mine, nodes)?, text)?;
     }
-    text.push_str(&remarks(runs));
     Ok(())
 }
 
@@ -186,8 +194,10 @@ fn sections(groups: &[Group<'_>], text: &mut String) {
         let header = [
             label,
             "appends/s",
+            "model",
             "MB/s",
             "p50 us",
+            "model",
             "p99 us",
             "p99.9 us",
             "cpu us",
@@ -209,8 +219,10 @@ fn sections(groups: &[Group<'_>], text: &mut String) {
             table.row([
                 what,
                 count(f.per_s),
+                maybe(f.model_per_s),
                 short(f.mb_per_s),
                 short(f.p50_us),
+                maybe(f.model_p50_us),
                 short(f.p99_us),
                 short(f.p999_us),
                 maybe(f.cpu_us),

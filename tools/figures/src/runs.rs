@@ -67,6 +67,13 @@ impl Settings {
         }
     }
 
+    pub fn connections(&self) -> usize {
+        match self.load {
+            Load::Depth(depth) => connections(depth),
+            Load::Rate { .. } => connections(OPEN_LOOP_INFLIGHT),
+        }
+    }
+
     /// The arguments after `loggos`, without the files, for an embedded cluster.
     fn arguments(&self) -> Vec<String> {
         let mut arguments = self.load_arguments();
@@ -85,14 +92,10 @@ impl Settings {
             arguments.push(value);
         };
         flag("record-bytes", self.record_bytes.to_string());
+        flag("connections", self.connections().to_string());
         match self.load {
-            Load::Depth(depth) => {
-                let connections = connections(depth);
-                flag("connections", connections.to_string());
-                flag("inflight", (depth / connections).to_string());
-            }
+            Load::Depth(depth) => flag("inflight", (depth / self.connections()).to_string()),
             Load::Rate { per_s, .. } => {
-                flag("connections", "4".to_owned());
                 flag("inflight", OPEN_LOOP_INFLIGHT.to_string());
                 flag("rate", format!("{per_s:.0}"));
             }

@@ -1,6 +1,9 @@
 //! `figures hosts` as it is typed, on hosts that are network namespaces of this one, each with an
 //! `sshd`. Needs root, iproute2 and openssh-server; without them it says so and is passed over,
 //! unless `FIGURES_HOSTS_REQUIRED` is set.
+//!
+//! With `FIGURES_HOSTS_WHOLE` there is a cluster of five too, and so are the other systems that are
+//! installed.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -8,9 +11,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
-const HOSTS: usize = 3;
 /// The longest that a host may take to clean up by itself when nobody reaches it any more.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+fn is_whole() -> bool {
+    std::env::var_os("FIGURES_HOSTS_WHOLE").is_some()
+}
 
 fn run(program: &str, arguments: &[&str]) -> Output {
     let output = Command::new(program).args(arguments).output();
@@ -32,8 +38,9 @@ struct Network {
 }
 
 impl Network {
-    fn new() -> Network {
-        let number = std::process::id() % 10_000;
+    /// So many hosts, for the test of that number.
+    fn new(count: usize, test: u32) -> Network {
+        let number = std::process::id() % 5_000 * 2 + test;
         let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target");
         fs::create_dir_all(&target).unwrap();
         let folder = tempfile::tempdir_in(target.canonicalize().unwrap()).unwrap();
@@ -54,13 +61,17 @@ impl Network {
             "User root\nIdentityFile {key}\nStrictHostKeyChecking no\nLogLevel ERROR\n\
              UserKnownHostsFile /dev/null\n"
         );
-        let server = path("sshd_config");
+        let (server, commands) = (path("sshd_config"), path("commands"));
+        // Another home: root's own start-up files may take longer than the commands.
         let settings = format!(
             "HostKey {host_key}\nAuthorizedKeysFile {key}.pub\nPidFile none\nStrictModes no\n\
-             UsePAM no\nPermitRootLogin yes\nMaxSessions 50\n"
+             UsePAM no\nPermitRootLogin yes\nMaxSessions 50\nSetEnv HOME={commands}\n\
+             ForceCommand printf %s \"$SSH_ORIGINAL_COMMAND\" >{commands}/$$; \
+             exec sh -c \"$SSH_ORIGINAL_COMMAND\"\n"
         );
+        fs::create_dir(commands).unwrap();
         fs::write(&server, settings).unwrap();
-        for host in 1..=HOSTS {
+        for host in 1..=count {
             let (name, address) = (network.name(host), format!("{subnet}.{host}"));
             must("ip", &["netns", "add", &name]);
             let peer = ["type", "veth", "peer", "name", "eth0", "netns", &name];
@@ -94,20 +105,44 @@ impl Network {
         fs::read_dir(self.path("remote")).unwrap().count()
     }
 
-    fn figures(&self, more: &[&str]) -> Command {
+    /// The one folder of results.
+    fn results(&self) -> PathBuf {
+        let all = fs::read_dir(self.path("results")).unwrap().map(|entry| entry.unwrap().path());
+        let folders: Vec<PathBuf> = all.filter(|path| path.is_dir()).collect();
+        let [dir] = &folders[..] else { panic!("one run, one folder: {folders:?}") };
+        dir.clone()
+    }
+
+    /// `--dry-run` names every command that a host was given.
+    fn assert_rehearsed(&self, flags: &[&str]) {
+        let printed = self.figures(flags).arg("--dry-run").stdout(Stdio::piped()).output().unwrap();
+        let text = String::from_utf8(printed.stdout).unwrap();
+        let files: Vec<_> = fs::read_dir(self.path("commands")).unwrap().collect();
+        assert!(!files.is_empty());
+        for file in files {
+            let command = fs::read_to_string(file.unwrap().path()).unwrap();
+            let quoted = match command.strip_prefix("sh -c ") {
+                Some(session) => session.to_owned(),
+                // The first line enters the session's folder.
+                None => command.split_once('\n').unwrap().1.replace('\'', "'\\''"),
+            };
+            assert!(text.contains(&quoted), "--dry-run does not name {command}");
+        }
+    }
+
+    fn figures(&self, flags: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_figures"));
-        command.args(["hosts", "--hosts", "h1,h2,h3", "--sizes", "1,3", "--quick"]);
-        command.args(["--only", "n1-b256-d1,n3-b256-d256", "--kills", "1"]);
+        command.args(["hosts", "--quick"]);
         command.arg("--ssh-config").arg(self.path("ssh_config"));
         command.arg("--remote-data").arg(self.path("remote"));
-        command.arg("--out").arg(self.path("results")).args(more);
+        command.arg("--out").arg(self.path("results")).args(flags);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         command
     }
 
     /// Starts the tool, does something once it has said `word`, and waits for its end.
-    fn disturb(&self, more: &[&str], word: &str, act: impl FnOnce(u32)) -> (ExitStatus, String) {
-        let mut child = self.figures(more).spawn().unwrap();
+    fn disturb(&self, flags: &[&str], word: &str, act: impl FnOnce(u32)) -> (ExitStatus, String) {
+        let mut child = self.figures(flags).spawn().unwrap();
         let (mut said, mut act) = (String::new(), Some(act));
         for line in BufReader::new(child.stderr.take().unwrap()).lines() {
             let line = line.unwrap();
@@ -132,7 +167,7 @@ impl Drop for Network {
             let ended = server.kill().and_then(|()| server.wait());
             ended.expect("the server is this process's own");
         }
-        for host in 1..=HOSTS {
+        for host in 1..=self.servers.len() {
             run("ip", &["netns", "del", &self.name(host)]);
         }
         run("ip", &["link", "del", &self.name(0)]);
@@ -146,7 +181,23 @@ fn is_possible() -> bool {
     let is_possible = is_root && has_server && has_namespaces;
     let is_required = std::env::var_os("FIGURES_HOSTS_REQUIRED").is_some();
     assert!(is_possible || !is_required, "this needs root, openssh-server and iproute2");
+    if !is_possible {
+        eprintln!("passed over: this needs root, openssh-server and iproute2");
+    }
     is_possible
+}
+
+/// How many hosts the test needs, and its flags. A member makes a part of the load.
+fn hosts_and_flags() -> (usize, Vec<&'static str>) {
+    let short = "--hosts h1,h2,h3 --load-hosts h4,h3 --sizes 1,3 --only n1-b256-d1,n3-b256-d256";
+    let whole = "--hosts h1,h2,h3,h4,h5 --load-hosts h6,h5 --sizes 1,3,5 \
+                 --only n1-b256-d1,n3-b256-d256,n5-b256-d256";
+    let (count, flags) = if is_whole() { (6, whole) } else { (4, short) };
+    let mut flags: Vec<&str> = flags.split(' ').chain(["--kills", "1"]).collect();
+    if is_whole() && cfg!(feature = "peers") {
+        flags.extend(["--peers", "etcd,zookeeper,nats,nats-sync-always"]);
+    }
+    (count, flags)
 }
 
 /// A host is lost in the middle, the user interrupts the next try, and the third one finishes what
@@ -154,13 +205,14 @@ fn is_possible() -> bool {
 #[test]
 fn lost_host_and_interruption_leave_nothing_behind() {
     if !is_possible() {
-        return eprintln!("passed over: this needs root, openssh-server and iproute2");
+        return;
     }
-    let network = Network::new();
+    let (count, flags) = hosts_and_flags();
+    let network = Network::new(count, 0);
     // The first run is of one node; the others need the host that is lost.
-    let (status, said) = network.disturb(&[], "n1-b256-d1 ", |_| network.set_link(2, "down"));
+    let (status, said) = network.disturb(&flags, "n1-b256-d1 ", |_| network.set_link(2, "down"));
     assert_eq!(status.code(), Some(1), "{said}");
-    assert!(said.contains("h2") && said.contains("--resume"), "{said}");
+    assert!(["h2", "--ssh-config", "--resume"].iter().all(|part| said.contains(part)), "{said}");
     let since = Instant::now();
     while network.left() > 0 {
         assert!(since.elapsed() < SILENCE_MAX, "the lost host cleans up by itself");
@@ -168,12 +220,9 @@ fn lost_host_and_interruption_leave_nothing_behind() {
     }
     network.set_link(2, "up");
 
-    let results = fs::read_dir(network.path("results")).unwrap();
-    let folders: Vec<PathBuf> =
-        results.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()).collect();
-    let [dir] = &folders[..] else { panic!("one run, one folder: {folders:?}") };
+    let dir = network.results();
     let first = fs::read(dir.join("raw/loggos-n1-b256-d1-r1.json")).unwrap();
-    let resume = ["--resume", dir.to_str().unwrap()];
+    let resume = [&flags[..], &["--resume", dir.to_str().unwrap()]].concat();
     let interrupt = |process: u32| _ = must("kill", &["-INT", &process.to_string()]);
     let (status, said) = network.disturb(&resume, "h3: connecting", interrupt);
     assert_eq!((status.code(), network.left()), (Some(130), 0), "{said}");
@@ -182,7 +231,47 @@ fn lost_host_and_interruption_leave_nothing_behind() {
     assert_eq!((status.code(), network.left()), (Some(0), 0), "{said}");
     assert_eq!(fs::read(dir.join("raw/loggos-n1-b256-d1-r1.json")).unwrap(), first, "made once");
     let text = fs::read_to_string(dir.join("README.md")).unwrap();
-    for row in ["| 1  ", "| 3  ", "| h3  "] {
+    for row in ["| 1  ", "| 3  ", "| h3  ", "| load1 "] {
         assert!(text.lines().any(|line| line.starts_with(row)), "{row} is missing from\n{text}");
     }
+    assert!(text.contains("run on one kernel"), "{text}");
+    let history = fs::read_to_string(network.path("results/history.jsonl")).unwrap();
+    assert_eq!(history.matches(r#""loggos","what":"n1-b256-d1""#).count(), 1, "{history}");
+    network.assert_rehearsed(&flags);
+}
+
+/// With netem an append takes the added round trip once; without it `--rtt` is refused. Either way
+/// the devices are as before, and one with rules of its own is left alone.
+#[test]
+fn distance_is_added_or_refused_and_taken_away() {
+    if !is_possible() {
+        return;
+    }
+    let network = Network::new(3, 1);
+    let tc = |host, words: &str| {
+        let name = network.name(host);
+        run("tc", &["-n", &name, "qdisc"].into_iter().chain(words.split(' ')).collect::<Vec<_>>())
+    };
+    let flags = "--hosts h1,h2 --load-hosts h3 --sizes 2 --only n2-b256-d1 --rtt 100ms";
+    let flags: Vec<&str> = flags.split(' ').collect();
+    let expect = |word: &str, code: i32| {
+        let rules = || [1, 2].map(|host| tc(host, "show").stdout);
+        let before = rules();
+        let (status, said) = network.disturb(&flags, word, |_| ());
+        assert_eq!((status.code(), network.left(), rules()), (Some(code), 0, before), "{said}");
+    };
+    assert!(tc(1, "add dev eth0 root pfifo").status.success());
+    expect("h1 does not permit --rtt", 2);
+    assert!(tc(1, "del dev eth0 root").status.success());
+
+    if tc(3, "add dev lo root netem").status.success() {
+        expect("n2-b256-d1-rtt100ms", 0);
+        let run = fs::read(network.results().join("raw/loggos-n2-b256-d1-rtt100ms-r1.json"));
+        let run: serde_json::Value = serde_json::from_slice(&run.unwrap()).unwrap();
+        let p50_us = run["report"]["appends"]["latency_us"]["p50"].as_f64().unwrap();
+        assert!((100e3..150e3).contains(&p50_us), "{p50_us}");
+    } else {
+        expect("h1 does not permit --rtt", 2);
+    }
+    network.assert_rehearsed(&flags);
 }

@@ -1,14 +1,14 @@
 //! What the hosts can do at best: their disks, by `loggos doctor`, and the way between each two of
 //! them, by a load on a null server, which answers everything at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::remote::Remote;
-use crate::bench::BaselineReport;
+use super::remote::{Remote, background_script, foreground_script, loggos_script};
+use crate::bench::{BaselineReport, HostReport};
 use crate::error::Error;
 
 const DOCTOR_TIMEOUT: Duration = Duration::from_secs(60);
@@ -70,13 +70,41 @@ pub struct Link {
     pub bytes_per_s: f64,
 }
 
-/// Measures a host's disk.
-pub fn examine(host: &Remote, name: &str) -> Result<HostFacts, Error> {
-    let printed = host.loggos(&["doctor", "--json", "--data", "."], DOCTOR_TIMEOUT)?;
-    let doctor: Value = serde_json::from_str(&printed).map_err(|why| {
+/// Prints the id that the kernel drew at its start, and what the doctor finds.
+pub fn examine_script() -> String {
+    let doctor = foreground_script(&loggos_script(&["doctor", "--json", "--data", "."]));
+    format!("echo \"$(cat /proc/sys/kernel/random/boot_id)\"; {doctor}")
+}
+
+/// Measures a host's disk. Also returns an id that containers on one machine have in common.
+pub fn examine(host: &Remote, name: &str) -> Result<(HostFacts, String), Error> {
+    let printed = host.run(&examine_script(), DOCTOR_TIMEOUT)?;
+    let (boot_id, doctor) = printed.split_once('\n').unwrap_or_default();
+    let doctor: Value = serde_json::from_str(doctor).map_err(|why| {
         Error::Failed(format!("{}: loggos doctor printed no JSON: {why}", host.destination))
     })?;
-    Ok(HostFacts::new(name, &doctor))
+    Ok((HostFacts::new(name, &doctor), if boot_id.is_empty() { name } else { boot_id }.to_owned()))
+}
+
+/// Starts a server that answers everything at once.
+pub fn null_script(address: &str) -> String {
+    background_script("null", &loggos_script(&["bench", "null", "--listen", address]))
+}
+
+/// The loads of that server: for the round trip, and for the bandwidth.
+pub fn link_scripts(address: &str) -> [String; 2] {
+    [("1", "1", "64"), ("4", "16", "65536")].map(|(connections, inflight, bytes)| {
+        let arguments = [
+            ["bench", "--json"],
+            ["--connections", connections],
+            ["--inflight", inflight],
+            ["--record-bytes", bytes],
+            ["--duration", LINK_S],
+            ["--warmup", "0.1"],
+            ["--target", address],
+        ];
+        loggos_script(arguments.as_flattened())
+    })
 }
 
 /// Measures the way from each of the others to `to`, which listens on `port`.
@@ -86,26 +114,16 @@ pub fn measure_links<'a>(
     port: u16,
 ) -> Result<Vec<Link>, Error> {
     let address = super::at(&to.address, port);
-    let serve = ["bench", "null", "--listen", &address].map(str::to_owned);
-    to.start("null", &serve)?;
+    to.run(&null_script(&address), LINK_TIMEOUT)?;
+    let [single, many] = link_scripts(&address);
     let measured = others.map(|(name, from)| {
-        let load = |connections: &str, inflight: &str, bytes: &str| -> Result<Value, Error> {
-            let flags = [
-                ["--connections", connections],
-                ["--inflight", inflight],
-                ["--record-bytes", bytes],
-                ["--duration", LINK_S],
-                ["--warmup", "0.1"],
-                ["--target", &address],
-            ];
-            let arguments: Vec<&str> =
-                ["bench", "--json"].into_iter().chain(flags.into_iter().flatten()).collect();
-            let printed = from.loggos(&arguments, LINK_TIMEOUT)?;
+        let load = |script: &str| -> Result<Value, Error> {
+            let printed = from.run(script, LINK_TIMEOUT)?;
             serde_json::from_str(&printed).map_err(|why| {
                 Error::Failed(format!("{}: no report of {address}: {why}", from.destination))
             })
         };
-        let (single, many) = (load("1", "1", "64")?, load("4", "16", "65536")?);
+        let (single, many) = (load(&single)?, load(&many)?);
         Ok(Link {
             from: name.to_owned(),
             to: to_name.to_owned(),
@@ -123,6 +141,9 @@ pub fn measure_links<'a>(
 pub struct Fleet {
     pub hosts: Vec<HostFacts>,
     pub links: Vec<Link>,
+    /// All hosts run on one kernel, as containers do.
+    #[serde(default)]
+    pub is_one_machine: bool,
     /// By cluster size: for how long no append was acknowledged after each kill of a leader, in
     /// milliseconds.
     #[serde(default)]
@@ -130,6 +151,34 @@ pub struct Fleet {
 }
 
 impl Fleet {
+    /// The same with a round trip added between each two of these members.
+    pub fn further_apart(&self, members: &[String], added: Duration) -> Fleet {
+        let mut fleet = self.clone();
+        for link in &mut fleet.links {
+            if members.contains(&link.from) && members.contains(&link.to) {
+                link.round_trip_us_p50 += added.as_micros() as f64;
+            }
+        }
+        fleet
+    }
+
+    /// The first `nodes` hosts as one: each word that they have, and the least of each number.
+    pub fn host_report(&self, nodes: usize) -> HostReport {
+        let members = || self.hosts.iter().take(nodes);
+        let words = |of: fn(&HostFacts) -> &str| {
+            Vec::from_iter(members().map(of).collect::<BTreeSet<_>>()).join(" and ")
+        };
+        HostReport {
+            kernel: words(|host| &host.kernel),
+            cpus: members().map(|host| host.cpus as usize).min().unwrap_or_default(),
+            cpu_model: words(|host| &host.cpu_model),
+            memory_bytes: members().map(|host| host.memory_bytes).min().unwrap_or_default(),
+            filesystem: Some(words(|host| &host.filesystem)),
+            disk: Some(words(|host| &host.disk)),
+            io: Some(words(|host| &host.io)),
+        }
+    }
+
     /// The way between two hosts, whichever direction was measured.
     fn round_trip_us(&self, a: &str, b: &str) -> f64 {
         let between =
@@ -155,11 +204,14 @@ impl Fleet {
         // Its own acceptance costs the leader no way.
         let to_quorum = if quorum > 1 { nth(ways, quorum - 2) } else { 0.0 };
         let to_leader = self.round_trip_us(client, leader);
+        let of_leader = self.links.iter().filter(|link| link.from == leader || link.to == leader);
+        let network = of_leader.map(|link| link.bytes_per_s).reduce(f64::max);
         BaselineReport {
             durable_write_us_p50: write,
             round_trip_us_p50: to_quorum,
             commit_us: write + to_quorum + to_leader,
             durable_bytes_per_s: -rate,
+            network_bytes_per_s: network.filter(|_| !self.is_one_machine),
         }
     }
 }
@@ -190,12 +242,14 @@ mod tests {
                 link("h3", "h2", 5.0),
                 link("load1", "h1", 20.0),
             ],
-            failover_ms: BTreeMap::new(),
+            ..Fleet::default()
         };
         let members = ["h1", "h2", "h3"].map(str::to_owned);
         let floor = fleet.floor(&members, "h1", "load1");
         assert_eq!((floor.durable_write_us_p50, floor.durable_bytes_per_s), (70.0, 5e8));
         assert_eq!((floor.round_trip_us_p50, floor.commit_us), (100.0, 190.0));
+        let far = fleet.further_apart(&members, Duration::from_millis(1));
+        assert_eq!(far.floor(&members, "h1", "load1").commit_us, 1190.0, "the load is as near");
         let alone = fleet.floor(&members[..1], "h1", "load1");
         assert_eq!((alone.round_trip_us_p50, alone.commit_us), (0.0, 70.0));
     }

@@ -5,27 +5,32 @@
 //! has a cluster of its own, as with `figures matrix`. Nothing stays on the hosts (`remote.rs`).
 
 mod cluster;
+mod distance;
 mod floor;
+#[cfg(feature = "peers")]
+mod peers;
+mod rehearsal;
 mod remote;
 pub mod report;
+mod session;
 
-pub use floor::Fleet;
+pub use distance::added_for;
+pub use floor::{Fleet, HostFacts};
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Instant;
 
 use crate::args::HostsArgs;
-use crate::bench::BaselineReport;
 use crate::error::Error;
 use crate::host::{self, MEASURED_S_MIN, Stop};
 use crate::matrix::{Plan, run_all, sweep_flags};
 use crate::page;
-use crate::record::{Kind, LOGGOS, Meta, Results, Run, RunRecord, read_meta, read_runs};
+use crate::record::{Kind, Meta, Results, read_meta, read_runs};
 use crate::report as tables;
-use crate::runs::{Settings, quoted, remarks};
-use cluster::Deployment;
+use crate::runs::{Load, Settings, quoted};
 use remote::{Remote, Ssh};
+use session::{Progress, Session};
 
 /// Cluster sizes that are compared, as far as there are hosts.
 const SIZES: [usize; 4] = [1, 3, 5, 7];
@@ -33,7 +38,7 @@ const SIZES: [usize; 4] = [1, 3, 5, 7];
 const PREALLOCATE_BYTES: u64 = 1 << 30;
 
 /// An address with its port.
-fn at(address: &str, port: u16) -> String {
+pub fn at(address: &str, port: u16) -> String {
     if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") }
 }
 
@@ -41,17 +46,20 @@ fn at(address: &str, port: u16) -> String {
 #[derive(Clone, Debug, PartialEq)]
 struct Named {
     destination: String,
-    address: Option<String>,
+    /// Where the other hosts reach it.
+    address: String,
 }
 
+/// Finds the address of a destination of `ssh`.
+type LookUp<'a> = &'a dyn Fn(&str) -> Result<String, Error>;
+
 impl Named {
-    fn new(text: &str) -> Named {
-        match text.split_once('=') {
-            Some((destination, address)) => {
-                Named { destination: destination.to_owned(), address: Some(address.to_owned()) }
-            }
-            None => Named { destination: text.to_owned(), address: None },
-        }
+    fn new(text: &str, look_up: LookUp<'_>) -> Result<Named, Error> {
+        let (destination, address) = match text.split_once('=') {
+            Some((destination, address)) => (destination, address.to_owned()),
+            None => (text, look_up(text)?),
+        };
+        Ok(Named { destination: destination.to_owned(), address })
     }
 }
 
@@ -64,9 +72,11 @@ struct Cast {
 }
 
 impl Cast {
-    fn new(args: &HostsArgs) -> Result<Cast, Error> {
-        let members: Vec<Named> = args.hosts.iter().map(|host| Named::new(host)).collect();
-        let load: Vec<Named> = args.load_hosts.iter().map(|host| Named::new(host)).collect();
+    fn new(args: &HostsArgs, look_up: LookUp<'_>) -> Result<Cast, Error> {
+        let named = |hosts: &[String]| -> Result<Vec<Named>, Error> {
+            hosts.iter().map(|host| Named::new(host, look_up)).collect()
+        };
+        let (members, load) = (named(&args.hosts)?, named(&args.load_hosts)?);
         let load = if load.is_empty() { members[members.len() - 1..].to_vec() } else { load };
         let sizes: Vec<usize> = match &args.sweep.nodes[..] {
             [] => SIZES.into_iter().filter(|size| *size <= members.len()).collect(),
@@ -88,282 +98,184 @@ impl Cast {
         all.extend(others.cloned());
         all
     }
+
+    /// The indexes of the load hosts in [`Cast::all`].
+    fn loaders(&self) -> Vec<usize> {
+        let all = self.all();
+        self.load.iter().filter_map(|load| all.iter().position(|host| host == load)).collect()
+    }
+
+    /// The hosts' neutral names in the results, in the order of [`Cast::all`].
+    fn names(&self) -> Vec<String> {
+        let members = (1..=self.members.len()).map(|number| format!("h{number}"));
+        let others = self.all().len() - self.members.len();
+        members.chain((1..=others).map(|number| format!("load{number}"))).collect()
+    }
 }
 
 /// Measures the clusters and writes the report.
 pub fn run(args: &HostsArgs, stop: &Stop) -> Result<(), Error> {
-    let cast = Cast::new(args)?;
-    let mut sweep = args.sweep.clone();
-    sweep.nodes.clone_from(&cast.sizes);
-    let plan = Plan::new(&sweep)?;
-    let preallocate_bytes = if sweep.quick { 0 } else { PREALLOCATE_BYTES };
-    if args.dry_run {
-        print!("{}", rehearse(args, &cast, &plan, preallocate_bytes));
-        return Ok(());
+    if !cfg!(feature = "peers") && !args.peers.is_empty() {
+        return Err(Error::without_peers());
     }
-    let binary = host::loggos(&args.output)?;
-    let smoke = sweep.quick || plan.duration_s < MEASURED_S_MIN;
-    let (results, known) = open_results(args, smoke)?;
     // The sockets' paths must be short.
     let sockets = tempfile::Builder::new().prefix("figures").tempdir();
     let sockets = sockets.map_err(Error::system("making a folder for ssh"))?;
     let ssh = Ssh { config: args.ssh_config.clone(), sockets: sockets.path().to_owned() };
-    let mut meta = Meta::of_now(Kind::Hosts, command_line(args), &args.output.host_name, smoke);
-    let names = names(&cast);
-    let hosts = connect(&ssh, &cast, args, &host::repository().join(&binary), stop)?;
-    let fleet = survey(&hosts, &names, args.port, known.as_ref(), stop)?;
-    meta.fleet = Some(fleet.clone());
-    results.write_meta(&meta)?;
+    let cast = Cast::new(args, &|destination| ssh.address_of(destination))?;
+    let mut sweep = args.sweep.clone();
+    sweep.nodes.clone_from(&cast.sizes);
+    let plan = Plan::new(&sweep)?;
+    let preallocate_bytes =
+        args.preallocate_bytes.unwrap_or(if sweep.quick { 0 } else { PREALLOCATE_BYTES });
+    if args.dry_run {
+        print!("{}", rehearsal::rehearse(args, &cast, &plan, preallocate_bytes));
+        return Ok(());
+    }
+    let smoke = sweep.quick || plan.duration_s < MEASURED_S_MIN;
+    let mut meta = begin(args, &cast, smoke)?;
+    let hosts = connect(&ssh, &cast, args, stop)?;
+    let fleet = meta.fleet.take().map_or_else(|| survey(&hosts, &cast.names(), args.port), Ok)?;
+    let results = open_results(args, smoke)?;
+    let done = read_runs(&results.dir).unwrap_or_default();
     let session = Session {
         cast: &cast,
+        plan: &plan,
         hosts: &hosts,
-        names: &names,
         port: args.port,
         preallocate_bytes,
+        meta: RefCell::new(meta),
         fleet: RefCell::new(fleet),
         results: &results,
-        done: if known.is_some() {
-            read_runs(&results.dir).unwrap_or_default()
-        } else {
-            Vec::new()
-        },
-        runs: plan.count() * sweep.repeat as usize,
-        progress: RefCell::new((Instant::now(), 0)),
+        progress: Progress::new(count_runs(args, &plan).saturating_sub(done.len())),
+        done,
     };
+    session.write_meta()?;
+    let ran = measure_all(&session, args, stop);
+    session.write_meta()?;
+    finish(args, &results, ran)
+}
+
+fn measure_all(session: &Session<'_>, args: &HostsArgs, stop: &Stop) -> Result<(), Error> {
+    let command = command_line(args);
+    if command != session.meta.borrow().command {
+        session.note(format!("resumed as `{command}`"));
+    }
+    if args.load_hosts.is_empty() {
+        session.note("the last of the hosts made the load, too".to_owned());
+    }
     let measure = |settings: &Settings, repeat| session.measure(settings, repeat);
-    let ran = run_all(&plan, sweep.repeat, &measure, stop, &results, &meta)
-        .and_then(|()| session.kill_leaders(&cast.sizes, args.kills, stop));
-    meta.fleet = Some(session.fleet.take());
-    results.write_meta(&meta)?;
-    // What was measured before a failure is worth a report, too.
+    run_all(session.plan, args.sweep.repeat, &measure, stop)?;
+    session.kill_leaders(args.kills)?;
+    session.measure_distances(&args.rtt)?;
+    #[cfg(feature = "peers")]
+    peers::measure(session, &args.peers, args.sweep.repeat)?;
+    Ok(())
+}
+
+fn count_runs(args: &HostsArgs, plan: &Plan) -> usize {
+    let systems = |settings: Settings| match settings.load {
+        Load::Depth(_) => 1 + args.peers.len(),
+        Load::Rate { .. } => 1,
+    };
+    let pass: usize = plan.nodes.iter().flat_map(|&nodes| plan.chosen(nodes)).map(systems).sum();
+    pass * args.sweep.repeat as usize + plan.at_distance().count() * args.rtt.len()
+}
+
+/// Writes the report: what was measured before a failure is worth one, too.
+fn finish(args: &HostsArgs, results: &Results, ran: Result<(), Error>) -> Result<(), Error> {
     let reported = match read_runs(&results.dir) {
         Ok(_) => tables::regenerate(&results.dir).and_then(|()| page::write(&results.root)),
         Err(_) => Ok(()),
     };
     results.pack()?;
-    let dir = host::from_repository(&results.dir);
     if ran.is_err() {
-        eprintln!("go on with: {} --resume {}", command_line(args), dir.display());
+        // As it was typed: the command in the report leaves out ports and paths.
+        let mut words: Vec<String> = std::env::args().skip(1).map(|word| quoted(&word)).collect();
+        if args.resume.is_none() {
+            words.push(format!("--resume {}", quoted(&results.dir.to_string_lossy())));
+        }
+        eprintln!("go on with: figures {}", words.join(" "));
     }
-    ran?;
-    reported?;
-    println!("{}", dir.join("README.md").display());
+    ran.and(reported)?;
+    println!("{}", host::from_repository(&results.dir).join("README.md").display());
     Ok(())
 }
 
-/// New results, or those to go on with and what is known of their hosts.
-fn open_results(args: &HostsArgs, smoke: bool) -> Result<(Results, Option<Fleet>), Error> {
+/// What is known before the first run: with `--resume`, the hosts too.
+fn begin(args: &HostsArgs, cast: &Cast, smoke: bool) -> Result<Meta, Error> {
+    let command = command_line(args);
     let Some(dir) = &args.resume else {
-        let root = host::results_root(&args.output, smoke);
-        return Ok((Results::create(&root, &args.output.host_name, "hosts")?, None));
+        return Ok(Meta::of_now(Kind::Hosts, command, &args.output.host_name, smoke));
     };
-    let fleet = read_meta(dir)?
-        .fleet
-        .ok_or_else(|| Error::Usage(format!("{} is not of `figures hosts`", dir.display())))?;
-    let root = dir.parent().unwrap_or(Path::new(".")).to_owned();
-    Ok((Results { dir: dir.clone(), root }, Some(fleet)))
+    let meta = read_meta(dir)?;
+    let known = meta.fleet.iter().flat_map(|fleet| &fleet.hosts).map(|host| &host.name);
+    if known.ne(&cast.names()) {
+        let dir = dir.display();
+        return Err(Error::Usage(format!("{dir} is not of `figures hosts` with as many hosts")));
+    }
+    Ok(Meta { smoke: smoke || meta.smoke, ..meta })
 }
 
-/// The hosts' neutral names in the results, by place in [`Cast::all`].
-fn names(cast: &Cast) -> Vec<String> {
-    let members = (1..=cast.members.len()).map(|number| format!("h{number}"));
-    let others = cast.all().len() - cast.members.len();
-    members.chain((1..=others).map(|number| format!("load{number}"))).collect()
+/// New results, or those to go on with.
+fn open_results(args: &HostsArgs, smoke: bool) -> Result<Results, Error> {
+    let Some(dir) = &args.resume else {
+        let root = host::results_root(&args.output, smoke);
+        return Results::create(&root, &args.output.host_name, "hosts");
+    };
+    let root = dir.parent().unwrap_or(Path::new(".")).to_owned();
+    Ok(Results { dir: dir.clone(), root })
 }
 
 /// A session on each host, with the binary there.
-fn connect(
-    ssh: &Ssh,
-    cast: &Cast,
-    args: &HostsArgs,
-    binary: &Path,
-    stop: &Stop,
-) -> Result<Vec<Remote>, Error> {
+fn connect(ssh: &Ssh, cast: &Cast, args: &HostsArgs, stop: &Stop) -> Result<Vec<Remote>, Error> {
+    let binary = host::repository().join(host::loggos(&args.output)?);
     let mut hosts = Vec::new();
     for Named { destination, address } in cast.all() {
         stop.check()?;
-        let address = match address {
-            Some(address) => address,
-            None => ssh.address_of(&destination)?,
-        };
         eprintln!("{destination}: connecting …");
         let host = Remote::connect(ssh, &destination, &address, &args.remote_data, stop)?;
-        host.copy_binary(binary)?;
+        host.copy_program(&binary, remote::BINARY)?;
         hosts.push(host);
+    }
+    if let Some(&added) = args.rtt.first() {
+        // A host that does not permit it is refused now, not after an hour.
+        distance::with_distance(&hosts[..cast.members.len()], added, || Ok(()))?;
     }
     Ok(hosts)
 }
 
 /// What the hosts are and have, and how far they are from each other.
-fn survey(
-    hosts: &[Remote],
-    names: &[String],
-    port: u16,
-    known: Option<&Fleet>,
-    stop: &Stop,
-) -> Result<Fleet, Error> {
-    if let Some(known) = known {
-        return Ok(known.clone());
-    }
-    let mut fleet = Fleet::default();
+fn survey(hosts: &[Remote], names: &[String], port: u16) -> Result<Fleet, Error> {
+    let (mut fleet, mut kernels) = (Fleet::default(), BTreeSet::new());
     let named = || names.iter().map(String::as_str).zip(hosts);
     for (place, (name, host)) in named().enumerate() {
-        stop.check()?;
         eprintln!("{name} ({}): measuring the disk, and the way to it …", host.destination);
-        fleet.hosts.push(floor::examine(host, name)?);
+        let (facts, kernel) = floor::examine(host, name)?;
+        fleet.hosts.push(facts);
+        kernels.insert(kernel);
         let others = named().skip(place + 1);
         fleet.links.extend(floor::measure_links((name, host), others, port)?);
     }
-    Ok(fleet)
-}
-
-/// Runs on connected hosts.
-struct Session<'a> {
-    cast: &'a Cast,
-    hosts: &'a [Remote],
-    names: &'a [String],
-    port: u16,
-    preallocate_bytes: u64,
-    fleet: RefCell<Fleet>,
-    results: &'a Results,
-    /// Made before, by an invocation that was interrupted.
-    done: Vec<Run>,
-    /// How many there will be.
-    runs: usize,
-    /// Since when, and how many are done.
-    progress: RefCell<(Instant, usize)>,
-}
-
-impl Session<'_> {
-    /// The places of the load hosts among all.
-    fn loaders(&self) -> std::ops::Range<usize> {
-        let first = self.cast.all().iter().position(|host| *host == self.cast.load[0]);
-        let first = first.expect("every load host is a host");
-        first..first + self.cast.load.len()
-    }
-
-    fn deploy(&self, nodes: usize) -> Result<Deployment<'_>, Error> {
-        let (members, loaders) = (&self.hosts[..nodes], &self.hosts[self.loaders()]);
-        Deployment::start(members, loaders, self.port, self.preallocate_bytes)
-    }
-
-    /// Makes one run, unless it was made before.
-    fn measure(&self, settings: &Settings, repeat: u32) -> Result<Run, Error> {
-        let is_same =
-            |run: &&Run| run.record.name == settings.name() && run.record.repeat == repeat;
-        if let Some(run) = self.done.iter().find(is_same) {
-            self.runs_done(0);
-            return Ok(run.clone());
-        }
-        let started = host::now();
-        let cluster = self.deploy(settings.nodes)?;
-        let leader = &self.names[cluster.leader()?];
-        let loaded = cluster.load(settings)?;
-        drop(cluster);
-        let mut report = loaded.report;
-        let (members, client) = (&self.names[..settings.nodes], &self.names[self.loaders().start]);
-        let floor: BaselineReport = self.fleet.borrow().floor(members, leader, client);
-        report["floor"] = serde_json::to_value(floor).unwrap_or_default();
-        let raw = self.results.raw();
-        let histogram = format!("{LOGGOS}-{}-r{repeat}.hlog", settings.name());
-        let path = raw.join(&histogram);
-        std::fs::write(&path, loaded.histogram).map_err(Error::at(&path))?;
-        let words: Vec<String> =
-            settings.load_arguments().iter().map(|word| quoted(word)).collect();
-        let record = RunRecord {
-            system: LOGGOS.to_owned(),
-            name: settings.name(),
-            repeat,
-            started,
-            command: format!("loggos {}", words.join(" ")),
-            histogram: Some(histogram),
-            remarks: remarks(&loaded.said),
-            report,
-        };
-        record.write(&raw)?;
-        self.runs_done(1);
-        Run::new(record, &raw)
-    }
-
-    /// Tells the time left, by the runs that were made so far.
-    fn runs_done(&self, made: usize) {
-        let (since, done) = &mut *self.progress.borrow_mut();
-        *done += 1;
-        let left = self.runs.saturating_sub(*done);
-        if made > 0 && left > 0 {
-            let seconds = since.elapsed().as_secs_f64() / *done as f64 * left as f64;
-            eprintln!(
-                "{done} of {} runs; about {:.0} min left",
-                self.runs,
-                (seconds / 60.0).ceil()
-            );
-        }
-    }
-
-    /// Kills the leader of a cluster of each size, as often as was asked for.
-    fn kill_leaders(&self, sizes: &[usize], kills: u32, stop: &Stop) -> Result<(), Error> {
-        let wanted = sizes.iter().filter(|size| **size >= 3 && kills > 0);
-        for &nodes in wanted {
-            if self.fleet.borrow().failover_ms.contains_key(&nodes) {
-                continue;
-            }
-            let cluster = self.deploy(nodes)?;
-            let mut gaps = Vec::new();
-            for number in 1..=kills {
-                stop.check()?;
-                let gap = cluster.kill_leader()?;
-                eprintln!("{nodes} nodes, leader killed, {number} of {kills}: {gap:.0} ms");
-                gaps.push(gap);
-            }
-            self.fleet.borrow_mut().failover_ms.insert(nodes, gaps);
-        }
-        Ok(())
-    }
+    Ok(Fleet { is_one_machine: kernels.len() == 1, ..fleet })
 }
 
 fn command_line(args: &HostsArgs) -> String {
     let mut line = format!("figures hosts --host-name {}", args.output.host_name);
-    line.push_str(&format!(" --hosts {}", args.hosts.join(",")));
-    if !args.load_hosts.is_empty() {
-        line.push_str(&format!(" --load-hosts {}", args.load_hosts.join(",")));
+    let lists = [
+        ("hosts", args.hosts.clone()),
+        ("load-hosts", args.load_hosts.clone()),
+        ("preallocate-bytes", args.preallocate_bytes.iter().map(u64::to_string).collect()),
+        ("rtt", args.rtt.iter().copied().map(distance::label).collect()),
+        ("peers", args.peers.iter().map(|peer| peer.name()).collect()),
+    ];
+    for (flag, values) in lists.iter().filter(|(_, values)| !values.is_empty()) {
+        line.push_str(&format!(" --{flag} {}", values.join(",")));
     }
     line.push_str(&sweep_flags(&args.sweep));
     line.push_str(&format!(" --kills {}", args.kills));
     line.push_str(&host::path_flags(&args.output));
     line
-}
-
-/// Every command that would run on a host, in order.
-fn rehearse(args: &HostsArgs, cast: &Cast, plan: &Plan, preallocate_bytes: u64) -> String {
-    let address = |host: &Named| {
-        let name = host.destination.rsplit('@').next().unwrap_or_default();
-        at(host.address.as_deref().unwrap_or(name), args.port)
-    };
-    let mut text = String::new();
-    let mut say = |host: &Named, command: &str| {
-        text.push_str(&format!("ssh {} {}\n", host.destination, quoted(command)));
-    };
-    for host in &cast.all() {
-        say(host, &remote::session_script(&args.remote_data));
-        say(host, &format!("cat >{0} && chmod 755 {0}", remote::BINARY));
-        say(host, &format!("{} doctor --json --data .", remote::BINARY));
-        let listen = ["bench", "null", "--listen", &address(host)].map(str::to_owned);
-        say(host, &remote::start_script("null", &listen));
-    }
-    for settings in plan.all() {
-        let members = &cast.members[..settings.nodes];
-        let addresses: Vec<String> = members.iter().map(address).collect();
-        for (id, host) in (1..).zip(members) {
-            let format = cluster::format_arguments(id, &addresses, preallocate_bytes);
-            say(host, &format!("{} {}", remote::BINARY, format.join(" ")));
-            say(host, &remote::start_script("node", &cluster::serve_arguments()));
-        }
-        let targets = addresses.join(",");
-        say(&cast.load[0], &format!("{} init --target {targets}", remote::BINARY));
-        let load = settings.load_arguments().join(" ");
-        say(&cast.load[0], &format!("{} {load} --target {targets}", remote::BINARY));
-    }
-    text
 }
 
 #[cfg(test)]
@@ -381,26 +293,34 @@ mod tests {
         args
     }
 
-    #[test]
-    fn the_first_hosts_are_the_members() {
-        let cast = Cast::new(&args("--hosts a@h1=10.0.0.1,h2,h3,h4 --load-hosts h5,h6")).unwrap();
-        assert_eq!(cast.sizes, [1, 3]);
-        assert_eq!(cast.members[0], Named::new("a@h1=10.0.0.1"));
-        assert_eq!(names(&cast), ["h1", "h2", "h3", "h4", "load1", "load2"]);
-        let cast = Cast::new(&args("--hosts h1,h2,h3 --sizes 2,3")).unwrap();
-        assert_eq!((cast.load[0].destination.as_str(), cast.all().len()), ("h3", 3));
-        assert!(Cast::new(&args("--hosts h1,h2 --sizes 3")).is_err());
+    fn cast_of(flags: &str) -> Result<Cast, Error> {
+        Cast::new(&args(flags), &|destination| Ok(destination.to_owned()))
     }
 
     #[test]
-    fn a_rehearsal_names_every_command() {
-        let args = args("--hosts u@h1,h2,h3 --sizes 3 --only n3-b256-d64 --dry-run");
-        let cast = Cast::new(&args).unwrap();
-        let plan = Plan::new(&args.sweep).unwrap();
-        let text = rehearse(&args, &cast, &plan, 0);
-        for part in ["ssh u@h1 ", "format --data=node", "--members 1=h1:7400,2=h2:7400", "init"] {
+    fn the_first_hosts_are_the_members() {
+        let cast = cast_of("--hosts a@h1=10.0.0.1,h2,h3,h4 --load-hosts h5,h6").unwrap();
+        assert_eq!(cast.sizes, [1, 3]);
+        assert_eq!(cast.members[0].address, "10.0.0.1");
+        assert_eq!(cast.names(), ["h1", "h2", "h3", "h4", "load1", "load2"]);
+        let cast = cast_of("--hosts h1,h2,h3 --sizes 2,3").unwrap();
+        assert_eq!((cast.load[0].destination.as_str(), cast.all().len()), ("h3", 3));
+        assert!(cast_of("--hosts h1,h2 --sizes 3").is_err());
+    }
+
+    #[test]
+    fn load_hosts_may_be_members_or_not() {
+        assert_eq!(cast_of("--hosts h1,h2,h3 --load-hosts h4,h1").unwrap().loaders(), [3, 0]);
+    }
+
+    #[test]
+    fn a_rehearsal_has_the_chosen_runs_only() {
+        let flags = "--hosts u@h1=h1,h2,h3 --sizes 3 --only n3-b256-d64 --kills 0";
+        let (args, cast) = (args(flags), cast_of(flags).unwrap());
+        let text = rehearsal::rehearse(&args, &cast, &Plan::new(&args.sweep).unwrap(), 0);
+        for part in ["ssh u@h1 ", "# n3-b256-d64", "--members 1=h1:7400,2=h2:7400"] {
             assert!(text.contains(part), "{part} is missing from\n{text}");
         }
-        assert_eq!(text.matches("--inflight 16").count(), 1, "{text}");
+        assert_eq!(text.matches("loggos init").count(), 1, "{text}");
     }
 }

@@ -22,6 +22,8 @@ use crate::runs::quoted;
 
 /// The name of the binary in the folder.
 pub const BINARY: &str = "./loggos";
+/// A file in the folder with the commands that take back what was changed outside it.
+pub const UNDO: &str = "undo";
 /// Between two signs of life.
 const SIGN_PAUSE: Duration = Duration::from_secs(5);
 /// The host cleans up by itself after this long without one.
@@ -31,7 +33,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const CLEAN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What a session runs: makes the folder in `parent`, names it, and removes it in the end, with the
-/// processes whose numbers stand there in files.
+/// processes whose numbers stand there in files, after it has run [`UNDO`].
 pub fn session_script(parent: &str) -> String {
     let parent = quoted(parent);
     format!(
@@ -42,13 +44,15 @@ clean() {{
     for file in \"$dir\"/*.pid; do
         if [ -e \"$file\" ]; then {}; fi
     done
+    (cd \"$dir\" && {})
     rm -rf \"$dir\"
 }}
 trap clean EXIT
 trap 'exit 1' HUP INT TERM PIPE
 echo \"$dir\"
 while [ -n \"$(timeout {SILENCE_S} head -c 1)\" ]; do :; done",
-        stop_script("\"$file\"")
+        stop_script("\"$file\""),
+        undo_script()
     )
 }
 
@@ -62,11 +66,36 @@ fn stop_script(file: &str) -> String {
     )
 }
 
-/// Starts `loggos` with these arguments in the background, as `name`.
-pub fn start_script(name: &str, arguments: &[String]) -> String {
-    let arguments: Vec<String> = arguments.iter().map(|word| quoted(word)).collect();
-    let arguments = arguments.join(" ");
-    format!("nohup {BINARY} {arguments} >{name}.log 2>&1 </dev/null & echo $! >{name}.pid")
+/// Takes back what was changed outside the folder.
+pub fn undo_script() -> String {
+    format!("if [ -e {UNDO} ]; then sh {UNDO} && rm {UNDO}; fi")
+}
+
+/// Runs `loggos` with these arguments.
+pub fn loggos_script(arguments: &[impl AsRef<str>]) -> String {
+    let words: Vec<String> = arguments.iter().map(|word| quoted(word.as_ref())).collect();
+    format!("{BINARY} {}", words.join(" "))
+}
+
+/// Starts a command in the background, as `name`; it ends with the session at the latest.
+pub fn background_script(name: &str, command: &str) -> String {
+    format!("nohup {command} >{name}.log 2>&1 </dev/null & echo $! >{name}.pid")
+}
+
+/// Runs a long command so that the session can end it: `ssh` does not when it is interrupted.
+pub fn foreground_script(command: &str) -> String {
+    format!("{command} & echo $! >running.pid; wait $!; code=$?; rm -f running.pid; (exit $code)")
+}
+
+/// Ends what runs as `name`, if it does.
+pub fn end_script(name: &str) -> String {
+    let file = format!("{name}.pid");
+    format!("if [ -e {file} ]; then {}; fi", stop_script(&file))
+}
+
+/// Writes its input to a program, and tries that.
+pub fn copy_script(name: &str) -> String {
+    format!("cat >{name} && chmod 755 {name} && {name} --version")
 }
 
 /// How hosts are reached.
@@ -165,29 +194,15 @@ impl Remote {
         self.run_with(script, Stdio::null(), at_most)
     }
 
-    /// The same for a `loggos` with these arguments.
-    pub fn loggos(&self, arguments: &[&str], at_most: Duration) -> Result<String, Error> {
-        let words: Vec<String> = arguments.iter().map(|word| quoted(word)).collect();
-        self.run(&format!("{BINARY} {}", words.join(" ")), at_most)
-    }
-
-    /// Copies a file into the folder, as the binary.
-    pub fn copy_binary(&self, path: &Path) -> Result<(), Error> {
+    /// Copies a program into the folder.
+    pub fn copy_program(&self, path: &Path, name: &str) -> Result<(), Error> {
         let file = File::open(path).map_err(Error::at(path))?;
-        let script = format!("cat >{BINARY} && chmod 755 {BINARY} && {BINARY} --version");
-        self.run_with(&script, file.into(), Duration::from_secs(300)).map(|_| ())
-    }
-
-    /// Starts `loggos` in the background, as `name`; it ends with the session at the latest.
-    pub fn start(&self, name: &str, arguments: &[String]) -> Result<(), Error> {
-        self.run(&start_script(name, arguments), CONNECT_TIMEOUT).map(|_| ())
+        self.run_with(&copy_script(name), file.into(), Duration::from_secs(300)).map(|_| ())
     }
 
     /// Ends what runs as `name`, if it does.
     pub fn end(&self, name: &str) -> Result<(), Error> {
-        let file = format!("{name}.pid");
-        let script = format!("if [ -e {file} ]; then {}; fi", stop_script(&file));
-        self.run(&script, CLEAN_TIMEOUT).map(|_| ())
+        self.run(&end_script(name), CLEAN_TIMEOUT).map(|_| ())
     }
 
     fn run_with(&self, script: &str, stdin: Stdio, at_most: Duration) -> Result<String, Error> {
@@ -224,8 +239,8 @@ impl Remote {
             return Ok(printed);
         }
         self.stop.check()?;
-        let said = said.trim();
-        Err(Error::Failed(format!("{}: {status}: {said} ({script})", self.destination)))
+        let said = format!("{status}: {}", said.trim());
+        Err(Error::Remote { host: self.destination.clone(), said, script: script.to_owned() })
     }
 }
 
@@ -300,7 +315,8 @@ mod tests {
             .unwrap();
         let folder = PathBuf::from(first_line(&mut session).unwrap());
         assert!(folder.starts_with(parent.path()) && folder.is_dir());
-        let started = start_script("it", &["60".to_owned()]).replace(BINARY, "sleep");
+        let started = background_script("it", "sleep 60");
+        std::fs::write(folder.join(UNDO), "touch ../undone").unwrap();
         let status = Command::new("sh").args(["-c", &started]).current_dir(&folder).status();
         assert!(status.unwrap().success());
         let pid = std::fs::read_to_string(folder.join("it.pid")).unwrap();
@@ -309,5 +325,6 @@ mod tests {
         drop(session.stdin.take());
         assert!(session.wait().unwrap().success());
         assert!(!folder.exists() && !process.exists());
+        assert!(parent.path().join("undone").exists());
     }
 }

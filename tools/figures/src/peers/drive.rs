@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use crate::bench::{LatencyReport, OperationsReport};
 use crate::error::Error;
 use crate::host::Stop;
+use crate::matrix::{BASE_BYTES, BASE_DEPTH};
 
 /// Keys (nodes, subjects) that operations go to in turn: few enough to stay in memory.
 pub const KEYS: usize = 1024;
@@ -27,6 +28,8 @@ const LATENCY_NS_MAX: u64 = 600 * 1_000_000_000;
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
 /// How long answers may come in after the measured phase; then they are unknown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// A fresh cluster is loaded for at most so long before anything is measured.
+const HEAT_MAX: Duration = Duration::from_secs(10);
 /// Between two looks at the user's wish to stop.
 const STOP_PAUSE: Duration = Duration::from_millis(100);
 
@@ -45,6 +48,18 @@ pub struct Load {
     pub record_bytes: usize,
     pub warmup: Duration,
     pub duration: Duration,
+}
+
+impl Load {
+    pub fn new(depth: usize, record_bytes: usize, warmup_s: f64, duration_s: f64) -> Load {
+        let [warmup, duration] = [warmup_s, duration_s].map(Duration::from_secs_f64);
+        Load { depth, record_bytes, warmup, duration }
+    }
+
+    /// What a fresh cluster gets before runs of this duration: a JVM compiles its code meanwhile.
+    pub fn heat(duration: Duration) -> Load {
+        Load::new(BASE_DEPTH, BASE_BYTES, 0.0, duration.min(HEAT_MAX).as_secs_f64())
+    }
 }
 
 /// CPU time up to now, in seconds.
@@ -66,6 +81,15 @@ pub struct Measured {
     pub began: SystemTime,
     /// The first error met.
     pub first_error: Option<String>,
+    /// Operations that were sent, those of the warm-up included.
+    pub sent: usize,
+}
+
+impl Measured {
+    /// What a reader must know of this run.
+    pub fn remarks(&self) -> Vec<String> {
+        self.first_error.iter().map(|error| format!("the first error met: {error}")).collect()
+    }
 }
 
 /// What the tasks of one connection have counted.
@@ -128,7 +152,7 @@ pub async fn drive<T: Target>(
     if panicked > 0 {
         return Err(Error::Failed(format!("{panicked} tasks of the load generator panicked")));
     }
-    sum_up(&tallies, unknown, load, usage, began)
+    sum_up(&tallies, key.load(Ordering::Relaxed), unknown, load, usage, began)
 }
 
 async fn one_in_flight<T: Target>(
@@ -177,6 +201,7 @@ async fn wait_for(when: Instant, stop: &Stop) -> Result<(), Error> {
 
 fn sum_up(
     tallies: &[Arc<Mutex<Tally>>],
+    sent: usize,
     unknown: u64,
     load: &Load,
     usage: Usage,
@@ -204,7 +229,7 @@ fn sum_up(
     let bytes_per_s = per_s * load.record_bytes as f64;
     let ok = all.len();
     let operations = OperationsReport { ok, failed, unknown, per_s, bytes_per_s, latency_us };
-    Ok(Measured { operations, histogram: all, usage, began, first_error })
+    Ok(Measured { operations, histogram: all, usage, began, first_error, sent })
 }
 
 /// Bytes that do not compress, always the same (xorshift64).

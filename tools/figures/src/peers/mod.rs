@@ -4,89 +4,40 @@
 //! the two Loggos runs around a peer show what the machine's mood was worth. All write to the same
 //! disk; all are three nodes on loopback; all connections go to the leader.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
 use crate::args::{PeerName, PeersArgs};
-use crate::bench::{BenchReport, ClusterReport, OperationsReport, ResourcesReport, WorkloadReport};
+use crate::bench::BenchReport;
 use crate::error::Error;
 use crate::history;
 use crate::host::{self, MEASURED_S_MIN, Stop};
-use crate::matrix::progress;
 use crate::page;
 use crate::plots::write_histogram;
-use crate::process::cpu_s;
 use crate::record::{Kind, Meta, Results, Run, RunRecord, closed_name};
-use crate::runs::{Load as LoggosLoad, Runner, Settings, connections};
+use crate::runs::{Load as LoggosLoad, Runner, Settings};
 
-mod drive;
+pub mod drive;
 mod etcd;
 mod nats;
 mod process;
 pub mod report;
+pub mod system;
 mod zookeeper;
 
-use drive::{Load, Target, Usage, drive};
-use process::{Service, cpu_s_of};
+use drive::{Load, Measured};
+use process::{Service, free_ports};
+use system::{Installed, Server};
 
 /// Members of every cluster.
 const NODES: usize = 3;
 /// Depth and record size of each run, in the order in which they are made.
 const SHAPES: [(usize, usize); 4] = [(256, 256), (4096, 256), (256, 16384), (1, 256)];
-/// A fresh cluster is loaded for at most so long before anything is measured: a JVM compiles its
-/// code meanwhile.
-const HEAT_MAX: Duration = Duration::from_secs(10);
-
-/// What a reader must know of a system.
-#[derive(Clone, Debug)]
-struct About {
-    /// Its name in results.
-    system: String,
-    version: String,
-    /// What an acknowledgement means, in a word or two for the tables.
-    durability: String,
-    /// The settings, those of durability first.
-    settings: String,
-}
-
-/// A system that is not installed.
-#[derive(Clone, Copy, Debug)]
-struct Missing {
-    what: &'static str,
-    /// The Debian package that has it.
-    package: &'static str,
-}
-
-/// What a system is started in.
-#[derive(Clone, Debug)]
-struct Context {
-    /// Its own, for data and logs.
-    folder: PathBuf,
-    stop: Stop,
-}
-
-/// A running cluster of another system; dropping it ends its processes.
-trait Peer: Sized {
-    type Client: Target;
-    /// Starts it and waits until it serves.
-    async fn start(context: &Context) -> Result<Self, Error>;
-    fn about(&self) -> &About;
-    fn services(&self) -> &[Service];
-    /// So many connections, each of its own, to the leader.
-    async fn connect(&self, connections: usize) -> Result<Vec<Self::Client>, Error>;
-}
-
-/// What is measured, one after the other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Variant {
-    Etcd,
-    ZooKeeper,
-    Nats,
-    NatsSyncAlways,
-}
 
 /// Everything that a peer's measurement needs.
 struct Session<'a> {
@@ -104,7 +55,7 @@ pub fn run(args: &PeersArgs, stop: &Stop) -> Result<(), Error> {
     // Declared before everything that runs in it, so that it is removed last.
     let data = host::data_folder(&args.output)?;
     let mut notes = Vec::new();
-    let (variants, missing) = choose(args, data.path(), &mut notes);
+    let systems = choose(args, data.path(), &mut notes)?;
     let ahead = match args.preallocate_bytes {
         Some(bytes) => format!("{bytes} bytes"),
         None => {
@@ -115,7 +66,7 @@ pub fn run(args: &PeersArgs, stop: &Stop) -> Result<(), Error> {
         "each node of Loggos began with {ahead} of log filled with zeros ahead; the others have no \
          such setting, and began as always"
     ));
-    if variants.is_empty() {
+    if systems.is_empty() {
         return Err(Error::Usage("nothing to measure; see above for what to install".to_owned()));
     }
     let smoke = args.duration < MEASURED_S_MIN;
@@ -135,83 +86,79 @@ pub fn run(args: &PeersArgs, stop: &Stop) -> Result<(), Error> {
     };
     let warmup = Duration::from_secs_f64(warmup);
     let mut session = Session { args, stop, results, meta, data: data.path(), warmup };
-    let measured = session.measure_all(&variants, &runner);
+    let measured = session.measure_all(&systems, &runner);
     // What was measured before a failure is worth a report, too.
     let reported = session.report();
     session.results.pack()?;
     measured?;
     reported?;
-    if missing {
+    if systems.len() < args.only.len() {
         Err(Error::Failed("a peer named by --only is not installed".to_owned()))
     } else {
         Ok(())
     }
 }
 
-/// What can be measured here, with a note for what cannot; and whether --only named such a one.
-fn choose(args: &PeersArgs, data: &Path, notes: &mut Vec<String>) -> (Vec<Variant>, bool) {
-    let mut variants = Vec::new();
-    let mut missing_named = false;
-    let candidates = [
-        (PeerName::Etcd, Variant::Etcd, etcd::available()),
-        (PeerName::Zookeeper, Variant::ZooKeeper, zookeeper::available()),
-        (PeerName::Nats, Variant::Nats, nats::available()),
-    ];
-    for (name, variant, available) in candidates {
-        if !args.only.is_empty() && !args.only.contains(&name) {
-            continue;
-        }
-        match available {
-            Ok(()) => variants.push(variant),
-            Err(Missing { what, package }) => {
-                let install = format!("apt-get install -y --no-install-recommends {package}");
-                eprintln!("skipping {what}, which is not installed: {install}");
-                notes.push(format!("{what} was not installed (Debian package {package})"));
-                missing_named |= !args.only.is_empty();
+/// What can be measured here, with a note for what cannot.
+fn choose(args: &PeersArgs, data: &Path, notes: &mut Vec<String>) -> Result<Vec<Installed>, Error> {
+    let wanted = if args.only.is_empty() { PeerName::value_variants() } else { &args.only };
+    let mut systems = Vec::new();
+    for &peer in wanted {
+        let probed = shell(&peer.probe_script()).current_dir(data).output();
+        let printed = probed.map_err(Error::system("running sh"))?.stdout;
+        match Installed::new(peer, &String::from_utf8_lossy(&printed)) {
+            Ok(system) => systems.push(system),
+            Err(why) => {
+                eprintln!("{why}");
+                notes.push(why);
             }
         }
     }
-    if variants.contains(&Variant::Nats) {
-        match nats::can_sync_always(data) {
-            Ok(()) => variants.push(Variant::NatsSyncAlways),
-            Err(version) => {
-                let note = format!(
-                    "NATS cannot be measured with `sync_interval: always`: the installed server \
-                     ({version}) does not know it, so only its default is here, which \
-                     acknowledges before a flush"
-                );
-                eprintln!("{note}");
-                notes.push(note);
-            }
-        }
-    }
-    (variants, missing_named)
+    Ok(systems)
+}
+
+fn shell(script: &str) -> Command {
+    let mut command = Command::new("sh");
+    command.args(["-c", script]);
+    command
+}
+
+fn runtime() -> Result<Runtime, Error> {
+    Runtime::new().map_err(Error::system("the runtime of the clients"))
+}
+
+/// Starts a cluster in `folder`. Returns its processes, and the addresses for clients.
+fn start(peer: PeerName, folder: &Path) -> Result<(Vec<Service>, Vec<String>), Error> {
+    let ports = free_ports(3 * NODES)?;
+    let server = |ports: &[u16; 3]| Server { host: "127.0.0.1".to_owned(), ports: *ports };
+    let servers: Vec<Server> = ports.as_chunks().0.iter().map(server).collect();
+    let services = (0..NODES).map(|index| {
+        let name = format!("{}-{}", peer.name(), index + 1);
+        let own = host::from_repository(&folder.join(&name)).display().to_string();
+        let log = folder.join(format!("{name}.log"));
+        Service::start(&name, &shell(&peer.serve_script(&own, index, &servers)), &log)
+    });
+    Ok((services.collect::<Result<_, _>>()?, servers.iter().map(Server::for_clients).collect()))
 }
 
 impl Session<'_> {
-    fn measure_all(&mut self, variants: &[Variant], runner: &Runner) -> Result<(), Error> {
+    fn measure_all(&mut self, systems: &[Installed], runner: &Runner) -> Result<(), Error> {
         self.results.write_meta(&self.meta)?;
         // Services are started on this thread and die with it: see process.rs.
-        let runtime = Runtime::new().map_err(Error::system("the runtime of the clients"))?;
+        let runtime = runtime()?;
         let host = self.loggos(runner, 1)?;
         let mut failed = Vec::new();
-        for (index, &variant) in variants.iter().enumerate() {
-            let turn = u32::try_from(index + 1).unwrap_or(u32::MAX);
-            let measured = runtime.block_on(async {
-                match variant {
-                    Variant::Etcd => self.peer::<etcd::Etcd>(turn, &host).await,
-                    Variant::ZooKeeper => self.peer::<zookeeper::ZooKeeper>(turn, &host).await,
-                    Variant::Nats => self.peer::<nats::Nats>(turn, &host).await,
-                    Variant::NatsSyncAlways => self.peer::<nats::NatsSyncAlways>(turn, &host).await,
-                }
-            });
+        for (turn, system) in (1..).zip(systems) {
+            let name = system.peer.name();
+            self.note(system.note())?;
+            let measured = runtime.block_on(self.peer(system, turn, &host));
             match measured {
                 Err(Error::Interrupted) => return Err(Error::Interrupted),
                 // The others are worth measuring still.
                 Err(error) => {
-                    eprintln!("{variant:?}: {error}");
-                    self.note(format!("{variant:?} failed: {error}"))?;
-                    failed.push(format!("{variant:?}"));
+                    eprintln!("{name}: {error}");
+                    self.note(format!("{name} failed: {error}"))?;
+                    failed.push(name);
                 }
                 Ok(()) => {}
             }
@@ -240,98 +187,46 @@ impl Session<'_> {
                 load: LoggosLoad::Depth(depth),
                 duration_s: self.args.duration,
                 warmup_s: self.warmup.as_secs_f64(),
-                // Once a pass: a lone append is what the floor is for.
-                floor: depth == 1,
+                floor: true,
             };
             let run = runner.run(&settings, pass)?;
-            self.keep(&run)?;
+            history::announce(&self.results, &self.meta, &run)?;
             last = Some(run.bench);
         }
         last.ok_or_else(|| Error::Failed("no shapes to run".to_owned()))
     }
 
-    fn keep(&self, run: &Run) -> Result<(), Error> {
-        eprintln!("{}", progress(run));
-        history::append(&self.results.root, &self.meta, &self.results.dir, run)
-    }
-
-    async fn peer<P: Peer>(&mut self, turn: u32, like: &BenchReport) -> Result<(), Error> {
-        let folder = self.data.join(format!("peer-{turn}"));
-        std::fs::create_dir_all(&folder).map_err(Error::at(&folder))?;
-        let context = Context { folder, stop: self.stop.clone() };
-        let mut peer = P::start(&context).await?;
-        let about = peer.about().clone();
-        eprintln!("{} runs: {}", about.system, about.version);
-        self.note(format!(
-            "**{}** {}, {}: {}. First of its servers: `{}`",
-            about.system,
-            about.version,
-            about.durability,
-            about.settings,
-            peer.services().first().map_or("", |service| service.command.as_str())
-        ))?;
-        let measured = self.shapes(&mut peer, turn, like).await;
-        drop(peer);
-        // Not needed any more, and the next one may need the room.
-        std::fs::remove_dir_all(&context.folder).map_err(Error::at(&context.folder))?;
-        measured
-    }
-
-    async fn shapes<P: Peer>(
-        &self,
-        peer: &mut P,
-        turn: u32,
-        like: &BenchReport,
-    ) -> Result<(), Error> {
+    async fn peer(&self, system: &Installed, turn: u32, like: &BenchReport) -> Result<(), Error> {
+        // Removed after the servers have ended: the next system may need the space.
+        let folder = tempfile::tempdir_in(self.data).map_err(Error::at(self.data))?;
+        let peer = system.peer;
+        let (mut services, addresses) = start(peer, folder.path())?;
+        let commands: Vec<_> = services.iter().map(|service| service.command.clone()).collect();
         let duration = Duration::from_secs_f64(self.args.duration);
-        let (depth, record_bytes) = SHAPES[0];
-        let heat =
-            Load { depth, record_bytes, warmup: Duration::ZERO, duration: duration.min(HEAT_MAX) };
-        drive(&peer.connect(connections(depth)).await?, &heat, self.stop, Usage::default).await?;
+        peer.load(&addresses, &mut services, &Load::heat(duration), self.stop).await?;
         for (depth, record_bytes) in SHAPES {
             let load = Load { depth, record_bytes, warmup: self.warmup, duration };
-            let run = self.shape(peer, &load, turn, like).await?;
-            self.keep(&run)?;
+            let started = host::now();
+            let measured = peer.load(&addresses, &mut services, &load, self.stop).await?;
+            let remarks = measured.remarks();
+            let Measured { operations, histogram, usage, began, .. } = measured;
+            let (raw, name) = (self.results.raw(), closed_name(NODES, record_bytes, depth));
+            let file = format!("{}-{name}-r{turn}.hlog", peer.name());
+            write_histogram(&raw.join(&file), &histogram, began, self.args.duration)?;
+            let record = RunRecord {
+                system: peer.name(),
+                name,
+                repeat: turn,
+                started,
+                command: commands.join(" & "),
+                histogram: Some(file),
+                remarks,
+                report: json!(system.report((NODES, like.host.clone()), &load, operations, usage)),
+            };
+            record.write(&raw)?;
+            history::announce(&self.results, &self.meta, &Run::new(record, &raw)?)?;
         }
         Ok(())
-    }
-
-    async fn shape<P: Peer>(
-        &self,
-        peer: &P,
-        load: &Load,
-        turn: u32,
-        like: &BenchReport,
-    ) -> Result<Run, Error> {
-        let about = peer.about();
-        let clients = peer.connect(connections(load.depth)).await?;
-        let started = host::now();
-        let measured = drive(&clients, load, self.stop, || Usage {
-            servers_s: cpu_s_of(peer.services()),
-            own_s: cpu_s(std::process::id()),
-        })
-        .await?;
-        let name = closed_name(NODES, load.record_bytes, load.depth);
-        let histogram = format!("{}-{name}-r{turn}.hlog", about.system);
-        let raw = self.results.raw();
-        let seconds = load.duration.as_secs_f64();
-        let (usage, operations) = (measured.usage, measured.operations);
-        write_histogram(&raw.join(&histogram), &measured.histogram, measured.began, seconds)?;
-        let report = report_of(about, load, clients.len(), operations, usage, like);
-        let first_error = measured.first_error.map(|e| format!("the first error met: {e}"));
-        let commands: Vec<_> = peer.services().iter().map(|s| s.command.as_str()).collect();
-        let record = RunRecord {
-            system: about.system.clone(),
-            name,
-            repeat: turn,
-            started,
-            command: commands.join(" & "),
-            histogram: Some(histogram),
-            remarks: first_error.into_iter().collect(),
-            report: json!(report),
-        };
-        record.write(&raw)?;
-        Run::new(record, &raw)
     }
 
     fn report(&self) -> Result<(), Error> {
@@ -344,45 +239,6 @@ impl Session<'_> {
     }
 }
 
-/// A measurement in the shape of `loggos bench --json`; `like` tells of the machine.
-fn report_of(
-    about: &About,
-    load: &Load,
-    connections: usize,
-    operations: OperationsReport,
-    usage: Usage,
-    like: &BenchReport,
-) -> BenchReport {
-    BenchReport {
-        version: about.version.clone(),
-        commit: String::new(),
-        host: like.host.clone(),
-        cluster: ClusterReport {
-            nodes: NODES,
-            durability: about.durability.clone(),
-            groups: None,
-            preallocate_bytes: None,
-            io: None,
-        },
-        workload: WorkloadReport {
-            connections,
-            inflight: load.depth / connections,
-            record_bytes: load.record_bytes,
-            duration_s: load.duration.as_secs_f64(),
-            warmup_s: load.warmup.as_secs_f64(),
-            rate_per_s: None,
-        },
-        appends: operations,
-        floor: None,
-        resources: ResourcesReport {
-            server_cpu_s: Some(usage.servers_s),
-            loadgen_cpu_s: Some(usage.own_s),
-            server_cpu_us_per_append: None,
-            loadgen_cpu_us_per_op: None,
-        },
-    }
-}
-
 fn command_line(args: &PeersArgs) -> String {
     let mut line =
         format!("figures peers --host-name {} --duration {}", args.output.host_name, args.duration);
@@ -390,8 +246,7 @@ fn command_line(args: &PeersArgs) -> String {
         line.push_str(&format!(" --warmup {warmup}"));
     }
     if !args.only.is_empty() {
-        let names: Vec<_> =
-            args.only.iter().map(|name| format!("{name:?}").to_lowercase()).collect();
+        let names: Vec<_> = args.only.iter().map(|name| name.name()).collect();
         line.push_str(&format!(" --only {}", names.join(",")));
     }
     if let Some(bytes) = args.preallocate_bytes {

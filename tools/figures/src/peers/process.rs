@@ -103,19 +103,6 @@ pub async fn wait_until<T>(
     }
 }
 
-/// The version that `program` prints in its first line: the line's last word.
-pub fn version(program: &Path) -> String {
-    let output = Command::new(program).arg("--version").stdin(Stdio::null()).output();
-    let text = output.map(|output| [output.stdout, output.stderr].concat()).unwrap_or_default();
-    last_word_of_first_line(&String::from_utf8_lossy(&text)).to_owned()
-}
-
-fn last_word_of_first_line(text: &str) -> &str {
-    let line = text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
-    let word = line.split_whitespace().last().unwrap_or("unknown");
-    word.strip_prefix('v').unwrap_or(word)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -158,13 +145,5 @@ mod tests {
         let ports = free_ports(9).unwrap();
         let unique: std::collections::BTreeSet<_> = ports.iter().collect();
         assert_eq!(unique.len(), 9);
-    }
-
-    #[test]
-    fn versions_are_the_last_word() {
-        let etcd = "etcd Version: 3.4.23\nGit SHA: none\n";
-        assert_eq!(last_word_of_first_line(etcd), "3.4.23");
-        assert_eq!(last_word_of_first_line("nats-server: v2.9.10\n"), "2.9.10");
-        assert_eq!(last_word_of_first_line(""), "unknown");
     }
 }

@@ -2,19 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::bench::{Figures, over};
+use crate::bench::{Figures, MEASURES, over};
 use crate::markdown::{Table, count, maybe, short, size};
 use crate::record::{LOGGOS, Meta, Run};
 use crate::report::{preamble, remarks};
-
-/// What is judged: name, unit, the number, and whether more is better.
-type Measure = (&'static str, &'static str, fn(&Figures) -> f64, bool);
-
-const MEASURES: [Measure; 3] = [
-    ("throughput", "/s", |f| f.per_s, true),
-    ("p50", "us", |f| f.p50_us, false),
-    ("p99", "us", |f| f.p99_us, false),
-];
 
 /// Who is ahead in one number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +35,7 @@ pub fn peers(meta: &Meta, runs: &[Run]) -> String {
          servers for each operation; **client**: that of the load generator, which shares the \
          machine with them. **lost**: failed and unknown, never in a latency or a rate.\n",
     );
+    text.push_str(crate::model::EXPLANATION);
     let mut shapes: BTreeMap<(usize, usize), Vec<&Run>> = BTreeMap::new();
     for run in runs {
         let key = (run.bench.workload.record_bytes, run.bench.depth());
@@ -82,6 +74,7 @@ fn table(rows: &[&Run]) -> String {
         "system",
         "answers after",
         "ops/s",
+        "model",
         "MB/s",
         "p50 us",
         "p99 us",
@@ -106,6 +99,7 @@ fn table(rows: &[&Run]) -> String {
             run.record.system.clone(),
             run.bench.cluster.durability.clone(),
             count(f.per_s),
+            maybe(f.model_per_s),
             short(f.mb_per_s),
             short(f.p50_us),
             short(f.p99_us),

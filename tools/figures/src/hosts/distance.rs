@@ -1,0 +1,92 @@
+//! Distance between the members, made by the kernel's netem (`figures hosts --rtt`).
+//!
+//! Each member delays what it sends to the other members by half the round trip; all its other
+//! traffic passes as before. A device with queueing rules of its own is refused, and left alone.
+//! What takes the delay away stands in a file that the host's session runs at its end, so it goes
+//! after an error, Ctrl-C and a lost connection too.
+
+use std::time::Duration;
+
+use super::cluster::{COMMAND_TIMEOUT, on_all};
+use super::remote::{Remote, UNDO, undo_script};
+use crate::error::Error;
+use crate::record::Run;
+use crate::runs::quoted;
+
+/// Packets that netem holds. Its default of 1,000 would drop some on a long way.
+const PACKETS_MAX: u32 = 1_000_000;
+/// In the name of a run with distance, before the round trip.
+const IN_NAME: &str = "-rtt";
+
+/// A round trip as `--rtt` takes it.
+pub fn label(round_trip: Duration) -> String {
+    format!("{}ms", round_trip.as_micros() as f64 / 1e3)
+}
+
+/// The name of a run with distance, such as `n3-b256-d1-rtt10ms`.
+pub fn run_name(name: &str, round_trip: Duration) -> String {
+    format!("{name}{IN_NAME}{}", label(round_trip))
+}
+
+/// The round trip that was added for this run, if one was.
+pub fn added_for(run: &Run) -> Option<&str> {
+    run.record.name.split_once(IN_NAME).map(|(_, label)| label)
+}
+
+/// Shell that delays what the member at `index` sends to the other addresses.
+pub fn delay_script(index: usize, addresses: &[&str], round_trip: Duration) -> String {
+    let others = addresses.iter().enumerate().filter(|(other, _)| *other != index);
+    let others = others.map(|(_, address)| quoted(address)).collect::<Vec<_>>().join(" ");
+    let one_way_us = round_trip.as_micros() / 2;
+    // HTB sends what no filter picks straight on, and the rate of its one class limits nothing.
+    format!(
+        r#"set -e; PATH=$PATH:/usr/sbin:/sbin
+tc=$(command -v tc) || {{ echo 'tc is not installed' >&2; exit 1; }}
+[ "$(id -u)" = 0 ] || tc="sudo -n $tc"
+for member in {others}; do
+    to=$(getent ahosts "$member" | sed 's/ .*//;q')
+    dev=$(ip -o route get "$to" | sed 's/.* dev \([^ ]*\).*/\1/')
+    if ! grep -qsF "dev $dev root" {UNDO}; then
+        $tc qdisc add dev "$dev" root handle 1: htb
+        echo "$tc qdisc del dev $dev root" >>{UNDO}
+        $tc class add dev "$dev" parent 1: classid 1:1 htb rate 400gbit burst 16m cburst 16m \
+            quantum 65536
+        $tc qdisc add dev "$dev" parent 1:1 netem delay {one_way_us}us limit {PACKETS_MAX}
+    fi
+    case $to in *:*) kind='ipv6 u32 match ip6' ;; *) kind='ip u32 match ip' ;; esac
+    $tc filter add dev "$dev" parent 1: protocol $kind dst "$to" flowid 1:1
+done"#
+    )
+}
+
+/// Does `act` while the members are `round_trip` further apart. After an error their sessions take
+/// the delay away.
+pub fn with_distance(
+    members: &[Remote],
+    round_trip: Duration,
+    act: impl FnOnce() -> Result<(), Error>,
+) -> Result<(), Error> {
+    let addresses: Vec<&str> = members.iter().map(|host| host.address.as_str()).collect();
+    on_all(members, |index, host| {
+        match host.run(&delay_script(index, &addresses, round_trip), COMMAND_TIMEOUT) {
+            Err(Error::Remote { host, said, .. }) => Err(Error::Usage(format!(
+                "{host} does not permit --rtt ({said}): it needs a kernel with netem, `tc` as root \
+                 or by `sudo` without a password, and a device without queueing rules of its own"
+            ))),
+            result => result.map(drop),
+        }
+    })?;
+    act()?;
+    on_all(members, |_, host| host.run(&undo_script(), COMMAND_TIMEOUT).map(drop))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_delays_the_others_by_half() {
+        let script = delay_script(1, &["a", "b", "c"], Duration::from_millis(1));
+        assert!(script.contains("in a c; do") && script.contains("delay 500us"), "{script}");
+    }
+}

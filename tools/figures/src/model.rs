@@ -1,0 +1,214 @@
+//! The scaling model: what a closed loop gives on certain hosts, and what limits it.
+//!
+//! Every report sets its prediction beside the measurement, and `figures predict` prints it for
+//! hosts that nobody has measured yet. It takes the hardware baseline and the constants below,
+//! nothing of the run that it predicts. `docs/scaling.md` has the reasons, and how far it is off.
+
+use std::num::NonZeroU32;
+
+use crate::args::PredictArgs;
+use crate::bench::BenchReport;
+use crate::error::Error;
+use crate::hosts::HostFacts;
+use crate::markdown::{Table, count, short, size};
+use crate::matrix::{BASE_BYTES, BASE_DEPTH, DEPTHS, SIZES};
+use crate::record::read_json;
+use crate::report::named;
+
+/// What a report says of the model's columns.
+pub const EXPLANATION: &str = "
+**model**: the figure to its left as `figures predict` has it from the hardware baseline alone.
+";
+
+/// CPU time of an append in a large batch.
+struct Cost {
+    append_us: f64,
+    kib_us: f64,
+}
+
+/// Of a node alone.
+const SINGLE: Cost = Cost { append_us: 0.45, kib_us: 0.38 };
+/// What each follower adds, on itself and on the leader together.
+const FOLLOWER: Cost = Cost { append_us: 0.07, kib_us: 0.45 };
+/// The leader's part of that: it sends the bytes.
+const SENDING: Cost = Cost { append_us: 0.0, kib_us: 0.15 };
+/// Of the load generator.
+const CLIENT: Cost = Cost { append_us: 0.12, kib_us: 0.22 };
+/// What a batch holds for an append besides its record.
+const APPEND_BYTES: f64 = 36.0;
+/// The share of the baseline's bandwidth that a log gets: the baseline is the best round on a small
+/// file, and a log goes on to fresh blocks.
+const DISK_SHARE: f64 = 0.6;
+/// What the leader of a group has proposed and not chosen, at most.
+const WINDOW_BYTES: f64 = (16 << 20) as f64;
+
+/// The hosts, all alike, and the groups on them.
+#[derive(Clone, Copy, Debug)]
+struct Hardware {
+    /// 1: all replicas and the load share one.
+    hosts: f64,
+    groups: f64,
+    /// Of each group.
+    replicas: f64,
+    cores: f64,
+    /// The round trips of a lone append, and a durable write.
+    commit_us: f64,
+    disk_bytes_per_s: f64,
+    /// In each direction. None: loopback, which costs CPU time only.
+    network_bytes_per_s: Option<f64>,
+}
+
+/// What the model says of one load.
+#[derive(Clone, Copy, Debug)]
+pub struct Prediction {
+    /// Appends a second of all groups.
+    pub per_s: f64,
+    pub latency_us: f64,
+    /// Appends a second with any number in flight, and the resource that permits no more.
+    ceiling: (f64, &'static str),
+}
+
+impl Hardware {
+    /// The resource that permits the fewest appends a second, with that number.
+    fn ceiling(&self, record_bytes: usize) -> (f64, &'static str) {
+        let seconds =
+            |cost: Cost| (cost.append_us + cost.kib_us * record_bytes as f64 / 1024.0) / 1e6;
+        let (bytes, followers) = (record_bytes as f64 + APPEND_BYTES, self.replicas - 1.0);
+        // Hosts that hold a replica, and hosts that hold a leader.
+        let used = self.hosts.min(self.groups * self.replicas);
+        let leading = self.hosts.min(self.groups);
+        let leader_s = seconds(SINGLE) + followers * seconds(SENDING);
+        let client_s = if self.network_bytes_per_s.is_none() { seconds(CLIENT) } else { 0.0 };
+        let all_s = seconds(SINGLE) + followers * seconds(FOLLOWER) + client_s;
+        // A leader sends each append to each follower, and every replica receives it once.
+        let copies = (followers / leading).max(self.replicas / used);
+        let limits = [
+            (self.groups / leader_s, "leader's thread"),
+            (used * self.cores / all_s, "cores"),
+            (used * self.disk_bytes_per_s * DISK_SHARE / (self.replicas * bytes), "disk"),
+            (self.network_bytes_per_s.unwrap_or(f64::INFINITY) / (copies * bytes), "network"),
+            (self.groups * WINDOW_BYTES / bytes / (self.commit_us / 1e6), "window"),
+        ];
+        limits.into_iter().min_by(|a, b| a.0.total_cmp(&b.0)).expect("there are five")
+    }
+
+    /// With `depth` appends in flight in each group. An append pays for a lone commit, and for the
+    /// time that all those in flight take of the scarcest resource.
+    fn predict(&self, record_bytes: usize, depth: usize) -> Prediction {
+        let (ceiling, in_flight) = (self.ceiling(record_bytes), depth as f64 * self.groups);
+        let latency_us = self.commit_us + in_flight / ceiling.0 * 1e6;
+        Prediction { per_s: in_flight / latency_us * 1e6, latency_us, ceiling }
+    }
+}
+
+/// The prediction for a closed loop whose report has a baseline.
+pub fn of_run(run: &BenchReport) -> Option<Prediction> {
+    let floor = run.floor.as_ref().filter(|floor| floor.durable_bytes_per_s > 0.0)?;
+    let (replicas, groups) = (run.cluster.nodes as f64, run.cluster.groups.unwrap_or(1).max(1));
+    let hardware = Hardware {
+        hosts: if floor.network_bytes_per_s.is_some() { replicas } else { 1.0 },
+        groups: groups as f64,
+        replicas,
+        cores: run.host.cpus as f64,
+        commit_us: floor.commit_us,
+        disk_bytes_per_s: floor.durable_bytes_per_s,
+        network_bytes_per_s: floor.network_bytes_per_s,
+    };
+    let is_closed = run.workload.rate_per_s.is_none();
+    is_closed.then(|| hardware.predict(run.workload.record_bytes, run.depth() / groups))
+}
+
+/// `figures predict`: prints the matrix of each cluster size.
+pub fn run(args: &PredictArgs) -> Result<(), Error> {
+    let doctor: serde_json::Value = read_json(&args.doctor)?;
+    let Some(loopback_us) = doctor["floor"]["round_trip"]["us_p50"].as_f64() else {
+        return Err(Error::content(&args.doctor, "no baseline of `loggos doctor --json` is in it"));
+    };
+    let host = HostFacts::new("", &doctor);
+    let number = |flag: NonZeroU32| f64::from(flag.get());
+    for &nodes in &args.nodes {
+        let between_us = args.rtt.map_or(loopback_us, |time| time.as_micros() as f64);
+        let to_quorum_us = if nodes > 1 { between_us } else { 0.0 };
+        let is_one_machine = args.hosts == Some(NonZeroU32::MIN);
+        let hardware = Hardware {
+            hosts: args.hosts.map_or(nodes.into(), number),
+            groups: number(args.groups),
+            replicas: nodes.into(),
+            cores: args.cores.map_or(host.cpus as f64, number),
+            commit_us: loopback_us + to_quorum_us + host.durable_write_us_p50,
+            disk_bytes_per_s: args.disk_mb.map_or(host.durable_bytes_per_s, |mb| number(mb) * 1e6),
+            network_bytes_per_s: (!is_one_machine).then(|| number(args.gbit) * 1e9 / 8.0),
+        };
+        println!("## {}\n\n{}", named(nodes.into()), matrix(&hardware).to_text());
+    }
+    Ok(())
+}
+
+fn matrix(hardware: &Hardware) -> Table {
+    let header = ["record", "in flight", "appends/s", "MB/s", "p50 us", "at most /s", "limited by"];
+    let mut table = Table::new(1, &header);
+    let depths = DEPTHS.map(|depth| (BASE_BYTES, depth));
+    for (record_bytes, depth) in depths.into_iter().chain(SIZES.map(|bytes| (bytes, BASE_DEPTH))) {
+        let Prediction { per_s, latency_us, ceiling } = hardware.predict(record_bytes, depth);
+        table.row([
+            size(record_bytes),
+            count(depth as f64),
+            count(per_s),
+            short(per_s * record_bytes as f64 / 1e6),
+            short(latency_us),
+            count(ceiling.0),
+            ceiling.1.to_owned(),
+        ]);
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::tests::run;
+
+    /// Three hosts with fast disks and 10 Gbit/s.
+    const THREE: Hardware = Hardware {
+        hosts: 3.0,
+        groups: 1.0,
+        replicas: 3.0,
+        cores: 16.0,
+        commit_us: 200.0,
+        disk_bytes_per_s: 1e10,
+        network_bytes_per_s: Some(1.25e9),
+    };
+
+    #[test]
+    fn names_the_scarcest_resource() {
+        assert_eq!(THREE.ceiling(64).1, "leader's thread");
+        assert_eq!(Hardware { groups: 64.0, cores: 1.0, ..THREE }.ceiling(64).1, "cores");
+        assert_eq!(Hardware { disk_bytes_per_s: 1e8, ..THREE }.ceiling(65536).1, "disk");
+        assert_eq!(Hardware { commit_us: 1e5, ..THREE }.ceiling(65536).1, "window");
+    }
+
+    #[test]
+    fn spread_leaders_double_what_a_network_takes() {
+        let mb_per_s = |hardware: Hardware| (hardware.ceiling(65536).0 * 65536.0 / 1e6).round();
+        assert_eq!(mb_per_s(THREE), 625.0, "the one leader sends everything twice");
+        assert_eq!(mb_per_s(Hardware { hosts: 100.0, ..THREE }), 625.0, "idle hosts add nothing");
+        assert_eq!(mb_per_s(Hardware { groups: 3.0, ..THREE }), 1249.0);
+    }
+
+    #[test]
+    fn depth_leads_from_a_lone_commit_to_the_ceiling() {
+        assert!((200.0..205.0).contains(&THREE.predict(256, 1).latency_us));
+        let deep = THREE.predict(256, 65536);
+        assert!((0.98..1.0).contains(&(deep.per_s / deep.ceiling.0)), "{deep:?}");
+    }
+
+    #[test]
+    fn prediction_does_not_look_at_the_measurement() {
+        let predicted = |change: fn(&mut BenchReport)| {
+            of_run(&run("loggos", "n3", 1, change).bench).map(|predicted| predicted.per_s)
+        };
+        assert_eq!(predicted(|bench| bench.appends.per_s = 1.0), Some(predicted(|_| ()).unwrap()));
+        assert_eq!(predicted(|bench| bench.workload.rate_per_s = Some(1.0)), None);
+        assert_eq!(predicted(|bench| bench.floor = None), None);
+    }
+}
