@@ -2,8 +2,8 @@
 //! `sshd`. Needs root, iproute2 and openssh-server; without them it says so and is passed over,
 //! unless `FIGURES_HOSTS_REQUIRED` is set.
 //!
-//! With `FIGURES_HOSTS_WHOLE` there is a cluster of five too, and so are the other systems that are
-//! installed.
+//! With `FIGURES_HOSTS_WHOLE` there is a cluster of five too, and the other systems run, which must
+//! be installed.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -40,7 +40,7 @@ struct Network {
 impl Network {
     /// So many hosts, for the test of that number.
     fn new(count: usize, test: u32) -> Network {
-        let number = std::process::id() % 5_000 * 2 + test;
+        let number = std::process::id() % 3_000 * 3 + test;
         let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target");
         fs::create_dir_all(&target).unwrap();
         let folder = tempfile::tempdir_in(target.canonicalize().unwrap()).unwrap();
@@ -111,6 +111,12 @@ impl Network {
         let folders: Vec<PathBuf> = all.filter(|path| path.is_dir()).collect();
         let [dir] = &folders[..] else { panic!("one run, one folder: {folders:?}") };
         dir.clone()
+    }
+
+    /// What became of the operations of a run.
+    fn appends(&self, run: &str) -> serde_json::Value {
+        let raw = fs::read(self.results().join(format!("raw/{run}-r1.json"))).unwrap();
+        serde_json::from_slice::<serde_json::Value>(&raw).unwrap()["report"]["appends"].take()
     }
 
     /// `--dry-run` names every command that a host was given.
@@ -193,11 +199,7 @@ fn hosts_and_flags() -> (usize, Vec<&'static str>) {
     let whole = "--hosts h1,h2,h3,h4,h5 --load-hosts h6,h5 --sizes 1,3,5 \
                  --only n1-b256-d1,n3-b256-d256,n5-b256-d256";
     let (count, flags) = if is_whole() { (6, whole) } else { (4, short) };
-    let mut flags: Vec<&str> = flags.split(' ').chain(["--kills", "1"]).collect();
-    if is_whole() && cfg!(feature = "peers") {
-        flags.extend(["--peers", "etcd,zookeeper,nats,nats-sync-always"]);
-    }
-    (count, flags)
+    (count, flags.split(' ').chain(["--kills", "1"]).collect())
 }
 
 /// A host is lost in the middle, the user interrupts the next try, and the third one finishes what
@@ -266,12 +268,30 @@ fn distance_is_added_or_refused_and_taken_away() {
 
     if tc(3, "add dev lo root netem").status.success() {
         expect("n2-b256-d1-rtt100ms", 0);
-        let run = fs::read(network.results().join("raw/loggos-n2-b256-d1-rtt100ms-r1.json"));
-        let run: serde_json::Value = serde_json::from_slice(&run.unwrap()).unwrap();
-        let p50_us = run["report"]["appends"]["latency_us"]["p50"].as_f64().unwrap();
+        let p50_us =
+            network.appends("loggos-n2-b256-d1-rtt100ms")["latency_us"]["p50"].as_f64().unwrap();
         assert!((100e3..150e3).contains(&p50_us), "{p50_us}");
     } else {
         expect("h1 does not permit --rtt", 2);
+    }
+    network.assert_rehearsed(&flags);
+}
+
+#[test]
+#[cfg(feature = "peers")]
+fn other_systems_run_on_the_same_hosts() {
+    if !is_whole() || !is_possible() {
+        return eprintln!("passed over: this needs FIGURES_HOSTS_WHOLE");
+    }
+    let network = Network::new(3, 2);
+    let peers = "etcd,zookeeper,nats,nats-sync-always";
+    let flags = "--hosts h1,h2,h3 --sizes 3 --only n3-b256-d1 --kills 0 --peers";
+    let flags: Vec<&str> = flags.split(' ').chain([peers]).collect();
+    let (status, said) = network.disturb(&flags, "etcd ", |_| ());
+    assert_eq!((status.code(), network.left()), (Some(0), 0), "{said}");
+    for peer in peers.split(',') {
+        let appends = network.appends(&format!("{peer}-n3-b256-d1"));
+        assert!(appends["ok"].as_u64() > Some(0) && appends["failed"] == 0, "{peer}: {appends}");
     }
     network.assert_rehearsed(&flags);
 }

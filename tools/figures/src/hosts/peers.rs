@@ -146,8 +146,8 @@ fn show_logs(members: &[Remote]) {
 }
 
 /// The commands of [`measure`].
-pub fn rehearse(rehearsal: &mut Rehearsal<'_>, peers: &[PeerName]) {
-    let (cast, plan) = (rehearsal.cast, rehearsal.plan);
+pub fn rehearse(rehearsal: &mut Rehearsal<'_>, plan: &Plan, peers: &[PeerName]) {
+    let cast = rehearsal.cast;
     if !peers.is_empty() {
         rehearsal.say(&cast.load[0], &copy_script(TOOL));
     }

@@ -13,7 +13,6 @@ use crate::runs::{Load, Settings, quoted};
 /// The text so far.
 pub struct Rehearsal<'a> {
     pub cast: &'a Cast,
-    pub plan: &'a Plan,
     pub port: u16,
     preallocate_bytes: u64,
     text: String,
@@ -21,7 +20,7 @@ pub struct Rehearsal<'a> {
 
 /// Every command that would run on a host.
 pub fn rehearse(args: &HostsArgs, cast: &Cast, plan: &Plan, preallocate_bytes: u64) -> String {
-    let mut all = Rehearsal { cast, plan, port: args.port, preallocate_bytes, text: String::new() };
+    let mut all = Rehearsal { cast, port: args.port, preallocate_bytes, text: String::new() };
     all.survey(&args.remote_data);
     plan.nodes.iter().flat_map(|&nodes| plan.chosen(nodes)).for_each(|run| all.run(&run));
     for &nodes in plan.nodes.iter().filter(|size| **size >= 3 && args.kills > 0) {
@@ -35,7 +34,7 @@ pub fn rehearse(args: &HostsArgs, cast: &Cast, plan: &Plan, preallocate_bytes: u
         all.say_to(&cast.members, |_| remote::undo_script());
     }
     #[cfg(feature = "peers")]
-    super::peers::rehearse(&mut all, &args.peers);
+    super::peers::rehearse(&mut all, plan, &args.peers);
     all.text
 }
 
