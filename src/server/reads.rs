@@ -174,8 +174,10 @@ impl ReadService {
             Ok(entry) => entry,
             Err(error) => {
                 warn!(position = %read.next(), %error, "cannot read a stored record");
-                let error = RequestError::new(ErrorCode::Corrupted, error.to_string());
-                return self.fail(at, &read, error);
+                // After a snapshot only an index footer may show that a record is still to come.
+                let is_missing = matches!(error, ReadError::Missing);
+                let code = if is_missing { ErrorCode::Unavailable } else { ErrorCode::Corrupted };
+                return self.fail(at, &read, RequestError::new(code, error.to_string()));
             }
         };
         let before = read.next();
