@@ -134,6 +134,11 @@ impl ClusterFounding {
         self.chosen.take()
     }
 
+    /// Whether the founding is chosen, and there is no room to write it down.
+    pub(super) fn lacks_room(&self) -> bool {
+        self.retry_at.is_some()
+    }
+
     /// There was no room for the founding: the node stays blank, and tries again.
     pub(super) fn retry_later(&mut self, now: Instant, founding: Founding, error: &IdentityError) {
         self.chosen = Some(founding);

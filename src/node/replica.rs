@@ -677,7 +677,8 @@ impl Node {
     pub(crate) fn end_turn<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
         let now = io.now();
         self.log_time.step(now);
-        self.core.set_disk_full(now, self.is_disk_full());
+        // A node that stays blank refuses every client, so it must leave the lead to another.
+        self.core.set_disk_full(now, self.is_disk_full() || self.founding.lacks_room());
         if self.core.next_deadline().is_some_and(|deadline| deadline <= now) {
             self.step(now, Input::Tick);
         }

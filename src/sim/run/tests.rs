@@ -37,6 +37,15 @@ fn no_progress_required_without_room() {
     assert!(coverage.get(Fault::SecondFailure) > 0, "{coverage:?}");
 }
 
+/// The first leader had no room to write the founding down. It stayed blank, refused every client,
+/// and led for ever.
+#[test]
+fn blank_leader_without_room_transfers_its_leadership() {
+    let coverage = expect_clean(1853).coverage;
+    assert!(coverage.get(Branch::FullWhileFounding) > 0, "{coverage:?}");
+    assert!(coverage.get(Branch::TransferredDiskFull) > 0, "{coverage:?}");
+}
+
 #[test]
 fn same_seed_gives_same_run() {
     for seed in [3, 11] {
