@@ -613,7 +613,13 @@ impl SimClient {
     pub(super) fn awaited_push(&self) -> Option<AwaitedPush> {
         let link = self.link.as_ref()?;
         let (log, next) = self.follower.as_ref()?.awaits()?;
-        Some(AwaitedPush { node: link.target, connected_at: link.since, log, next })
+        Some(AwaitedPush {
+            node: link.target,
+            conn: link.conn,
+            connected_at: link.since,
+            log,
+            next,
+        })
     }
 
     /// Notes whether the node could send more at `now`. Returns since when it could.
@@ -653,6 +659,7 @@ pub(super) struct AwaitedRead {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AwaitedPush {
     pub node: usize,
+    pub conn: ConnId,
     pub connected_at: Time,
     pub log: LogId,
     pub next: Position,

@@ -478,6 +478,12 @@ impl Network {
         self.out.is_empty() && conn.is_some_and(is_idle)
     }
 
+    /// Whether the connection drops what is sent on it, as it does once a host has moved.
+    pub(super) fn is_silenced(&self, conn: ConnId) -> bool {
+        let conn = self.by_id.get(&conn).and_then(|(key, _)| self.conns.get(key));
+        conn.is_some_and(|conn| conn.blackholes != [None; 2])
+    }
+
     /// The host that was dialled, if this is the open, dialling end of a connection.
     pub(super) fn dialled(&self, conn: ConnId) -> Option<HostId> {
         match self.by_id.get(&conn) {

@@ -274,11 +274,12 @@ impl Cluster {
     fn check_push(&mut self, client: usize) -> Result<(), Violation> {
         let now = self.now();
         let Some(push) = self.clients[client].awaited_push() else { return Ok(()) };
-        let AwaitedPush { node, connected_at, log, next } = push;
+        let AwaitedPush { node, conn, connected_at, log, next } = push;
         let group = client % self.plan.groups;
         let sender = &self.nodes[node];
         let is_due = refusals::is_prompt(sender, group, connected_at, now)
             && self.network.is_calm()
+            && !self.network.is_silenced(conn)
             && self.is_connected(sender.host(), self.client_host(client))
             && sender.process().is_some_and(|process| {
                 process.group(group).node().logs().tail(log).is_some_and(|tail| tail > next)

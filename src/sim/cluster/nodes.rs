@@ -388,6 +388,9 @@ impl Cluster {
             let has_failed = before == Role::Candidate && role != Role::Leader;
             coverage.add(Branch::CandidateFailed, u64::from(has_failed));
         }
+        if served.node().snapshot_progress().is_some_and(|(_, received, size)| received == size) {
+            observed.disk_health_mut().note_snapshot();
+        }
         observed.set_durable_entry(group, progress.durable_entry);
         let health = observed.disk_health_mut();
         if progress.has_damage {

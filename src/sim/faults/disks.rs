@@ -278,8 +278,11 @@ fn strike_checkpoint(
     has_struck
 }
 
-/// Whether the disk has a log without its first segments.
+/// Whether the disk has a log without its first segments, or without what a snapshot covers.
 fn needs_checkpoints(cluster: &Cluster, node: usize) -> bool {
+    if cluster.node(node).disk_health().has_snapshot() {
+        return true;
+    }
     let disk = cluster.node(node).disk();
     (0..cluster.plan().groups).any(|group| {
         let name = file_of_group(disk, group, FileKind::Promise);

@@ -237,7 +237,8 @@ pub(crate) fn on_started(cluster: &mut Cluster, node: usize) {
     let process = started.process().expect("it has just started");
     let groups = process.groups().iter();
     let applied: Vec<Slot> = groups.map(|group| group.node().watermarks().applied).collect();
-    let was_founded = process.group(0).node().founding().is_some();
+    // The first slot is the founding: a copy that has it as chosen needs no peer to learn it.
+    let was_founded = process.group(0).node().founding().is_some() || applied[0] > Slot::NONE;
     let wrong = started.wrong_disk_mut().expect("it has a wrong disk");
     wrong.note_start(applied, was_founded);
     if !wrong.is_older_copy() {

@@ -73,6 +73,7 @@ pub(crate) struct DiskHealth {
     /// There was damage that a running node need not survive either.
     is_beyond_repair: bool,
     has_lied: bool,
+    has_snapshot: bool,
     /// Damaged copies of the promise since the last start, which repairs them.
     promise_copies_damaged: usize,
     /// The same of the identity and the founding together.
@@ -116,6 +117,15 @@ impl DiskHealth {
     /// be consistent and late.
     pub(crate) fn note_lie(&mut self) {
         self.has_lied = true;
+    }
+
+    /// The node has received a whole snapshot: its checkpoints may hold slots that its log lacks.
+    pub(crate) fn note_snapshot(&mut self) {
+        self.has_snapshot = true;
+    }
+
+    pub(crate) fn has_snapshot(&self) -> bool {
+        self.has_snapshot
     }
 
     pub(crate) fn is_damaged(&self) -> bool {

@@ -79,6 +79,8 @@ const ENDLESS_MAX: Duration = Duration::from_secs(3);
 const STALL_BESIDES: Duration = Duration::from_millis(500);
 /// More operations than a client can invoke in that time.
 const ENDLESS_OPERATIONS: u64 = 100_000;
+/// About the most slots that wait where a leader sends one at a time.
+const QUEUED_SLOTS: u32 = 32;
 const MANY_LOGS: usize = 40;
 /// With light traffic, the longest pause between two appends, as a multiple of the time after which
 /// a leader sends a slot again.
@@ -366,6 +368,12 @@ fn shape_links(plan: &mut Plan, has: impl Fn(Fault) -> bool) {
     if is_spared && !distance_max.is_zero() {
         let latency = (plan.net.latency_max + distance_max).as_nanos();
         plan.net.capacity = plan.net.capacity.max((carried * latency / within) as usize);
+        if plan.core.peer_bytes_max == 1 {
+            // One slot a round trip: a session must outlast the slots that queue before its append.
+            let queued = distance_max * 2 * QUEUED_SLOTS;
+            plan.workload.session_timeout =
+                plan.workload.session_timeout.map(|own| own.max(queued));
+        }
     }
     let bytes_per_s = if !has(Fault::LinkNarrow) {
         0
