@@ -224,13 +224,16 @@ struct Log {
 }
 
 /// Connects, creates the log and runs the workers.
-pub(super) async fn run(setup: ClientSetup, reports: Arc<Reports>) {
+pub(super) async fn run(mut setup: ClientSetup, reports: Arc<Reports>) {
     let client = loop {
         match setup.connect().await {
             Ok(client) => break client,
             // The cluster is not founded yet, or no node replies.
             Err(_) => sleep(RETRY_PAUSE).await,
         }
+        // A real client draws where it begins. With its fixed id this one would spend every try on
+        // the same dead nodes.
+        setup.targets.rotate_left(1);
     };
     reports.connected.store(true, Ordering::Relaxed);
     let log = loop {
