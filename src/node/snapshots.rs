@@ -52,6 +52,8 @@ const LAYOUTS_MAX: u64 = 256 * 1024;
 #[derive(Debug)]
 struct SentState {
     slot: Slot,
+    /// The first slot with a record that this state keeps.
+    first_needed: Slot,
     bytes: Vec<u8>,
     until: Instant,
 }
@@ -246,15 +248,20 @@ impl Snapshots {
         peers: &mut Peers,
     ) {
         for (to, slot, offset) in std::mem::take(&mut self.requests) {
+            let first_needed = applier.machine().first_needed_slot();
             let has_wanted = self.sent.as_ref().is_some_and(|sent| match slot {
-                // Everything after it must still be in the log.
-                Slot::NONE => sent.slot >= log.trimmed(),
+                // Everything after it must still be in the log. So must its records, unless a newer
+                // state needs them too: the receiver may have to ask about them.
+                Slot::NONE => {
+                    sent.slot >= log.trimmed()
+                        && (sent.first_needed > log.trimmed() || sent.first_needed == first_needed)
+                }
                 wanted => sent.slot == wanted,
             });
             if !has_wanted {
                 let (slot, bytes) = (applier.machine().applied(), applier.machine().encode());
                 info!(peer = %to, %slot, bytes = bytes.len(), "sending a snapshot");
-                self.sent = Some(SentState { slot, bytes, until: now });
+                self.sent = Some(SentState { slot, first_needed, bytes, until: now });
             }
             let sent = self.sent.as_mut().expect("it was just made");
             sent.until = now + STATE_KEPT;
