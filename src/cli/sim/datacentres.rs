@@ -18,7 +18,8 @@ pub(super) fn run(args: &SimArgs) -> Result<(), CliError> {
     let round_trips = round_trips.filter(|all| all.iter().all(|ms| *ms <= ROUND_TRIP_MS_MAX));
     let Some(round_trips) = round_trips else {
         return Err(CliError::usage(format!(
-            "--datacentres takes three round trips of up to {ROUND_TRIP_MS_MAX} ms, such as 10,50,60"
+            "--datacentres takes three round trips of up to {ROUND_TRIP_MS_MAX} ms, such as \
+             10,50,60"
         )));
     };
     let distances = Distances(round_trips.map(Duration::from_millis));

@@ -48,7 +48,7 @@ struct Hardware {
     /// 1: all replicas and the load share one.
     hosts: f64,
     groups: f64,
-    /// Of each group.
+    /// How many replicas each group has.
     replicas: f64,
     cores: f64,
     /// The round trips of a lone append, and a durable write.

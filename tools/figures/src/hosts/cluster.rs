@@ -124,7 +124,7 @@ impl Scripts {
     }
 }
 
-/// Starts a node.
+/// The shell script that starts a node on its host.
 pub fn serve_script() -> String {
     background_script("node", &loggos_script(&["serve", "--data", "node"]))
 }
