@@ -226,8 +226,11 @@ impl Reclaimer {
         // As if every member had newer ones, too: each of them comes to the same conclusion.
         let with_new_checkpoints = behind(Some(present), Slot::MAX).segment;
         self.needless = with_new_checkpoints.max(without_members) - next.segment;
-        let freed_bytes =
-            with_new_checkpoints.saturating_sub(without_members) * shared.options.segment_bytes;
+        let covered = coverage.map_or(Slot::NONE, |coverage| coverage.slot).max(start.trimmed);
+        let freed = with_new_checkpoints
+            .saturating_sub(without_members)
+            .max(held_by_peers(covered, dead_through, shared));
+        let freed_bytes = freed.saturating_mul(shared.options.segment_bytes);
         let cost_bytes = checkpointer.bytes().saturating_mul(shared.options.checkpoint_factor);
         self.wants_checkpoint = freed_bytes > 0 && freed_bytes >= cost_bytes;
     }
@@ -269,6 +272,27 @@ impl Reclaimer {
         }
         Ok(())
     }
+}
+
+/// About how many segments the other members keep because this one's checkpoints cover only the
+/// slots up to `covered`.
+///
+/// That need not be what checkpoints would free here. Example: this member was sent the newest
+/// slots first, so its first segment has kept records, and all that it caught up with stands behind
+/// them. In an idle cluster it would never write a checkpoint, and the others would keep their
+/// segments for ever.
+fn held_by_peers(covered: Slot, dead_through: Slot, shared: &Shared) -> u64 {
+    if !shared.options.has_peers || covered >= dead_through {
+        return 0;
+    }
+    if covered < shared.index.snapshot() {
+        // These slots were never here, so nothing tells their size.
+        return u64::MAX;
+    }
+    let overlaps = |(low, high): &(Slot, Slot)| *low <= dead_through && covered < *high;
+    let slots = shared.index.segments().iter().filter_map(|segment| segment.slots);
+    // The first and the last one hold other slots too.
+    (slots.filter(overlaps).count() as u64).saturating_sub(1)
 }
 
 /// Where the log would begin without the segments that hold no slot above that of `needless`, and

@@ -21,7 +21,6 @@ use std::time::Duration;
 use super::liveness::is_verified;
 use super::liveness_bound;
 use crate::base::{NodeId, Slot};
-use crate::log::LogStats;
 use crate::paxos::Role;
 use crate::sim::checks::Violation;
 use crate::sim::clock::RATE_TRUE;
@@ -186,27 +185,17 @@ fn find_leader(cluster: &Cluster, group: usize) -> Result<NodeId, String> {
 
 /// Whether the logs have dropped the segments that nobody needs, as far as that is worth a
 /// checkpoint. While a node is away for good, the others keep theirs for it.
-///
-/// Another member may need its own first segment, although the state is the same: it was sent the
-/// newest slots first, and keeps all that it caught up with behind them. The others keep for it
-/// what it does not cover by checkpoints, and those free nothing there (seed 1014).
 fn check_segments(cluster: &Cluster) -> Result<(), String> {
     let is_away = |node: &SimNode| node.disk_health().is_damaged() || !node.is_running();
     let log = &cluster.plan().log;
     if log.checkpoint_bytes_min.is_none() || cluster.nodes().iter().any(is_away) {
         return Ok(());
     }
-    let used = |stats: &LogStats| stats.segments - stats.spare_segments;
     for (node, process) in undamaged_running(cluster) {
-        for (index, group) in process.groups().iter().enumerate() {
+        for group in process.groups() {
             let stats = group.node().log_stats();
             let worth = stats.checkpoint_bytes * log.checkpoint_factor + 2 * log.segment_bytes;
-            let needs_first = undamaged_running(cluster).any(|(_, process)| {
-                let other = process.group(index).node().log_stats();
-                other.needless_segments == 0 && used(&other) > used(&stats)
-            });
-            let held = if needs_first { stats.held_segments } else { 0 };
-            let count = stats.needless_segments - held;
+            let count = stats.needless_segments;
             if count * log.segment_bytes > worth {
                 return Err(format!("node {} keeps {count} segments for nothing", node.id()));
             }
