@@ -17,8 +17,9 @@ use std::rc::Rc;
 use crate::base::{Slot, SlotLayout};
 
 use super::format::{get_u32, get_u64};
-use super::index::{FooterState, Index};
+use super::index::Index;
 use super::index_entry::{EntryState, IndexEntry};
+use super::segment::FooterState;
 use super::slot_layouts::{ConfirmedSlots, SPAN_SIZE, check, decode_spans, encode_span};
 
 const ROW_HEAD_SIZE: usize = 28;

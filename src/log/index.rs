@@ -6,212 +6,20 @@
 //! come in order (after a change of leader). The latest entry of a slot counts until the slot is
 //! applied. From then on its value cannot change, and a later entry only repeats it.
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use crate::base::limits::BLOCK_SIZE;
 use crate::base::sectors::entry_size;
-use crate::base::{Ballot, Checksum, LogId, LogMap, Position, PositionIndex, Slot, SlotLayout};
-use crate::io::FileId;
+use crate::base::{Ballot, Checksum, LogId, Position, PositionIndex, Slot, SlotLayout};
 
 use super::footer::has_room;
 use super::footer_cache::{FooterCache, LoadedFooter};
 use super::format::GENERATION_FIRST;
-use super::index_entry::{EntryState, IndexEntry, applied};
+use super::index_entry::{EntryState, IndexEntry};
 use super::missing::MissingSlots;
+use super::segment::{FooterState, Segment, SegmentSummary, include_slot};
 use super::slot_layouts::ConfirmedSlots;
 use super::types::PositionLookup;
-
-/// Whether a segment's footer is on disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FooterState {
-    /// Not yet: the entries are in memory.
-    Missing,
-    /// Its write is in flight.
-    Writing,
-    /// It is, and the entries have left memory.
-    Written,
-}
-
-/// The applied positions of a log in a segment: the lowest, and the one behind the highest. Some
-/// between them may be in other segments.
-#[derive(Clone, Copy, Debug, Default)]
-struct PositionBounds {
-    low: Position,
-    end: Position,
-}
-
-/// Which positions a segment may contain, by log.
-#[derive(Debug, Default)]
-struct PositionSummary {
-    /// While entries are applied.
-    growing: LogMap<PositionBounds>,
-    /// By log, once the footer is written. It takes a few bytes for each log, whatever the logs'
-    /// numbers are.
-    settled: Box<[(LogId, PositionBounds)]>,
-}
-
-impl PositionSummary {
-    fn add(&mut self, entry: &IndexEntry) {
-        for span in entry.spans() {
-            let added = PositionBounds { low: span.first, end: span.end() };
-            let bounds = self.growing.get_or_insert(span.log, added);
-            bounds.low = bounds.low.min(added.low);
-            bounds.end = bounds.end.max(added.end);
-        }
-    }
-
-    fn settle(&mut self) {
-        let growing = std::mem::take(&mut self.growing);
-        self.settled = growing.sorted().map(|(log, bounds)| (log, *bounds)).collect();
-    }
-
-    /// Only once it is settled.
-    fn may_contain(&self, log: LogId, position: Position) -> bool {
-        let found = self.settled.binary_search_by_key(&log, |(log, _)| *log);
-        found.is_ok_and(|at| {
-            let PositionBounds { low, end } = self.settled[at].1;
-            low <= position && position < end
-        })
-    }
-}
-
-/// A segment that contains entries, or is about to.
-#[derive(Debug)]
-pub(super) struct Segment {
-    pub number: u64,
-    pub generation: u32,
-    /// Open for writing while its entries are in memory (unless it is still being preallocated),
-    /// and maybe for reading afterwards.
-    pub file: Option<FileId>,
-    pub first_sequence: u64,
-    /// The bytes that the footer reserves for the layouts of the entries.
-    pub room: u64,
-    /// Empty once the footer is written.
-    pub entries: Vec<IndexEntry>,
-    pub count: u32,
-    /// The offset of the next entry.
-    pub tail: u64,
-    /// A later segment has begun, and nothing is added here.
-    pub sealed: bool,
-    /// The lowest and the highest slot: once the footer is written, maybe of the applied ones only.
-    pub slots: Option<(Slot, Slot)>,
-    /// The highest slot of any entry.
-    pub slot_max: Slot,
-    positions: PositionSummary,
-    /// How many entries are neither applied nor replaced.
-    pub pending: u32,
-    /// The last sequence in the log when `pending` came to 0. Once it is durable, so are all slots
-    /// that the footer lists, and every entry that replaced one of this segment.
-    pub settled_at: u64,
-    pub footer: FooterState,
-    /// Its footer waits for missing slots, as of this [`MissingSlots::version`]; 0: it does not.
-    awaits: Cell<u64>,
-    /// The size of the footer, once its write has started.
-    pub footer_bytes: u32,
-    /// The checksum of the last header written.
-    pub last: Checksum,
-    /// The highest chosen watermark in the headers written.
-    pub chosen_max: Slot,
-}
-
-/// What stays in memory of a segment whose footer is on disk.
-#[derive(Debug)]
-pub(super) struct SegmentSummary {
-    count: u32,
-    slots: Option<(Slot, Slot)>,
-    positions: PositionSummary,
-    slot_max: Slot,
-    /// The highest ballot of its entries.
-    pub ballot_max: Ballot,
-    /// Where its entries end.
-    pub tail: u64,
-    footer_bytes: u32,
-}
-
-impl SegmentSummary {
-    /// Summarises a footer of `footer_bytes` with these rows, in a segment whose entries end at
-    /// `tail`.
-    pub(super) fn of(entries: &[IndexEntry], tail: u64, footer_bytes: u32) -> SegmentSummary {
-        let mut positions = PositionSummary::default();
-        let mut slots = None;
-        for entry in applied(entries) {
-            include_slot(&mut slots, entry.slot);
-            positions.add(entry);
-        }
-        positions.settle();
-        SegmentSummary {
-            count: entries.len() as u32,
-            slots,
-            positions,
-            slot_max: entries.iter().map(|entry| entry.slot).max().unwrap_or_default(),
-            ballot_max: entries.iter().map(|entry| entry.ballot).max().unwrap_or_default(),
-            tail,
-            footer_bytes,
-        }
-    }
-}
-
-/// The slots that a footer lists as applied, as ranges without a gap, by slot.
-pub(super) fn applied_ranges(entries: &[IndexEntry]) -> Vec<(Slot, Slot)> {
-    let mut slots: Vec<Slot> = applied(entries).map(|entry| entry.slot).collect();
-    slots.sort_unstable();
-    let mut ranges: Vec<(Slot, Slot)> = Vec::new();
-    for slot in slots {
-        match ranges.last_mut() {
-            Some((_, last)) if slot <= last.next() => *last = slot,
-            _ => ranges.push((slot, slot)),
-        }
-    }
-    ranges
-}
-
-fn include_slot(slots: &mut Option<(Slot, Slot)>, slot: Slot) {
-    let (low, high) = slots.unwrap_or((slot, slot));
-    *slots = Some((low.min(slot), high.max(slot)));
-}
-
-impl Segment {
-    pub(super) fn new(number: u64, generation: u32, first_sequence: u64) -> Segment {
-        Segment {
-            number,
-            generation,
-            file: None,
-            first_sequence,
-            room: 0,
-            entries: Vec::new(),
-            count: 0,
-            tail: BLOCK_SIZE as u64,
-            sealed: false,
-            slots: None,
-            slot_max: Slot::NONE,
-            positions: PositionSummary::default(),
-            pending: 0,
-            settled_at: 0,
-            footer: FooterState::Missing,
-            awaits: Cell::new(0),
-            footer_bytes: 0,
-            last: Checksum(0),
-            chosen_max: Slot::NONE,
-        }
-    }
-
-    /// The offset of the footer in the file.
-    pub(super) fn footer_offset(&self, segment_bytes: u64) -> u64 {
-        segment_bytes - u64::from(self.footer_bytes)
-    }
-
-    /// The highest slot applied from here. Every slot up to it is applied and, once the segment is
-    /// settled, durable in the log.
-    pub(super) fn applied_max(&self) -> Slot {
-        applied(&self.entries).map(|entry| entry.slot).max().unwrap_or(Slot::NONE)
-    }
-
-    fn last_sequence(&self) -> u64 {
-        self.first_sequence + u64::from(self.count) - 1
-    }
-}
 
 /// An entry in memory: its segment, and its index there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -706,19 +514,10 @@ impl Index {
     /// Fills the active segment, which is empty, from its footer on disk (recovery). `applied`: the
     /// ranges of slots that the footer lists as applied.
     pub(super) fn add_summary(&mut self, summary: SegmentSummary, applied: &[(Slot, Slot)]) {
-        let active = self.active_mut();
-        assert_eq!(active.count, 0, "a segment is filled once");
-        active.count = summary.count;
-        active.tail = summary.tail;
-        active.sealed = true;
-        active.footer = FooterState::Written;
-        active.footer_bytes = summary.footer_bytes;
-        active.slots = summary.slots;
-        active.slot_max = summary.slot_max;
-        active.positions = summary.positions;
-        self.slot_max = self.slot_max.max(summary.slot_max);
         self.ballot_max = self.ballot_max.max(summary.ballot_max);
-        self.next_sequence += u64::from(summary.count);
+        self.active_mut().fill(summary);
+        self.slot_max = self.slot_max.max(self.active().slot_max);
+        self.next_sequence += u64::from(self.active().count);
         // Earlier segments may have no footer (it was damaged, or its write was incomplete). An
         // entry there must not be taken for the slot's value again. (One that a checkpoint covers
         // is settled already, and has the same value.)

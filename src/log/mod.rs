@@ -50,8 +50,10 @@ mod replay;
 mod resource_retry;
 mod scan;
 mod scrub;
+mod segment;
 mod shared;
 mod slot_layouts;
+mod space;
 #[cfg(test)]
 mod tests;
 mod truncation;
@@ -92,7 +94,6 @@ use crate::io::{Disk, DiskEvent, FileId, Storage, Token};
 
 use checkpoint::Checkpointer;
 use corruption_flag::CorruptionFlagWriter;
-use index::FooterState;
 use missing::MissingSlots;
 use preallocate::{LogActivity, SegmentAllocator};
 use promise::PromiseWriter;
@@ -101,6 +102,7 @@ use reclaim::{Reclaimer, SegmentUsers};
 use recovery::Opened;
 use repair::{REPAIR_HANDLE, Repairs};
 use scrub::{DamagedEntry, ScrubError, Scrubber};
+use segment::FooterState;
 use shared::{Op, Shared};
 use writer::{Writer, finish_footer, start_footers};
 
@@ -612,118 +614,6 @@ impl Log {
     ) -> Result<(), NotStored> {
         let target = ReadTarget::Position(log, position);
         self.reader.start(handle, target, &mut self.shared, disk)
-    }
-
-    // ---- checkpoints ------------------------------------------------------------------------
-
-    /// Bytes of entries that were appended since the log was opened, or replayed then.
-    fn bytes(&self) -> u64 {
-        self.writer.appended_bytes() + self.replayed_bytes
-    }
-
-    /// Whether it is time for [`Log::checkpoint`]: the log has grown enough since the last one, or
-    /// a new one would free space.
-    pub fn checkpoint_due(&self) -> bool {
-        let applied = self.shared.index.applied();
-        self.failure.is_none()
-            && (self.checkpointer.is_due(self.bytes(), applied, &self.shared.options)
-                || self.checkpoint_frees_space()
-                || self.checkpoint_covers_damage())
-    }
-
-    /// Whether a checkpoint of the present state would let segments go.
-    pub fn checkpoint_frees_space(&self) -> bool {
-        self.failure.is_none()
-            && self.reclaimer.wants_checkpoint()
-            && self.checkpointer.may_free_space(&self.shared.options)
-    }
-
-    /// Whether a start would apply a slot whose entry is damaged, and a checkpoint spares it that.
-    pub fn checkpoint_covers_damage(&self) -> bool {
-        self.repairs.last_lost() > self.covered()
-            && self.checkpointer.may_free_space(&self.shared.options)
-    }
-
-    /// Whether a checkpoint must not be postponed any longer: a start would have too much to
-    /// replay.
-    pub fn checkpoint_overdue(&self) -> bool {
-        let applied = self.shared.index.applied();
-        self.failure.is_none()
-            && self.checkpointer.is_overdue(self.bytes(), applied, &self.shared.options)
-    }
-
-    /// Whether a checkpoint before a clean stop saves the next start time, and is written soon.
-    pub fn checkpoint_worthwhile_at_stop(&self) -> bool {
-        let applied = self.shared.index.applied();
-        self.failure.is_none()
-            && self.checkpointer.is_worthwhile_at_stop(self.bytes(), applied, &self.shared.options)
-    }
-
-    /// Whether a checkpoint is being written.
-    pub fn is_writing_checkpoint(&self) -> bool {
-        self.checkpointer.is_writing()
-    }
-
-    /// Takes the state after the last applied slot. A checkpoint of it is written in the
-    /// background. To be called between turns, when [`Log::checkpoint_due`].
-    ///
-    /// # Panics
-    /// When a checkpoint is being written.
-    pub fn checkpoint(&mut self, slot: Slot, state: Vec<u8>) {
-        let kind = (false, &ConfirmedSlots::new());
-        self.checkpointer.begin(slot, state, kind, self.bytes(), &self.shared);
-    }
-
-    // ---- snapshots --------------------------------------------------------------------------
-
-    /// Writes a received `state`, the one after `slot`, to both checkpoints. Ends in
-    /// [`LogEvent::SnapshotDurable`]; [`Log::skip_through`] follows, unless the slot has been
-    /// applied meanwhile. Returns whether the state can be written.
-    ///
-    /// Each copy is renamed over an older checkpoint, so a crash leaves the log either as it was,
-    /// or with the snapshot. Promises and entries are not touched. A start from the snapshot finds
-    /// what was accepted above its slot, as from any checkpoint.
-    ///
-    /// `confirmed`: the slots up to there of which the log holds the chosen value, not applied,
-    /// with the layouts that other replicas have recorded. These entries may be among the copies
-    /// that make up an accept quorum, so they must not count as replaced at any moment.
-    ///
-    /// # Panics
-    /// When a checkpoint is being written.
-    pub fn write_snapshot(
-        &mut self,
-        slot: Slot,
-        state: Vec<u8>,
-        confirmed: &ConfirmedSlots,
-    ) -> bool {
-        self.checkpointer.begin(slot, state, (true, confirmed), self.bytes(), &self.shared)
-    }
-
-    // ---- space ------------------------------------------------------------------------------
-
-    /// The slots up to here are applied, and in both checkpoints, which are known to be intact; or
-    /// they are gone from the log. The node will never apply them again. So it needs those of them
-    /// alone that have kept records.
-    ///
-    /// What is gone counts because a start knows only one of the checkpoints. In an idle cluster
-    /// nothing asks for another one, and the other members would keep these slots for ever.
-    pub fn covered(&self) -> Slot {
-        let covered = self.checkpointer.coverage().map_or(Slot::NONE, |coverage| coverage.slot);
-        covered.max(self.promises.log_start().trimmed).min(self.shared.index.applied())
-    }
-
-    /// The slots up to here may be gone from the log; every later one is in it.
-    pub fn trimmed(&self) -> Slot {
-        self.promises.log_start().trimmed.max(self.missing.last())
-    }
-
-    /// Says what must stay in the log, so that the segments before may be removed. In the present
-    /// state, every record that is still kept is in the slot `keep_from` or a later one. For every
-    /// other member, [`Log::covered`] is at least `covered_by_all`.
-    pub fn set_needs(&mut self, keep_from: Slot, covered_by_all: Slot) {
-        // A start applies what no checkpoint covers, needed or not.
-        self.repairs.forget_before(keep_from.min(self.covered().next()));
-        self.reclaimer.set_needs(keep_from, covered_by_all);
     }
 
     // ---- status -----------------------------------------------------------------------------

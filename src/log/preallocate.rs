@@ -39,10 +39,10 @@ use crate::io::{Disk, DiskError, DiskEvent, FileId, FileOptions, Sync, WritePart
 
 use super::error::LogFailure;
 use super::format::{segment_name, segment_temporary};
-use super::index::Segment;
 use super::options::{LogOptions, PREALLOCATE_PAUSE, PREALLOCATED_SEGMENTS_MAX};
 use super::reads::Reader;
 use super::resource_retry::ResourceRetry;
+use super::segment::Segment;
 use super::shared::{Op, Shared};
 
 /// The chunk that is filled while there is time.

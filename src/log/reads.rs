@@ -13,10 +13,11 @@ use super::error::{Damage, ReadError};
 use super::footer;
 use super::footer_cache::{FooterCache, LoadedFooter};
 use super::format::{BlockLocation, EntryHeader, EntryKind};
-use super::index::{FooterState, LocatedEntry, Lookup};
+use super::index::{LocatedEntry, Lookup};
 use super::index_entry::IndexEntry;
 use super::options::ReadLimits;
 use super::resource_retry::ResourceRetry;
+use super::segment::FooterState;
 use super::shared::{Op, Shared};
 use super::types::{LogEvent, ReadEntry, ReadHandle};
 

@@ -39,13 +39,13 @@ use crate::io::{Disk, DiskEvent};
 
 use super::checkpoint::{Checkpointer, Coverage};
 use super::error::LogFailure;
-use super::index::FooterState;
 #[cfg(doc)]
 use super::options::LogOptions;
 use super::promise::{LogStart, PromiseWriter};
 use super::reads::Reader;
 use super::resource_retry::ResourceRetry;
 use super::scrub::Scrubber;
+use super::segment::FooterState;
 use super::shared::{Op, Shared};
 
 /// What may go is worked out at most once in this time: the state may change with every slot.
@@ -227,9 +227,11 @@ impl Reclaimer {
         let with_new_checkpoints = behind(Some(present), Slot::MAX).segment;
         self.needless = with_new_checkpoints.max(without_members) - next.segment;
         let covered = coverage.map_or(Slot::NONE, |coverage| coverage.slot).max(start.trimmed);
-        let freed = with_new_checkpoints
-            .saturating_sub(without_members)
-            .max(held_by_peers(covered, dead_through, shared));
+        let freed = with_new_checkpoints.saturating_sub(without_members).max(held_by_peers(
+            covered,
+            dead_through,
+            shared,
+        ));
         let freed_bytes = freed.saturating_mul(shared.options.segment_bytes);
         let cost_bytes = checkpointer.bytes().saturating_mul(shared.options.checkpoint_factor);
         self.wants_checkpoint = freed_bytes > 0 && freed_bytes >= cost_bytes;

@@ -57,7 +57,7 @@ use super::format::{
     BlockLocation, EntryHeader, EntryKind, GENERATION_FIRST, check_numbers, is_segment_temporary,
     join, segment_name, segment_number, segment_numbers, segment_temporary,
 };
-use super::index::{Index, Segment};
+use super::index::Index;
 use super::index_entry::IndexEntry;
 use super::missing::MissingSlots;
 use super::options::LogOptions;
@@ -70,6 +70,7 @@ use super::scan::{
     scan_entries,
 };
 use super::scrub::Scrubber;
+use super::segment::Segment;
 use super::shared::Shared;
 use super::truncation::{self, TRUNCATION_TEMPORARY, TruncationKind, TruncationRecord};
 use super::types::{LogRecovered, LogStats};

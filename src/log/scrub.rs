@@ -32,11 +32,11 @@ use crate::io::{Disk, DiskEvent, FileId, FileOptions, Sync, WritePart};
 use super::error::{Damage, LogFailure};
 use super::footer;
 use super::format::{BlockLocation, EntryHeader, EntryKind, SegmentHeader, segment_name};
-use super::index::FooterState;
 use super::index_entry::{EntryState, IndexEntry};
 use super::reads::Reader;
 use super::resource_retry::ResourceRetry;
 use super::scan::{Chain, SegmentStart, check_start};
+use super::segment::FooterState;
 use super::shared::{Op, Shared};
 
 /// How much is read at once; at least one whole entry.

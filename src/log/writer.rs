@@ -18,11 +18,11 @@ use super::error::LogFailure;
 use super::footer;
 use super::footer_cache::LoadedFooter;
 use super::format::{BlockLocation, EntryHeader, EntryKind, SegmentHeader, segment_name};
-use super::index::FooterState;
 use super::missing::MissingSlots;
 use super::options::{
     LogOptions, SECOND_WRITE_EQUAL_BYTES_MAX, WRITE_BYTES_MAX, WRITES_UNACKNOWLEDGED_MAX,
 };
+use super::segment::FooterState;
 use super::shared::{Op, Shared, write_mode};
 use super::types::{AppendId, Entry};
 

@@ -10,11 +10,11 @@ use crate::io::Storage;
 use crate::log::error::LogError;
 use crate::log::footer::{self, Trailer};
 use crate::log::format::{BlockLocation, GENERATION_FIRST, SegmentHeader};
-use crate::log::index::{SegmentSummary, applied_ranges};
 use crate::log::index_entry::IndexEntry;
 use crate::log::scan::{
     Chain, ChainEnd, EndKind, FoundFooter, SegmentReader, generation_of, header_at, read_footer,
 };
+use crate::log::segment::{SegmentSummary, applied_ranges};
 
 impl<S: Storage> Recovery<'_, S> {
     /// Takes over the segment, whose header continues the chain, without reading its entries, if

@@ -2,7 +2,7 @@
 
 use crate::base::{Ballot, Checksum, Slot};
 
-use crate::log::index::SegmentSummary;
+use crate::log::segment::SegmentSummary;
 
 /// A segment of the chain.
 pub(in crate::log) struct FoundSegment {
