@@ -43,6 +43,6 @@ pub mod records {
     pub use loggos_protocol::push_record;
     pub(crate) use loggos_protocol::{
         FramedRecord, HeaderList, KEY_HEADER, RECORD_PREFIX_SIZE, RecordParts, Records,
-        RecordsError, check_record_block, push_record_parts,
+        RecordsError, Timestamps, check_record_block, push_record_parts, push_timestamp,
     };
 }

@@ -71,11 +71,14 @@ pub(crate) struct PositionIndex {
 }
 
 impl PositionIndex {
-    /// Adds a slot.
+    /// Adds a slot. One with relocated records is left out: positions must rise with the slots.
     ///
     /// # Panics
     /// When the slot is not above the last one.
     pub(crate) fn push(&mut self, slot: Slot, layout: Rc<SlotLayout>) {
+        if layout.is_relocated() {
+            return;
+        }
         let full = match self.chunks.back() {
             None => true,
             Some(chunk) => {

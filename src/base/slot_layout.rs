@@ -44,11 +44,21 @@ pub struct SlotLayout {
     /// 0. Empty for nearly every slot.
     pub refused: Vec<u8>,
     /// When the records arrived, in milliseconds since 1970, if that is later than the batch says:
-    /// timestamps never go back. Else 0, as for nearly every slot.
+    /// timestamps never go back. Else 0, as for nearly every slot, or [`SlotLayout::RELOCATED`].
     pub timestamp_ms: u64,
 }
 
 impl SlotLayout {
+    /// Stands in the place of the timestamp where a slot holds copies of old records: these have
+    /// timestamps of their own.
+    pub const RELOCATED: u64 = u64::MAX;
+
+    /// Whether the slot holds copies of old records, which a compaction has made. Their positions
+    /// do not follow from those of the slots before, and older slots may still hold them too.
+    pub fn is_relocated(&self) -> bool {
+        self.timestamp_ms == SlotLayout::RELOCATED
+    }
+
     /// The layout of `records` records at the front of the log `default`, and no other.
     pub fn simple(first: Position, records: u32) -> SlotLayout {
         let span = Span { log: LogId(0), first, records };

@@ -52,7 +52,7 @@ use crate::log::Damage;
 use crate::log::inspect::{
     GroupReport, InspectReport, InspectedSlot, NotRead, SegmentReport, inspect,
 };
-use crate::state_machine::{BatchView, CommandKind, StateMachine};
+use crate::state_machine::{BatchView, StateMachine};
 use crate::uring::{DirectStorage, lock_data_dir_to_read};
 
 /// Lines about single logs per segment, at most; JSON tells of all.
@@ -73,7 +73,7 @@ struct Printed<'a> {
 
 #[derive(Debug, Serialize)]
 struct PrintedGroup<'a> {
-    /// Records in slots that are known to be chosen.
+    /// Records in slots that are known to be chosen, copies of a compaction included.
     records: u64,
     /// Records in slots that are accepted, and may or may not be chosen.
     records_not_known_chosen: u64,
@@ -95,6 +95,8 @@ struct PrintedRecord<'a> {
     position: Option<u64>,
     /// Known to have added nothing.
     refused: bool,
+    /// A copy that a compaction has made. An earlier slot may still hold the record, too.
+    relocated: bool,
     client_timestamp_ms: Option<u64>,
     headers: Vec<PrintedHeader<'a>>,
     #[serde(flatten)]
@@ -217,11 +219,12 @@ fn print_records(
         spans.iter().map(|span| (span.log, span.first)).collect();
     let commands = BatchView::parse(slot.value).into_iter().flat_map(|view| view.commands());
     for (index, command) in commands.enumerate() {
-        if command.kind != CommandKind::Append {
+        if command.records == 0 {
             continue;
         }
+        let relocation = command.relocation();
         let refused = layout.is_some_and(|layout| layout.is_refused(index));
-        for record in Records::new(command.block) {
+        for record in Records::new(relocation.map_or(command.block, |copies| copies.records)) {
             let record = record.map_err(CliError::failed)?;
             let RecordParts { headers, client_timestamp_ms, body } =
                 record.parts().map_err(CliError::failed)?;
@@ -240,6 +243,7 @@ fn print_records(
                 log: command.log.0,
                 position: position.map(|position| position.0),
                 refused,
+                relocated: relocation.is_some(),
                 client_timestamp_ms,
                 headers: printed_headers(headers),
                 value: PrintedValue::new(body),

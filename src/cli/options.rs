@@ -79,6 +79,8 @@ pub(crate) struct ServeOptions {
     pub preallocate_bytes: Option<u64>,
     /// The most that the logs of all groups keep together for members that are away; none: all.
     pub held_bytes: Option<u64>,
+    /// How far the logs of all groups together may be over 1.5 times their kept records.
+    pub compaction_slack_bytes: u64,
     /// The cores that the groups' threads are pinned to, in turn; none: any.
     pub pin: Vec<usize>,
     /// How long a group's thread looks for news before it sleeps, at most.
@@ -242,6 +244,7 @@ mod tests {
             scrub_interval: None,
             preallocate_bytes: None,
             held_bytes: None,
+            compaction_slack_bytes: 0,
             pin: Vec::new(),
             busy_poll: Duration::ZERO,
             #[cfg(feature = "mutants")]

@@ -12,8 +12,10 @@ use super::index_entry::{EntryState, IndexEntry};
 pub(super) struct LoadedFooter {
     /// Sorted by slot, for binary search.
     applied: Vec<IndexEntry>,
-    /// The first position of each entry in each log, by log and position, with the entry's index in
-    /// `applied`. Made by the first search.
+    /// The indexes of those with relocated records, which other entries may hold too.
+    relocated: Vec<usize>,
+    /// The first position of each other entry in each log, by log and position, with the entry's
+    /// index in `applied`. Made by the first search.
     firsts: OnceCell<Vec<(LogId, Position, u32)>>,
 }
 
@@ -22,7 +24,8 @@ impl LoadedFooter {
         let mut applied = entries;
         applied.retain(|entry| entry.state == EntryState::Applied);
         applied.sort_unstable_by_key(|entry| entry.slot);
-        LoadedFooter { applied, firsts: OnceCell::new() }
+        let relocated = (0..applied.len()).filter(|at| applied[*at].is_relocated()).collect();
+        LoadedFooter { applied, relocated, firsts: OnceCell::new() }
     }
 
     fn firsts(&self) -> &[(LogId, Position, u32)] {
@@ -31,7 +34,8 @@ impl LoadedFooter {
                 let spans: Vec<_> = entry.spans().map(|span| (span.log, span.first, at)).collect();
                 spans
             };
-            let mut firsts: Vec<_> = (0..).zip(&self.applied).flat_map(spans).collect();
+            let appended = (0..).zip(&self.applied).filter(|(_, entry)| !entry.is_relocated());
+            let mut firsts: Vec<_> = appended.flat_map(spans).collect();
             firsts.sort_unstable();
             firsts
         })
@@ -42,14 +46,19 @@ impl LoadedFooter {
         Some(&self.applied[at])
     }
 
+    /// The entry with the newest copy of a record.
     pub(super) fn by_position(&self, log: LogId, position: Position) -> Option<&IndexEntry> {
+        let mut relocated = self.relocated.iter().rev().map(|at| &self.applied[*at]);
+        if let Some(entry) = relocated.find(|entry| entry.holds(log, position)) {
+            return Some(entry);
+        }
         // Spans of a log do not overlap: only the last one that starts at or before it can contain
         // it.
         let firsts = self.firsts();
         let end = firsts.partition_point(|(of, first, _)| (*of, *first) <= (log, position));
         let (_, _, at) = firsts[..end].last()?;
         let entry = &self.applied[*at as usize];
-        entry.span(log).filter(|span| span.holds(log, position)).map(|_| entry)
+        entry.holds(log, position).then_some(entry)
     }
 }
 

@@ -65,6 +65,8 @@ pub(super) struct Index {
     /// The records of slots that came late in the segments in memory, by log and position. The
     /// others are in `positions`, which wants its slots in order.
     late: BTreeMap<(LogId, Position), Slot>,
+    /// The slots with relocated records in the segments in memory. They are in neither of the two.
+    relocated: BTreeMap<Slot, Rc<SlotLayout>>,
     slot_max: Slot,
     ballot_max: Ballot,
     next_sequence: u64,
@@ -83,6 +85,7 @@ impl Index {
             applied: Slot::NONE,
             snapshot: Slot::NONE,
             late: BTreeMap::new(),
+            relocated: BTreeMap::new(),
             slot_max: Slot::NONE,
             ballot_max: Ballot::NONE,
             next_sequence,
@@ -279,7 +282,7 @@ impl Index {
         let entry = self.latest.get(&slot).copied();
         let entry = entry.unwrap_or_else(|| panic!("slot {slot} is applied but not in the log"));
         self.applied = slot;
-        self.positions.push(slot, layout.clone());
+        self.add_next(slot, &layout);
         self.settle(entry, Some(layout));
     }
 
@@ -334,8 +337,22 @@ impl Index {
         self.push_covered(slot, ballot, value_size, layout_bytes_max, Some(layout));
     }
 
-    fn add_late(&mut self, slot: Slot, layout: &SlotLayout) {
-        self.late.extend(layout.spans.iter().map(|span| ((span.log, span.first), slot)));
+    /// Notes the positions of a slot that is above all others.
+    fn add_next(&mut self, slot: Slot, layout: &Rc<SlotLayout>) {
+        if layout.is_relocated() {
+            self.add_late(slot, layout);
+        } else {
+            self.positions.push(slot, layout.clone());
+        }
+    }
+
+    /// Notes the positions of a slot, which may be below those of others.
+    fn add_late(&mut self, slot: Slot, layout: &Rc<SlotLayout>) {
+        if layout.is_relocated() {
+            self.relocated.insert(slot, layout.clone());
+        } else {
+            self.late.extend(layout.spans.iter().map(|span| ((span.log, span.first), slot)));
+        }
     }
 
     /// The latest entry of a slot, when its segment's index is in memory.
@@ -403,6 +420,9 @@ impl Index {
         durable: u64,
         footers: &FooterCache,
     ) -> Lookup {
+        if let Some(found) = self.relocated_at(log, position, durable) {
+            return found;
+        }
         if let Some(found) = self.dense_at(log, position) {
             return self.if_durable(found, durable);
         }
@@ -425,10 +445,17 @@ impl Index {
         Lookup::Missing
     }
 
+    /// The newest relocated copy of a record in the segments in memory. While it is not durable, an
+    /// older copy serves.
+    fn relocated_at(&self, log: LogId, position: Position, durable: u64) -> Option<Lookup> {
+        let holds = |layout: &SlotLayout| layout.span(log).is_some_and(|s| s.holds(log, position));
+        let slots = self.relocated.iter().rev().filter(|(_, layout)| holds(layout));
+        let copies = slots.filter_map(|(slot, _)| self.dense(*slot));
+        copies.map(|copy| self.if_durable(copy, durable)).find(|found| *found != Lookup::NotDurable)
+    }
+
     fn dense_at(&self, log: LogId, position: Position) -> Option<LocatedEntry> {
-        let holds = |found: &LocatedEntry| {
-            found.entry.span(log).is_some_and(|span| span.holds(log, position))
-        };
+        let holds = |found: &LocatedEntry| found.entry.holds(log, position);
         let found = self.positions.at(log, position).and_then(|slot| self.dense(slot));
         found.filter(holds).or_else(|| {
             let (_, slot) = self.late.range(..=(log, position)).next_back()?;
@@ -504,6 +531,7 @@ impl Index {
         if !self.late.is_empty() {
             self.late.retain(|_, slot| self.latest.contains_key(slot));
         }
+        self.relocated.retain(|slot, _| self.latest.contains_key(slot));
         // `positions` may still contain slots that have left; they are not found any more.
         let first = self.latest.range(self.snapshot.next()..).next();
         let left = first.map_or(self.applied, |(slot, _)| Slot(slot.0 - 1));
@@ -550,7 +578,7 @@ impl Index {
             if slot <= snapshot {
                 self.add_late(slot, &layout);
             } else {
-                self.positions.push(slot, layout);
+                self.add_next(slot, &layout);
             }
         }
         (self.applied, self.snapshot) = (applied, snapshot);

@@ -68,11 +68,21 @@ impl IndexEntry {
         (self.state == EntryState::Applied).then(|| self.more.clone().unwrap_or_else(whole))
     }
 
+    /// Whether it holds copies of old records.
+    pub(super) fn is_relocated(&self) -> bool {
+        self.more.as_ref().is_some_and(|layout| layout.is_relocated())
+    }
+
     /// The records of each log.
     pub(super) fn spans(&self) -> impl Iterator<Item = Span> + '_ {
         let own = Span { log: LogId(0), first: self.first, records: self.records };
         let own = (self.more.is_none() && self.records > 0).then_some(own);
         own.into_iter().chain(self.more.iter().flat_map(|more| more.spans.iter().copied()))
+    }
+
+    /// Whether it has the record at `position` of `log`.
+    pub(super) fn holds(&self, log: LogId, position: Position) -> bool {
+        self.span(log).is_some_and(|span| span.holds(log, position))
     }
 
     /// The records of one log.

@@ -33,8 +33,9 @@ struct PositionBounds {
 /// Which positions a segment may contain, by log.
 #[derive(Debug, Default)]
 pub(super) struct PositionSummary {
-    /// While entries are applied.
-    growing: LogMap<PositionBounds>,
+    /// While entries are applied: of appended records, and of relocated ones. These are far apart
+    /// in a log, so common bounds would rule out nothing.
+    growing: [LogMap<PositionBounds>; 2],
     /// By log, once the footer is written. It takes a few bytes for each log, whatever the logs'
     /// numbers are.
     settled: Box<[(LogId, PositionBounds)]>,
@@ -42,9 +43,10 @@ pub(super) struct PositionSummary {
 
 impl PositionSummary {
     pub(super) fn add(&mut self, entry: &IndexEntry) {
+        let growing = &mut self.growing[usize::from(entry.is_relocated())];
         for span in entry.spans() {
             let added = PositionBounds { low: span.first, end: span.end() };
-            let bounds = self.growing.get_or_insert(span.log, added);
+            let bounds = growing.get_or_insert(span.log, added);
             bounds.low = bounds.low.min(added.low);
             bounds.end = bounds.end.max(added.end);
         }
@@ -52,16 +54,16 @@ impl PositionSummary {
 
     pub(super) fn settle(&mut self) {
         let growing = std::mem::take(&mut self.growing);
-        self.settled = growing.sorted().map(|(log, bounds)| (log, *bounds)).collect();
+        let bounds = growing.iter().flat_map(LogMap::sorted);
+        self.settled = bounds.map(|(log, bounds)| (log, *bounds)).collect();
+        self.settled.sort_by_key(|(log, _)| *log);
     }
 
     /// Only once it is settled.
     pub(super) fn may_contain(&self, log: LogId, position: Position) -> bool {
-        let found = self.settled.binary_search_by_key(&log, |(log, _)| *log);
-        found.is_ok_and(|at| {
-            let PositionBounds { low, end } = self.settled[at].1;
-            low <= position && position < end
-        })
+        let from = self.settled.partition_point(|(of, _)| *of < log);
+        let mut of_log = self.settled[from..].iter().take_while(|(of, _)| *of == log);
+        of_log.any(|(_, bounds)| bounds.low <= position && position < bounds.end)
     }
 }
 

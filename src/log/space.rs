@@ -111,6 +111,25 @@ impl Log {
         self.promises.log_start().trimmed.max(self.missing.last())
     }
 
+    /// The highest slot that must go for the entries to take no more than so many `bytes`; 0 if
+    /// they do. It looks at every segment.
+    pub(crate) fn last_slot_beyond(&self, bytes: u64) -> Slot {
+        let mut taken = 0;
+        let beyond = self.shared.index.segments().iter().rev().skip_while(|segment| {
+            taken += segment.tail;
+            taken <= bytes
+        });
+        beyond.map(|segment| segment.slot_max).max().unwrap_or_default()
+    }
+
+    /// Whether relocated records may be appended. On a full disk they may take half of the reserve:
+    /// one old record must not keep it full, and trims need the other half.
+    pub(crate) fn has_room_for_copies(&self) -> bool {
+        let (active, last) = (self.shared.index.active(), self.allocator.last_segment());
+        let is_half_free = !active.sealed && active.tail * 2 < self.shared.options.segment_bytes;
+        self.has_room() || last > active.number || (last == active.number && is_half_free)
+    }
+
     /// Says what must stay in the log, so that the segments before may be removed. In the present
     /// state, every record that is still kept is in the slot `keep_from` or a later one. For every
     /// other member, [`Log::covered`] is at least `covered_by_all`.

@@ -166,13 +166,15 @@ impl Applier {
             }
         };
         let hash = self.hash_state(batch.checksum());
-        self.changed_logs.extend(layout.spans.iter().map(|span| span.log));
+        if !layout.is_relocated() {
+            self.changed_logs.extend(layout.spans.iter().map(|span| span.log));
+            self.records += u64::from(layout.records());
+        }
         self.changed_logs.extend(self.outcomes.iter().filter_map(|outcome| match outcome {
             CommandOutcome::LogDeleted(log) => Some(*log),
             _ => None,
         }));
         self.slots += 1;
-        self.records += u64::from(layout.records());
         let applied = AppliedSlot { slot, ballot, layout: layout.clone(), batch };
         self.audit.on_applied(|| applied.clone());
         self.cache.push(applied);

@@ -64,6 +64,21 @@ pub(crate) struct SnapshotCounters {
     pub backfilled: u64,
 }
 
+/// What a node has counted of the compactions that it has led since it started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CompactionCounters {
+    /// Passes that have come to their end.
+    pub passes: u64,
+    /// Passes that ended with the leadership.
+    pub interrupted: u64,
+    /// Rounds that ended before a slot that could not be read.
+    pub waits: u64,
+    /// Records that were proposed again.
+    pub records: u64,
+    /// Bytes of their entries.
+    pub bytes: u64,
+}
+
 /// How often a limit was reached since the node started. Nothing decides by them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeCounters {
@@ -80,4 +95,5 @@ pub(crate) struct NodeCounters {
     /// Times that no further read was started for such a peer.
     pub peer_reads_full: u64,
     pub snapshots: SnapshotCounters,
+    pub compaction: CompactionCounters,
 }

@@ -26,6 +26,8 @@ use crate::paxos::{Message, SnapshotMessage};
 enum Reader {
     Client(RequestHandle),
     Peer(StreamKey),
+    /// The node itself, for its compaction.
+    Own,
 }
 
 /// What a stream is for: a peer may catch up, and fetch what its snapshot covers beside that.
@@ -153,6 +155,8 @@ pub(super) struct LogReader {
     /// The number of reads in flight for each peer.
     in_flight: BTreeMap<StreamKey, usize>,
     last_handle: u64,
+    /// The node's own latest read, and its result once it has completed.
+    own: Option<(ReadHandle, Option<Result<ReadEntry, ReadError>>)>,
     /// Ordered, because the order in which peers are served is visible outside: one seed must give
     /// one run.
     streams: BTreeMap<StreamKey, Stream>,
@@ -185,6 +189,24 @@ impl LogReader {
     /// Begins a read for a client: [`Reply::Read`] follows.
     pub(super) fn begin_client_read(&mut self, handle: RequestHandle) -> ReadHandle {
         self.begin(Reader::Client(handle))
+    }
+
+    /// Reads a slot for the node itself: [`LogReader::take_own`] has the result. That of an earlier
+    /// read is dropped.
+    pub(super) fn read_own<I: Io>(
+        &mut self,
+        io: &mut I,
+        log: &mut Log,
+        slot: Slot,
+    ) -> Result<(), NotStored> {
+        let handle = self.begin(Reader::Own);
+        self.own = Some((handle, None));
+        log.read_slot(io, handle, slot).inspect_err(|_| self.abort(handle))
+    }
+
+    /// The result of [`LogReader::read_own`], once.
+    pub(super) fn take_own(&mut self) -> Option<Result<ReadEntry, ReadError>> {
+        self.own.as_mut()?.1.take()
     }
 
     /// The log has rejected the read: it will not complete.
@@ -220,6 +242,11 @@ impl LogReader {
         match self.end(handle) {
             Reader::Client(request) => replies.push(Reply::Read { handle: request, result }),
             Reader::Peer(to) => self.on_peer_read(to, handle, result),
+            Reader::Own => {
+                if let Some((_, own)) = self.own.as_mut().filter(|(latest, _)| *latest == handle) {
+                    *own = Some(result);
+                }
+            }
         }
     }
 

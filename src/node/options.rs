@@ -7,11 +7,15 @@ use crate::base::{BlockPool, ClusterId, GroupId};
 use crate::log::LogOptions;
 use crate::paxos::{Config, ConfigError};
 use crate::state_machine::{
-    BATCH_HEADER_SIZE, LOGS_MAX, STATE_HASH_INTERVAL, SessionLimits, command_size_max,
+    BATCH_HEADER_SIZE, LOGS_MAX, Relocation, STATE_HASH_INTERVAL, SessionLimits, command_size_max,
 };
 
 /// The default of [`NodeOptions::cache_bytes_max`].
 const CACHE_BYTES_MAX: usize = 32 * MIB;
+/// The default of [`NodeOptions::compaction_slack_bytes`], for all groups together.
+pub(crate) const COMPACTION_SLACK_BYTES: u64 = 512 * MIB as u64;
+/// The default of [`NodeOptions::compaction_round_bytes`].
+const COMPACTION_ROUND_BYTES: usize = 8 * MIB;
 
 /// The parameters of one replica of one group.
 #[derive(Clone, Debug)]
@@ -37,6 +41,10 @@ pub struct NodeOptions {
     pub session_limits: SessionLimits,
     /// The most logs of the group. Must be the same on every replica.
     pub logs_max: usize,
+    /// The log is compacted when it takes so many bytes more than 1.5 times its kept records.
+    pub compaction_slack_bytes: u64,
+    /// About so many bytes of records are sorted in memory, before they are proposed again.
+    pub compaction_round_bytes: usize,
     /// The bounds of the queues towards clients and peers.
     pub limits: NodeLimits,
     /// Keeps everything applied for [`super::Node::take_applied`], and what the start found on the
@@ -68,6 +76,8 @@ impl NodeOptions {
             state_hash_interval: STATE_HASH_INTERVAL,
             session_limits: SessionLimits::default(),
             logs_max: LOGS_MAX,
+            compaction_slack_bytes: COMPACTION_SLACK_BYTES,
+            compaction_round_bytes: COMPACTION_ROUND_BYTES,
             limits: NodeLimits::default(),
             audit: false,
             checkpoint_at_every_stop: false,
@@ -89,7 +99,9 @@ impl NodeOptions {
     }
 
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
-        let needed = BATCH_HEADER_SIZE + command_size_max(self.append_bytes_max);
+        // The largest record must also fit when it is relocated.
+        let block_bytes = self.append_bytes_max + Relocation::OVERHEAD_BYTES;
+        let needed = BATCH_HEADER_SIZE + command_size_max(block_bytes);
         if self.append_bytes_max > APPEND_BYTES_MAX || needed > self.value_bytes_max() {
             return Err(ConfigError::Range("append_bytes_max must fit an entry of the log"));
         }

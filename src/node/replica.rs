@@ -23,6 +23,7 @@ use tracing::{info, warn};
 use super::append_batcher::AppendBatcher;
 use super::applier::Applier;
 use super::checkpoint_schedule::is_own_window;
+use super::compaction::Compaction;
 use super::founding::{ClusterFounding, FOUNDING_SLOT, founding_value, may_accept};
 use super::log_reader::{LogReader, StreamKind};
 use super::log_time::LogTime;
@@ -88,6 +89,7 @@ pub struct Node {
     /// Advances while this replica leads.
     log_time: LogTime,
     retention: RetentionSchedule,
+    compaction: Compaction,
     /// This host's time of day at the beginning of the turn.
     time_of_day_ms: u64,
     /// The slot of the last checkpoint that was taken or restored.
@@ -147,6 +149,7 @@ impl Node {
             counters: NodeCounters::default(),
             log_time: LogTime::begin(io.now(), 0, election_timeout),
             retention: RetentionSchedule::default(),
+            compaction: Compaction::new(&options),
             time_of_day_ms: io.time_of_day_ms(),
             checkpointed: checkpoint,
             must_remove_truncation_record: false,
@@ -563,6 +566,7 @@ impl Node {
         let leads = role == Role::Leader;
         if led && !leads {
             self.latencies.on_leadership_lost();
+            self.compaction.stop();
         }
         if leads && !led {
             let step_max = self.options.paxos.election_timeout;
@@ -642,6 +646,14 @@ impl Node {
         self.retention.trim_expired(now, now_ms, is_disk_full, logs, &mut self.appends);
     }
 
+    /// Takes a step of the compaction. It comes after the clients' batch of the turn.
+    fn compact<I: Io>(&mut self, io: &mut I) {
+        let (slot, stored) = (self.core.next_slot(), (&mut self.log, &mut self.log_reader));
+        if let Some(value) = self.compaction.advance(io, slot, self.applier.machine(), stored) {
+            self.step(io.now(), Input::Propose(value));
+        }
+    }
+
     /// How many members must accept a value.
     fn accept_quorum(&self) -> usize {
         self.core.config().members.len() / 2 + 1
@@ -696,6 +708,9 @@ impl Node {
         {
             self.propose(now);
         }
+        if self.may_propose() {
+            self.compact(io);
+        }
         self.step(now, Input::EndOfTurn);
         self.check()?;
         self.log_reader.pump(io, &mut self.log, self.applier.slots(), &mut self.peers);
@@ -714,8 +729,10 @@ impl Node {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let open = (!self.appends.is_empty() && self.may_propose()).then(|| self.open_deadline());
         let log_time = (self.role == Role::Leader).then(|| self.log_time.next_step());
+        let compaction = self.compaction.next_deadline(self.applier.machine().applied());
         let deadlines = [
             open,
+            compaction.filter(|_| self.may_propose()),
             log_time,
             self.core.next_deadline(),
             self.log.next_deadline(),

@@ -67,6 +67,7 @@ pub(super) fn outcome_response(
         CommandOutcome::SessionClosed
         | CommandOutcome::LogDeleted(_)
         | CommandOutcome::RetentionSet
+        | CommandOutcome::Relocated { .. }
         | CommandOutcome::Founded => Ok(Response::Done { request }),
         CommandOutcome::Rejected(refusal) => Err(append_error(refusal, numbers)),
         CommandOutcome::SessionRefused => limit("the table of sessions is full"),

@@ -6,7 +6,7 @@
 use crate::base::records::Records;
 use crate::base::{Instant, LogId, Position, SlotLayout};
 use crate::io::ConnId;
-use crate::state_machine::BatchView;
+use crate::state_machine::{StoredRecords, visit_records};
 use crate::wire::{RequestId, Response, Timestamps, push_timestamp};
 
 /// The most bytes of timestamps in one reply; records that arrived together share one.
@@ -102,39 +102,27 @@ impl RecordRead {
     /// Collects the wanted records of a slot; `layout` has their positions. Returns whether the
     /// read can continue after this slot.
     pub(super) fn collect(&mut self, layout: &SlotLayout, value: &[u8]) -> bool {
-        let (Some(span), Ok(view)) = (layout.span(self.log), BatchView::parse(value)) else {
-            return true;
-        };
-        let before = self.records;
-        let can_continue = self.collect_from(layout, span.first, &view);
-        if self.records > before {
-            let timestamp_ms = layout.timestamp_ms.max(view.timestamp_ms());
-            push_timestamp(&mut self.timestamps, self.records - before, timestamp_ms);
-        }
-        can_continue && !self.is_full()
+        let Some(span) = layout.span(self.log) else { return true };
+        let wanted = &mut [(self.log, span.first)];
+        visit_records(value, layout, wanted, |stored| self.collect_stored(stored))
     }
 
-    /// Collects the wanted records of the slot's commands, of which the first has the position
-    /// `first`. Returns whether there was room for all of them.
-    fn collect_from(&mut self, layout: &SlotLayout, first: Position, view: &BatchView<'_>) -> bool {
-        let mut position = first;
-        for (index, command) in view.commands().enumerate() {
-            if command.log != self.log || command.records == 0 || layout.is_refused(index) {
-                continue;
-            }
-            let end = position.plus(u64::from(command.records));
-            let takes_all = position == self.next()
-                && command.records <= self.records_max - self.records
-                && self.block.len() + command.block.len() <= self.bytes_max;
-            if takes_all {
-                self.block.extend_from_slice(command.block);
-                self.records += command.records;
-            } else if end > self.next() && !self.collect_some(position, command.block) {
-                return false;
-            }
-            position = end;
+    /// Collects the wanted ones of these records. Returns whether there is room for more.
+    fn collect_stored(&mut self, stored: StoredRecords<'_>) -> bool {
+        let StoredRecords { first, records, timestamp_ms, block, .. } = stored;
+        let before = self.records;
+        let takes_all = first == self.next()
+            && records <= self.records_max - self.records
+            && self.block.len() + block.len() <= self.bytes_max;
+        if takes_all {
+            self.block.extend_from_slice(block);
+            self.records += records;
         }
-        true
+        let had_room = first.plus(records.into()) <= self.next() || self.collect_some(first, block);
+        if self.records > before {
+            push_timestamp(&mut self.timestamps, self.records - before, timestamp_ms);
+        }
+        had_room && (self.is_empty() || !self.is_full())
     }
 
     /// Collects single records of a block, whose first one is at position `first`.

@@ -29,7 +29,7 @@ pub(super) use replies::is_decided_by_slots;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::coverage::{Check, Coverage};
+use super::coverage::{Branch, Check, Coverage};
 use super::history::{History, ObservedReply, ReadTimestamps};
 use super::model::Model;
 use super::plan::Plan;
@@ -198,6 +198,10 @@ impl Checker {
             let steps = self.model.apply(applied.batch.value());
             let steps =
                 steps.map_err(|text| Violation::new("model", format!("slot {slot}: {text}")))?;
+            if applied.layout.is_relocated() {
+                let refused = steps.iter().filter(|step| !step.adds).count();
+                coverage.add(Branch::RelocationRefused, refused as u64);
+            }
             self.catalog.chosen(now, &steps);
             self.replies.chosen(now, &steps);
             self.values.chosen(applied, &steps, &self.history)?;

@@ -19,6 +19,7 @@
 //!   permits records of that size. The first condition that does not hold decides the error.
 
 pub(super) mod batch;
+mod copies;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -26,7 +27,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use self::batch::{Append, Command};
+use self::batch::{Append, Command, Relocate};
+use self::copies::Copies;
 use self::snapshot::FoundLog;
 use crate::base::rng::Rng;
 use crate::base::{FenceToken, LogId, Position, Sequence, SessionId, Slot, SlotLayout};
@@ -74,7 +76,7 @@ fn refused(code: ErrorCode, detail: u64) -> Decision {
 pub(super) struct Step<'a> {
     pub command: Command<'a>,
     pub decided: Decision,
-    /// It appends its records now, and does not repeat an earlier result.
+    /// It appends its records now, and does not repeat an earlier result; or its copies count.
     pub adds: bool,
 }
 
@@ -147,6 +149,7 @@ pub(super) struct Model {
     states: Vec<u64>,
     /// The range of positions that each slot has given to records of each log.
     given: BTreeMap<(LogId, Slot), Range<Position>>,
+    copies: BTreeMap<LogId, Copies>,
     /// Every first position that a trim has given to a log.
     firsts: BTreeSet<(LogId, Position)>,
 }
@@ -208,7 +211,8 @@ impl Model {
         let expired = self.sessions.iter().filter(|(_, session)| has_expired(session));
         let expired: Vec<SessionId> = expired.map(|(id, _)| *id).collect();
         expired.into_iter().for_each(|id| self.end_session(id));
-        let steps = commands.into_iter().map(|command| self.carry_out(command)).collect();
+        let steps = commands.into_iter().map(|command| self.carry_out(command));
+        let steps = steps.collect::<Result<_, String>>()?;
         let counters = [
             self.records,
             self.time_ms,
@@ -220,7 +224,7 @@ impl Model {
         Ok(steps)
     }
 
-    fn carry_out<'a>(&mut self, command: Command<'a>) -> Step<'a> {
+    fn carry_out<'a>(&mut self, command: Command<'a>) -> Result<Step<'a>, String> {
         let mut adds = false;
         let decided = match &command {
             Command::Append(append) => {
@@ -253,8 +257,12 @@ impl Model {
             Command::DeleteLog(_) => refused(ErrorCode::NoSuchLog, 0),
             Command::Found => Decision::Done,
             Command::Trim { log, fence, before } => self.trim(*log, *fence, *before),
+            Command::Relocate(copies) => {
+                adds = self.relocate(copies).map_err(|why| format!("log {}: {why}", copies.log))?;
+                Decision::Done
+            }
         };
-        Step { command, decided, adds }
+        Ok(Step { command, decided, adds })
     }
 
     // ---- logs -------------------------------------------------------------------------------
@@ -291,6 +299,18 @@ impl Model {
         Decision::Trimmed { first }
     }
 
+    /// Whether the copies count. (`checks/values.rs` compares their bytes.)
+    fn relocate(&mut self, copies: &Relocate<'_>) -> Result<bool, String> {
+        for (position, (timestamp_ms, _)) in (copies.first.0..).zip(&copies.records) {
+            if self.timestamp(copies.log, Position(position)) != Some(*timestamp_ms) {
+                return Err(format!("record {position} did not arrive at {timestamp_ms}"));
+            }
+        }
+        let Some(log) = self.logs.get(&copies.log) else { return Ok(false) };
+        let slot = Slot(self.states.len() as u64 + 1);
+        self.copies.entry(copies.log).or_default().relocate(slot, copies, log.first..log.tail)
+    }
+
     /// When a record arrived, in milliseconds since 1970.
     pub(super) fn timestamp(&self, log: LogId, position: Position) -> Option<u64> {
         self.timestamps.get(&log)?.get(position.0 as usize).copied()
@@ -322,6 +342,7 @@ impl Model {
         if records > 0 {
             let slot = Slot(self.states.len() as u64 + 1);
             self.given.entry((append.log, slot)).or_insert(first..tail).end = tail;
+            self.copies.entry(append.log).or_default().append(slot, tail);
             let timestamps = self.timestamps.entry(append.log).or_default();
             timestamps.resize(tail.0 as usize, self.timestamp_ms);
         }
@@ -437,7 +458,11 @@ impl Model {
     /// Checks the slots that a state names for the records of a log: they hold them, and the first
     /// is not behind the first kept record, since a node may drop all slots before it.
     fn check_kept(&self, found: &FoundLog) -> Result<(), String> {
-        let FoundLog { id, log, slots } = found;
+        let FoundLog { id, log, slots, runs } = found;
+        for (records, from) in runs {
+            let copies = self.copies.get(id).ok_or("a log without records is relocated")?;
+            copies.check(records.clone(), *from).map_err(|why| format!("log {id}: {why}"))?;
+        }
         let is_given = |(slot, position): &(Slot, Position)| {
             self.given.get(&(*id, *slot)).is_some_and(|given| given.contains(position))
         };
@@ -466,11 +491,14 @@ pub(super) fn check_layout(steps: &[Step<'_>], layout: &SlotLayout) -> Result<()
             {
                 spans.entry(append.log).or_insert((*first, 0)).1 += records;
             }
+            (Command::Relocate(copies), _) if *adds && !copies.records.is_empty() => {
+                spans.insert(copies.log, (copies.first, copies.records.len() as u32));
+            }
             // The records that this slot had added are gone as well.
             (Command::DeleteLog(log), Decision::Done) => drop(spans.remove(log)),
             _ => {}
         }
-        let carries = matches!(command, Command::Append(append) if !append.records.is_empty());
+        let carries = command.records() > 0;
         if layout.is_refused(index) != (carries && !adds) {
             let found = if layout.is_refused(index) { "refused" } else { "carried out" };
             return Err(format!("{command:?} is {found}, and the model says {decided:?}"));

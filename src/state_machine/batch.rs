@@ -32,6 +32,7 @@
 //! still accept and store such a value: the state machine does not know it, but the protocol does
 //! not care.
 
+use super::relocation::Relocation;
 use crate::base::limits::{
     APPEND_BYTES_MAX, ENTRY_HEADER_SIZE, LOGS_PER_BATCH_MAX, VALUE_BYTES_MAX,
 };
@@ -84,10 +85,13 @@ pub enum CommandKind {
     Trim = 7,
     /// Changes how much of its log is kept; the block holds a [`crate::base::Retention`].
     SetRetention = 8,
+    /// Holds copies of kept records of its log (`relocation.rs`). A batch with such commands has no
+    /// others, and their logs rise.
+    Relocate = 9,
 }
 
 impl CommandKind {
-    const ALL: [CommandKind; 8] = [
+    const ALL: [CommandKind; 9] = [
         CommandKind::Append,
         CommandKind::OpenSession,
         CommandKind::CloseSession,
@@ -96,7 +100,12 @@ impl CommandKind {
         CommandKind::Found,
         CommandKind::Trim,
         CommandKind::SetRetention,
+        CommandKind::Relocate,
     ];
+
+    fn has_records(self) -> bool {
+        matches!(self, CommandKind::Append | CommandKind::Relocate)
+    }
 }
 
 /// One command of a batch.
@@ -108,7 +117,7 @@ pub struct Command<'a> {
     pub log: LogId,
     /// Its sequence in its session, and its conditions.
     pub conditions: AppendConditions,
-    /// How many records the block contains; 0 unless it is an append.
+    /// How many records the block contains; 0 unless it is an append or a relocation.
     pub records: u32,
     /// The record block (see [`crate::base::records`]), or the parameters of the kind.
     pub block: &'a [u8],
@@ -119,6 +128,12 @@ impl<'a> Command<'a> {
     pub fn append(log: LogId, records: u32, block: &'a [u8]) -> Command<'a> {
         let conditions = AppendConditions::default();
         Command { kind: CommandKind::Append, log, conditions, records, block }
+    }
+
+    /// What it says, if it is a relocation.
+    pub(crate) fn relocation(&self) -> Option<Relocation<'a>> {
+        let block = (self.kind == CommandKind::Relocate).then_some(self.block);
+        Relocation::decode(block?, self.records)
     }
 
     /// The command with the fields that its kind does not use set to zero.
@@ -135,7 +150,9 @@ impl<'a> Command<'a> {
                 Command { kind, log: LogId(0), conditions, records, block: &[] }
             }
             CommandKind::DeleteLog => Command { kind, log, conditions: none, records, block: &[] },
-            CommandKind::SetRetention => Command { kind, log, conditions: none, records, block },
+            CommandKind::SetRetention | CommandKind::Relocate => {
+                Command { kind, log, conditions: none, records, block }
+            }
             CommandKind::Trim => {
                 let conditions = AppendConditions { fence: conditions.fence, ..none };
                 Command { kind, log, conditions, records, block }
@@ -151,6 +168,7 @@ impl<'a> Command<'a> {
             CommandKind::Found => Founding::decode(self.block).is_some(),
             CommandKind::Trim => self.block.len() == size_of::<Position>(),
             CommandKind::SetRetention => self.block.len() == Retention::ENCODED_SIZE,
+            CommandKind::Relocate => self.relocation().is_some(),
             _ => true,
         };
         block_is_known && (self.kind == CommandKind::Append || *self == self.canonical())
@@ -255,7 +273,7 @@ impl BatchBuilder {
         let command = &command.canonical();
         let size = command.size();
         assert!(self.fits(command.block.len()), "a command of {size} bytes fits the batch");
-        assert!(command.kind == CommandKind::Append || command.records == 0, "only appends add");
+        assert!(command.kind.has_records() || command.records == 0, "its kind has records");
         debug_assert!(command.is_known(), "what is proposed is understood: {command:?}");
         self.reserve(self.size + size);
         let start = ENTRY_HEADER_SIZE + self.size;
@@ -409,9 +427,14 @@ impl<'a> BatchView<'a> {
             return Err(BatchError::Inconsistent);
         }
         let (mut commands, mut records) = (0u32, 0u64);
-        let mut rest = body;
+        let (mut rest, mut last_log, relocates) = (body, None, view.relocates());
         while !rest.is_empty() {
             let (command, tail) = split_command(rest)?;
+            if (command.kind == CommandKind::Relocate) != relocates
+                || (relocates && last_log.replace(command.log) >= Some(command.log))
+            {
+                return Err(BatchError::Inconsistent);
+            }
             commands += 1;
             records += u64::from(command.records);
             view.commands_of_others += u32::from(command.log != LogId(0));
@@ -421,6 +444,11 @@ impl<'a> BatchView<'a> {
             return Err(BatchError::Inconsistent);
         }
         Ok(view)
+    }
+
+    /// Whether its commands are relocations.
+    pub fn relocates(&self) -> bool {
+        self.body.first() == Some(&(CommandKind::Relocate as u8))
     }
 
     /// How many records all commands have.
@@ -489,7 +517,7 @@ fn split_command(bytes: &[u8]) -> Result<(Command<'_>, &[u8]), BatchError> {
     let records = u32_at(header, 24);
     let block_bytes = u32_at(header, 28) as usize;
     let padded = block_bytes.checked_next_multiple_of(ALIGNMENT).ok_or(BatchError::Inconsistent)?;
-    if padded > rest.len() || (kind != CommandKind::Append && records > 0) {
+    if padded > rest.len() || (!kind.has_records() && records > 0) {
         return Err(BatchError::Inconsistent);
     }
     let (block, rest) = rest.split_at(padded);

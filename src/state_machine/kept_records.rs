@@ -8,9 +8,12 @@
 //! sparse index of at most [`POINTS_MAX`] slots, spread over the kept records. The slot found for a
 //! position is therefore the right one or an earlier one. How much earlier: a trim may leave up to
 //! about a quarter of the slots that it could free, and the next trim frees those.
+//!
+//! The index tells where records were appended. Where they have moved since: [`super::relocation`].
 
 use std::collections::BTreeSet;
 
+use super::relocation::{self, KeptRun, Relocated, Relocation};
 use super::snapshot::{DecodeError, Decoder, Encoder};
 use crate::base::{IdMap, LogId, Position, Slot};
 
@@ -19,7 +22,9 @@ const POINTS_MAX: usize = 8;
 /// The size of a point in a snapshot.
 const POINT_SIZE: usize = 32;
 /// The most bytes that the kept records of a log take in a snapshot.
-pub(super) const ENCODED_SIZE_MAX: usize = 9 + POINTS_MAX * POINT_SIZE;
+pub(super) const ENCODED_SIZE_MAX: usize = 9 + POINTS_MAX * POINT_SIZE + relocation::ENCODED_SIZE;
+/// Set in the number of a log's points, in a snapshot, if records of it were relocated.
+const RELOCATED_BIT: u8 = 0x80;
 
 /// A slot with records of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,11 +45,19 @@ struct KeptLog {
     first: Position,
     /// By slot. The first one is at or before `first`. Empty when no record is kept.
     points: Vec<IndexPoint>,
+    /// Since its first relocation, while any record is kept.
+    relocated: Option<Box<Relocated>>,
 }
 
 impl KeptLog {
     fn first_slot(&self) -> Option<Slot> {
-        self.points.first().map(|point| point.slot)
+        Some(self.runs()?.first_slot(self.first).max(self.points[0].slot))
+    }
+
+    /// Where its records are; `None` if it keeps none.
+    fn runs(&self) -> Option<Relocated> {
+        let unmoved = Relocated::new(self.first, self.points.first()?.slot);
+        Some(self.relocated.as_deref().copied().unwrap_or(unmoved))
     }
 
     /// Records that are added from this slot on need a point.
@@ -52,6 +65,9 @@ impl KeptLog {
         let (Some(first), Some(last)) = (self.points.first(), self.points.last()) else {
             return Slot::NONE;
         };
+        if self.relocated.as_ref().is_some_and(|relocated| relocated.awaits_append()) {
+            return Slot::NONE;
+        }
         let spread = (last.slot.0 - first.slot.0) / POINTS_MAX as u64;
         Slot(last.slot.0 + spread.max(1))
     }
@@ -68,7 +84,7 @@ impl KeptLog {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeptRecords {
     logs: IdMap<LogId, KeptLog>,
-    /// The first point of every log with records: the lowest slot comes first.
+    /// The lowest slot of every log with records, the lowest one first.
     first_slots: BTreeSet<(Slot, LogId)>,
 }
 
@@ -103,6 +119,9 @@ impl KeptRecords {
         if kept.points.is_empty() {
             self.first_slots.insert((slot, log));
         }
+        if let Some(relocated) = &mut kept.relocated {
+            relocated.note_append(slot);
+        }
         let bytes = kept.points.last().map_or(0, |last| last.bytes + u64::from(bytes));
         kept.points.push(IndexPoint { slot, first, timestamp_ms, bytes });
         if kept.points.len() > POINTS_MAX {
@@ -121,8 +140,12 @@ impl KeptRecords {
         tail: Position,
     ) -> (Position, Slot) {
         let kept = self.logs.get_mut(&log).expect("the log exists");
-        kept.first = kept.first.max(before);
         let first_slot = kept.first_slot();
+        kept.first = kept.first.max(before);
+        kept.relocated.take_if(|_| kept.first == tail);
+        if let Some(relocated) = &mut kept.relocated {
+            relocated.trim(kept.first);
+        }
         let dropped = match kept.first {
             first if first == tail => kept.points.len(),
             first => kept.points.partition_point(|point| point.first <= first).saturating_sub(1),
@@ -134,6 +157,41 @@ impl KeptRecords {
             self.replace_first_slot(log, first_slot, is_first);
         }
         result
+    }
+
+    /// `slot` holds copies of records of `log`. If they take the place of the older ones, returns
+    /// the slot from which on [`KeptRecords::add`] is due.
+    pub(super) fn relocate(
+        &mut self,
+        slot: Slot,
+        (log, tail): (LogId, Position),
+        relocation: &Relocation<'_>,
+    ) -> Option<Slot> {
+        let kept = self.logs.get_mut(&log)?;
+        let (mut runs, before) = (kept.runs()?, kept.first_slot());
+        if !runs.apply(slot, relocation, (kept.first, tail)) {
+            return None;
+        }
+        kept.relocated = Some(Box::new(runs));
+        let (now, due) = (kept.first_slot(), kept.next_point());
+        self.replace_first_slot(log, before, now);
+        Some(due)
+    }
+
+    /// The logs whose lowest slot this is.
+    pub(super) fn beginning_in(&self, slot: Slot) -> impl Iterator<Item = LogId> + '_ {
+        self.first_slots.range((slot, LogId(0))..(slot.next(), LogId(0))).map(|(_, log)| *log)
+    }
+
+    /// The run of `log` that `pick` takes, which is also given the log's first position.
+    pub(super) fn run(
+        &self,
+        log: LogId,
+        pick: impl FnOnce(Relocated, Position) -> Option<KeptRun>,
+    ) -> Option<KeptRun> {
+        let kept = self.logs.get(&log)?;
+        let run = pick(kept.runs()?, kept.first)?;
+        Some(KeptRun { slot: run.slot.max(kept.points[0].slot), ..run })
     }
 
     /// The points of a log's index, by slot. Empty when no record is kept.
@@ -161,12 +219,16 @@ impl KeptRecords {
     pub(super) fn encode(&self, log: LogId, out: &mut Encoder) {
         let kept = &self.logs[&log];
         out.put_u64(kept.first.0);
-        out.put_u8(kept.points.len() as u8);
+        let relocated_bit = if kept.relocated.is_some() { RELOCATED_BIT } else { 0 };
+        out.put_u8(kept.points.len() as u8 | relocated_bit);
         for point in &kept.points {
             out.put_u64(point.slot.0);
             out.put_u64(point.first.0);
             out.put_u64(point.timestamp_ms);
             out.put_u64(point.bytes);
+        }
+        if let Some(relocated) = &kept.relocated {
+            relocated.encode(out);
         }
     }
 
@@ -180,11 +242,12 @@ impl KeptRecords {
     ) -> Result<Slot, DecodeError> {
         let wrong = |what| Err(DecodeError::Wrong(what));
         let first = Position(from.u64()?);
-        let count = usize::from(from.u8()?);
+        let stated = from.u8()?;
+        let count = usize::from(stated & !RELOCATED_BIT);
         if first > tail || count > POINTS_MAX || (count == 0) != (first == tail) {
             return wrong("a log's first position does not fit its tail or its index");
         }
-        let mut kept = KeptLog { first, points: Vec::with_capacity(count) };
+        let mut kept = KeptLog { first, points: Vec::with_capacity(count), relocated: None };
         for _ in 0..count {
             let point = IndexPoint {
                 slot: Slot(from.u64()?),
@@ -208,6 +271,9 @@ impl KeptRecords {
         }
         if kept.points.get(1).is_some_and(|second| second.first <= first) {
             return wrong("the index of a log's records begins too early");
+        }
+        if stated & RELOCATED_BIT != 0 {
+            kept.relocated = Some(Box::new(Relocated::decode(from, (first, tail), applied)?));
         }
         let next = kept.next_point();
         if let Some(slot) = kept.first_slot() {

@@ -5,8 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::batch::COMMAND_HEADER_SIZE;
 use super::kept_records::{self, IndexPoint, KeptRecords};
 use super::outcome::{AppendRejection, AppendResult, PositionRange};
+use super::relocation::{KeptRun, Relocation};
 use super::snapshot::{DecodeError, Decoder, Encoder};
 use crate::base::limits::{
     APPEND_BYTES_MAX, LOG_NAME_BYTES_MAX, LOGS_PER_BATCH_MAX, RECORD_BYTES_MAX,
@@ -292,6 +294,52 @@ impl Logs {
         let (first, note_from) = self.kept.trim(log, before.min(state.tail), state.tail);
         state.note_from = note_from;
         Ok(first)
+    }
+
+    /// `slot` holds copies of records of a log. Returns whether they take the place of the older
+    /// ones.
+    pub(super) fn relocate(&mut self, slot: Slot, log: LogId, relocation: &Relocation<'_>) -> bool {
+        let Some(state) = self.tails.get_mut(log) else { return false };
+        let Some(due) = self.kept.relocate(slot, (log, state.tail), relocation) else {
+            return false;
+        };
+        state.note_from = due;
+        let records = relocation.timestamps.records() as u32;
+        self.spans.push(Span { log, first: relocation.first, records });
+        true
+    }
+
+    /// The logs that need the slots from `slot` on, each with the records that must move first.
+    pub(crate) fn beginning_in(&self, slot: Slot) -> impl Iterator<Item = (LogId, KeptRun)> + '_ {
+        self.kept.beginning_in(slot).filter_map(|log| {
+            let tail = self.tail(log)?;
+            Some((log, self.kept.run(log, |runs, first| Some(runs.oldest_run(first, tail)))?))
+        })
+    }
+
+    /// The records of a log that come behind those that were relocated last.
+    pub(crate) fn rest_of_lap(&self, log: LogId) -> Option<KeptRun> {
+        let tail = self.tail(log)?;
+        self.kept.run(log, |runs, _| runs.rest_of_lap(tail))
+    }
+
+    /// The numbers of all logs, in order.
+    pub(crate) fn ids(&self) -> Vec<LogId> {
+        self.tails.sorted().map(|(log, _)| log).collect()
+    }
+
+    /// About how many bytes the kept records of a log take in batches, with a command for each.
+    pub(crate) fn live_bytes(&self, log: LogId) -> u64 {
+        let (Some(state), [point, later @ ..]) = (self.get(log), self.kept.points(log)) else {
+            return 0;
+        };
+        // The first kept record is between two points. Records there count as equally large.
+        let to_next = later.first().map(|next| (next.first, next.bytes - point.bytes));
+        let (end, bytes) = to_next.unwrap_or((state.tail, state.bytes));
+        let trimmed = u128::from(bytes) * u128::from(state.first.0 - point.first.0)
+            / u128::from(end.0 - point.first.0);
+        let commands = (state.tail.0 - state.first.0).saturating_mul(COMMAND_HEADER_SIZE as u64);
+        (state.bytes - trimmed as u64).saturating_add(commands)
     }
 
     /// Changes how much of a log is kept.

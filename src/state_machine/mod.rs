@@ -9,7 +9,9 @@ mod hash;
 mod kept_records;
 mod logs;
 mod outcome;
+mod relocation;
 mod sessions;
+mod slot_records;
 mod snapshot;
 mod state;
 #[cfg(test)]
@@ -20,6 +22,8 @@ pub(crate) use batch::{BatchError, COMMAND_HEADER_SIZE, command_size_max, stated
 pub(crate) use hash::{STATE_HASH_INTERVAL, STATE_HASHES_MAX, SlotStateHash};
 pub(crate) use logs::{LOGS_MAX, LogState, Logs};
 pub(crate) use outcome::{AppendRejection, CommandOutcome, PositionRange};
+pub(crate) use relocation::{KeptRun, Relocation};
 pub(crate) use sessions::SessionLimits;
+pub(crate) use slot_records::{StoredRecords, visit_records};
 pub(crate) use snapshot::DecodeError;
 pub use state::StateMachine;

@@ -77,6 +77,11 @@ pub enum CommandOutcome {
     Founded,
     /// The log's retention has been changed.
     RetentionSet,
+    /// Copies of kept records were proposed.
+    Relocated {
+        /// Whether they take the place of the older ones.
+        is_taken: bool,
+    },
     /// The log keeps its records from this position on.
     Trimmed {
         /// The position of the first record that is kept; the log's tail if none is.
@@ -107,6 +112,7 @@ impl CommandOutcome {
             CommandOutcome::Founded => other(7, 0),
             CommandOutcome::Trimmed { first } => other(8, first.0),
             CommandOutcome::RetentionSet => other(9, 0),
+            CommandOutcome::Relocated { is_taken } => other(10, u64::from(is_taken)),
         }
     }
 }

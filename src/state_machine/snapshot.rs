@@ -10,7 +10,8 @@
 //!      logs:     u32 last number, u32 how many, by number:
 //!                u32 number, u32 largest record, u64 tail, u64 fence, u64 last timestamp, u32
 //!                bytes since the last point, u64 x 3 retention, u64 first, u8 points of its index,
-//!                each u64 slot, u64 position, u64 timestamp, u64 bytes before; u16 name size, name
+//!                each u64 slot, u64 position, u64 timestamp, u64 bytes before; if bit 7 of their
+//!                count is set, u64 x 5 for relocated records; u16 name size, name
 //!      sessions: u64 last number, u32 how many, by number:
 //!                u64 number, u32 timeout in ms, u32 window, u128 nonce, u64 log time of its
 //!                last command, u64 its last sequence, u32 remembered results, each u32 kind,
@@ -25,7 +26,9 @@ use crate::base::limits::KIB;
 use crate::base::{Checksum, RunningChecksum};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
-const VERSION: u16 = 3;
+const VERSION: u16 = 4;
+/// The oldest version that is still read. No log of it was relocated; the rest is the same.
+const VERSION_OLDEST: u16 = 3;
 const HEAD_SIZE: usize = 8;
 const CHECKSUM_SIZE: usize = 4;
 /// The checksum is updated whenever so many bytes were written: they are still in the processor's
@@ -151,7 +154,7 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Checksum);
         }
         match version {
-            VERSION => {}
+            VERSION_OLDEST..=VERSION => {}
             version if version > VERSION => return Err(DecodeError::Newer(version)),
             version => return Err(DecodeError::Version(version)),
         }

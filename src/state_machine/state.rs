@@ -193,13 +193,17 @@ impl StateMachine {
             let added = is_new && matches!(outcome, CommandOutcome::Appended(_));
             if added {
                 self.records += u64::from(command.records);
-            } else if command.records > 0 {
+            } else if command.records > 0
+                && outcome != (CommandOutcome::Relocated { is_taken: true })
+            {
                 layout.refuse(index);
             }
             outcomes.push(outcome);
         }
         self.logs.end_slot(&mut layout);
-        if !layout.spans.is_empty() && self.timestamp_ms > batch.timestamp_ms() {
+        if batch.relocates() {
+            layout.timestamp_ms = SlotLayout::RELOCATED;
+        } else if !layout.spans.is_empty() && self.timestamp_ms > batch.timestamp_ms() {
             layout.timestamp_ms = self.timestamp_ms;
         }
         Ok(layout)
@@ -231,6 +235,11 @@ impl StateMachine {
                 }
             }
             CommandKind::Found => CommandOutcome::Founded,
+            CommandKind::Relocate => {
+                let relocation = command.relocation().expect("parsed");
+                let is_taken = self.logs.relocate(self.applied, command.log, &relocation);
+                CommandOutcome::Relocated { is_taken }
+            }
             CommandKind::SetRetention => {
                 let retention = Retention::decode(command.block.try_into().expect("parsed"));
                 match self.logs.set_retention(command.log, retention) {

@@ -35,7 +35,7 @@ use crate::limits::{
 };
 
 /// The version of everything behind the hello. Both sides must have the same.
-pub const PROTOCOL_VERSION: u16 = 9;
+pub const PROTOCOL_VERSION: u16 = 10;
 /// The longest member address in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 260;
 /// The longest cluster name in bytes.

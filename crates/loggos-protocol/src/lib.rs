@@ -80,8 +80,8 @@ pub use records::{
     push_record_parts, split_record,
 };
 pub use status::{
-    BallotStatus, BatchingStatus, DamageStatus, IoBackend, LeaseStatus, LogStatus, MemberStatus,
-    NodeStatus, ResourceStatus, RoleStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus,
-    StageStatus, StateDiffers, StateStatus,
+    BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, IoBackend, LeaseStatus,
+    LogStatus, MemberStatus, NodeStatus, ResourceStatus, RoleStatus, SessionsStatus,
+    SnapshotStatus, SpaceHeldStatus, StageStatus, StateDiffers, StateStatus,
 };
 pub use timestamps::{Timestamps, push_timestamp};

@@ -78,6 +78,8 @@ pub struct NodeStatus {
     pub log_bytes: u64,
     /// What keeps disk space in use that no record needs; null when nothing does.
     pub space_held: Option<SpaceHeldStatus>,
+    /// What the node has compacted as the leader.
+    pub compaction: CompactionStatus,
     /// The snapshot that the node receives, because it was away until the others had dropped what
     /// it has missed; null when it needs none.
     pub snapshot: Option<SnapshotStatus>,
@@ -126,6 +128,19 @@ pub struct SnapshotStatus {
     pub received_bytes: u64,
     /// How many slots with old records the node still fetches. It cannot serve those until then.
     pub missing_slots: u64,
+}
+
+/// Compaction: the leader writes old records again, so that the space around them is freed on all
+/// members.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CompactionStatus {
+    /// A compaction is under way.
+    pub running: bool,
+    /// Compactions that have finished since the start.
+    pub passes: u64,
+    /// Bytes that compactions have added to the log since the start.
+    pub written_bytes: u64,
 }
 
 /// Damaged entries of a node's log. Those that its peers have are repaired while it runs.

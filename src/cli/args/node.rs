@@ -18,6 +18,7 @@ use crate::base::limits::GROUPS_MAX;
 #[cfg(feature = "mutants")]
 use crate::base::mutants::Mutant;
 use crate::io::LogSync;
+use crate::node::COMPACTION_SLACK_BYTES;
 use crate::uring::UringOptions;
 
 const FORMAT_EXAMPLES: &str = "Example, for the first of three nodes:
@@ -148,6 +149,10 @@ pub(crate) struct ServeArgs {
     /// [default: keep all]
     #[arg(long, value_name = "BYTES")]
     pub held_bytes: Option<u64>,
+    /// Compact the log when it takes so many bytes more than 1.5 times its kept records, in all
+    /// groups together; at least four segments for each. The leader's value counts
+    #[arg(long, value_name = "BYTES", default_value_t = COMPACTION_SLACK_BYTES)]
+    pub compaction_slack_bytes: u64,
     /// How many us a group's thread looks for news before it sleeps, at most; 0: never. An idle
     /// node does not
     #[arg(long, value_name = "US", default_value_t = BUSY_POLL_US_DEFAULT,
@@ -191,6 +196,7 @@ impl ServeArgs {
                 .then(|| Duration::from_secs(u64::from(self.scrub_days) * 24 * 3600)),
             preallocate_bytes: self.preallocate_bytes,
             held_bytes: self.held_bytes,
+            compaction_slack_bytes: self.compaction_slack_bytes,
             pin: self.pin,
             busy_poll: Duration::from_micros(self.busy_poll.into()),
             #[cfg(feature = "mutants")]

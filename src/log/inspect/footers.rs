@@ -66,7 +66,7 @@ fn check_positions(entries: &[IndexEntry]) -> Result<(), FooterProblem> {
             ends.clear();
         }
         next = entry.slot.next();
-        for span in entry.spans() {
+        for span in entry.spans().filter(|_| !entry.is_relocated()) {
             let before = ends.insert(span.log, span.end());
             if before.is_some_and(|end| end != span.first) {
                 let (slot, log) = (entry.slot, span.log);

@@ -11,8 +11,8 @@ use crate::paxos::{CoreCounters, Granted, Role, TransferStage, Truncation};
 use crate::state_machine::SlotStateHash;
 use crate::wire::NodeStatus;
 use crate::wire::status::{
-    BallotStatus, BatchingStatus, DamageStatus, LeaseStatus, MemberStatus, RoleStatus,
-    SessionsStatus, SnapshotStatus, SpaceHeldStatus, StateDiffers, StateStatus,
+    BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, LeaseStatus, MemberStatus,
+    RoleStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus, StateDiffers, StateStatus,
 };
 
 /// How far a node has come.
@@ -173,8 +173,8 @@ impl Node {
     /// How often each limit of the node was reached.
     pub(crate) fn counters(&self) -> NodeCounters {
         let (peer_queue_full, peer_reads_full) = self.log_reader.full_counts();
-        let snapshots = self.snapshots.counters();
-        NodeCounters { peer_queue_full, peer_reads_full, snapshots, ..self.counters }
+        let (snapshots, compaction) = (self.snapshots.counters(), self.compaction.counters());
+        NodeCounters { peer_queue_full, peer_reads_full, snapshots, compaction, ..self.counters }
     }
 
     /// What the core has counted.
@@ -253,6 +253,7 @@ impl Node {
             trimmed: self.log.trimmed().0,
             log_bytes: self.log.stats().segments * self.options.log.segment_bytes,
             space_held: self.space_held_status(),
+            compaction: self.compaction_status(),
             snapshot: self.snapshot_status(),
             damage: self.damage_status(),
             tail: machine.tail().0,
@@ -274,6 +275,12 @@ impl Node {
         let (node, covered) = self.peers.coverage().last().filter(|_| held > 0)?;
         let bytes = held * self.options.log.segment_bytes;
         Some(SpaceHeldStatus { by: node.0, from_slot: covered.next().0, bytes })
+    }
+
+    /// What this replica has compacted as the leader.
+    pub(crate) fn compaction_status(&self) -> CompactionStatus {
+        let (running, counted) = (self.compaction.is_running(), self.compaction.counters());
+        CompactionStatus { running, passes: counted.passes, written_bytes: counted.bytes }
     }
 
     fn damage_status(&self) -> DamageStatus {

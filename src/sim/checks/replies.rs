@@ -44,7 +44,7 @@ impl Replies {
                 Command::DeleteLog(log) => Request::DeleteLog(*log),
                 Command::Trim { log, before, .. } => Request::Trim(*log, *before),
                 Command::SetRetention { log, .. } => Request::SetRetention(*log),
-                Command::Found => continue,
+                Command::Found | Command::Relocate(_) => continue,
             };
             self.decided.entry(request).or_default().push((now, step.decided));
         }

@@ -78,6 +78,15 @@ impl Values {
             {
                 self.check_append(slot, append.log, &append.records, history)?;
             }
+            if let Command::Relocate(copies) = &step.command {
+                let originals = self.log(copies.log)[copies.first.0 as usize..].iter();
+                let mut pairs = originals.zip(&copies.records);
+                if let Some((sent, _)) =
+                    pairs.find(|(sent, to)| Record::read(&to.1) != Some(**sent))
+                {
+                    return Err(bad(format!("the copy of {} is not what was sent", sent.value)));
+                }
+            }
         }
         Ok(())
     }

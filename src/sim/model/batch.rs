@@ -7,7 +7,7 @@
 //! record: u32 length, the envelope if bit 31 of the length is set, the body.
 
 use crate::base::records::{HeaderList, RecordParts};
-use crate::base::{FenceToken, LogId, Position, Sequence, SessionId};
+use crate::base::{FenceToken, LogId, Position, Sequence, SessionId, Slot};
 
 const MAGIC: &[u8] = b"LGB1";
 
@@ -48,6 +48,29 @@ pub(crate) enum Command<'a> {
         /// The first position that is to be kept.
         before: Position,
     },
+    Relocate(Relocate<'a>),
+}
+
+/// Copies of kept records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Relocate<'a> {
+    pub log: LogId,
+    pub first: Position,
+    /// The record behind them is said to be in this slot or a later one.
+    pub rest_from: Slot,
+    /// Each with its timestamp.
+    pub records: Vec<(u64, RecordParts<'a>)>,
+}
+
+impl Command<'_> {
+    /// How many records it carries.
+    pub(crate) fn records(&self) -> usize {
+        match self {
+            Command::Append(append) => append.records.len(),
+            Command::Relocate(copies) => copies.records.len(),
+            _ => 0,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,9 +122,7 @@ pub(crate) fn read(value: &[u8]) -> Result<([u64; 2], Vec<Command<'_>>), String>
     let mut found = 0;
     while !bytes.0.is_empty() {
         let command = read_command(&mut bytes)?;
-        if let Command::Append(append) = &command {
-            found += append.records.len() as u64;
-        }
+        found += command.records() as u64;
         commands.push(command);
     }
     if (commands.len() as u64, found, value.len() as u64) == (command_count, record_count, size) {
@@ -131,6 +152,20 @@ fn read_record<'a>(block: &mut Bytes<'a>) -> Result<RecordParts<'a>, String> {
     let client_timestamp_ms = if has_timestamp { Some(envelope.number(8)?) } else { None };
     let headers = HeaderList::new(envelope.0);
     Ok(RecordParts { headers, client_timestamp_ms, body: bytes.0 })
+}
+
+/// u64 first, u64 slot, u32 bytes of timestamps, each u32 records and u64 ms, the records.
+fn read_relocate<'a>(log: LogId, block: &mut Bytes<'a>) -> Result<Relocate<'a>, String> {
+    let (first, rest_from) = (Position(block.number(8)?), Slot(block.number(8)?));
+    let size = block.number(4)? as usize;
+    let (mut timestamps, mut records) = (Bytes(block.take(size)?), Vec::new());
+    while !timestamps.0.is_empty() {
+        let (count, timestamp_ms) = (timestamps.number(4)?, timestamps.number(8)?);
+        for _ in 0..count {
+            records.push((timestamp_ms, read_record(block)?));
+        }
+    }
+    Ok(Relocate { log, first, rest_from, records })
 }
 
 fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
@@ -170,6 +205,7 @@ fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
         }
         8 => Command::SetRetention { log, retention: read_retention(&mut block)? },
         7 => Command::Trim { log, fence, before: Position(block.number(8)?) },
+        9 => Command::Relocate(read_relocate(log, &mut block)?),
         other => return Err(format!("command kind {other}")),
     };
     if block.0.is_empty() {

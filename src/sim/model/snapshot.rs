@@ -9,6 +9,7 @@
 //! checksum.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use super::batch::{Bytes, read_retention};
 use super::{Decision, Log, Session, digest, digest_log, digest_session, refused};
@@ -37,11 +38,13 @@ pub(super) struct FoundLog {
     pub(super) log: Log,
     /// Some of the slots with its records, each with the position of one of them.
     pub slots: Vec<(Slot, Position)>,
+    /// If records were relocated: from which slot on each part of the log is.
+    pub runs: Vec<(Range<Position>, Slot)>,
 }
 
 pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     let bytes = &mut Bytes(state);
-    if bytes.take(4)? != b"LgM1" || bytes.number(4)? != 3 {
+    if bytes.take(4)? != b"LgM1" || bytes.number(4)? != 4 {
         return Err("it does not start as a state does".to_owned());
     }
     let applied = Slot(bytes.number(8)?);
@@ -80,13 +83,27 @@ fn read_log(bytes: &mut Bytes<'_>) -> Result<FoundLog, String> {
     let retention = read_retention(bytes)?;
     let first = Position(bytes.number(8)?);
     let mut slots = Vec::new();
-    for _ in 0..bytes.number(1)? {
+    let count = bytes.number(1)?;
+    for _ in 0..count % 128 {
         slots.push((Slot(bytes.number(8)?), Position(bytes.number(8)?)));
         bytes.take(16)?;
     }
+    let mut runs = Vec::new();
+    if count >= 128 {
+        // Relocated records: two positions divide the log, and a slot follows for each part.
+        let ends = [first, Position(bytes.number(8)?), Position(bytes.number(8)?), tail];
+        for part in ends.windows(2) {
+            runs.push((part[0]..part[1], Slot(bytes.number(8)?)));
+        }
+    }
     let size = bytes.number(2)? as usize;
     let name = String::from_utf8_lossy(bytes.take(size)?).into_owned();
-    Ok(FoundLog { id, log: Log { name, record_bytes_max, retention, first, tail, fence }, slots })
+    Ok(FoundLog {
+        id,
+        log: Log { name, record_bytes_max, retention, first, tail, fence },
+        slots,
+        runs,
+    })
 }
 
 fn read_session(bytes: &mut Bytes<'_>) -> Result<(SessionId, Session), String> {

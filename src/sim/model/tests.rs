@@ -22,6 +22,7 @@ fn decided_by(outcome: CommandOutcome) -> Decision {
         CommandOutcome::SessionClosed
         | CommandOutcome::LogDeleted(_)
         | CommandOutcome::RetentionSet
+        | CommandOutcome::Relocated { .. }
         | CommandOutcome::Founded => Decision::Done,
         CommandOutcome::SessionRefused | CommandOutcome::LogRefused => {
             refused(ErrorCode::LimitReached, 0)

@@ -113,6 +113,8 @@ fn options(plan: &Plan, disk: DiskIdentity, group: GroupId, life: u64) -> NodeOp
     if log.write_then_fsync {
         options.log.log_sync = LogSync::WriteThenFsync;
     }
+    options.compaction_slack_bytes = log.compaction_slack_segments * segment_bytes;
+    options.compaction_round_bytes = log.compaction_round_bytes;
     options.limits = plan.environment.limits.node;
     options.logs_max = plan.environment.limits.logs_max;
     options.session_limits = plan.session_limits;

@@ -54,6 +54,9 @@ pub(crate) struct LogPlan {
     pub held_segments_max: u64,
     /// Within this time each full segment is verified again.
     pub scrub_interval: Option<Duration>,
+    /// How far the log may be over its records before it is compacted.
+    pub compaction_slack_segments: u64,
+    pub compaction_round_bytes: usize,
 }
 
 impl LogPlan {
@@ -84,6 +87,8 @@ impl LogPlan {
             held_segments_max: pick(checkpoints, &[0, 1, 1, 3, 8, 1000]),
             scrub_interval: pick(checkpoints, &[None, None, Some(300), Some(3000)])
                 .map(Duration::from_millis),
+            compaction_slack_segments: pick(checkpoints, &[4, 16, 1 << 20, 1 << 20]),
+            compaction_round_bytes: pick(checkpoints, &[2 * KIB, 32 * KIB, MIB]),
         }
     }
 }

@@ -44,6 +44,7 @@ const GAUGES: &[(&str, &str, OfGroup)] = &[
     ("space_held_bytes", "Disk space kept only for a member that is behind", |s| {
         Some(s.space_held.map_or(0, |held| held.bytes) as f64)
     }),
+    ("compaction_running", "Whether the node leads a compaction", |s| flag(s.compaction.running)),
     ("lease_remaining_seconds", "What is left of the leader's lease", |s| {
         s.lease.map(|lease| lease.remaining_ms as f64 / 1e3)
     }),
@@ -66,6 +67,9 @@ const COUNTERS: &[(&str, &str, OfGroup)] = &[
     ("slots", "Slots that were chosen", |s| Some(s.batching.slots as f64)),
     ("durable_writes", "Durable writes of the log", |s| Some(s.batching.durable_writes as f64)),
     ("log_written_bytes", "Bytes written to the log", |s| Some(s.batching.log_bytes as f64)),
+    ("compaction_written_bytes", "Bytes that this node's compactions have added to the log", |s| {
+        Some(s.compaction.written_bytes as f64)
+    }),
     ("sessions_opened", "Sessions opened", |s| Some(s.sessions.opened as f64)),
     ("sessions_refused", "Sessions refused for want of space", |s| Some(s.sessions.refused as f64)),
     ("sessions_expired", "Sessions ended by their time-out", |s| Some(s.sessions.expired as f64)),

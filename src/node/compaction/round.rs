@@ -1,0 +1,253 @@
+//! One round of a compaction: goes through old slots in order, collects kept records, and turns
+//! them into commands. Pure; driven by [`super::Compaction`].
+//!
+//! Each slot is read at most once, for all logs, and only if its layout shows a wanted record.
+//!
+//! Guarantee: what a command says of the rest of its log is true. The scan begins at or below the
+//! slot of each run, skips no slot, and slots rise with the positions of a run. So a record that it
+//! has not found has its newest copy at the cursor or behind it.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::base::limits::KIB;
+use crate::base::records::{Records, Timestamps, push_timestamp};
+use crate::base::{LogId, Position, Slot, SlotLayout, Span};
+use crate::log::{LayoutLookup, Log};
+use crate::state_machine::{
+    BatchBuilder, Command, CommandKind, KeptRun, Relocation, StateMachine, StoredRecords,
+    command_size_max, visit_records,
+};
+
+/// The most slots and spans that are looked at in one turn.
+const LOOKS_PER_TURN_MAX: usize = 512;
+/// The size of a batch of copies. Appends of clients wait behind it, and the read of a single
+/// record reads all of it.
+const BATCH_BYTES: usize = 128 * KIB;
+
+/// What a scan needs next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ScanStep {
+    /// Another turn.
+    Continue,
+    /// The value of this slot, for [`Round::collect`].
+    Read(Slot),
+    /// A slot that the log lacks.
+    Missing,
+    Done,
+}
+
+/// The records of one log in a round.
+#[derive(Debug)]
+struct Copies {
+    /// What is to move. Its beginning advances as commands are made.
+    run: KeptRun,
+    /// The record that is wanted next.
+    next: Position,
+    /// This round or an earlier one has found records.
+    has_begun: bool,
+    /// [`Relocation::rest_from`], once no more records are wanted.
+    rest_from: Option<Slot>,
+    block: Vec<u8>,
+    /// How much of the block is in commands already.
+    taken_bytes: usize,
+    /// Of the rest: how many records arrived when.
+    arrivals: VecDeque<(u32, u64)>,
+}
+
+impl Copies {
+    fn new(run: KeptRun, has_begun: bool) -> Copies {
+        let (next, block, arrivals) = (run.first, Vec::new(), VecDeque::new());
+        Copies { run, next, has_begun, rest_from: None, block, taken_bytes: 0, arrivals }
+    }
+
+    fn wants(&self, span: &Span) -> bool {
+        self.rest_from.is_none() && span.holds(span.log, self.next)
+    }
+
+    /// Adds the wanted ones of these records. Returns their bytes.
+    fn add(&mut self, stored: StoredRecords<'_>) -> usize {
+        let (before, mut count) = (self.block.len(), 0);
+        let records = Records::new(stored.block).map_while(Result::ok);
+        for (position, record) in (stored.first.0..self.run.end.0).zip(records) {
+            if position == self.next.0 {
+                self.block.extend_from_slice(record.framed());
+                (self.next, self.has_begun) = (self.next.plus(1), true);
+                count += 1;
+            }
+        }
+        match self.arrivals.back_mut() {
+            _ if count == 0 => {}
+            Some((records, at)) if *at == stored.timestamp_ms => *records += count,
+            _ => self.arrivals.push_back((count, stored.timestamp_ms)),
+        }
+        self.block.len() - before
+    }
+
+    /// Whether a command would change anything.
+    fn has_effect(&self) -> bool {
+        !self.arrivals.is_empty() || self.rest_from > Some(self.run.slot)
+    }
+
+    /// The number of records and the block of the next command, with as many records as `fits`
+    /// permits for the size of the block. `None`: not even one.
+    fn take(&mut self, fits: impl Fn(usize, u32) -> bool) -> Option<(u32, Vec<u8>)> {
+        let rest = &self.block[self.taken_bytes..];
+        let (mut count, mut bytes, mut runs) = (0, 0, Vec::new());
+        for record in Records::new(rest).map_while(Result::ok) {
+            let with_it = bytes + record.framed().len();
+            if !fits(Relocation::OVERHEAD_BYTES + runs.len() + with_it, count + 1) {
+                break;
+            }
+            let (left, timestamp_ms) = self.arrivals.front_mut().expect("each record has one");
+            push_timestamp(&mut runs, 1, *timestamp_ms);
+            *left -= 1;
+            if *left == 0 {
+                self.arrivals.pop_front();
+            }
+            (count, bytes) = (count + 1, with_it);
+        }
+        if count == 0 && !(rest.is_empty() && fits(Relocation::OVERHEAD_BYTES, 0)) {
+            return None;
+        }
+        let rest_from = self.rest_from.filter(|_| bytes == rest.len()).unwrap_or_default();
+        let (first, timestamps) = (self.run.first, Timestamps::new(&runs));
+        let block = Relocation { first, rest_from, timestamps, records: &rest[..bytes] }.encode();
+        self.run.first = first.plus(count.into());
+        self.taken_bytes += bytes;
+        Some((count, block))
+    }
+}
+
+/// The scan of a round, and what it has collected.
+#[derive(Debug)]
+pub(super) struct Round {
+    /// The next slot to look at.
+    cursor: Slot,
+    /// Logs that need a slot up to here join the round.
+    horizon: Slot,
+    logs: BTreeMap<LogId, Copies>,
+    /// How many of them want more records.
+    open: usize,
+    bytes: usize,
+}
+
+impl Round {
+    /// A round for the logs that are `moving`, each up to a position, and for those that need a
+    /// slot up to the `horizon`. `None`: there is no such log.
+    pub(super) fn begin(
+        machine: &StateMachine,
+        moving: &BTreeMap<LogId, Position>,
+        horizon: Slot,
+    ) -> Option<Round> {
+        let resume = |(log, end): (&LogId, &Position)| {
+            let run = machine.logs().rest_of_lap(*log).filter(|run| run.first < *end)?;
+            Some((*log, Copies::new(KeptRun { end: run.end.min(*end), ..run }, true)))
+        };
+        let logs: BTreeMap<LogId, Copies> = moving.iter().filter_map(resume).collect();
+        let oldest = Some(machine.first_needed_slot()).filter(|first| *first <= horizon);
+        let cursor = logs.values().map(|copies| copies.run.slot).chain(oldest).min()?;
+        Some(Round { cursor, horizon, open: logs.len(), logs, bytes: 0 })
+    }
+
+    /// The next slot to look at.
+    pub(super) fn cursor(&self) -> Slot {
+        self.cursor
+    }
+
+    /// Passes over the slots without a wanted record, until `bytes_max` are collected.
+    pub(super) fn scan(&mut self, machine: &StateMachine, log: &Log, bytes_max: usize) -> ScanStep {
+        let mut looks = 0;
+        while looks < LOOKS_PER_TURN_MAX {
+            let slot = self.cursor;
+            if self.bytes >= bytes_max || (self.open == 0 && slot > self.horizon) {
+                return ScanStep::Done;
+            }
+            if slot <= self.horizon {
+                for (log, run) in machine.logs().beginning_in(slot) {
+                    self.open += usize::from(!self.logs.contains_key(&log));
+                    self.logs.entry(log).or_insert_with(|| Copies::new(run, false));
+                }
+            }
+            looks += 1;
+            if self.open > 0 {
+                match log.layout_of(slot) {
+                    LayoutLookup::Known(_, layout) if self.wanted(&layout).next().is_none() => {
+                        looks += layout.spans.len();
+                    }
+                    LayoutLookup::Known(..) | LayoutLookup::OnDisk => return ScanStep::Read(slot),
+                    LayoutLookup::Unknown => return ScanStep::Missing,
+                }
+            }
+            self.pass_slot();
+        }
+        ScanStep::Continue
+    }
+
+    fn wanted<'a>(&'a self, layout: &'a SlotLayout) -> impl Iterator<Item = &'a Span> {
+        let is_wanted = |span: &&Span| self.logs.get(&span.log).is_some_and(|of| of.wants(span));
+        layout.spans.iter().filter(is_wanted)
+    }
+
+    /// Takes the slot at the cursor.
+    pub(super) fn collect(&mut self, layout: &SlotLayout, value: &[u8]) {
+        let mut wanted: Vec<_> = self.wanted(layout).map(|span| (span.log, span.first)).collect();
+        visit_records(value, layout, &mut wanted, |stored| {
+            self.add(stored);
+            true
+        });
+        self.pass_slot();
+    }
+
+    fn add(&mut self, stored: StoredRecords<'_>) {
+        let copies = self.logs.get_mut(&stored.log).expect("only wanted logs are visited");
+        self.bytes += copies.add(stored);
+        if copies.next == copies.run.end && copies.rest_from.is_none() {
+            // Behind copies comes another run, which may begin in an earlier slot.
+            copies.rest_from = Some(if copies.run.is_original { self.cursor } else { Slot::NONE });
+            self.open -= 1;
+        }
+    }
+
+    fn pass_slot(&mut self) {
+        self.cursor = self.cursor.next();
+        if self.cursor != self.horizon.next() {
+            return;
+        }
+        // The state knows only roughly where a trimmed log begins. One that turns out to begin
+        // behind the horizon need not move: it is enough to say so.
+        let need_not_move = |of: &&mut Copies| !of.has_begun && of.run.slot <= self.horizon;
+        for copies in self.logs.values_mut().filter(need_not_move) {
+            copies.rest_from = Some(self.cursor);
+            self.open -= 1;
+        }
+    }
+
+    /// Ends the scan. Returns the logs that the next round goes on with, and up to where.
+    pub(super) fn end_scan(&mut self) -> BTreeMap<LogId, Position> {
+        let open = self.logs.iter().filter(|(_, of)| of.has_begun && of.rest_from.is_none());
+        let moving = open.map(|(log, copies)| (*log, copies.run.end)).collect();
+        self.logs.retain(|_, copies| {
+            copies.rest_from.get_or_insert(self.cursor);
+            copies.has_effect()
+        });
+        moving
+    }
+
+    /// Moves the next commands to the empty `builder`. It stays empty when none is left.
+    pub(super) fn fill(&mut self, builder: &mut BatchBuilder, value_bytes_max: usize) {
+        while let Some(mut next) = self.logs.first_entry() {
+            let fits = |bytes: usize, records: u32| {
+                let size = builder.size() + command_size_max(bytes);
+                let is_alone = builder.is_empty() && records <= 1;
+                builder.fits(bytes) && size <= value_bytes_max && (is_alone || size <= BATCH_BYTES)
+            };
+            let Some((records, block)) = next.get_mut().take(fits) else { return };
+            let append = Command::append(*next.key(), records, &block);
+            builder.push(&Command { kind: CommandKind::Relocate, ..append });
+            if !next.get().arrivals.is_empty() {
+                return;
+            }
+            next.remove();
+        }
+    }
+}
