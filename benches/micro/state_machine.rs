@@ -5,7 +5,7 @@ use criterion::{BatchSize, Criterion, Throughput};
 use loggos::base::{
     AppendConditions, BlockPool, LogConfig, LogId, Sequence, SessionConfig, SessionId,
 };
-use loggos::state_machine::{BatchBuilder, Command, CommandKind, StateMachine};
+use loggos::state_machine::{BatchBuilder, Command, CommandKind, StateEncoding, StateMachine};
 
 use crate::values::block_of;
 
@@ -67,6 +67,10 @@ pub(crate) fn snapshot(c: &mut Criterion) {
         group.bench_function(format!("encode {count} logs, {results} results each"), |b| {
             // What becomes of the bytes belongs to the writing.
             b.iter_batched(|| (), |()| machine.encode(), BatchSize::PerIteration);
+        });
+        // The longest turn of a checkpoint: it lists the logs and sessions, and encodes a slice.
+        group.bench_function(format!("first slice of {count} logs, {results} results each"), |b| {
+            b.iter(|| StateEncoding::begin(&machine).advance(&machine, 64 * 1024));
         });
         group.bench_function(format!("decode {count} logs, {results} results each"), |b| {
             let decode = |()| StateMachine::decode(&bytes).expect("it is a state");

@@ -312,6 +312,8 @@ pub(super) fn read_body<S: Storage>(
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CheckpointStage {
+    /// The node is encoding the state.
+    AwaitState,
     /// The entries that it covers are not durable yet.
     AwaitDurable,
     Open,
@@ -481,32 +483,24 @@ impl Checkpointer {
 
     // ---- writing one ------------------------------------------------------------------------
 
-    /// Begins a checkpoint of `state`, the state after `slot`. With `is_snapshot` the state was
+    /// Begins a checkpoint of the state after `slot`. With `is_snapshot` the state was
     /// received, and slots up to there are missing in the log: then both files get it, one after
     /// the other, so that either of them is enough. Of the slots that are not applied the log holds
-    /// those that are `confirmed`. Returns whether the state can be written.
+    /// those that are `confirmed`. [`Checkpointer::set_state`] follows.
     ///
     /// # Panics
     /// When one is being written.
     pub(super) fn begin(
         &mut self,
         slot: Slot,
-        state: Vec<u8>,
         (is_snapshot, confirmed): (bool, &ConfirmedSlots),
         log_bytes: u64,
         shared: &Shared,
-    ) -> bool {
+    ) {
         assert!(self.current.is_none(), "one checkpoint is written at a time");
         (self.log_bytes, self.slot) = (log_bytes, slot);
-        let (state_bytes, mut body) = (state.len(), state);
+        let mut body = Vec::new();
         checkpoint_index::encode(&shared.index, confirmed, &mut body);
-        let index_bytes = (body.len() - state_bytes) as u64;
-        self.is_too_large =
-            state_bytes > CHECKPOINT_STATE_BYTES_MAX || index_bytes > INDEX_BYTES_MAX as u64;
-        if self.is_too_large {
-            warn!(bytes = body.len(), "the state is too large for a checkpoint; none is written");
-            return false;
-        }
         let header = CheckpointHeader {
             owner: Owner::of(&shared.options),
             number: self.number + 1,
@@ -517,8 +511,8 @@ impl Checkpointer {
             segment: 0,
             first_sequence: 0,
             previous: Checksum(0),
-            state_bytes: state_bytes as u64,
-            index_bytes,
+            state_bytes: 0,
+            index_bytes: body.len() as u64,
             snapshot: if is_snapshot { slot } else { shared.index.snapshot() },
             // Known when the body is written.
             body: Checksum(0),
@@ -528,13 +522,32 @@ impl Checkpointer {
             body,
             checksum: RunningChecksum::default(),
             summed: 0,
-            stage: CheckpointStage::AwaitDurable,
+            stage: CheckpointStage::AwaitState,
             file: None,
             written: 0,
             chunk: 0,
             is_snapshot,
             copies_left: if is_snapshot { 2 } else { 1 },
         });
+    }
+
+    /// The state of the checkpoint that was begun. Returns whether it can be written.
+    ///
+    /// # Panics
+    /// When no checkpoint waits for its state.
+    pub(super) fn set_state(&mut self, mut state: Vec<u8>) -> bool {
+        let waiting = self.current.take_if(|current| current.stage == CheckpointStage::AwaitState);
+        let mut current = waiting.expect("a checkpoint was begun");
+        let (bytes, index_bytes) = (state.len(), current.body.len());
+        self.is_too_large = bytes > CHECKPOINT_STATE_BYTES_MAX || index_bytes > INDEX_BYTES_MAX;
+        if self.is_too_large {
+            warn!(bytes, index_bytes, "the state is too large for a checkpoint; none is written");
+            return false;
+        }
+        current.header.state_bytes = bytes as u64;
+        state.extend_from_slice(&current.body);
+        (current.body, current.stage) = (state, CheckpointStage::AwaitDurable);
+        self.current = Some(current);
         true
     }
 
@@ -545,6 +558,9 @@ impl Checkpointer {
         }
         self.pause_until = None;
         let Some(current) = &mut self.current else { return };
+        if current.stage == CheckpointStage::AwaitState {
+            return;
+        }
         if current.stage == CheckpointStage::AwaitDurable {
             let sequence = current.header.sequence;
             if shared.durable < sequence {
@@ -561,7 +577,9 @@ impl Checkpointer {
         let temporary = shared.path(CHECKPOINT_TEMPORARY);
         let file = current.file.unwrap_or(FileId(u32::MAX));
         match current.stage {
-            CheckpointStage::AwaitDurable => unreachable!("left above"),
+            CheckpointStage::AwaitState | CheckpointStage::AwaitDurable => {
+                unreachable!("left above")
+            }
             CheckpointStage::Open => disk.open_async(token, &temporary, FileOptions::CreateNew),
             CheckpointStage::WriteBody => {
                 current.chunk = CHUNK_BYTES.min(block_align(current.body.len()) - current.written);
@@ -618,7 +636,9 @@ impl Checkpointer {
             Ok(done) => done,
         };
         match current.stage {
-            CheckpointStage::AwaitDurable => unreachable!("it has no operation in flight"),
+            CheckpointStage::AwaitState | CheckpointStage::AwaitDurable => {
+                unreachable!("it has no operation in flight")
+            }
             CheckpointStage::Open => {
                 (current.file, current.stage) = (Some(FileId(done)), CheckpointStage::WriteBody);
             }

@@ -1,5 +1,5 @@
 //! Checkpoints, snapshots, and the disk space that they free: the part of [`Log`] that
-//! `node/replica.rs` and `node/snapshots.rs` use.
+//! `node/checkpoints.rs` and `node/snapshots.rs` use.
 //!
 //! Guarantee: a slot leaves the log only when the node has said that it has no kept record, and
 //! both checkpoints cover it (`reclaim.rs`).
@@ -15,8 +15,8 @@ impl Log {
         self.writer.appended_bytes() + self.replayed_bytes
     }
 
-    /// Whether it is time for [`Log::checkpoint`]: the log has grown enough since the last one, or
-    /// a new one would free space.
+    /// Whether it is time for [`Log::begin_checkpoint`]: the log has grown enough since the last
+    /// one, or a new one would free space.
     pub fn checkpoint_due(&self) -> bool {
         let applied = self.shared.index.applied();
         self.failure.is_none()
@@ -58,14 +58,23 @@ impl Log {
         self.checkpointer.is_writing()
     }
 
-    /// Takes the state after the last applied slot. A checkpoint of it is written in the
-    /// background. To be called between turns, when [`Log::checkpoint_due`].
+    /// Begins a checkpoint of the last applied slot: [`Log::write_checkpoint`] follows. To be
+    /// called between turns, when [`Log::checkpoint_due`].
     ///
     /// # Panics
     /// When a checkpoint is being written.
-    pub fn checkpoint(&mut self, slot: Slot, state: Vec<u8>) {
+    pub fn begin_checkpoint(&mut self, slot: Slot) {
         let kind = (false, &ConfirmedSlots::new());
-        self.checkpointer.begin(slot, state, kind, self.bytes(), &self.shared);
+        self.checkpointer.begin(slot, kind, self.bytes(), &self.shared);
+    }
+
+    /// Takes the state after the slot of that checkpoint, and writes it in the background. Later
+    /// slots may have been applied meanwhile.
+    ///
+    /// # Panics
+    /// When no checkpoint was begun.
+    pub fn write_checkpoint(&mut self, state: Vec<u8>) {
+        self.checkpointer.set_state(state);
     }
 
     // ---- snapshots --------------------------------------------------------------------------
@@ -90,7 +99,8 @@ impl Log {
         state: Vec<u8>,
         confirmed: &ConfirmedSlots,
     ) -> bool {
-        self.checkpointer.begin(slot, state, (true, confirmed), self.bytes(), &self.shared)
+        self.checkpointer.begin(slot, (true, confirmed), self.bytes(), &self.shared);
+        self.checkpointer.set_state(state)
     }
 
     // ---- space ------------------------------------------------------------------------------

@@ -19,7 +19,8 @@ use super::{NodeFailure, NodeOptions, seam};
 use crate::base::{Ballot, Batch, Checksum, GroupId, LogId, NodeId, Slot, SlotLayout};
 use crate::log::{Log, RestoreError};
 use crate::state_machine::{
-    BatchError, CommandOutcome, DecodeError, SessionLimits, SlotStateHash, StateMachine,
+    BatchError, CommandOutcome, DecodeError, SessionLimits, SlotStateHash, StateEncoding,
+    StateMachine,
 };
 
 /// Why nothing more is applied.
@@ -40,6 +41,8 @@ pub(super) struct Applier {
     session_limits: SessionLimits,
     logs_max: usize,
     machine: StateMachine,
+    /// An earlier state, on its way into a checkpoint.
+    encoding: Option<StateEncoding>,
     /// Where the records are of slots that the log lacks since the last snapshot.
     layouts: LayoutTable,
     /// The outcomes of the last slot.
@@ -67,6 +70,7 @@ impl Applier {
             session_limits: options.session_limits,
             logs_max: options.logs_max,
             machine: StateMachine::new(),
+            encoding: None,
             layouts: LayoutTable::default(),
             outcomes: Vec::new(),
             cache: SlotCache::new(options.cache_bytes_max),
@@ -136,6 +140,7 @@ impl Applier {
     /// Replaces the state by that of a snapshot, which is newer, while the node serves. `layouts`:
     /// of the slots that the log lacks then.
     pub(super) fn install(&mut self, machine: StateMachine, layouts: LayoutTable) {
+        assert!(!self.is_encoding(), "the log writes a snapshot or a checkpoint, not both");
         self.layouts = layouts;
         let before = std::mem::replace(&mut self.machine, machine);
         self.machine.keep_session_counters(&before);
@@ -158,6 +163,9 @@ impl Applier {
     ) -> Option<(Rc<SlotLayout>, Option<SlotStateHash>)> {
         self.outcomes.clear();
         let value = seam::applied(self.node, slot, batch.value());
+        if let Some(encoding) = &mut self.encoding {
+            encoding.preserve(&self.machine, &value);
+        }
         let layout = match self.machine.apply(slot, &value, &mut self.outcomes) {
             Ok(layout) => Rc::new(layout),
             Err(error) => {
@@ -249,11 +257,22 @@ impl Applier {
         &self.layouts
     }
 
-    /// The state after the last applied slot, for a checkpoint of this `log`.
-    pub(super) fn encode_for(&mut self, log: &Log) -> Vec<u8> {
+    /// Begins to encode the state after the last applied slot, for a checkpoint of this `log`.
+    pub(super) fn begin_encoding(&mut self, log: &Log) {
         let keep_from = self.machine.first_needed_slot();
         self.layouts.retain(|slot| slot >= keep_from && log.lacks(slot));
-        self.layouts.encode_before(self.machine.encode())
+        self.encoding = Some(StateEncoding::begin(&self.machine));
+    }
+
+    pub(super) fn is_encoding(&self) -> bool {
+        self.encoding.is_some()
+    }
+
+    /// Encodes about so many `bytes` more of that state. Returns it when it is whole.
+    pub(super) fn encode_slice(&mut self, bytes: usize) -> Option<Vec<u8>> {
+        let state = self.encoding.as_mut()?.advance(&self.machine, bytes)?;
+        self.encoding = None;
+        Some(self.layouts.encode_before(state))
     }
 
     /// The outcomes of the commands of the last slot.

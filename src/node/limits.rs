@@ -20,7 +20,8 @@ pub struct NodeLimits {
     /// No further read is started for a peer while so many bytes have been read for it and wait for
     /// an earlier read. A read in flight counts as many bytes as the last one that completed.
     pub peer_read_bytes_max: usize,
-    /// The state of a snapshot is sent in chunks of so many bytes.
+    /// The state of a snapshot is sent in chunks of so many bytes. That of a checkpoint is encoded
+    /// in such chunks, one in each turn.
     pub snapshot_chunk_bytes: usize,
 }
 

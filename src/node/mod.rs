@@ -12,7 +12,7 @@ mod applier;
 mod audit;
 mod backfill;
 mod cache;
-mod checkpoint_schedule;
+mod checkpoints;
 mod compaction;
 mod connection;
 mod dial;

@@ -22,7 +22,7 @@ use tracing::{info, warn};
 
 use super::append_batcher::AppendBatcher;
 use super::applier::Applier;
-use super::checkpoint_schedule::is_own_window;
+use super::checkpoints::CheckpointSchedule;
 use super::compaction::Compaction;
 use super::founding::{ClusterFounding, FOUNDING_SLOT, founding_value, may_accept};
 use super::log_reader::{LogReader, StreamKind};
@@ -92,8 +92,7 @@ pub struct Node {
     compaction: Compaction,
     /// This host's time of day at the beginning of the turn.
     time_of_day_ms: u64,
-    /// The slot of the last checkpoint that was taken or restored.
-    checkpointed: Slot,
+    checkpoints: CheckpointSchedule,
     /// What the log has lost is repaired: its record must be removed.
     must_remove_truncation_record: bool,
     /// What the core is to be stepped with next.
@@ -151,7 +150,7 @@ impl Node {
             retention: RetentionSchedule::default(),
             compaction: Compaction::new(&options),
             time_of_day_ms: io.time_of_day_ms(),
-            checkpointed: checkpoint,
+            checkpoints: CheckpointSchedule::new(&options, checkpoint),
             must_remove_truncation_record: false,
             inputs: VecDeque::new(),
             replies: Vec::new(),
@@ -502,7 +501,7 @@ impl Node {
         info!(%slot, %applied, "a snapshot is installed");
         self.log.skip_through(slot, &state.confirmed);
         self.applier.install(state.machine, state.layouts);
-        self.checkpointed = slot;
+        self.checkpoints.note_snapshot(slot);
         // They were proposed when this node led, and their slots may be among those skipped.
         self.appends.fail_proposed(&mut self.replies);
         self.step(now, Input::SnapshotInstalled { through: slot });
@@ -745,69 +744,31 @@ impl Node {
 
     // ---- checkpoints ------------------------------------------------------------------------
 
-    /// To be called first in a turn, before its events: hands the state to the log if it is time
-    /// for a checkpoint. Returns whether it was. `time_of_day_ms`: see [`crate::io::Clock`].
-    ///
-    /// The state is encoded at once, and written a little at a time. This is the best moment for
-    /// the encoding: the writes and messages of the last turn are with the kernel, so the disk and
-    /// the peers continue meanwhile.
+    /// To be called first in a turn, before its events: encodes a slice of a checkpoint if it is
+    /// time for one. Returns whether it was. `time_of_day_ms`: see [`crate::io::Clock`].
     pub(crate) fn begin_turn(&mut self, time_of_day_ms: u64) -> bool {
         self.time_of_day_ms = time_of_day_ms;
         let is_due = self.is_checkpoint_due();
         if is_due {
-            self.take_checkpoint(self.applier.machine().applied());
+            self.checkpoints.advance(&mut self.log, &mut self.applier);
         }
         is_due
     }
 
-    /// Whether it is time for a checkpoint. The next turn takes it, and must not wait for an event.
+    /// Whether the next turn works on a checkpoint, and so must not wait for an event.
     pub(crate) fn is_checkpoint_due(&self) -> bool {
-        self.log.checkpoint_due()
-            && !self.founding.is_unwritten()
-            && (self.log.checkpoint_overdue() || self.is_own_window() || self.may_free_space())
+        !self.founding.is_unwritten() && self.checkpoints.is_due(&self.log, &self.applier)
     }
 
-    /// Whether a checkpoint would free space or cover damage, and holds up nobody: log time, and
-    /// with it the windows, stands still while nothing is appended.
-    fn may_free_space(&self) -> bool {
-        (self.log.checkpoint_frees_space() || self.log.checkpoint_covers_damage())
-            && self.log.is_free()
-    }
-
-    fn is_own_window(&self) -> bool {
-        let members = &self.core.config().members;
-        let member = members.binary_search(&self.core.id()).expect("a replica is a member");
-        is_own_window(self.applier.machine().time_ms(), member, members.len())
-    }
-
-    /// The node is asked to stop: takes a checkpoint if that is fast and saves the next start some
-    /// work. Returns whether to wait for [`Node::is_writing_checkpoint`].
+    /// The node is asked to stop. Returns whether to wait for [`Node::is_writing_checkpoint`].
     pub(crate) fn prepare_stop(&mut self) -> bool {
-        let is_worthwhile = !self.founding.is_unwritten()
-            && (self.log.checkpoint_worthwhile_at_stop()
-                || (self.options.checkpoint_at_every_stop && self.may_checkpoint()));
-        if is_worthwhile {
-            self.take_checkpoint(self.applier.machine().applied());
-        }
-        is_worthwhile
-    }
-
-    /// Whether a checkpoint may be taken, and would hold more than the last one.
-    fn may_checkpoint(&self) -> bool {
-        self.options.log.checkpoint_bytes_min.is_some()
-            && !self.log.is_writing_checkpoint()
-            && self.applier.machine().applied() > self.checkpointed
+        !self.founding.is_unwritten()
+            && self.checkpoints.prepare_stop(&mut self.log, &mut self.applier)
     }
 
     /// Whether a checkpoint is being written.
     pub(crate) fn is_writing_checkpoint(&self) -> bool {
         self.log.is_writing_checkpoint()
-    }
-
-    /// `slot` is the last applied one.
-    fn take_checkpoint(&mut self, slot: Slot) {
-        self.checkpointed = slot;
-        self.log.checkpoint(slot, self.applier.encode_for(&self.log));
     }
 }
 

@@ -394,33 +394,36 @@ impl Logs {
         [by_records, by_bytes, by_age].into_iter().flatten().max().filter(|before| *before > first)
     }
 
-    /// Encodes the logs, by number. Only between slots.
-    pub(super) fn encode(&self, out: &mut Encoder) {
-        assert!(self.spans.is_empty(), "no slot is being applied");
-        let mut settings: Vec<_> = self.settings.iter().map(|(log, of)| (*log, of)).collect();
-        settings.sort_unstable_by_key(|(log, _)| *log);
-        let names: usize = settings.iter().map(|(_, of)| of.config.name.len()).sum();
-        out.reserve(8 + settings.len() * ENCODED_LOG_SIZE_MAX + names);
-        out.put_u32(self.last.0);
-        out.put_u32(settings.len() as u32);
-        // In parallel: a look-up of each log in the other map would cost more than all the rest.
-        for ((log, settings), (same, tail)) in settings.into_iter().zip(self.tails.sorted()) {
-            assert_eq!(log, same, "every log has settings and a tail");
-            let LogSettings { config, fence } = settings;
-            out.put_u32(log.0);
-            out.put_u32(config.record_bytes_max);
-            out.put_u64(tail.tail.0);
-            out.put_u64(fence.0);
-            out.put_u64(tail.timestamp_ms);
-            out.put_u32(tail.bytes);
-            out.put_bytes(&config.retention.encode());
-            self.kept.encode(log, out);
-            out.put_u16(config.name.len() as u16);
-            out.put_last(config.name.as_bytes());
-        }
+    /// The most bytes that the logs take in a snapshot.
+    pub(super) fn encoded_bytes_max(&self) -> usize {
+        8 + self.count() * (ENCODED_LOG_SIZE_MAX + LOG_NAME_BYTES_MAX)
     }
 
-    /// Decodes what [`Logs::encode`] has written, in a state after `applied`.
+    /// Encodes what stands before the logs, and returns these in their order. Only between slots.
+    pub(super) fn encode_head(&self, out: &mut Encoder) -> Vec<LogId> {
+        assert!(self.spans.is_empty(), "no slot is being applied");
+        out.put_u32(self.last.0);
+        out.put_u32(self.count() as u32);
+        self.ids()
+    }
+
+    /// Encodes one log, which exists.
+    pub(super) fn encode(&self, log: LogId, out: &mut Encoder) {
+        let LogSettings { config, fence } = &self.settings[&log];
+        let tail = self.tails.get(log).expect("every log has settings and a tail");
+        out.put_u32(log.0);
+        out.put_u32(config.record_bytes_max);
+        out.put_u64(tail.tail.0);
+        out.put_u64(fence.0);
+        out.put_u64(tail.timestamp_ms);
+        out.put_u32(tail.bytes);
+        out.put_bytes(&config.retention.encode());
+        self.kept.encode(log, out);
+        out.put_u16(config.name.len() as u16);
+        out.put_last(config.name.as_bytes());
+    }
+
+    /// Decodes the head and all logs, in a state after `applied`.
     pub(super) fn decode(from: &mut Decoder<'_>, applied: Slot) -> Result<Logs, DecodeError> {
         let wrong = |what| Err(DecodeError::Wrong(what));
         let mut logs = Logs {

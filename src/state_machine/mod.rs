@@ -5,6 +5,7 @@
 //! the same answers. No I/O, no clock, no randomness; imports only `base`.
 
 mod batch;
+mod encoding;
 mod hash;
 mod kept_records;
 mod logs;
@@ -19,6 +20,7 @@ mod tests;
 
 pub use batch::{BATCH_HEADER_SIZE, BatchBuilder, BatchView, Command, CommandKind};
 pub(crate) use batch::{BatchError, COMMAND_HEADER_SIZE, command_size_max, stated_counts};
+pub use encoding::StateEncoding;
 pub(crate) use hash::{STATE_HASH_INTERVAL, STATE_HASHES_MAX, SlotStateHash};
 pub(crate) use logs::{LOGS_MAX, LogState, Logs};
 pub(crate) use outcome::{AppendRejection, CommandOutcome, PositionRange};

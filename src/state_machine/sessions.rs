@@ -274,7 +274,7 @@ impl Sessions {
     /// Opens a session, or finds the open one with the same nonce. `None`: there are too many
     /// sessions with results.
     pub(super) fn open(&mut self, config: SessionConfig, now_ms: u64) -> Option<SessionId> {
-        let standing = self.by_nonce.get(&config.nonce).copied();
+        let standing = self.of_nonce(config.nonce);
         if let Some(id) = standing {
             let session = self.open.get_mut(&id).expect("a known nonce belongs to an open session");
             session.used_ms = now_ms;
@@ -340,31 +340,50 @@ impl Sessions {
         true
     }
 
-    /// Encodes the sessions, by number.
-    pub(super) fn encode(&self, out: &mut Encoder) {
-        // Sorted by copies of the ids, so that the sessions themselves are not read, wherever they
-        // are in memory.
-        let mut open: Vec<_> = self.open.iter().map(|(id, session)| (*id, session)).collect();
-        open.sort_unstable_by_key(|(id, _)| *id);
-        let results: usize = open.iter().map(|(_, session)| session.results.len()).sum();
-        out.reserve(12 + open.len() * ENCODED_SESSION_SIZE + results * ENCODED_RESULT_SIZE);
-        out.put_u64(self.last.0);
-        out.put_u32(open.len() as u32);
-        for (id, session) in open {
-            out.put_u64(id.0);
-            out.put_u32(session.config.timeout_ms);
-            out.put_u32(session.config.window);
-            out.put_u128(session.config.nonce);
-            out.put_u64(session.used_ms);
-            out.put_u64(session.last.0);
-            out.put_u32(session.results.len() as u32);
-            let (first, rest) = session.results.as_slices();
-            out.put_last(first.as_flattened());
-            out.put_last(rest.as_flattened());
-        }
+    /// The open session with this nonce.
+    pub(super) fn of_nonce(&self, nonce: u128) -> Option<SessionId> {
+        self.by_nonce.get(&nonce).copied()
     }
 
-    /// Decodes what [`Sessions::encode`] has written.
+    /// The sessions that expire by `now_ms`, and the first so many of those that make room for new
+    /// ones after that.
+    pub(super) fn may_end(&self, now_ms: u64, evictions: usize) -> impl Iterator<Item = SessionId> {
+        let expires = move |id: &&SessionId| self.open[*id].has_expired(now_ms);
+        let due = self.expiry.range(..(now_ms, SessionId::NONE)).map(|(_, id)| id);
+        let empty = self.empty.iter().filter(move |id| !expires(id)).take(evictions);
+        due.filter(expires).chain(empty).copied()
+    }
+
+    /// The bytes that the sessions take in a snapshot.
+    pub(super) fn encoded_bytes(&self) -> usize {
+        12 + self.count() * ENCODED_SESSION_SIZE + self.results as usize * ENCODED_RESULT_SIZE
+    }
+
+    /// Encodes what stands before the sessions, and returns these in their order.
+    pub(super) fn encode_head(&self, out: &mut Encoder) -> Vec<SessionId> {
+        let mut open: Vec<SessionId> = self.expiry.iter().map(|(_, id)| *id).collect();
+        open.sort_unstable();
+        out.put_u64(self.last.0);
+        out.put_u32(open.len() as u32);
+        open
+    }
+
+    /// Encodes one session, which is open.
+    pub(super) fn encode(&self, id: SessionId, out: &mut Encoder) {
+        let session = &self.open[&id];
+        out.put_u64(id.0);
+        out.put_u32(session.config.timeout_ms);
+        out.put_u32(session.config.window);
+        out.put_u128(session.config.nonce);
+        out.put_u64(session.used_ms);
+        out.put_u64(session.last.0);
+        out.put_u32(session.results.len() as u32);
+        let (first, rest) = session.results.as_slices();
+        out.put_last(first.as_flattened());
+        out.put_last(rest.as_flattened());
+    }
+
+    /// Decodes the head and all sessions.
     pub(super) fn decode(from: &mut Decoder<'_>) -> Result<Sessions, DecodeError> {
         let wrong = |what| Err(DecodeError::Wrong(what));
         let last = SessionId(from.counter("its last session's number")?);

@@ -66,7 +66,8 @@ pub enum DecodeError {
     Wrong(&'static str),
 }
 
-/// Encodes a state piece by piece.
+/// Encodes a state piece by piece. The default is for a piece alone.
+#[derive(Debug, Default)]
 pub(super) struct Encoder {
     out: Vec<u8>,
     checksum: RunningChecksum,
@@ -77,12 +78,16 @@ pub(super) struct Encoder {
 impl Encoder {
     /// Begins with magic and version.
     pub(super) fn begin() -> Encoder {
-        let mut encoder =
-            Encoder { out: Vec::new(), checksum: RunningChecksum::default(), folded: 0 };
+        let mut encoder = Encoder::default();
         encoder.put_u32(MAGIC);
         encoder.put_u16(VERSION);
         encoder.put_u16(0);
         encoder
+    }
+
+    /// What has been encoded so far.
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.out
     }
 
     /// Reserves memory for so many more bytes, and for the end of the state.

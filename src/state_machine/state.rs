@@ -127,19 +127,19 @@ impl StateMachine {
         self.sessions.counters = before.sessions.counters;
     }
 
-    /// The encoded state, for [`StateMachine::decode`]. Every replica that has applied the same
-    /// slots gets the same bytes, whatever its history. The time is proportional to the logs, the
-    /// sessions and their results, which all are bounded.
-    pub fn encode(&self) -> Vec<u8> {
+    pub(super) fn session_table(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    /// Encodes what stands before the logs and the sessions (`encoding.rs`).
+    pub(super) fn encode_head(&self) -> Encoder {
         let mut out = Encoder::begin();
         out.put_u64(self.applied.0);
         out.put_u64(self.records);
         out.put_u64(self.time_ms);
         out.put_u64(self.timestamp_ms);
         self.hash.encode(&mut out);
-        self.logs.encode(&mut out);
-        self.sessions.encode(&mut out);
-        out.end()
+        out
     }
 
     /// A state machine that continues where the encoded one was.

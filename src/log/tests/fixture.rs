@@ -393,7 +393,8 @@ impl Fixture {
         let now = self.disk.now();
         if self.log().checkpoint_due() {
             let (applied, state) = (self.model.applied, encode_tails(&self.model.tails));
-            self.log().checkpoint(applied, state);
+            self.log().begin_checkpoint(applied);
+            self.log().write_checkpoint(state);
         }
         let Model { keep_from, peers_cover, .. } = self.model;
         self.log().set_needs(keep_from, peers_cover);

@@ -114,7 +114,8 @@ fn make_original() -> Original {
             chosen = Slot(number - 3);
             log.set_layout(chosen, Rc::new(layout_of(chosen)));
             if log.checkpoint_due() {
-                log.checkpoint(chosen, STATE.to_vec());
+                log.begin_checkpoint(chosen);
+                log.write_checkpoint(STATE.to_vec());
             }
         }
     }
