@@ -42,6 +42,7 @@ mod missing;
 mod options;
 mod preallocate;
 mod promise;
+mod read_ahead;
 mod reads;
 mod reclaim;
 mod recovery;
@@ -462,7 +463,7 @@ impl Log {
                     return self.on_scrub_error(error, disk, out);
                 }
             }
-            Op::OpenFile(_) | Op::LoadFooter(_) | Op::ReadEntry(_) => {
+            Op::OpenFile(_) | Op::LoadFooter(_) | Op::ReadEntry(_) | Op::ReadChunk(_) => {
                 let failed = reader.on_completion(now, op, event, shared, disk, out);
                 failed.into_iter().for_each(|failed| self.on_failed_read(failed, disk));
                 self.end_reading_damaged(out);
@@ -616,6 +617,12 @@ impl Log {
         self.reader.start(handle, target, &mut self.shared, disk)
     }
 
+    /// Adds the reads to `out` that end without the disk, because their entries were read ahead.
+    /// To be called in each turn.
+    pub fn poll_reads<D: Disk>(&mut self, now: Instant, disk: &mut D, out: &mut Vec<LogEvent>) {
+        self.reader.poll(now, &mut self.shared, disk, out);
+    }
+
     // ---- status -----------------------------------------------------------------------------
 
     /// How far the directory has come, as far as its disk has acknowledged it.
@@ -673,6 +680,7 @@ impl Log {
             footers_evicted: self.reader.footers().evicted_count(),
             files_evicted: self.reader.closed_count(),
             reads_refused: self.reader.rejected_count(),
+            chunks_read_ahead: self.reader.chunk_count(),
             resource_waits,
             resource_waits_over,
             ..self.start_stats

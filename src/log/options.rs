@@ -81,11 +81,18 @@ pub struct ReadLimits {
     pub footers_cached_max: usize,
     /// How many files of indexed segments stay open for reading, beside those in use.
     pub files_cached_max: usize,
+    /// How much a scan reads at once, in whole blocks.
+    pub chunk_bytes: usize,
 }
 
 impl Default for ReadLimits {
     fn default() -> ReadLimits {
-        ReadLimits { reads_max: 256, footers_cached_max: 8, files_cached_max: 64 }
+        ReadLimits {
+            reads_max: 256,
+            footers_cached_max: 8,
+            files_cached_max: 64,
+            chunk_bytes: 512 * KIB,
+        }
     }
 }
 
@@ -196,6 +203,7 @@ impl LogOptions {
             (self.spare_segments >= 1, "at least one spare segment is needed"),
             (self.reads.reads_max >= 1, "at least one read must be allowed"),
             (self.reads.footers_cached_max >= 1, "at least one footer must be cached"),
+            (self.reads.chunk_bytes.is_multiple_of(BLOCK_SIZE), "a chunk must be whole blocks"),
             (self.scrub_bytes_per_s >= 1, "scrub_bytes_per_s must not be 0"),
         ];
         match rules.into_iter().find(|(holds, _)| !holds) {

@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 
+use crate::base::limits::KIB;
 use crate::base::sectors::entry_size;
 use crate::base::{Batch, BlockBuf, Instant, LogId, Position, Slot};
 use crate::io::{Disk, DiskError, DiskEvent, FileId, FileOptions};
@@ -16,6 +17,8 @@ use super::format::{BlockLocation, EntryHeader, EntryKind};
 use super::index::{LocatedEntry, Lookup};
 use super::index_entry::IndexEntry;
 use super::options::ReadLimits;
+use super::read_ahead::ReadAhead;
+use super::repair::REPAIR_HANDLE;
 use super::resource_retry::ResourceRetry;
 use super::segment::FooterState;
 use super::shared::{Op, Shared};
@@ -33,6 +36,10 @@ pub(super) struct FailedRead {
 const LOOKUPS_MAX: u32 = 64;
 /// A read fails when its segment could not be opened so many times because too many files are open.
 pub(crate) const OPEN_ATTEMPTS_MAX: u32 = 6;
+
+/// No further entry that was read ahead is verified in a turn after so many bytes: appends wait
+/// meanwhile.
+const READ_AHEAD_BYTES_PER_TURN: usize = 128 * KIB;
 
 /// Why a read is rejected at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -70,6 +77,7 @@ pub(super) struct Reader {
     limits: ReadLimits,
     reads: HashMap<ReadHandle, PendingRead>,
     footers: FooterCache,
+    ahead: ReadAhead,
     /// By segment: the reads that wait for its file to be opened, or its footer to be read.
     waiting: HashMap<u64, Vec<ReadHandle>>,
     /// The indexed segments whose file is open, the most recently used last.
@@ -92,6 +100,7 @@ impl Reader {
             limits,
             reads: HashMap::new(),
             footers: FooterCache::new(limits.footers_cached_max),
+            ahead: ReadAhead::default(),
             waiting: HashMap::new(),
             files: Vec::new(),
             unopened: Vec::new(),
@@ -121,6 +130,11 @@ impl Reader {
         self.closed_count
     }
 
+    /// Chunks that were read ahead.
+    pub(super) fn chunk_count(&self) -> u64 {
+        self.ahead.chunks_started()
+    }
+
     pub(super) fn retry(&self) -> &ResourceRetry {
         &self.retry
     }
@@ -141,7 +155,9 @@ impl Reader {
 
     fn is_in_use(&self, segment: u64) -> bool {
         let reads = |read: &PendingRead| read.entry.as_ref().is_some_and(|e| e.segment == segment);
-        self.waiting.contains_key(&segment) || self.reads.values().any(reads)
+        self.waiting.contains_key(&segment)
+            || self.ahead.is_reading(segment)
+            || self.reads.values().any(reads)
     }
 
     /// The file of an indexed segment is open. Closes the least recently used one if there are too
@@ -204,14 +220,19 @@ impl Reader {
         }
     }
 
-    /// When segments that could not be opened are tried again.
+    /// When there is something to do although nothing completes.
     pub(super) fn deadline(&self) -> Option<Instant> {
+        self.reopen_deadline().into_iter().chain(self.ahead.deadline()).min()
+    }
+
+    /// When segments that could not be opened are tried again.
+    fn reopen_deadline(&self) -> Option<Instant> {
         self.reopen_at.filter(|_| !self.unopened.is_empty())
     }
 
     /// Opens again what could not be opened, if it is time.
     pub(super) fn reopen<D: Disk>(&mut self, now: Instant, shared: &mut Shared, disk: &mut D) {
-        if self.deadline().is_none_or(|at| at > now) {
+        if self.reopen_deadline().is_none_or(|at| at > now) {
             return;
         }
         for number in std::mem::take(&mut self.unopened) {
@@ -306,8 +327,42 @@ impl Reader {
             }
         };
         self.mark_used(number);
-        disk.read(shared.start(op), file, offset, shared.buffer(size), size);
+        // A repair must see what the disk holds now.
+        let may_scan = op == Op::ReadEntry(handle) && handle != REPAIR_HANDLE;
+        if !may_scan
+            || !self.ahead.take(handle, (number, offset..offset + size as u64), shared, disk)
+        {
+            disk.read(shared.start(op), file, offset, shared.buffer(size), size);
+        }
         None
+    }
+
+    /// Ends reads whose entries were read ahead, and adds them to `out`.
+    pub(super) fn poll<D: Disk>(
+        &mut self,
+        now: Instant,
+        shared: &mut Shared,
+        disk: &mut D,
+        out: &mut Vec<LogEvent>,
+    ) {
+        let mut bytes = 0;
+        while bytes < READ_AHEAD_BYTES_PER_TURN
+            && let Some((handle, buffer)) = self.ahead.next_ready(shared, disk)
+        {
+            let found = self.reads[&handle].entry.as_ref().expect("its entry was located");
+            let size = entry_size(found.entry.value_size as usize);
+            bytes += size;
+            if let Some(Ok(entry)) = buffer.map(|buffer| verify(found, buffer, size, shared)) {
+                self.reads.remove(&handle);
+                out.push(LogEvent::Read { handle, result: Ok(entry) });
+            } else {
+                let file = shared.index.segment(found.segment).and_then(|segment| segment.file);
+                let (file, offset) = (file.expect("this read uses it"), found.entry.offset.into());
+                let token = shared.start(Op::ReadEntry(handle));
+                disk.read(token, file, offset, shared.buffer(size), size);
+            }
+        }
+        self.ahead.expire(now);
     }
 
     /// Takes the completion of an operation of reads, and adds the reads that have ended to `out`.
@@ -337,6 +392,10 @@ impl Reader {
                     failed.push(FailedRead { segment, slot: entry.slot, error: error.clone() });
                 }
                 out.push(LogEvent::Read { handle, result });
+                return failed;
+            }
+            Op::ReadChunk(id) => {
+                self.ahead.on_chunk(id, event);
                 return failed;
             }
             Op::OpenFile(number) => (number, self.finish_open(number, event, shared, disk)),
@@ -430,17 +489,28 @@ impl Reader {
         shared: &Shared,
     ) -> Result<ReadEntry, ReadError> {
         let read = self.reads.get(&handle).expect("the read is in flight");
-        let LocatedEntry { segment, entry } = read.entry.as_ref().expect("its entry was located");
+        let found = read.entry.as_ref().expect("its entry was located");
         let done = event.result.map_err(|error| ReadError::Io(error.to_string()))?;
         let buffer = event.buffer.expect("a read returns its buffer");
-        let location = shared.location(*segment);
-        let batch = open_entry(buffer, done as usize, &location, entry).map_err(|why| {
-            let (name, offset) = (shared.segment_path(*segment), u64::from(entry.offset));
-            ReadError::Damaged(Damage::new(&name, offset, Some(entry.slot), why))
-        })?;
-        let (slot, ballot, layout) = (entry.slot, entry.ballot, entry.layout());
-        Ok(ReadEntry { slot, ballot, layout, batch })
+        verify(found, buffer, done as usize, shared)
     }
+}
+
+/// The entry that was `found`, if the first `length` bytes of `buffer` hold it.
+fn verify(
+    found: &LocatedEntry,
+    buffer: BlockBuf,
+    length: usize,
+    shared: &Shared,
+) -> Result<ReadEntry, ReadError> {
+    let LocatedEntry { segment, entry } = found;
+    let location = shared.location(*segment);
+    let batch = open_entry(buffer, length, &location, entry).map_err(|why| {
+        let (name, offset) = (shared.segment_path(*segment), u64::from(entry.offset));
+        ReadError::Damaged(Damage::new(&name, offset, Some(entry.slot), why))
+    })?;
+    let (slot, ballot, layout) = (entry.slot, entry.ballot, entry.layout());
+    Ok(ReadEntry { slot, ballot, layout, batch })
 }
 
 /// Verifies the entry in the first `length` bytes of `buffer` and turns it into a batch, without

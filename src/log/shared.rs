@@ -39,6 +39,8 @@ pub(super) enum Op {
     LoadFooter(u64),
     /// Reading the entry that this read asks for.
     ReadEntry(ReadHandle),
+    /// Reading this chunk ahead.
+    ReadChunk(u64),
     /// A step of writing a checkpoint.
     Checkpoint,
     /// A step of the scrub.

@@ -195,4 +195,6 @@ pub struct LogStats {
     pub files_evicted: u64,
     /// Reads rejected because too many were in flight.
     pub reads_refused: u64,
+    /// Chunks that were read ahead of scans.
+    pub chunks_read_ahead: u64,
 }

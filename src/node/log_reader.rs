@@ -18,7 +18,9 @@ use super::{NodeLimits, Reply, RequestHandle};
 use crate::base::limits::KIB;
 use crate::base::{Ballot, Batch, NodeId, Slot, SlotLayout};
 use crate::io::Io;
-use crate::log::{LayoutLookup, Log, NotStored, ReadEntry, ReadError, ReadHandle, encode_layout};
+use crate::log::{
+    LayoutLookup, Log, LogEvent, NotStored, ReadEntry, ReadError, ReadHandle, encode_layout,
+};
 use crate::paxos::{Message, SnapshotMessage};
 
 /// For whom a slot is read.
@@ -247,6 +249,16 @@ impl LogReader {
                     *own = Some(result);
                 }
             }
+        }
+    }
+
+    /// Ends the reads whose entries the log has read ahead.
+    pub(super) fn poll<I: Io>(&mut self, io: &mut I, log: &mut Log, replies: &mut Vec<Reply>) {
+        let mut ended = Vec::new();
+        log.poll_reads(io.now(), io, &mut ended);
+        for event in ended {
+            let LogEvent::Read { handle, result } = event else { unreachable!("only reads end") };
+            self.on_read(handle, result, replies);
         }
     }
 

@@ -707,6 +707,7 @@ impl Node {
         {
             self.propose(now);
         }
+        self.log_reader.poll(io, &mut self.log, &mut self.replies);
         if self.may_propose() {
             self.compact(io);
         }

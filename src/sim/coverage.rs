@@ -158,6 +158,7 @@ named! {
         SnapshotGivenUp = "snapshot given up for another one",
         SnapshotOutdated = "snapshot ignored: it is not newer",
         SlotBackfilled = "old slot fetched that a snapshot covers",
+        ChunkReadAhead = "chunk of a segment read ahead of a scan",
         RecordRelocated = "record proposed again by a compaction",
         RelocationRefused = "copies of records without effect",
         CompactionEnded = "compaction finished",

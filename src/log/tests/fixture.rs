@@ -379,13 +379,14 @@ impl Fixture {
     /// Submits and takes one completion. Returns `false` when nothing is in flight; does not wait
     /// for timers.
     pub(super) fn event(&mut self) -> bool {
+        let reads = self.reads.len();
         self.submit();
         match self.disk.pop_next() {
             Some(event) => {
                 self.complete(event);
                 true
             }
-            None => false,
+            None => self.reads.len() > reads,
         }
     }
 
@@ -398,7 +399,10 @@ impl Fixture {
         }
         let Model { keep_from, peers_cover, .. } = self.model;
         self.log().set_needs(keep_from, peers_cover);
-        self.log.as_mut().expect("the log is open").submit(now, &mut self.disk);
+        let (log, mut out) = (self.log.as_mut().expect("the log is open"), Vec::new());
+        log.poll_reads(now, &mut self.disk, &mut out);
+        log.submit(now, &mut self.disk);
+        self.report(out);
     }
 
     /// Lets time pass, with everything that is due.
@@ -444,6 +448,10 @@ impl Fixture {
             assert!(out.is_empty(), "a failed log reports nothing: {out:?}");
         }
         self.failure = self.failure.take().or(result.err());
+        self.report(out);
+    }
+
+    fn report(&mut self, out: Vec<LogEvent>) {
         for event in out {
             match event {
                 LogEvent::Durable(id) => {

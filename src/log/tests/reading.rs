@@ -10,8 +10,8 @@ use crate::base::rng::Rng;
 use crate::base::{LogId, Position, Slot};
 use crate::log::reads::OPEN_ATTEMPTS_MAX;
 use crate::log::{
-    NotStored, PositionLookup, RESOURCE_RETRY_INTERVAL, ReadEntry, ReadError, ReadHandle,
-    ReadLimits,
+    LogOptions, NotStored, PositionLookup, RESOURCE_RETRY_INTERVAL, ReadEntry, ReadError,
+    ReadHandle, ReadLimits,
 };
 use crate::sim::disk::{OpFault, OpKind, counts};
 
@@ -322,4 +322,41 @@ fn finds_slots_in_overlapping_segments() {
         fixture.power_loss(&mut Rng::new(7));
         fixture.recover().unwrap();
     }
+}
+
+/// A log with full segments of about 250 entries, of one block each.
+fn scannable() -> Fixture {
+    let reads = ReadLimits { chunk_bytes: 16 * BLOCK_SIZE, ..ReadLimits::default() };
+    let segment_bytes = 256 * BLOCK_SIZE as u64;
+    let mut fixture = Fixture::new(1, LogOptions { segment_bytes, reads, ..options() });
+    for _ in 0..600 {
+        fixture.append_starting(&[PLAIN], 1000);
+        while fixture.event() {}
+        assert!(fixture.apply());
+    }
+    fixture.idle(Duration::from_millis(500), u32::MAX);
+    fixture
+}
+
+#[test]
+fn only_scans_read_ahead() {
+    let mut fixture = scannable();
+    for slot in (1..400).step_by(20) {
+        read_slot(&mut fixture, Slot(slot)).unwrap();
+    }
+    assert_eq!(fixture.log().stats().chunks_read_ahead, 0);
+    let before = fixture.events;
+    for entry in fixture.model.appended.clone().iter().take(400) {
+        assert_eq!(read_slot(&mut fixture, entry.slot).unwrap().batch.value(), entry.value);
+    }
+    let reads = fixture.events - before;
+    assert!(reads < 50, "{reads} reads of the disk for 400 entries");
+}
+
+#[test]
+fn scan_fails_for_the_damaged_entry_alone() {
+    let mut fixture = scannable();
+    fixture.disk.flip_at(&Fixture::segment(1), 100 * BLOCK_SIZE as u64 + 600, 3);
+    let failed = (1..=200).filter(|slot| read_slot(&mut fixture, Slot(*slot)).is_err());
+    assert_eq!(failed.count(), 1);
 }

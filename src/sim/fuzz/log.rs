@@ -182,6 +182,7 @@ fn finds_damage(log: &mut Log, disk: &mut TestDisk) -> bool {
 fn run(log: &mut Log, disk: &mut TestDisk) -> Vec<LogEvent> {
     let mut reported = Vec::new();
     for _ in 0..EVENTS_MAX {
+        log.poll_reads(disk.now(), disk, &mut reported);
         log.submit(disk.now(), disk);
         let Some(event) = disk.pop_next() else { return reported };
         let now = disk.now();

@@ -437,6 +437,7 @@ impl GroupServer {
             (Branch::SnapshotGivenUp, snapshots.given_up),
             (Branch::SnapshotOutdated, snapshots.outdated),
             (Branch::SlotBackfilled, snapshots.backfilled),
+            (Branch::ChunkReadAhead, log.chunks_read_ahead),
             (Branch::RecordRelocated, own.compaction.records),
             (Branch::CompactionEnded, own.compaction.passes),
             (Branch::CompactionInterrupted, own.compaction.interrupted),
