@@ -267,6 +267,16 @@ mutants! {
     TrimmedServed = 4 "trimmed-served",
     /// After a start from a checkpoint, records that were trimmed are there again.
     TrimForgottenAtRestart = 4 "trim-forgotten-at-restart",
+    /// A compaction passes over a slot with kept records, and says that they are in later ones.
+    CompactionDropsRecord = 4 "compaction-drops-record",
+    /// Copies count although the copies before them were not chosen.
+    RelocatedBehindGap = 4 "relocated-behind-gap",
+    /// Copies get the timestamp of the first one of them.
+    RelocatedTimestampLost = 4 "relocated-timestamp-lost",
+    /// A leader never compacts its log.
+    NeverCompacts = 4 "never-compacts",
+    /// A checkpoint has the changes of slots that were applied while it was encoded.
+    CheckpointSeesLaterSlots = 4 "checkpoint-sees-later-slots",
     /// A checkpoint says that it is of the slot after the one that it was taken at.
     CheckpointOfAnotherSlot = 4 "checkpoint-of-another-slot",
     /// The checkpoint before a clean stop says that it is of the last slot that is durable here,

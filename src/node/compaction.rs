@@ -41,7 +41,7 @@ const SLACK_SEGMENTS_MIN: u64 = 4;
 /// The pause before a read is tried again for which the log had no room.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
-// How far the log is over the size of its records, in quarters of that size and halves of the slack.
+// How far the log is over the size of its records, in quarters of that and halves of the slack.
 const EXCESS_TO_END: u64 = 1;
 const EXCESS_TO_BEGIN: u64 = 2;
 const EXCESS_TO_HURRY: u64 = 3;
@@ -67,6 +67,8 @@ struct Pass {
     last: Slot,
     /// The logs that have begun to move, each with the position up to which it goes on.
     moving: BTreeMap<LogId, Position>,
+    /// The kept bytes when it began.
+    live_bytes: u64,
     /// Bytes of the entries that were proposed.
     written_bytes: u64,
 }
@@ -91,6 +93,8 @@ pub(super) struct Compaction {
     /// How much more than `live_bytes` the last whole pass has written. Without it, records that
     /// cannot be packed as tightly as estimated would be copied for ever.
     overhead_bytes: u64,
+    /// That counts while at least so many bytes are kept.
+    overhead_live_bytes_min: u64,
     is_urgent: bool,
     counters: CompactionCounters,
 }
@@ -112,6 +116,7 @@ impl Compaction {
             live_bytes: 0,
             measure_at: Instant::default(),
             overhead_bytes: 0,
+            overhead_live_bytes_min: 0,
             is_urgent: false,
             counters: CompactionCounters::default(),
         }
@@ -183,7 +188,8 @@ impl Compaction {
     /// The highest slot that must go for the log to be within this excess.
     fn last_slot_over(&self, excess: u64, live_bytes: u64, log: &Log) -> Slot {
         let slack = if log.has_room() { self.slack_bytes } else { self.slack_bytes_min };
-        let needed = live_bytes + self.overhead_bytes;
+        let has_overhead = live_bytes >= self.overhead_live_bytes_min;
+        let needed = live_bytes + if has_overhead { self.overhead_bytes } else { 0 };
         let allowed = (needed / 4 + slack / 2).saturating_mul(excess).saturating_add(needed);
         log.last_slot_beyond(allowed)
     }
@@ -224,13 +230,15 @@ impl Compaction {
         self.is_urgent = first <= to_hurry;
         let pass = self.pass.get_or_insert_with(|| {
             info!(%first, live_bytes, "compacting the log");
-            Pass { last: machine.applied(), moving: BTreeMap::new(), written_bytes: 0 }
+            Pass { last: machine.applied(), moving: BTreeMap::new(), live_bytes, written_bytes: 0 }
         });
         if let Some(round) = Round::begin(machine, &pass.moving, to_end.min(pass.last)) {
             return CompactionStep::Scanning(round);
         }
         info!(%first, written_bytes = pass.written_bytes, "compacted the log");
         if first > pass.last {
+            let live_bytes = live_bytes.max(pass.live_bytes);
+            self.overhead_live_bytes_min = live_bytes - live_bytes / 4;
             self.overhead_bytes = pass.written_bytes.saturating_sub(live_bytes);
         }
         self.counters.passes += 1;

@@ -5,7 +5,9 @@
 use std::ops::Range;
 use std::path::Path;
 
-use loggos_client::{ClientOptions, Position, ReadLevel, ReadOptions};
+use loggos_client::{
+    ClientError, ClientOptions, LogId, Position, ReadLevel, ReadOptions, RecordBatch,
+};
 
 use super::Cluster;
 
@@ -38,14 +40,24 @@ pub(crate) fn append(cluster: &Cluster, numbers: Range<u64>) {
     }
 }
 
-/// Reads the records at one node, from its own log.
-pub(crate) fn check_records(cluster: &Cluster, index: usize, numbers: std::ops::Range<u64>) {
+/// One read at one node, from its own log.
+pub(crate) fn read_own(
+    cluster: &Cluster,
+    index: usize,
+    log: LogId,
+    from: u64,
+) -> Result<RecordBatch, ClientError> {
     let options = ClientOptions { pin_to_targets: true, ..ClientOptions::default() };
     let address = cluster.nodes[index].address.clone();
     let client = loggos_client::blocking::Client::connect([address], options).expect("it answers");
     let own = ReadOptions { level: ReadLevel::Local, ..ReadOptions::default() };
+    client.of_log(log).read(Position(from), own)
+}
+
+/// Reads the records at one node, from its own log.
+pub(crate) fn check_records(cluster: &Cluster, index: usize, numbers: Range<u64>) {
     for number in numbers {
-        let read = client.read(Position(number), own).expect("it is kept, and here");
+        let read = read_own(cluster, index, LogId(0), number).expect("it is kept, and here");
         let found = read.iter().next().expect("at least one record");
         assert!(found.position == Position(number) && found.bytes == record(number), "{number}");
     }

@@ -211,9 +211,14 @@ impl Node {
         self.applier.audit_mut().take_installed()
     }
 
+    /// No slot below this one has a record that is kept.
+    pub(crate) fn first_needed_slot(&self) -> Slot {
+        self.applier.machine().first_needed_slot()
+    }
+
     /// How many slots the log lacks that a snapshot covers and that may have kept records.
     pub(crate) fn missing_slots(&self) -> u64 {
-        self.log.missing_count_from(self.applier.machine().first_needed_slot())
+        self.log.missing_count_from(self.first_needed_slot())
     }
 
     /// The slot of the snapshot that is being received, how many bytes of its state have come, and

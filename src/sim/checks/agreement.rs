@@ -8,6 +8,7 @@
 use std::rc::Rc;
 
 use super::Violation;
+use crate::base::sectors::entry_size;
 use crate::base::{Checksum, NodeId, Slot, SlotLayout};
 use crate::node::AppliedSlot;
 
@@ -56,6 +57,12 @@ impl Agreement {
     pub(super) fn checksum(&self, slot: Slot) -> Option<Checksum> {
         let index = usize::try_from(slot.0).ok()?.checked_sub(1)?;
         self.truth.get(index).map(|truth| truth.checksum)
+    }
+
+    /// The bytes that the slots from `first` on take in a log.
+    pub(super) fn entry_bytes_from(&self, first: Slot) -> u64 {
+        let slots = self.truth.iter().skip(first.0 as usize - 1);
+        slots.map(|truth| entry_size(truth.size) as u64).sum()
     }
 
     /// How many slots have been chosen.

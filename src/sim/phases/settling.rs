@@ -7,6 +7,7 @@
 //!
 //! - all run, vote, have verified their logs, and have applied the same slots with the same result;
 //! - none keeps more segments than its records need, but for a few;
+//! - the slots that are needed take at most twice the kept records, and the compaction's slack;
 //! - each group has one leader, which all of them follow, for [`STABLE_TIMEOUTS`] election
 //!   timeouts;
 //! - with several groups that leader is the preferred one, unless its disk was damaged.
@@ -114,7 +115,10 @@ impl Settling {
         }
         let stable = cluster.plan().core.election_timeout * STABLE_TIMEOUTS;
         if self.leaders.as_ref().is_some_and(|(_, since)| now.since(*since) >= stable) {
-            match check_equal(cluster).and_then(|()| check_segments(cluster)) {
+            match [check_equal, check_segments, check_space]
+                .iter()
+                .try_for_each(|check| check(cluster))
+            {
                 Ok(()) => {
                     cluster.hit(Check::RestReached);
                     let is_unaided = !restarts(cluster.plan());
@@ -198,6 +202,21 @@ fn check_segments(cluster: &Cluster) -> Result<(), String> {
             let count = stats.needless_segments;
             if count * log.segment_bytes > worth {
                 return Err(format!("node {} keeps {count} segments for nothing", node.id()));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether the leaders have compacted their logs.
+fn check_space(cluster: &Cluster) -> Result<(), String> {
+    let log = &cluster.plan().log;
+    for (node, process) in undamaged_running(cluster) {
+        let groups = process.groups().iter().zip(cluster.checkers());
+        for (group, checker) in groups.filter(|(group, _)| group.node().role() == Role::Leader) {
+            let (needed, live) = checker.needed_and_live_bytes(group.node());
+            if needed > 2 * live + log.compaction_slack_segments * log.segment_bytes {
+                return Err(format!("node {} needs {needed} bytes of log for {live}", node.id()));
             }
         }
     }

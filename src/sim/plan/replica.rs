@@ -88,7 +88,7 @@ impl LogPlan {
             scrub_interval: pick(checkpoints, &[None, None, Some(300), Some(3000)])
                 .map(Duration::from_millis),
             compaction_slack_segments: pick(checkpoints, &[4, 16, 1 << 20, 1 << 20]),
-            compaction_round_bytes: pick(checkpoints, &[2 * KIB, 32 * KIB, MIB]),
+            compaction_round_bytes: pick(checkpoints, &[16 * KIB, 64 * KIB, MIB]),
         }
     }
 }

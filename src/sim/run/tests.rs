@@ -76,6 +76,20 @@ fn segments_of_trimmed_records_are_removed() {
     assert!(coverage.get(Branch::SegmentRemoved) > 5, "{coverage:?}");
 }
 
+/// Leaders compact their logs while nodes crash and leaders change at any moment.
+#[test]
+fn sparse_logs_are_compacted() {
+    let coverage = scenario(0..6, |plan| {
+        (plan.nodes, plan.clients, plan.library_clients, plan.groups) = (3, 3, 0, 1);
+        plan.faults = FaultSet::NONE.with(Fault::Kill).with(Fault::PowerCut);
+        plan.log.checkpoint_bytes_min = Some(32 * KIB as u64);
+        (plan.log.checkpoint_factor, plan.log.compaction_slack_segments) = (1, 4);
+    });
+    // Nothing is trimmed, so only the compaction frees segments.
+    assert!(coverage.get(Branch::CompactionEnded) > 3, "{coverage:?}");
+    assert!(coverage.get(Branch::SegmentRemoved) > 5, "{coverage:?}");
+}
+
 /// Nodes come back after the others have dropped what they missed, and get snapshots, while all of
 /// them crash at any moment.
 #[test]
