@@ -1,5 +1,6 @@
 //! Bits flip in the full segments of a member while it is away, with real processes: it repairs
-//! them from its peers while it runs, and serves every record.
+//! them from its peers while it runs, and serves every record. What no member has any more is
+//! reported, and can be given up.
 
 mod common;
 
@@ -7,8 +8,9 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use common::segments::{append, check_records};
-use common::{Cluster, wait_for};
+use common::segments::{append, check_records, read_own};
+use common::{Cluster, run, wait_for};
+use loggos_client::{LOST_HEADER, LogId};
 
 const SEGMENT_BYTES: u64 = 4 << 20;
 /// A full segment has four entries of this size, as [`append`] makes them.
@@ -21,16 +23,20 @@ const SEGMENTS_DAMAGED: u64 = 6;
 /// of an entry, which is another one in each round.
 fn damage(data: &Path, round: u64) {
     for number in 1..=SEGMENTS_DAMAGED {
-        let name = format!("group-0000/segment-{number:016x}.log");
-        let file = OpenOptions::new().read(true).write(true).open(data.join(name));
-        let file = file.expect("the node was formatted");
         let entry = (number + round) % ENTRIES;
         let offset = if number == 1 { 40 } else { entry * ENTRY_BYTES + ENTRY_BYTES / 2 };
-        let mut byte = [0];
-        file.read_exact_at(&mut byte, offset).expect("the segment is whole");
-        file.write_all_at(&[byte[0] ^ 4], offset).expect("it can be written");
-        file.sync_all().expect("it can be flushed");
+        flip(data, number, offset);
     }
+}
+
+fn flip(data: &Path, segment: u64, offset: u64) {
+    let name = format!("group-0000/segment-{segment:016x}.log");
+    let file = OpenOptions::new().read(true).write(true).open(data.join(name));
+    let file = file.expect("the node was formatted");
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset).expect("the segment is whole");
+    file.write_all_at(&[byte[0] ^ 4], offset).expect("it can be written");
+    file.sync_all().expect("it can be flushed");
 }
 
 #[test]
@@ -59,4 +65,54 @@ fn flipped_bits_are_repaired_from_peers() {
         cluster.wait_until_equal();
         check_records(&cluster, index, 0..first + 2);
     }
+}
+
+#[test]
+fn record_that_nobody_has_is_abandoned() {
+    let size = SEGMENT_BYTES.to_string();
+    let mut cluster = Cluster::formatted_with(3, &["--segment-bytes", &size]);
+    (0..3).for_each(|index| cluster.start_node(index));
+    // Each member gets the records in order, and so has them at the same places.
+    for number in 0..20 {
+        append(&cluster, number..number + 1);
+        cluster.wait_until_equal();
+    }
+    for node in &mut cluster.nodes {
+        node.terminate();
+        assert!(node.wait().success());
+        flip(&node.data, 2, ENTRY_BYTES + ENTRY_BYTES / 2);
+    }
+    (0..3).for_each(|index| cluster.start_node(index));
+    let targets = cluster.targets();
+    let is_reported = || {
+        let printed = String::from_utf8(run(&["status", "--target", &targets]).stdout).ok()?;
+        printed.contains("positions 5 to 5 of the log \"default\"").then_some(printed)
+    };
+    let printed = wait_for("the record is reported as lost", is_reported);
+    let (_, slot) = printed.split_once("log abandon --group 0 --slots ").expect("it says how");
+    let slot = slot.lines().next().expect("a number follows");
+    let abandon =
+        |flags: &[&str]| run(&[&["log", "abandon", "--target", &targets], flags].concat());
+
+    let intact = (slot.parse::<u64>().expect("one slot is lost") + 1).to_string();
+    assert_eq!(abandon(&["--slots", &intact]).status.code(), Some(3));
+    let away = (cluster.wait_for_leader() + 1) % 3;
+    cluster.kill_node(away);
+    assert_eq!(abandon(&["--slots", slot]).status.code(), Some(3), "it may have the record");
+    let id = cluster.nodes[away].id.to_string();
+    let given_up = abandon(&["--slots", slot, "--without-nodes", &id]);
+    assert!(String::from_utf8_lossy(&given_up.stdout).contains("5 to 5"), "{given_up:?}");
+
+    cluster.start_node(away);
+    append(&cluster, 20..21);
+    cluster.wait_until_equal();
+    for index in 0..3 {
+        let read = read_own(&cluster, index, LogId(0), 5).expect("readers get past it");
+        let record = read.iter().next().expect("it keeps its position");
+        assert!(record.bytes.is_empty() && record.headers.get(LOST_HEADER).is_some(), "{record:?}");
+        check_records(&cluster, index, 0..5);
+        check_records(&cluster, index, 6..21);
+    }
+    assert_eq!(is_reported(), None);
+    assert!(abandon(&["--slots", slot]).status.success(), "repeating it is safe");
 }

@@ -42,7 +42,8 @@ pub const SESSION_CONFIG_SIZE: usize = SessionConfig::ENCODED_SIZE;
 pub mod records {
     pub use loggos_protocol::push_record;
     pub(crate) use loggos_protocol::{
-        FramedRecord, HeaderList, KEY_HEADER, RECORD_PREFIX_SIZE, RecordParts, Records,
-        RecordsError, Timestamps, check_record_block, push_record_parts, push_timestamp,
+        FramedRecord, HeaderList, KEY_HEADER, LOST_HEADER, RECORD_PREFIX_SIZE, RecordParts,
+        Records, RecordsError, Timestamps, check_record_block, push_header, push_record_parts,
+        push_timestamp,
     };
 }

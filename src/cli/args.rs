@@ -11,8 +11,8 @@ mod time_of_day;
 
 pub(super) use bench::{BenchArgs, BenchRole, JanitorArgs, ListenArgs};
 pub(super) use client::{
-    AppendArgs, FILE_BYTES_MAX, FenceArgs, GatewayArgs, InitArgs, LogArgs, LogCommand, LogNameArgs,
-    ReadArgs, StatusArgs, TailArgs, TargetArgs, TransferLeaderArgs, TrimArgs,
+    AbandonArgs, AppendArgs, FILE_BYTES_MAX, FenceArgs, GatewayArgs, InitArgs, LogArgs, LogCommand,
+    LogNameArgs, ReadArgs, StatusArgs, TailArgs, TargetArgs, TransferLeaderArgs, TrimArgs,
 };
 pub(super) use node::{DoctorArgs, FormatArgs, InspectArgs, ServeArgs};
 pub(super) use sim::SimArgs;

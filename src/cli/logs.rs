@@ -70,6 +70,7 @@ pub(super) fn run(args: &LogArgs) -> Result<(), CliError> {
             }
         }
         LogCommand::Fence(args) => fence(&mut output, args)?,
+        LogCommand::Abandon(args) => super::abandon::run(&mut output, args)?,
         LogCommand::Delete { name, target } => {
             let client = connect(target)?;
             let found = find_log(&client, name)?;

@@ -6,6 +6,7 @@
 #[macro_use]
 mod stderr;
 
+mod abandon;
 mod append;
 mod args;
 mod backend;

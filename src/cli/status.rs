@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
+use super::abandon::{command_for, describe, lost_records};
 use super::args::StatusArgs;
 use super::backend::POSIX_COST;
 use super::error::CliError;
@@ -78,6 +79,7 @@ fn table(cluster: &ClusterStatus) -> String {
     }
     write_snapshots(groups, &mut text);
     write_damage(groups, &mut text);
+    groups.iter().for_each(|group| write_lost(group, &mut text));
     // A node that is away is away for all of its groups.
     let mut told = BTreeSet::new();
     for node in groups.iter().flat_map(|group| &group.nodes) {
@@ -178,7 +180,7 @@ fn write_snapshots(groups: &[GroupStatus], text: &mut String) {
 /// The nodes that have found damage in their logs.
 fn write_damage(groups: &[GroupStatus], text: &mut String) {
     for (node, status) in answers(groups) {
-        let DamageStatus { found, unrepaired_slots, repaired_slots } = status.damage;
+        let DamageStatus { found, unrepaired_slots, repaired_slots, .. } = status.damage;
         if found == 0 {
             continue;
         }
@@ -187,6 +189,18 @@ fn write_damage(groups: &[GroupStatus], text: &mut String) {
              were repaired from its peers, {unrepaired_slots} wait for that; look at its disk\n"
         ));
     }
+}
+
+/// The records that no member that answers can read.
+fn write_lost(group: &GroupStatus, text: &mut String) {
+    let lost = lost_records(group);
+    if lost.is_empty() {
+        return;
+    }
+    text.push_str("\nno member that answers has these records:\n");
+    lost.iter().for_each(|lost| text.push_str(&format!("  {}\n", describe(lost))));
+    let command = command_for(group, &lost);
+    text.push_str(&format!("start the members that are down, or give them up: {command}\n"));
 }
 
 /// The nodes that run without io_uring.

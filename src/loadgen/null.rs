@@ -154,6 +154,7 @@ impl NullState {
             Request::DeleteLog { request, .. }
             | Request::Trim { request, .. }
             | Request::SetRetention { request, .. }
+            | Request::Abandon { request, .. }
             | Request::Follow { request, .. } => {
                 let text = "a null server stores nothing";
                 let error = ErrorCode::Unsupported;

@@ -223,6 +223,7 @@ fn answer(request: &Request<'_>, behaviour: &Behaviour) -> Response<'static> {
         Request::Trim { request, before, .. } => Response::Trimmed { request, first: before },
         Request::DeleteLog { request, .. }
         | Request::SetRetention { request, .. }
+        | Request::Abandon { request, .. }
         | Request::Follow { request, .. }
         | Request::Credit { request, .. }
         | Request::Unfollow { request } => Response::Done { request },

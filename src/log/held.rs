@@ -4,6 +4,7 @@
 //! Guarantee: a slot that a snapshot covers, or whose entry is damaged, counts as missing until its
 //! value is appended again with the layout that it had.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::index::Lookup;
@@ -44,9 +45,13 @@ impl Log {
     /// in memory.
     pub(crate) fn layout_of(&self, slot: Slot) -> LayoutLookup {
         let is_gone = slot <= self.promises.log_start().trimmed || self.missing.has(slot);
+        if is_gone { LayoutLookup::Unknown } else { self.indexed_layout(slot) }
+    }
+
+    /// As [`Log::layout_of`], also where the entry is damaged.
+    pub(super) fn indexed_layout(&self, slot: Slot) -> LayoutLookup {
         let footers = self.reader.footers();
         match self.shared.index.find_slot(slot, u64::MAX, u64::MAX, footers) {
-            _ if is_gone => LayoutLookup::Unknown,
             Lookup::NeedsFooter(_) => LayoutLookup::OnDisk,
             Lookup::Found(found) => match found.entry.layout() {
                 Some(layout) => LayoutLookup::Known(found.entry.ballot, layout),
@@ -54,6 +59,12 @@ impl Log {
             },
             Lookup::NotDurable | Lookup::Missing => LayoutLookup::Unknown,
         }
+    }
+
+    /// The damaged slots that no peer has sent although they were asked, with the positions of
+    /// their records.
+    pub(crate) fn unavailable(&self) -> &BTreeMap<Slot, Rc<SlotLayout>> {
+        self.repairs.unavailable()
     }
 
     /// Whether it lacks this applied slot.

@@ -548,6 +548,10 @@ impl Log {
                     let folder = &self.shared.folder;
                     warn!(%slot, %error, folder, "asking peers for a damaged slot");
                 }
+                // The read has brought the segment's index into memory.
+                if was_lost && let LayoutLookup::Known(_, layout) = self.indexed_layout(slot) {
+                    self.repairs.note_unavailable(slot, layout);
+                }
             }
         }
     }

@@ -16,9 +16,10 @@
 //! Entries of segments without an index footer are not repaired: a start reads them one after the
 //! other, and could not go on behind the damage.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 
-use crate::base::Slot;
+use crate::base::{Slot, SlotLayout};
 
 use super::types::ReadHandle;
 
@@ -37,6 +38,8 @@ pub(super) struct Repairs {
     reading: Option<Slot>,
     /// Slots whose value no entry holds any more.
     lost: BTreeSet<Slot>,
+    /// Those of them that no peer has sent, with the positions of their records.
+    unavailable: BTreeMap<Slot, Rc<SlotLayout>>,
     found: u64,
     repaired: u64,
 }
@@ -82,11 +85,22 @@ impl Repairs {
     pub(super) fn end_reading(&mut self, is_lost: bool) -> (Slot, bool) {
         let slot = self.reading.take().expect("the log reads one slot at a time");
         let was_lost = if is_lost { !self.lost.insert(slot) } else { self.lost.remove(&slot) };
+        self.unavailable.retain(|other, _| is_lost || *other != slot);
         (slot, was_lost)
+    }
+
+    /// The slot was read again because no peer has it, and is still damaged.
+    pub(super) fn note_unavailable(&mut self, slot: Slot, layout: Rc<SlotLayout>) {
+        self.unavailable.insert(slot, layout);
+    }
+
+    pub(super) fn unavailable(&self) -> &BTreeMap<Slot, Rc<SlotLayout>> {
+        &self.unavailable
     }
 
     /// A copy of the slot is in the log.
     pub(super) fn note_appended(&mut self, slot: Slot) {
+        self.unavailable.remove(&slot);
         self.repaired += u64::from(self.lost.remove(&slot));
     }
 
@@ -94,6 +108,7 @@ impl Repairs {
     pub(super) fn forget_before(&mut self, keep_from: Slot) {
         if self.lost.first().is_some_and(|slot| *slot < keep_from) {
             self.lost = self.lost.split_off(&keep_from);
+            self.unavailable = self.unavailable.split_off(&keep_from);
         }
     }
 

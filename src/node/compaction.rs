@@ -10,27 +10,30 @@
 //! ([`round`]): read a few megabytes of records, sort them by log and position, propose them. A log
 //! that has begun to move goes on to its tail, so its records stay together.
 //!
+//! A slot that no member can read stops the compaction, until an operator abandons it. Then a pass
+//! goes past that slot, and puts a marked record without a body at each lost position.
+//!
 //! Guarantee: one read or one proposal is under way at a time, at [`BYTES_PER_S`] unless the log
 //! nears twice its records' size. A pass copies each record once, after at least a quarter of the
 //! kept bytes was appended or trimmed.
 
 mod round;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use super::limits::CompactionCounters;
 use super::log_reader::LogReader;
 use super::options::NodeOptions;
 use crate::base::limits::MIB;
-use crate::base::{Batch, Instant, LogId, Position, Slot};
+use crate::base::{Batch, Instant, LogId, Slot};
 use crate::io::Io;
 use crate::log::{Log, NotStored};
 use crate::state_machine::{BatchBuilder, StateMachine};
 
-use round::{Round, ScanStep};
+use round::{MovingLog, Round, ScanStep};
 
 /// How many bytes per second are read and proposed, together, while space is not short.
 const BYTES_PER_S: u64 = 64 * MIB as u64;
@@ -65,8 +68,8 @@ enum CompactionStep {
 struct Pass {
     /// The last applied slot when it began.
     last: Slot,
-    /// The logs that have begun to move, each with the position up to which it goes on.
-    moving: BTreeMap<LogId, Position>,
+    /// The logs that have begun to move.
+    moving: BTreeMap<LogId, MovingLog>,
     /// The kept bytes when it began.
     live_bytes: u64,
     /// Bytes of the entries that were proposed.
@@ -96,6 +99,8 @@ pub(super) struct Compaction {
     /// That counts while at least so many bytes are kept.
     overhead_live_bytes_min: u64,
     is_urgent: bool,
+    /// The lost slots that an operator has given up.
+    abandoned: BTreeSet<Slot>,
     counters: CompactionCounters,
 }
 
@@ -118,6 +123,7 @@ impl Compaction {
             overhead_bytes: 0,
             overhead_live_bytes_min: 0,
             is_urgent: false,
+            abandoned: BTreeSet::new(),
             counters: CompactionCounters::default(),
         }
     }
@@ -135,6 +141,14 @@ impl Compaction {
     pub(super) fn stop(&mut self) {
         self.counters.interrupted += u64::from(self.pass.take().is_some());
         (self.step, self.proposed) = (CompactionStep::Idle, Slot::NONE);
+        self.abandoned.clear();
+    }
+
+    /// The records of this slot may be replaced, if it still cannot be read when its turn comes.
+    pub(super) fn abandon(&mut self, slot: Slot) {
+        if self.abandoned.insert(slot) {
+            warn!(%slot, "an operator gives up the records of a lost slot");
+        }
     }
 
     /// When [`Compaction::advance`] has something to do, where `applied` is the last applied slot.
@@ -191,7 +205,7 @@ impl Compaction {
         let has_overhead = live_bytes >= self.overhead_live_bytes_min;
         let needed = live_bytes + if has_overhead { self.overhead_bytes } else { 0 };
         let allowed = (needed / 4 + slack / 2).saturating_mul(excess).saturating_add(needed);
-        log.last_slot_beyond(allowed)
+        log.last_slot_beyond(allowed).max(self.abandoned.last().copied().unwrap_or_default())
     }
 
     fn pause(&mut self, now: Instant) -> CompactionStep {
@@ -267,7 +281,16 @@ impl Compaction {
                 }
                 Err(NotStored::Missing) => self.end_early(now, round, "the slot has gone"),
             },
-            ScanStep::Missing => self.end_early(now, round, "the log lacks the slot"),
+            ScanStep::Missing => {
+                let (slot, logs) = (round.cursor(), machine.logs());
+                let (lost, may_replace) =
+                    (log.unavailable().get(&slot), self.abandoned.contains(&slot));
+                if lost.is_some_and(|layout| round.pass_lost(layout, may_replace, logs)) {
+                    CompactionStep::Scanning(round)
+                } else {
+                    self.end_early(now, round, "the log lacks the slot")
+                }
+            }
         }
     }
 

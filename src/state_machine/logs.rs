@@ -323,6 +323,12 @@ impl Logs {
         self.kept.run(log, |runs, _| runs.rest_of_lap(tail))
     }
 
+    /// The kept record at `position` did not arrive before this time.
+    pub(crate) fn timestamp_ms_min(&self, log: LogId, position: Position) -> u64 {
+        let before = self.kept.points(log).iter().rfind(|point| point.first <= position);
+        before.map_or(0, |point| point.timestamp_ms)
+    }
+
     /// The numbers of all logs, in order.
     pub(crate) fn ids(&self) -> Vec<LogId> {
         self.tails.sorted().map(|(log, _)| log).collect()

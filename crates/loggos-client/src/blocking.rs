@@ -222,6 +222,14 @@ impl Client {
         self.runtime.block_on(self.client.cluster_status())
     }
 
+    /// As [`crate::Client::abandon`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn abandon(&self, slot: u64) -> Result<(), ClientError> {
+        self.runtime.block_on(self.client.abandon(slot))
+    }
+
     /// As [`crate::Client::transfer_leadership`].
     ///
     /// # Errors

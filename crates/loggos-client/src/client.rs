@@ -388,7 +388,12 @@ impl Client {
     /// [`ClientError`]
     pub async fn set_retention(&self, retention: Retention) -> Result<(), ClientError> {
         retention.validate().map_err(ClientError::Options)?;
-        match self.ask(&Operation::SetRetention { log: self.log, retention }).await? {
+        self.ask_done(&Operation::SetRetention { log: self.log, retention }).await
+    }
+
+    /// Asks for something that has no result.
+    pub(crate) async fn ask_done(&self, operation: &Operation) -> Result<(), ClientError> {
+        match self.ask(operation).await? {
             (Reply::Done, _) => Ok(()),
             (other, target) => Err(bad_answer(target, &other)),
         }
@@ -757,6 +762,7 @@ fn has_effect(operation: &Operation) -> bool {
             | Operation::DeleteLog(_)
             | Operation::SetRetention { .. }
             | Operation::Trim { .. }
+            | Operation::Abandon(_)
             | Operation::Lead { .. }
     )
 }

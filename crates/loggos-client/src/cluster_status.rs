@@ -88,6 +88,18 @@ impl ClusterStatus {
 pub type Answers = Vec<(NodeId, String, Result<NodeStatus, String>)>;
 
 impl Client {
+    /// Gives up the records in a `slot` of this client's group, which the leader's status lists as
+    /// lost. Each becomes a record without a body, with the header [`crate::LOST_HEADER`].
+    ///
+    /// Returns when the leader has begun. It is done when [`NodeStatus::first_needed`] is above the
+    /// slot; a new leader must be asked again. Repeating it is safe.
+    ///
+    /// # Errors
+    /// [`ClientError`], also when the leader does not know the slot as lost.
+    pub async fn abandon(&self, slot: u64) -> Result<(), ClientError> {
+        self.ask_done(&crate::session::Operation::Abandon(slot)).await
+    }
+
     /// Asks every member how each of its groups is, all members at the same time. Members that do
     /// not answer within a second are reported as silent.
     ///

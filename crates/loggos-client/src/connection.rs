@@ -573,6 +573,14 @@ impl<T> ClientConnection<T> {
         }
     }
 
+    /// Submits a request to give up the records of a lost slot; [`Response::Done`] answers it.
+    ///
+    /// # Errors
+    /// [`SubmitError`]; nothing was submitted then.
+    pub fn abandon(&mut self, tag: T, slot: u64) -> Result<RequestId, (T, SubmitError)> {
+        self.submit(tag, Expected::Done, |request| Request::Abandon { request, slot })
+    }
+
     /// Submits a request to transfer the leadership to `to`.
     ///
     /// # Errors

@@ -78,10 +78,10 @@ pub use headers::Headers;
 pub use new_record::{AsRecord, NewRecord};
 // What users of the above name.
 pub use loggos_protocol::{
-    AppendConditions, ClusterDigest, ClusterId, ErrorCode, FenceToken, GroupId, HeaderList, Limits,
-    LogConfig, LogId, LogStatus, NodeId, NodeStatus, Position, ReadLevel, RecordParts,
-    RefuseReason, RequestId, Response, Retention, Sequence, SessionConfig, SessionId, Welcome,
-    WireError,
+    AppendConditions, ClusterDigest, ClusterId, ErrorCode, FenceToken, GroupId, HeaderList,
+    LOST_HEADER, Limits, LogConfig, LogId, LogStatus, NodeId, NodeStatus, Position, ReadLevel,
+    RecordParts, RefuseReason, RequestId, Response, Retention, Sequence, SessionConfig, SessionId,
+    Welcome, WireError,
 };
 
 #[cfg(feature = "tokio")]

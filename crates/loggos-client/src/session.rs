@@ -56,6 +56,7 @@ pub(crate) enum Operation {
     CloseSession(SessionId),
     CreateLog(LogConfig),
     DeleteLog(LogId),
+    Abandon(u64),
     SetRetention {
         log: LogId,
         retention: Retention,
@@ -528,6 +529,7 @@ impl Task {
                 return;
             }
             Operation::Lead { node } => connection.transfer_leadership(reply, node),
+            Operation::Abandon(slot) => connection.abandon(reply, slot),
             Operation::Init { wait_ms } => connection.init(reply, wait_ms),
         };
         if let Err((reply, error)) = submitted {

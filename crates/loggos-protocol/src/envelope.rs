@@ -16,6 +16,9 @@
 
 /// The name of the header that holds a record's key. Every protocol that has keys uses this one.
 pub const KEY_HEADER: &str = "key";
+/// The name of the header that marks an abandoned record: every copy of it was damaged, and an
+/// operator has given it up. Such a record keeps its position, and has no body.
+pub const LOST_HEADER: &str = "loggos-lost";
 
 const VERSION: u8 = 1;
 const FLAG_TIMESTAMP: u8 = 1;

@@ -153,6 +153,8 @@ kinds! {
     Trimmed = 91,
     /// The frame of a [`crate::Request::SetRetention`].
     SetRetention = 96,
+    /// The frame of a [`crate::Request::Abandon`].
+    Abandon = 97,
 }
 
 impl FrameKind {

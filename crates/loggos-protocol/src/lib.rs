@@ -51,7 +51,7 @@ mod timestamps;
 pub use checksum::Checksum;
 pub use conditions::{AppendConditions, LogConfig, Retention, SessionConfig};
 pub use decoder::{Frame, FrameDecoder, PayloadBuffer};
-pub use envelope::{EnvelopeError, HeaderList, KEY_HEADER, RecordParts, push_header};
+pub use envelope::{EnvelopeError, HeaderList, KEY_HEADER, LOST_HEADER, RecordParts, push_header};
 pub use error::WireError;
 pub use extent::Extent;
 pub use fields::{FieldReader, FieldWriter};
@@ -81,7 +81,7 @@ pub use records::{
 };
 pub use status::{
     BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, IoBackend, LeaseStatus,
-    LogStatus, MemberStatus, NodeStatus, ResourceStatus, RoleStatus, SessionsStatus,
+    LogStatus, LostRecords, MemberStatus, NodeStatus, ResourceStatus, RoleStatus, SessionsStatus,
     SnapshotStatus, SpaceHeldStatus, StageStatus, StateDiffers, StateStatus,
 };
 pub use timestamps::{Timestamps, push_timestamp};

@@ -144,7 +144,7 @@ pub struct CompactionStatus {
 }
 
 /// Damaged entries of a node's log. Those that its peers have are repaired while it runs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DamageStatus {
     /// Damaged entries that were found since the start.
@@ -153,6 +153,23 @@ pub struct DamageStatus {
     pub unrepaired_slots: u64,
     /// Slots that got such a copy.
     pub repaired_slots: u64,
+    /// The kept records of the slots that no peer has sent, although each was asked: those of the
+    /// first such slots, if there are many.
+    pub lost: Vec<LostRecords>,
+}
+
+/// Records of one log in a damaged slot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LostRecords {
+    /// The slot, within the node's group.
+    pub slot: u64,
+    /// The name of the log.
+    pub log: String,
+    /// The position of the first record.
+    pub first: u64,
+    /// The position of the last record.
+    pub last: u64,
 }
 
 /// The hash of what was applied, at the last slot at which replicas are compared.

@@ -61,6 +61,7 @@ proptest! {
             Request::CreateLog { request, name, record_bytes_max: numbers[1], retention },
             Request::SetRetention { request, log, retention },
             Request::DeleteLog { request, log },
+            Request::Abandon { request, slot: from.0 },
             Request::Trim { request, log, before: from, fence: conditions.fence },
             Request::FindLog { request, name, level },
             Request::ListLogs { request, after: name, logs_max: numbers[1], level },

@@ -289,6 +289,9 @@ pub(crate) enum LogCommand {
     /// the log refuses appends that show a lower token, or none. Exit 3 when it has taken a higher
     /// one
     Fence(FenceArgs),
+    /// Gives up records that are damaged on every member, as `loggos status` lists them. Each keeps
+    /// its position, loses its body and gets the header `loggos-lost`. This cannot be undone
+    Abandon(AbandonArgs),
     /// Deletes a log with all of its records; exit 3 when there is none of that name
     Delete {
         /// The name of the log
@@ -297,6 +300,27 @@ pub(crate) enum LogCommand {
         #[command(flatten)]
         target: TargetArgs,
     },
+}
+
+/// The flags of `loggos log abandon`.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  loggos log abandon --slots 4711 --target 127.0.0.1:7400")]
+pub(crate) struct AbandonArgs {
+    /// Which cluster to connect to.
+    #[command(flatten)]
+    pub target: TargetArgs,
+    /// The lost slots, with commas between them
+    #[arg(long, value_name = "N,…", value_delimiter = ',', required = true)]
+    pub slots: Vec<u64>,
+    /// Their group
+    #[arg(long, value_name = "G", default_value_t = 0)]
+    pub group: u16,
+    /// Go on although these members do not answer. They may hold the only intact copy
+    #[arg(long, value_name = "N,…", value_delimiter = ',')]
+    pub without_nodes: Vec<u16>,
+    /// Print one JSON object a line: {"slot":4711,"log":"orders","first":80,"last":82}
+    #[arg(long)]
+    pub json: bool,
 }
 
 /// The flags of `loggos log fence`.

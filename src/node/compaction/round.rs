@@ -10,11 +10,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::base::limits::KIB;
-use crate::base::records::{Records, Timestamps, push_timestamp};
+use crate::base::records::{
+    HeaderList, LOST_HEADER, RecordParts, Records, Timestamps, push_header, push_record_parts,
+    push_timestamp,
+};
 use crate::base::{LogId, Position, Slot, SlotLayout, Span};
 use crate::log::{LayoutLookup, Log};
 use crate::state_machine::{
-    BatchBuilder, Command, CommandKind, KeptRun, Relocation, StateMachine, StoredRecords,
+    BatchBuilder, Command, CommandKind, KeptRun, Logs, Relocation, StateMachine, StoredRecords,
     command_size_max, visit_records,
 };
 
@@ -36,6 +39,15 @@ pub(super) enum ScanStep {
     Done,
 }
 
+/// A log that the next round goes on with.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MovingLog {
+    /// It moves up to this position.
+    end: Position,
+    /// When its last record that was found arrived.
+    timestamp_ms: u64,
+}
+
 /// The records of one log in a round.
 #[derive(Debug)]
 struct Copies {
@@ -43,8 +55,8 @@ struct Copies {
     run: KeptRun,
     /// The record that is wanted next.
     next: Position,
-    /// This round or an earlier one has found records.
-    has_begun: bool,
+    /// The timestamp of the last record that this round or an earlier one has found.
+    last_ms: Option<u64>,
     /// [`Relocation::rest_from`], once no more records are wanted.
     rest_from: Option<Slot>,
     block: Vec<u8>,
@@ -55,9 +67,9 @@ struct Copies {
 }
 
 impl Copies {
-    fn new(run: KeptRun, has_begun: bool) -> Copies {
+    fn new(run: KeptRun, last_ms: Option<u64>) -> Copies {
         let (next, block, arrivals) = (run.first, Vec::new(), VecDeque::new());
-        Copies { run, next, has_begun, rest_from: None, block, taken_bytes: 0, arrivals }
+        Copies { run, next, last_ms, rest_from: None, block, taken_bytes: 0, arrivals }
     }
 
     fn wants(&self, span: &Span) -> bool {
@@ -71,7 +83,7 @@ impl Copies {
         for (position, record) in (stored.first.0..self.run.end.0).zip(records) {
             if position == self.next.0 {
                 self.block.extend_from_slice(record.framed());
-                (self.next, self.has_begun) = (self.next.plus(1), true);
+                (self.next, self.last_ms) = (self.next.plus(1), Some(stored.timestamp_ms));
                 count += 1;
             }
         }
@@ -132,16 +144,19 @@ pub(super) struct Round {
 }
 
 impl Round {
-    /// A round for the logs that are `moving`, each up to a position, and for those that need a
-    /// slot up to the `horizon`. `None`: there is no such log.
+    /// A round for the logs that are `moving`, and for those that need a slot up to the `horizon`.
+    /// `None`: there is no such log.
     pub(super) fn begin(
         machine: &StateMachine,
-        moving: &BTreeMap<LogId, Position>,
+        moving: &BTreeMap<LogId, MovingLog>,
         horizon: Slot,
     ) -> Option<Round> {
-        let resume = |(log, end): (&LogId, &Position)| {
+        let resume = |(log, MovingLog { end, timestamp_ms }): (&LogId, &MovingLog)| {
             let run = machine.logs().rest_of_lap(*log).filter(|run| run.first < *end)?;
-            Some((*log, Copies::new(KeptRun { end: run.end.min(*end), ..run }, true)))
+            Some((
+                *log,
+                Copies::new(KeptRun { end: run.end.min(*end), ..run }, Some(*timestamp_ms)),
+            ))
         };
         let logs: BTreeMap<LogId, Copies> = moving.iter().filter_map(resume).collect();
         let oldest = Some(machine.first_needed_slot()).filter(|first| *first <= horizon);
@@ -165,7 +180,7 @@ impl Round {
             if slot <= self.horizon {
                 for (log, run) in machine.logs().beginning_in(slot) {
                     self.open += usize::from(!self.logs.contains_key(&log));
-                    self.logs.entry(log).or_insert_with(|| Copies::new(run, false));
+                    self.logs.entry(log).or_insert_with(|| Copies::new(run, None));
                 }
             }
             looks += 1;
@@ -198,6 +213,32 @@ impl Round {
         self.pass_slot();
     }
 
+    /// Passes the slot at the cursor, whose value is lost, if it has no wanted record or those may
+    /// be replaced. Returns whether it has.
+    pub(super) fn pass_lost(
+        &mut self,
+        layout: &SlotLayout,
+        may_replace: bool,
+        logs: &Logs,
+    ) -> bool {
+        let wanted: Vec<Span> = self.wanted(layout).copied().collect();
+        if !wanted.is_empty() && !may_replace {
+            return false;
+        }
+        let (mut header, mut record) = (Vec::new(), Vec::new());
+        push_header(&mut header, LOST_HEADER, &[]);
+        let headers = HeaderList::new(&header);
+        push_record_parts(&mut record, &RecordParts { headers, ..RecordParts::plain(&[]) });
+        for Span { log, first, records } in wanted {
+            let before_ms = self.logs[&log].last_ms.unwrap_or_default();
+            let timestamp_ms = before_ms.max(logs.timestamp_ms_min(log, first));
+            let block = &record.repeat(records as usize);
+            self.add(StoredRecords { log, first, records, timestamp_ms, block });
+        }
+        self.pass_slot();
+        true
+    }
+
     fn add(&mut self, stored: StoredRecords<'_>) {
         let copies = self.logs.get_mut(&stored.log).expect("only wanted logs are visited");
         self.bytes += copies.add(stored);
@@ -215,17 +256,20 @@ impl Round {
         }
         // The state knows only roughly where a trimmed log begins. One that turns out to begin
         // behind the horizon need not move: it is enough to say so.
-        let need_not_move = |of: &&mut Copies| !of.has_begun && of.run.slot <= self.horizon;
+        let need_not_move = |of: &&mut Copies| of.last_ms.is_none() && of.run.slot <= self.horizon;
         for copies in self.logs.values_mut().filter(need_not_move) {
             copies.rest_from = Some(self.cursor);
             self.open -= 1;
         }
     }
 
-    /// Ends the scan. Returns the logs that the next round goes on with, and up to where.
-    pub(super) fn end_scan(&mut self) -> BTreeMap<LogId, Position> {
-        let open = self.logs.iter().filter(|(_, of)| of.has_begun && of.rest_from.is_none());
-        let moving = open.map(|(log, copies)| (*log, copies.run.end)).collect();
+    /// Ends the scan. Returns the logs that the next round goes on with.
+    pub(super) fn end_scan(&mut self) -> BTreeMap<LogId, MovingLog> {
+        let open = self.logs.iter().filter(|(_, of)| of.rest_from.is_none());
+        let moving = open.filter_map(|(log, of)| {
+            Some((*log, MovingLog { end: of.run.end, timestamp_ms: of.last_ms? }))
+        });
+        let moving = moving.collect();
         self.logs.retain(|_, copies| {
             copies.rest_from.get_or_insert(self.cursor);
             copies.has_effect()

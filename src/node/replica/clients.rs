@@ -5,7 +5,7 @@
 //! effect.
 
 use super::Node;
-use crate::base::{Instant, LogId, NodeId, Position};
+use crate::base::{Instant, LogId, NodeId, Position, Slot};
 use crate::io::Io;
 use crate::log::PositionLookup;
 use crate::node::{AppliedSlot, Rejection, Reply, RequestHandle};
@@ -79,6 +79,22 @@ impl Node {
         self.transfers.push(to, handle);
         self.step(now, Input::TransferTo(to));
         Ok(())
+    }
+
+    /// Gives up the records of a slot that neither this replica nor its peers can read. Returns
+    /// whether it is such a slot, or one that nobody needs any more.
+    ///
+    /// # Errors
+    /// When this replica does not lead.
+    pub(crate) fn abandon(&mut self, slot: Slot) -> Result<bool, Rejection> {
+        if self.role != Role::Leader {
+            return Err(Rejection::NotLeader { hint: self.core.leader() });
+        }
+        let is_lost = self.log.unavailable().contains_key(&slot);
+        if is_lost {
+            self.compaction.abandon(slot);
+        }
+        Ok(is_lost || slot < self.first_needed_slot())
     }
 
     /// The node is about to stop: it transfers its leadership, also one that it wins from now on.

@@ -11,9 +11,13 @@ use crate::paxos::{CoreCounters, Granted, Role, TransferStage, Truncation};
 use crate::state_machine::SlotStateHash;
 use crate::wire::NodeStatus;
 use crate::wire::status::{
-    BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, LeaseStatus, MemberStatus,
-    RoleStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus, StateDiffers, StateStatus,
+    BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, LeaseStatus, LostRecords,
+    MemberStatus, RoleStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus, StateDiffers,
+    StateStatus,
 };
+
+/// The status lists no further lost slot after so many ranges of records.
+const LOST_LISTED_MAX: usize = 256;
 
 /// How far a node has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -290,7 +294,18 @@ impl Node {
 
     fn damage_status(&self) -> DamageStatus {
         let LogStats { damaged_entries, unrepaired_slots, repaired_slots, .. } = self.log.stats();
-        DamageStatus { found: damaged_entries, unrepaired_slots, repaired_slots }
+        let mut lost = Vec::new();
+        for (slot, layout) in self.log.unavailable().range(self.first_needed_slot()..) {
+            if lost.len() >= LOST_LISTED_MAX {
+                break;
+            }
+            lost.extend(layout.spans.iter().filter_map(|span| {
+                let log = self.logs().get(span.log).filter(|log| log.first < span.end())?;
+                let (first, last) = (span.first.max(log.first).0, span.end().0 - 1);
+                Some(LostRecords { slot: slot.0, log: log.config.name.clone(), first, last })
+            }));
+        }
+        DamageStatus { found: damaged_entries, unrepaired_slots, repaired_slots, lost }
     }
 
     fn snapshot_status(&self) -> Option<SnapshotStatus> {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::Server;
-use crate::base::{AppendConditions, GroupId, Instant, LogConfig, LogId};
+use crate::base::{AppendConditions, GroupId, Instant, LogConfig, LogId, Slot};
 use crate::io::{ConnId, Io};
 use crate::node::{Reply, RequestHandle};
 use crate::server::commands::{
@@ -78,6 +78,14 @@ impl Server {
                 let wait = Duration::from_millis(u64::from(wait_ms)).min(INIT_WAIT_MAX);
                 self.node.init(now, RequestHandle { conn, request: request.0 }, wait);
             }
+            Request::Abandon { request, slot } => match self.node.abandon(Slot(slot)) {
+                Ok(true) => self.clients.respond(conn, &Response::Done { request }),
+                Ok(false) => {
+                    let error = invalid_argument("the leader does not know this slot as lost");
+                    self.clients.fail(conn, id, error);
+                }
+                Err(rejection) => self.clients.fail(conn, id, rejection),
+            },
             Request::Status { request } => {
                 let status = serde_json::to_vec(&self.status(now));
                 self.respond_json(conn, request, status, |json| Response::StatusReply {

@@ -56,6 +56,13 @@ pub enum Request<'a> {
         /// How fresh the answer must be.
         level: ReadLevel,
     },
+    /// Give up the records of a slot that no member can read any more.
+    Abandon {
+        /// Comes back with the response.
+        request: RequestId,
+        /// One of [`crate::DamageStatus::lost`].
+        slot: u64,
+    },
     /// Transfer the leadership to a member.
     TransferLeadership {
         /// Comes back with the response.
@@ -182,6 +189,7 @@ impl Request<'_> {
             | Request::Read { request, .. }
             | Request::Tail { request, .. }
             | Request::TransferLeadership { request, .. }
+            | Request::Abandon { request, .. }
             | Request::Init { request, .. }
             | Request::Status { request }
             | Request::OpenSession { request, .. }
@@ -209,6 +217,7 @@ impl Request<'_> {
             | Request::SetRetention { log, .. }
             | Request::Follow { log, .. } => Some(log),
             Request::TransferLeadership { .. }
+            | Request::Abandon { .. }
             | Request::Init { .. }
             | Request::Status { .. }
             | Request::OpenSession { .. }
@@ -267,6 +276,10 @@ pub fn encode_request(
         Request::TransferLeadership { request: _, node } => {
             out.put_u16(node.0);
             FrameKind::TransferLeadership
+        }
+        Request::Abandon { request: _, slot } => {
+            out.put_u64(slot);
+            FrameKind::Abandon
         }
         Request::Init { request: _, wait_ms } => {
             out.put_u32(wait_ms);
@@ -413,6 +426,7 @@ pub fn decode_request<'f, B: PayloadBuffer>(
         FrameKind::TransferLeadership => {
             Request::TransferLeadership { request, node: NodeId(fields.u16()?) }
         }
+        FrameKind::Abandon => Request::Abandon { request, slot: fields.u64()? },
         FrameKind::Init => Request::Init { request, wait_ms: fields.u32()? },
         FrameKind::OpenSession => {
             let (timeout_ms, window) = (fields.u32()?, fields.u32()?);
