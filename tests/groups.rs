@@ -272,3 +272,12 @@ fn bench_spreads_its_load_over_the_groups() {
     assert_eq!(count("/follow/records"), count("/appends/ok"), "one follower for each log");
     assert!(count("/batching/slots") > 0.0);
 }
+
+#[test]
+fn client_finds_a_group_after_its_target_died() {
+    let mut cluster = start();
+    let target = cluster.nodes[0].address.clone();
+    let client = Client::connect([target], ClientOptions::default()).expect("it answers");
+    cluster.kill_node(0);
+    assert_eq!(a_log_each(&client).len(), usize::from(GROUPS));
+}

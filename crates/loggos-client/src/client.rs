@@ -15,6 +15,7 @@ use loggos_protocol::{
     RECORD_BYTES_MAX, ReadLevel, Retention, SessionConfig, push_record_parts,
 };
 
+use crate::addresses::AddressBook;
 use crate::appends::AppendRequest;
 use crate::connection::{ReadRequest, SubmitError, block_size};
 use crate::driver::{Driver, Job, SESSION_CLOSE_MAX};
@@ -45,7 +46,8 @@ struct Inner {
     /// Of the client's sessions: sessions of different groups do not know each other. Never 0,
     /// which stands for none.
     nonce: u128,
-    targets: Vec<String>,
+    /// Shared by all groups: the targets may be gone by the time that a group is first needed.
+    addresses: AddressBook,
     options: ClientOptions,
     /// By group; each is made when it is first needed.
     groups: Box<[OnceLock<GroupEnd>]>,
@@ -76,11 +78,11 @@ impl Inner {
 
     fn group(&self, group: GroupId) -> &GroupEnd {
         self.groups[usize::from(group.0)].get_or_init(|| {
-            let (targets, options) = (self.targets.clone(), self.options.clone());
+            let (addresses, options) = (self.addresses.clone(), self.options.clone());
             let cluster = options.cluster.as_deref().map(ClusterDigest::of_name);
             let transport = options.transport.clone();
             let destination = Destination { transport, cluster, group };
-            let link = Arc::new(Link::new(targets, options, destination, self.seed()));
+            let link = Arc::new(Link::new(addresses, options, destination, self.seed()));
             GroupEnd { link, driver: OnceLock::new() }
         })
     }
@@ -134,7 +136,7 @@ impl Client {
         let nonce = options.session_nonce();
         let inner = Inner {
             nonce,
-            targets,
+            addresses: AddressBook::new(targets),
             options,
             groups: (0..GROUPS_MAX).map(|_| OnceLock::new()).collect(),
             group_count: OnceLock::new(),

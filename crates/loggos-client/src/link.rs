@@ -95,20 +95,20 @@ pub(crate) struct Link {
 
 impl Link {
     pub(crate) fn new(
-        targets: Vec<String>,
+        addresses: AddressBook,
         options: ClientOptions,
         destination: Destination,
         seed: u64,
     ) -> Link {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let cursor = rng.usize(..targets.len().max(1));
+        let cursor = rng.usize(..addresses.all(true).len().max(1));
         let search = Search {
             preferred: Vec::new(),
             cursor,
             rng,
             last_failure: "no node has been tried yet".to_owned(),
         };
-        let (addresses, current) = (AddressBook::new(targets), StdMutex::default());
+        let current = StdMutex::default();
         Link { options, addresses, destination, current, search: Mutex::new(search) }
     }
 
