@@ -4,11 +4,9 @@
 
 mod common;
 
-use std::fs::OpenOptions;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use common::segments::{append, check_records, read_own};
+use common::segments::{append, check_records, flip, read_own};
 use common::{Cluster, run, wait_for};
 use loggos_client::{LOST_HEADER, LogId};
 
@@ -27,16 +25,6 @@ fn damage(data: &Path, round: u64) {
         let offset = if number == 1 { 40 } else { entry * ENTRY_BYTES + ENTRY_BYTES / 2 };
         flip(data, number, offset);
     }
-}
-
-fn flip(data: &Path, segment: u64, offset: u64) {
-    let name = format!("group-0000/segment-{segment:016x}.log");
-    let file = OpenOptions::new().read(true).write(true).open(data.join(name));
-    let file = file.expect("the node was formatted");
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, offset).expect("the segment is whole");
-    file.write_all_at(&[byte[0] ^ 4], offset).expect("it can be written");
-    file.sync_all().expect("it can be flushed");
 }
 
 #[test]
@@ -64,6 +52,35 @@ fn flipped_bits_are_repaired_from_peers() {
         append(&cluster, first..first + 2);
         cluster.wait_until_equal();
         check_records(&cluster, index, 0..first + 2);
+    }
+}
+
+/// After a crash the start applies the damaged entry of a full segment; after a clean stop it reads
+/// the one in the last segment, which has no index yet.
+#[test]
+fn damage_that_a_start_meets_is_repaired() {
+    let size = SEGMENT_BYTES.to_string();
+    let mut cluster = Cluster::formatted_with(3, &["--segment-bytes", &size]);
+    (0..3).for_each(|index| cluster.start_node(index));
+    append(&cluster, 0..15);
+    cluster.wait_until_equal();
+    for (index, segment, warning) in [(0, 2, "has no vote until"), (1, 4, "found a damaged entry")]
+    {
+        if index == 0 {
+            cluster.kill_node(index);
+        } else {
+            cluster.nodes[index].terminate();
+            assert!(cluster.nodes[index].wait().success());
+        }
+        flip(&cluster.nodes[index].data, segment, ENTRY_BYTES / 2);
+        cluster.start_node(index);
+        wait_for("it votes, and has everything", || {
+            let status = cluster.nodes[index].status()?;
+            let is_whole = status.tail == 15 && status.damage.unrepaired_slots == 0;
+            (is_whole && !status.vote_lost).then_some(())
+        });
+        assert!(cluster.nodes[index].log().contains(warning), "{}", cluster.nodes[index].log());
+        check_records(&cluster, index, 0..15);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The index footers that were read or written most recently, for reads in sealed segments.
 
 use std::cell::OnceCell;
+use std::cmp::Reverse;
 use std::rc::Rc;
 
 use crate::base::{LogId, Position, Slot};
@@ -23,7 +24,9 @@ impl LoadedFooter {
     pub(super) fn new(entries: Vec<IndexEntry>) -> LoadedFooter {
         let mut applied = entries;
         applied.retain(|entry| entry.state == EntryState::Applied);
-        applied.sort_unstable_by_key(|entry| entry.slot);
+        // Of two entries of a slot, the later one may be the repair of the other.
+        applied.sort_unstable_by_key(|entry| (entry.slot, Reverse(entry.offset)));
+        applied.dedup_by_key(|entry| entry.slot);
         let relocated = (0..applied.len()).filter(|at| applied[*at].is_relocated()).collect();
         LoadedFooter { applied, relocated, firsts: OnceCell::new() }
     }

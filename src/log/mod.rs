@@ -190,7 +190,7 @@ impl Log {
             corruption_flag: CorruptionFlagWriter::default(),
             reclaimer: Reclaimer::default(),
             missing: opened.missing,
-            repairs: Repairs::default(),
+            repairs: opened.repairs,
             replay_through: opened.replay_through,
             replayed_bytes: 0,
             is_flagged: opened.is_flagged,
@@ -224,6 +224,25 @@ impl Log {
             info!(folder, "every entry is intact; the corruption flag is removed");
         }
         Ok(())
+    }
+
+    /// The replay has ended at the `damage` of the next slot, and the node has peers: it goes on as
+    /// if its log had been cut there, without a vote, and learns the rest again. Returns the record
+    /// of that, which is durable.
+    ///
+    /// No entry is removed: others may have lost theirs too. What is appended for those slots has
+    /// the chosen value again, because the node's promise is not below the ballot of any entry.
+    ///
+    /// # Errors
+    /// The record cannot be written.
+    pub(crate) fn end_replay_at<S: Storage>(
+        &mut self,
+        storage: &mut S,
+        damage: &Damage,
+    ) -> Result<TruncationRecord, LogError> {
+        let record = TruncationRecord { kind: TruncationKind::Damaged, what: damage.to_string() };
+        truncation::write(storage, &self.shared.folder, &self.shared.options, &record)?;
+        Ok(record)
     }
 
     /// Removes the record of what was truncated, durably. Blocks: it happens once after a crash.
@@ -518,7 +537,9 @@ impl Log {
 
     /// Reads the next slot of which the scrub has found a damaged entry.
     fn read_damaged<D: Disk>(&mut self, disk: &mut D) {
-        let Some(slot) = self.repairs.next_unread() else { return };
+        // A slot that the replay has not reached is learnt again first.
+        let applied = self.shared.index.applied();
+        let Some(slot) = self.repairs.next_unread().filter(|slot| *slot <= applied) else { return };
         let target = ReadTarget::Slot(slot);
         match self.reader.start(REPAIR_HANDLE, target, &mut self.shared, disk) {
             Ok(()) => self.repairs.begin_reading(true),
@@ -562,16 +583,18 @@ impl Log {
     }
 
     /// An applied slot cannot be read. If its entry is damaged, peers have it, unless there are
-    /// none, or the next start would need this entry to go on: then that verifies everything.
+    /// none. Then, or if the next start may need this entry to go on, that verifies everything.
     fn on_failed_read<D: Disk>(&mut self, failed: FailedRead, disk: &mut D) {
         let FailedRead { segment, slot, error } = failed;
         let found = self.shared.index.segment(segment);
         let is_indexed = found.is_some_and(|found| found.footer == FooterState::Written);
-        if is_indexed && self.shared.options.has_peers {
-            if self.repairs.has_room() {
-                self.repairs.note_damaged(Some(slot));
-            }
-        } else if let ReadError::Damaged(damage) = error {
+        let has_peers = self.shared.options.has_peers;
+        if has_peers && self.repairs.has_room() {
+            self.repairs.note_damaged(Some(slot));
+        }
+        if !(is_indexed && has_peers)
+            && let ReadError::Damaged(damage) = error
+        {
             self.corruption_flag.start(&damage, &mut self.shared, disk);
         }
     }

@@ -19,7 +19,7 @@
 //!
 //! Damaged entries that an intact footer lists do not end the chain, if the node has peers, nor
 //! does the damaged header of a segment with such a footer: they are repaired while it runs
-//! (`repair.rs`, `scrub.rs`).
+//! (`repair.rs`, `scrub.rs`). So is a damaged value that a checkpoint covers, in any segment.
 //!
 //! A footer needs no such judgement, because it is derived from entries and rebuilt. The promise
 //! file and checkpoints have second copies.
@@ -64,6 +64,7 @@ use super::options::LogOptions;
 use super::preallocate::{SPARES_OPEN_MAX, SegmentAllocator};
 use super::promise::{self, LogStart, PROMISE_FILE, PromiseWriter};
 use super::reads::open_entry;
+use super::repair::Repairs;
 use super::scan::{
     Chain, ChainEnd, EndKind, FoundFooter, READ_AHEAD_BYTES, SegmentReader, SegmentStart,
     check_start, classify_invalid_start, generation_of, is_blank, read_footer, scan_behind,
@@ -93,6 +94,7 @@ pub(super) struct Opened {
     pub checkpointer: Checkpointer,
     pub scrubber: Scrubber,
     pub missing: MissingSlots,
+    pub repairs: Repairs,
     /// The chosen slots up to here are to be replayed.
     pub replay_through: Slot,
     /// There is a corruption flag, to be removed when the replay has found no damage either.
@@ -124,6 +126,9 @@ struct Recovery<'a, S: Storage> {
     torn_bytes: u64,
     /// Every entry up to this sequence was durable when the corruption flag was written.
     flag_durable: u64,
+    /// See [`SegmentReader::repairable`].
+    repairable: (u64, Slot),
+    repairs: Repairs,
 }
 
 /// Opens the log in a folder. With `restore`, the start goes on from a checkpoint.
@@ -164,6 +169,8 @@ pub(super) fn open<S: Storage>(
         footers_damaged: 0,
         torn_bytes: 0,
         flag_durable: flag.as_ref().map_or(0, |flag| flag.durable),
+        repairable: if options.has_peers { checkpoints.reach() } else { (0, Slot::NONE) },
+        repairs: Repairs::default(),
     };
     recovery.open_segments(&names)?;
     let end = recovery.scan()?;
@@ -232,6 +239,7 @@ pub(super) fn open<S: Storage>(
         checkpointer: Checkpointer::new(last_checkpoint.as_ref(), is_restored),
         scrubber: Scrubber::new(unread),
         missing,
+        repairs: recovery.repairs,
         replay_through: chosen,
         is_flagged: flag.is_some(),
         stats,
@@ -276,6 +284,7 @@ impl<S: Storage> Recovery<'_, S> {
         let length = self.options.segment_bytes;
         let mut reader = SegmentReader::new(file, self.name(number), length, &self.options.pool);
         reader.unread_is_damage = self.options.has_peers;
+        reader.repairable = self.repairable;
         Ok(reader)
     }
 
@@ -429,6 +438,10 @@ impl<S: Storage> Recovery<'_, S> {
         let until = next.map_or(u64::MAX, |header| header.first_sequence);
         let chain = &mut self.chain;
         let mut end = scan_entries(reader, self.storage, location, from, until, chain, &mut visit)?;
+        for slot in reader.damaged.drain(..) {
+            warn!(file = reader.name, %slot, "found a damaged entry");
+            self.repairs.note_damaged(Some(slot));
+        }
         let damage = match footer {
             FoundFooter::None => None,
             FoundFooter::Damaged(why) => Some(why),

@@ -13,8 +13,8 @@
 //! the next scrub finds again, and perhaps a copy of it. A checkpoint that covers the slot spares
 //! the next start to apply it, so the log asks for one.
 //!
-//! Entries of segments without an index footer are not repaired: a start reads them one after the
-//! other, and could not go on behind the damage.
+//! A start reads a segment without an index footer entry by entry. It passes a damaged value there
+//! if a checkpoint covers it, but it cannot go on behind a damaged header.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;

@@ -81,7 +81,8 @@ impl<S: Storage> Replay<'_, S> {
         };
         self.opened = open.is_none();
         let options = &self.shared.options;
-        let reader = SegmentReader::new(file, name, options.segment_bytes, &options.pool);
+        let mut reader = SegmentReader::new(file, name, options.segment_bytes, &options.pool);
+        reader.unread_is_damage = options.has_peers;
         self.reader = Some((number, reader));
         Ok(())
     }
@@ -94,7 +95,14 @@ impl<S: Storage> Replay<'_, S> {
         let mut buffer = self.shared.buffer(size);
         self.open(segment)?;
         let (_, reader) = self.reader.as_mut().expect("opened above");
-        let bytes = reader.at(self.storage, offset, size)?;
+        let bytes = match reader.at(self.storage, offset, size) {
+            Err(error) if self.shared.options.has_peers => {
+                let name = self.shared.segment_path(segment);
+                let damage = Damage::new(&name, offset, Some(slot), error.to_string());
+                return Err(LogError::Corrupt(damage));
+            }
+            bytes => bytes?,
+        };
         let read = bytes.len();
         buffer[..read].copy_from_slice(bytes);
         let corrupt = |why| LogError::Corrupt(Damage::new(&reader.name, offset, Some(slot), why));

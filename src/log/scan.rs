@@ -49,6 +49,11 @@ pub(super) struct SegmentReader {
     pub read_ahead: usize,
     /// A block that cannot be read counts as damage, and is no error.
     pub unread_is_damage: bool,
+    /// A checkpoint proves the entries up to this sequence durable, and covers the slots up to this
+    /// one. Where peers have their values, a damaged one does not end the chain.
+    pub repairable: (u64, Slot),
+    /// The slots of such entries that a scan has passed.
+    pub damaged: Vec<Slot>,
     buffer: BlockBuf,
     start: u64,
     filled: usize,
@@ -61,7 +66,18 @@ impl SegmentReader {
         let buffer = pool.take(window);
         let read_ahead = READ_AHEAD_BYTES;
         let (unread_is_damage, start, filled) = (false, 0, 0);
-        SegmentReader { file, name, length, read_ahead, unread_is_damage, buffer, start, filled }
+        SegmentReader {
+            file,
+            name,
+            length,
+            read_ahead,
+            unread_is_damage,
+            repairable: (0, Slot::NONE),
+            damaged: Vec::new(),
+            buffer,
+            start,
+            filled,
+        }
     }
 
     /// The `length` bytes at `offset` (whole blocks); fewer only at the end of the file.
@@ -218,16 +234,20 @@ pub(super) fn scan_entries<S: Storage>(
             return end(slot, why, Damaged);
         }
         let size = header.entry_size();
+        let is_repairable =
+            header.sequence <= reader.repairable.0 && header.slot <= reader.repairable.1;
         let entry = match reader.at(storage, offset, size) {
             Err(error) if unread_is_damage => return end(slot, error.to_string(), Damaged),
             entry => entry?,
         };
-        match header.verify_value(entry) {
-            EntryIntegrity::Intact => {}
+        let is_intact = match header.verify_value(entry) {
+            EntryIntegrity::Intact => true,
+            _ if is_repairable && entry.len() == size => false,
             EntryIntegrity::Torn(why) => return end(slot, why, Torn),
             EntryIntegrity::Damaged(why) => return end(slot, why, Damaged),
-        }
+        };
         visit(&header, &entry[ENTRY_HEADER_SIZE..][..header.value_size as usize]);
+        reader.damaged.extend(slot.filter(|_| !is_intact));
         (count, room) = (count + 1, room + u64::from(header.layout_bytes_max));
         chain.sequence += 1;
         chain.previous = checksum;

@@ -10,7 +10,7 @@ use super::founding::{check_founding, founding_of};
 use super::{NodeFailure, NodeIdentity, NodeOptions};
 use crate::base::{Founding, GroupId, Slot};
 use crate::io::Io;
-use crate::log::{Log, LogRecovered, TruncationKind, TruncationRecord};
+use crate::log::{Log, LogError, LogRecovered, TruncationKind, TruncationRecord};
 use crate::paxos::{Recovered, Truncation};
 
 /// What a start has read from the disk.
@@ -31,7 +31,7 @@ pub(super) struct Opened {
 pub(super) fn open_log<I: Io>(io: &mut I, options: &NodeOptions) -> Result<Opened, NodeFailure> {
     let mut applier = Applier::new(options);
     let mut restore = |slot: Slot, state: &[u8]| applier.restore(slot, state);
-    let (mut log, recovered) =
+    let (mut log, mut recovered) =
         Log::open_from(io, &options.folder(), options.log.clone(), &mut restore)?;
     applier.audit_checkpoint();
     let checkpoint = applier.machine().applied();
@@ -48,7 +48,16 @@ pub(super) fn open_log<I: Io>(io: &mut I, options: &NodeOptions) -> Result<Opene
     if let Some((slot, error)) = newer {
         return Err(NodeFailure::NewerVersion { group: options.group, slot, error });
     }
-    replayed?;
+    let applied = applier.machine().applied();
+    match replayed {
+        Err(LogError::Corrupt(damage))
+            if options.log.has_peers && damage.slot == Some(applied.next().0) =>
+        {
+            recovered.truncation = Some(log.end_replay_at(io, &damage)?);
+            recovered.chosen = applied;
+        }
+        replayed => replayed?,
+    }
     report(&recovered, &applier);
     applier.audit_mut().on_recovered(&recovered);
     Ok(Opened { log, applier, recovered, checkpoint, founding })

@@ -2,8 +2,10 @@
 //!
 //! Guarantee: a record's content follows from its position, so that a reader can check it.
 
+use std::fs::OpenOptions;
 use std::ops::Range;
-use std::path::Path;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 
 use loggos_client::{
     ClientError, ClientOptions, LogId, Position, ReadLevel, ReadOptions, RecordBatch,
@@ -16,9 +18,30 @@ const RECORD_BYTES: usize = 1000 * 1000;
 
 /// How many segments the first group has in the folder of a node.
 pub(crate) fn segments(data: &Path) -> usize {
+    segment_numbers(data).len()
+}
+
+pub(crate) fn segment_numbers(data: &Path) -> Vec<u64> {
     let names = std::fs::read_dir(data.join("group-0000")).expect("the node was formatted");
     let names = names.map(|entry| entry.expect("it can be listed").file_name());
-    names.filter(|name| name.to_string_lossy().ends_with(".log")).count()
+    let number = |name: &str| {
+        u64::from_str_radix(name.strip_prefix("segment-")?.strip_suffix(".log")?, 16).ok()
+    };
+    names.filter_map(|name| number(name.to_str()?)).collect()
+}
+
+pub(crate) fn segment_path(data: &Path, number: u64) -> PathBuf {
+    data.join(format!("group-0000/segment-{number:016x}.log"))
+}
+
+/// Flips a bit in a segment of a node that does not run.
+pub(crate) fn flip(data: &Path, segment: u64, offset: u64) {
+    let file = OpenOptions::new().read(true).write(true).open(segment_path(data, segment));
+    let file = file.expect("the node was formatted");
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset).expect("the segment is whole");
+    file.write_all_at(&[byte[0] ^ 4], offset).expect("it can be written");
+    file.sync_all().expect("it can be flushed");
 }
 
 /// The record that [`append`] puts at position `number`.

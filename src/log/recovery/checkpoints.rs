@@ -84,6 +84,15 @@ impl<'a> Checkpoints<'a> {
         has_log.map(|header| header.slot).max().unwrap_or_default().max(restored)
     }
 
+    /// The last sequence and the last slot that any of them depends on.
+    pub(super) fn reach(&self) -> (u64, Slot) {
+        self.files
+            .iter()
+            .map(|(_, header)| (header.sequence, header.slot))
+            .max()
+            .unwrap_or_default()
+    }
+
     /// How many checkpoints this start does without.
     pub(super) fn passed_over(&self) -> u64 {
         self.passed_over
