@@ -77,8 +77,8 @@ pub(crate) struct ServeOptions {
     /// What the logs of all groups preallocate together while they are idle; none: the default of
     /// [`preallocate_bytes_default`].
     pub preallocate_bytes: Option<u64>,
-    /// The most that the logs of all groups keep together for members that are away; none: all.
-    pub held_bytes: Option<u64>,
+    /// The most that the logs of all groups keep together for members that are away.
+    pub held_bytes: u64,
     /// How far the logs of all groups together may be over 1.5 times their kept records.
     pub compaction_slack_bytes: u64,
     /// The cores that the groups' threads are pinned to, in turn; none: any.
@@ -243,7 +243,7 @@ mod tests {
             verify_at_start: false,
             scrub_interval: None,
             preallocate_bytes: None,
-            held_bytes: None,
+            held_bytes: 0,
             compaction_slack_bytes: 0,
             pin: Vec::new(),
             busy_poll: Duration::ZERO,

@@ -476,7 +476,7 @@ fn node_options(
     node.log.segment_bytes = disk.segment_bytes;
     node.log.verify_at_start = options.verify_at_start;
     node.log.scrub_interval = options.scrub_interval;
-    node.log.held_bytes_max = options.held_bytes.unwrap_or(u64::MAX) / u64::from(disk.group_count);
+    node.log.held_bytes_max = options.held_bytes / u64::from(disk.group_count);
     node.compaction_slack_bytes = options.compaction_slack_bytes / u64::from(disk.group_count);
     node.log.scrub_bytes_per_s = SCRUB_BYTES_PER_S / u64::from(disk.group_count);
     node.log.log_sync = options.log_sync;

@@ -146,9 +146,8 @@ pub(crate) struct ServeArgs {
     pub preallocate_bytes: Option<u64>,
     /// Keep no more than so many bytes of log that no record needs, of all groups together, for
     /// members that are away. One that was away for longer gets a snapshot when it comes back
-    /// [default: keep all]
-    #[arg(long, value_name = "BYTES")]
-    pub held_bytes: Option<u64>,
+    #[arg(long, value_name = "BYTES", default_value_t = 1 << 30)]
+    pub held_bytes: u64,
     /// Compact the log when it takes so many bytes more than 1.5 times its kept records, in all
     /// groups together; at least four segments for each. The leader's value counts
     #[arg(long, value_name = "BYTES", default_value_t = COMPACTION_SLACK_BYTES)]
