@@ -50,7 +50,7 @@ impl LastRead {
 }
 
 struct Chunk {
-    /// Names its read.
+    /// Comes back with the completion of its read.
     id: u64,
     bytes: Range<u64>,
     /// `None` while it is in flight.

@@ -126,7 +126,7 @@ struct Recovery<'a, S: Storage> {
     torn_bytes: u64,
     /// Every entry up to this sequence was durable when the corruption flag was written.
     flag_durable: u64,
-    /// See [`SegmentReader::repairable`].
+    /// Up to where damaged values are passed: see [`SegmentReader::repairable`].
     repairable: (u64, Slot),
     repairs: Repairs,
 }

@@ -80,8 +80,8 @@ impl Log {
     // ---- snapshots --------------------------------------------------------------------------
 
     /// Writes a received `state`, the one after `slot`, to both checkpoints. Ends in
-    /// [`super::LogEvent::SnapshotDurable`]; [`Log::skip_through`] follows, unless the slot has been
-    /// applied meanwhile. Returns whether the state can be written.
+    /// [`super::LogEvent::SnapshotDurable`]; [`Log::skip_through`] follows, unless the slot has
+    /// been applied meanwhile. Returns whether the state can be written.
     ///
     /// Each copy is renamed over an older checkpoint, so a crash leaves the log either as it was,
     /// or with the snapshot. Promises and entries are not touched. A start from the snapshot finds

@@ -19,7 +19,7 @@ use crate::base::{LogId, SessionConfig, SessionId};
 struct Table<Id> {
     /// What stands before its rows, until that is written.
     head: Encoder,
-    /// In order.
+    /// The rows that are left, in order.
     ids: VecDeque<Id>,
     /// Those of them that may have changed since, as they were.
     preserved: BTreeMap<Id, Encoder>,

@@ -15,7 +15,6 @@ pub(crate) struct StoredRecords<'a> {
     pub records: u32,
     /// When they arrived, in milliseconds since 1970.
     pub timestamp_ms: u64,
-    /// Their record block.
     pub block: &'a [u8],
 }
 

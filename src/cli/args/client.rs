@@ -312,7 +312,7 @@ pub(crate) struct AbandonArgs {
     /// The lost slots, with commas between them
     #[arg(long, value_name = "N,…", value_delimiter = ',', required = true)]
     pub slots: Vec<u64>,
-    /// Their group
+    /// The group that they belong to
     #[arg(long, value_name = "G", default_value_t = 0)]
     pub group: u16,
     /// Go on although these members do not answer. They may hold the only intact copy

@@ -30,7 +30,7 @@ const BATCH_BYTES: usize = 128 * KIB;
 /// What a scan needs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ScanStep {
-    /// Another turn.
+    /// Another turn, so that clients are served in between.
     Continue,
     /// The value of this slot, for [`Round::collect`].
     Read(Slot),

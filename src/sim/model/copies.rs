@@ -14,7 +14,7 @@ use crate::base::{Position, Slot};
 /// Where the records of one log are.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
-    /// By position.
+    /// The slot of the newest copy, by position.
     newest: Vec<Slot>,
     /// Where the last copies ended.
     last_end: Position,

@@ -60,7 +60,7 @@ pub enum Request<'a> {
     Abandon {
         /// Comes back with the response.
         request: RequestId,
-        /// One of [`crate::DamageStatus::lost`].
+        /// A slot that [`crate::DamageStatus::lost`] lists at the leader.
         slot: u64,
     },
     /// Transfer the leadership to a member.
