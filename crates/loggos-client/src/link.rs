@@ -134,7 +134,12 @@ impl Link {
         }
         match timeout_at(deadline, self.find(&mut search, deadline)).await {
             Ok(result) => result,
-            Err(_) => Err(ClientError::Unavailable { why: search.last_failure.clone() }),
+            Err(_) => {
+                // The first nodes may be silent for longer than any call waits. The next search
+                // must not begin with them again.
+                search.cursor += 1;
+                Err(ClientError::Unavailable { why: search.last_failure.clone() })
+            }
         }
     }
 

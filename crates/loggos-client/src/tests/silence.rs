@@ -43,6 +43,35 @@ async fn silent_target_is_passed_over() {
 }
 
 #[tokio::test]
+async fn short_calls_get_past_silent_nodes() {
+    let (mut listeners, members) = nodes(3);
+    // The kernel takes connections for the second one, and later for the first one.
+    let (last, first) = (listeners.pop().unwrap(), listeners[0].try_clone().unwrap());
+    let welcomes = (welcome_of(1, Some(1), &members), welcome_of(3, Some(3), &members));
+    std::thread::spawn(move || {
+        Served::welcome(&first, &welcomes.0).next();
+        let mut served = Served::welcome(&last, &welcomes.1);
+        let got = served.next();
+        served.answer(&Response::TailReply { request: got.id(), tail: Position(5) });
+        served.until_closed();
+    });
+    // No call has the time to try a second node.
+    let options = ClientOptions {
+        operation_timeout: Duration::from_secs(1),
+        attempt_delay: TEST_TIMEOUT,
+        probe_after: TEST_TIMEOUT,
+        ..quick()
+    };
+    let client = Client::connect([members[0].1.clone()], options).await.unwrap();
+    for _ in &members {
+        if let Ok(tail) = client.tail(ReadLevel::Local).await {
+            return assert_eq!(tail, Position(5));
+        }
+    }
+    panic!("the third node was never asked");
+}
+
+#[tokio::test]
 async fn silent_leader_is_left_for_the_new_one() {
     let (mut listeners, members) = nodes(2);
     let (second, first) = (listeners.pop().unwrap(), listeners.pop().unwrap());
