@@ -19,6 +19,7 @@ use loggos_protocol::{
 };
 
 use crate::new_record::AsRecord;
+use crate::reused_buffer::{ReusedBuffer, SpareBuffer};
 
 /// The most requests in flight that a connection may be made for.
 pub const INFLIGHT_MAX: usize = 64 * 1024;
@@ -183,7 +184,8 @@ enum State {
 /// ```
 pub struct ClientConnection<T> {
     encoder: FrameEncoder,
-    decoder: FrameDecoder<Vec<u8>>,
+    decoder: FrameDecoder<ReusedBuffer>,
+    spare: SpareBuffer,
     output: Vec<u8>,
     slab: Slab<T>,
     state: State,
@@ -229,7 +231,8 @@ impl<T> ClientConnection<T> {
         encode_hello(&hello, &mut encoder, &mut output);
         ClientConnection {
             encoder,
-            decoder: FrameDecoder::plain(),
+            decoder: FrameDecoder::new(),
+            spare: SpareBuffer::default(),
             output,
             slab: Slab {
                 entries: Vec::new(),
@@ -616,8 +619,8 @@ impl<T> ClientConnection<T> {
     ) -> Result<(), ConnectionError> {
         let mut rest = bytes;
         while self.state != State::Ended {
-            let ClientConnection { decoder, slab, state, limits, .. } = self;
-            let result = match decoder.next(&mut rest, &()) {
+            let ClientConnection { decoder, spare, slab, state, limits, .. } = self;
+            let result = match decoder.next(&mut rest, spare) {
                 Ok(None) => return Ok(()),
                 Err(error) => Err(error.into()),
                 Ok(Some(frame)) if *state == State::Handshaking => {
@@ -681,7 +684,7 @@ pub struct ReadRequest {
 }
 
 fn finish_handshake<T>(
-    frame: &Frame<'_, Vec<u8>>,
+    frame: &Frame<'_, ReusedBuffer>,
     slab: &mut Slab<T>,
     state: &mut State,
     limits: &mut Limits,
@@ -712,7 +715,7 @@ fn finish_handshake<T>(
 }
 
 fn answer<T>(
-    frame: &Frame<'_, Vec<u8>>,
+    frame: &Frame<'_, ReusedBuffer>,
     slab: &mut Slab<T>,
     on_incoming: &mut impl FnMut(Incoming<'_, T>),
 ) -> Result<(), ConnectionError> {

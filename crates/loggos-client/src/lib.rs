@@ -35,6 +35,7 @@ mod connection;
 mod error;
 mod headers;
 mod new_record;
+mod reused_buffer;
 
 #[cfg(feature = "tokio")]
 mod addresses;
