@@ -111,7 +111,8 @@ pub(super) fn checkpoint_behind_a_late_write() {
     fixture.submit();
     let late = fixture.disk.pop_next().expect("the entry is being written");
     let (applied, state) = (fixture.model.applied, encode_tails(&fixture.model.tails));
-    fixture.log().checkpoint(applied, state);
+    fixture.log().begin_checkpoint(applied);
+    fixture.log().write_checkpoint(state);
     fixture.play(&[Drain], u32::MAX);
     assert_eq!((fixture.model.durable, fixture.log().stats().checkpoints), (1, 0));
     fixture.complete(late);
