@@ -76,9 +76,10 @@ fn check_holds(
             held.insert(found.slot, Checksum::of(found.value));
         }
     });
-    // Further damage may hide slots, which is not a matter of this rule.
+    // Further damage may hide slots, which is not a matter of this rule. So does an unreadable
+    // sector: an inspection ends there, and sees nothing of what is behind it.
     let Ok(report) = report else { return Ok(()) };
-    if !report.damage.is_empty() {
+    if !report.is_sound() {
         return Ok(());
     }
     let covered = report.groups.iter().filter(|found| found.group == group.0);
