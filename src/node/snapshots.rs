@@ -402,6 +402,7 @@ impl Snapshots {
             (Stage::Receiving { state, .. }, None) => {
                 // The source is away, or the slots have come from somebody else.
                 if state.as_ref().is_none_or(|state| state.slot <= applied) {
+                    self.counters.outdated += u64::from(state.is_some());
                     self.stage = Stage::Idle;
                 }
                 return;

@@ -80,7 +80,7 @@ impl Cluster {
     pub(super) fn new(plan: Plan) -> Cluster {
         let seed = plan.seed;
         let mut rng = Stream::Hosts.rng(seed);
-        let corruptible = draw_corruptible(plan.nodes, &mut rng);
+        let corruptible = draw_corruptible(&plan, &mut rng);
         let nodes = (0..plan.nodes).map(|index| SimNode::new(&plan, index, &mut rng)).collect();
         let mut schedule = Schedule::default();
         for node in 0..plan.nodes {
@@ -402,9 +402,10 @@ pub(super) fn pairs(
 }
 
 /// Draws the nodes whose disks may lie and be corrupted: always a minority.
-fn draw_corruptible(nodes: usize, rng: &mut Rng) -> Vec<bool> {
+fn draw_corruptible(plan: &Plan, rng: &mut Rng) -> Vec<bool> {
+    let nodes = plan.nodes;
     let mut chosen = vec![false; nodes];
-    let count = ((nodes as u64 - 1) / 2).min(rng.below(4));
+    let count = ((nodes as u64 - 1) / 2).min(rng.below(4).max(plan.environment.corruptible_min));
     for _ in 0..count {
         chosen[rng.below(nodes as u64) as usize] = true;
     }

@@ -59,6 +59,9 @@ pub(crate) fn left_to_test(mutant: Mutant) -> Option<&'static str> {
         // The missing slots must come from a peer that was away while the snapshot is written; and
         // a copy must be accepted that another leader's value has replaced.
         Mutant::OldSnapshotInstalled | Mutant::AnyCopyConfirmed => Some("node::snapshots::tests"),
+        // A leader proposes copies only when it has applied those before them. So a gap takes a
+        // value that outlives its leader, behind a whole lap of the next one.
+        Mutant::RelocatedBehindGap => Some("state_machine::relocation::tests"),
         // The member gets a snapshot, which costs it time and nothing else.
         Mutant::MemberLeftBehind => Some("node::member_coverage::tests"),
         // Both copies of a promise are damaged: that takes a node out, whatever it does.

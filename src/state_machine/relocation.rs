@@ -244,6 +244,13 @@ mod tests {
         assert_eq!(relocated.rest_of_lap(Position(20)), None);
     }
 
+    #[cfg(feature = "mutants")]
+    #[test]
+    fn mutant_is_caught() {
+        use crate::base::mutants::{Mutant, is_caught};
+        assert!(is_caught(Mutant::RelocatedBehindGap, copies_behind_a_gap_have_no_effect));
+    }
+
     /// Commands are lost, repeated and chosen late, between appends and trims.
     #[test]
     fn no_kept_record_is_below_the_first_slot() {

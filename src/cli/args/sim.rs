@@ -45,7 +45,7 @@ pub(crate) struct SimArgs {
     )]
     pub repeat: Vec<String>,
     /// Give every run this focus: a few faults that strike again and again, such as `transfers` or
-    /// `snapshots` [default: one run in six draws one]
+    /// `snapshots` [default: one run in four draws one]
     #[arg(long, value_name = "FOCUS", conflicts_with = "repeat")]
     pub focus: Option<String>,
     /// Shrink the failing --seed: print the smallest command that still fails in the same check

@@ -20,7 +20,7 @@ use crate::sim::fault_class::{Fault, FaultSet};
 use crate::sim::network::NetOptions;
 use crate::state_machine::{LOGS_MAX, SessionLimits};
 
-use super::{Focus, Limits, Plan, Stream, Workload, pick};
+use super::{Focus, Limits, Plan, Stream, Workload};
 
 /// The classes that are drawn here. Half of all plans have any of them; of these plans one in so
 /// many has the class.
@@ -102,6 +102,8 @@ pub(crate) struct Environment {
     pub turn_max: Duration,
     /// The longest time that a start takes.
     pub start_max: Duration,
+    /// The least draws of a disk that may be corrupted, as long as those stay a minority.
+    pub corruptible_min: u64,
 }
 
 /// The limits of each node: the defaults, or some of them tiny. Those of the core are in
@@ -126,7 +128,12 @@ impl Default for Environment {
             reads: ReadLimits::default(),
             logs_max: LOGS_MAX,
         };
-        Environment { limits, turn_max: Duration::ZERO, start_max: Duration::ZERO }
+        Environment {
+            limits,
+            turn_max: Duration::ZERO,
+            start_max: Duration::ZERO,
+            corruptible_min: 0,
+        }
     }
 }
 
@@ -186,14 +193,14 @@ pub(super) fn classes() -> impl Iterator<Item = Fault> {
     CLASSES.iter().map(|(class, _)| *class)
 }
 
-/// Draws the environment, and changes the plan for it. Half of the plans that get none of the
+/// Draws the environment, and changes the plan for it. Most of the plans that get none of the
 /// [`CLASSES`] get a focus.
 pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
     let rng = &mut Stream::Environment.rng(plan.seed);
     if rng.below(2) > 0 && limits.focus.is_none() {
         return add_classes(plan, draw_classes(rng), limits);
     }
-    let drawn = Some(pick(rng, Focus::ALL)).filter(|_| rng.below(2) == 0);
+    let drawn = Some(Focus::draw(rng)).filter(|_| rng.below(4) < 3);
     let Some(focus) = limits.focus.or(drawn) else { return };
     // These do not strike again and again, so they keep nothing else from it.
     let kept = Fault::PERMANENT.into_iter().chain([Fault::NewerCommand, Fault::ShortLivedClients]);

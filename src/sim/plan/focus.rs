@@ -35,10 +35,18 @@ named! {
         Snapshots = "snapshots",
         Damage = "damage",
         DiskErrors = "disk-errors",
+        Compaction = "compaction",
+        ReadErrors = "read-errors",
+        RuinedDisks = "ruined-disks",
     }
 }
 
 impl Focus {
+    /// Draws one. Those whose events happen once or twice in a run come more often.
+    pub(super) fn draw(rng: &mut Rng) -> Focus {
+        pick(rng, &[Focus::ALL, &[Focus::Snapshots; 3], &[Focus::RuinedDisks; 2]].concat())
+    }
+
     /// The classes that strike.
     pub(super) fn classes(self) -> FaultSet {
         use Fault::*;
@@ -61,6 +69,9 @@ impl Focus {
             Focus::DiskErrors => {
                 &[DiskWriteFails, DiskWriteFull, DiskReadFails, DiskNameFails, LeaderDiskFull]
             }
+            Focus::Compaction => &[Kill, PowerCut, PartitionIsolate, LogTrimmed],
+            Focus::ReadErrors => &[DiskReadFails, DamageSealed],
+            Focus::RuinedDisks => &[DamageSealed, DamageFooters],
         };
         classes.iter().copied().fold(FaultSet::NONE, FaultSet::with)
     }
@@ -93,7 +104,7 @@ impl Focus {
             }
             Focus::FullQueues => shape_full_queues(plan, rng),
             Focus::Snapshots => {
-                plan.strike_every = timeout * 12;
+                plan.strike_every = timeout * 9;
                 // Few logs and sessions make a small state.
                 plan.environment.limits.node.snapshot_chunk_bytes = 32;
             }
@@ -105,6 +116,20 @@ impl Focus {
             Focus::DiskErrors => {
                 plan.strike_every = timeout * 8;
                 plan.log.scrub_interval = Some(Duration::from_secs(3));
+                shape_small_segments(plan);
+            }
+            Focus::Compaction => shape_compaction(plan),
+            Focus::ReadErrors => {
+                (plan.strike_every, plan.environment.corruptible_min) = (timeout / 2, 1);
+                // Clients and the compaction find the damage, not the scrub.
+                (plan.log.scrub_interval, plan.cache_bytes_max) = (Some(SAFETY), 4 * KIB);
+                shape_compaction(plan);
+            }
+            Focus::RuinedDisks => {
+                // An entry and its footer are both damaged before either is repaired.
+                (plan.nodes, plan.groups, plan.environment.corruptible_min) = (7, 1, 3);
+                (plan.safety, plan.strike_every) = (SAFETY / 3, timeout / 3);
+                plan.log.scrub_interval = Some(timeout);
                 shape_small_segments(plan);
             }
         }
@@ -152,6 +177,15 @@ fn shape_small_segments(plan: &mut Plan) {
     log.segment_bytes = segment_bytes_min(log.entry_bytes_max) + 6 * BLOCK_SIZE as u64;
     (log.spare_segments, log.preallocated_segments, log.formatted_segments) = (1, 0, 0);
     (log.checkpoint_bytes_min, log.checkpoint_factor) = (Some(32 * KIB as u64), 1);
+}
+
+/// Small records leave their blocks nearly empty, so one pass of many rounds follows another.
+fn shape_compaction(plan: &mut Plan) {
+    (plan.nodes, plan.groups, plan.log.entry_bytes_max) = (3, 1, 4 * BLOCK_SIZE);
+    plan.workload.records_max = plan.workload.records_max.min(4);
+    plan.workload.record_bytes_max = plan.workload.record_bytes_max.min(200);
+    (plan.log.compaction_slack_segments, plan.log.compaction_round_bytes) = (4, 16 * KIB);
+    shape_small_segments(plan);
 }
 
 /// Many requests in flight, and those limits tiny that are otherwise hidden behind another one.

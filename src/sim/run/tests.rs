@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::base::limits::KIB;
 use crate::sim::coverage::{Branch, Check, Coverage};
 use crate::sim::fault_class::{Fault, FaultSet};
-use crate::sim::plan::Environment;
+use crate::sim::plan::{Environment, Focus};
 
 fn expect_clean(seed: u64) -> Report {
     clean(run(seed, &Limits::default()))
@@ -79,12 +79,10 @@ fn segments_of_trimmed_records_are_removed() {
 /// Leaders compact their logs while nodes crash and leaders change at any moment.
 #[test]
 fn sparse_logs_are_compacted() {
-    let coverage = scenario(0..6, |plan| {
-        (plan.nodes, plan.clients, plan.library_clients, plan.groups) = (3, 3, 0, 1);
-        plan.faults = FaultSet::NONE.with(Fault::Kill).with(Fault::PowerCut);
-        plan.log.checkpoint_bytes_min = Some(32 * KIB as u64);
-        (plan.log.checkpoint_factor, plan.log.compaction_slack_segments) = (1, 4);
-    });
+    let faults = FaultSet::NONE.with(Fault::Kill).with(Fault::PowerCut);
+    let limits = Limits { faults, focus: Some(Focus::Compaction), ..Limits::default() };
+    let mut coverage = Coverage::default();
+    (0..3).for_each(|seed| coverage.merge(&clean(run(seed, &limits)).coverage));
     // Nothing is trimmed, so only the compaction frees segments.
     assert!(coverage.get(Branch::CompactionEnded) > 3, "{coverage:?}");
     assert!(coverage.get(Branch::SegmentRemoved) > 5, "{coverage:?}");

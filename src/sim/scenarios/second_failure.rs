@@ -133,7 +133,7 @@ fn slow_reads_down(cluster: &mut Cluster, node: usize) -> bool {
     let timing = cluster.plan().disk_timing;
     let (durable, fetch_wait) =
         (timing.write.1 + timing.flush.1, cluster.plan().core.resend_timeout);
-    let fills_gap = cluster.rng().below(3) > 0 || !has_room_above_gap(cluster.plan());
+    let fills_gap = cluster.rng().below(6) > 0 || !has_room_above_gap(cluster.plan());
     let (least, most) = if fills_gap {
         (durable * READ_FACTORS.0, durable * READ_FACTORS.1)
     } else {
