@@ -349,10 +349,14 @@ impl SimDisk {
         out: &mut [u8],
         fault: Option<OpFault>,
     ) -> io::Result<usize> {
-        let content = &self.files[&inode];
+        let content = self.files.get_mut(&inode).expect("an open file stands");
         self.counters.hit(counts::READS);
         if fault.is_some() || content.is_unreadable(offset, out.len()) {
             self.counters.hit(counts::READ_ERROR);
+            if (offset, out.len()) == (0, BLOCK_SIZE) {
+                // No node can tell this from a header that is lost, which the scrub writes again.
+                content.forget_acknowledged_in(0, BLOCK_SIZE);
+            }
             return Err(eio());
         }
         Ok(content.read(offset, out))
