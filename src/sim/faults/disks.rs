@@ -235,9 +235,13 @@ fn corrupt(
     // The node finds corruption when it reads the block, which is often at its next start. A sealed
     // segment is verified after the next start, or by a scrub that goes round. A lie needs a write
     // first.
-    let needs_start = fault == Fault::DamageSealed && cluster.plan().log.scrub_interval.is_none();
+    let (scrub, timeout) =
+        (cluster.plan().log.scrub_interval, cluster.plan().core.election_timeout);
+    let needs_start = fault == Fault::DamageSealed && scrub.is_none();
+    // A scrub that goes round this fast is mostly left to find it.
+    let one_in = if scrub.is_some_and(|interval| interval <= timeout) { 8 } else { 2 };
     let stop = FaultStep::StopNode { node, power_lost: rng.below(2) == 0, span };
-    if is_lie || needs_start || rng.below(2) == 0 {
+    if is_lie || needs_start || rng.below(one_in) == 0 {
         let delay = if is_lie { span } else { Duration::ZERO };
         cluster.after(delay, SimEvent::FaultStep(stop));
     }

@@ -44,7 +44,8 @@ named! {
 impl Focus {
     /// Draws one. Those whose events happen once or twice in a run come more often.
     pub(super) fn draw(rng: &mut Rng) -> Focus {
-        pick(rng, &[Focus::ALL, &[Focus::Snapshots; 3], &[Focus::RuinedDisks; 2]].concat())
+        let others = [Focus::RuinedDisks, Focus::RuinedDisks, Focus::WrongDisks];
+        pick(rng, &[Focus::ALL, &[Focus::Snapshots; 4], &others].concat())
     }
 
     /// The classes that strike.
@@ -69,7 +70,7 @@ impl Focus {
             Focus::DiskErrors => {
                 &[DiskWriteFails, DiskWriteFull, DiskReadFails, DiskNameFails, LeaderDiskFull]
             }
-            Focus::Compaction => &[Kill, PowerCut, PartitionIsolate, LogTrimmed],
+            Focus::Compaction => &[Kill, PowerCut, PowerCutAll, PartitionIsolate, LogTrimmed],
             Focus::ReadErrors => &[DiskReadFails, DamageSealed],
             Focus::RuinedDisks => &[DamageSealed, DamageFooters],
         };
