@@ -345,8 +345,9 @@ impl<S: Storage> Recovery<'_, S> {
                 }
             };
             // Either the segment before lacks its last entries, or this header is damaged. The end
-            // is where something wrong is found.
-            let is_known = end.as_ref().is_some_and(|(_, end): &(_, ChainEnd)| !end.is_empty());
+            // is where the worse thing is found: what is left of a footer looks torn, and must not
+            // hide a damaged header with acknowledged entries behind it.
+            let known = end.as_ref().map_or(EndKind::Empty, |(_, end): &(_, ChainEnd)| end.kind);
             let start = match start {
                 Ok((location, SegmentStart::Continues)) => Ok(location),
                 Ok((_, SegmentStart::Empty)) => break,
@@ -360,7 +361,6 @@ impl<S: Storage> Recovery<'_, S> {
                 {
                     break;
                 }
-                _ if is_known => break,
                 Ok((_, SegmentStart::Gap(why))) => Err((why, EndKind::Damaged, false)),
                 Ok((_, SegmentStart::Invalid(why, blank))) => {
                     let kind = classify_invalid_start(&mut reader, self.storage, blank)?;
@@ -370,6 +370,7 @@ impl<S: Storage> Recovery<'_, S> {
             };
             let location = match start {
                 Ok(location) => location,
+                Err((_, kind, _)) if kind <= known => break,
                 Err((why, kind, is_unreadable)) => {
                     // (A valid header that contradicts the chain is of another life of this log.)
                     let taken =

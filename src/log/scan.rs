@@ -159,15 +159,8 @@ pub(super) struct ChainEnd {
     pub kind: EndKind,
 }
 
-impl ChainEnd {
-    /// Whether no entry was begun there.
-    pub(super) fn is_empty(&self) -> bool {
-        self.kind == EndKind::Empty
-    }
-}
-
-/// What is at the end of the chain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What is at the end of the chain, the worst last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum EndKind {
     /// Zeros, or the end of the segment.
     Empty,

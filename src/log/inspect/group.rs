@@ -464,15 +464,16 @@ impl<'a, S: Storage> GroupInspection<'a, S> {
                     SegmentStart::Gap(_) if index > from.index && !self.files[index - 1].closed => {
                         break;
                     }
-                    _ if !end.chain.is_empty() => break,
                     SegmentStart::Gap(why) => Some((why, EndKind::Damaged)),
                     SegmentStart::Invalid(why, blank) => {
                         Some((why, classify_invalid_start(&mut reader, self.storage, blank)?))
                     }
                 };
                 if let Some((why, kind)) = start {
-                    let chain = ChainEnd { offset: 0, slot: None, why, kind };
-                    end = End { at: At { index, offset: 0 }, chain };
+                    if kind > end.chain.kind {
+                        let chain = ChainEnd { offset: 0, slot: None, why, kind };
+                        end = End { at: At { index, offset: 0 }, chain };
+                    }
                     break;
                 }
                 self.files[index].header = SegmentHeader::decode(&block).ok();

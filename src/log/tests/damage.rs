@@ -359,6 +359,24 @@ fn torn_footer_behind_entries_is_truncated() {
     }
 }
 
+/// The start took both for a torn write, and the node voted without an acknowledged entry.
+#[test]
+fn torn_footer_hides_no_damaged_segment_header() {
+    let mut fixture = Fixture::new(3, LogOptions { sync_entry_after: None, ..options() });
+    for size in [11_700, 11_700, 11_700, 11_700, 7000, 100] {
+        fixture.append(size);
+        while fixture.event() {}
+    }
+    fixture.kill(&mut Rng::new(3));
+    let footer = fixture.options.segment_bytes - BLOCK_SIZE as u64;
+    fixture.disk.flip_at(&Fixture::segment(1), footer, 1);
+    fixture.disk.flip_at(&Fixture::segment(2), 20, 1);
+    assert_corrupt(&mut fixture, &Fixture::segment(2), 0, "a header");
+    fixture.options.has_peers = true;
+    let found = fixture.recover_quietly().unwrap();
+    assert_eq!(found.truncation.map(|cut| cut.kind), Some(TruncationKind::Damaged));
+}
+
 #[test]
 fn truncation_record_survives_interrupted_start() {
     // Whatever the power loss leaves of the first start, the loss is recorded, or the damage is
