@@ -50,6 +50,10 @@ use super::shared::{Op, Shared};
 
 /// What may go is worked out at most once in this time: the state may change with every slot.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// Dead slots get checkpoints after this time, however few they are; later if those are large, so
+/// that their cost stays within [`LATE_COST_BYTES_PER_S`].
+const UNCOVERED_WAIT_MIN: Duration = Duration::from_secs(5);
+const LATE_COST_BYTES_PER_S: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RemovalStep {
@@ -80,6 +84,8 @@ pub(super) struct Reclaimer {
     look_at: Option<Instant>,
     /// Newer checkpoints would free segments.
     wants_checkpoint: bool,
+    /// A dead slot that the checkpoints do not cover, and when they must; `None`: by now.
+    uncovered: Option<(Slot, Option<Instant>)>,
     /// How many of the first segments have no record that is kept.
     needless: u64,
     /// How many of those stay only because another member may ask for their slots.
@@ -144,7 +150,8 @@ impl Reclaimer {
     /// When [`Reclaimer::advance`] has something to do although nothing completes.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let look_at = self.look_at.filter(|_| self.must_look);
-        self.pause_until.max(look_at).filter(|_| self.in_flight.is_none())
+        let cover_at = self.uncovered.and_then(|(_, at)| at);
+        self.pause_until.max(look_at).or(cover_at).filter(|_| self.in_flight.is_none())
     }
 
     /// Starts the next step, if there is one.
@@ -161,11 +168,14 @@ impl Reclaimer {
         self.pause_until = None;
         let SegmentUsers { promises, checkpointer, scrubber, reader } = users;
         let start = promises.log_start();
+        if let Some((_, cover_at)) = &mut self.uncovered {
+            self.must_look |= cover_at.take_if(|at| *at <= now).is_some();
+        }
         if self.must_look && self.look_at.is_none_or(|at| at <= now) {
             self.look_at = Some(now + LOOK_INTERVAL);
             if !promises.is_moving_start() {
                 self.must_look = false;
-                self.look(start, promises, checkpointer, shared);
+                self.look(now, start, promises, checkpointer, shared);
             }
         }
         while let Some(first) = shared.index.segments().front().map(|first| first.number)
@@ -194,6 +204,7 @@ impl Reclaimer {
     /// Moves the start of the log over the segments that may go, and finds out what keeps others.
     fn look(
         &mut self,
+        now: Instant,
         start: LogStart,
         promises: &mut PromiseWriter,
         checkpointer: &Checkpointer,
@@ -234,7 +245,20 @@ impl Reclaimer {
         ));
         let freed_bytes = freed.saturating_mul(shared.options.segment_bytes);
         let cost_bytes = checkpointer.bytes().saturating_mul(shared.options.checkpoint_factor);
-        self.wants_checkpoint = freed_bytes > 0 && freed_bytes >= cost_bytes;
+        let may_hold_peers = shared.options.has_peers && segment > LogStart::FIRST.segment;
+        let is_late = may_hold_peers && self.is_coverage_late(now, covered, cost_bytes);
+        self.wants_checkpoint = is_late || (freed_bytes > 0 && freed_bytes >= cost_bytes);
+    }
+
+    /// Whether a dead slot has been above `covered` for long. A single one can hold many segments
+    /// of a peer: one that was sent this slot first, and then all that it caught up with.
+    fn is_coverage_late(&mut self, now: Instant, covered: Slot, cost_bytes: u64) -> bool {
+        _ = self.uncovered.take_if(|(slot, _)| *slot <= covered);
+        if covered >= self.dead_through {
+            return false;
+        }
+        let wait = Duration::from_secs(cost_bytes / LATE_COST_BYTES_PER_S).max(UNCOVERED_WAIT_MIN);
+        self.uncovered.get_or_insert((self.dead_through, Some(now + wait))).1.is_none()
     }
 
     /// Takes the completion of a step.

@@ -46,6 +46,12 @@ fn blank_leader_without_room_transfers_its_leadership() {
     assert!(coverage.get(Branch::TransferredDiskFull) > 0, "{coverage:?}");
 }
 
+/// An idle node kept eight dead segments for a member to which no checkpoint seemed worth its cost.
+#[test]
+fn idle_members_cover_their_dead_slots() {
+    expect_clean(1014);
+}
+
 #[test]
 fn same_seed_gives_same_run() {
     for seed in [3, 11] {
