@@ -62,6 +62,10 @@ def disk_bytes():
     return max(s["log_bytes"] for s in status().values() if s)
 
 
+def rss():
+    return 4096 * max(int(open(f"/proc/{n.pid}/statm").read().split()[1]) for n in nodes.values())
+
+
 def say(what, **figures):
     print(json.dumps({"what": what, **figures}), flush=True)
 
@@ -94,22 +98,24 @@ def three_writers():
     def write(number):
         flags = os.O_CREAT | os.O_WRONLY | os.O_DIRECT | os.O_DSYNC
         file = os.open(data / f"floor-{number}", flags)
-        for at in range(1024):
+        for at in range(512):
             os.pwrite(file, block, at << 20)
         os.close(file)
     for _ in range(2):
         began = time.time()
         list(ThreadPoolExecutor(3).map(write, range(3)))
-    return (3 << 30) / (time.time() - began)
+    return (3 << 29) / (time.time() - began)
 
 
 def space(gb):
-    are_intact, sizes, floor = old_records(1000), [], three_writers()
+    are_intact, sizes, memory = old_records(1000), [], []
     ask("log", "set", "default", "--retention-bytes", 1 << 30)
-    rates = fill(gb, *LARGE, watch=lambda: sizes.append(disk_bytes()))
+    rates = fill(gb, *LARGE, watch=lambda: (sizes.append(disk_bytes()), memory.append(rss())))
     say("space", written=sum(rates) * (2 if gb < 20 else 10), disk_max=max(sizes), bound=3 << 30,
         intact=are_intact(), compaction=[s["compaction"] for s in status().values()],
-        three_writers=[floor, three_writers()], over_them=[round(3 * r / floor, 2) for r in rates])
+        rss=memory[::len(memory) // 10])
+    floor, rates = three_writers(), fill(3, *LARGE)
+    say("large appends", three_writers=[floor, three_writers()], bytes_per_s=rates)
 
 
 def scans(count, tail, node):
@@ -120,7 +126,7 @@ def scans(count, tail, node):
 
 
 def scan(gb):
-    fill(gb, "--record-bytes", 256, "--records-per-append", 64, "--inflight", 4)
+    fill(gb, "--record-bytes", 256, "--records-per-append", 64, "--inflight", 16)
     tail, node = int(ask("tail")), followers()[0]
     block, began = mmap.mmap(-1, 1 << 20), time.time()
     segments = sorted((data / str(node)).glob("*/segment-*.log"))[:-4][::4]
@@ -194,10 +200,9 @@ def soak(seconds):
         while bench.poll() is None:
             sizes.append(disk_bytes())
             time.sleep(1)
-        pages = max(int(open(f"/proc/{n.pid}/statm").read().split()[1]) for n in nodes.values())
         appends = report(bench)
         say("soak", per_s=appends["per_s"], failed=appends["failed"] + appends["unknown"],
-            p99_us=appends["latency_us"]["p99"], disk_max=max(sizes), rss=pages * 4096)
+            p99_us=appends["latency_us"]["p99"], disk_max=max(sizes), rss=rss())
     say("soaked", live=live, bound=2 * live + (1 << 30), intact=are_intact(),
         compaction=[s["compaction"] for s in status().values()])
 
