@@ -61,6 +61,12 @@ impl Log {
         }
     }
 
+    /// What the index says of a slot whose entry is damaged. This may be the only replica that
+    /// knows the slot as chosen: by that ballot, its peers see that they have accepted the value.
+    pub(crate) fn layout_of_damaged(&self, slot: Slot) -> LayoutLookup {
+        if self.repairs.is_lost(slot) { self.indexed_layout(slot) } else { LayoutLookup::Unknown }
+    }
+
     /// The damaged slots that no peer has sent although they were asked, with the positions of
     /// their records.
     pub(crate) fn unavailable(&self) -> &BTreeMap<Slot, Rc<SlotLayout>> {

@@ -112,6 +112,11 @@ impl Repairs {
         }
     }
 
+    /// Whether the slot waits for a copy.
+    pub(super) fn is_lost(&self, slot: Slot) -> bool {
+        self.lost.contains(&slot)
+    }
+
     /// The highest slot that waits for a copy; 0 if none does.
     pub(super) fn last_lost(&self) -> Slot {
         self.lost.last().copied().unwrap_or_default()

@@ -129,7 +129,10 @@ impl Stream {
         match log.layout_of(slot) {
             LayoutLookup::Known(ballot, layout) => known(ballot, layout),
             LayoutLookup::OnDisk => None,
-            LayoutLookup::Unknown => Some(applied.layouts.get(slot).cloned()),
+            LayoutLookup::Unknown => match log.layout_of_damaged(slot) {
+                LayoutLookup::Known(ballot, layout) => known(ballot, layout),
+                _ => Some(applied.layouts.get(slot).cloned()),
+            },
         }
     }
 }

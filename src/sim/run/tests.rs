@@ -52,6 +52,14 @@ fn idle_members_cover_their_dead_slots() {
     expect_clean(1014);
 }
 
+/// Only one node knew a slot as chosen, and its entry was damaged. The others had accepted the
+/// value, and never applied anything again.
+#[test]
+fn damaged_slot_holds_no_snapshot_up() {
+    let coverage = expect_clean(585).coverage;
+    assert!(coverage.get(Branch::SnapshotSent) > 0, "{coverage:?}");
+}
+
 #[test]
 fn same_seed_gives_same_run() {
     for seed in [3, 11] {
