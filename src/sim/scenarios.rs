@@ -166,8 +166,8 @@ fn fill_disks(cluster: &mut Cluster) -> Scenario {
         return Scenario::None;
     }
     for node in 0..cluster.plan().nodes {
-        let disk = cluster.node_mut(node).disk_mut();
-        disk.set_capacity(disk.used_bytes());
+        // Somebody else also takes what a compaction frees: a member with room should lead.
+        cluster.node_mut(node).disk_mut().set_capacity(0);
     }
     cluster.hit(Fault::AllDisksFull);
     cluster.after(scenario::full_disks_look(cluster.plan()), SimEvent::Scenario);
