@@ -143,7 +143,8 @@ impl<'a> Checkpoints<'a> {
     /// Keeps those that were taken in this log, the newest first.
     pub(super) fn keep_own(&mut self, found: &[FoundSegment]) -> Result<(), LogError> {
         for (name, header) in std::mem::take(&mut self.files) {
-            let own = check_log(&header, found);
+            // A snapshot may come before the first entry, and so before any segment has a header.
+            let own = check_log(&header, found).or((header.sequence == 0).then_some(Ok(())));
             match own.unwrap_or_else(|| Err("its segment does not exist".to_owned())) {
                 Ok(()) => self.files.push((name, header)),
                 Err(why) => self.dismiss(&name, why.into())?,

@@ -49,6 +49,16 @@ fn reopen(fixture: &mut Fixture) -> (Log, LogRecovered, Slot) {
 }
 
 #[test]
+fn snapshot_in_an_empty_log_survives_a_crash() {
+    let mut fixture = Fixture::new(1, options());
+    assert!(fixture.log().write_snapshot(SNAPSHOT, vec![7; 9000], &ConfirmedSlots::new()));
+    fixture.play(&[Drain], u32::MAX);
+    fixture.power_loss(&mut Rng::new(1));
+    let (_, recovered, from) = reopen(&mut fixture);
+    assert_eq!((from, recovered.chosen), (SNAPSHOT, SNAPSHOT));
+}
+
+#[test]
 fn interrupted_snapshot_costs_no_acceptance() {
     let (mut without, mut with) = (0, 0);
     for events in 0..30 {
