@@ -181,6 +181,7 @@ fn start_node(index: usize, dir: &Path, addresses: &[SocketAddr]) -> (Waker, Joi
         }),
         pending: None,
         is_used: false,
+        configuration: None,
     };
     let (sender, receiver) = mpsc::channel();
     let thread = std::thread::spawn(move || {

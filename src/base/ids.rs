@@ -1,4 +1,4 @@
-//! The numbers that only nodes know: slots, ballots, epochs. Those that clients meet, too, are in
+//! The numbers that only nodes know: slots and ballots. Those that clients meet, too, are in
 //! `loggos-protocol`.
 //!
 //! Guarantee: each type has one meaning (see the words in `docs/architecture.md`), and the
@@ -22,10 +22,6 @@ macro_rules! number {
     };
 }
 
-number!(
-    /// The number of a cluster configuration, from 0.
-    pub(crate) Epoch(u32)
-);
 number!(
     /// One Paxos instance, from 1. As a watermark, `Slot(0)` means "none yet".
     pub Slot(u64)
@@ -73,6 +69,22 @@ impl Ballot {
 impl fmt::Display for Ballot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.round, self.node)
+    }
+}
+
+/// An operator's decision to go on without a quorum (`loggos recover`). Both lists are sorted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Abandonment {
+    /// The members that are lost for good; empty where none was ever given up.
+    pub abandoned: Vec<NodeId>,
+    /// All other members of that time.
+    pub survivors: Vec<NodeId>,
+}
+
+impl Abandonment {
+    /// Whether these members still include an abandoned one.
+    pub(crate) fn concerns(&self, members: &[NodeId]) -> bool {
+        self.abandoned.iter().any(|node| members.contains(node))
     }
 }
 

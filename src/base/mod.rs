@@ -21,14 +21,15 @@ pub(crate) mod time;
 
 pub(crate) use checksum::RunningChecksum;
 pub(crate) use hash::{IdMap, IdSet};
-pub use ids::{Ballot, Slot};
-pub(crate) use ids::{Epoch, IncarnationTag};
+pub(crate) use ids::IncarnationTag;
+pub use ids::{Abandonment, Ballot, Slot};
 pub(crate) use log_map::LogMap;
 pub use loggos_protocol::{
-    AppendConditions, Checksum, ClusterDigest, ClusterId, FenceToken, Founding, GroupId,
-    Incarnation, LogConfig, LogId, NodeId, Position, Retention, Sequence, SessionConfig, SessionId,
+    AppendConditions, Checksum, ClusterDigest, ClusterId, Configuration, Epoch, FenceToken,
+    Founding, GroupId, Incarnation, LogConfig, LogId, NodeId, Position, Retention, Sequence,
+    SessionConfig, SessionId,
 };
-pub(crate) use loggos_protocol::{DEFAULT_LOG_NAME, Extent};
+pub(crate) use loggos_protocol::{DEFAULT_LOG_NAME, Extent, Member, MemberChange};
 pub use memory::{Batch, BlockBuf, BlockPool};
 pub(crate) use position_index::PositionIndex;
 pub use slot_layout::SlotLayout;

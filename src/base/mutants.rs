@@ -300,6 +300,26 @@ mutants! {
     CorruptionFlagIgnored = 3 "corruption-flag-ignored",
     /// The room that a segment keeps for its footer is forgotten at a restart.
     RoomForgottenAtRestart = 3 "room-forgotten-at-restart",
+    /// A configuration takes effect on the leader when it is proposed.
+    ConfiguredWhenProposed = 5 "configured-when-proposed",
+    /// A leader goes on in the next epoch without a phase 1.
+    NewQuorumNotAsked = 5 "new-quorum-not-asked",
+    /// A leader proposes further values behind a configuration that is not chosen yet.
+    ProposesBehindConfiguration = 5 "proposes-behind-configuration",
+    /// A leader that has proposed a configuration keeps its lease, and confirms reads.
+    ReadsWhileEpochEnds = 5 "reads-while-epoch-ends",
+    /// The promises and acceptances of learners count.
+    LearnerCounted = 5 "learner-counted",
+    /// After a start the core counts the votes of all members, whatever was chosen.
+    ConfigurationForgotten = 5 "configuration-forgotten",
+    /// The core is not told of the configuration in a snapshot.
+    SnapshotWithoutEpoch = 5 "snapshot-without-epoch",
+    /// A change is done, and the next one proposed, before the new quorum holds it.
+    ChangeDoneAtOnce = 5 "change-done-at-once",
+    /// A member reports to hold an epoch of which its disk knows nothing.
+    HeldBeforeDurable = 5 "held-before-durable",
+    /// A witness drops what it has applied, whatever the voters hold.
+    WitnessDropsEarly = 5 "witness-drops-early",
 }
 
 impl Mutant {

@@ -5,6 +5,7 @@
 
 mod bench;
 mod client;
+mod member;
 mod node;
 mod sim;
 mod time_of_day;
@@ -14,6 +15,8 @@ pub(super) use client::{
     AbandonArgs, AppendArgs, FILE_BYTES_MAX, FenceArgs, GatewayArgs, InitArgs, LogArgs, LogCommand,
     LogNameArgs, ReadArgs, StatusArgs, TailArgs, TargetArgs, TransferLeaderArgs, TrimArgs,
 };
+pub(super) use member::{ChangeArgs, ClusterCommand, MemberCommand, RecoverArgs};
+use member::{ClusterArgs, MemberArgs};
 pub(super) use node::{DoctorArgs, FormatArgs, InspectArgs, ServeArgs};
 pub(super) use sim::SimArgs;
 use time_of_day::TimeOfDay;
@@ -81,6 +84,12 @@ pub(super) enum Command {
     /// Transfers the leadership to a node
     #[command(name = "transfer-leader", alias = "lead")]
     TransferLeader(TransferLeaderArgs),
+    /// Lists, adds, removes and replaces the members of a running cluster
+    Member(MemberArgs),
+    /// Changes the quorums of a running cluster
+    Cluster(ClusterArgs),
+    /// Lets the survivors go on after a quorum is lost for good; records may be lost
+    Recover(RecoverArgs),
     /// Reads a stopped node's log and verifies every checksum
     Inspect(InspectArgs),
     /// Shows what this host offers, what it costs, and what to change

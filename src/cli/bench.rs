@@ -40,8 +40,8 @@ use crate::loadgen::workload::Workload;
 use crate::uring::baseline::HardwareBaseline;
 use crate::uring::host::{filesystem_of, probe, require_real_disk};
 use crate::wire::status::{IoBackend, StageStatus};
-use loggos_client::ClientOptions;
 use loggos_client::blocking::Client;
+use loggos_client::{ChangeOptions, ClientOptions, MemberChange};
 use watch::Watch;
 
 /// How long a question for a node's counters may take.
@@ -76,6 +76,12 @@ pub(super) fn run(args: &BenchArgs) -> Result<(), CliError> {
 
     let target = start_target(args, folder.as_deref(), io, &stop)?;
     let client = connect(&target.addresses())?;
+    if let Some(size) = args.accept_quorum {
+        let steps = [MemberChange::SetAcceptQuorum(size)];
+        client
+            .change_members(&steps, ChangeOptions::default(), |_, _| {})
+            .map_err(CliError::usage)?;
+    }
     let host = host_report(folder.as_deref(), io);
     let mut bench = Bench { args, target, client, floor, host, histogram, stop };
     let result = match (args.ramp, &workloads[..]) {

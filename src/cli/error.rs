@@ -27,6 +27,8 @@ pub(crate) enum Exit {
     /// The node was asked to stop, and ended without what hung in the kernel. What it had
     /// acknowledged is durable.
     Hung = 7,
+    /// The node was removed from its cluster: it stopped.
+    Removed = 8,
     /// The node's replica differs from a majority of its peers: it stopped.
     Diverged = 9,
     /// The node met what only a newer version understands, and stopped before it was applied.
@@ -34,9 +36,8 @@ pub(crate) enum Exit {
 }
 
 impl Exit {
-    /// Every code with its name and meaning, in order. 8 is kept for a node that has been removed
-    /// from its cluster.
-    pub(crate) const ALL: [(Exit, &'static str, &'static str); 10] = [
+    /// Every code with its name and meaning, in order.
+    pub(crate) const ALL: [(Exit, &'static str, &'static str); 11] = [
         (Exit::Ok, "ok", "done"),
         (Exit::Found, "found", "damage or a violation was found (inspect, sim)"),
         (Exit::Usage, "usage", "wrong flags, unusable directory or unreachable targets"),
@@ -49,6 +50,7 @@ impl Exit {
         (Exit::Disk, "disk", "the node stopped: a write or flush of its log failed"),
         (Exit::Corrupt, "corrupt", "the node's data is corrupted; it did not join"),
         (Exit::Hung, "hung", "the node was asked to stop, and did not wait for what hung"),
+        (Exit::Removed, "removed", "the node was removed from its cluster; it stopped"),
         (Exit::Diverged, "diverged", "the node's state differs from its peers'; it stopped"),
         (Exit::NewerVersion, "newer-version", "the node's data needs a newer version; it stopped"),
     ];
@@ -118,7 +120,7 @@ mod tests {
     #[test]
     fn codes_rise_and_keep_their_numbers() {
         let codes = Exit::ALL.map(|(exit, ..)| exit.code());
-        assert_eq!(codes, [0, 1, 2, 3, 4, 5, 6, 7, 9, 10]);
+        assert_eq!(codes, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
         assert!(Exit::ALL.iter().all(|(_, name, meaning)| !name.is_empty() && !meaning.is_empty()));
     }
 

@@ -5,13 +5,19 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use super::args::{FormatArgs, TargetArgs};
 use super::error::CliError;
+use super::members::{self, HostPort, MemberList};
 use super::options::FormatOptions;
-use crate::base::Incarnation;
+use super::output::Output;
+use super::targets::connect;
 use crate::base::memory::BUFFER_BYTES_MAX;
+use crate::base::{ClusterId, Founding, Incarnation, NodeId};
 use crate::log::{DataDir, FormatRequest, Member};
 use crate::uring::host::require_real_disk;
 use crate::uring::{DirectStorage, lock_data_dir, random_u128};
+use crate::wire::NodeStatus;
+use loggos_client::{ClientOptions, ReadLevel};
 
 /// Makes the folder and those above it that are missing, durably.
 ///
@@ -48,8 +54,62 @@ fn exists(folder: &Path) -> bool {
     folder.as_os_str().is_empty() || folder.exists()
 }
 
+/// Makes a founder's directory, or that of a node which is to join.
+pub(super) fn run(args: FormatArgs) -> Result<(), CliError> {
+    let Some(address) = &args.address else { return make(&args.options()?, None) };
+    let (options, founding) = ask_cluster(&args, address)?;
+    make(&options, Some(founding))?;
+    let mut output = Output::stdout();
+    output.set_effect(format!("node {} is formatted", options.node));
+    output.line(&format!("{}={address}", options.node))?;
+    output.flush()
+}
+
+/// What a new node must have in common with the members of a running cluster.
+fn ask_cluster(
+    args: &FormatArgs,
+    address: &HostPort,
+) -> Result<(FormatOptions, Founding), CliError> {
+    let timeout = ClientOptions::default().operation_timeout;
+    let client = connect(&TargetArgs { target: args.join.clone(), timeout })?;
+    // After a linearizable read the node knows the newest members.
+    client.tail(ReadLevel::ReadIndex).map_err(CliError::failed)?;
+    let status = client.status().map_err(CliError::failed)?;
+    let unused = status.next_node.ok_or_else(|| CliError::failed("every id was used"))?;
+    let node = args.node.unwrap_or(unused);
+    if status.founders.contains_key(&node) || status.members.iter().any(|member| member.id == node)
+    {
+        return Err(CliError::usage(format!("the id {node} was used before: {unused} is free")));
+    }
+    let MemberList(mut members) = format!("{node}={address}").parse().map_err(CliError::usage)?;
+    for member in &status.members {
+        let address = member.address.parse().map_err(CliError::failed)?;
+        members.push(members::Member { node: NodeId(member.id), address });
+    }
+    let options = FormatOptions {
+        data: args.data.clone(),
+        cluster: status.cluster.clone(),
+        node: NodeId(node),
+        members: MemberList(members),
+        groups: client.group_count().map_err(CliError::failed)?,
+        segment_bytes: status.segment_bytes,
+        preallocate_bytes: args.preallocate_bytes,
+    };
+    let founding = founding_of(&status)
+        .ok_or_else(|| CliError::failed("the cluster does not tell how it was founded"))?;
+    Ok((options.validate().map_err(CliError::failed)?, founding))
+}
+
+fn founding_of(status: &NodeStatus) -> Option<Founding> {
+    let number = |text: &str| u128::from_str_radix(text, 16).ok();
+    let founders = status.founders.iter();
+    let members = founders.map(|(node, at)| Some((NodeId(*node), Incarnation(number(at)?))));
+    let cluster = ClusterId(number(status.cluster_id.as_ref()?)?);
+    Founding::decode(&Founding { cluster, members: members.collect::<Option<_>>()? }.encode())
+}
+
 /// Makes the directory if it is not there, and the member in it.
-pub(super) fn run(options: &FormatOptions) -> Result<(), CliError> {
+fn make(options: &FormatOptions, founding: Option<Founding>) -> Result<(), CliError> {
     let data = options.data.display();
     let cannot = |error: &dyn std::fmt::Display| CliError::usage(format!("{data}: {error}"));
     make_folder(&options.data).map_err(|error| cannot(&error))?;
@@ -72,6 +132,6 @@ pub(super) fn run(options: &FormatOptions) -> Result<(), CliError> {
         entry_bytes_max: BUFFER_BYTES_MAX,
         preallocate_bytes: options.preallocate_bytes,
     };
-    DataDir::format(&mut storage, &request).map_err(|error| cannot(&error))?;
+    DataDir::format_for(&mut storage, &request, founding).map_err(|error| cannot(&error))?;
     Ok(())
 }

@@ -49,11 +49,7 @@ impl ListenAddress {
             let addresses = told.resolve_all().map_err(CliError::usage)?;
             return Ok(ListenAddress::Fixed(told.clone(), addresses));
         }
-        let own = identity.members.iter().find(|member| member.node == identity.node);
-        let own = own.ok_or_else(|| {
-            CliError::usage("the identity lists no address for this node: is the directory whole?")
-        })?;
-        let address: HostPort = own.address.parse().map_err(CliError::usage)?;
+        let address: HostPort = identity.address().parse().map_err(CliError::usage)?;
         Ok(match address.literal() {
             Some(literal) => ListenAddress::Fixed(address, vec![literal]),
             None => ListenAddress::Named(address),

@@ -21,10 +21,12 @@ mod inspect;
 mod listen;
 mod logs;
 pub(crate) mod members;
+mod membership;
 pub(crate) mod options;
 mod output;
 mod printed;
 mod read;
+mod recover;
 mod serve;
 mod sim;
 mod status;
@@ -116,7 +118,10 @@ fn init_logging(default: &str) -> Result<(), CliError> {
 fn run(command: Command) -> Result<(), CliError> {
     match command {
         Command::Bench(args) => bench::run(&args),
-        Command::Format(args) => format::run(&args.options()?),
+        Command::Format(args) => format::run(args),
+        Command::Member(args) => membership::run(&args.command),
+        Command::Cluster(args) => membership::run_cluster(&args.command),
+        Command::Recover(args) => recover::run(&args),
         Command::Init(args) => init::run(&args),
         Command::Serve(args) => run_serve(args),
         Command::Gateway(args) => {

@@ -15,6 +15,7 @@ use crate::base::limits::{BLOCK_SIZE, GROUPS_MAX, MIB};
 use crate::base::memory::BUFFER_BYTES_MAX;
 use crate::io::LogSync;
 use crate::log::{PREALLOCATE_BYTES_DEFAULT, segment_bytes_min};
+use crate::wire::status::MemberRole;
 
 impl ValueEnum for LogSync {
     fn value_variants<'a>() -> &'a [LogSync] {
@@ -58,6 +59,8 @@ pub(crate) struct ServeOptions {
     pub listen: Option<HostPort>,
     /// Where to serve HTTP; none: not at all.
     pub http: Option<HostPort>,
+    /// How the node asks to be added to its cluster; none: it does not.
+    pub join: Option<JoinOptions>,
     /// The backend for disk and network; none: io_uring where it works.
     pub io: Option<IoFlag>,
     /// How a batch becomes durable.
@@ -88,6 +91,14 @@ pub(crate) struct ServeOptions {
     /// The bug that is planted in every group's thread.
     #[cfg(feature = "mutants")]
     pub mutant: Option<crate::base::mutants::Mutant>,
+}
+
+/// What a node asks to become.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct JoinOptions {
+    pub role: MemberRole,
+    /// The member whose place it takes.
+    pub replaces: Option<NodeId>,
 }
 
 /// Options of `loggos format`.
@@ -234,6 +245,7 @@ mod tests {
             data: "/data".into(),
             listen: None,
             http: None,
+            join: None,
             io: None,
             log_sync: LogSync::Dsync,
             election_timeout: Duration::from_millis(election_ms),

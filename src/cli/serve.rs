@@ -18,11 +18,11 @@ use tracing::{error, info, warn};
 use super::backend::{self, Backend, BackendOptions};
 use super::error::{CliError, Exit};
 use super::options::{ServeOptions, preallocate_bytes_default};
-use super::{gateway, listen};
+use super::{gateway, listen, membership};
 use crate::base::limits::MIB;
-use crate::base::{BlockPool, ClusterDigest, ClusterId, Founding, GroupId};
+use crate::base::{BlockPool, ClusterId, Founding, GroupId};
 use crate::log::{DataDir, Identity as DiskIdentity, IdentityError, LogError, SCRUB_BYTES_PER_S};
-use crate::node::{Node, NodeFailure, NodeIdentity, NodeOptions};
+use crate::node::{Node, NodeFailure, NodeOptions};
 use crate::posix::Posix;
 use crate::server::{CONNECTIONS_MAX, ConnectionLimits, Server, run as run_server};
 use crate::uring::host::require_real_disk;
@@ -81,6 +81,9 @@ pub(super) fn run(options: &ServeOptions) -> Result<(), CliError> {
     let start_beside =
         |listener| gateway::start_beside_node(listener, &listen, &identity, http_connections_max);
     let gateway = http.map(start_beside).transpose()?;
+    if let Some(join) = options.join {
+        membership::join_in_background(&identity, join)?;
+    }
     let shared = Arc::new(Shared {
         options,
         preallocate_bytes,
@@ -451,29 +454,16 @@ fn node_options(
     disk: &DiskIdentity,
     pool: BlockPool,
 ) -> NodeOptions {
-    let members = disk.members.iter().map(|member| (member.node, member.address.clone()));
-    let identity = NodeIdentity {
-        cluster: ClusterDigest::of_name(&disk.cluster),
-        cluster_name: disk.cluster.clone(),
-        incarnation: disk.incarnation,
-        founding: disk.founding.clone(),
-        pending: None,
-        is_used: false,
-        node: disk.node,
-        members: members.collect(),
-        group_count: disk.group_count,
-    };
-    let own_priority = priority(&identity, group);
     let seed = seed() ^ u64::from(group.0).rotate_left(56);
-    let mut node = NodeOptions::new(identity, pool, seed).for_group(group);
+    let mut node = NodeOptions::of_disk(disk, group, pool, seed);
     // What is kept for speed alone is shared out.
     node.cache_bytes_max =
         (node.cache_bytes_max / usize::from(disk.group_count)).max(CACHE_BYTES_MIN);
     node.paxos.election_timeout = options.election_timeout;
     node.paxos.heartbeat_interval = options.heartbeat_interval;
     node.paxos.clock_drift_ppm_max = options.clock_drift_ppm;
-    node.paxos.priority = options.priority.unwrap_or(own_priority);
-    node.log.segment_bytes = disk.segment_bytes;
+    node.paxos.priority = options.priority.unwrap_or(0);
+    node.spreads_leaders = options.priority.is_none() && disk.group_count > 1;
     node.log.verify_at_start = options.verify_at_start;
     node.log.scrub_interval = options.scrub_interval;
     node.log.held_bytes_max = options.held_bytes / u64::from(disk.group_count);
@@ -481,14 +471,6 @@ fn node_options(
     node.log.scrub_bytes_per_s = SCRUB_BYTES_PER_S / u64::from(disk.group_count);
     node.log.log_sync = options.log_sync;
     node
-}
-
-/// How much this node is wanted as the leader of `group` when nobody says so: of several groups
-/// each has one member that is preferred, the next group the next one. So the leaders spread over
-/// the nodes, and do so again after a node was away.
-fn priority(identity: &NodeIdentity, group: GroupId) -> u8 {
-    let preferred = identity.preferred_leader(group);
-    u8::from(identity.group_count > 1 && preferred == Some(identity.node))
 }
 
 /// Election jitter only needs to differ between nodes and runs.
@@ -506,10 +488,11 @@ fn pin(cores: &[usize], group: GroupId) {
     }
 }
 
-fn describe(failure: &NodeFailure) -> CliError {
+pub(super) fn describe(failure: &NodeFailure) -> CliError {
     let exit = match failure {
         NodeFailure::Founding(IdentityError::FoundingDamaged(_)) => Exit::Corrupt,
-        NodeFailure::Founding(_) => Exit::Disk,
+        NodeFailure::Founding(_) | NodeFailure::Members(_) => Exit::Disk,
+        NodeFailure::Removed { .. } => Exit::Removed,
         NodeFailure::NewerVersion { .. } => Exit::NewerVersion,
         NodeFailure::Open(error) => open_exit(error),
         NodeFailure::Diverged { .. } => Exit::Diverged,
@@ -520,7 +503,7 @@ fn describe(failure: &NodeFailure) -> CliError {
 }
 
 /// The exit code of a data directory whose identity cannot be used.
-fn identity_exit(error: &IdentityError) -> Exit {
+pub(super) fn identity_exit(error: &IdentityError) -> Exit {
     match error {
         IdentityError::Damaged(_) | IdentityError::FoundingDamaged(_) => Exit::Corrupt,
         IdentityError::Io { source, .. } => io_exit(source),

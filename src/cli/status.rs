@@ -9,7 +9,9 @@ use super::backend::POSIX_COST;
 use super::error::CliError;
 use super::output::Output;
 use super::targets::connect_to_blank;
-use crate::wire::status::{DamageStatus, IoBackend, RoleStatus, SnapshotStatus, SpaceHeldStatus};
+use crate::wire::status::{
+    DamageStatus, IoBackend, MemberRole, RoleStatus, SnapshotStatus, SpaceHeldStatus,
+};
 use loggos_client::{
     ClusterStatus, GroupStatus, MemberReport, NodeStatus, QuorumState, QuorumStatus,
 };
@@ -291,7 +293,7 @@ fn stages(status: &GroupStatus) -> String {
     text
 }
 
-fn write_rows<const N: usize>(rows: &[[String; N]], text: &mut String) {
+pub(super) fn write_rows<const N: usize>(rows: &[[String; N]], text: &mut String) {
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
     let widths: Vec<_> = (0..N).map(|column| width(column).unwrap_or(0)).collect();
     for row in rows {
@@ -344,6 +346,9 @@ fn contact(node: u16, cluster: &GroupStatus) -> Option<String> {
 /// What the node is, and whether it has no vote.
 fn role_of(status: &NodeStatus) -> String {
     let role = format!("{:?}", status.role).to_lowercase();
+    let own = status.members.iter().find(|member| member.id == status.node).map(|own| own.role);
+    let role =
+        own.filter(|own| *own != MemberRole::Voter).map_or(role, |own| own.name().to_owned());
     if status.vote_lost { format!("{role}, no vote") } else { role }
 }
 

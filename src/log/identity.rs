@@ -18,7 +18,7 @@ use tracing::warn;
 
 use crate::base::limits::{BLOCK_SIZE, GROUPS_MAX, MEMBERS_MAX};
 use crate::base::memory::BUFFER_BYTES_MAX;
-use crate::base::{BlockPool, ClusterId, Founding, GroupId, Incarnation, NodeId};
+use crate::base::{Abandonment, BlockPool, ClusterId, Founding, GroupId, Incarnation, NodeId};
 use crate::io::{Storage, is_full, is_out_of_files};
 
 use super::create::create_log;
@@ -52,6 +52,15 @@ pub(crate) struct Member {
     pub address: String,
 }
 
+/// What a start must know of the present members before it has read the log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reachability {
+    /// Where the others reach this node, `host:port`.
+    pub address: String,
+    /// Whether there are other members, which can repair damage.
+    pub has_peers: bool,
+}
+
 /// The owner of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
@@ -61,14 +70,27 @@ pub(crate) struct Identity {
     pub incarnation: Incarnation,
     /// The id of the node that owns the directory.
     pub node: NodeId,
-    /// All members, sorted by id.
+    /// The members that it was formatted with, sorted by id. The log has the later ones.
     pub members: Vec<Member>,
+    /// None while it follows from `members`.
+    pub reachability: Option<Reachability>,
     /// How many groups the node serves; each has its folder.
     pub group_count: u16,
     /// The size of a segment file in bytes.
     pub segment_bytes: u64,
     /// The founding of the cluster; none while the directory is blank.
     pub founding: Option<Founding>,
+    /// What `loggos recover` has decided last.
+    pub abandonment: Abandonment,
+}
+
+impl Identity {
+    /// Where the others reach this node.
+    pub(crate) fn address(&self) -> &str {
+        let own = self.members.iter().find(|member| member.node == self.node);
+        let formatted = &own.expect("an identity lists its node").address;
+        self.reachability.as_ref().map_or(formatted, |reachability| &reachability.address)
+    }
 }
 
 /// The parameters of `format`.
@@ -168,12 +190,17 @@ struct Document {
     group_count: u16,
     segment_bytes: u64,
     members: Vec<DocumentMember>,
+    reachability: Option<Reachability>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 struct FoundingDocument {
     format: u32,
     cluster_id: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    abandoned: Vec<u16>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    survivors: Vec<u16>,
     members: Vec<FoundingMember>,
 }
 
@@ -209,7 +236,19 @@ impl DataDir {
         storage: &mut S,
         request: &FormatRequest,
     ) -> Result<Identity, IdentityError> {
-        let identity = check_request(request)?;
+        DataDir::format_for(storage, request, None)
+    }
+
+    /// As [`DataDir::format`]. With a `founding`, the node is to join that cluster.
+    ///
+    /// # Errors
+    /// As there.
+    pub(crate) fn format_for<S: Storage>(
+        storage: &mut S,
+        request: &FormatRequest,
+        founding: Option<Founding>,
+    ) -> Result<Identity, IdentityError> {
+        let identity = Identity { founding, ..check_request(request)? };
         let names = storage.list("").map_err(io_error("listing the directory"))?;
         if let Some(name) =
             names.into_iter().find(|name| name != FILE_LOCK && name != LOST_AND_FOUND)
@@ -230,8 +269,24 @@ impl DataDir {
         }
         // The folders' names must be durable before the identity is.
         storage.sync_folder("").map_err(io_error("syncing the directory"))?;
+        if let Some(founding) = &identity.founding {
+            DataDir::adopt(storage, founding)?;
+        }
         write_identity(storage, &identity)?;
         Ok(identity)
+    }
+
+    /// Writes down what has changed since `format` that a start needs before it has read the log.
+    /// Blocks.
+    ///
+    /// # Errors
+    /// The next start may find the old reachability or the new one.
+    pub(crate) fn set_reachability<S: Storage>(
+        storage: &mut S,
+        reachability: Reachability,
+    ) -> Result<(), IdentityError> {
+        let identity = Identity { reachability: Some(reachability), ..DataDir::load(storage)? };
+        write_identity(storage, &identity)
     }
 
     /// The identity of a formatted directory. Changes nothing.
@@ -272,12 +327,14 @@ impl DataDir {
         let (mut identity, bad_copy) = found.ok_or(IdentityError::Unformatted)?;
         let mut bad_copies = Vec::from_iter(bad_copy);
         let founding_of = |text: &str| {
-            let founding = parse_founding(text).map_err(IdentityError::FoundingDamaged)?;
-            if founding.incarnation_of(identity.node) != Some(identity.incarnation) {
+            let (founding, abandonment) =
+                parse_founding(text).map_err(IdentityError::FoundingDamaged)?;
+            // A node that has joined later is not listed.
+            if founding.incarnation_of(identity.node).is_some_and(|at| at != identity.incarnation) {
                 let why = "it belongs to another directory: it does not contain this incarnation";
                 return Err(IdentityError::FoundingDamaged(why.to_owned()));
             }
-            Ok(founding)
+            Ok((founding, abandonment))
         };
         let has_file = names.iter().any(|name| name == FOUNDING);
         let found = match FOUNDING_TEXT.read(storage, &names, founding_of) {
@@ -286,8 +343,8 @@ impl DataDir {
             Err(IdentityError::FoundingDamaged(_)) if !has_file => None,
             found => found?,
         };
-        if let Some((founding, bad_copy)) = found {
-            identity.founding = Some(founding);
+        if let Some(((founding, abandonment), bad_copy)) = found {
+            (identity.founding, identity.abandonment) = (Some(founding), abandonment);
             bad_copies.extend(bad_copy);
         }
         Ok((identity, bad_copies))
@@ -304,9 +361,24 @@ impl DataDir {
         storage: &mut S,
         founding: &Founding,
     ) -> Result<(), IdentityError> {
+        DataDir::write_founding(storage, founding, &Abandonment::default())
+    }
+
+    /// As [`DataDir::adopt`], also for a cluster that goes on under a new id without some members.
+    ///
+    /// # Errors
+    /// As there.
+    pub(crate) fn write_founding<S: Storage>(
+        storage: &mut S,
+        founding: &Founding,
+        decision: &Abandonment,
+    ) -> Result<(), IdentityError> {
+        let numbers = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
         let document = FoundingDocument {
             format: FORMAT_VERSION,
             cluster_id: founding.cluster.to_string(),
+            abandoned: numbers(&decision.abandoned),
+            survivors: numbers(&decision.survivors),
             members: founding
                 .members
                 .iter()
@@ -357,6 +429,8 @@ fn check_request(request: &FormatRequest) -> Result<Identity, IdentityError> {
             group_count: request.group_count,
             segment_bytes: request.segment_bytes,
             founding: None,
+            reachability: None,
+            abandonment: Abandonment::default(),
         });
     };
     Err(IdentityError::Request(problem.to_owned()))
@@ -370,6 +444,7 @@ fn write_identity<S: Storage>(storage: &mut S, identity: &Identity) -> Result<()
         node: identity.node.0,
         group_count: identity.group_count,
         segment_bytes: identity.segment_bytes,
+        reachability: identity.reachability.clone(),
         members: identity
             .members
             .iter()
@@ -379,7 +454,7 @@ fn write_identity<S: Storage>(storage: &mut S, identity: &Identity) -> Result<()
     IDENTITY_TEXT.write(storage, &document)
 }
 
-fn parse_founding(text: &str) -> Result<Founding, String> {
+fn parse_founding(text: &str) -> Result<(Founding, Abandonment), String> {
     let document: FoundingDocument =
         toml::from_str(&verified(text)?).map_err(|error| error.message().to_owned())?;
     if document.format != FORMAT_VERSION {
@@ -392,7 +467,15 @@ fn parse_founding(text: &str) -> Result<Founding, String> {
     let members = document.members.iter().map(member).collect::<Result<_, String>>()?;
     let founding = Founding { cluster: ClusterId(number(&document.cluster_id)?), members };
     // The same checks as for a founding from the log.
-    Founding::decode(&founding.encode()).ok_or_else(|| "its members are invalid".to_owned())
+    let founding = Founding::decode(&founding.encode()).ok_or("its members are invalid")?;
+    if document.survivors.is_empty() != document.abandoned.is_empty() {
+        return Err("its survivors are invalid".to_owned());
+    }
+    let ids = |numbers: Vec<u16>| numbers.into_iter().map(NodeId).collect();
+    Ok((
+        founding,
+        Abandonment { abandoned: ids(document.abandoned), survivors: ids(document.survivors) },
+    ))
 }
 
 fn parse(text: &str) -> Result<Identity, IdentityError> {
@@ -423,7 +506,7 @@ fn parse(text: &str) -> Result<Identity, IdentityError> {
         entry_bytes_max: BUFFER_BYTES_MAX,
         preallocate_bytes: 0,
     };
-    let identity = check_request(&request)?;
+    let identity = Identity { reachability: document.reachability, ..check_request(&request)? };
     if !identity.segment_bytes.is_multiple_of(BLOCK_SIZE as u64) {
         return Err(damaged("segment_bytes is not a whole number of blocks".to_owned()));
     }
@@ -437,6 +520,7 @@ mod tests {
 
     fn text() -> String {
         let body = toml::to_string(&Document {
+            reachability: None,
             format: FORMAT_VERSION,
             cluster: "demo".to_owned(),
             incarnation: Incarnation(0x1234).to_string(),
@@ -500,6 +584,8 @@ mod tests {
     #[test]
     fn founding_round_trip() {
         let document = FoundingDocument {
+            abandoned: Vec::new(),
+            survivors: Vec::new(),
             format: FORMAT_VERSION,
             cluster_id: ClusterId(9).to_string(),
             members: (1..=3)
@@ -508,7 +594,7 @@ mod tests {
         };
         let body = toml::to_string(&document).unwrap();
         let text = with_checksum(&body);
-        let founding = parse_founding(&text).unwrap();
+        let (founding, _) = parse_founding(&text).unwrap();
         assert_eq!(founding.cluster, ClusterId(9));
         assert_eq!(founding.incarnation_of(NodeId(3)), Some(Incarnation(3)));
         for index in text.find('\n').unwrap()..text.len() {

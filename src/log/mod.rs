@@ -68,7 +68,7 @@ use tracing::{error, info, warn};
 pub(crate) use crate::io::LogSync;
 pub(crate) use checkpoint::CHECKPOINT_STATE_BYTES_MAX;
 pub(crate) use error::{Damage, LogError, LogFailure, ReadError, RestoreError};
-pub(crate) use identity::{DataDir, FormatRequest, Identity, IdentityError, Member};
+pub(crate) use identity::{DataDir, FormatRequest, Identity, IdentityError, Member, Reachability};
 pub use options::LogOptions;
 pub(crate) use options::{
     FILL_WRITE_BYTES_MAX, PREALLOCATE_BYTES_DEFAULT, ReadLimits, SCRUB_BYTES_PER_S,

@@ -148,4 +148,9 @@ impl Log {
         self.repairs.forget_before(keep_from.min(self.covered().next()));
         self.reclaimer.set_needs(keep_from, covered_by_all);
     }
+
+    /// The members have changed: whether another replica can repair this log from now on.
+    pub(crate) fn set_has_peers(&mut self, has_peers: bool) {
+        self.shared.options.has_peers = has_peers;
+    }
 }

@@ -30,6 +30,8 @@ enum Halt {
     NewerVersion(Slot, BatchError),
     /// After the slot, the state differs from that of these members, a majority.
     Diverged(Slot, Vec<NodeId>),
+    /// The node is no member any more.
+    Removed,
 }
 
 /// The state machine and what depends on the applied slots.
@@ -216,6 +218,17 @@ impl Applier {
         }
     }
 
+    /// The states are compared among these members from now on.
+    pub(super) fn set_members(&mut self, members: &[NodeId]) {
+        let peers = members.iter().copied().filter(|id| *id != self.node);
+        self.divergence = DivergenceDetector::new(peers);
+    }
+
+    /// The node was removed from the cluster, and must stop.
+    pub(super) fn halt_removed(&mut self) {
+        self.halt = Some(Halt::Removed);
+    }
+
     /// Whether the node must stop: see [`Applier::check`].
     pub(super) fn is_halted(&self) -> bool {
         self.halt.is_some()
@@ -227,6 +240,7 @@ impl Applier {
         let group = self.group;
         match &self.halt {
             None => Ok(()),
+            Some(Halt::Removed) => Err(NodeFailure::Removed { group }),
             Some(Halt::NewerVersion(slot, error)) => {
                 Err(NodeFailure::NewerVersion { group, slot: *slot, error: *error })
             }

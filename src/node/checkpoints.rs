@@ -12,7 +12,7 @@
 
 use super::applier::Applier;
 use super::options::NodeOptions;
-use crate::base::Slot;
+use crate::base::{NodeId, Slot};
 use crate::log::Log;
 
 /// The length of a window in log time. A checkpoint is begun in the first half of a window, so that
@@ -43,6 +43,11 @@ impl CheckpointSchedule {
                 && options.log.checkpoint_bytes_min.is_some(),
             last: restored,
         }
+    }
+
+    /// The windows are shared among these members from now on.
+    pub(super) fn set_members(&mut self, own: NodeId, members: &[NodeId]) {
+        (self.member, self.members) = (members.partition_point(|id| *id < own), members.len());
     }
 
     /// Both checkpoints hold the snapshot of this slot.

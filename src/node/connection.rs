@@ -9,9 +9,10 @@
 
 use std::time::Duration;
 
+use super::member_coverage::Holdings;
 use super::peer_durability::PeerDurability;
 use super::send_queue::SendQueue;
-use crate::base::{Batch, BlockPool, GroupId, Instant, Slot};
+use crate::base::{Batch, BlockPool, GroupId, Instant};
 use crate::io::{ConnId, Net, SendPart};
 use crate::paxos::Message;
 use crate::wire::hello::{decode_hello_reply, encode_hello};
@@ -191,7 +192,7 @@ impl PeerConnection {
         now: Instant,
         timing: Timing,
         received: Received,
-        (group, durability, covered): (GroupId, &PeerDurability, Slot),
+        (group, durability, Holdings { covered, held }): (GroupId, &PeerDurability, Holdings),
         time_of_day_ms: u64,
     ) {
         if now < self.keepalive_at {
@@ -205,7 +206,7 @@ impl PeerConnection {
         let Received { conn: heard_line, bytes: heard_bytes } = received;
         let extents = durability.report();
         let line = self.id.0;
-        let alive = Alive { line, heard_line, heard_bytes, extents, covered, time_of_day_ms };
+        let alive = Alive { line, heard_line, heard_bytes, extents, covered, held, time_of_day_ms };
         let PeerConnection { encoder, queue, .. } = self;
         queue.encode(|out| encode_alive(&alive, group, encoder, out));
         self.keepalive_end = self.queue.sent_bytes() + self.queue.queued_bytes() as u64;

@@ -23,11 +23,12 @@ use tracing::{debug, info, warn};
 
 use super::connection::{PeerConnection, Received, Timing};
 use super::identity::NodeIdentity;
+use super::member_coverage::Holdings;
 use super::peer_durability::PeerDurability;
 use super::peer_events::{PeerEvent, PeerState};
 use super::send_queue::SendQueue;
 use crate::base::rng::Rng;
-use crate::base::{Batch, BlockPool, Founding, GroupId, Instant, NodeId, Slot};
+use crate::base::{Batch, BlockPool, Founding, GroupId, Instant, NodeId};
 use crate::io::{CloseReason, ConnId, Io, LookupId, Net, SendPart};
 use crate::paxos::Message;
 use crate::wire::{Alive, Hello, HelloReply, RefuseReason, Standing, Welcome};
@@ -116,6 +117,21 @@ impl Outbound {
 
     pub(super) fn id(&self) -> NodeId {
         self.id
+    }
+
+    /// Whether the member is still among these, at the same address.
+    pub(super) fn is_among(&self, members: &[(NodeId, String)]) -> bool {
+        members.iter().any(|(id, address)| (*id, address) == (self.id, &self.address))
+    }
+
+    /// The connection in use, and the one that is being made.
+    pub(super) fn conns(&self) -> impl Iterator<Item = ConnId> {
+        self.current.iter().map(|current| current.id()).chain(self.dial.conn())
+    }
+
+    /// When anything has arrived from the member last.
+    pub(super) fn heard_at(&self) -> Instant {
+        self.heard_at
     }
 
     /// Whether this is the connection in use, or the one that is being made.
@@ -237,7 +253,7 @@ impl Outbound {
         io: &mut I,
         timing: Timing,
         received: Received,
-        report: (GroupId, &PeerDurability, Slot),
+        report: (GroupId, &PeerDurability, Holdings),
         rng: &mut Rng,
     ) {
         let now = io.now();
@@ -387,6 +403,9 @@ impl Outbound {
                     }
                     Err((_, why)) => (why, true),
                 }
+            }
+            Ok(HelloReply::Refused { reason: RefuseReason::Removed, .. }) => {
+                return Some(PeerEvent::Removed);
             }
             Ok(HelloReply::Refused { reason, text, .. }) => {
                 if reason == RefuseReason::OlderCopy {

@@ -47,6 +47,18 @@ pub enum NodeFailure {
         /// The members that agree with each other.
         peers: Vec<u16>,
     },
+    /// The node is no member any more.
+    #[error(
+        "this node was removed from the cluster, and its data directory may be deleted: to use \
+         the host again, make a new node with `loggos format --join`"
+    )]
+    Removed {
+        /// The group that has learnt it first.
+        group: GroupId,
+    },
+    /// New members cannot be written to the data directory.
+    #[error("the cluster's members: {0}")]
+    Members(#[source] IdentityError),
     /// The parameters do not fit together.
     #[error("the configuration cannot work: {0}")]
     Config(#[from] ConfigError),

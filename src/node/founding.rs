@@ -309,12 +309,10 @@ pub(super) fn founding_of(value: &[u8]) -> Option<Founding> {
     Founding::decode(found.block)
 }
 
-/// The value that founds the cluster once it is chosen.
-pub(super) fn founding_value(founding: &Founding, pool: &BlockPool) -> Batch {
+/// A value with a founding or a configuration, encoded, as its only command.
+pub(super) fn value_of(kind: CommandKind, block: &[u8], pool: &BlockPool) -> Batch {
     let mut builder = BatchBuilder::new(pool.clone());
-    let block = founding.encode();
-    let command = Command::append(LogId(0), 0, &block);
-    builder.push(&Command { kind: CommandKind::Found, ..command });
+    builder.push(&Command { kind, ..Command::append(LogId(0), 0, block) });
     builder.seal(0)
 }
 
@@ -329,7 +327,10 @@ pub(super) fn check_founding(
     replayed: Option<&Founding>,
 ) -> Result<(), IdentityError> {
     let why = match (&identity.founding, replayed) {
-        (Some(known), Some(replayed)) if known != replayed => "it is not the one in the log",
+        // `loggos recover` changes the id. The incarnations tell clusters apart as well.
+        (Some(known), Some(replayed)) if known.members != replayed.members => {
+            "it is not the one in the log"
+        }
         (None, None) if chosen >= FOUNDING_SLOT => "it is missing, and the log is not blank",
         _ => return Ok(()),
     };
@@ -337,7 +338,7 @@ pub(super) fn check_founding(
 }
 
 /// Whether a message of a peer may reach the core. This decides whose promises and acceptances
-/// count: those of the directories that the founding lists, and no others.
+/// count: those of the directories that the founding or a configuration lists, and no others.
 ///
 /// # Panics
 /// When the cluster is founded and a connection from another directory is open: the handshake, or
@@ -348,9 +349,13 @@ pub(super) fn may_accept(
     origin: &PeerOrigin,
     message: &Message<Batch>,
 ) -> bool {
-    if let Some(founding) = &identity.founding {
-        let listed = identity.is_listed(founding, from, origin.incarnation);
-        assert!(listed, "node {from} runs on {}, which the founding lacks", origin.incarnation);
+    if !identity.is_member(from) {
+        // It was removed by a message that came with this one.
+        return false;
+    }
+    if identity.founding.is_some() {
+        let listed = identity.incarnation_of(from) == Some(origin.incarnation);
+        assert!(listed, "node {from} runs on {}, which is not its own", origin.incarnation);
         return true;
     }
     if let Some(pending) = &identity.pending

@@ -3,7 +3,10 @@
 //! Used by the node when it dials, and by the server when it is dialled. Whoever does not belong to
 //! the cluster is refused with a reason that says what does not match.
 
-use crate::base::{ClusterDigest, ClusterId, Founding, GroupId, Incarnation, NodeId};
+use crate::base::{
+    ClusterDigest, ClusterId, Configuration, Epoch, Founding, GroupId, Incarnation, Member, NodeId,
+};
+use crate::log::Identity;
 use crate::wire::hello::members_digest;
 use crate::wire::{
     Hello, HelloReply, HelloRole, Limits, PROTOCOL_VERSION, RefuseReason, Standing, Welcome,
@@ -11,8 +14,8 @@ use crate::wire::{
 
 /// The remedy for a member that runs from another directory than the one it was founded with.
 const REMEDY: &str = "it was formatted again, or another disk is in its place: put back the disk \
-                      that it was founded with (giving a member a new disk, `loggos member \
-                      replace`, comes with a later version)";
+                      that it was founded with, or give its place to a new node with `loggos \
+                      member replace`";
 
 /// What `format` has written to the data directory, and the founding of the cluster since.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +28,7 @@ pub struct NodeIdentity {
     pub incarnation: Incarnation,
     /// The id of this node.
     pub node: NodeId,
-    /// All members with their addresses, sorted by id.
+    /// The newest known members with their addresses, sorted by id; this node is among them.
     pub members: Vec<(NodeId, String)>,
     /// The number of groups of the cluster.
     pub group_count: u16,
@@ -36,9 +39,28 @@ pub struct NodeIdentity {
     /// The node is blank and holds entries after slot 1: members of a founded cluster have let it
     /// in.
     pub is_used: bool,
+    /// The newest configuration that is known as chosen and has this node, from the own log or from
+    /// a peer. None in epoch 0, and before the node has joined.
+    pub configuration: Option<Configuration>,
 }
 
 impl NodeIdentity {
+    /// The identity with which a start begins.
+    pub(crate) fn of_disk(disk: &Identity) -> NodeIdentity {
+        NodeIdentity {
+            cluster: ClusterDigest::of_name(&disk.cluster),
+            cluster_name: disk.cluster.clone(),
+            incarnation: disk.incarnation,
+            founding: disk.founding.clone(),
+            pending: None,
+            is_used: false,
+            configuration: None,
+            node: disk.node,
+            members: disk.members.iter().map(|of| (of.node, of.address.clone())).collect(),
+            group_count: disk.group_count,
+        }
+    }
+
     /// The ids of all members, this node included.
     pub fn member_ids(&self) -> Vec<NodeId> {
         self.members.iter().map(|(id, _)| *id).collect()
@@ -49,6 +71,57 @@ impl NodeIdentity {
         self.founding.as_ref().map(|founding| founding.cluster)
     }
 
+    pub(super) fn is_member(&self, node: NodeId) -> bool {
+        self.members.iter().any(|(id, _)| *id == node)
+    }
+
+    /// The epoch of the newest known members.
+    pub(super) fn epoch(&self) -> Epoch {
+        self.configuration.as_ref().map_or(Epoch(0), |configuration| configuration.epoch)
+    }
+
+    /// The newest known configuration, be it that of the founders.
+    pub(super) fn newest_configuration(&self) -> Configuration {
+        let founder = |(node, address): &(NodeId, String)| Member {
+            node: *node,
+            incarnation: self.incarnation_of(*node).unwrap_or_default(),
+            votes: self.founding.is_none() || self.incarnation_of(*node).is_some(),
+            is_witness: false,
+            address: address.clone(),
+        };
+        self.configuration.clone().unwrap_or_else(|| Configuration {
+            members: self.members.iter().map(founder).collect(),
+            ..Configuration::default()
+        })
+    }
+
+    /// Takes over a chosen configuration if it is newer and has this very directory. Returns
+    /// whether it is so.
+    pub(super) fn adopt(&mut self, chosen: &Configuration) -> bool {
+        let own = chosen.member(self.node).map(|member| member.incarnation);
+        let is_newer = chosen.epoch > self.epoch() && own == Some(self.incarnation);
+        if is_newer {
+            let members = chosen.members.iter();
+            self.members = members.map(|member| (member.node, member.address.clone())).collect();
+            self.configuration = Some(chosen.clone());
+        }
+        is_newer
+    }
+
+    /// The directory that a member must run from, as far as this node knows.
+    pub(super) fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
+        match &self.configuration {
+            Some(configuration) => configuration.member(node).map(|member| member.incarnation),
+            None => self.founding.as_ref()?.incarnation_of(node),
+        }
+    }
+
+    /// Whether this node drops the records that the voters hold.
+    pub(super) fn is_witness(&self) -> bool {
+        let own = self.configuration.as_ref().and_then(|known| known.member(self.node));
+        own.is_some_and(|member| member.is_witness)
+    }
+
     /// Whether the founding lists the directory `at` as that of the member `node`.
     pub(super) fn is_listed(&self, founding: &Founding, node: NodeId, at: Incarnation) -> bool {
         founding.incarnation_of(node) == Some(at)
@@ -56,21 +129,21 @@ impl NodeIdentity {
 
     /// What this node says of itself in a handshake with a member, or with a client (`None`).
     fn standing_to(&self, peer: Option<NodeId>) -> Standing {
-        let founding = self.founding.as_ref();
         Standing {
             cluster: self.cluster_id(),
             incarnation: self.incarnation,
-            expects: peer.and_then(|peer| founding?.incarnation_of(peer)),
+            expects: peer.and_then(|peer| self.incarnation_of(peer)),
             is_used: self.is_used,
             // `peer_durability` adds the extents of the disks.
             ..Standing::default()
         }
     }
 
-    /// The member that should lead `group` if it can: the groups are spread over the members.
+    /// The member that should lead `group` if it can: the groups are spread over the voters.
     pub fn preferred_leader(&self, group: GroupId) -> Option<NodeId> {
-        let members = self.members.len().max(1);
-        self.members.get(usize::from(group.0) % members).map(|(id, _)| *id)
+        let mut able = self.newest_configuration().members;
+        able.retain(Member::may_lead);
+        able.get(usize::from(group.0) % able.len().max(1)).map(|member| member.node)
     }
 
     /// The first frame to a peer, for its `group`.
@@ -85,6 +158,7 @@ impl NodeIdentity {
                 group_count: self.group_count,
                 standing: self.standing_to(Some(peer)),
                 pending: self.pending.clone(),
+                configuration: self.configuration.clone(),
             },
             group,
         }
@@ -137,8 +211,19 @@ impl NodeIdentity {
         }
         match &hello.role {
             HelloRole::Client => {}
-            HelloRole::Peer { node, to, members_digest, group_count, standing, .. } => {
-                self.check_peer(*node, *to, *members_digest, *group_count)?;
+            HelloRole::Peer {
+                node,
+                to,
+                members_digest,
+                group_count,
+                standing,
+                configuration,
+                ..
+            } => {
+                self.check_not_removed(*node, standing)?;
+                // Later members follow from the log, and either side may be ahead.
+                let are_founders = self.configuration.is_none() && configuration.is_none();
+                self.check_peer(*node, *to, are_founders.then_some(*members_digest), *group_count)?;
                 self.check_standing(*node, standing)?;
             }
         }
@@ -188,13 +273,9 @@ impl NodeIdentity {
         {
             return refused(self.node, listed, self.incarnation);
         }
-        let list = match (&self.founding, &self.pending) {
-            (Some(founding), _) => Some(founding),
-            // A founding under way binds the blank members. A founded member overrules it.
-            (None, Some(pending)) if cluster.is_none() => Some(pending),
-            _ => None,
-        };
-        if let Some(listed) = list.and_then(|list| list.incarnation_of(node))
+        // A founding under way binds the blank members. A founded member overrules it.
+        let list = self.pending.as_ref().filter(|_| cluster.is_none());
+        if let Some(listed) = self.incarnation_of(node).or_else(|| list?.incarnation_of(node))
             && listed != incarnation
         {
             return refused(node, listed, incarnation);
@@ -206,22 +287,49 @@ impl NodeIdentity {
         Ok(())
     }
 
+    /// Whoever gets this refusal stops for good, so it goes to no node of another cluster.
+    fn check_not_removed(
+        &self,
+        node: NodeId,
+        theirs: &Standing,
+    ) -> Result<(), (RefuseReason, String)> {
+        let is_of_cluster = match theirs.cluster {
+            None => self
+                .founding
+                .as_ref()
+                .is_some_and(|founding| self.is_listed(founding, node, theirs.incarnation)),
+            cluster => cluster == self.cluster_id(),
+        };
+        if is_of_cluster && self.configuration.as_ref().is_some_and(|known| known.has_removed(node))
+        {
+            return Err((
+                RefuseReason::Removed,
+                format!("node {node} was removed from the cluster"),
+            ));
+        }
+        Ok(())
+    }
+
     fn check_peer(
         &self,
         node: NodeId,
         to: NodeId,
-        digest: u64,
+        digest: Option<u64>,
         group_count: u16,
     ) -> Result<(), (RefuseReason, String)> {
         if to != self.node {
             let text = format!("this is node {}, not node {}", self.node, to);
             return Err((RefuseReason::WrongNode, text));
         }
-        if node == self.node || !self.members.iter().any(|(id, _)| *id == node) {
-            let text = format!("node {} is not another member of this cluster", node);
+        let is_known = self.founding.is_none() || self.incarnation_of(node).is_some();
+        if node == self.node || !self.is_member(node) || !is_known {
+            let text = format!(
+                "node {node} is not another member of this cluster: a newcomer waits for `loggos \
+                 member add`"
+            );
             return Err((RefuseReason::NotMember, text));
         }
-        if digest != members_digest(&self.members) {
+        if digest.is_some_and(|digest| digest != members_digest(&self.members)) {
             let text = "the member lists differ: format all nodes with the same --members";
             return Err((RefuseReason::MembersMismatch, text.to_owned()));
         }
@@ -249,6 +357,7 @@ mod tests {
             founding: None,
             pending: None,
             is_used: false,
+            configuration: None,
         }
     }
 

@@ -38,6 +38,11 @@ impl MemberClocks {
         self.reports.push(Report { node, time_of_day_ms, heard_at: now });
     }
 
+    /// Forgets the nodes that are no members.
+    pub(super) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
+        self.reports.retain(|report| is_member(report.node));
+    }
+
     /// The time of day by the clocks of a quorum, of which this node's shows `own_ms`. `None`: too
     /// few members have reported lately.
     pub(super) fn quorum_ms(&self, now: Instant, own_ms: u64, quorum: usize) -> Option<u64> {

@@ -9,36 +9,57 @@
 //! That is not so for another directory under the same id, which begins anew. Nor for an older copy
 //! of the member's own one: its peers refuse that (`peer_durability.rs`), as far as they can know.
 
-use crate::base::{Incarnation, NodeId, Slot};
+use crate::base::{Epoch, Incarnation, NodeId, Slot};
+
+/// What a member reports of its disk; see [`crate::wire::Alive`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Holdings {
+    pub covered: Slot,
+    pub held: Epoch,
+}
 
 /// What is known of one member.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Covered {
     node: NodeId,
     /// The directory that it runs from; `None`: it was not heard since this node started.
     incarnation: Option<Incarnation>,
     through: Slot,
+    /// What it reported last.
+    held: Epoch,
+    /// What it covered when it last lacked no record.
+    whole_through: Slot,
 }
 
 /// The slots that the members' checkpoints cover, as far as one node knows.
 #[derive(Debug)]
 pub(super) struct MemberCoverage {
-    own: Slot,
+    own: Holdings,
     others: Vec<Covered>,
 }
 
 impl MemberCoverage {
     pub(super) fn new(others: impl Iterator<Item = NodeId>) -> MemberCoverage {
-        let unknown = |node| Covered { node, incarnation: None, through: Slot::NONE };
-        MemberCoverage { own: Slot::NONE, others: others.map(unknown).collect() }
+        let mut coverage = MemberCoverage { own: Holdings::default(), others: Vec::new() };
+        coverage.set_members(others);
+        coverage
     }
 
-    /// This node's own checkpoints cover the slots up to `through`.
-    pub(super) fn set_own(&mut self, through: Slot) {
-        self.own = self.own.max(through);
+    /// The other members are these from now on.
+    pub(super) fn set_members(&mut self, others: impl Iterator<Item = NodeId>) {
+        self.others = others.map(|node| self.of(node)).collect();
     }
 
-    pub(super) fn own(&self) -> Slot {
+    fn of(&self, node: NodeId) -> Covered {
+        let known = self.others.iter().find(|known| known.node == node).copied();
+        known.unwrap_or(Covered { node, ..Covered::default() })
+    }
+
+    pub(super) fn set_own(&mut self, own: Holdings) {
+        self.own = Holdings { covered: self.own.covered.max(own.covered), ..own };
+    }
+
+    pub(super) fn own(&self) -> Holdings {
         self.own
     }
 
@@ -49,6 +70,25 @@ impl MemberCoverage {
             (known.incarnation, known.through) = (Some(incarnation), Slot::NONE);
         }
         known.through = known.through.max(through);
+    }
+
+    /// With the same report, the member says which epoch it holds.
+    pub(super) fn learn_held(&mut self, node: NodeId, held: Epoch) {
+        let Some(known) = self.others.iter_mut().find(|known| known.node == node) else { return };
+        known.held = held;
+        if held > Epoch(0) {
+            known.whole_through = known.through;
+        }
+    }
+
+    pub(super) fn held_by(&self, node: NodeId) -> Epoch {
+        self.of(node).held
+    }
+
+    /// Each of these members has every kept record of the slots up to here on its disk. A
+    /// checkpoint alone does not show that: the records of a snapshot come after it.
+    pub(super) fn whole_at_all(&self, nodes: impl Iterator<Item = NodeId>) -> Slot {
+        nodes.map(|node| self.of(node).whole_through).min().unwrap_or_default()
     }
 
     /// The other member whose checkpoints cover least, and what they cover.

@@ -4,7 +4,7 @@ use super::{NodeIdentity, NodeLimits};
 use crate::base::limits::{APPEND_BYTES_MAX, MIB};
 use crate::base::sectors::value_bytes_max;
 use crate::base::{BlockPool, ClusterId, GroupId};
-use crate::log::LogOptions;
+use crate::log::{Identity, LogOptions, Reachability};
 use crate::paxos::{Config, ConfigError};
 use crate::state_machine::{
     BATCH_HEADER_SIZE, LOGS_MAX, Relocation, STATE_HASH_INTERVAL, SessionLimits, command_size_max,
@@ -22,10 +22,14 @@ const COMPACTION_ROUND_BYTES: usize = 8 * MIB;
 pub struct NodeOptions {
     /// The cluster, this node, and the members.
     pub identity: NodeIdentity,
+    /// What the data directory says beside `identity`, where the members have changed.
+    pub reachability: Option<Reachability>,
     /// The group that this replica belongs to.
     pub group: GroupId,
     /// The parameters of the consensus core.
     pub paxos: Config,
+    /// The priority follows from [`NodeIdentity::preferred_leader`], whenever the members change.
+    pub spreads_leaders: bool,
     /// The parameters of the durable log.
     pub log: LogOptions,
     /// Where the memory of all batches comes from.
@@ -67,6 +71,8 @@ impl NodeOptions {
         log.has_peers = identity.members.len() > 1;
         NodeOptions {
             paxos: Config::new(identity.node, identity.member_ids()),
+            spreads_leaders: false,
+            reachability: None,
             log,
             identity,
             group,
@@ -84,6 +90,24 @@ impl NodeOptions {
             seed,
             fresh_cluster: ClusterId(u128::from(seed) << 64 | 1),
         }
+    }
+
+    /// The defaults for a group of this data directory.
+    pub(crate) fn of_disk(
+        disk: &Identity,
+        group: GroupId,
+        pool: BlockPool,
+        seed: u64,
+    ) -> NodeOptions {
+        let mut options =
+            NodeOptions::new(NodeIdentity::of_disk(disk), pool, seed).for_group(group);
+        options.log.segment_bytes = disk.segment_bytes;
+        if let Some(reachability) = &disk.reachability {
+            options.log.has_peers = reachability.has_peers;
+            options.reachability = Some(reachability.clone());
+        }
+        options.paxos.abandonment.clone_from(&disk.abandonment);
+        options
     }
 
     /// The same parameters for another group.

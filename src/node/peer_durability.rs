@@ -33,8 +33,8 @@ use crate::wire::{RefuseReason, Standing};
 
 /// The remedy for a member that runs from an older copy.
 const REMEDY: &str = "it runs from an older copy of its disk, or the disk has lost what it had \
-                      written: put back the disk as it was last (giving a member a new disk, \
-                      `loggos member replace`, comes with a later version)";
+                      written: put back the disk as it was last, or give its place to a new node \
+                      with `loggos member replace`";
 
 /// How far the members' disks had come, as far as one node knows.
 #[derive(Debug)]
@@ -141,6 +141,11 @@ impl PeerDurability {
                 *known = reported;
             }
         }
+    }
+
+    /// Forgets the nodes that are no members.
+    pub(super) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
+        self.others.retain(|(node, _)| is_member(*node));
     }
 
     /// A peer refuses this node because it remembers more of it.

@@ -14,6 +14,8 @@ pub(super) enum PeerEvent {
     Disconnected(NodeId),
     /// The connection on which the peer sent has ended.
     Lost(NodeId),
+    /// A peer says that this node was removed from the cluster.
+    Removed,
     /// A message has arrived.
     Message(NodeId, PeerOrigin, Message<Batch>),
 }

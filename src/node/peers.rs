@@ -17,11 +17,11 @@ use super::connection::{Received, Timing};
 use super::dial::Outbound;
 use super::identity::NodeIdentity;
 use super::member_clocks::MemberClocks;
-use super::member_coverage::MemberCoverage;
+use super::member_coverage::{Holdings, MemberCoverage};
 use super::peer_durability::PeerDurability;
 use super::peer_events::{PeerEvent, PeerOrigin, PeerState};
 use crate::base::rng::Rng;
-use crate::base::{Batch, BlockPool, Extent, GroupId, IdMap, Instant, NodeId, Slot};
+use crate::base::{Batch, BlockPool, Extent, GroupId, IdMap, Instant, NodeId};
 use crate::io::{CloseReason, ConnId, Io, LookupId, Net, SendPart};
 use crate::paxos::Message;
 use crate::wire::{
@@ -47,6 +47,8 @@ pub(super) struct Peers {
     timing: Timing,
     outbound: Vec<Outbound>,
     inbound: IdMap<ConnId, Inbound>,
+    /// Connections with former members, until [`Peers::tick`] closes them.
+    closing: Vec<ConnId>,
     durability: PeerDurability,
     coverage: MemberCoverage,
     clocks: MemberClocks,
@@ -77,6 +79,7 @@ impl Peers {
             timing,
             outbound,
             inbound,
+            closing: Vec::new(),
             durability,
             coverage,
             clocks,
@@ -90,7 +93,35 @@ impl Peers {
 
     /// Whether events of this connection belong here.
     pub(super) fn owns(&self, conn: ConnId) -> bool {
-        self.inbound.contains_key(&conn) || self.outbound.iter().any(|peer| peer.owns(conn))
+        self.inbound.contains_key(&conn)
+            || self.outbound.iter().any(|peer| peer.owns(conn))
+            || self.closing.contains(&conn)
+    }
+
+    /// Takes over the members of this identity. Returns those that are not connected any more.
+    pub(super) fn set_members(&mut self, identity: &NodeIdentity) -> Vec<NodeId> {
+        let Peers { outbound, inbound, closing, .. } = self;
+        let gone: Vec<_> =
+            outbound.extract_if(.., |peer| !peer.is_among(&identity.members)).collect();
+        closing.extend(gone.iter().flat_map(Outbound::conns));
+        closing.extend(
+            inbound.extract_if(|_, from| !identity.is_member(from.node)).map(|(conn, _)| conn),
+        );
+        for (id, address) in identity.members.iter().filter(|(id, _)| *id != identity.node) {
+            if outbound.iter().all(|peer| peer.id() != *id) {
+                outbound.push(Outbound::new(*id, address.clone()));
+            }
+        }
+        self.coverage.set_members(outbound.iter().map(Outbound::id));
+        self.durability.retain(|node| identity.is_member(node));
+        self.clocks.retain(|node| identity.is_member(node));
+        self.identity.clone_from(identity);
+        gone.iter().map(Outbound::id).collect()
+    }
+
+    /// Whether the member is connected, and was heard within this time.
+    pub(super) fn answers(&self, id: NodeId, now: Instant, within: Duration) -> bool {
+        self.peer(id).is_some_and(|peer| peer.is_open() && now.since(peer.heard_at()) < within)
     }
 
     /// How far the members' disks had come, as far as this node knows.
@@ -108,10 +139,10 @@ impl Peers {
         &self.coverage
     }
 
-    /// This node's disk has come so far, and its checkpoints cover the slots up to `covered`.
-    pub(super) fn advance(&mut self, extent: Extent, covered: Slot) {
+    /// This node's disk has come so far, and holds this.
+    pub(super) fn advance(&mut self, extent: Extent, holdings: Holdings) {
         self.durability.advance(extent);
-        self.coverage.set_own(covered);
+        self.coverage.set_own(holdings);
     }
 
     fn peer(&self, id: NodeId) -> Option<&Outbound> {
@@ -120,7 +151,7 @@ impl Peers {
 
     fn peer_mut(&mut self, id: NodeId) -> &mut Outbound {
         let peer = self.outbound.iter_mut().find(|peer| peer.id() == id);
-        peer.expect("only members connect and are sent messages")
+        peer.expect("only members connect")
     }
 
     fn owner_mut(&mut self, conn: ConnId) -> Option<&mut Outbound> {
@@ -203,12 +234,14 @@ impl Peers {
 
     /// Queues a message; drops it if the peer is not connected.
     pub(super) fn push(&mut self, to: NodeId, message: &Message<Batch>) {
-        let group = self.group;
-        self.peer_mut(to).push(message, group);
+        if let Some(peer) = self.outbound.iter_mut().find(|peer| peer.id() == to) {
+            peer.push(message, self.group);
+        }
     }
 
     /// Dials the members that are due, gives up what takes too long, and sends keepalives.
     pub(super) fn tick<I: Io>(&mut self, io: &mut I) {
+        self.closing.drain(..).for_each(|conn| Net::close(io, conn));
         let Peers { group, timing, rng, inbound, durability, coverage, .. } = self;
         for peer in &mut self.outbound {
             let from = inbound.values().find(|inbound| inbound.node == peer.id());
@@ -325,7 +358,8 @@ impl Peers {
             self.inbound.remove(&conn);
             events.push(PeerEvent::Lost(node));
         }
-        if let Some(alive) = &alive {
+        let known = self.identity.configuration.as_ref().and_then(|known| known.member(node));
+        if let Some(alive) = alive.as_ref().filter(|_| known.is_none_or(|member| member.votes)) {
             self.clocks.record(now, node, alive.time_of_day_ms);
         }
         let peer = self.peer_mut(node);
@@ -337,7 +371,9 @@ impl Peers {
             let is_reached = peer.is_open();
             if is_reached && self.identity.founding.is_some() {
                 self.durability.learn(&alive.extents);
+                self.durability.retain(|node| self.identity.is_member(node));
                 self.coverage.learn(node, incarnation, alive.covered);
+                self.coverage.learn_held(node, alive.held);
             }
         }
     }
@@ -350,6 +386,7 @@ impl Peers {
         reason: &CloseReason,
         events: &mut Vec<PeerEvent>,
     ) {
+        self.closing.retain(|other| *other != conn);
         if let Some(inbound) = self.inbound.remove(&conn) {
             info!(peer = %inbound.node, %reason, "the connection from the peer has ended");
             events.push(PeerEvent::Lost(inbound.node));

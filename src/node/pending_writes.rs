@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::{Batch, Instant};
+use crate::base::{Batch, Epoch, Instant};
 use crate::log::{AppendId, PromiseId};
 use crate::paxos::{Outgoing, PersistId};
 
@@ -19,6 +19,8 @@ pub(super) struct OnDurable {
     pub(super) replies: Vec<Outgoing<Batch>>,
     /// When the log got the write.
     pub(super) since: Instant,
+    /// The epoch at that time. The watermark of an entry tells a later start that it has begun.
+    pub(super) epoch: Epoch,
 }
 
 /// The writes in flight. The log completes the entries in order, and so the promises.

@@ -9,24 +9,26 @@
 //!    that the turn produced together.
 //!
 //! The parts are closed types, each in a file of its own; here they are joined. What clients ask of
-//! a node is in [`clients`], what it reports of itself in [`status`].
+//! a node is in [`clients`], its founding and its members in [`cluster`].
 
 mod clients;
-mod status;
+mod cluster;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use tracing::{info, warn};
 
 use super::append_batcher::AppendBatcher;
 use super::applier::Applier;
+use super::changes::membership_of;
 use super::checkpoints::CheckpointSchedule;
 use super::compaction::Compaction;
-use super::founding::{ClusterFounding, FOUNDING_SLOT, founding_value, may_accept};
+use super::founding::{ClusterFounding, FOUNDING_SLOT, may_accept};
 use super::log_reader::{LogReader, StreamKind};
 use super::log_time::LogTime;
+use super::member_coverage::Holdings;
+use super::member_file::MemberFile;
 use super::peer_events::PeerEvent;
 use super::peers::Peers;
 use super::pending_writes::{OnDurable, PendingWrites};
@@ -34,22 +36,21 @@ use super::read_index::ReadIndexQueue;
 use super::retention::RetentionSchedule;
 use super::snapshots::{OwnState, Snapshots};
 use super::stage_latency::{CommitStage, StageLatencies};
-use super::startup::{Opened, core_state, identify, open_log};
+use super::startup::{Opened, configure, core_state, identify, open_log};
 use super::transfers::Transfers;
-use super::{CommandFailure, NodeCounters, NodeFailure, NodeOptions, Reply, RequestHandle, seam};
+use super::{CommandFailure, NodeCounters, NodeFailure, NodeOptions, Reply, seam};
 use crate::base::rng::Rng;
-use crate::base::{Ballot, Batch, Checksum, Founding, GroupId, Instant, NodeId, Slot};
+use crate::base::{Ballot, Batch, Checksum, Epoch, Instant, NodeId, Slot};
 use crate::io::{CloseReason, ConnId, DiskEvent, Io, LookupId, Net, SendPart};
-use crate::log::{
-    COMMAND_BYTES_MIN, DataDir, Entry, IdentityError, Log, LogError, LogEvent, layout_bytes_max,
-};
+use crate::log::{COMMAND_BYTES_MIN, Entry, Log, LogError, LogEvent, layout_bytes_max};
 use crate::paxos::{
-    Core, Effect, Effects, Input, Message, Outgoing, PersistId, Role, SnapshotMessage, Value, Write,
+    Core, Effect, Effects, Input, Membership, Message, Outgoing, PersistId, Role, SnapshotMessage,
+    Value, Write,
 };
-use crate::state_machine::{COMMAND_HEADER_SIZE, SlotStateHash, stated_counts};
+use crate::state_machine::{COMMAND_HEADER_SIZE, SlotStateHash, configuration_of, stated_counts};
 use crate::wire::{FrameDecoder, Standing};
 
-pub(crate) use status::Watermarks;
+pub(crate) use clients::Watermarks;
 
 // The log's bound on the size of layouts relies on it.
 const _: () = assert!(COMMAND_HEADER_SIZE >= COMMAND_BYTES_MIN);
@@ -66,6 +67,10 @@ impl Value for Batch {
     fn checksum(&self) -> Checksum {
         self.checksum()
     }
+
+    fn membership(&self) -> Option<Membership> {
+        configuration_of(self.value()).as_ref().map(membership_of)
+    }
 }
 
 /// One replica of one group.
@@ -76,6 +81,9 @@ pub struct Node {
     applier: Applier,
     peers: Peers,
     founding: ClusterFounding,
+    member_file: MemberFile,
+    /// The epoch in which a start would begin.
+    durable_epoch: Epoch,
     appends: AppendBatcher,
     read_index: ReadIndexQueue,
     log_reader: LogReader,
@@ -115,10 +123,12 @@ impl Node {
         options.validate()?;
         let opened = open_log(io, &options)?;
         identify(&mut options, &opened)?;
+        let member_file = MemberFile::new(&options);
+        configure(&mut options, &opened.applier);
         let Opened { log, applier, recovered, checkpoint, founding } = opened;
         let founding = founding.filter(|_| options.identity.founding.is_none());
         let (mut config, mut state, mut now) =
-            (options.paxos.clone(), core_state(recovered), io.now());
+            (options.paxos.clone(), core_state(recovered, &options.paxos), io.now());
         seam::start(&mut config, &mut state, &mut now);
         let core = Core::new(config, state, now, options.seed)?;
         let life = Rng::new(options.seed ^ 0x6c69_6665).next_u64() | 1;
@@ -131,8 +141,10 @@ impl Node {
             options.seed ^ 0x7065_6572,
             log.extent(life),
         );
-        Ok(Node {
+        let mut node = Node {
             role: core.role(),
+            durable_epoch: core.epoch(),
+            member_file,
             core,
             log,
             applier,
@@ -158,93 +170,10 @@ impl Node {
             log_events: Vec::new(),
             peer_events: Vec::new(),
             options,
-        })
-    }
-
-    // ---- the founding of the cluster --------------------------------------------------------
-
-    /// Founds the cluster, or finishes its founding: [`Reply::Founded`] follows, after `wait` at
-    /// the latest.
-    pub(crate) fn init(&mut self, now: Instant, handle: RequestHandle, wait: Duration) {
-        let identity = &self.options.identity;
-        self.founding.request(identity, (handle, now + wait), &mut self.replies);
-    }
-
-    /// Advances the founding by what the turn has brought. To be called before the turn's sends.
-    ///
-    /// # Errors
-    /// When the chosen founding cannot be written to the data directory, or does not list it: the
-    /// process must end.
-    pub(crate) fn settle_founding<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
-        let now = io.now();
-        if let Some(founding) = self.founding.take_chosen(now) {
-            let identity = &self.options.identity;
-            if !identity.is_listed(&founding, identity.node, identity.incarnation) {
-                let why = "the cluster was founded without this directory".to_owned();
-                return Err(NodeFailure::Founding(IdentityError::FoundingDamaged(why)));
-            }
-            // The disk first: what the node says as a member must still be true after a crash.
-            match DataDir::adopt(io, &founding) {
-                Ok(()) => self.adopt_founding(io, founding),
-                Err(error) if error.is_shortage() => {
-                    self.founding.retry_later(now, founding, &error);
-                }
-                Err(error) => return Err(NodeFailure::Founding(error)),
-            }
-        }
-        if !self.is_blank() {
-            return Ok(());
-        }
-        if self.founding.take_redial() {
-            self.with_peer_events(now, |peers, events| peers.redial_all(io, events));
-        }
-        let identity = &mut self.options.identity;
-        if self.founding.try_begin(identity, &self.peers, &mut self.replies) {
-            self.step(now, Input::PermitCampaign { soon: true });
-        }
-        if self.founding.take_enforce() {
-            self.enforce_identity(io);
-        }
-        self.propose_founding(now);
-        self.founding.expire(now, &self.options.identity, &self.peers, &mut self.replies);
-        Ok(())
-    }
-
-    /// The cluster is founded, and that is durable: this group has learnt it, or another group of
-    /// the node.
-    pub(crate) fn adopt_founding<I: Io>(&mut self, io: &mut I, founding: Founding) {
-        let cluster = founding.cluster;
-        if self.options.group == GroupId(0) {
-            info!(%cluster, "the cluster is founded");
-        }
-        self.options.identity.founding = Some(founding);
-        self.options.identity.pending = None;
-        self.enforce_identity(io);
-        self.step(io.now(), Input::PermitCampaign { soon: false });
-        self.founding.on_founded(cluster, &mut self.replies);
-    }
-
-    /// Closes the connections that the present identity does not permit.
-    fn enforce_identity<I: Io>(&mut self, io: &mut I) {
-        let identity = self.options.identity.clone();
-        self.with_peer_events(io.now(), |peers, events| peers.enforce(io, identity, events));
-    }
-
-    fn propose_founding(&mut self, now: Instant) {
-        let Some(founding) = &self.options.identity.pending else { return };
-        // In any other slot, phase 1 has found an accepted founding and proposes that.
-        if self.role == Role::Leader
-            && self.core.can_propose()
-            && self.core.next_slot() == FOUNDING_SLOT
-        {
-            let value = founding_value(founding, &self.options.pool);
-            self.step(now, Input::Propose(value));
-        }
-    }
-
-    /// Whether a value decides over the founding of this blank node's cluster.
-    fn is_founding_group(&self) -> bool {
-        self.options.group == GroupId(0) && self.is_blank()
+        };
+        node.on_members_changed();
+        node.on_configured();
+        Ok(node)
     }
 
     // ---- events -----------------------------------------------------------------------------
@@ -325,6 +254,7 @@ impl Node {
                 Input::PeerConnected(peer)
             }
             PeerEvent::Disconnected(peer) => Input::PeerDisconnected(peer),
+            PeerEvent::Removed => return self.applier.halt_removed(),
             PeerEvent::Lost(peer) => Input::PeerLost(peer),
             PeerEvent::Message(from, origin, message) => {
                 if !may_accept(&self.options.identity, from, &origin, &message) {
@@ -364,6 +294,7 @@ impl Node {
                     self.snapshots.on_written(upto);
                     while let Some(then) = self.writes.next_durable_entry(upto) {
                         self.latencies.record(CommitStage::Write, now.since(then.since));
+                        self.durable_epoch = self.durable_epoch.max(then.epoch);
                         self.on_durable(now, then);
                     }
                 }
@@ -489,7 +420,8 @@ impl Node {
     fn advance_snapshots(&mut self, now: Instant) {
         let (source, is_founded) = (self.core.snapshot_source(), !self.is_blank());
         let accepted = if self.snapshots.has_state() { self.core.accepted() } else { Vec::new() };
-        let own = OwnState { applier: &self.applier, accepted: &accepted, is_founded };
+        let fetch_from = self.fetch_from();
+        let own = OwnState { applier: &self.applier, accepted: &accepted, is_founded, fetch_from };
         self.snapshots.advance(now, source, own, &mut self.log, &mut self.peers);
     }
 
@@ -504,7 +436,10 @@ impl Node {
         self.checkpoints.note_snapshot(slot);
         // They were proposed when this node led, and their slots may be among those skipped.
         self.appends.fail_proposed(&mut self.replies);
-        self.step(now, Input::SnapshotInstalled { through: slot });
+        self.durable_epoch = self.epoch();
+        self.on_configured();
+        let membership = self.applier.machine().configuration().map(membership_of);
+        self.step(now, Input::SnapshotInstalled { through: slot, membership });
     }
 
     fn persist(
@@ -514,10 +449,11 @@ impl Node {
         write: Write<Batch>,
         replies: Vec<Outgoing<Batch>>,
     ) {
+        let epoch = self.epoch();
         match write {
             Write::Promise(ballot) => {
                 let write = self.log.promise(ballot);
-                self.writes.push_promise(write, OnDurable { persist, replies, since: now });
+                self.writes.push_promise(write, OnDurable { persist, replies, since: now, epoch });
             }
             Write::Entry { slot, ballot, chosen, value } => {
                 if self.is_founding_group()
@@ -529,14 +465,14 @@ impl Node {
                 let layout_bytes_max = layout_bytes_max(commands, logs);
                 let entry = Entry { slot, ballot, chosen, batch: &value, layout_bytes_max };
                 let write = self.log.append(entry);
-                self.writes.push_entry(write, OnDurable { persist, replies, since: now });
+                self.writes.push_entry(write, OnDurable { persist, replies, since: now, epoch });
             }
         }
     }
 
     fn apply(&mut self, slot: Slot, ballot: Ballot, value: Batch) {
         let founds = slot == FOUNDING_SLOT && self.is_founding_group();
-        let founding = founds.then(|| value.clone());
+        let (founding, epoch) = (founds.then(|| value.clone()), self.epoch());
         let Some((layout, hash)) = self.applier.apply(slot, ballot, value) else { return };
         if let Some(founding) = founding {
             self.founding.on_chosen(&founding);
@@ -549,6 +485,9 @@ impl Node {
         }
         self.log.set_layout(slot, layout);
         self.appends.on_applied(slot, self.applier.outcomes(), &mut self.replies);
+        if self.epoch() > epoch {
+            self.on_configured();
+        }
     }
 
     fn change_role(&mut self, now: Instant, role: Role) {
@@ -570,6 +509,10 @@ impl Node {
         if leads && !led {
             let step_max = self.options.paxos.election_timeout;
             self.log_time = LogTime::begin(now, self.applier.machine().time_ms(), step_max);
+        }
+        if led && role == Role::Candidate {
+            // All that it has proposed is applied. The open batch waits for the next epoch.
+            return self.transfers.on_epoch_ended();
         }
         let awaits_successor = self.transfers.awaits_successor();
         if led && awaits_successor && role == (Role::Follower { leader: None }) {
@@ -629,7 +572,7 @@ impl Node {
         self.log_time.step(now);
         let opened_at = self.appends.open_since();
         let timestamp_ms =
-            self.peers.clocks().timestamp_ms(now, self.time_of_day_ms, self.accept_quorum());
+            self.peers.clocks().timestamp_ms(now, self.time_of_day_ms, self.clock_quorum());
         // Mostly no earlier than the last one. Where it is, the state machine corrects it.
         let timestamp_ms = timestamp_ms.max(self.applier.machine().timestamp_ms());
         let batch = self.appends.seal(slot, self.log_time.ms(), timestamp_ms);
@@ -639,7 +582,7 @@ impl Node {
 
     /// Has the logs trimmed that keep more than they are to.
     fn trim_expired(&mut self, now: Instant) {
-        let quorum = self.accept_quorum();
+        let quorum = self.clock_quorum();
         let now_ms = self.peers.clocks().quorum_ms(now, self.time_of_day_ms, quorum);
         let (logs, is_disk_full) = (self.applier.machine().logs(), self.is_disk_full());
         self.retention.trim_expired(now, now_ms, is_disk_full, logs, &mut self.appends);
@@ -653,13 +596,7 @@ impl Node {
         }
     }
 
-    /// How many members must accept a value.
-    fn accept_quorum(&self) -> usize {
-        self.core.config().members.len() / 2 + 1
-    }
-
-    /// Proposes a value that another version of the leader has made: for the simulator. Returns
-    /// whether this replica could propose.
+    /// Proposes a value that no client waits for. Returns whether this replica could propose.
     pub(crate) fn propose_value(&mut self, now: Instant, value: Batch) -> bool {
         let may_propose = self.may_propose();
         if may_propose {
@@ -693,8 +630,15 @@ impl Node {
         if self.core.next_deadline().is_some_and(|deadline| deadline <= now) {
             self.step(now, Input::Tick);
         }
-        self.peers.advance(self.log.extent(self.initial_extent().life), self.log.covered());
-        let keep_from = self.snapshots.keep_from(&self.applier);
+        if self.transfers.awaits_successor() && self.core.is_pre_voting() {
+            // Its campaign for the next epoch has failed: the clients must look for a leader.
+            self.change_role(now, Role::Candidate);
+        }
+        self.remove_abandoned(now);
+        self.write_members(io)?;
+        let holdings = Holdings { covered: self.log.covered(), held: self.held_epoch() };
+        self.peers.advance(self.log.extent(self.initial_extent().life), holdings);
+        let keep_from = self.snapshots.keep_from(self.keep_from());
         self.log.set_needs(keep_from, self.peers.coverage().by_all_others());
         self.advance_snapshots(now);
         self.peers.tick(io);

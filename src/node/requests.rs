@@ -2,6 +2,7 @@
 //!
 //! Guarantee: every [`RequestHandle`] that the node accepts comes back in exactly one [`Reply`].
 
+use super::changes::ChangeRefusal;
 use crate::base::{ClusterId, NodeId};
 use crate::io::ConnId;
 use crate::log::{ReadEntry, ReadError};
@@ -88,4 +89,6 @@ pub(crate) enum Rejection {
     Overloaded,
     /// The position is not stored on this replica.
     NotStored(String),
+    /// The members cannot be changed in this way.
+    Change(ChangeRefusal),
 }

@@ -86,6 +86,8 @@ pub(super) struct OwnState<'a> {
     /// What it has accepted and not applied, while a complete state waits.
     pub accepted: &'a [AcceptedSlot],
     pub is_founded: bool,
+    /// Slots that the log lacks are fetched from here on.
+    pub fetch_from: Slot,
 }
 
 /// A state that was received and verified.
@@ -223,11 +225,10 @@ impl Snapshots {
 
     // ---- sending ----------------------------------------------------------------------------
 
-    /// The first slot that must stay in the log: the first one with a kept record, or the one after
+    /// The first slot that must stay in the log: the first one that is `needed`, or the one after
     /// the state that is being sent. Without the latter the receiver could need another snapshot
     /// as soon as it has this one, for ever.
-    pub(super) fn keep_from(&self, applier: &Applier) -> Slot {
-        let needed = applier.machine().first_needed_slot();
+    pub(super) fn keep_from(&self, needed: Slot) -> Slot {
         self.sent.as_ref().map_or(needed, |sent| needed.min(sent.slot.next()))
     }
 
@@ -388,9 +389,8 @@ impl Snapshots {
         log: &mut Log,
         peers: &mut Peers,
     ) {
-        let machine = own.applier.machine();
-        let applied = machine.applied();
-        self.backfill.advance(now, machine.first_needed_slot(), log, peers);
+        let applied = own.applier.machine().applied();
+        self.backfill.advance(now, own.fetch_from, log, peers);
         self.has_source = source.is_some();
         if self.sent.as_ref().is_some_and(|sent| sent.until <= now) {
             self.sent = None;

@@ -6,12 +6,13 @@
 use tracing::{info, warn};
 
 use super::applier::Applier;
+use super::changes::membership_of;
 use super::founding::{check_founding, founding_of};
 use super::{NodeFailure, NodeIdentity, NodeOptions};
 use crate::base::{Founding, GroupId, Slot};
 use crate::io::Io;
 use crate::log::{Log, LogError, LogRecovered, TruncationKind, TruncationRecord};
-use crate::paxos::{Recovered, Truncation};
+use crate::paxos::{Config, Membership, Recovered, Truncation};
 
 /// What a start has read from the disk.
 pub(super) struct Opened {
@@ -113,11 +114,32 @@ fn init_command(identity: &NodeIdentity) -> String {
     format!("loggos init --target {}", targets.collect::<Vec<_>>().join(","))
 }
 
+/// Gives the options the members that the replayed slots have led to.
+pub(super) fn configure(options: &mut NodeOptions, applier: &Applier) {
+    let NodeOptions { identity, paxos, .. } = options;
+    paxos.membership = match applier.machine().configuration() {
+        Some(configuration) => {
+            identity.adopt(configuration);
+            Some(membership_of(configuration))
+        }
+        None => identity.founding.as_ref().map(|founding| {
+            Membership::of_founders(founding.members.iter().map(|(id, _)| *id).collect())
+        }),
+    };
+    paxos.members = identity.member_ids();
+}
+
 /// What the core is started with.
-pub(super) fn core_state(recovered: LogRecovered) -> Recovered<crate::base::Batch> {
+pub(super) fn core_state(
+    recovered: LogRecovered,
+    config: &Config,
+) -> Recovered<crate::base::Batch> {
     let LogRecovered { promised, chosen, accepted, truncation, .. } = recovered;
+    let members = config.membership.as_ref().map_or(&config.members, |of| &of.members);
     let truncation = truncation.map(|truncation| match truncation.kind {
         TruncationKind::Torn => Truncation::Torn,
+        // The operator has accepted losses, and nobody else could give the vote back.
+        TruncationKind::Damaged if config.abandonment.concerns(members) => Truncation::Torn,
         TruncationKind::Damaged => Truncation::Damaged,
     });
     Recovered { promised, chosen, accepted, truncation }

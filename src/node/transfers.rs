@@ -48,6 +48,11 @@ impl Transfers {
         self.awaits_successor
     }
 
+    /// This replica has ended its epoch, and campaigns to be its own successor.
+    pub(super) fn on_epoch_ended(&mut self) {
+        self.awaits_successor = true;
+    }
+
     /// The new leader is known, or this replica leads again.
     pub(super) fn successor_known(&mut self) {
         self.awaits_successor = false;

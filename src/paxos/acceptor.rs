@@ -8,8 +8,9 @@
 use std::hash::{Hash, Hasher};
 
 use super::Value;
-use super::config::Config;
-use super::effect::{Effect, Effects, Outgoing, PersistId, Write};
+use super::config::{ACCEPT_AHEAD_SLOTS_LIMIT, Config, ConfigError};
+use super::effect::{Effect, Effects, Outgoing, PersistId, Recovered, Write};
+use super::election::ROUND_MAX;
 use super::fingerprint::StateFingerprint;
 use super::group_view::GroupView;
 use super::message::{AcceptedSlot, Message};
@@ -330,6 +331,11 @@ impl<V: Value> Acceptor<V> {
         self.accepted.get(slot).map(|entry| (entry.ballot, entry.value.clone()))
     }
 
+    /// The value held for the slot after the watermark.
+    pub(super) fn next_value(&self) -> Option<&V> {
+        self.accepted.get(self.chosen.next()).map(|entry| &entry.value)
+    }
+
     /// The greatest slot above the watermark for which a value is held.
     pub(super) fn last_accepted(&self) -> Option<Slot> {
         self.accepted.last()
@@ -382,6 +388,29 @@ impl<V: Value> Acceptor<V> {
         let (ballot, value) = (entry.ballot, entry.value);
         fx.push(Effect::Chosen { slot: self.chosen, ballot, value });
     }
+}
+
+/// Checks that an acceptor can have written this.
+pub(super) fn check_recovered<V>(recovered: &Recovered<V>) -> Result<(), ConfigError> {
+    let mut last = recovered.chosen;
+    for (slot, ballot, _) in &recovered.accepted {
+        if *slot <= last {
+            return Err(ConfigError::Recovered(
+                "accepted slots must rise from the chosen watermark",
+            ));
+        }
+        if *ballot > recovered.promised {
+            return Err(ConfigError::Recovered("the promise must not be below an accepted ballot"));
+        }
+        last = *slot;
+    }
+    if recovered.chosen.distance_to(last) > ACCEPT_AHEAD_SLOTS_LIMIT {
+        return Err(ConfigError::Recovered("an accepted slot is too far above the watermark"));
+    }
+    if recovered.promised.round > ROUND_MAX {
+        return Err(ConfigError::Recovered("the promised round is out of range"));
+    }
+    Ok(())
 }
 
 fn accepted<V>(ballot: Ballot, slot: Slot) -> Effect<V> {

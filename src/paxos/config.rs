@@ -2,20 +2,25 @@
 
 use std::time::Duration;
 
-use crate::base::NodeId;
+use super::membership::Membership;
 use crate::base::limits::{MEMBERS_MAX, MIB};
+use crate::base::{Abandonment, NodeId};
 
 /// No replica accepts a slot that is further above its watermark, so that what it may report in a
 /// promise has a bound that every other knows.
 pub(crate) const ACCEPT_AHEAD_SLOTS_LIMIT: u64 = 64 * 1024;
 
-/// Parameters of one replica's core. Every member of a group uses the same members.
+/// Parameters of one replica's core.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This replica, one of the members.
     pub id: NodeId,
     /// All members, this one included; sorted, no doubles.
     pub members: Vec<NodeId>,
+    /// Who decides after the recovered watermark. None: a majority of `members`, in epoch 0.
+    pub membership: Option<Membership>,
+    /// Overrules each membership that has an abandoned member.
+    pub abandonment: Abandonment,
     /// The most slots proposed and not yet chosen.
     pub window_slots_max: u64,
     /// The most bytes proposed and not yet chosen (one value may always be proposed).
@@ -100,6 +105,8 @@ impl Config {
         Config {
             id,
             members,
+            membership: None,
+            abandonment: Abandonment::default(),
             window_slots_max: 256,
             window_bytes_max: 16 * MIB,
             peer_bytes_max: 16 * MIB,

@@ -19,9 +19,9 @@ use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use super::Value;
-use super::acceptor::{Acceptor, Durable};
+use super::acceptor::{Acceptor, Durable, check_recovered};
 use super::catch_up::CatchUp;
-use super::config::{ACCEPT_AHEAD_SLOTS_LIMIT, Config, ConfigError};
+use super::config::{Config, ConfigError};
 use super::counters::CoreCounters;
 use super::effect::{Effect, Effects, Input, PersistId, ReadId, Recovered, Role, Truncation};
 use super::election::{Election, PreVoteRound, ROUND_MAX};
@@ -42,6 +42,7 @@ use crate::base::{Ballot, Instant, NodeId, Slot};
 
 /// What the replica does at the moment.
 #[derive(Clone)]
+#[expect(clippy::large_enum_variant, reason = "one for each replica")]
 enum RoleState<V> {
     /// Accepts what others propose.
     Following,
@@ -62,6 +63,8 @@ struct Leadership<V> {
     /// The greatest slot of an earlier ballot that was proposed again: nothing chosen by leaders
     /// before this one lies above.
     recovered_through: Slot,
+    /// Its last proposal ends the epoch; see `membership`.
+    is_ending: bool,
     /// By member index: the last heartbeat answered.
     answered: Vec<u64>,
     lease: LeaseHolder,
@@ -145,7 +148,7 @@ impl<V: Value> Core<V> {
     /// before it harms data.
     pub fn step(&mut self, now: Instant, input: Input<V>, effects: &mut Effects<V>) {
         self.view.advance_clock(now);
-        let (promised, chosen) = (self.promised(), self.chosen());
+        let (promised, chosen, epoch) = (self.promised(), self.chosen(), self.epoch());
         match input {
             Input::Message { from, message } => self.receive(from, message, effects),
             Input::Propose(value) => self.propose(value, effects),
@@ -154,7 +157,10 @@ impl<V: Value> Core<V> {
             Input::TruncationRecordRemoved => self.truncation_record_removed(),
             Input::TransferTo(id) => self.transfer_to(id, effects),
             Input::PermitCampaign { soon } => self.permit_campaign(soon),
-            Input::SnapshotInstalled { through } => self.snapshot_installed(through, effects),
+            Input::SnapshotInstalled { through, membership } => {
+                self.snapshot_installed(through, membership, effects)
+            }
+            Input::NewerMembers { epoch, members } => self.newer_members(epoch, members, effects),
             Input::PeerConnected(id) => self.peer_connected(id, effects),
             Input::PeerDisconnected(id) => self.peer_disconnected(id, effects),
             Input::PeerLost(id) => self.peer_lost(id, effects),
@@ -165,6 +171,9 @@ impl<V: Value> Core<V> {
                 self.pump_transfer(effects);
                 self.send_watermark(effects);
             }
+        }
+        if self.epoch() > epoch {
+            self.begin_epoch(effects);
         }
         assert!(self.promised() >= promised, "a promise never goes down");
         assert!(self.chosen() >= chosen, "the chosen watermark never goes down");
@@ -310,7 +319,7 @@ impl<V: Value> Core<V> {
     /// Starts the round, or asks the leader, for the reads that wait for one.
     fn pump_reads(&mut self, fx: &mut Effects<V>) {
         match &self.role {
-            RoleState::Leading(leading) if self.read_index.wants_round() => {
+            RoleState::Leading(leading) if !leading.is_ending && self.read_index.wants_round() => {
                 // What earlier leaders may have chosen lies at or below what was proposed again.
                 let index = self.chosen().max(leading.recovered_through);
                 self.heartbeat_all(fx);
@@ -344,7 +353,7 @@ impl<V: Value> Core<V> {
         let is_alone = self.view.has_accept_quorum(|_| false);
         let is_held = is_alone || leading.lease.is_held(self.view.now());
         let chosen = self.acceptor.chosen();
-        (is_held && chosen >= leading.recovered_through).then_some(chosen)
+        (is_held && !leading.is_ending && chosen >= leading.recovered_through).then_some(chosen)
     }
 
     /// Whether another [`Input::Read`] may wait. One that may not fails.
@@ -380,7 +389,7 @@ impl<V: Value> Core<V> {
         }
         let is_free = target.is_none();
         let connected = peer.filter(|peer| self.view.peer(*peer).is_connected());
-        if let Some(peer) = connected.filter(|_| is_free) {
+        if let Some(peer) = connected.filter(|peer| is_free && self.view.may_lead(*peer)) {
             return self.start_transfer(peer);
         }
         self.counters.transfers_busy += u64::from(!is_free);
@@ -517,6 +526,9 @@ impl<V: Value> Core<V> {
             return;
         }
         self.on_advertised_chosen(peer, ballot, chosen, fx);
+        if !self.view.may_lead(self.view.own()) {
+            return;
+        }
         let counters = &mut self.counters;
         self.transfer_backoff.note_given_away(peer, slow, &self.view, counters);
         self.lease_grantor.end(now);
@@ -546,6 +558,7 @@ impl<V: Value> Core<V> {
         // A leader has finished phase 1: it has proposed all that was reported in the very step in
         // which it began to lead.
         if let RoleState::Leading(leading) = &self.role
+            && !leading.is_ending
             && promised <= leading.replication.ballot()
         {
             let (ballot, (_, id, _)) = (leading.replication.ballot(), report);
@@ -767,26 +780,4 @@ impl<V: Value> Core<V> {
 /// Whether the ballot is one that this member may use.
 fn is_of(ballot: Ballot, from: NodeId) -> bool {
     ballot.node == from && ballot.round >= 1 && ballot.round <= ROUND_MAX
-}
-
-fn check_recovered<V>(recovered: &Recovered<V>) -> Result<(), ConfigError> {
-    let mut last = recovered.chosen;
-    for (slot, ballot, _) in &recovered.accepted {
-        if *slot <= last {
-            return Err(ConfigError::Recovered(
-                "accepted slots must rise from the chosen watermark",
-            ));
-        }
-        if *ballot > recovered.promised {
-            return Err(ConfigError::Recovered("the promise must not be below an accepted ballot"));
-        }
-        last = *slot;
-    }
-    if recovered.chosen.distance_to(last) > ACCEPT_AHEAD_SLOTS_LIMIT {
-        return Err(ConfigError::Recovered("an accepted slot is too far above the watermark"));
-    }
-    if recovered.promised.round > ROUND_MAX {
-        return Err(ConfigError::Recovered("the promised round is out of range"));
-    }
-    Ok(())
 }

@@ -1,7 +1,8 @@
 //! What goes into the core and what comes out of it.
 
-use crate::base::{Ballot, NodeId, Slot};
+use crate::base::{Ballot, Epoch, NodeId, Slot};
 
+use super::membership::Membership;
 use super::message::Message;
 
 /// Names one [`Effect::Persist`], rising by one each.
@@ -45,7 +46,12 @@ pub enum Input<V> {
     SnapshotInstalled {
         /// The last slot that the snapshot covers.
         through: Slot,
+        /// The membership after it; none in epoch 0.
+        membership: Option<Membership>,
     },
+    /// A peer knows these members as chosen, sorted. The replica talks to them from now on, and so
+    /// learns what it has missed. Who decides a slot still follows from the slots before it.
+    NewerMembers { epoch: Epoch, members: Vec<NodeId> },
     /// The write of this persist is durable, and its replies have been handed to the network.
     Persisted(PersistId),
     /// A new connection to the member stands: what was sent before may be lost.

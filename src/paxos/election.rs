@@ -58,7 +58,7 @@ impl Election {
             leader_heard_at: view.now(),
             campaign_at: view.now(),
             delay: view.config().election_timeout,
-            seen: promised,
+            seen: promised.max(view.membership().ballot_floor()),
             unused: None,
             failures: 0,
             has_deferred: false,

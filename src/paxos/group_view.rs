@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use super::config::Config;
 use super::effect::{Effect, Effects, Outgoing};
+use super::membership::Membership;
 use super::message::{Fitness, Message};
 use super::quorum::{Quorum, Votes};
 use super::truncation::PeerTruncation;
-use crate::base::{Instant, NodeId, Slot};
+use crate::base::{Epoch, Instant, NodeId, Slot};
 
 /// What is known of one peer, whatever this replica's own role.
 #[derive(Clone, Debug, Default)]
@@ -93,6 +94,10 @@ pub(super) struct GroupView {
     config: Config,
     /// This replica's index in the member list.
     own: usize,
+    /// The epoch of the member list. It is ahead where a peer has told of newer members.
+    members_epoch: Epoch,
+    /// Who decides the slot after the chosen watermark.
+    membership: Membership,
     quorum: Quorum,
     /// The greatest time handed in.
     now: Instant,
@@ -102,11 +107,15 @@ pub(super) struct GroupView {
 
 impl GroupView {
     /// The view of a replica that has just started. The configuration is valid.
-    pub(super) fn new(config: Config, now: Instant) -> GroupView {
+    pub(super) fn new(mut config: Config, now: Instant) -> GroupView {
         let own = config.members.binary_search(&config.id).expect("validated: it is a member");
         let count = config.members.len();
         let peers = vec![Peer::default(); count];
-        GroupView { config, own, quorum: Quorum::majority(count), now, peers }
+        let founders = || Membership::of_founders(config.members.clone());
+        let membership =
+            config.membership.take().unwrap_or_else(founders).after(&config.abandonment);
+        let (quorum, members_epoch) = (Quorum::new(&membership, &config.members), membership.epoch);
+        GroupView { config, own, members_epoch, membership, quorum, now, peers }
     }
 
     pub(super) fn config(&self) -> &Config {
@@ -162,7 +171,47 @@ impl GroupView {
         &self.peers[index]
     }
 
+    /// Whether these are newer members than it has. A list without this replica is from before it
+    /// joined, or after it was removed.
+    pub(super) fn are_newer(&self, epoch: Epoch, members: &[NodeId]) -> bool {
+        epoch > self.members_epoch && members.contains(&self.config.id)
+    }
+
+    /// Replaces the members by newer ones. Every index changes its meaning.
+    pub(super) fn set_members(&mut self, epoch: Epoch, members: Vec<NodeId>) {
+        let known = |id: &NodeId| self.member_index(*id).map(|index| self.peers[index].clone());
+        self.peers = members.iter().map(|id| known(id).unwrap_or_default()).collect();
+        self.own = members.binary_search(&self.config.id).expect("it is a member");
+        self.quorum = Quorum::new(&self.membership, &members);
+        (self.members_epoch, self.config.members) = (epoch, members);
+    }
+
+    pub(super) fn set_priority(&mut self, priority: u8) {
+        self.config.priority = priority;
+    }
+
     // ---- quorums ----
+
+    pub(super) fn membership(&self) -> &Membership {
+        &self.membership
+    }
+
+    /// A later epoch begins. The indices stay as they are.
+    pub(super) fn set_membership(&mut self, membership: Membership) {
+        assert!(membership.epoch > self.membership.epoch, "the epoch never goes down");
+        let membership = membership.after(&self.config.abandonment);
+        self.quorum = Quorum::new(&membership, &self.config.members);
+        self.membership = membership;
+    }
+
+    /// Whether the member is a voter, and no witness.
+    pub(super) fn may_lead(&self, member: usize) -> bool {
+        self.membership.may_lead(self.id_of(member))
+    }
+
+    pub(super) fn is_unanimous(&self, votes: Votes) -> bool {
+        self.quorum.is_unanimous(votes)
+    }
 
     pub(super) fn is_accept_quorum(&self, votes: Votes) -> bool {
         self.quorum.is_accept_quorum(votes)

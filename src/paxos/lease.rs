@@ -37,7 +37,7 @@ use std::time::Duration;
 use super::config::Config;
 use super::group_view::GroupView;
 use super::message::Release;
-use crate::base::Instant;
+use crate::base::{Instant, NodeId};
 
 /// Heartbeats that asked for a lease and may still be answered.
 const LEASES_ASKED_MAX: usize = 64;
@@ -50,7 +50,7 @@ const LEASE_WANTED_TIMEOUTS: u32 = 5;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LeaseGrantor {
     /// Whom it may help.
-    to: Option<usize>,
+    to: Option<NodeId>,
     /// The heartbeat that asked for it: the latest of the highest ballot.
     asked: Release,
     until: Instant,
@@ -77,7 +77,7 @@ impl LeaseGrantor {
     /// Grants what a heartbeat asked for, if it is not more than a restart would wait out.
     pub(super) fn grant(
         &mut self,
-        peer: usize,
+        peer: NodeId,
         asked: Release,
         lease_ms: u32,
         view: &GroupView,
@@ -96,7 +96,7 @@ impl LeaseGrantor {
     /// leader has released.
     pub(super) fn is_bound_against(
         &self,
-        candidate: Option<usize>,
+        candidate: Option<NodeId>,
         release: Release,
         now: Instant,
     ) -> bool {
@@ -215,24 +215,29 @@ mod tests {
     fn grant_binds_until_it_is_released_or_over() {
         let mut view = view();
         let mut grantor = LeaseGrantor::new(Instant(0), Duration::ZERO);
-        assert!(!grantor.grant(1, asked(5), LEASE_MS + 1, &view), "longer than a restart waits");
-        assert!(grantor.grant(1, asked(5), LEASE_MS, &view));
+        assert!(
+            !grantor.grant(NodeId(1), asked(5), LEASE_MS + 1, &view),
+            "longer than a restart waits"
+        );
+        assert!(grantor.grant(NodeId(1), asked(5), LEASE_MS, &view));
         let is_bound = |view: &GroupView, candidate, release| {
             grantor.is_bound_against(candidate, release, view.now())
         };
-        assert!(!is_bound(&view, Some(1), Release::NONE), "the holder itself");
-        assert!(is_bound(&view, Some(2), Release::NONE) && is_bound(&view, None, Release::NONE));
-        assert!(is_bound(&view, Some(2), asked(4)), "an earlier release");
-        assert!(!is_bound(&view, Some(2), asked(5)));
+        assert!(!is_bound(&view, Some(NodeId(1)), Release::NONE), "the holder itself");
+        assert!(
+            is_bound(&view, Some(NodeId(2)), Release::NONE) && is_bound(&view, None, Release::NONE)
+        );
+        assert!(is_bound(&view, Some(NodeId(2)), asked(4)), "an earlier release");
+        assert!(!is_bound(&view, Some(NodeId(2)), asked(5)));
         view.advance_clock(view.now() + Duration::from_millis(u64::from(LEASE_MS)));
-        assert!(!is_bound(&view, Some(2), Release::NONE));
+        assert!(!is_bound(&view, Some(NodeId(2)), Release::NONE));
     }
 
     #[test]
     fn restart_binds_against_everybody() {
         let grantor = LeaseGrantor::new(Instant(0), Duration::from_nanos(10));
-        assert!(grantor.is_bound_against(Some(1), asked(u64::MAX), Instant(9)));
-        assert!(!grantor.is_bound_against(Some(1), Release::NONE, Instant(10)));
+        assert!(grantor.is_bound_against(Some(NodeId(1)), asked(u64::MAX), Instant(9)));
+        assert!(!grantor.is_bound_against(Some(NodeId(1)), Release::NONE, Instant(10)));
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //! on time, but for reads by lease (`lease`).
 //!
 //! To read the protocol: `quorum`, `acceptor` and `window`; `election`, `promises` and `recovery`
-//! (phase 1); `replication` and `catch_up` (phase 2); then `core`, which puts them together.
+//! (phase 1); `replication` and `catch_up` (phase 2); `membership`; then `core`, which joins them.
 //!
 //! Sources: Lamport, *Paxos Made Simple* (2001), sections 2.2–3; van Renesse and Altinbuken,
 //! *Paxos Made Moderately Complex* (2015); the pre-vote of Ongaro's thesis, section 9.6.
@@ -27,6 +27,7 @@ mod catch_up;
 mod core;
 mod election;
 mod group_view;
+mod membership;
 mod pending_persists;
 mod promises;
 mod quorum;
@@ -58,13 +59,14 @@ pub(crate) use counters::CoreCounters;
 pub use effect::{Effect, Effects, Input, Outgoing, PersistId, Recovered, Role};
 pub(crate) use effect::{ReadId, Truncation, Write};
 pub(crate) use lease::Granted;
+pub use membership::Membership;
 pub(crate) use message::{AcceptedSlot, Fitness, Release};
 pub use message::{Message, SnapshotMessage};
 pub(crate) use transfer::TransferStage;
 
 use crate::base::Checksum;
 
-/// What a slot may hold. The core never looks inside.
+/// What a slot may hold. The core asks it no more than this.
 pub trait Value: Clone + std::fmt::Debug {
     /// The value that fills a hole.
     fn noop() -> Self;
@@ -72,4 +74,9 @@ pub trait Value: Clone + std::fmt::Debug {
     fn size(&self) -> usize;
     /// For asserting that one (slot, ballot) has one value; not an identity.
     fn checksum(&self) -> Checksum;
+
+    /// The membership that it proposes, if it is a configuration.
+    fn membership(&self) -> Option<Membership> {
+        None
+    }
 }

@@ -105,7 +105,7 @@ impl<V> PrepareRound<V> {
         if !view.is_prepare_quorum(self.promises) {
             return Promises::Missing;
         }
-        if self.has_truncated && self.promises.count() < view.member_count() {
+        if self.has_truncated && !view.is_unanimous(self.promises) {
             let until = *self.wait_until.get_or_insert(view.now() + wait);
             if view.now() < until {
                 return Promises::AwaitOthers(until);

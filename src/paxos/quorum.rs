@@ -7,6 +7,8 @@
 //! Source: Howard, Malkhi, Spiegelman, *Flexible Paxos* (2016): only quorums of different phases
 //! need to meet.
 
+use super::membership::Membership;
+use crate::base::NodeId;
 use crate::base::limits::MEMBERS_MAX;
 
 /// A set of members, by their index in the member list.
@@ -61,117 +63,81 @@ impl Votes {
 
 /// Which sets of members decide.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Quorum {
-    /// More than half of the members, in both phases.
-    Majority {
-        /// How many members there are.
-        members: usize,
-    },
-    /// Different sizes for the two phases.
-    #[cfg_attr(not(test), expect(dead_code, reason = "Config offers majorities only, so far"))]
-    Flexible {
-        /// How many members must accept.
-        accept: usize,
-        /// How many members must promise.
-        prepare: usize,
-    },
-    /// Majorities of two member sets at once, while one replaces the other.
-    #[cfg_attr(not(test), expect(dead_code, reason = "Config has one member set, so far"))]
-    Joint {
-        /// The members before the change.
-        old: Votes,
-        /// The members after it.
-        new: Votes,
-    },
+pub(super) struct Quorum {
+    voters: Votes,
+    accept: usize,
+    prepare: usize,
 }
 
 impl Quorum {
-    /// The majority rule over `members` members.
-    pub(super) fn majority(members: usize) -> Quorum {
-        assert!((1..=MEMBERS_MAX).contains(&members));
-        Quorum::Majority { members }
-    }
-
-    /// The flexible rule.
+    /// The rule of an epoch, for votes by the index in `members`. Voters that are not among these
+    /// count as silent.
     ///
     /// # Panics
     /// When an accept quorum and a prepare quorum could miss each other.
-    #[cfg(test)]
-    pub(super) fn flexible(members: usize, accept: usize, prepare: usize) -> Quorum {
-        assert!(accept >= 1 && prepare >= 1 && accept <= members && prepare <= members);
-        assert!(accept + prepare > members, "an accept and a prepare quorum could miss each other");
-        Quorum::Flexible { accept, prepare }
+    pub(super) fn new(membership: &Membership, members: &[NodeId]) -> Quorum {
+        let (accept, prepare) = (membership.accept_quorum, membership.prepare_quorum);
+        let count = membership.voters.len();
+        assert!(accept + prepare > count, "an accept and a prepare quorum could miss each other");
+        let mut voters = Votes::NONE;
+        for index in membership.voters.iter().filter_map(|id| members.binary_search(id).ok()) {
+            voters.add(index);
+        }
+        Quorum { voters, accept, prepare }
     }
 
     /// Whether these members' acceptances choose a value.
     pub(super) fn is_accept_quorum(&self, votes: Votes) -> bool {
-        match self {
-            Quorum::Majority { members } => votes.count() > members / 2,
-            Quorum::Flexible { accept, .. } => votes.count() >= *accept,
-            Quorum::Joint { old, new } => {
-                is_majority_of(votes, *old) && is_majority_of(votes, *new)
-            }
-        }
+        votes.and(self.voters).count() >= self.accept
     }
 
     /// Whether these members' promises make a leader.
     pub(super) fn is_prepare_quorum(&self, votes: Votes) -> bool {
-        match self {
-            Quorum::Flexible { prepare, .. } => votes.count() >= *prepare,
-            Quorum::Majority { .. } | Quorum::Joint { .. } => self.is_accept_quorum(votes),
-        }
+        votes.and(self.voters).count() >= self.prepare
     }
-}
 
-fn is_majority_of(votes: Votes, members: Votes) -> bool {
-    votes.and(members).count() > members.count() / 2
+    pub(super) fn is_unanimous(&self, votes: Votes) -> bool {
+        votes.and(self.voters) == self.voters
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn subsets(members: usize) -> impl Iterator<Item = Votes> {
-        (0..1u32 << members).map(Votes)
+    fn ids(count: u16) -> Vec<NodeId> {
+        (1..=count).map(NodeId).collect()
+    }
+
+    fn sized(voters: u16, accept_quorum: usize, prepare_quorum: usize) -> Membership {
+        Membership { accept_quorum, prepare_quorum, ..Membership::of_founders(ids(voters)) }
     }
 
     #[test]
     fn member_counts_once() {
-        let mut votes = Votes::NONE;
-        assert!(votes.add(2));
-        assert!(!votes.add(2));
-        assert_eq!(votes.count(), 1);
-        assert_eq!(votes.iter().collect::<Vec<_>>(), [2]);
-        assert!(!Quorum::majority(3).is_accept_quorum(votes));
-        assert!(votes.add(0));
-        assert!(Quorum::majority(3).is_accept_quorum(votes));
+        let mut votes = Votes::only(2);
+        assert!(!votes.add(2) && votes.add(0));
+        assert_eq!(votes.iter().collect::<Vec<_>>(), [0, 2]);
     }
 
     #[test]
-    fn every_accept_quorum_meets_every_prepare_quorum() {
-        let joint = Quorum::Joint { old: Votes(0b00111), new: Votes(0b11110) };
-        let rules = [
-            (Quorum::majority(1), 1),
-            (Quorum::majority(4), 4),
-            (Quorum::majority(5), 5),
-            (Quorum::flexible(5, 2, 4), 5),
-            (Quorum::flexible(4, 2, 3), 4),
-            (joint, 5),
-        ];
-        for (rule, members) in rules {
-            for accept in subsets(members).filter(|set| rule.is_accept_quorum(*set)) {
-                for prepare in subsets(members).filter(|set| rule.is_prepare_quorum(*set)) {
-                    assert_ne!(accept.and(prepare), Votes::NONE, "{rule:?}");
-                }
+    fn quorums_meet_in_a_voter_whatever_learners_say() {
+        let majorities = (1..=6).map(|voters| Membership::of_founders(ids(voters)));
+        for membership in majorities.chain([sized(5, 2, 4), sized(4, 2, 3), sized(3, 3, 2)]) {
+            let quorum = Quorum::new(&membership, &ids(7));
+            let voters = Votes::all(membership.voters.len());
+            assert!(quorum.is_accept_quorum(voters) && quorum.is_prepare_quorum(voters));
+            let sets = || (0..1 << 7).map(Votes);
+            for accepts in sets().filter(|votes| quorum.is_accept_quorum(*votes)) {
+                let mut promises = sets().filter(|votes| quorum.is_prepare_quorum(*votes));
+                assert!(promises.all(|votes| votes.and(accepts).and(voters) != Votes::NONE));
             }
-            assert!(rule.is_accept_quorum(Votes::all(members)));
-            assert!(rule.is_prepare_quorum(Votes::all(members)));
         }
     }
 
     #[test]
     #[should_panic(expected = "could miss each other")]
     fn quorums_that_could_miss_each_other_are_refused() {
-        Quorum::flexible(4, 2, 2);
+        Quorum::new(&sized(5, 2, 3), &ids(5));
     }
 }

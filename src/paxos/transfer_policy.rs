@@ -91,6 +91,7 @@ impl<V: Value> TransferPolicy<'_, V> {
     pub(super) fn preferred(&self) -> Option<usize> {
         let able = self.view.peer_indices().filter(|peer| {
             self.view.peer(*peer).priority() > self.view.config().priority
+                && self.view.may_lead(*peer)
                 && self.could_keep_leadership(*peer)
                 && self.has_waited_for(*peer, PRIORITY_BACKOFF_TIMEOUTS)
                 && self.is_near(*peer)
@@ -169,7 +170,7 @@ impl<V: Value> TransferPolicy<'_, V> {
     fn may_lead(&self, peer: usize) -> bool {
         let known = self.view.peer(peer);
         let is_heard = known.is_connected() && self.view.was_heard_lately(peer);
-        self.view.is_available(peer) || is_heard && known.has_vote()
+        self.view.may_lead(peer) && (self.view.is_available(peer) || is_heard && known.has_vote())
     }
 
     /// Of those who would do, the one that could lead soonest: ready rather than not, then with

@@ -11,7 +11,7 @@ use super::error::RequestError;
 use super::log_numbers::LogNumbers;
 use crate::base::records::{RecordsError, check_record_block};
 use crate::base::{AppendConditions, LogId, NodeId, SessionId};
-use crate::node::{CommandFailure, Rejection};
+use crate::node::{ChangeStep, CommandFailure, Rejection};
 use crate::state_machine::{AppendRejection, Command, CommandKind, CommandOutcome, PositionRange};
 use crate::wire::{ErrorCode, RequestId, Response};
 
@@ -68,6 +68,7 @@ pub(super) fn outcome_response(
         | CommandOutcome::LogDeleted(_)
         | CommandOutcome::RetentionSet
         | CommandOutcome::Relocated { .. }
+        | CommandOutcome::Configured(_)
         | CommandOutcome::Founded => Ok(Response::Done { request }),
         CommandOutcome::Rejected(refusal) => Err(append_error(refusal, numbers)),
         CommandOutcome::SessionRefused => limit("the table of sessions is full"),
@@ -106,6 +107,21 @@ fn append_error(refusal: AppendRejection, numbers: LogNumbers) -> RequestError {
         }
     };
     RequestError::new(code, text).with_detail(detail)
+}
+
+/// The reply to a request to change the members.
+pub(super) fn change_response(
+    request: RequestId,
+    step: Result<ChangeStep, Rejection>,
+) -> Result<Response<'static>, RequestError> {
+    let (is_proposed, text) = match step? {
+        ChangeStep::Done => return Ok(Response::Done { request }),
+        ChangeStep::Propose(next) => (true, format!("epoch {} is proposed", next.epoch)),
+        ChangeStep::Transfer(to) => (false, format!("the leadership goes to node {to} first")),
+        ChangeStep::AwaitLearner(node) => (false, format!("node {node} has to catch up")),
+        ChangeStep::AwaitQuorum => (false, "an accept quorum has to hold the epoch".to_owned()),
+    };
+    Err(RequestError::new(ErrorCode::ChangePending, text).with_detail(u64::from(is_proposed)))
 }
 
 /// Why a command has no outcome.

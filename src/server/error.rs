@@ -70,6 +70,7 @@ impl From<Rejection> for RequestError {
             Rejection::Overloaded => {
                 RequestError::new(ErrorCode::Overloaded, "too much is under way")
             }
+            Rejection::Change(why) => RequestError::new(ErrorCode::BadRequest, why.to_string()),
             Rejection::NotStored(text) => RequestError::new(ErrorCode::Unavailable, text),
         }
     }

@@ -1,4 +1,4 @@
-//! Requests that only read, and wait until the node has confirmed their read index.
+//! Requests that read, and wait until the node has confirmed their read index.
 //!
 //! Used by the [`super::Server`]. At the level `Local` they are served at once.
 
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::record_read::RecordRead;
-use crate::base::LogId;
+use crate::base::{Epoch, LogId, MemberChange};
 use crate::io::ConnId;
 use crate::wire::RequestId;
 
@@ -21,6 +21,8 @@ pub(super) enum AwaitingReadIndex {
     FindLog { conn: ConnId, request: RequestId, name: String },
     /// The logs with names above `after`.
     ListLogs { conn: ConnId, request: RequestId, after: String, logs_max: u32 },
+    /// A change of the members, which must start from the newest ones.
+    Change { conn: ConnId, request: RequestId, change: MemberChange, if_epoch: Option<Epoch> },
 }
 
 impl AwaitingReadIndex {
@@ -29,6 +31,7 @@ impl AwaitingReadIndex {
         match self {
             AwaitingReadIndex::Read(read, _) => (read.conn, read.request),
             AwaitingReadIndex::Tail { conn, request, .. }
+            | AwaitingReadIndex::Change { conn, request, .. }
             | AwaitingReadIndex::FindLog { conn, request, .. }
             | AwaitingReadIndex::ListLogs { conn, request, .. } => (*conn, *request),
         }

@@ -43,6 +43,8 @@ pub struct Server {
     backpressured: VecDeque<ConnId>,
     /// Connections that are migrated to other groups' threads at the end of the turn.
     migrating: Vec<ConnId>,
+    /// A change of the members was handled after the node had ended its turn.
+    needs_turn: bool,
     started: Instant,
     resources: Resources,
     when_founded: Option<WhenFounded>,
@@ -97,6 +99,7 @@ impl Server {
             pool,
             backpressured: VecDeque::new(),
             migrating: Vec::new(),
+            needs_turn: false,
             started: now,
             resources,
             when_founded: None,
@@ -167,7 +170,8 @@ impl Server {
 
     /// How long the loop may sleep.
     pub(crate) fn wait(&self, now: Instant) -> Wait {
-        if self.node.is_checkpoint_due()
+        if self.needs_turn
+            || self.node.is_checkpoint_due()
             || self.shutdown.is_stage_done(now, &self.node)
             || self.backpressured.iter().any(|conn| self.may_read(*conn))
         {
@@ -295,6 +299,7 @@ impl Server {
         self.node.check()?;
         self.send_replies(io);
         self.node.end_turn(io)?;
+        self.needs_turn = false;
         self.send_replies(io);
         Ok(())
     }

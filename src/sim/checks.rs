@@ -9,6 +9,7 @@ mod catalog;
 pub(super) mod connections;
 mod durability;
 mod elections;
+mod epochs;
 mod freshness;
 pub(super) mod inspected;
 mod leases;
@@ -23,6 +24,7 @@ mod trims;
 mod values;
 mod watermarks;
 
+pub(super) use epochs::Epochs;
 pub(super) use leases::Leases;
 pub(super) use replies::is_decided_by_slots;
 
@@ -31,13 +33,13 @@ use std::fmt;
 
 use super::coverage::{Branch, Check, Coverage};
 use super::history::{History, ObservedReply, ReadTimestamps};
-use super::model::Model;
+use super::model::{Model, check_configuration};
 use super::plan::Plan;
 use super::time::Time;
 use crate::base::{Ballot, Checksum, Instant, LogId, NodeId, Position, Slot};
 use crate::io::ConnId;
 use crate::node::{AppliedSlot, Node, RecoveredState, Watermarks};
-use crate::state_machine::SessionLimits;
+use crate::state_machine::{SessionLimits, configuration_of};
 
 /// A property that does not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,7 +98,7 @@ impl Checker {
             model: Model::new(logs_max, sessions_max, results_max),
             catalog: catalog::Catalog::new(group == 0),
             replies: replies::Replies::default(),
-            promises: promises::Promises::new(nodes),
+            promises: promises::Promises::new(nodes, plan.founders()),
             watermarks: watermarks::Watermarks::new(nodes),
             durability: durability::Durability::default(),
             unknown_value: None,
@@ -166,9 +168,15 @@ impl Checker {
         slot: Slot,
         state: &[u8],
     ) -> Result<(), Violation> {
-        self.model.check_state(slot, state).map_err(|text| {
-            Violation::new("model", format!("the state of node {node} after slot {slot}: {text}"))
-        })
+        self.model
+            .check_state(slot, state)
+            .and_then(|()| check_configuration(state, self.epochs().after(slot)))
+            .map_err(|text| {
+                Violation::new(
+                    "model",
+                    format!("the state of node {node} after slot {slot}: {text}"),
+                )
+            })
     }
 
     /// A leader of a newer version proposes this value: no replica may apply it.
@@ -193,8 +201,16 @@ impl Checker {
             return Err(Violation::new("newer version", text));
         }
         coverage.hit(Check::SlotCompared);
+        let configuration = configuration_of(applied.batch.value());
+        if configuration.is_some() && applied.ballot.node == node {
+            self.promises.note_renewal(applied.ballot);
+        }
         if self.agreement.applied(node, applied)? {
             self.promises.chosen(slot, coverage)?;
+            if let Some(next) = configuration {
+                let is_new = self.epochs_mut().chosen(next, (slot, now))?;
+                coverage.add(Branch::EpochBegun, u64::from(is_new));
+            }
             let steps = self.model.apply(applied.batch.value());
             let steps =
                 steps.map_err(|text| Violation::new("model", format!("slot {slot}: {text}")))?;
@@ -242,6 +258,19 @@ impl Checker {
     /// When the node has sent a higher one.
     pub(super) fn check_promised(&self, node: NodeId, promised: Ballot) -> Result<(), Violation> {
         self.promises.check_promised(node, promised)
+    }
+
+    /// The configurations of the group.
+    pub(super) fn epochs(&self) -> &Epochs {
+        self.promises.epochs()
+    }
+
+    pub(super) fn epochs_mut(&mut self) -> &mut Epochs {
+        self.promises.epochs_mut()
+    }
+
+    pub(super) fn leases(&self) -> &Leases {
+        self.promises.leases()
     }
 
     /// Who has granted which lease.

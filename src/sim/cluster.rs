@@ -20,7 +20,7 @@ use std::time::Duration;
 use active_faults::{ActiveFaults, UNTIL_HEALED};
 
 use super::checks::bounds::Bounds;
-use super::checks::{Checker, Violation};
+use super::checks::{Checker, Epochs, Violation};
 use super::client::{ClientLocation, SimClient};
 use super::clock::RATE_TRUE;
 use super::coverage::{Counter, Coverage};
@@ -190,6 +190,10 @@ impl Cluster {
 
     pub(super) fn checkers(&self) -> &[Checker] {
         &self.checkers
+    }
+
+    pub(super) fn epochs_mut(&mut self, group: usize) -> &mut Epochs {
+        self.checkers[group].epochs_mut()
     }
 
     /// No replica of the group may apply this value.
@@ -403,6 +407,10 @@ pub(super) fn pairs(
 
 /// Draws the nodes whose disks may lie and be corrupted: always a minority.
 fn draw_corruptible(plan: &Plan, rng: &mut Rng) -> Vec<bool> {
+    if plan.faults.has(Fault::MembersChanged) {
+        // One node is a minority in every epoch only where three voters stay.
+        return (0..plan.nodes).map(|node| node == 0 && plan.keeps_three_voters()).collect();
+    }
     let nodes = plan.nodes;
     let mut chosen = vec![false; nodes];
     let count = ((nodes as u64 - 1) / 2).min(rng.below(4).max(plan.environment.corruptible_min));

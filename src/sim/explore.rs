@@ -54,6 +54,9 @@ pub(crate) struct Bounds {
     pub replicas: usize,
     /// So many of them, the first, campaign and propose.
     pub proposers: usize,
+    /// The voters of each epoch, a bit for each replica. A leader may propose the next ones in
+    /// place of a client's value. Empty: all vote, for good.
+    pub epochs: &'static [u8],
     /// The greatest slot used.
     pub slots: u64,
     /// Whether the exploration begins with the first replica elected by all, in peace. That
@@ -87,6 +90,7 @@ impl Bounds {
         Bounds {
             replicas: 3,
             proposers: 2,
+            epochs: &[],
             slots: 1,
             elected: false,
             proposals: 2,
@@ -102,6 +106,16 @@ impl Bounds {
         }
     }
 
+    /// The voters of an epoch, a bit for each replica.
+    fn voters(&self, epoch: usize) -> u8 {
+        self.epochs.get(epoch).copied().unwrap_or((1 << self.replicas) - 1)
+    }
+
+    /// The second replica gets a vote, and the first one loses its own: no quorums meet.
+    pub(crate) fn disjoint_change() -> Bounds {
+        Bounds { epochs: &[0b101, 0b010], slots: 2, elected: true, proposals: 3, ..Bounds::small() }
+    }
+
     /// What the tests explore, by name. It takes seconds.
     #[cfg(test)]
     pub(crate) fn quick() -> Vec<(&'static str, Bounds)> {
@@ -113,6 +127,7 @@ impl Bounds {
             ("one slot, three proposers", Bounds { proposers: 3, ..small }),
             ("one slot, three campaigns", Bounds { campaigns: 3, ..quiet.clone() }),
             ("one slot, a crash, a late write", Bounds { crashes: 1, delays: 1, ..quiet.clone() }),
+            ("two slots, a change to other voters", Bounds::disjoint_change()),
             ("two slots", Bounds { slots: 2, ..quiet.clone() }),
             (
                 "one slot, two transfers",
@@ -130,7 +145,23 @@ impl Bounds {
         let bare = Bounds { catch_up: false, ..two.clone() };
         let after = Bounds { elected: true, ..bare.clone() };
         let late = |bounds: &Bounds| Bounds { crashes: 1, delays: 1, ..bounds.clone() };
+        let change = Bounds { campaigns: 1, ..Bounds::disjoint_change() };
+        let swap =
+            Bounds { replicas: 4, epochs: &[0b0111, 0b1011], heartbeats: false, ..change.clone() };
         vec![
+            (
+                "three slots, a change to other voters, a crash",
+                Bounds { slots: 3, crashes: 1, campaigns: 2, ..change.clone() },
+            ),
+            (
+                "three slots, two changes",
+                Bounds { epochs: &[0b001, 0b111, 0b010], slots: 3, ..change },
+            ),
+            ("two slots, four replicas, one replaces another", swap.clone()),
+            (
+                "three slots, four replicas, one replaces another, no catch-up",
+                Bounds { slots: 3, catch_up: false, ..swap },
+            ),
             ("one slot, all hints, a crash, a late write", Bounds { hints: true, ..late(&small) }),
             (
                 "one slot, three proposers, three campaigns",

@@ -130,6 +130,7 @@ named! {
         LightTraffic = "light traffic with a far follower",
         SnapshotStruck = "node struck while it gets a snapshot",
         TargetStalled = "transfer to a node whose disk stands still",
+        MembersChanged = "change of the members proposed",
     }
 }
 

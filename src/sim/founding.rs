@@ -70,7 +70,7 @@ impl Founding {
         if now > Time::default() + FOUNDED_WITHIN {
             return Err(Violation::new(NAME, "the cluster is not founded in time"));
         }
-        let node = self.rng.below(cluster.plan().nodes as u64) as usize;
+        let node = self.rng.below(cluster.plan().founders() as u64) as usize;
         let clock = cluster.node(node).clock_time(now);
         if let Some(process) = cluster.node_mut(node).process_mut() {
             let handle = RequestHandle { conn: NO_CONNECTION, request: 0 };

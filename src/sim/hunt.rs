@@ -77,6 +77,16 @@ pub(crate) fn left_to_test(mutant: Mutant) -> Option<&'static str> {
 fn focus_for(mutant: Mutant) -> Option<Focus> {
     match mutant {
         Mutant::ClientQueueUnbounded => Some(Focus::FullQueues),
+        Mutant::ConfiguredWhenProposed
+        | Mutant::NewQuorumNotAsked
+        | Mutant::ProposesBehindConfiguration
+        | Mutant::ReadsWhileEpochEnds
+        | Mutant::LearnerCounted
+        | Mutant::ConfigurationForgotten
+        | Mutant::SnapshotWithoutEpoch
+        | Mutant::ChangeDoneAtOnce
+        | Mutant::HeldBeforeDurable
+        | Mutant::WitnessDropsEarly => Some(Focus::Members),
         Mutant::CutForgottenEarly => Some(Focus::LostVotes),
         Mutant::StopWithoutTransfer => Some(Focus::Stops),
         Mutant::ReleaseOfLaterLeases => Some(Focus::Transfers),

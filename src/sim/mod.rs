@@ -36,6 +36,7 @@ mod model;
 // A run.
 mod faults;
 mod founding;
+mod operator;
 mod phases;
 pub(crate) mod run;
 mod scenarios;

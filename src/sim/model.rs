@@ -24,6 +24,8 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 
+pub(super) use snapshot::check_configuration;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
@@ -255,7 +257,7 @@ impl Model {
                 Decision::Done
             }
             Command::DeleteLog(_) => refused(ErrorCode::NoSuchLog, 0),
-            Command::Found => Decision::Done,
+            Command::Members => Decision::Done,
             Command::Trim { log, fence, before } => self.trim(*log, *fence, *before),
             Command::Relocate(copies) => {
                 adds = self.relocate(copies).map_err(|why| format!("log {}: {why}", copies.log))?;

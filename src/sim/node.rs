@@ -12,7 +12,7 @@ mod wrong_disk;
 
 pub(super) use disk_health::{DiskHealth, corruption_flags, error_count, file_of_group};
 pub(super) use process::{GroupServer, Process, StopProgress};
-pub(super) use startup::{CLUSTER, draw_incarnation, format_request, identity_of};
+pub(super) use startup::{CLUSTER, draw_incarnation, format_request};
 pub(super) use turns::Turns;
 pub(super) use wrong_disk::{OwnDisk, WrongDisk};
 
@@ -44,7 +44,7 @@ pub(super) enum DownReason {
     /// This slot holds a command of a newer version.
     NeedsNewer(Slot),
     /// It does not come back: its disk has lied and lacks what the node had acknowledged, or it was
-    /// left without power.
+    /// left without power. Or it is to join, and the cluster is not founded yet.
     Evicted,
 }
 
@@ -90,7 +90,7 @@ impl SimNode {
             turns: Turns::default(),
             process: None,
             idle: Some((disk, Port::new(host))),
-            down: DownReason::Stopped,
+            down: if index < plan.founders() { DownReason::Stopped } else { DownReason::Evicted },
             starts: 0,
             disk_health: DiskHealth::new(plan.groups),
             wrong_disk: None,

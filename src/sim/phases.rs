@@ -16,6 +16,7 @@ use super::checks::Violation;
 use super::cluster::{Cluster, Phase, SimEvent};
 use super::fault_class::Fault;
 use super::plan::Plan;
+use crate::base::MemberChange;
 use liveness::Liveness;
 use settling::Settling;
 
@@ -55,7 +56,11 @@ impl Phases {
     ///
     /// # Errors
     /// When the progress takes too long, or the first violation at the end of the run.
-    pub(super) fn advance(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
+    pub(super) fn advance(
+        &mut self,
+        cluster: &mut Cluster,
+        pending: Option<&MemberChange>,
+    ) -> Result<(), Violation> {
         if cluster.phase() == Phase::Over {
             return Ok(());
         }
@@ -78,7 +83,7 @@ impl Phases {
                 }
             }
             State::Settling(mut settling) => {
-                if settling.check(cluster)? {
+                if settling.check(cluster, pending)? {
                     cluster.set_phase(Phase::Over);
                     return cluster.check_end();
                 }

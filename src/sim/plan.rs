@@ -205,6 +205,20 @@ impl Plan {
         self.net.capacity = self.net.capacity.max(needed as usize);
     }
 
+    /// The first so many nodes found the cluster. The others may join it.
+    pub(crate) fn founders(&self) -> usize {
+        if !self.faults.has(Fault::MembersChanged) {
+            return self.nodes;
+        }
+        let drawn = pick(&mut Rng::new(Stream::Members.seed(self.seed, 1)), &[1, 2, 3, 3, 3, 4, 5]);
+        self.nodes.min(if self.keeps_three_voters() { drawn.max(3) } else { drawn })
+    }
+
+    /// Where the members change: whether a disk may be damaged, which every epoch must survive.
+    pub(crate) fn keeps_three_voters(&self) -> bool {
+        self.nodes >= 3 && self.drawn.has(Fault::PowerCutAllBitRot)
+    }
+
     /// The number of hosts: nodes, then clients, then library clients.
     pub(crate) fn hosts(&self) -> usize {
         self.nodes + self.clients + self.library_clients
@@ -302,6 +316,7 @@ fn draw_faults(rng: &mut Rng) -> FaultSet {
         Fault::ShortLivedClients,
         Fault::LeaderDiskSlow,
         Fault::AllDisksFull,
+        Fault::MembersChanged,
     ];
     let own_streams = own_streams.into_iter().chain(environment::classes());
     for fault in own_streams.fold(FaultSet::all(), FaultSet::without).iter() {

@@ -14,6 +14,7 @@ use super::coverage::Branch;
 use super::faults::{Faults, start_waits_until, stops, wrong_disks};
 use super::founding::Founding;
 use super::node::DownReason;
+use super::operator::{self, Operator};
 use super::phases::{Phases, Standstill};
 use super::plan::Plan;
 use super::scenarios::Scenario;
@@ -28,6 +29,7 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Simulator {
     cluster: Cluster,
     founding: Founding,
+    operator: Operator,
     faults: Faults,
     scenario: Scenario,
     phases: Phases,
@@ -41,6 +43,7 @@ impl Simulator {
         let mut cluster = Cluster::new(plan);
         Founding::schedule(&mut cluster);
         Simulator {
+            operator: Operator::new(cluster.plan()),
             cluster,
             founding,
             faults,
@@ -146,6 +149,7 @@ impl Simulator {
             }
             SimEvent::StartNode(node) => self.start_node(node)?,
             SimEvent::ClientTurn { client, number } => cluster.client_turn(client, number)?,
+            SimEvent::ChangeMembers => self.operator.act(cluster)?,
             SimEvent::InitCluster => self.founding.request(cluster)?,
             SimEvent::Strike(injector) => {
                 self.faults.strike(cluster, injector, self.founding.is_complete())?;
@@ -154,7 +158,7 @@ impl Simulator {
             SimEvent::CheckSilentFailures => self.faults.silent_failures.check(cluster)?,
             SimEvent::Scenario => self.scenario.step(cluster)?,
             SimEvent::CheckStandstill => self.standstill.check(cluster),
-            SimEvent::Phase => self.phases.advance(cluster)?,
+            SimEvent::Phase => self.phases.advance(cluster, self.operator.pending())?,
         }
         Ok(())
     }
@@ -162,6 +166,7 @@ impl Simulator {
     /// The cluster is founded: clients and faults begin.
     fn begin(&mut self) {
         let cluster = &mut self.cluster;
+        self.operator.begin(cluster);
         cluster.start_clients();
         self.faults.begin(cluster);
         self.scenario = Scenario::new(cluster);
@@ -273,6 +278,9 @@ impl Simulator {
     fn on_failed(&mut self, node: usize, failure: &NodeFailure) -> Result<(), Violation> {
         let cluster = &mut self.cluster;
         cluster.note(cluster.node(node).host(), "failed", [0; 3]);
+        if let NodeFailure::Removed { group } = failure {
+            return operator::on_removed(cluster, node, usize::from(group.0));
+        }
         let newer = match failure {
             NodeFailure::NewerVersion { slot, .. } => Some(*slot),
             _ => None,

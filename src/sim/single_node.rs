@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use super::disk::{DiskOptions, SimDisk};
 use super::host::HostId;
 use super::network::Port;
-use super::node::identity_of;
 use super::sim_io::SimIo;
 use crate::base::limits::KIB;
 use crate::base::{BlockPool, ClusterId, Founding, GroupId, Incarnation, Instant, NodeId};
@@ -37,7 +36,7 @@ pub(super) fn start(group_count: u16) -> (Vec<Server>, SimIo) {
     let found = DataDir::load(&mut io).expect("a formatted directory is loaded");
     let members = vec![(node, found.incarnation)];
     let founding = Some(Founding { cluster: ClusterId(1), members });
-    let identity = NodeIdentity { founding, ..identity_of(found) };
+    let identity = NodeIdentity { founding, ..NodeIdentity::of_disk(&found) };
     let servers = (0..group_count).map(GroupId).map(|group| {
         let pool = BlockPool::new(1 << 20);
         let options = NodeOptions::new(identity.clone(), pool.clone(), 1);

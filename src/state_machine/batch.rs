@@ -38,8 +38,8 @@ use crate::base::limits::{
 };
 use crate::base::sectors::entry_size;
 use crate::base::{
-    AppendConditions, Batch, BlockBuf, BlockPool, FenceToken, Founding, IdSet, LogConfig, LogId,
-    Position, Retention, SESSION_CONFIG_SIZE, Sequence, SessionId,
+    AppendConditions, Batch, BlockBuf, BlockPool, Configuration, FenceToken, Founding, IdSet,
+    LogConfig, LogId, Position, Retention, SESSION_CONFIG_SIZE, Sequence, SessionId,
 };
 
 /// Bytes of the header of a batch.
@@ -88,10 +88,12 @@ pub enum CommandKind {
     /// Holds copies of kept records of its log (`relocation.rs`). A batch with such commands has no
     /// others, and their logs rise.
     Relocate = 9,
+    /// Begins the next epoch; the block holds its [`Configuration`]. It is alone in its batch.
+    Configure = 10,
 }
 
 impl CommandKind {
-    const ALL: [CommandKind; 9] = [
+    const ALL: [CommandKind; 10] = [
         CommandKind::Append,
         CommandKind::OpenSession,
         CommandKind::CloseSession,
@@ -101,6 +103,7 @@ impl CommandKind {
         CommandKind::Trim,
         CommandKind::SetRetention,
         CommandKind::Relocate,
+        CommandKind::Configure,
     ];
 
     fn has_records(self) -> bool {
@@ -142,7 +145,10 @@ impl<'a> Command<'a> {
         let Command { kind, log, conditions, records, block } = *self;
         match kind {
             CommandKind::Append => *self,
-            CommandKind::OpenSession | CommandKind::CreateLog | CommandKind::Found => {
+            CommandKind::OpenSession
+            | CommandKind::CreateLog
+            | CommandKind::Found
+            | CommandKind::Configure => {
                 Command { kind, log: LogId(0), conditions: none, records, block }
             }
             CommandKind::CloseSession => {
@@ -166,6 +172,7 @@ impl<'a> Command<'a> {
             CommandKind::OpenSession => self.block.len() == SESSION_CONFIG_SIZE,
             CommandKind::CreateLog => self.block.len() >= LogConfig::ENCODED_SIZE_MIN,
             CommandKind::Found => Founding::decode(self.block).is_some(),
+            CommandKind::Configure => Configuration::decode(self.block).is_some(),
             CommandKind::Trim => self.block.len() == size_of::<Position>(),
             CommandKind::SetRetention => self.block.len() == Retention::ENCODED_SIZE,
             CommandKind::Relocate => self.relocation().is_some(),
@@ -431,6 +438,7 @@ impl<'a> BatchView<'a> {
         while !rest.is_empty() {
             let (command, tail) = split_command(rest)?;
             if (command.kind == CommandKind::Relocate) != relocates
+                || (command.kind == CommandKind::Configure && view.commands > 1)
                 || (relocates && last_log.replace(command.log) >= Some(command.log))
             {
                 return Err(BatchError::Inconsistent);
@@ -544,6 +552,12 @@ fn condition(present: bool, bytes: &[u8]) -> Result<(Option<u64>, &[u8]), BatchE
     let (value, rest) =
         bytes.split_first_chunk::<CONDITION_SIZE>().ok_or(BatchError::Inconsistent)?;
     Ok((Some(u64::from_le_bytes(*value)), rest))
+}
+
+/// The configuration in a value, if it is one. Looks at one byte of any other value.
+pub(crate) fn configuration_of(value: &[u8]) -> Option<Configuration> {
+    value.get(BATCH_HEADER_SIZE).filter(|kind| **kind == CommandKind::Configure as u8)?;
+    Configuration::decode(BatchView::parse(value).ok()?.commands().next()?.block)
 }
 
 /// How many commands and how many logs besides `default` the value has, according to its header; 0

@@ -19,7 +19,9 @@ mod state;
 mod tests;
 
 pub use batch::{BATCH_HEADER_SIZE, BatchBuilder, BatchView, Command, CommandKind};
-pub(crate) use batch::{BatchError, COMMAND_HEADER_SIZE, command_size_max, stated_counts};
+pub(crate) use batch::{
+    BatchError, COMMAND_HEADER_SIZE, command_size_max, configuration_of, stated_counts,
+};
 pub use encoding::StateEncoding;
 pub(crate) use hash::{STATE_HASH_INTERVAL, STATE_HASHES_MAX, SlotStateHash};
 pub(crate) use logs::{LOGS_MAX, LogState, Logs};

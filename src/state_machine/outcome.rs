@@ -1,6 +1,6 @@
 //! What a command came to: the answer to whoever sent it, the same on every replica.
 
-use crate::base::{FenceToken, LogId, Position, Sequence, SessionId};
+use crate::base::{Epoch, FenceToken, LogId, Position, Sequence, SessionId};
 
 /// The positions of an append's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +73,8 @@ pub enum CommandOutcome {
     LogDeleted(LogId),
     /// There is no such log to delete.
     NoLogDeleted(LogId),
+    /// The group is in this epoch: the next one, unless the configuration came too late.
+    Configured(Epoch),
     /// The cluster is founded.
     Founded,
     /// The log's retention has been changed.
@@ -109,6 +111,7 @@ impl CommandOutcome {
             CommandOutcome::LogRefused => other(4, 0),
             CommandOutcome::LogDeleted(log) => other(5, u64::from(log.0)),
             CommandOutcome::NoLogDeleted(log) => other(6, u64::from(log.0)),
+            CommandOutcome::Configured(epoch) => other(11, u64::from(epoch.0)),
             CommandOutcome::Founded => other(7, 0),
             CommandOutcome::Trimmed { first } => other(8, first.0),
             CommandOutcome::RetentionSet => other(9, 0),

@@ -4,8 +4,8 @@
 //!
 //! ```text
 //!   0  u32 magic "LgM1"
-//!   4  u16 version, u16 zero
-//!   8  u64 applied slot, u64 records, u64 log time in ms, u64 last timestamp
+//!   4  u16 version, u16 size of the configuration (0 in epoch 0), the configuration
+//!      u64 applied slot, u64 records, u64 log time in ms, u64 last timestamp
 //!      hash:     u64, u32 hashes, each u64 slot, u64 hash
 //!      logs:     u32 last number, u32 how many, by number:
 //!                u32 number, u32 largest record, u64 tail, u64 fence, u64 last timestamp, u32
@@ -23,13 +23,12 @@
 //! memory is allocated than the bytes justify.
 
 use crate::base::limits::KIB;
-use crate::base::{Checksum, RunningChecksum};
+use crate::base::{Checksum, Configuration, RunningChecksum};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
 const VERSION: u16 = 4;
 /// The oldest version that is still read. No log of it was relocated; the rest is the same.
 const VERSION_OLDEST: u16 = 3;
-const HEAD_SIZE: usize = 8;
 const CHECKSUM_SIZE: usize = 4;
 /// The checksum is updated whenever so many bytes were written: they are still in the processor's
 /// cache.
@@ -76,12 +75,14 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    /// Begins with magic and version.
-    pub(super) fn begin() -> Encoder {
+    /// Begins with magic, version and configuration.
+    pub(super) fn begin(configuration: Option<&Configuration>) -> Encoder {
         let mut encoder = Encoder::default();
         encoder.put_u32(MAGIC);
         encoder.put_u16(VERSION);
-        encoder.put_u16(0);
+        let configuration = configuration.map(Configuration::encode).unwrap_or_default();
+        encoder.put_u16(configuration.len() as u16);
+        encoder.put_bytes(&configuration);
         encoder
     }
 
@@ -146,15 +147,17 @@ pub(super) struct Decoder<'a> {
 }
 
 impl<'a> Decoder<'a> {
-    /// Checks the frame and returns its content.
-    pub(super) fn open(bytes: &'a [u8]) -> Result<Decoder<'a>, DecodeError> {
+    /// Checks the frame. Returns the configuration, and what follows it.
+    pub(super) fn open(
+        bytes: &'a [u8],
+    ) -> Result<(Decoder<'a>, Option<Configuration>), DecodeError> {
         let end = bytes.len().checked_sub(CHECKSUM_SIZE).ok_or(DecodeError::Size)?;
         let (content, checksum) = bytes.split_at(end);
         let mut head = Decoder { rest: content };
         if head.u32()? != MAGIC {
             return Err(DecodeError::Magic);
         }
-        let (version, reserved) = (head.u16()?, head.u16()?);
+        let (version, size) = (head.u16()?, head.u16()?);
         if Checksum::of(content).0.to_le_bytes() != *checksum {
             return Err(DecodeError::Checksum);
         }
@@ -163,10 +166,11 @@ impl<'a> Decoder<'a> {
             version if version > VERSION => return Err(DecodeError::Newer(version)),
             version => return Err(DecodeError::Version(version)),
         }
-        if reserved != 0 {
-            return Err(DecodeError::Wrong("its reserved bytes are not zero"));
+        let configuration = Configuration::decode(head.bytes(usize::from(size))?);
+        if size > 0 && configuration.is_none() {
+            return Err(DecodeError::Wrong("its configuration cannot be read"));
         }
-        Ok(Decoder { rest: content.get(HEAD_SIZE..).ok_or(DecodeError::Size)? })
+        Ok((head, configuration))
     }
 
     pub(super) fn bytes(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {

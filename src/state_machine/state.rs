@@ -13,7 +13,8 @@ use super::outcome::CommandOutcome;
 use super::sessions::{DuplicateCheck, SessionCounters, SessionLimits, Sessions};
 use super::snapshot::{DecodeError, Decoder, Encoder};
 use crate::base::{
-    Checksum, LogConfig, LogId, Position, Retention, SessionConfig, SessionId, Slot, SlotLayout,
+    Checksum, Configuration, Epoch, LogConfig, LogId, Position, Retention, SessionConfig,
+    SessionId, Slot, SlotLayout,
 };
 
 /// The state machine of one group.
@@ -24,6 +25,8 @@ pub struct StateMachine {
     records: u64,
     time_ms: u64,
     timestamp_ms: u64,
+    /// None in epoch 0.
+    configuration: Option<Configuration>,
     hash: StateHash,
     logs: Logs,
     sessions: Sessions,
@@ -69,6 +72,16 @@ impl StateMachine {
     /// nothing.
     pub(crate) fn first_needed_slot(&self) -> Slot {
         self.logs.first_slot().unwrap_or(self.applied.next())
+    }
+
+    /// The configuration that governs the next slot; none in epoch 0.
+    pub fn configuration(&self) -> Option<&Configuration> {
+        self.configuration.as_ref()
+    }
+
+    /// The epoch of the next slot.
+    pub fn epoch(&self) -> Epoch {
+        self.configuration.as_ref().map_or(Epoch(0), |configuration| configuration.epoch)
     }
 
     /// The logs of the group.
@@ -133,7 +146,7 @@ impl StateMachine {
 
     /// Encodes what stands before the logs and the sessions (`encoding.rs`).
     pub(super) fn encode_head(&self) -> Encoder {
-        let mut out = Encoder::begin();
+        let mut out = Encoder::begin(self.configuration.as_ref());
         out.put_u64(self.applied.0);
         out.put_u64(self.records);
         out.put_u64(self.time_ms);
@@ -147,7 +160,7 @@ impl StateMachine {
     /// # Errors
     /// The bytes are damaged, have another version, or are not a valid state.
     pub fn decode(bytes: &[u8]) -> Result<StateMachine, DecodeError> {
-        let mut from = Decoder::open(bytes)?;
+        let (mut from, configuration) = Decoder::open(bytes)?;
         let applied = Slot(from.u64()?);
         if applied > Slot::MAX {
             return Err(DecodeError::Wrong("its slot is over the limit"));
@@ -158,7 +171,16 @@ impl StateMachine {
         let logs = Logs::decode(&mut from, applied)?;
         let sessions = Sessions::decode(&mut from)?;
         from.end()?;
-        Ok(StateMachine { applied, records, time_ms, timestamp_ms, hash, logs, sessions })
+        Ok(StateMachine {
+            applied,
+            records,
+            time_ms,
+            timestamp_ms,
+            configuration,
+            hash,
+            logs,
+            sessions,
+        })
     }
 
     /// Applies the value of `slot`, adds an outcome for each command to `outcomes`, and returns the
@@ -233,6 +255,14 @@ impl StateMachine {
                 } else {
                     CommandOutcome::NoLogDeleted(command.log)
                 }
+            }
+            CommandKind::Configure => {
+                let next = Configuration::decode(command.block).expect("parsed");
+                // A leader may propose again what an earlier epoch has left behind its end.
+                if next.epoch.0 == self.epoch().0 + 1 {
+                    self.configuration = Some(next);
+                }
+                CommandOutcome::Configured(self.epoch())
             }
             CommandKind::Found => CommandOutcome::Founded,
             CommandKind::Relocate => {

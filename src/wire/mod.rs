@@ -44,8 +44,8 @@ pub mod hello {
 pub mod status {
     pub(crate) use loggos_protocol::{
         BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, LeaseStatus, LogStatus,
-        LostRecords, MemberStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus, StageStatus,
-        StateDiffers, StateStatus,
+        LostRecords, MemberRole, MemberStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus,
+        StageStatus, StateDiffers, StateStatus,
     };
     pub use loggos_protocol::{IoBackend, NodeStatus, ResourceStatus, RoleStatus};
 }

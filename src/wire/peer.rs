@@ -11,7 +11,7 @@ use loggos_protocol::{
 
 use super::buffers::{Frame, into_batch, stamp_of};
 use crate::base::limits::{KIB, MEMBERS_MAX};
-use crate::base::{Ballot, Batch, BlockPool, Checksum, Extent, GroupId, NodeId, Slot};
+use crate::base::{Ballot, Batch, BlockPool, Checksum, Epoch, Extent, GroupId, NodeId, Slot};
 use crate::paxos::{
     ACCEPT_AHEAD_SLOTS_LIMIT, AcceptedSlot, Fitness, Message, Release, SnapshotMessage,
 };
@@ -294,6 +294,9 @@ pub(crate) struct Alive {
     pub extents: Vec<(NodeId, Extent)>,
     /// Both checkpoints of the sender cover the slots up to here: it will never ask for them.
     pub covered: Slot,
+    /// The sender's disk holds every kept record before this epoch, and that the epoch has begun.
+    /// It is 0, and left out, while the sender lacks something.
+    pub held: Epoch,
     /// The sender's time of day, in milliseconds since 1970.
     pub time_of_day_ms: u64,
 }
@@ -305,7 +308,7 @@ pub(crate) fn encode_alive(
     encoder: &mut FrameEncoder,
     out: &mut Vec<u8>,
 ) {
-    let Alive { line, heard_line, heard_bytes, extents, covered, time_of_day_ms } = alive;
+    let Alive { line, heard_line, heard_bytes, extents, covered, held, time_of_day_ms } = alive;
     assert!(extents.len() <= MEMBERS_MAX, "{} members", extents.len());
     let start = FrameEncoder::begin(out);
     [line, heard_line, heard_bytes, time_of_day_ms]
@@ -317,6 +320,9 @@ pub(crate) fn encode_alive(
         extent.write(out);
     }
     out.put_u64(covered.0);
+    if *held > Epoch(0) {
+        out.put_u32(held.0);
+    }
     encoder.finish(FrameKind::Alive, group, start..out.len(), PayloadStamp::NONE, out);
 }
 
@@ -345,7 +351,8 @@ pub(crate) fn decode_alive(frame: &Frame<'_>) -> Result<Alive, WireError> {
         extents.push((NodeId(fields.u16()?), Extent::read(&mut fields)?));
     }
     let covered = fields.slot()?;
-    let alive = Alive { line, heard_line, heard_bytes, extents, covered, time_of_day_ms };
+    let held = Epoch(if fields.end().is_ok() { 0 } else { fields.u32()? });
+    let alive = Alive { line, heard_line, heard_bytes, extents, covered, held, time_of_day_ms };
     fields.end()?;
     Ok(alive)
 }

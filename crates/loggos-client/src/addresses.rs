@@ -9,7 +9,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use loggos_protocol::{NodeId, Welcome};
+use loggos_protocol::{ClusterId, NodeId, RefuseReason, Welcome};
+
+use crate::handshake::OpenError;
 
 /// The addresses known to one client. Clones share them.
 #[derive(Clone, Debug)]
@@ -23,16 +25,39 @@ struct Known {
     members: Vec<(NodeId, String)>,
     /// By which address each member was reached last.
     reached: BTreeMap<NodeId, String>,
+    /// The first cluster that was found with a leader.
+    cluster: Option<ClusterId>,
 }
 
 impl AddressBook {
     pub(crate) fn new(targets: Vec<String>) -> AddressBook {
         let (members, reached) = (Vec::new(), BTreeMap::new());
-        AddressBook(Arc::new(Mutex::new(Known { targets, members, reached })))
+        AddressBook(Arc::new(Mutex::new(Known { targets, members, reached, cluster: None })))
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
         self.0.lock().expect("nothing panics while it is held")
+    }
+
+    /// Refuses a node of another cluster than the one that this client has used. After a recovery
+    /// or a restore the same positions may hold other records.
+    pub(crate) fn check_cluster(&self, welcome: &Welcome) -> Result<(), OpenError> {
+        let mut known = self.known();
+        match (known.cluster, welcome.standing.cluster) {
+            (Some(used), Some(found)) if used != found => Err(OpenError::Refused {
+                reason: RefuseReason::OtherCluster,
+                text: format!(
+                    "it is cluster {found}, and this client has used {used}: positions may have \
+                     gone back, so only a new client connects"
+                ),
+            }),
+            // A node on a wrong disk finds no leader, and must not bind the client.
+            (None, found) if welcome.leader.is_some() => {
+                known.cluster = found;
+                Ok(())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// `address` has answered with `welcome`.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tokio::runtime::{Builder, Runtime};
 
 use loggos_protocol::{
-    ClusterId, FenceToken, GroupId, LogConfig, LogId, LogStatus, NodeId, NodeStatus, Position,
-    ReadLevel, Retention,
+    ClusterId, FenceToken, GroupId, LogConfig, LogId, LogStatus, Member, MemberChange, MemberRole,
+    NodeId, NodeStatus, Position, ReadLevel, Retention,
 };
 
 use crate::{
@@ -220,6 +220,32 @@ impl Client {
     /// As there.
     pub fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
         self.runtime.block_on(self.client.cluster_status())
+    }
+
+    /// As [`crate::Client::identify`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn identify(
+        &self,
+        node: NodeId,
+        address: &str,
+        role: MemberRole,
+    ) -> Result<Member, ClientError> {
+        self.runtime.block_on(self.client.identify(node, address, role))
+    }
+
+    /// As [`crate::Client::change_members`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn change_members(
+        &self,
+        steps: &[MemberChange],
+        options: crate::ChangeOptions,
+        on_wait: impl FnMut(GroupId, &str),
+    ) -> Result<(), ClientError> {
+        self.runtime.block_on(self.client.change_members(steps, options, on_wait))
     }
 
     /// As [`crate::Client::abandon`].

@@ -647,7 +647,7 @@ impl Client {
 
     /// Anything but an append, retried until it is answered or its time is over: it reads, or
     /// repeating it does no harm.
-    async fn ask(&self, operation: &Operation) -> Result<(Reply, String), ClientError> {
+    pub(crate) async fn ask(&self, operation: &Operation) -> Result<(Reply, String), ClientError> {
         match self.perform(operation, self.deadline()).await {
             Ok((Reply::Failed { code: ErrorCode::Trimmed, detail, .. }, _)) => {
                 Err(ClientError::Trimmed { first: Position(detail) })
@@ -765,6 +765,7 @@ fn has_effect(operation: &Operation) -> bool {
             | Operation::SetRetention { .. }
             | Operation::Trim { .. }
             | Operation::Abandon(_)
+            | Operation::ChangeMembers(..)
             | Operation::Lead { .. }
     )
 }

@@ -3,20 +3,10 @@
 //! Called by `loggos status` and by the gateway, which print it as JSON. Fields are added, never
 //! renamed.
 
-use std::time::Duration;
-
-use loggos_protocol::{GroupId, NodeId, NodeStatus};
+use loggos_protocol::{NodeId, NodeStatus};
 use serde::Serialize;
-use tokio::task::JoinSet;
-use tokio::time::timeout;
 
-use crate::client::Client;
-use crate::error::ClientError;
 use crate::quorum_status::QuorumStatus;
-
-/// A member that has not answered after this long is silent: one that is stopped takes connections
-/// and never answers.
-const SILENCE_MAX: Duration = Duration::from_millis(750);
 
 /// Every group of a cluster, as its members describe it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -62,6 +52,14 @@ pub struct MemberReport {
     pub error: Option<String>,
 }
 
+impl GroupStatus {
+    /// The answer of a member that knows the newest configuration.
+    pub fn newest(&self) -> Option<&NodeStatus> {
+        let answers = self.nodes.iter().filter_map(|node| node.status.as_ref());
+        answers.max_by_key(|status| (status.epoch, status.chosen))
+    }
+}
+
 impl ClusterStatus {
     /// Puts the answers of all members side by side, a list of them for each group.
     pub fn of_answers(groups: Vec<Answers>) -> ClusterStatus {
@@ -86,68 +84,6 @@ impl ClusterStatus {
 
 /// What each member, with its address, said of a group, or why it said nothing.
 pub type Answers = Vec<(NodeId, String, Result<NodeStatus, String>)>;
-
-impl Client {
-    /// Gives up the records in a `slot` of this client's group, which the leader's status lists as
-    /// lost. Each becomes a record without a body, with the header [`crate::LOST_HEADER`].
-    ///
-    /// Returns when the leader has begun. It is done when [`NodeStatus::first_needed`] is above the
-    /// slot; a new leader must be asked again. Repeating it is safe.
-    ///
-    /// # Errors
-    /// [`ClientError`], also when the leader does not know the slot as lost.
-    pub async fn abandon(&self, slot: u64) -> Result<(), ClientError> {
-        self.ask_done(&crate::session::Operation::Abandon(slot)).await
-    }
-
-    /// Asks every member how each of its groups is, all members at the same time. Members that do
-    /// not answer within a second are reported as silent.
-    ///
-    /// # Errors
-    /// [`ClientError`] when no member can be reached.
-    pub async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
-        let members = self.members().await?;
-        let group_count = self.group_count().await?;
-        let mut asking = JoinSet::new();
-        for (place, (_, address)) in members.iter().enumerate() {
-            let (client, address) = (self.clone(), address.clone());
-            asking.spawn(async move { (place, client.ask_member(&address, group_count).await) });
-        }
-        let mut groups: Vec<Answers> = vec![Vec::new(); usize::from(group_count)];
-        let mut answers: Vec<Vec<Result<NodeStatus, String>>> = vec![Vec::new(); members.len()];
-        // Only a runtime that shuts down ends one of the tasks early.
-        while let Some(Ok((place, of_member))) = asking.join_next().await {
-            answers[place] = of_member;
-        }
-        for ((node, address), of_member) in members.into_iter().zip(answers) {
-            for (group, answer) in groups.iter_mut().zip(of_member) {
-                group.push((node, address.clone(), answer));
-            }
-        }
-        Ok(ClusterStatus::of_answers(groups))
-    }
-
-    /// One answer for each group. A member that is silent once is not asked again.
-    async fn ask_member(&self, address: &str, groups: u16) -> Vec<Result<NodeStatus, String>> {
-        let mut answers: Vec<Result<NodeStatus, String>> = Vec::new();
-        for group in (0..groups).map(GroupId) {
-            let answer = match answers.last() {
-                Some(Err(before)) => Err(before.clone()),
-                _ => {
-                    let client = self.of_group(group);
-                    match timeout(SILENCE_MAX, client.status_of(address)).await {
-                        Ok(answer) => answer.map_err(|error| error.to_string()),
-                        Err(_) => {
-                            Err(format!("it has said nothing for {} ms", SILENCE_MAX.as_millis()))
-                        }
-                    }
-                }
-            };
-            answers.push(answer);
-        }
-        answers
-    }
-}
 
 fn merge_group(group: u16, answers: Answers) -> GroupStatus {
     let known: Vec<_> = answers.iter().filter_map(|(_, _, answer)| answer.as_ref().ok()).collect();

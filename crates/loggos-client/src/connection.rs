@@ -11,11 +11,12 @@
 use std::fmt;
 
 use loggos_protocol::{
-    AppendConditions, AppendHead, ClusterDigest, FenceToken, Frame, FrameDecoder, FrameEncoder,
-    GroupId, Hello, HelloReply, HelloRole, Limits, LogConfig, LogId, NodeId, PROTOCOL_VERSION,
-    Position, RECORD_BYTES_MAX, RECORD_PREFIX_SIZE, ReadLevel, RefuseReason, Request, RequestId,
-    Response, Retention, SessionConfig, SessionId, Welcome, WireError, decode_hello_reply,
-    decode_response, encode_append, encode_hello, encode_request, push_record_parts,
+    AppendConditions, AppendHead, ClusterDigest, Epoch, FenceToken, Frame, FrameDecoder,
+    FrameEncoder, GroupId, Hello, HelloReply, HelloRole, Limits, LogConfig, LogId, MemberChange,
+    NodeId, PROTOCOL_VERSION, Position, RECORD_BYTES_MAX, RECORD_PREFIX_SIZE, ReadLevel,
+    RefuseReason, Request, RequestId, Response, Retention, SessionConfig, SessionId, Welcome,
+    WireError, decode_hello_reply, decode_response, encode_append, encode_hello, encode_request,
+    push_record_parts,
 };
 
 use crate::new_record::AsRecord;
@@ -582,6 +583,24 @@ impl<T> ClientConnection<T> {
     /// [`SubmitError`]; nothing was submitted then.
     pub fn abandon(&mut self, tag: T, slot: u64) -> Result<RequestId, (T, SubmitError)> {
         self.submit(tag, Expected::Done, |request| Request::Abandon { request, slot })
+    }
+
+    /// Submits a [`Request::ChangeMembers`]; [`Response::Done`] answers it when the change is done.
+    ///
+    /// # Errors
+    /// [`SubmitError`]; nothing was submitted then.
+    pub fn change_members(
+        &mut self,
+        tag: T,
+        change: &MemberChange,
+        if_epoch: Option<Epoch>,
+    ) -> Result<RequestId, (T, SubmitError)> {
+        let change = &change.encode();
+        self.submit(tag, Expected::Done, |request| Request::ChangeMembers {
+            request,
+            if_epoch,
+            change,
+        })
     }
 
     /// Submits a request to transfer the leadership to `to`.

@@ -56,6 +56,8 @@ mod handshake;
 #[cfg(feature = "tokio")]
 mod link;
 #[cfg(feature = "tokio")]
+mod operator;
+#[cfg(feature = "tokio")]
 mod options;
 #[cfg(feature = "tokio")]
 mod probe;
@@ -79,10 +81,10 @@ pub use headers::Headers;
 pub use new_record::{AsRecord, NewRecord};
 // What users of the above name.
 pub use loggos_protocol::{
-    AppendConditions, ClusterDigest, ClusterId, ErrorCode, FenceToken, GroupId, HeaderList,
-    LOST_HEADER, Limits, LogConfig, LogId, LogStatus, NodeId, NodeStatus, Position, ReadLevel,
-    RecordParts, RefuseReason, RequestId, Response, Retention, Sequence, SessionConfig, SessionId,
-    Welcome, WireError,
+    AppendConditions, ClusterDigest, ClusterId, Epoch, ErrorCode, FenceToken, GroupId, HeaderList,
+    LOST_HEADER, Limits, LogConfig, LogId, LogStatus, Member, MemberChange, MemberRole, NodeId,
+    NodeStatus, Position, ReadLevel, RecordParts, RefuseReason, RequestId, Response, Retention,
+    Sequence, SessionConfig, SessionId, Welcome, WireError,
 };
 
 #[cfg(feature = "tokio")]
@@ -91,6 +93,8 @@ pub use client::{Appended, Client};
 pub use cluster_status::{Answers, ClusterStatus, GroupStatus, MemberReport};
 #[cfg(feature = "tokio")]
 pub use follower::Follower;
+#[cfg(feature = "tokio")]
+pub use operator::ChangeOptions;
 #[cfg(feature = "tokio")]
 pub use options::{AppendOptions, ClientOptions, ReadOptions};
 #[cfg(feature = "tokio")]

@@ -199,8 +199,9 @@ impl Link {
         async move { Session::open(&target, &addresses, &destination, &options, deadline).await }
     }
 
-    /// Refuses a blank node, which has nothing for this client.
+    /// Refuses a blank node, and one of another cluster: they have nothing for this client.
     fn founded(&self, session: Session) -> Result<Session, OpenError> {
+        self.addresses.check_cluster(&session.welcome)?;
         if session.welcome.standing.cluster.is_some() || self.options.allow_blank {
             return Ok(session);
         }

@@ -4,7 +4,7 @@
 //! [`crate::ClusterStatus`] has it for each group. It is made of what the members answer: one that
 //! does not answer counts as failed, whatever the others hear from it.
 
-use loggos_protocol::{NodeStatus, RoleStatus};
+use loggos_protocol::{MemberRole, NodeStatus, RoleStatus};
 use serde::Serialize;
 
 /// How a group stands.
@@ -43,11 +43,11 @@ impl QuorumState {
 pub struct QuorumStatus {
     /// The name of what follows from the numbers below.
     pub state: QuorumState,
-    /// How many members the group has.
+    /// How many voters the group has, witnesses included.
     pub members: usize,
     /// How many members answer and have a vote.
     pub voting: usize,
-    /// How many votes a leader needs.
+    /// How many votes a leader needs: the larger of the two quorums.
     pub majority: usize,
     /// How many more members may fail, whichever they are, before no leader can be elected.
     pub failures_survivable: usize,
@@ -70,9 +70,18 @@ fn is_refused(node: u16, answers: &[&NodeStatus]) -> bool {
 impl QuorumStatus {
     /// `members`: every member, with what it answered.
     pub(crate) fn of(members: &[(u16, Option<&NodeStatus>)]) -> QuorumStatus {
+        let newest =
+            members.iter().filter_map(|(_, status)| *status).max_by_key(|of| (of.epoch, of.chosen));
+        let listed = |node| newest?.members.iter().find(|member| member.id == node);
+        let is_changed = newest.is_some_and(|of| of.epoch > 0);
+        let mut members = members.to_vec();
+        members.retain(|(node, _)| {
+            listed(*node).map_or(!is_changed, |member| member.role != MemberRole::Learner)
+        });
         let answers: Vec<&NodeStatus> = members.iter().filter_map(|(_, status)| *status).collect();
         let silent = members.iter().filter(|(_, status)| status.is_none());
-        let majority = members.len() / 2 + 1;
+        let larger = newest.map_or(0, |of| of.accept_quorum.max(of.prepare_quorum));
+        let majority = larger.max(members.len() / 2 + 1);
         let (mut voting, mut to_repair) = (0, Vec::new());
         for status in &answers {
             if status.role == RoleStatus::Blank || is_refused(status.node, &answers) {

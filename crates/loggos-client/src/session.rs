@@ -19,9 +19,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use loggos_protocol::{
-    AppendConditions, ClusterId, ErrorCode, FenceToken, LogConfig, LogId, LogStatus, NodeId,
-    NodeStatus, Position, ReadLevel, RequestId, Response, Retention, Sequence, SessionConfig,
-    SessionId, Welcome,
+    AppendConditions, ClusterId, Epoch, ErrorCode, FenceToken, LogConfig, LogId, LogStatus,
+    MemberChange, NodeId, NodeStatus, Position, ReadLevel, RequestId, Response, Retention,
+    Sequence, SessionConfig, SessionId, Welcome,
 };
 
 use crate::addresses::AddressBook;
@@ -57,6 +57,7 @@ pub(crate) enum Operation {
     CreateLog(LogConfig),
     DeleteLog(LogId),
     Abandon(u64),
+    ChangeMembers(MemberChange, Option<Epoch>),
     SetRetention {
         log: LogId,
         retention: Retention,
@@ -123,6 +124,10 @@ pub(crate) enum Reply {
     Done,
     LeadershipTransferred(NodeId),
     Founded(ClusterId),
+    ChangePending {
+        is_proposed: bool,
+        text: String,
+    },
     Failed {
         code: ErrorCode,
         leader: Option<NodeId>,
@@ -529,6 +534,9 @@ impl Task {
                 return;
             }
             Operation::Lead { node } => connection.transfer_leadership(reply, node),
+            Operation::ChangeMembers(change, if_epoch) => {
+                connection.change_members(reply, &change, if_epoch)
+            }
             Operation::Abandon(slot) => connection.abandon(reply, slot),
             Operation::Init { wait_ms } => connection.init(reply, wait_ms),
         };
@@ -584,6 +592,9 @@ fn answer_of(response: &Response<'_>) -> Reply {
             Err(error) => Reply::Bad(format!("the list of logs: {error}")),
         },
         Response::Done { .. } => Reply::Done,
+        Response::Failed { error: ErrorCode::ChangePending, detail, text, .. } => {
+            Reply::ChangePending { is_proposed: detail > 0, text: text.to_owned() }
+        }
         Response::Failed { error, leader, detail, text, .. } => {
             Reply::Failed { code: error, leader, detail, text: text.to_owned() }
         }

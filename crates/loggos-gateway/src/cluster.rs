@@ -1,22 +1,85 @@
-//! How the cluster is, for people, programs and load balancers.
+//! How the cluster is, for people, programs and load balancers; and changes of its members.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
+use axum::body::Body;
 use axum::extract::State;
-use loggos_client::{ClusterStatus, LogId, ReadLevel};
+use axum::http::HeaderMap;
+use loggos_client::{
+    ChangeOptions, Client, ClusterStatus, Epoch, LogId, MemberChange, MemberRole, NodeId, ReadLevel,
+};
+use serde::Deserialize;
 use tokio::time::timeout;
 
 use crate::app::App;
 use crate::error::ApiError;
+use crate::request::read_json;
 
 /// Who asks whether the gateway is ready does not wait for long.
 const READY_TIME_MAX: Duration = Duration::from_secs(2);
 
+/// A change that takes longer is answered as unfinished, and goes on when it is repeated.
+const CHANGE_TIME_MAX: Duration = Duration::from_secs(20);
+
 /// What `loggos status --json` prints.
 pub(crate) async fn status(State(app): State<Arc<App>>) -> Result<Json<ClusterStatus>, ApiError> {
     Ok(Json(Arc::unwrap_or_clone(app.cluster_status().await?)))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AddBody {
+    node: u16,
+    address: String,
+    #[serde(default)]
+    role: MemberRole,
+    replaces: Option<u16>,
+    if_epoch: Option<u32>,
+}
+
+/// Does what `loggos member add` does, or `member replace`.
+pub(crate) async fn add_node(
+    State(app): State<Arc<App>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<ClusterStatus>, ApiError> {
+    let AddBody { node, address, role, replaces, if_epoch } = read_json(&headers, body).await?;
+    let client = app.client().await?;
+    let new = client.identify(NodeId(node), &address, role).await?;
+    let steps = match replaces {
+        Some(old) => MemberChange::steps_to_replace(NodeId(old), new),
+        None => MemberChange::steps_to_add(new),
+    };
+    change(client, &steps, if_epoch).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RemoveBody {
+    node: u16,
+    if_epoch: Option<u32>,
+}
+
+/// Does what `loggos member remove` does.
+pub(crate) async fn remove_node(
+    State(app): State<Arc<App>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<ClusterStatus>, ApiError> {
+    let RemoveBody { node, if_epoch } = read_json(&headers, body).await?;
+    change(app.client().await?, &MemberChange::steps_to_remove(NodeId(node)), if_epoch).await
+}
+
+async fn change(
+    client: Client,
+    steps: &[MemberChange],
+    if_epoch: Option<u32>,
+) -> Result<Json<ClusterStatus>, ApiError> {
+    let options = ChangeOptions { if_epoch: if_epoch.map(Epoch), wait: CHANGE_TIME_MAX };
+    client.change_members(steps, options, |_, _| {}).await?;
+    Ok(Json(client.cluster_status().await?))
 }
 
 /// The gateway runs. Says nothing of the cluster: restarting the gateway would not help that.

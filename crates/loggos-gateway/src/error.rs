@@ -99,6 +99,7 @@ impl ApiError {
             | ErrorCode::Unavailable
             | ErrorCode::SessionExpired
             | ErrorCode::OutOfOrder
+            | ErrorCode::ChangePending
             | ErrorCode::Forgotten => return ApiError::unavailable(text),
             ErrorCode::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
             ErrorCode::Unsupported => (StatusCode::NOT_IMPLEMENTED, "unsupported"),

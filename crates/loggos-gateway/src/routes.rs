@@ -28,6 +28,8 @@ pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Arc<App>>)> {
         ("/metrics", get(metrics::scrape)),
         ("/api/v1/openapi.json", get(openapi::document)),
         ("/api/v1/cluster/status", get(cluster::status)),
+        ("/api/v1/cluster/add-node", post(cluster::add_node)),
+        ("/api/v1/cluster/remove-node", post(cluster::remove_node)),
         ("/api/v1/log/entries", get(records::entries)),
         ("/api/v1/logs", get(logs::list).post(logs::create)),
         ("/api/v1/logs/{name}", get(logs::show).patch(logs::change).delete(logs::delete)),

@@ -8,7 +8,8 @@
 //! Hello       protocol u16, role u8 (1 peer, 2 client), cluster name known u8, its digest u64,
 //!             node u16, to u16, members digest u64, group count u16        (0 for clients),
 //!             group u16                      (left out by a client when it is group 0)
-//!   peer:     standing, founding it has accepted (length u16, bytes)
+//!   peer:     standing, founding it has accepted (length u16, bytes),
+//!             configuration (length u16, bytes)                  (left out in epoch 0)
 //! HelloReply  protocol u16, verdict u8 (0 welcome, 1 refused), 0 u8, then
 //!   welcome:  node u16, leader u16 (0 none), cluster name's digest u64, group count u16,
 //!             5 limits u32, member count u16, members (node u16, address text), cluster name text,
@@ -21,6 +22,7 @@
 //! extent      life u64 (0: not known), losses u32, promises u64, entries u64
 //! ```
 
+use crate::configuration::Configuration;
 use crate::decoder::{Frame, PayloadBuffer};
 use crate::error::WireError;
 use crate::extent::Extent;
@@ -30,14 +32,12 @@ use crate::frame::{FrameEncoder, PayloadStamp};
 use crate::ids::{ClusterDigest, ClusterId, GroupId, Incarnation, NodeId};
 use crate::kind::FrameKind;
 use crate::limits::{
-    APPEND_BYTES_MAX, APPEND_RECORDS_MAX, MEMBERS_MAX, META_SIZE_MAX, PAYLOAD_SIZE_MAX,
-    RECORD_BYTES_MAX,
+    ADDRESS_BYTES_MAX, APPEND_BYTES_MAX, APPEND_RECORDS_MAX, MEMBERS_MAX, META_SIZE_MAX,
+    PAYLOAD_SIZE_MAX, RECORD_BYTES_MAX,
 };
 
 /// The version of everything behind the hello. Both sides must have the same.
 pub const PROTOCOL_VERSION: u16 = 10;
-/// The longest member address in bytes.
-pub const ADDRESS_BYTES_MAX: usize = 260;
 /// The longest cluster name in bytes.
 pub const CLUSTER_NAME_BYTES_MAX: usize = 255;
 /// The longest explanation in bytes; a longer one is cut.
@@ -50,6 +50,8 @@ const _: () = assert!(
     WELCOME_FIXED_SIZE + MEMBERS_MAX * (4 + ADDRESS_BYTES_MAX) + CLUSTER_NAME_BYTES_MAX
         <= META_SIZE_MAX
 );
+
+const _: () = assert!(WELCOME_FIXED_SIZE + Configuration::BYTES_MAX <= META_SIZE_MAX);
 
 /// What whoever connects says first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,6 +84,8 @@ pub enum HelloRole {
         standing: Standing,
         /// A founding that it has accepted and does not know chosen.
         pending: Option<Founding>,
+        /// The newest configuration that it knows as chosen; none in epoch 0.
+        configuration: Option<Configuration>,
     },
     /// A client, which has no identity of its own.
     Client,
@@ -204,6 +208,8 @@ pub enum RefuseReason {
     RunsFromOlderCopy,
     /// The node still opens the log of the group that is asked for.
     Starting,
+    /// The sender was a member, and has been removed.
+    Removed,
     /// A reason of a later version.
     Other(u16),
 }
@@ -225,6 +231,7 @@ impl RefuseReason {
             RefuseReason::OlderCopy => 12,
             RefuseReason::RunsFromOlderCopy => 13,
             RefuseReason::Starting => 14,
+            RefuseReason::Removed => 15,
             RefuseReason::Other(number) => number,
         }
     }
@@ -245,6 +252,7 @@ impl RefuseReason {
             12 => RefuseReason::OlderCopy,
             13 => RefuseReason::RunsFromOlderCopy,
             14 => RefuseReason::Starting,
+            15 => RefuseReason::Removed,
             other => RefuseReason::Other(other),
         }
     }
@@ -283,9 +291,12 @@ pub fn encode_hello(hello: &Hello, encoder: &mut FrameEncoder, out: &mut Vec<u8>
     out.put_u16(to.0);
     out.put_u64(digest);
     out.put_u16(group_count);
-    if let HelloRole::Peer { standing, pending, .. } = &hello.role {
+    if let HelloRole::Peer { standing, pending, configuration, .. } = &hello.role {
         out.put_u16(hello.group.0);
         put_standing(standing, pending.as_ref(), out);
+        if let Some(configuration) = configuration {
+            out.put_bytes(&configuration.encode());
+        }
     } else if hello.group != GroupId(0) {
         out.put_u16(hello.group.0);
     }
@@ -317,7 +328,18 @@ pub fn decode_hello<B: PayloadBuffer>(frame: &Frame<'_, B>) -> Result<Hello, Wir
         ROLE_PEER if cluster.is_none() => return Err(fields.malformed("a peer names no cluster")),
         ROLE_PEER => {
             let (standing, pending) = standing(protocol_version, &mut fields)?;
-            HelloRole::Peer { node, to, members_digest, group_count, standing, pending }
+            let is_known = protocol_version == PROTOCOL_VERSION;
+            let configuration =
+                fields.bytes().ok().filter(|_| is_known).and_then(Configuration::decode);
+            HelloRole::Peer {
+                node,
+                to,
+                members_digest,
+                group_count,
+                standing,
+                pending,
+                configuration,
+            }
         }
         ROLE_CLIENT => HelloRole::Client,
         _ => return Err(fields.malformed("an unknown role")),

@@ -30,6 +30,10 @@ number!(
     GroupId(u16)
 );
 number!(
+    /// The number of a configuration of a group. Zero: the members that founded the cluster.
+    Epoch(u32)
+);
+number!(
     /// A log. The numbers that clients use name the log's group in their upper bits; within its
     /// group, in batches and on the disk, a log goes by the rest ([`LogId::within_group`]). Log 0
     /// is the one named `default`, in group 0.

@@ -155,6 +155,8 @@ kinds! {
     SetRetention = 96,
     /// The frame of a [`crate::Request::Abandon`].
     Abandon = 97,
+    /// The frame of a [`crate::Request::ChangeMembers`].
+    ChangeMembers = 98,
 }
 
 impl FrameKind {

@@ -30,6 +30,7 @@
 
 mod checksum;
 mod conditions;
+mod configuration;
 mod decoder;
 mod envelope;
 mod error;
@@ -50,6 +51,7 @@ mod timestamps;
 
 pub use checksum::Checksum;
 pub use conditions::{AppendConditions, LogConfig, Retention, SessionConfig};
+pub use configuration::{Configuration, Member, MemberChange};
 pub use decoder::{Frame, FrameDecoder, PayloadBuffer};
 pub use envelope::{EnvelopeError, HeaderList, KEY_HEADER, LOST_HEADER, RecordParts, push_header};
 pub use error::WireError;
@@ -58,18 +60,19 @@ pub use fields::{FieldReader, FieldWriter};
 pub use founding::Founding;
 pub use frame::{FRAME_HEADER_SIZE, FrameEncoder, PayloadStamp};
 pub use handshake::{
-    ADDRESS_BYTES_MAX, CLUSTER_NAME_BYTES_MAX, Hello, HelloReply, HelloRole, Limits,
-    PROTOCOL_VERSION, RefuseReason, Standing, Welcome, decode_hello, decode_hello_reply,
-    encode_hello, encode_hello_reply, members_digest,
+    CLUSTER_NAME_BYTES_MAX, Hello, HelloReply, HelloRole, Limits, PROTOCOL_VERSION, RefuseReason,
+    Standing, Welcome, decode_hello, decode_hello_reply, encode_hello, encode_hello_reply,
+    members_digest,
 };
 pub use ids::{
-    ClusterDigest, ClusterId, DEFAULT_LOG_NAME, FenceToken, GroupId, Incarnation, LogId, NodeId,
-    Position, Sequence, SessionId,
+    ClusterDigest, ClusterId, DEFAULT_LOG_NAME, Epoch, FenceToken, GroupId, Incarnation, LogId,
+    NodeId, Position, Sequence, SessionId,
 };
 pub use kind::{FRAME_VERSION, FrameKind};
 pub use limits::{
-    APPEND_BYTES_MAX, APPEND_RECORDS_MAX, GROUPS_MAX, LOG_NAME_BYTES_MAX, LOG_NUMBER_BITS,
-    MEMBERS_MAX, META_SIZE_MAX, PAYLOAD_SIZE_MAX, RECORD_BYTES_MAX, SESSION_WINDOW_MAX,
+    ADDRESS_BYTES_MAX, APPEND_BYTES_MAX, APPEND_RECORDS_MAX, GROUPS_MAX, LOG_NAME_BYTES_MAX,
+    LOG_NUMBER_BITS, MEMBERS_MAX, META_SIZE_MAX, PAYLOAD_SIZE_MAX, RECORD_BYTES_MAX,
+    SESSION_WINDOW_MAX,
 };
 pub use messages::{
     AppendHead, ErrorCode, ReadLevel, RecordsHead, Request, RequestId, Response, decode_request,
@@ -81,7 +84,7 @@ pub use records::{
 };
 pub use status::{
     BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, IoBackend, LeaseStatus,
-    LogStatus, LostRecords, MemberStatus, NodeStatus, ResourceStatus, RoleStatus, SessionsStatus,
-    SnapshotStatus, SpaceHeldStatus, StageStatus, StateDiffers, StateStatus,
+    LogStatus, LostRecords, MemberRole, MemberStatus, NodeStatus, ResourceStatus, RoleStatus,
+    SessionsStatus, SnapshotStatus, SpaceHeldStatus, StageStatus, StateDiffers, StateStatus,
 };
 pub use timestamps::{Timestamps, push_timestamp};

@@ -25,6 +25,9 @@ pub const SESSION_WINDOW_MAX: usize = 16 * KIB;
 /// The most members of a cluster.
 pub const MEMBERS_MAX: usize = 15;
 
+/// The longest member address in bytes.
+pub const ADDRESS_BYTES_MAX: usize = 260;
+
 /// The most groups of a cluster.
 pub const GROUPS_MAX: usize = 64;
 

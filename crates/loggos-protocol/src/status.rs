@@ -89,6 +89,16 @@ pub struct NodeStatus {
     pub tail: u64,
     /// All members, this one included.
     pub members: Vec<MemberStatus>,
+    /// How many voters must accept a value.
+    pub accept_quorum: usize,
+    /// How many voters elect a leader.
+    pub prepare_quorum: usize,
+    /// The id for a new member: the one after all that were ever used.
+    pub next_node: Option<u16>,
+    /// The incarnations of the members that founded the cluster, by their ids.
+    pub founders: BTreeMap<u16, String>,
+    /// The size of a segment file in bytes.
+    pub segment_bytes: u64,
     /// The hash of the state.
     pub state: StateStatus,
     /// The sessions of clients.
@@ -251,6 +261,8 @@ pub struct MemberStatus {
     pub id: u16,
     /// Where its peers reach it, `host:port`.
     pub address: String,
+    /// What it does in the group.
+    pub role: MemberRole,
     /// Whether a connection to it stands (true for the node itself).
     pub connected: bool,
     /// Why this node and the member refuse each other; null when they do not.
@@ -259,6 +271,30 @@ pub struct MemberStatus {
     pub last_contact_ms: Option<u64>,
     /// Its chosen watermark as last heard.
     pub chosen: Option<u64>,
+}
+
+/// What a member does in its group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MemberRole {
+    /// It votes, keeps every record, and may lead.
+    #[default]
+    Voter,
+    /// It receives everything, and has no vote.
+    Learner,
+    /// It votes, and keeps only what some voter lacks. It neither leads nor serves records.
+    Witness,
+}
+
+impl MemberRole {
+    /// As JSON has it.
+    pub fn name(self) -> &'static str {
+        match self {
+            MemberRole::Voter => "voter",
+            MemberRole::Learner => "learner",
+            MemberRole::Witness => "witness",
+        }
+    }
 }
 
 /// A lease to serve reads without a round trip.

@@ -62,6 +62,7 @@ proptest! {
             Request::SetRetention { request, log, retention },
             Request::DeleteLog { request, log },
             Request::Abandon { request, slot: from.0 },
+            Request::ChangeMembers { request, if_epoch: Some(crate::Epoch(3)), change: &[5, 2] },
             Request::Trim { request, log, before: from, fence: conditions.fence },
             Request::FindLog { request, name, level },
             Request::ListLogs { request, after: name, logs_max: numbers[1], level },
@@ -165,6 +166,7 @@ proptest! {
         let members: Vec<_> =
             members.into_iter().map(|(node, address)| (NodeId(node), address)).collect();
         let peer = HelloRole::Peer {
+            configuration: None,
             node: NodeId(nodes[0]), to: NodeId(nodes[1]), members_digest: digest,
             group_count: nodes[2], standing: Standing::default(), pending: None,
         };
@@ -264,6 +266,7 @@ fn the_hello_is_frozen() {
     // other that they do not fit.
     let mut out = Vec::new();
     let role = HelloRole::Peer {
+        configuration: None,
         node: NodeId(1),
         to: NodeId(2),
         members_digest: 0x1122_3344_5566_7788,
@@ -304,6 +307,7 @@ fn standings_and_foundings_round_trip() {
     };
     for (standing, pending) in [(standing, Some(founding)), (Standing::default(), None)] {
         let role = HelloRole::Peer {
+            configuration: None,
             node: NodeId(1),
             to: NodeId(2),
             members_digest: 3,
@@ -343,6 +347,7 @@ fn standings_and_foundings_round_trip() {
 fn a_peer_must_name_its_cluster() {
     let mut out = Vec::new();
     let role = HelloRole::Peer {
+        configuration: None,
         node: NodeId(1),
         to: NodeId(2),
         members_digest: 0,

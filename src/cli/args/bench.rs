@@ -45,6 +45,10 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "G", default_value_t = 1, conflicts_with = "target",
           value_parser = clap::value_parser!(u16).range(1..=GROUPS_MAX as i64))]
     pub groups: u16,
+    /// How many nodes of the embedded cluster must hold an append, from 2 [default: a majority]
+    #[arg(long, value_name = "Q", conflicts_with_all = ["target", "null"],
+          value_parser = super::member::quorum)]
+    pub accept_quorum: Option<u8>,
     /// How the nodes of the embedded cluster, the load generator and --floor work with disk and
     /// network [default: uring, or posix where the host forbids io_uring]
     #[arg(long, value_enum)]

@@ -10,7 +10,8 @@ use super::super::backend::IoFlag;
 use super::super::error::CliError;
 use super::super::members::{HostPort, MemberList};
 use super::super::options::{
-    FormatOptions, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, ServeOptions,
+    FormatOptions, JoinOptions, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
+    ServeOptions,
 };
 use super::{PREALLOCATE_BYTES_MAX, milliseconds};
 use crate::base::NodeId;
@@ -20,10 +21,13 @@ use crate::base::mutants::Mutant;
 use crate::io::LogSync;
 use crate::node::COMPACTION_SLACK_BYTES;
 use crate::uring::UringOptions;
+use crate::wire::status::MemberRole;
 
 const FORMAT_EXAMPLES: &str = "Example, for the first of three nodes:
   loggos format --data /var/lib/loggos --cluster orders --node 1 \\
-      --members 1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400";
+      --members 1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400
+For a node that is to join them later (see `loggos member --help`):
+  loggos format --data /var/lib/loggos --join 10.0.0.1:7400 --address 10.0.0.4:7400";
 
 /// The flags of `loggos format`.
 #[derive(Debug, Args)]
@@ -33,14 +37,22 @@ pub(crate) struct FormatArgs {
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
     /// The cluster's name, the same on every node: letters, digits, `.`, `-`, `_`
-    #[arg(long, value_name = "NAME")]
-    pub cluster: String,
-    /// This node's number among the members
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
-    pub node: u16,
+    #[arg(long, value_name = "NAME", required_unless_present = "join")]
+    pub cluster: Option<String>,
+    /// This node's number among the members [default with --join: the next unused one]
+    #[arg(long, value_name = "N", required_unless_present = "join",
+          value_parser = clap::value_parser!(u16).range(1..))]
+    pub node: Option<u16>,
     /// All members and where they are reached, the same on every node
-    #[arg(long, value_name = "1=HOST:PORT,…")]
-    pub members: MemberList,
+    #[arg(long, value_name = "1=HOST:PORT,…", required_unless_present = "join")]
+    pub members: Option<MemberList>,
+    /// Make a new node for the cluster that runs there, and print N=HOST:PORT for `member add`
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', requires = "address",
+          conflicts_with_all = ["cluster", "members", "groups", "segment_bytes"])]
+    pub join: Vec<HostPort>,
+    /// With --join: where the others will reach this node
+    #[arg(long, value_name = "HOST:PORT", requires = "join", conflicts_with = "members")]
+    pub address: Option<HostPort>,
     /// Groups, up to 64, the same on every node: each has its own log, leader and thread, and some
     /// of the logs; never changed afterwards
     #[arg(long, value_name = "G", default_value_t = 1,
@@ -63,9 +75,12 @@ impl FormatArgs {
     /// # Errors
     /// Exit 2 when the flags do not fit together.
     pub(crate) fn options(self) -> Result<FormatOptions, CliError> {
-        let FormatArgs { data, cluster, members, groups, segment_bytes, preallocate_bytes, .. } =
-            self;
-        let node = NodeId(self.node);
+        let FormatArgs { data, groups, segment_bytes, preallocate_bytes, .. } = self;
+        let (Some(cluster), Some(node), Some(members)) =
+            (self.cluster, self.node.map(NodeId), self.members)
+        else {
+            return Err(CliError::usage("give --cluster, --node and --members"));
+        };
         let options = FormatOptions {
             data,
             cluster,
@@ -128,6 +143,13 @@ pub(crate) struct ServeArgs {
     /// place among them, so that the leaders spread over the nodes]
     #[arg(long, value_name = "N")]
     pub priority: Option<u8>,
+    /// Ask the cluster to add this node, which `format --join` made, as `member add` would: voter,
+    /// learner or witness. For orchestrators; it may be given at every start [default: wait]
+    #[arg(long, value_name = "ROLE", value_parser = role)]
+    pub join_as: Option<MemberRole>,
+    /// With --join-as: take the place of this member, as `member replace` would
+    #[arg(long, value_name = "N", requires = "join_as")]
+    pub replaces: Option<u16>,
     /// Read and verify every entry of the log before serving, in place of a verification in the
     /// background afterwards
     #[arg(long)]
@@ -184,6 +206,9 @@ impl ServeArgs {
             data: self.data,
             listen: self.listen,
             http: self.http,
+            join: self
+                .join_as
+                .map(|role| JoinOptions { role, replaces: self.replaces.map(NodeId) }),
             io: self.io,
             log_sync: self.log_sync,
             election_timeout: self.election_timeout,
@@ -203,6 +228,11 @@ impl ServeArgs {
         };
         options.validate().map_err(CliError::usage)
     }
+}
+
+fn role(text: &str) -> Result<MemberRole, &'static str> {
+    let roles = [MemberRole::Voter, MemberRole::Learner, MemberRole::Witness];
+    roles.into_iter().find(|role| role.name() == text).ok_or("give voter, learner or witness")
 }
 
 /// The flags of `loggos inspect`.

@@ -1,4 +1,4 @@
-//! Who leads: elections, phase 1 on both sides, and the values of earlier ballots.
+//! Who leads: elections, phase 1 on both sides, the values of earlier ballots, and new epochs.
 //!
 //! A campaign at any time is safe as long as its ballot is above every promise and its own promise
 //! is durable before its prepares leave, so that no ballot is used twice, not even after a crash.
@@ -7,14 +7,17 @@
 use std::time::Duration;
 
 use super::{Core, RoleState};
-use crate::base::{Ballot, NodeId, Slot};
+use crate::base::{Ballot, Epoch, NodeId, Slot};
 use crate::paxos::Value;
+use crate::paxos::catch_up::CatchUp;
 use crate::paxos::effect::{Effect, Effects};
 use crate::paxos::election::{PreVoteRound, is_far_behind};
+use crate::paxos::membership::Membership;
 use crate::paxos::message::{Message, Release};
 use crate::paxos::own_disk;
 use crate::paxos::promises::{PrepareRound, PromiseReport, Promises};
 use crate::paxos::recovery::{Needs, Recovery, Reports};
+use crate::paxos::transfer::TransferBackoff;
 
 impl<V: Value> Core<V> {
     // ---- when to campaign ----
@@ -46,7 +49,13 @@ impl<V: Value> Core<V> {
             RoleState::Preparing(_) => self.election.note_failure(),
             RoleState::Following | RoleState::PreVoting(_) => {}
         }
-        if self.is_disk_stalled() || self.is_retiring || !self.has_vote() {
+        let may_lead = self.view.may_lead(self.view.own());
+        if !may_lead {
+            // Only for the watermarks in the question and the answers. Example: the old voters know
+            // that they are learners now, and the new ones do not know that they vote.
+            self.ask_for_pre_votes(self.campaign_ballot(), fx);
+        }
+        if !may_lead || self.is_disk_stalled() || self.is_retiring || !self.has_vote() {
             self.follow(None, fx);
             return self.schedule_election();
         }
@@ -84,6 +93,10 @@ impl<V: Value> Core<V> {
         if is_won {
             return self.start_prepare(ballot, Release::NONE, fx);
         }
+        self.ask_for_pre_votes(ballot, fx);
+    }
+
+    fn ask_for_pre_votes(&self, ballot: Ballot, fx: &mut Effects<V>) {
         let chosen = self.chosen();
         for peer in self.view.peer_indices() {
             self.view.send(peer, Message::PreVote { ballot, chosen }, fx);
@@ -108,7 +121,7 @@ impl<V: Value> Core<V> {
         // A ballot that is promised already is the sender's own, of a campaign that it repeats.
         let granted = ballot >= self.promised()
             && !self.hears_leader()
-            && !self.lease_grantor.is_bound_against(Some(peer), Release::NONE, now)
+            && !self.lease_grantor.is_bound_against(Some(ballot.node), Release::NONE, now)
             && !self.is_disk_stalled()
             && self.has_vote();
         if granted {
@@ -226,7 +239,7 @@ impl<V: Value> Core<V> {
         // lead before, unless the holder has given it up. The candidate asks again.
         let now = self.view.now();
         let is_new = ballot > self.promised();
-        if is_new && self.lease_grantor.is_bound_against(Some(peer), release, now) {
+        if is_new && self.lease_grantor.is_bound_against(Some(ballot.node), release, now) {
             return;
         }
         let (accepted, truncated) = (self.acceptor.report(), self.own_truncation.is_some());
@@ -469,6 +482,9 @@ impl<V: Value> Core<V> {
             self.propose_next(value.unwrap_or_else(V::noop), fx);
             let RoleState::Leading(leading) = &mut self.role else { break };
             leading.recovered_through = slot;
+            if leading.is_ending {
+                return self.stream_to_all(fx);
+            }
         }
         let proposed = self.proposed();
         if let Some(truncation) = &mut self.own_truncation {
@@ -476,5 +492,80 @@ impl<V: Value> Core<V> {
         }
         self.remove_repaired_truncation(fx);
         self.stream_to_all(fx);
+    }
+
+    // ---- from one epoch to the next; see `membership` ----
+
+    /// The epoch of the slot after the chosen watermark.
+    pub fn epoch(&self) -> Epoch {
+        self.view.membership().epoch
+    }
+
+    /// Whether it asks for pre-votes: no campaign is under way.
+    pub fn is_pre_voting(&self) -> bool {
+        matches!(self.role, RoleState::PreVoting(_))
+    }
+
+    /// Changes how much this replica is wanted as the leader.
+    pub fn set_priority(&mut self, priority: u8) {
+        self.view.set_priority(priority);
+    }
+
+    /// The membership that this value brings if it is chosen in the present epoch. One that was
+    /// proposed in an earlier epoch brings none.
+    pub(super) fn membership_after(&self, value: &V) -> Option<Membership> {
+        value.membership().filter(|next| next.epoch.0 == self.epoch().0 + 1)
+    }
+
+    /// The slots up to the watermark have led to this membership. What a campaign has collected
+    /// was counted by the old one.
+    pub(super) fn end_epoch(&mut self, next: Membership, fx: &mut Effects<V>) {
+        self.election.note_ballot(next.ballot_floor());
+        self.view.set_membership(next);
+        if !matches!(self.role, RoleState::Following | RoleState::Leading(_)) {
+            self.follow(None, fx);
+            self.schedule_election();
+        }
+    }
+
+    /// Ends the step in which an epoch has ended: only now may the members' indices change.
+    pub(super) fn begin_epoch(&mut self, fx: &mut Effects<V>) {
+        let led = matches!(self.role, RoleState::Leading(_));
+        let leads_on = led && self.view.may_lead(self.view.own());
+        self.send_watermark(fx);
+        if leads_on {
+            self.end_transfer(None, fx);
+            self.read_index.restart(&mut self.counters);
+            self.election.set_leader(None);
+            self.role = RoleState::Following;
+        } else if led {
+            self.give_up(fx);
+        }
+        let Membership { epoch, members, .. } = self.view.membership().clone();
+        self.newer_members(epoch, members, fx);
+        if leads_on {
+            // Without pre-votes: the others hear a leader, and would refuse them.
+            self.start_prepare(self.campaign_ballot(), Release::NONE, fx);
+            self.report_role(fx);
+        }
+    }
+
+    /// Talks to these members from now on, and forgets all that is kept by the members' indices.
+    pub(super) fn newer_members(
+        &mut self,
+        epoch: Epoch,
+        members: Vec<NodeId>,
+        fx: &mut Effects<V>,
+    ) {
+        if !self.view.are_newer(epoch, &members) {
+            return;
+        }
+        if !matches!(self.role, RoleState::Following) {
+            self.give_up(fx);
+        }
+        self.view.set_members(epoch, members);
+        self.transfer_backoff = TransferBackoff::new(self.view.member_count());
+        self.catch_up = CatchUp::default();
+        self.fetch_missing(None, fx);
     }
 }

@@ -11,6 +11,7 @@ use crate::paxos::acceptor::NoRoom;
 use crate::paxos::effect::{Effect, Effects};
 use crate::paxos::election::ROUND_MAX;
 use crate::paxos::lease::LeaseHolder;
+use crate::paxos::membership::Membership;
 use crate::paxos::message::{Message, Release};
 use crate::paxos::own_disk;
 use crate::paxos::replication::Replication;
@@ -27,6 +28,7 @@ impl<V: Value> Core<V> {
             replication: Replication::new(ballot, chosen, &self.view),
             heartbeat_at: now + self.config().heartbeat_interval,
             recovered_through: chosen,
+            is_ending: false,
             answered: vec![0; member_count],
             lease: LeaseHolder::new(member_count),
             transfer: Transfer::new(now),
@@ -42,10 +44,12 @@ impl<V: Value> Core<V> {
     }
 
     /// Whether a value may be proposed now: it leads, has proposed all values of earlier ballots,
-    /// is not about to transfer its leadership, and has room in its window and its disk's queue.
+    /// is not about to transfer its leadership or to end its epoch, and has room in its window and
+    /// its disk's queue.
     pub fn can_propose(&self) -> bool {
         let RoleState::Leading(leading) = &self.role else { return false };
         !leading.transfer.holds_proposals()
+            && !leading.is_ending
             && leading.replication.has_room(self.chosen(), &self.view)
             && !self.acceptor.persists().is_backlogged(self.config())
     }
@@ -58,7 +62,12 @@ impl<V: Value> Core<V> {
 
     /// Proposes `value` in the next slot; it is sent with the next stream.
     pub(super) fn propose_next(&mut self, value: V, fx: &mut Effects<V>) {
+        let ends_epoch = self.membership_after(&value).is_some();
         let RoleState::Leading(leading) = &mut self.role else { panic!("only a leader proposes") };
+        if ends_epoch {
+            leading.is_ending = true;
+            leading.lease.release();
+        }
         let (ballot, now) = (leading.replication.ballot(), self.view.now());
         assert_eq!(ballot, self.acceptor.promised(), "a leader has promised nobody more");
         let slot = leading.replication.propose(value.clone(), now);
@@ -83,6 +92,16 @@ impl<V: Value> Core<V> {
         let RoleState::Leading(leading) = &mut self.role else { return };
         let (chosen, counters) = (self.acceptor.chosen(), &mut self.counters);
         leading.replication.stream(peer, count, chosen, &self.view, counters, fx);
+    }
+
+    /// While it leads: how many proposed slots the peer has not answered, if it lacks no earlier
+    /// one and is free to promise.
+    pub fn lag_of(&self, id: NodeId) -> Option<u64> {
+        let RoleState::Leading(leading) = &self.role else { return None };
+        let peer = self.view.peer_index(id)?;
+        self.view.peer(peer).fitness().filter(|fitness| !fitness.bound)?;
+        let acked = leading.replication.acked_without_gap(peer, &self.view)?;
+        Some(acked.distance_to(leading.replication.last()))
     }
 
     // ---- the leader counts votes ----
@@ -143,7 +162,11 @@ impl<V: Value> Core<V> {
 
     /// The value held for the slot after the watermark is chosen.
     fn choose_next(&mut self, fx: &mut Effects<V>) {
+        let next = self.acceptor.next_value().and_then(|value| self.membership_after(value));
         self.acceptor.choose_next(fx);
+        if let Some(next) = next {
+            self.end_epoch(next, fx);
+        }
         if let RoleState::Leading(leading) = &mut self.role {
             leading.replication.note_chosen(self.acceptor.chosen());
         }
@@ -171,7 +194,7 @@ impl<V: Value> Core<V> {
         self.heartbeat_sequence += 1;
         let sequence = self.heartbeat_sequence;
         let RoleState::Leading(leading) = &mut self.role else { return };
-        let lease_ms = if leading.transfer.is_timeout_now_sent() {
+        let lease_ms = if leading.is_ending || leading.transfer.is_timeout_now_sent() {
             0
         } else {
             leading.lease.ask(sequence, self.view.now(), self.view.config())
@@ -317,7 +340,7 @@ impl<V: Value> Core<V> {
         if sequence != 0 {
             let (now, chosen) = (self.view.now(), self.chosen());
             let asked = Release { ballot, sequence };
-            let granted = self.lease_grantor.grant(peer, asked, lease_ms, &self.view);
+            let granted = self.lease_grantor.grant(ballot.node, asked, lease_ms, &self.view);
             self.report_truncation(peer, sequence, fx);
             let flags = (self.is_retiring, self.lease_grantor.is_bound_by_restart(now));
             let fitness = own_disk::fitness(self.acceptor.persists(), &self.view, flags);
@@ -388,10 +411,18 @@ impl<V: Value> Core<V> {
     }
 
     /// A snapshot covers every slot up to `through`, and is applied.
-    pub(super) fn snapshot_installed(&mut self, through: Slot, fx: &mut Effects<V>) {
+    pub(super) fn snapshot_installed(
+        &mut self,
+        through: Slot,
+        membership: Option<Membership>,
+        fx: &mut Effects<V>,
+    ) {
         let leads = matches!(self.role, RoleState::Leading(_));
         assert!(!leads, "a leader has learnt everything that was chosen before it led");
         self.acceptor.skip_through(through);
+        if let Some(next) = membership.filter(|next| next.epoch > self.epoch()) {
+            self.end_epoch(next, fx);
+        }
         self.catch_up.cancel();
         self.choose_advertised(fx);
         if let RoleState::Recovering(recovery) = &mut self.role {

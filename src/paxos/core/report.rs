@@ -28,7 +28,7 @@ pub(super) fn hash<V: Value + Hash, H: Hasher>(core: &Core<V>, hasher: &mut H) {
     if let Some(truncation) = own_truncation {
         truncation.hash_state(hasher);
     }
-    view.own().hash(hasher);
+    (view.own(), view.membership().epoch).hash(hasher);
     acceptor.hash_state(hasher);
     election.fingerprint(acceptor.promised()).hash(hasher);
     role.hash_state(hasher);
@@ -62,6 +62,7 @@ impl<V: Hash + Value> StateFingerprint for RoleState<V> {
                     replication,
                     heartbeat_at: _,
                     recovered_through: _,
+                    is_ending: _,
                     answered: _,
                     lease: _,
                     transfer,

@@ -139,6 +139,7 @@ impl Server {
                 }
             }
             Ok(hello) => {
+                self.node.learn_members(io.now(), &hello);
                 let reply = self.clients.admit(&hello.role, self.node.reply_to(&hello));
                 (reply, Some(hello.role))
             }

@@ -4,18 +4,18 @@
 use std::time::Duration;
 
 use super::Server;
-use crate::base::{AppendConditions, GroupId, Instant, LogConfig, LogId, Slot};
+use crate::base::{AppendConditions, GroupId, Instant, LogConfig, LogId, MemberChange, Slot};
 use crate::io::{ConnId, Io};
 use crate::node::{Reply, RequestHandle};
 use crate::server::commands::{
-    check_append, command, failure_error, invalid_argument, outcome_response,
+    change_response, check_append, command, failure_error, invalid_argument, outcome_response,
 };
 use crate::server::error::RequestError;
 use crate::server::read_index::AwaitingReadIndex;
 use crate::server::record_read::RecordRead;
 use crate::state_machine::{Command, CommandKind, LogState};
 use crate::wire::client::decode_request;
-use crate::wire::status::{LogStatus, ResourceStatus};
+use crate::wire::status::{LogStatus, MemberRole, ResourceStatus};
 use crate::wire::{
     ErrorCode, Frame, NodeStatus, ReadLevel, Request, RequestId, Response, WireError,
 };
@@ -86,6 +86,11 @@ impl Server {
                 }
                 Err(rejection) => self.clients.fail(conn, id, rejection),
             },
+            Request::ChangeMembers { request, if_epoch, change } => {
+                let change = MemberChange::decode(change)?;
+                let waiting = AwaitingReadIndex::Change { conn, request, change, if_epoch };
+                self.await_read_index(io, ReadLevel::ReadIndex, waiting);
+            }
             Request::Status { request } => {
                 let status = serde_json::to_vec(&self.status(now));
                 self.respond_json(conn, request, status, |json| Response::StatusReply {
@@ -107,6 +112,12 @@ impl Server {
         if self.node.is_blank() && !matches!(request, Request::Status { .. } | Request::Init { .. })
         {
             return Err(RequestError::new(ErrorCode::NotFounded, self.node.not_founded()));
+        }
+        if matches!(request, Request::Read { .. } | Request::Follow { .. })
+            && self.node.is_witness()
+        {
+            let error = RequestError::new(ErrorCode::Unavailable, "a witness serves no records");
+            return Err(error.with_leader(self.node.leader()));
         }
         // The state machine refuses appends to other groups' logs: see `LogNumbers::for_append`.
         if !matches!(request, Request::Append { .. }) {
@@ -170,8 +181,12 @@ impl Server {
                 self.node.submit(now, handle, &Command { conditions, ..trim })
             }
             Request::TransferLeadership { node, .. } => {
-                if !self.node.is_member(node) {
-                    let text = format!("there is no node {node}");
+                let role = self.node.role_of(node);
+                if role != Some(MemberRole::Voter) {
+                    let text = match role {
+                        Some(role) => format!("node {node} is a {}, and cannot lead", role.name()),
+                        None => format!("there is no node {node}"),
+                    };
                     return Err(RequestError::new(ErrorCode::BadRequest, text));
                 }
                 self.node.transfer(now, handle, node)
@@ -215,6 +230,14 @@ impl Server {
                 Some(tail) => self.clients.respond(conn, &Response::TailReply { request, tail }),
                 None => self.clients.fail_no_log(conn, request, log),
             },
+            AwaitingReadIndex::Change { conn, request, change, if_epoch } => {
+                let step = self.node.change_members(io.now(), &change, if_epoch);
+                self.needs_turn = true;
+                match change_response(request, step) {
+                    Ok(response) => self.clients.respond(conn, &response),
+                    Err(error) => self.clients.fail(conn, request, error),
+                }
+            }
             AwaitingReadIndex::FindLog { conn, request, name } => {
                 let found = self.node.logs().find(&name);
                 match found.map(|(log, state)| self.log_status(log, state)) {

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Violation;
+use super::epochs::{Epochs, Voters};
 use crate::base::{Ballot, NodeId};
 use crate::paxos::{Message, Release};
 use crate::sim::coverage::{Check, Coverage};
@@ -17,8 +18,11 @@ use crate::sim::coverage::{Check, Coverage};
 const NAME: &str = "elections";
 
 /// Who has granted what.
+#[derive(Default)]
 pub(super) struct Elections {
-    quorum: usize,
+    /// The ballots of leaders that have ended their epochs, each with that of the one campaign for
+    /// the next epoch, which needs no pre-votes.
+    renewals: BTreeMap<Ballot, Option<Ballot>>,
     grants: BTreeMap<Ballot, BTreeSet<NodeId>>,
     promises: BTreeMap<Ballot, BTreeSet<NodeId>>,
     /// Of each node: the last ballot whose proposals were found to have a quorum.
@@ -29,14 +33,20 @@ pub(super) struct Elections {
 }
 
 impl Elections {
-    pub(super) fn new(nodes: usize) -> Elections {
-        Elections {
-            quorum: nodes / 2 + 1,
-            grants: BTreeMap::new(),
-            promises: BTreeMap::new(),
-            backed: BTreeMap::new(),
-            transfers: BTreeMap::new(),
-        }
+    /// The leader of this ballot has ended its epoch.
+    pub(super) fn note_renewal(&mut self, ballot: Ballot) {
+        self.renewals.entry(ballot).or_default();
+    }
+
+    fn is_renewal(&mut self, ballot: Ballot) -> bool {
+        let last = self.renewals.range_mut(..ballot).rfind(|(led, _)| led.node == ballot.node);
+        last.is_some_and(|(_, next)| *next.get_or_insert(ballot) == ballot)
+    }
+
+    /// Whether a prepare quorum of these voters has promised the ballot.
+    pub(super) fn is_elected(&self, ballot: Ballot, voters: &Voters) -> bool {
+        let promises = self.promises.get(&ballot);
+        voters.elect(ballot.node, |node| promises.is_some_and(|of| of.contains(&node)))
     }
 
     /// A node sends this to another one.
@@ -47,6 +57,7 @@ impl Elections {
         &mut self,
         (node, to): (NodeId, NodeId),
         message: &Message<V>,
+        epochs: &Epochs,
         coverage: &mut Coverage,
     ) -> Result<(), Violation> {
         match message {
@@ -68,10 +79,13 @@ impl Elections {
                 coverage.hit(Check::TransferCampaignChecked);
             }
             Message::Prepare { ballot, .. } => {
-                let others = self.grants.get(ballot).map_or(0, BTreeSet::len);
-                if others + 1 < self.quorum {
-                    let text = format!("node {node} prepares {ballot} with {others} pre-votes");
-                    let text = format!("{text} of others, {} are needed", self.quorum - 1);
+                let grants = self.grants.get(ballot);
+                let has_granted = |node| grants.is_some_and(|grants| grants.contains(&node));
+                let is_granted = epochs.all().iter().any(|of| of.elect(node, has_granted));
+                if !is_granted && !self.is_renewal(*ballot) {
+                    let grants = self.grants.get(ballot);
+                    let text =
+                        format!("node {node} prepares {ballot} with pre-votes of {grants:?}");
                     return Err(Violation::new(NAME, text));
                 }
                 coverage.hit(Check::CampaignChecked);
@@ -80,10 +94,10 @@ impl Elections {
                 self.promises.entry(*ballot).or_default().insert(node);
             }
             Message::Accept { ballot, .. } if self.backed.get(&node) != Some(ballot) => {
-                let others = self.promises.get(ballot).map_or(0, BTreeSet::len);
-                if others + 1 < self.quorum {
-                    let text = format!("node {node} proposes at {ballot} with {others} promises");
-                    let text = format!("{text} of others, {} are needed", self.quorum - 1);
+                if !epochs.all().iter().any(|voters| self.is_elected(*ballot, voters)) {
+                    let promises = self.promises.get(ballot);
+                    let text =
+                        format!("node {node} proposes at {ballot} with promises of {promises:?}");
                     return Err(Violation::new(NAME, text));
                 }
                 self.backed.insert(node, *ballot);
@@ -111,15 +125,18 @@ mod tests {
         };
         let take_over = Message::<()>::TimeoutNow { release, chosen: Slot::NONE, slow: false };
         let coverage = &mut Coverage::default();
-        let mut elections = Elections::new(5);
-        assert!(elections.sent((NodeId(1), OTHER), &prepare(2), coverage).is_err());
-        assert_eq!(elections.sent((NodeId(3), OTHER), &take_over, coverage), Ok(()));
-        assert!(elections.sent((NodeId(1), OTHER), &prepare(2), coverage).is_err(), "told another");
-        assert_eq!(elections.sent((NodeId(3), NodeId(1)), &take_over, coverage), Ok(()));
-        assert_eq!(elections.sent((NodeId(1), OTHER), &prepare(2), coverage), Ok(()));
-        assert_eq!(elections.sent((NodeId(1), NodeId(2)), &prepare(2), coverage), Ok(()));
+        let (mut elections, five) = (Elections::default(), &Epochs::new(5));
+        assert!(elections.sent((NodeId(1), OTHER), &prepare(2), five, coverage).is_err());
+        assert_eq!(elections.sent((NodeId(3), OTHER), &take_over, five, coverage), Ok(()));
         assert!(
-            elections.sent((NodeId(1), OTHER), &prepare(3), coverage).is_err(),
+            elections.sent((NodeId(1), OTHER), &prepare(2), five, coverage).is_err(),
+            "told another"
+        );
+        assert_eq!(elections.sent((NodeId(3), NodeId(1)), &take_over, five, coverage), Ok(()));
+        assert_eq!(elections.sent((NodeId(1), OTHER), &prepare(2), five, coverage), Ok(()));
+        assert_eq!(elections.sent((NodeId(1), NodeId(2)), &prepare(2), five, coverage), Ok(()));
+        assert!(
+            elections.sent((NodeId(1), OTHER), &prepare(3), five, coverage).is_err(),
             "once is enough"
         );
     }
@@ -134,13 +151,13 @@ mod tests {
             Message::<()>::PreVoteReply { ballot, granted, promised, chosen }
         };
         let coverage = &mut Coverage::default();
-        let mut elections = Elections::new(5);
-        assert_eq!(elections.sent((NodeId(2), OTHER), &reply(true), coverage), Ok(()));
-        assert_eq!(elections.sent((NodeId(2), OTHER), &reply(true), coverage), Ok(()));
-        assert_eq!(elections.sent((NodeId(3), OTHER), &reply(false), coverage), Ok(()));
-        assert!(elections.sent((NodeId(1), OTHER), &prepare, coverage).is_err());
-        assert_eq!(elections.sent((NodeId(3), OTHER), &reply(true), coverage), Ok(()));
-        assert_eq!(elections.sent((NodeId(1), OTHER), &prepare, coverage), Ok(()));
+        let (mut elections, five) = (Elections::default(), &Epochs::new(5));
+        assert_eq!(elections.sent((NodeId(2), OTHER), &reply(true), five, coverage), Ok(()));
+        assert_eq!(elections.sent((NodeId(2), OTHER), &reply(true), five, coverage), Ok(()));
+        assert_eq!(elections.sent((NodeId(3), OTHER), &reply(false), five, coverage), Ok(()));
+        assert!(elections.sent((NodeId(1), OTHER), &prepare, five, coverage).is_err());
+        assert_eq!(elections.sent((NodeId(3), OTHER), &reply(true), five, coverage), Ok(()));
+        assert_eq!(elections.sent((NodeId(1), OTHER), &prepare, five, coverage), Ok(()));
     }
 
     #[test]
@@ -154,11 +171,11 @@ mod tests {
             truncated: false,
         };
         let coverage = &mut Coverage::default();
-        let mut elections = Elections::new(5);
-        assert_eq!(elections.sent((NodeId(2), OTHER), &promise, coverage), Ok(()));
-        assert_eq!(elections.sent((NodeId(2), OTHER), &promise, coverage), Ok(()));
-        assert!(elections.sent((NodeId(1), OTHER), &accept, coverage).is_err());
-        assert_eq!(elections.sent((NodeId(3), OTHER), &promise, coverage), Ok(()));
-        assert_eq!(elections.sent((NodeId(1), OTHER), &accept, coverage), Ok(()));
+        let (mut elections, five) = (Elections::default(), &Epochs::new(5));
+        assert_eq!(elections.sent((NodeId(2), OTHER), &promise, five, coverage), Ok(()));
+        assert_eq!(elections.sent((NodeId(2), OTHER), &promise, five, coverage), Ok(()));
+        assert!(elections.sent((NodeId(1), OTHER), &accept, five, coverage).is_err());
+        assert_eq!(elections.sent((NodeId(3), OTHER), &promise, five, coverage), Ok(()));
+        assert_eq!(elections.sent((NodeId(1), OTHER), &accept, five, coverage), Ok(()));
     }
 }

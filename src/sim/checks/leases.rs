@@ -14,7 +14,8 @@
 use std::collections::BTreeMap;
 
 use super::Violation;
-use crate::base::{Ballot, Instant, NodeId};
+use super::epochs::Voters;
+use crate::base::{Ballot, Epoch, Instant, NodeId};
 use crate::paxos::{Granted, Message, Release};
 use crate::sim::coverage::{Branch, Check, Coverage};
 
@@ -27,7 +28,6 @@ pub(super) type Doubted<'a> = dyn Fn(NodeId) -> bool + 'a;
 
 /// The grants of all nodes.
 pub(crate) struct Leases {
-    quorum: usize,
     /// Of each node: by ballot, the last grant. Those that have run out are dropped in time.
     grants: Vec<BTreeMap<Ballot, Granted>>,
     /// The release of each ballot's leader.
@@ -42,7 +42,6 @@ pub(crate) struct Leases {
 impl Leases {
     pub(crate) fn new(nodes: usize) -> Leases {
         Leases {
-            quorum: nodes / 2 + 1,
             grants: vec![BTreeMap::new(); nodes],
             released: BTreeMap::new(),
             shown: BTreeMap::new(),
@@ -61,31 +60,27 @@ impl Leases {
     /// A leader has taken a turn, and holds a lease.
     ///
     /// # Errors
-    /// When no quorum is bound by it.
+    /// When no quorum of the newest epoch is bound by it.
     pub(crate) fn held(
         &self,
-        leader: NodeId,
-        ballot: Ballot,
+        (leader, ballot, epoch): (NodeId, Ballot, Epoch),
+        voters: &Voters,
         clock: &Clock<'_>,
         doubted: &Doubted<'_>,
         coverage: &mut Coverage,
     ) -> Result<(), Violation> {
         coverage.hit(Check::LeaseChecked);
         let given_up = self.released.get(&ballot).copied().unwrap_or(Release::NONE);
-        let is_bound = |(index, grants): (usize, &BTreeMap<Ballot, Granted>)| {
-            let node = NodeId(index as u16 + 1);
+        let is_bound = |node: NodeId| {
             let is_running = |grant: &Granted| grant.asked > given_up && grant.until > clock(node);
-            node != leader && (doubted(node) || grants.get(&ballot).is_some_and(is_running))
+            doubted(node)
+                || self.grants[usize::from(node.0) - 1].get(&ballot).is_some_and(is_running)
         };
-        let bound = self.grants.iter().enumerate().filter(|told| is_bound(*told)).count();
-        if bound + 1 >= self.quorum {
+        if epoch == voters.configuration.epoch && voters.accept_with(leader, is_bound) {
             return Ok(());
         }
-        let text = format!("node {leader} holds a lease at {ballot}, and of the others");
-        Err(Violation::new(
-            NAME,
-            format!("{text} {bound} are bound, {} are needed", self.quorum - 1),
-        ))
+        let text = format!("node {leader} holds a lease at {ballot} in epoch {epoch}");
+        Err(Violation::new(NAME, format!("{text}, and no quorum of {voters:?} is bound")))
     }
 
     /// A node sends this.
@@ -163,7 +158,14 @@ mod tests {
         let mut leases = Leases::new(5);
         leases.granted(NodeId(2), grant(7, 100), &|_| Instant(50));
         let held = |leases: &Leases, now| {
-            leases.held(NodeId(1), LEADER, &|_| Instant(now), &|_| false, &mut Coverage::default())
+            let five = crate::sim::checks::Epochs::new(5);
+            leases.held(
+                (NodeId(1), LEADER, Epoch(0)),
+                five.newest(),
+                &|_| Instant(now),
+                &|_| false,
+                &mut Coverage::default(),
+            )
         };
         assert!(held(&leases, 60).is_err(), "one of two");
         leases.granted(NodeId(3), grant(7, 110), &|_| Instant(60));

@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 
 use super::elections::Elections;
+use super::epochs::Epochs;
 use super::leases::Leases;
 use super::quorums::Quorums;
 use super::rounds::Rounds;
@@ -25,7 +26,7 @@ use crate::paxos::Message;
 use crate::sim::coverage::{Branch, Check, Coverage};
 use crate::sim::history::History;
 use crate::sim::time::Time;
-use crate::wire::{FrameDecoder, FrameKind, decode_message};
+use crate::wire::{FrameDecoder, FrameKind, decode_alive, decode_message};
 
 const NAME: &str = "promises";
 
@@ -41,6 +42,7 @@ struct NodeRecord {
     floor: Ballot,
     /// It has started without a vote, and has not regained it.
     voteless: bool,
+    was_voteless: bool,
     /// The acceptances that it had sent and lost.
     lost: BTreeMap<Slot, Ballot>,
     /// The highest ballot of an Accepted in any slot.
@@ -61,6 +63,7 @@ pub(super) struct Promises {
     nodes: Vec<NodeRecord>,
     streams: BTreeMap<ConnId, Stream>,
     proposed: BTreeMap<(Slot, Ballot), Checksum>,
+    epochs: Epochs,
     elections: Elections,
     transfers: Transfers,
     quorums: Quorums,
@@ -70,16 +73,17 @@ pub(super) struct Promises {
 }
 
 impl Promises {
-    pub(super) fn new(nodes: usize) -> Promises {
+    pub(super) fn new(nodes: usize, founders: usize) -> Promises {
         Promises {
             nodes: (0..nodes).map(|_| NodeRecord::default()).collect(),
             streams: BTreeMap::new(),
             proposed: BTreeMap::new(),
-            elections: Elections::new(nodes),
+            epochs: Epochs::new(founders),
+            elections: Elections::default(),
             transfers: Transfers::new(nodes),
             quorums: Quorums::new(nodes),
             leases: Leases::new(nodes),
-            rounds: Rounds::new(nodes),
+            rounds: Rounds::default(),
             pool: BlockPool::new(1 << 20),
         }
     }
@@ -104,6 +108,10 @@ impl Promises {
         }
         coverage.add(Check::PromiseChecked, u64::from(due > Ballot::NONE));
         record.voteless = !found.votes;
+        record.was_voteless |= record.voteless;
+        if !record.was_voteless {
+            self.epochs.recovered(node, found)?;
+        }
         while record.voteless
             && let Some((slot, ballot)) = missing(&record.accepted, found, chosen)
         {
@@ -122,7 +130,29 @@ impl Promises {
     }
 
     pub(super) fn chosen(&mut self, slot: Slot, coverage: &mut Coverage) -> Result<(), Violation> {
-        self.quorums.chosen(slot, coverage)
+        let voters = self.epochs.newest();
+        self.quorums.chosen(
+            slot,
+            voters,
+            |ballot| self.elections.is_elected(ballot, voters),
+            coverage,
+        )
+    }
+
+    pub(super) fn epochs(&self) -> &Epochs {
+        &self.epochs
+    }
+
+    pub(super) fn epochs_mut(&mut self) -> &mut Epochs {
+        &mut self.epochs
+    }
+
+    pub(super) fn note_renewal(&mut self, ballot: Ballot) {
+        self.elections.note_renewal(ballot);
+    }
+
+    pub(super) fn leases(&self) -> &Leases {
+        &self.leases
     }
 
     pub(super) fn check_promised(&self, node: NodeId, promised: Ballot) -> Result<(), Violation> {
@@ -134,7 +164,7 @@ impl Promises {
         history: &History,
         coverage: &mut Coverage,
     ) -> Result<(), Violation> {
-        self.rounds.check(history, coverage)
+        self.rounds.check(history, &self.epochs, coverage)
     }
 
     pub(super) fn leases_mut(&mut self) -> &mut Leases {
@@ -191,6 +221,11 @@ impl Promises {
                     return Err(Violation::new(NAME, text));
                 }
             };
+            if self.epochs.all().len() > 1
+                && let Ok(alive) = decode_alive(&frame)
+            {
+                self.epochs.note_held(node, alive.held);
+            }
             if !frame.kind.is_peer() || frame.kind == FrameKind::Alive {
                 continue;
             }
@@ -202,7 +237,7 @@ impl Promises {
             if let Some(branch) = branch_of(&message) {
                 coverage.hit(branch);
             }
-            self.elections.sent((node, to), &message, coverage)?;
+            self.elections.sent((node, to), &message, &self.epochs, coverage)?;
             self.quorums.sent(node, &message);
             self.rounds.sent(node, &message, at);
             self.leases.sent(node, &message, now, coverage)?;

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Violation;
+use super::epochs::Voters;
 use crate::base::{Ballot, NodeId, Slot};
 use crate::paxos::Message;
 use crate::sim::coverage::{Check, Coverage};
@@ -15,7 +16,6 @@ use crate::sim::coverage::{Check, Coverage};
 const NAME: &str = "quorums";
 
 pub(super) struct Quorums {
-    quorum: usize,
     /// The acceptances of slots that no replica has applied.
     votes: BTreeMap<Slot, BTreeMap<Ballot, BTreeSet<NodeId>>>,
     applied: Slot,
@@ -25,12 +25,7 @@ pub(super) struct Quorums {
 
 impl Quorums {
     pub(super) fn new(nodes: usize) -> Quorums {
-        Quorums {
-            quorum: nodes / 2 + 1,
-            votes: BTreeMap::new(),
-            applied: Slot::NONE,
-            reported: vec![Ballot::NONE; nodes],
-        }
+        Quorums { votes: BTreeMap::new(), applied: Slot::NONE, reported: vec![Ballot::NONE; nodes] }
     }
 
     /// A node sends this.
@@ -66,19 +61,26 @@ impl Quorums {
     /// A slot is applied for the first time.
     ///
     /// # Errors
-    /// When no quorum has accepted it.
-    pub(super) fn chosen(&mut self, slot: Slot, coverage: &mut Coverage) -> Result<(), Violation> {
+    /// When no quorum of its epoch has accepted it, at a ballot that one has promised.
+    pub(super) fn chosen(
+        &mut self,
+        slot: Slot,
+        voters: &Voters,
+        is_elected: impl Fn(Ballot) -> bool,
+        coverage: &mut Coverage,
+    ) -> Result<(), Violation> {
         let ballots = self.votes.remove(&slot).unwrap_or_default();
         self.applied = slot;
-        let count = |(ballot, nodes): (&Ballot, &BTreeSet<NodeId>)| {
-            nodes.len() + usize::from(!nodes.contains(&ballot.node))
+        let is_quorum = |(ballot, nodes): (&Ballot, &BTreeSet<NodeId>)| {
+            voters.accept_with(ballot.node, |node| nodes.contains(&node)) && is_elected(*ballot)
         };
-        // A cluster of one sends nothing.
-        let most = ballots.iter().map(count).max().unwrap_or(1);
-        if most < self.quorum {
-            let text = format!("slot {slot} is applied with {most} acceptances at most");
-            let text = format!("{text} of {} needed: {ballots:?}", self.quorum);
-            return Err(Violation::new(NAME, text));
+        // A lone voter needs nobody.
+        if voters.accept > 1 && !ballots.iter().any(is_quorum) {
+            let text = format!("slot {slot} is applied with the acceptances {ballots:?}");
+            return Err(Violation::new(
+                NAME,
+                format!("{text}, or too few promises, of {voters:?}"),
+            ));
         }
         coverage.hit(Check::QuorumChecked);
         Ok(())
@@ -99,8 +101,9 @@ mod tests {
         quorums.sent(NodeId(3), &accepted(1));
         quorums.sent(NodeId(2), &accepted(2));
         quorums.sent(NodeId(2), &accepted(2));
-        assert_eq!(quorums.chosen(Slot(1), coverage), Ok(()));
-        assert!(quorums.chosen(Slot(2), coverage).is_err());
+        let five = crate::sim::checks::Epochs::new(5);
+        assert_eq!(quorums.chosen(Slot(1), five.newest(), |_| true, coverage), Ok(()));
+        assert!(quorums.chosen(Slot(2), five.newest(), |_| true, coverage).is_err());
         assert_eq!(quorums.promised(NodeId(2), ballot), Ok(()));
         assert!(quorums.promised(NodeId(2), Ballot { round: 1, node: NodeId(4) }).is_err());
     }

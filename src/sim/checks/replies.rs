@@ -44,7 +44,7 @@ impl Replies {
                 Command::DeleteLog(log) => Request::DeleteLog(*log),
                 Command::Trim { log, before, .. } => Request::Trim(*log, *before),
                 Command::SetRetention { log, .. } => Request::SetRetention(*log),
-                Command::Found | Command::Relocate(_) => continue,
+                Command::Members | Command::Relocate(_) => continue,
             };
             self.decided.entry(request).or_default().push((now, step.decided));
         }
@@ -100,6 +100,7 @@ pub(crate) fn is_decided_by_slots(code: ErrorCode) -> bool {
         | ErrorCode::BadRequest
         | ErrorCode::Corrupted
         | ErrorCode::NotFounded
+        | ErrorCode::ChangePending
         // For reads and followers only.
         | ErrorCode::Trimmed => false,
     }

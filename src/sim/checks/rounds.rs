@@ -5,7 +5,10 @@
 //! led. (Freshness needs this. A read without a round is mostly fresh all the same, so this check
 //! finds the mistake sooner.)
 
+use std::collections::BTreeSet;
+
 use super::Violation;
+use super::epochs::Epochs;
 use crate::base::{Ballot, NodeId};
 use crate::paxos::Message;
 use crate::sim::coverage::{Check, Coverage};
@@ -16,17 +19,13 @@ use crate::wire::ReadLevel;
 const NAME: &str = "rounds";
 
 /// Every answer to a heartbeat.
+#[derive(Default)]
 pub(super) struct Rounds {
-    quorum: usize,
     /// In the order of sending: the node that answered, and the ballot of the heartbeat.
     answers: Vec<(Time, NodeId, Ballot)>,
 }
 
 impl Rounds {
-    pub(super) fn new(nodes: usize) -> Rounds {
-        Rounds { quorum: nodes / 2 + 1, answers: Vec::new() }
-    }
-
     /// A node sends this.
     pub(super) fn sent<V>(&mut self, node: NodeId, message: &Message<V>, at: Time) {
         if let Message::HeartbeatReply { ballot, .. } = message {
@@ -41,6 +40,7 @@ impl Rounds {
     pub(super) fn check(
         &self,
         history: &History,
+        epochs: &Epochs,
         coverage: &mut Coverage,
     ) -> Result<(), Violation> {
         let index = ReadLevel::ReadIndex;
@@ -51,7 +51,7 @@ impl Rounds {
         for operation in history.operations.iter().filter(|op| is_checked(&op.kind)) {
             let Some(returned) = operation.acknowledged() else { continue };
             coverage.hit(Check::RoundChecked);
-            if !self.is_confirmed(operation.invoked, returned) {
+            if !self.is_confirmed(operation.invoked, returned, epochs) {
                 let (process, invoked) = (operation.process, operation.invoked);
                 let text = format!("process {process} asked at {invoked} and was answered at");
                 let text = format!("{text} {returned}, and no leader heard a quorum in between");
@@ -61,28 +61,17 @@ impl Rounds {
         Ok(())
     }
 
-    /// Whether a quorum has answered one leader between these times.
-    fn is_confirmed(&self, from: Time, to: Time) -> bool {
+    /// Whether a quorum of an epoch of that time has answered one leader between these times.
+    fn is_confirmed(&self, from: Time, to: Time, epochs: &Epochs) -> bool {
         let start = self.answers.partition_point(|(at, ..)| *at < from);
-        let mut answered: Vec<(Ballot, Vec<NodeId>)> = Vec::new();
-        let mut others = 0;
-        for (_, node, ballot) in self.answers[start..].iter().take_while(|(at, ..)| *at <= to) {
-            if others + 1 >= self.quorum {
-                break;
-            }
-            let of_ballot = match answered.iter_mut().find(|(of, _)| of == ballot) {
-                Some((_, nodes)) => nodes,
-                None => {
-                    answered.push((*ballot, Vec::new()));
-                    &mut answered.last_mut().expect("it was just added").1
-                }
-            };
-            if *node != ballot.node && !of_ballot.contains(node) {
-                of_ballot.push(*node);
-            }
-            others = others.max(of_ballot.len());
-        }
-        others + 1 >= self.quorum
+        let (epochs, mut answered) = (epochs.between(from, to), BTreeSet::new());
+        let mut answers = self.answers[start..].iter().take_while(|(at, ..)| *at <= to);
+        epochs.iter().any(|voters| voters.accept == 1)
+            || answers.any(|(_, node, ballot)| {
+                answered.insert((*ballot, *node));
+                let has_answered = |node| answered.contains(&(*ballot, node));
+                epochs.iter().any(|voters| voters.accept_with(ballot.node, has_answered))
+            })
     }
 }
 
@@ -94,7 +83,7 @@ mod tests {
 
     #[test]
     fn round_needs_a_quorum_for_one_leader() {
-        let mut rounds = Rounds::new(5);
+        let mut rounds = Rounds::default();
         let mut answer = |at, node, round| {
             let ballot = Ballot { round, node: NodeId(1) };
             let reply = Message::<()>::HeartbeatReply {
@@ -110,10 +99,13 @@ mod tests {
         for (at, node, round) in [(10, 2, 1), (20, 2, 1), (30, 3, 2), (40, 3, 1), (50, 4, 2)] {
             answer(at, node, round);
         }
-        let confirmed = |from, to| rounds.is_confirmed(Time(from), Time(to));
+        let confirmed = |from, to| rounds.is_confirmed(Time(from), Time(to), &Epochs::new(5));
         assert!(confirmed(10, 40) && confirmed(20, 40) && confirmed(30, 50));
         assert!(!confirmed(10, 39), "one node, twice, and one for another ballot");
         assert!(!confirmed(21, 49) && !confirmed(60, 90));
-        assert!(Rounds::new(1).is_confirmed(Time(60), Time(90)), "a cluster of one asks nobody");
+        assert!(
+            rounds.is_confirmed(Time(60), Time(90), &Epochs::new(1)),
+            "a cluster of one asks nobody"
+        );
     }
 }

@@ -28,6 +28,8 @@ pub(crate) enum SimEvent {
     },
     /// An operator asks a node to found the cluster.
     InitCluster,
+    /// An operator goes on to change the members.
+    ChangeMembers,
     /// An injector strikes next.
     Strike(Injector),
     FaultStep(FaultStep),

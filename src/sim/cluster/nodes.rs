@@ -61,6 +61,13 @@ impl Cluster {
         self.checkers.iter().any(|checker| checker.is_voteless(id))
     }
 
+    /// Whether a node is a member of every group, by the newest configurations.
+    pub(crate) fn is_member(&self, node: &SimNode) -> bool {
+        self.checkers
+            .iter()
+            .all(|of| of.epochs().newest().configuration.member(node.id()).is_some())
+    }
+
     /// Whether a node runs and lacks its vote in any group.
     pub(crate) fn has_lost_vote(&self, node: usize) -> bool {
         let process = self.nodes[node].process().into_iter();
@@ -370,6 +377,7 @@ impl Cluster {
         let gauges = served.server().gauges();
         self.bounds.check(id, &gauges)?;
         let progress = served.observe_progress(now, &gauges, coverage);
+        let holder = (id, watermarks.promised, served.node().epoch());
         let (granted, lease) = (served.node().granted(), served.node().lease_until());
         if let Some((before, role)) = served.observe_role(now) {
             let number = match role {
@@ -404,6 +412,7 @@ impl Cluster {
             coverage.add(Check::ScrubChecked, u64::from(progress.scrubbed > 0));
         }
         let nodes = &self.nodes;
+        votes::check_witness(nodes, node, group, checker)?;
         let clock = |id: NodeId| nodes[usize::from(id.0) - 1].clock_time(now);
         let is_unreliable = |id: NodeId| nodes[usize::from(id.0) - 1].clock().is_unreliable(now);
         if let Some(granted) = granted {
@@ -411,7 +420,8 @@ impl Cluster {
         }
         match lease.filter(|until| clock(id) < *until && !is_unreliable(id)) {
             Some(_) => {
-                checker.leases_mut().held(id, watermarks.promised, &clock, &is_unreliable, coverage)
+                let voters = checker.epochs().newest();
+                checker.leases().held(holder, voters, &clock, &is_unreliable, coverage)
             }
             None => Ok(()),
         }
@@ -528,7 +538,9 @@ impl Cluster {
         let sound = nodes.filter(|node| !node.disk_health().is_damaged());
         for process in sound.filter_map(SimNode::process) {
             for (group, checker) in process.groups().iter().zip(&self.checkers) {
-                checker.check_stored(group.node(), &mut self.coverage)?;
+                if !group.node().is_witness() {
+                    checker.check_stored(group.node(), &mut self.coverage)?;
+                }
             }
         }
         Ok(())

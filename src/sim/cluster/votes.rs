@@ -6,10 +6,11 @@
 //! - Before a node sends its first acceptance at a ballot, its promise file holds that ballot.
 //! - When a node regains its vote, its disk holds every chosen slot whose acceptance it had sent
 //!   and lost (`paxos/truncation.rs`).
+//! - A witness lets no slot go that a running voter has not applied.
 
 use std::collections::BTreeMap;
 
-use crate::base::{Ballot, Checksum, GroupId, Slot};
+use crate::base::{Ballot, Checksum, GroupId, Member, Slot};
 use crate::log::classify::{FileKind, promise_in};
 use crate::log::inspect::inspect;
 use crate::sim::checks::{Checker, Violation};
@@ -95,4 +96,28 @@ fn check_holds(
         coverage.add(Branch::LossMadeGood, u64::from(chosen.is_some()));
     }
     Ok(())
+}
+
+/// Checks a group of a running node, if it is a witness in the newest epoch.
+pub(super) fn check_witness(
+    nodes: &[SimNode],
+    index: usize,
+    group: usize,
+    checker: &Checker,
+) -> Result<(), Violation> {
+    let replica = |index: usize| Some(nodes[index].process()?.group(group).node());
+    let newest = &checker.epochs().newest().configuration;
+    let witness = replica(index).filter(|of| of.is_witness() && of.epoch() == newest.epoch);
+    let Some(witness) = witness.filter(|of| of.keep_from() > of.first_needed_slot()) else {
+        return Ok(());
+    };
+    let lacks = |voter: &&Member| {
+        let voter = replica(usize::from(voter.node.0) - 1);
+        voter.is_some_and(|of| of.watermarks().applied.next() < witness.keep_from())
+    };
+    let Some(voter) = newest.members.iter().filter(|of| of.may_lead()).find(lacks) else {
+        return Ok(());
+    };
+    let text = format!("witness {} keeps slots from {} on", nodes[index].id(), witness.keep_from());
+    Err(Violation::new(NAME, format!("{text}, and node {} lacks earlier ones", voter.node)))
 }

@@ -13,10 +13,10 @@ use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use super::{Bounds, Checks};
-use crate::base::{Ballot, Checksum, Instant, NodeId, Slot};
+use crate::base::{Ballot, Checksum, Epoch, Instant, NodeId, Slot};
 use crate::paxos::{
-    Config, Core, Effect, Fitness, Input, Message, Outgoing, PersistId, Recovered, Role, Value,
-    Write,
+    Config, Core, Effect, Fitness, Input, Membership, Message, Outgoing, PersistId, Recovered,
+    Role, Value, Write,
 };
 use crate::sim::mutants;
 
@@ -28,17 +28,39 @@ const TICKS_TO_CAMPAIGN_MAX: usize = 3;
 
 /// A value: its proposer and a number of that proposer's; the no-op is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) struct Tag(u16);
+pub(super) struct Tag {
+    id: u16,
+    /// Of a configuration: its epoch, and its voters and members, a bit for each replica.
+    pub(super) change: Option<[u8; 3]>,
+}
 
 impl Tag {
     fn new(replica: usize, number: u8) -> Tag {
-        Tag((replica as u16 + 1) << 8 | u16::from(number))
+        Tag { id: (replica as u16 + 1) << 8 | u16::from(number), change: None }
     }
 
     /// The proposer's index and its number, unless it is the no-op.
     pub(super) fn origin(self) -> Option<(usize, u8)> {
-        let replica = (self.0 >> 8).checked_sub(1)?;
-        Some((usize::from(replica), self.0 as u8))
+        let replica = (self.id >> 8).checked_sub(1)?;
+        Some((usize::from(replica), self.id as u8))
+    }
+
+    /// The epoch after this value, if it is chosen in `epoch`.
+    pub(super) fn epoch_after(self, epoch: usize) -> usize {
+        epoch + usize::from(self.change.is_some_and(|[next, ..]| usize::from(next) == epoch + 1))
+    }
+}
+
+fn change_to(epoch: usize, bounds: &Bounds) -> [u8; 3] {
+    [epoch as u8, bounds.voters(epoch), (1 << bounds.replicas) - 1]
+}
+
+fn membership([epoch, voters, members]: [u8; 3]) -> Membership {
+    let ids = |set: u8| (0..8).filter(|replica| set >> replica & 1 == 1).map(id).collect();
+    Membership {
+        epoch: Epoch(epoch.into()),
+        members: ids(members),
+        ..Membership::of_founders(ids(voters))
     }
 }
 
@@ -57,7 +79,7 @@ impl fmt::Display for Tag {
 
 impl Value for Tag {
     fn noop() -> Tag {
-        Tag(0)
+        Tag { id: 0, change: None }
     }
 
     fn size(&self) -> usize {
@@ -65,7 +87,11 @@ impl Value for Tag {
     }
 
     fn checksum(&self) -> Checksum {
-        Checksum(u32::from(self.0))
+        Checksum(u32::from(self.id))
+    }
+
+    fn membership(&self) -> Option<Membership> {
+        self.change.map(membership)
     }
 }
 
@@ -77,6 +103,8 @@ pub(super) enum Event {
     Campaign,
     /// A client's value is proposed.
     Propose,
+    /// The voters of the next epoch are proposed.
+    Change,
     /// It is told to transfer the leadership; to itself: to keep it after all.
     Transfer(usize),
     /// The oldest write of the promise file, or of the log, becomes durable.
@@ -142,7 +170,7 @@ pub(super) struct Next {
 
 impl Local {
     pub(super) fn new(me: usize, bounds: &Bounds) -> Local {
-        let core = new_core(me, bounds, Recovered::default());
+        let core = new_core(me, bounds, 0, Recovered::default());
         Local {
             me,
             core: core.expect("the bounds make a configuration that works"),
@@ -175,6 +203,10 @@ impl Local {
 
     pub(super) fn can_propose(&self, bounds: &Bounds) -> bool {
         self.core.can_propose() && self.core.next_slot() <= Slot(bounds.slots)
+    }
+
+    pub(super) fn epoch(&self) -> usize {
+        self.core.epoch().0 as usize
     }
 
     pub(super) fn leads(&self) -> bool {
@@ -212,9 +244,11 @@ impl Local {
         match event {
             Event::Deliver(from, message) => run.step(message_from(*from, message.clone()))?,
             Event::Campaign => run.campaign()?,
-            Event::Propose => {
+            Event::Propose | Event::Change => {
                 run.local.proposals += 1;
-                let value = Tag::new(self.me, run.local.proposals);
+                let change =
+                    matches!(event, Event::Change).then(|| change_to(self.epoch() + 1, bounds));
+                let value = Tag { change, ..Tag::new(self.me, run.local.proposals) };
                 run.step(Input::Propose(value))?;
             }
             Event::Durable(file) => {
@@ -247,8 +281,14 @@ fn config(me: usize, bounds: &Bounds) -> Config {
 }
 
 /// A replica that is connected to all others, each of which could lead.
-fn new_core(me: usize, bounds: &Bounds, recovered: Recovered<Tag>) -> Result<Core<Tag>, String> {
+fn new_core(
+    me: usize,
+    bounds: &Bounds,
+    epoch: usize,
+    recovered: Recovered<Tag>,
+) -> Result<Core<Tag>, String> {
     let (mut config, mut recovered, mut now) = (config(me, bounds), recovered, Instant(0));
+    config.membership = Some(membership(change_to(epoch, bounds)));
     mutants::core::start(&mut config, &mut recovered, &mut now);
     let core = Core::new(config, recovered, now, 0);
     let mut core = core.map_err(|error| error.to_string())?;
@@ -326,7 +366,7 @@ impl Run<'_> {
         let Some(ballot) = self.asked.take() else { return Ok(()) };
         let me = self.local.me;
         let others = (0..self.bounds.replicas).filter(|replica| *replica != me);
-        for other in others.take(self.bounds.replicas / 2) {
+        for other in others {
             let (promised, chosen) = (Ballot::NONE, Slot::NONE);
             let grant = Message::PreVoteReply { ballot, granted: true, promised, chosen };
             self.step(message_from(other, grant))?;
@@ -514,7 +554,8 @@ impl Run<'_> {
         let accepted = disk.log.range(disk.watermark.next()..);
         let accepted = accepted.map(|(slot, (ballot, value))| (*slot, *ballot, *value)).collect();
         let recovered = Recovered { promised, chosen: disk.watermark, accepted, truncation: None };
-        self.local.core = new_core(self.local.me, self.bounds, recovered)?;
+        let epoch = chosen.iter().fold(0, |epoch, (_, value)| value.epoch_after(epoch));
+        self.local.core = new_core(self.local.me, self.bounds, epoch, recovered)?;
         self.local.chosen = chosen;
         self.local.promises_pending.clear();
         self.local.log_pending.clear();

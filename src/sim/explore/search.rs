@@ -68,6 +68,7 @@ struct Step {
 enum Action {
     Campaign,
     Propose,
+    Change,
     Transfer(u8),
     Durable(File),
     Crash,
@@ -84,7 +85,7 @@ struct Outcome {
 }
 
 /// What may happen to one replica, deliveries left aside: five kinds, and a transfer to each.
-const ACTIONS_MAX: usize = 5 + REPLICAS_MAX;
+const ACTIONS_MAX: usize = 6 + REPLICAS_MAX;
 
 struct Envelope {
     from: usize,
@@ -289,6 +290,7 @@ impl Search<'_> {
         match action {
             Action::Campaign => Event::Campaign,
             Action::Propose => Event::Propose,
+            Action::Change => Event::Change,
             Action::Transfer(to) => Event::Transfer(usize::from(to)),
             Action::Durable(file) => Event::Durable(file),
             Action::Crash => Event::Crash,
@@ -327,15 +329,16 @@ impl Search<'_> {
         let proposer = replica < self.bounds.proposers;
         let proposes = proposer && left.proposals > 0 && local.can_propose(self.bounds);
         let mut actions = [None; ACTIONS_MAX];
-        actions[..5].copy_from_slice(&[
+        actions[..6].copy_from_slice(&[
             (proposer && left.campaigns > 0).then_some(Action::Campaign),
             proposes.then_some(Action::Propose),
+            (proposes && local.epoch() + 1 < self.bounds.epochs.len()).then_some(Action::Change),
             local.waits_for(File::Promise).then_some(Action::Durable(File::Promise)),
             local.waits_for(File::Log).then_some(Action::Durable(File::Log)),
             (left.crashes > 0).then_some(Action::Crash),
         ]);
         if left.transfers > 0 && local.leads() {
-            for (to, action) in actions[5..][..self.bounds.replicas].iter_mut().enumerate() {
+            for (to, action) in actions[6..][..self.bounds.replicas].iter_mut().enumerate() {
                 *action = Some(Action::Transfer(to as u8));
             }
         }
@@ -370,7 +373,7 @@ impl Search<'_> {
         let mut left = world.rest.left;
         let counts = [
             (step.action == Action::Campaign, &mut left.campaigns),
-            (step.action == Action::Propose, &mut left.proposals),
+            (matches!(step.action, Action::Propose | Action::Change), &mut left.proposals),
             (step.action == Action::Crash, &mut left.crashes),
             (matches!(step.action, Action::Transfer(_)), &mut left.transfers),
             (step.delay, &mut left.delays),
@@ -473,7 +476,7 @@ impl Search<'_> {
                 let numbers = &world.replicas[..self.bounds.replicas];
                 let local = |number: &u32| &self.locals[*number as usize];
                 let locals: Vec<&Local> = numbers.iter().map(local).collect();
-                let chosen = check(&locals, self.bounds.checks)?;
+                let chosen = check(&locals, self.bounds)?;
                 entry.insert((chosen, vec![world.rest.clone()]));
                 chosen
             }
@@ -568,7 +571,7 @@ impl Search<'_> {
                     let numbers = &next.replicas[..self.bounds.replicas];
                     let local = |number: &u32| &self.locals[*number as usize];
                     let locals: Vec<&Local> = numbers.iter().map(local).collect();
-                    check(&locals, self.bounds.checks).map_err(|what| (*step, what))?;
+                    check(&locals, self.bounds).map_err(|what| (*step, what))?;
                     Ok(Some(next))
                 }
             });
@@ -586,6 +589,7 @@ impl Search<'_> {
         let what = match self.event(step.action) {
             Event::Campaign => format!("{replica} campaigns"),
             Event::Transfer(to) => format!("{replica} is to transfer to {}", to + 1),
+            Event::Change => format!("{replica} proposes the next voters"),
             Event::Propose => format!("{replica} proposes a client's value"),
             Event::Durable(file) => format!("{replica}'s oldest write is durable: {file:?}"),
             Event::Crash => format!("{replica} crashes and starts again"),

@@ -109,26 +109,8 @@ fn numbers(index: usize, mut word: u64) -> impl Iterator<Item = u16> {
 }
 
 /// Checks agreement, durability and validity. Returns how many slots are chosen.
-pub(super) fn check(locals: &[&Local], checks: Checks) -> Result<usize, String> {
-    let mut holders: BTreeMap<(Slot, Ballot, Tag), usize> = BTreeMap::new();
-    for local in locals {
-        for accepted in &local.accepted {
-            *holders.entry(*accepted).or_default() += 1;
-            check_proposed(accepted.2, locals)?;
-        }
-    }
-    let mut chosen: BTreeMap<Slot, (Ballot, Tag)> = BTreeMap::new();
-    for ((slot, ballot, value), count) in holders {
-        if count <= locals.len() / 2 {
-            continue;
-        }
-        let (first, known) = *chosen.entry(slot).or_insert((ballot, value));
-        if known != value {
-            return Err(format!(
-                "slot {slot} is {known} on a majority at {first} and {value} at {ballot}"
-            ));
-        }
-    }
+pub(super) fn check(locals: &[&Local], bounds: &Bounds) -> Result<usize, String> {
+    let chosen = chosen_values(locals, bounds)?;
     let mut told: BTreeMap<Slot, Tag> = BTreeMap::new();
     for (replica, local) in locals.iter().enumerate() {
         for (index, value) in local.reported_chosen.iter().enumerate() {
@@ -142,7 +124,7 @@ pub(super) fn check(locals: &[&Local], checks: Checks) -> Result<usize, String> 
                     replica + 1
                 ));
             }
-            if held.is_none() && checks == Checks::All {
+            if held.is_none() && bounds.checks == Checks::All {
                 return Err(format!(
                     "slot {slot} is chosen as {value} to replica {}, and on no majority",
                     replica + 1
@@ -151,6 +133,45 @@ pub(super) fn check(locals: &[&Local], checks: Checks) -> Result<usize, String> 
         }
     }
     Ok(chosen.len().max(told.len()))
+}
+
+/// The value of each slot that is durable on a majority of its epoch's voters at one ballot.
+fn chosen_values(
+    locals: &[&Local],
+    bounds: &Bounds,
+) -> Result<BTreeMap<Slot, (Ballot, Tag)>, String> {
+    let mut holders: BTreeMap<(Slot, Ballot, Tag), u8> = BTreeMap::new();
+    for (replica, local) in locals.iter().enumerate() {
+        for accepted in &local.accepted {
+            *holders.entry(*accepted).or_default() |= 1 << replica;
+            check_proposed(accepted.2, locals)?;
+        }
+    }
+    let mut chosen: BTreeMap<Slot, (Ballot, Tag)> = BTreeMap::new();
+    for ((slot, ballot, value), holders) in holders {
+        // Behind a hole the epoch is not known yet.
+        if !bounds.epochs.is_empty() && chosen.range(..slot).count() as u64 + 1 < slot.0 {
+            break;
+        }
+        // What was proposed before the epoch began counts for nothing.
+        let (mut epoch, mut began) = (0, Ballot::NONE);
+        for (_, (at, earlier)) in chosen.range(..slot) {
+            if earlier.epoch_after(epoch) > epoch {
+                (epoch, began) = (epoch + 1, *at);
+            }
+        }
+        let voters = bounds.voters(epoch);
+        if (holders & voters).count_ones() <= voters.count_ones() / 2 || ballot < began {
+            continue;
+        }
+        let (first, known) = *chosen.entry(slot).or_insert((ballot, value));
+        if known != value {
+            return Err(format!(
+                "slot {slot} is {known} on a majority at {first} and {value} at {ballot}"
+            ));
+        }
+    }
+    Ok(chosen)
 }
 
 fn check_proposed(value: Tag, locals: &[&Local]) -> Result<(), String> {

@@ -202,6 +202,7 @@ fn rejects_clients_over_the_limit() {
         group_count: 1,
         standing: Standing::default(),
         pending: None,
+        configuration: None,
     };
     fixture.send(peer, &hello(role));
     let Some(HelloReply::Refused { reason, .. }) = fixture.replies.get(&peer) else {

@@ -181,6 +181,7 @@ impl Drive<'_> {
                     ..Standing::default()
                 },
                 pending: None,
+                configuration: None,
             },
             _ => HelloRole::Client,
         };

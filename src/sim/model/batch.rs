@@ -34,8 +34,8 @@ pub(crate) enum Command<'a> {
     },
     /// The end of a log.
     DeleteLog(LogId),
-    /// The founding of the cluster.
-    Found,
+    /// The founding of the cluster, or a later configuration: see `checks/epochs.rs`.
+    Members,
     SetRetention {
         log: LogId,
         /// How much of it is kept: age, bytes, records.
@@ -199,9 +199,9 @@ fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
             Command::CreateLog { record_bytes_max, retention, name }
         }
         5 => Command::DeleteLog(log),
-        6 => {
+        6 | 10 => {
             block.0 = &[];
-            Command::Found
+            Command::Members
         }
         8 => Command::SetRetention { log, retention: read_retention(&mut block)? },
         7 => Command::Trim { log, fence, before: Position(block.number(8)?) },

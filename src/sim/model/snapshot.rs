@@ -1,6 +1,7 @@
 //! The model's own parser of a replica's state, in the format of checkpoints.
 //!
-//! Little-endian: u32 magic, u16 version, u16 0, u64 slot, u64 records, u64 log time, u64 last
+//! Little-endian: u32 magic, u16 version, u16 size of the configuration, the configuration,
+//! u64 slot, u64 records, u64 log time, u64 last
 //! timestamp; the hash of what was applied (u64, u32 hashes of 16 bytes); u32 last log, u32 logs,
 //! each u32 number, u32 largest record, u64 tail, u64 fence, u64 last timestamp, u32 bytes, u64 x 3
 //! retention, u64 first, u8 slots with its records, each u64 slot, u64 position, 16 bytes more, u16
@@ -13,7 +14,7 @@ use std::ops::Range;
 
 use super::batch::{Bytes, read_retention};
 use super::{Decision, Log, Session, digest, digest_log, digest_session, refused};
-use crate::base::{FenceToken, LogId, Position, Sequence, SessionId, Slot};
+use crate::base::{Configuration, FenceToken, LogId, Position, Sequence, SessionId, Slot};
 use crate::wire::ErrorCode;
 
 /// A state, as far as the model knows it.
@@ -44,9 +45,11 @@ pub(super) struct FoundLog {
 
 pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     let bytes = &mut Bytes(state);
-    if bytes.take(4)? != b"LgM1" || bytes.number(4)? != 4 {
+    if bytes.take(4)? != b"LgM1" || bytes.number(2)? != 4 {
         return Err("it does not start as a state does".to_owned());
     }
+    let size = bytes.number(2)?;
+    bytes.take(size as usize)?;
     let applied = Slot(bytes.number(8)?);
     let (records, time_ms, timestamp_ms) = (bytes.number(8)?, bytes.number(8)?, bytes.number(8)?);
     bytes.take(8)?;
@@ -73,6 +76,20 @@ pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     }
     let digest = parts ^ digest(&[records, time_ms, timestamp_ms, last_log, last_session]);
     Ok(Found { applied, digest, _records: records, _time_ms: time_ms, logs, _sessions: sessions })
+}
+
+/// Checks that a state has this configuration.
+pub(crate) fn check_configuration(
+    state: &[u8],
+    chosen: Option<&Configuration>,
+) -> Result<(), String> {
+    let bytes = &mut Bytes(state);
+    bytes.take(6)?;
+    let size = bytes.number(2)?;
+    match Configuration::decode(bytes.take(size as usize)?) {
+        found if found.as_ref() == chosen => Ok(()),
+        found => Err(format!("it has {found:?}, not {chosen:?}")),
+    }
 }
 
 fn read_log(bytes: &mut Bytes<'_>) -> Result<FoundLog, String> {

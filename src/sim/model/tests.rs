@@ -23,6 +23,7 @@ fn decided_by(outcome: CommandOutcome) -> Decision {
         | CommandOutcome::LogDeleted(_)
         | CommandOutcome::RetentionSet
         | CommandOutcome::Relocated { .. }
+        | CommandOutcome::Configured(_)
         | CommandOutcome::Founded => Decision::Done,
         CommandOutcome::SessionRefused | CommandOutcome::LogRefused => {
             refused(ErrorCode::LimitReached, 0)

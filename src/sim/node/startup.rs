@@ -2,11 +2,11 @@
 //! the options that the seed drew.
 
 use crate::base::rng::Rng;
-use crate::base::{BlockPool, ClusterDigest, GroupId, Incarnation, NodeId};
+use crate::base::{BlockPool, GroupId, Incarnation, NodeId};
 use crate::log::{
     DataDir, FormatRequest, Identity as DiskIdentity, LogSync, Member, SCRUB_BYTES_PER_S,
 };
-use crate::node::{Node, NodeFailure, NodeIdentity, NodeOptions};
+use crate::node::{Node, NodeFailure, NodeOptions};
 use crate::paxos::Config;
 use crate::sim::host::{HostId, address_of, name_of};
 use crate::sim::mutants;
@@ -35,7 +35,10 @@ pub(crate) fn format_request(plan: &Plan, id: NodeId, incarnation: Incarnation) 
         cluster: CLUSTER.to_owned(),
         incarnation,
         node: id,
-        members: (0..plan.nodes).map(member).collect(),
+        members: (0..plan.nodes)
+            .filter(|index| *index < plan.founders() || index + 1 == usize::from(id.0))
+            .map(member)
+            .collect(),
         group_count: plan.groups as u16,
         segment_bytes: plan.log.segment_bytes,
         entry_bytes_max: plan.log.entry_bytes_max,
@@ -70,34 +73,17 @@ pub(super) fn open(
     groups.map(open).collect()
 }
 
-/// The identity of a node, as its disk has it.
-pub(crate) fn identity_of(disk: DiskIdentity) -> NodeIdentity {
-    NodeIdentity {
-        cluster: ClusterDigest::of_name(&disk.cluster),
-        cluster_name: disk.cluster,
-        incarnation: disk.incarnation,
-        founding: disk.founding,
-        pending: None,
-        is_used: false,
-        node: disk.node,
-        members: disk.members.into_iter().map(|member| (member.node, member.address)).collect(),
-        group_count: disk.group_count,
-    }
-}
-
 fn options(plan: &Plan, disk: DiskIdentity, group: GroupId, life: u64) -> NodeOptions {
     let (id, segment_bytes) = (disk.node, disk.segment_bytes);
-    let identity = identity_of(disk);
     let pool = BlockPool::new(POOL_IDLE_BYTES_MAX);
     let stream = usize::from(id.0) + 100 * life as usize + 40_000_000 * usize::from(group.0);
     let seed = Stream::Node.seed(plan.seed, stream);
-    let preferred = plan.groups > 1 && identity.preferred_leader(group) == Some(id);
-    let mut options = NodeOptions::new(identity, pool, seed).for_group(group);
+    let mut options = NodeOptions::of_disk(&disk, group, pool, seed);
     let Config { id, members, .. } = options.paxos;
-    options.paxos = Config { id, members, priority: u8::from(preferred), ..plan.core.clone() };
+    options.paxos = Config { id, members, ..plan.core.clone() };
+    options.spreads_leaders = plan.groups > 1;
     let log = &plan.log;
     options.log.entry_bytes_max = log.entry_bytes_max;
-    options.log.segment_bytes = segment_bytes;
     options.log.spare_segments = log.spare_segments;
     options.log.preallocate_bytes = log.preallocated_segments * segment_bytes;
     options.log.sync_entry_after = log.sync_entry_after;

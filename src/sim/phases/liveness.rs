@@ -170,12 +170,21 @@ fn choose_healed(cluster: &mut Cluster) -> (Vec<usize>, Vec<usize>) {
     // The quorum has no corruptible disk, and no node without a vote if that is possible.
     order.retain(|node| !cluster.is_corruptible(*node));
     order.sort_by_key(|node| cluster.is_voteless(*node));
-    let mut quorum: Vec<usize> = order[..nodes / 2 + 1].to_vec();
+    let mut quorum = Vec::new();
+    for voters in cluster.checkers().iter().flat_map(|checker| checker.epochs().needed()) {
+        let votes = |node: &&usize| {
+            voters.configuration.member(cluster.node(**node).id()).is_some_and(|of| of.votes)
+        };
+        quorum.extend(order.iter().filter(votes).take(voters.accept.max(voters.prepare)));
+    }
     quorum.sort_unstable();
+    quorum.dedup();
     let outside = (0..nodes).filter(|node| !quorum.contains(node));
     // A node that is refused as an older copy does not regain its vote.
     let regains = |node: &usize| {
-        cluster.has_lost_vote(*node) && !wrong_disks::is_rightly_refused(cluster, *node)
+        cluster.has_lost_vote(*node)
+            && cluster.is_member(cluster.node(*node))
+            && !wrong_disks::is_rightly_refused(cluster, *node)
     };
     let voteless = outside.filter(regains).collect();
     (quorum, voteless)

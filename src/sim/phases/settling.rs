@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use super::liveness::is_verified;
 use super::liveness_bound;
-use crate::base::{NodeId, Slot};
+use crate::base::{MemberChange, NodeId, Slot};
 use crate::paxos::Role;
 use crate::sim::checks::Violation;
 use crate::sim::clock::RATE_TRUE;
@@ -95,18 +95,25 @@ impl Settling {
         Settling { since, behind_min, leaders: None, missing: String::new() }
     }
 
-    /// Returns whether the cluster is at rest.
+    /// Returns whether the cluster is at rest. `pending`: what the operator still waits for.
     ///
     /// # Errors
     /// When that takes too long.
-    pub(super) fn check(&mut self, cluster: &mut Cluster) -> Result<bool, Violation> {
+    pub(super) fn check(
+        &mut self,
+        cluster: &mut Cluster,
+        pending: Option<&MemberChange>,
+    ) -> Result<bool, Violation> {
         let now = cluster.now();
         // With tiny limits, a node that lacks much fetches it slot by slot from a slow disk.
         let behind = slots_behind(cluster);
         if behind < self.behind_min {
             (self.behind_min, self.since) = (behind, now);
         }
-        match find_leaders(cluster) {
+        // A node that refuses its damaged disk never catches up, so a change may wait in vain.
+        let is_lost = |node: &SimNode| node.disk_health().is_damaged() && !node.is_running();
+        let pending = pending.filter(|_| !cluster.nodes().iter().any(is_lost));
+        match pending.map_or_else(|| find_leaders(cluster), |step| Err(format!("{step:?} waits"))) {
             Ok(leaders) => match &self.leaders {
                 Some((before, _)) if *before == leaders => {}
                 _ => self.leaders = Some((leaders, now)),
@@ -140,7 +147,10 @@ impl Settling {
 }
 
 fn undamaged(cluster: &Cluster) -> impl Iterator<Item = &SimNode> {
-    cluster.nodes().iter().filter(|node| !node.disk_health().is_damaged())
+    cluster
+        .nodes()
+        .iter()
+        .filter(|node| !node.disk_health().is_damaged() && cluster.is_member(node))
 }
 
 fn undamaged_running(cluster: &Cluster) -> impl Iterator<Item = (&SimNode, &Process)> {
@@ -178,7 +188,9 @@ fn find_leader(cluster: &Cluster, group: usize) -> Result<NodeId, String> {
     if !process.is_some_and(|process| process.group(group).node().role() == Role::Leader) {
         return Err(format!("node {leader} does not lead group {group}"));
     }
-    let preferred = cluster.node(group % cluster.plan().nodes);
+    let members = &cluster.checkers()[group].epochs().newest().configuration.members;
+    let able: Vec<_> = members.iter().filter(|member| member.may_lead()).collect();
+    let preferred = cluster.node(usize::from(able[group % able.len()].node.0) - 1);
     let has_preferred = cluster.plan().groups > 1 && !preferred.disk_health().is_damaged();
     if has_preferred && leader != preferred.id() {
         let text = format!("node {leader} leads group {group}");
@@ -190,7 +202,9 @@ fn find_leader(cluster: &Cluster, group: usize) -> Result<NodeId, String> {
 /// Whether the logs have dropped the segments that nobody needs, as far as that is worth a
 /// checkpoint. While a node is away for good, the others keep theirs for it.
 fn check_segments(cluster: &Cluster) -> Result<(), String> {
-    let is_away = |node: &SimNode| node.disk_health().is_damaged() || !node.is_running();
+    let is_away = |node: &SimNode| {
+        node.disk_health().is_damaged() || !node.is_running() && cluster.is_member(node)
+    };
     let log = &cluster.plan().log;
     if log.checkpoint_bytes_min.is_none() || cluster.nodes().iter().any(is_away) {
         return Ok(());

@@ -80,7 +80,7 @@ fn is_healthy(cluster: &Cluster, index: usize) -> bool {
         && !cluster.has_lost_vote(index)
 }
 
-/// Whether a majority of all nodes is among the healthy ones that reach the client and each other.
+/// Whether a quorum is among the healthy nodes that reach the client and each other.
 fn reaches_quorum(cluster: &Cluster, client: HostId, healthy: &[HostId]) -> bool {
     let near = healthy.iter().copied().filter(|node| cluster.is_connected(*node, client));
     let near: Vec<HostId> = near.collect();
@@ -88,8 +88,14 @@ fn reaches_quorum(cluster: &Cluster, client: HostId, healthy: &[HostId]) -> bool
     (0..1_u32 << near.len()).any(|set| {
         let members = || near.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1);
         let is_connected = |a: &HostId, b: &HostId| a == b || cluster.is_connected(*a, *b);
-        set.count_ones() as usize > cluster.plan().nodes / 2
-            && members().all(|(_, a)| members().all(|(_, b)| is_connected(a, b)))
+        let mut needed = cluster.checkers().iter().flat_map(|checker| checker.epochs().needed());
+        needed.all(|of| {
+            let within = of
+                .configuration
+                .voters()
+                .filter(|voter| members().any(|(_, host)| host.0 + 1 == voter.node.0));
+            within.count() >= of.accept.max(of.prepare)
+        }) && members().all(|(_, a)| members().all(|(_, b)| is_connected(a, b)))
     })
 }
 

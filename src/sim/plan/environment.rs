@@ -81,6 +81,9 @@ const STALL_BESIDES: Duration = Duration::from_millis(500);
 const ENDLESS_OPERATIONS: u64 = 100_000;
 /// About the most slots that wait where a leader sends one at a time.
 const QUEUED_SLOTS: u32 = 32;
+/// The members change in one plan of so many.
+const MEMBERS_ONE_IN: u64 = 8;
+
 const MANY_LOGS: usize = 40;
 /// With light traffic, the longest pause between two appends, as a multiple of the time after which
 /// a leader sends a slot again.
@@ -197,17 +200,19 @@ pub(super) fn classes() -> impl Iterator<Item = Fault> {
 /// [`CLASSES`] get a focus.
 pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
     let rng = &mut Stream::Environment.rng(plan.seed);
-    if rng.below(2) > 0 && limits.focus.is_none() {
+    let changes_members = Stream::Members.rng(plan.seed).below(MEMBERS_ONE_IN) == 0;
+    let given = limits.focus.or(changes_members.then_some(Focus::Members));
+    if rng.below(2) > 0 && given.is_none() {
         return add_classes(plan, draw_classes(rng), limits);
     }
     let drawn = Some(Focus::draw(rng)).filter(|_| rng.below(4) < 3);
-    let Some(focus) = limits.focus.or(drawn) else { return };
+    let Some(focus) = given.or(drawn) else { return };
     // These do not strike again and again, so they keep nothing else from it.
     let kept = Fault::PERMANENT.into_iter().chain([Fault::NewerCommand, Fault::ShortLivedClients]);
     let kept = kept.fold(FaultSet::NONE.with(Fault::CrashedWhileFounding), FaultSet::with);
     (plan.drawn, plan.faults) = (plan.drawn.intersection(kept), plan.faults.intersection(kept));
     focus.shape(plan, limits, rng);
-    add_classes(plan, focus.classes(), limits);
+    add_classes(plan, focus.classes().union(focus.draw_further(rng)), limits);
 }
 
 fn draw_classes(rng: &mut Rng) -> FaultSet {

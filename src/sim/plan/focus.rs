@@ -23,6 +23,8 @@ const OPERATIONS_MAX: u64 = 10_000;
 named! {
     /// What a plan is about.
     Focus {
+        // The first one is drawn apart from the others, and more often.
+        Members = "members",
         WrongDisks = "wrong-disks",
         OldCopies = "old-copies",
         LostVotes = "lost-votes",
@@ -45,7 +47,7 @@ impl Focus {
     /// Draws one. Those whose events happen once or twice in a run come more often.
     pub(super) fn draw(rng: &mut Rng) -> Focus {
         let others = [Focus::RuinedDisks, Focus::RuinedDisks, Focus::WrongDisks];
-        pick(rng, &[Focus::ALL, &[Focus::Snapshots; 4], &others].concat())
+        pick(rng, &[&Focus::ALL[1..], &[Focus::Snapshots; 4], &others].concat())
     }
 
     /// The classes that strike.
@@ -55,6 +57,7 @@ impl Focus {
             Focus::WrongDisks => {
                 &[FormattedAgain, MajorityFormattedAgain, DisksSwapped, ForeignDisk]
             }
+            Focus::Members => &[MembersChanged],
             Focus::OldCopies => &[DiskOldCopy],
             Focus::LostVotes => &[PowerCutAllBitRot],
             Focus::Transfers => &[TransferStruck, TransferDelayed],
@@ -77,12 +80,33 @@ impl Focus {
         classes.iter().copied().fold(FaultSet::NONE, FaultSet::with)
     }
 
+    /// Draws what strikes beside a change of the members.
+    pub(super) fn draw_further(self, rng: &mut Rng) -> FaultSet {
+        use Fault::*;
+        let of_network =
+            [PartitionOneWay, PartitionGroups, PartitionIsolate, FarAway, ConnectionReset];
+        let of_hosts = [Kill, PowerCut, PowerCutAll, PowerCutAllBitRot, Pause, DiskStall, HostSlow];
+        let aimed =
+            [Succession, LeftBehind, AwayForLong, AwayForLong, SnapshotStruck, CrashInStart];
+        let all = of_network.into_iter().chain(of_hosts).chain(aimed);
+        all.filter(|_| self == Focus::Members && rng.below(3) == 0)
+            .fold(FaultSet::NONE, FaultSet::with)
+    }
+
     /// Changes the plan so that these classes find something to strike.
     pub(super) fn shape(self, plan: &mut Plan, limits: &Limits, rng: &mut Rng) {
         shape_quick_cluster(plan, rng);
         let (timeout, clients) = (plan.core.election_timeout, plan.clients);
         match self {
             Focus::WrongDisks => (plan.named, plan.strike_every) = (false, timeout * 2),
+            Focus::Members => {
+                // A client of the library that rests may know no member that is left.
+                (plan.nodes, plan.library_clients) = (pick(rng, &[4, 5, 6, 7]), 0);
+                (plan.safety, plan.groups) = (SAFETY / 2, plan.groups.min(2));
+                // Nodes that are no members would not stop at it.
+                plan.faults = plan.faults.without(Fault::NewerCommand);
+                plan.drawn = plan.drawn.without(Fault::NewerCommand);
+            }
             Focus::OldCopies => plan.nodes = 5,
             Focus::Recoveries => (plan.nodes, plan.groups) = (5, 1),
             Focus::StalledTargets => (plan.groups, plan.core.disk_stall_timeout) = (1, timeout),

@@ -41,6 +41,8 @@ pub(crate) enum Stream {
     Habits = 3 << 40,
     /// Whether the nodes start again before they must come to rest.
     Settling = 4 << 40,
+    /// Whether the members change, who founds the cluster, and what the operator asks for.
+    Members = 9 << 40,
     /// The first client's workload; the others follow.
     Client = 0x100,
     /// The first node's disk; the others follow.

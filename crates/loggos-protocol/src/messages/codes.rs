@@ -47,11 +47,14 @@ pub enum ErrorCode {
     /// The log has no records any more at the position asked for: they were trimmed. The detail is
     /// the first position that it keeps. Answers reads and followers only.
     Trimmed,
+    /// A change of the members is not done yet, and the text says what it waits for. The detail is
+    /// 1 if it has been proposed, else 0.
+    ChangePending,
 }
 
 impl ErrorCode {
     /// Every code, in the order of their numbers.
-    pub const ALL: [ErrorCode; 18] = [
+    pub const ALL: [ErrorCode; 19] = [
         ErrorCode::TooLarge,
         ErrorCode::Overloaded,
         ErrorCode::NotLeader,
@@ -70,6 +73,7 @@ impl ErrorCode {
         ErrorCode::LimitReached,
         ErrorCode::NotFounded,
         ErrorCode::Trimmed,
+        ErrorCode::ChangePending,
     ];
 
     /// As reports and metrics name it.
@@ -93,6 +97,7 @@ impl ErrorCode {
             ErrorCode::LimitReached => "limit_reached",
             ErrorCode::NotFounded => "not_founded",
             ErrorCode::Trimmed => "trimmed",
+            ErrorCode::ChangePending => "change_pending",
         }
     }
 

@@ -6,7 +6,7 @@ use crate::decoder::{Frame, PayloadBuffer};
 use crate::error::WireError;
 use crate::fields::{FieldReader, FieldWriter};
 use crate::frame::{FrameEncoder, PayloadStamp};
-use crate::ids::{FenceToken, GroupId, LogId, NodeId, Position, Sequence, SessionId};
+use crate::ids::{Epoch, FenceToken, GroupId, LogId, NodeId, Position, Sequence, SessionId};
 use crate::kind::FrameKind;
 use crate::limits::LOG_NAME_BYTES_MAX;
 
@@ -62,6 +62,16 @@ pub enum Request<'a> {
         request: RequestId,
         /// A slot that [`crate::DamageStatus::lost`] lists at the leader.
         slot: u64,
+    },
+    /// Take the next step towards a change of the members. It is repeated for as long as the answer
+    /// is [`crate::ErrorCode::ChangePending`].
+    ChangeMembers {
+        /// Comes back with the response.
+        request: RequestId,
+        /// Nothing is proposed in any other epoch.
+        if_epoch: Option<Epoch>,
+        /// What is to be true: an encoded [`crate::MemberChange`].
+        change: &'a [u8],
     },
     /// Transfer the leadership to a member.
     TransferLeadership {
@@ -190,6 +200,7 @@ impl Request<'_> {
             | Request::Tail { request, .. }
             | Request::TransferLeadership { request, .. }
             | Request::Abandon { request, .. }
+            | Request::ChangeMembers { request, .. }
             | Request::Init { request, .. }
             | Request::Status { request }
             | Request::OpenSession { request, .. }
@@ -218,6 +229,7 @@ impl Request<'_> {
             | Request::Follow { log, .. } => Some(log),
             Request::TransferLeadership { .. }
             | Request::Abandon { .. }
+            | Request::ChangeMembers { .. }
             | Request::Init { .. }
             | Request::Status { .. }
             | Request::OpenSession { .. }
@@ -276,6 +288,12 @@ pub fn encode_request(
         Request::TransferLeadership { request: _, node } => {
             out.put_u16(node.0);
             FrameKind::TransferLeadership
+        }
+        Request::ChangeMembers { request: _, if_epoch, change } => {
+            out.put_u8(u8::from(if_epoch.is_some()));
+            if_epoch.iter().for_each(|epoch| out.put_u32(epoch.0));
+            out.put_bytes(change);
+            FrameKind::ChangeMembers
         }
         Request::Abandon { request: _, slot } => {
             out.put_u64(slot);
@@ -425,6 +443,10 @@ pub fn decode_request<'f, B: PayloadBuffer>(
         }
         FrameKind::TransferLeadership => {
             Request::TransferLeadership { request, node: NodeId(fields.u16()?) }
+        }
+        FrameKind::ChangeMembers => {
+            let if_epoch = if fields.flag()? { Some(Epoch(fields.u32()?)) } else { None };
+            Request::ChangeMembers { request, if_epoch, change: fields.bytes()? }
         }
         FrameKind::Abandon => Request::Abandon { request, slot: fields.u64()? },
         FrameKind::Init => Request::Init { request, wait_ms: fields.u32()? },

@@ -1,0 +1,237 @@
+//! What an operator asks of a cluster: how every member is, and changes of the members.
+//!
+//! Called by the commands and by the gateway. A change takes each step in every group, before the
+//! next step. The leaders remember nothing of a request, and each step says what is to be true. So
+//! a change that was cut short is finished by repeating it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use loggos_protocol::{
+    Epoch, ErrorCode, GroupId, Incarnation, Member, MemberChange, MemberRole, NodeId, NodeStatus,
+};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::client::Client;
+use crate::cluster_status::{Answers, ClusterStatus, GroupStatus};
+use crate::error::ClientError;
+use crate::session::{Operation, Reply};
+
+/// A member that has not answered after this long is silent: one that is stopped takes connections
+/// and never answers.
+const SILENCE_MAX: Duration = Duration::from_millis(750);
+
+/// The pause before a leader is asked again.
+const ASK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How a change of the members is made.
+#[derive(Clone, Copy, Debug)]
+pub struct ChangeOptions {
+    /// Begin only if group 0 is in this epoch: nobody else has changed anything since.
+    pub if_epoch: Option<Epoch>,
+    /// How long all steps together may take, the catching up of a new member included.
+    pub wait: Duration,
+}
+
+impl Default for ChangeOptions {
+    fn default() -> ChangeOptions {
+        ChangeOptions { if_epoch: None, wait: Duration::from_secs(3600) }
+    }
+}
+
+fn refused(text: String) -> ClientError {
+    ClientError::Server { code: ErrorCode::BadRequest, text }
+}
+
+impl Client {
+    /// Gives up the records in a `slot` of this client's group, which the leader's status lists as
+    /// lost. Each becomes a record without a body, with the header [`crate::LOST_HEADER`].
+    ///
+    /// Returns when the leader has begun. It is done when [`NodeStatus::first_needed`] is above the
+    /// slot; a new leader must be asked again. Repeating it is safe.
+    ///
+    /// # Errors
+    /// [`ClientError`], also when the leader does not know the slot as lost.
+    pub async fn abandon(&self, slot: u64) -> Result<(), ClientError> {
+        self.ask_done(&crate::session::Operation::Abandon(slot)).await
+    }
+
+    /// Asks every member how each of its groups is, all members at the same time. Members that do
+    /// not answer within a second are reported as silent.
+    ///
+    /// # Errors
+    /// [`ClientError`] when no member can be reached.
+    pub async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
+        let known = self.members().await?;
+        let status = self.ask_members(known.clone()).await?;
+        // The members may have changed since the connection was made, the addresses of all too.
+        let mut newest: Vec<_> =
+            status.all_groups().iter().filter_map(GroupStatus::newest).cloned().collect();
+        if newest.is_empty()
+            && let Ok(Ok(connected)) = timeout(SILENCE_MAX, self.status()).await
+        {
+            newest.push(connected);
+        }
+        let listed = newest.iter().flat_map(|of| &of.members);
+        let members: BTreeMap<_, _> =
+            listed.map(|of| (NodeId(of.id), of.address.clone())).collect();
+        let members = Vec::from_iter(members);
+        let has_changed = newest.iter().any(|of| of.epoch > 0) && members != known;
+        if has_changed { self.ask_members(members).await } else { Ok(status) }
+    }
+
+    async fn ask_members(
+        &self,
+        members: Vec<(NodeId, String)>,
+    ) -> Result<ClusterStatus, ClientError> {
+        let group_count = self.group_count().await?;
+        let mut asking = JoinSet::new();
+        for (place, (_, address)) in members.iter().enumerate() {
+            let (client, address) = (self.clone(), address.clone());
+            asking.spawn(async move { (place, client.ask_member(&address, group_count).await) });
+        }
+        let mut groups: Vec<Answers> = vec![Vec::new(); usize::from(group_count)];
+        let mut answers: Vec<Vec<Result<NodeStatus, String>>> = vec![Vec::new(); members.len()];
+        // Only a runtime that shuts down ends one of the tasks early.
+        while let Some(Ok((place, of_member))) = asking.join_next().await {
+            answers[place] = of_member;
+        }
+        for ((node, address), of_member) in members.into_iter().zip(answers) {
+            for (group, answer) in groups.iter_mut().zip(of_member) {
+                // Its successor may run at its address.
+                let answer = answer.and_then(|of| match of.node {
+                    other if other != node.0 => Err(format!("node {other} answers at its address")),
+                    _ => Ok(of),
+                });
+                group.push((node, address.clone(), answer));
+            }
+        }
+        Ok(ClusterStatus::of_answers(groups))
+    }
+
+    /// One answer for each group. A member that is silent once is not asked again.
+    async fn ask_member(&self, address: &str, groups: u16) -> Vec<Result<NodeStatus, String>> {
+        let mut answers: Vec<Result<NodeStatus, String>> = Vec::new();
+        for group in (0..groups).map(GroupId) {
+            let answer = match answers.last() {
+                Some(Err(before)) => Err(before.clone()),
+                _ => {
+                    let client = self.of_group(group);
+                    match timeout(SILENCE_MAX, client.status_of(address)).await {
+                        Ok(answer) => answer.map_err(|error| error.to_string()),
+                        Err(_) => {
+                            Err(format!("it has said nothing for {} ms", SILENCE_MAX.as_millis()))
+                        }
+                    }
+                }
+            };
+            answers.push(answer);
+        }
+        answers
+    }
+
+    /// Asks the node at `address` who it is, and returns it as a member with this role.
+    ///
+    /// # Errors
+    /// [`ClientError`] when it does not answer, is not `node`, or was not formatted to join this
+    /// cluster.
+    pub async fn identify(
+        &self,
+        node: NodeId,
+        address: &str,
+        role: MemberRole,
+    ) -> Result<Member, ClientError> {
+        let first = self.of_group(GroupId(0));
+        let (cluster, found) = (first.status().await?, first.status_of(address).await?);
+        if found.cluster_id != cluster.cluster_id {
+            let text = format!("the node at {address} was not made for this cluster");
+            return Err(refused(format!("{text}: make it with `loggos format --join`")));
+        }
+        if found.node != node.0 {
+            return Err(refused(format!("{address} is node {}, not node {node}", found.node)));
+        }
+        let incarnation = u128::from_str_radix(&found.incarnation, 16).map_err(|error| {
+            ClientError::BadAnswer { target: address.to_owned(), why: error.to_string() }
+        })?;
+        Ok(Member {
+            node,
+            incarnation: Incarnation(incarnation),
+            votes: role != MemberRole::Learner,
+            is_witness: role == MemberRole::Witness,
+            address: address.to_owned(),
+        })
+    }
+
+    /// Takes these steps (see [`MemberChange::steps_to_add`] and its like), and returns when the
+    /// last one is done in every group. Then no former voter is needed any more. `on_wait` is told
+    /// again and again what a group waits for. Repeating the call is safe.
+    ///
+    /// # Errors
+    /// [`ClientError::OutcomeUnknown`] when something was or may have been changed, and the rest
+    /// was refused or took too long. With any other error nothing was changed.
+    pub async fn change_members(
+        &self,
+        steps: &[MemberChange],
+        options: ChangeOptions,
+        mut on_wait: impl FnMut(GroupId, &str),
+    ) -> Result<(), ClientError> {
+        self.check_leavers(steps).await?;
+        let (groups, began, mut has_proposed) = (self.group_count().await?, Instant::now(), false);
+        let failed = |has_proposed, error| match error {
+            ClientError::OutcomeUnknown { .. } => error,
+            _ if has_proposed => {
+                ClientError::OutcomeUnknown { why: format!("a part is done, then: {error}") }
+            }
+            _ => error,
+        };
+        for step in steps {
+            for group in (0..groups).map(GroupId) {
+                let client = self.of_group(group);
+                loop {
+                    let if_epoch =
+                        options.if_epoch.filter(|_| group == GroupId(0) && !has_proposed);
+                    let asked = client.ask_change(step, if_epoch).await;
+                    let Some((is_proposed, text)) = asked.map_err(|e| failed(has_proposed, e))?
+                    else {
+                        break;
+                    };
+                    has_proposed |= is_proposed;
+                    if began.elapsed() >= options.wait {
+                        return Err(failed(has_proposed, ClientError::Unavailable { why: text }));
+                    }
+                    on_wait(group, &text);
+                    sleep(ASK_INTERVAL).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A leader calls it done that a stranger does not vote. An id that was never used is a slip.
+    async fn check_leavers(&self, steps: &[MemberChange]) -> Result<(), ClientError> {
+        let next_node = self.of_group(GroupId(0)).status().await?.next_node;
+        for step in steps {
+            if let MemberChange::SetVotes { demote: Some(node), .. } = step
+                && next_node.is_some_and(|next| node.0 >= next)
+            {
+                return Err(refused(format!("there has never been a node {node}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// None when the step is done. Else whether something may have been proposed, and what the
+    /// leader waits for.
+    async fn ask_change(
+        &self,
+        step: &MemberChange,
+        if_epoch: Option<Epoch>,
+    ) -> Result<Option<(bool, String)>, ClientError> {
+        match self.ask(&Operation::ChangeMembers(step.clone(), if_epoch)).await? {
+            (Reply::Done, _) => Ok(None),
+            (Reply::ChangePending { is_proposed, text }, _) => Ok(Some((is_proposed, text))),
+            (other, target) => Err(ClientError::BadAnswer { target, why: format!("{other:?}") }),
+        }
+    }
+}

@@ -1,0 +1,322 @@
+//! The configuration of a group: its members, their roles, and the sizes of its quorums. And the
+//! changes that a client may ask for.
+//!
+//! A configuration is the value of a slot, stands in checkpoints, and goes to peers with the
+//! handshake. Guarantee: one that was decoded has a voter that can lead, and its quorums meet.
+//!
+//! ```text
+//! configuration  epoch u32, accept quorum u8 (0: a majority), member count u8, members,
+//!                count of removed nodes u16, each u16
+//! member         node u16, incarnation u128, votes u8, is a witness u8, address text
+//! ```
+
+use crate::error::WireError;
+use crate::fields::{FieldReader, FieldWriter};
+use crate::ids::{Epoch, Incarnation, NodeId};
+use crate::kind::FrameKind;
+use crate::limits::{ADDRESS_BYTES_MAX, MEMBERS_MAX};
+use crate::status::MemberRole;
+
+/// So many removed nodes are listed. Then every free id below the list counts as removed too.
+const REMOVED_MAX: usize = 256;
+
+/// One member of a [`Configuration`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// Its id, which is never used again.
+    pub node: NodeId,
+    /// The data directory that it runs from, for as long as it is a member.
+    pub incarnation: Incarnation,
+    /// Whether its promises and acceptances count. Otherwise it is a learner.
+    pub votes: bool,
+    /// Whether it drops the records that all other voters hold. It then never leads.
+    pub is_witness: bool,
+    /// Where it serves peers and clients, `host:port`.
+    pub address: String,
+}
+
+impl Member {
+    /// Its role, as people are told.
+    pub fn role(&self) -> MemberRole {
+        match (self.votes, self.is_witness) {
+            (false, _) => MemberRole::Learner,
+            (true, false) => MemberRole::Voter,
+            (true, true) => MemberRole::Witness,
+        }
+    }
+
+    /// Whether it votes and keeps every record.
+    pub fn may_lead(&self) -> bool {
+        self.role() == MemberRole::Voter
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        out.put_u16(self.node.0);
+        out.put_u128(self.incarnation.0);
+        out.put_u8(u8::from(self.votes));
+        out.put_u8(u8::from(self.is_witness));
+        out.put_text(&self.address, ADDRESS_BYTES_MAX);
+    }
+
+    fn read(fields: &mut FieldReader<'_>) -> Result<Member, WireError> {
+        let (node, incarnation) = (NodeId(fields.u16()?), Incarnation(fields.u128()?));
+        if node == NodeId(0) || incarnation == Incarnation::NONE {
+            return Err(fields.malformed("a member has no id or no incarnation"));
+        }
+        let (votes, is_witness) = (fields.flag()?, fields.flag()?);
+        Ok(Member { node, incarnation, votes, is_witness, address: address(fields)? })
+    }
+}
+
+fn address(fields: &mut FieldReader<'_>) -> Result<String, WireError> {
+    match fields.text()? {
+        address if (1..=ADDRESS_BYTES_MAX).contains(&address.len()) => Ok(address.to_owned()),
+        _ => Err(fields.malformed("an address is empty or too long")),
+    }
+}
+
+/// Who takes part in a group during one epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Configuration {
+    /// One more than that of the configuration before.
+    pub epoch: Epoch,
+    /// All members, sorted by id.
+    pub members: Vec<Member>,
+    /// The size of an accept quorum that was asked for; 0: a majority.
+    pub accept_quorum_wanted: u8,
+    /// Former members, sorted by id; see [`Configuration::has_removed`].
+    pub removed: Vec<NodeId>,
+}
+
+impl Configuration {
+    /// The most bytes that one takes.
+    pub const BYTES_MAX: usize = 8 + MEMBERS_MAX * (22 + ADDRESS_BYTES_MAX) + REMOVED_MAX * 2;
+
+    /// The member with this id.
+    pub fn member(&self, node: NodeId) -> Option<&Member> {
+        self.members.iter().find(|member| member.node == node)
+    }
+
+    /// The members that vote, witnesses included.
+    pub fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| member.votes)
+    }
+
+    /// How many voters must accept a value.
+    pub fn accept_quorum(&self) -> usize {
+        let voters = self.voters().count();
+        match self.accept_quorum_wanted {
+            0 => voters / 2 + 1,
+            wanted => usize::from(wanted).min(voters),
+        }
+    }
+
+    /// How many voters elect a leader: enough to meet every accept quorum. It is a majority at
+    /// least, so that two candidates do not both win.
+    pub fn prepare_quorum(&self) -> usize {
+        let voters = self.voters().count();
+        (voters + 1 - self.accept_quorum()).max(voters / 2 + 1)
+    }
+
+    /// Whether this id can never be a member's again.
+    pub fn has_removed(&self, node: NodeId) -> bool {
+        let is_below_list = self.removed.len() == REMOVED_MAX && node < self.removed[0];
+        self.member(node).is_none() && (is_below_list || self.removed.contains(&node))
+    }
+
+    /// Takes a member out, for good.
+    pub fn remove(&mut self, node: NodeId) {
+        self.members.retain(|member| member.node != node);
+        if let Err(at) = self.removed.binary_search(&node) {
+            self.removed.insert(at, node);
+        }
+        if self.removed.len() > REMOVED_MAX {
+            self.removed.remove(0);
+        }
+    }
+
+    /// The id after all that were ever used; none when there is none left.
+    pub fn next_node(&self) -> Option<NodeId> {
+        let used = self.members.iter().map(|member| &member.node).chain(&self.removed);
+        used.max()?.0.checked_add(1).map(NodeId)
+    }
+
+    /// As the bytes that members agree on.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.put_u32(self.epoch.0);
+        out.put_u8(self.accept_quorum_wanted);
+        out.put_u8(self.members.len() as u8);
+        self.members.iter().for_each(|member| member.write(&mut out));
+        out.put_u16(self.removed.len() as u16);
+        self.removed.iter().for_each(|node| out.put_u16(node.0));
+        out
+    }
+
+    /// The configuration in `bytes`, all of them; none when they are no such thing.
+    pub fn decode(bytes: &[u8]) -> Option<Configuration> {
+        let fields = &mut FieldReader::new(FrameKind::Hello, bytes);
+        let (epoch, accept_quorum_wanted) = (Epoch(fields.u32().ok()?), fields.u8().ok()?);
+        let members = (0..fields.u8().ok()?).map(|_| Member::read(fields).ok());
+        let members: Vec<Member> = members.collect::<Option<_>>()?;
+        let removed = (0..fields.u16().ok()?).map(|_| fields.u16().ok().map(NodeId));
+        let removed: Vec<NodeId> = removed.collect::<Option<_>>()?;
+        let is_valid = fields.end().is_ok()
+            && (1..u32::MAX).contains(&epoch.0)
+            && members.len() <= MEMBERS_MAX
+            && members.is_sorted_by(|a, b| a.node < b.node)
+            && members.iter().any(Member::may_lead)
+            && removed.len() <= REMOVED_MAX
+            && removed.is_sorted_by(|a, b| a < b);
+        is_valid.then_some(Configuration { epoch, members, accept_quorum_wanted, removed })
+    }
+}
+
+/// One step from a configuration to the next. Each says what is to be true, so it can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MemberChange {
+    /// This node is a member. It begins as a learner.
+    Add(Member),
+    /// Members gain and lose their votes, in one step.
+    SetVotes {
+        /// This member votes from then on.
+        promote: Option<NodeId>,
+        /// This member does not vote from then on.
+        demote: Option<NodeId>,
+    },
+    /// This learner is no member any more.
+    Remove(NodeId),
+    /// This member is reached at this address.
+    SetAddress(NodeId, String),
+    /// So many voters must accept a value; 0: a majority.
+    SetAcceptQuorum(u8),
+}
+
+impl MemberChange {
+    /// The steps that add a member: a learner first, and then its vote if it is to have one.
+    pub fn steps_to_add(new: Member) -> Vec<MemberChange> {
+        let vote =
+            new.votes.then_some(MemberChange::SetVotes { promote: Some(new.node), demote: None });
+        [MemberChange::Add(new)].into_iter().chain(vote).collect()
+    }
+
+    /// The steps that remove a member: its vote first.
+    pub fn steps_to_remove(old: NodeId) -> Vec<MemberChange> {
+        vec![MemberChange::SetVotes { promote: None, demote: Some(old) }, MemberChange::Remove(old)]
+    }
+
+    /// The steps that put a new member in the place of an old one. The vote moves in one step.
+    pub fn steps_to_replace(old: NodeId, new: Member) -> Vec<MemberChange> {
+        let swap =
+            MemberChange::SetVotes { promote: new.votes.then_some(new.node), demote: Some(old) };
+        vec![MemberChange::Add(new), swap, MemberChange::Remove(old)]
+    }
+
+    /// As a request carries it.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        match self {
+            MemberChange::Add(member) => {
+                out.put_u8(1);
+                member.write(&mut out);
+            }
+            MemberChange::SetVotes { promote, demote } => {
+                out.put_u8(2);
+                out.put_u16(promote.unwrap_or_default().0);
+                out.put_u16(demote.unwrap_or_default().0);
+            }
+            MemberChange::Remove(node) => {
+                out.put_u8(3);
+                out.put_u16(node.0);
+            }
+            MemberChange::SetAddress(node, address) => {
+                out.put_u8(4);
+                out.put_u16(node.0);
+                out.put_text(address, ADDRESS_BYTES_MAX);
+            }
+            MemberChange::SetAcceptQuorum(size) => out.extend([5, *size]),
+        }
+        out
+    }
+
+    /// The change in `bytes`, all of them.
+    ///
+    /// # Errors
+    /// [`WireError::Malformed`] when they are no such thing.
+    pub fn decode(bytes: &[u8]) -> Result<MemberChange, WireError> {
+        let f = &mut FieldReader::new(FrameKind::ChangeMembers, bytes);
+        let change = match f.u8()? {
+            1 => MemberChange::Add(Member::read(f)?),
+            2 => MemberChange::SetVotes { promote: f.node_option()?, demote: f.node_option()? },
+            3 => MemberChange::Remove(NodeId(f.u16()?)),
+            4 => MemberChange::SetAddress(NodeId(f.u16()?), address(f)?),
+            5 => MemberChange::SetAcceptQuorum(f.u8()?),
+            _ => return Err(f.malformed("an unknown change")),
+        };
+        f.end().map(|()| change)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn voters(count: usize) -> Configuration {
+        let member = |node| Member {
+            node: NodeId(node),
+            incarnation: Incarnation(7),
+            votes: true,
+            is_witness: false,
+            address: "h".repeat(ADDRESS_BYTES_MAX),
+        };
+        let members = (1..=count as u16).map(member).collect();
+        Configuration { epoch: Epoch(1), members, ..Configuration::default() }
+    }
+
+    #[test]
+    fn quorums_meet_whatever_size_is_wanted() {
+        for count in 1..=MEMBERS_MAX {
+            for accept_quorum_wanted in 0..=u8::MAX {
+                let sized = Configuration { accept_quorum_wanted, ..voters(count) };
+                let (accept, prepare) = (sized.accept_quorum(), sized.prepare_quorum());
+                assert!(accept + prepare > count && accept.max(prepare) <= count);
+            }
+        }
+    }
+
+    #[test]
+    fn removed_ids_stay_removed_beyond_the_list() {
+        let mut largest = voters(MEMBERS_MAX);
+        (100..1000).for_each(|node| largest.remove(NodeId(node)));
+        assert!((100..1000).all(|node| largest.has_removed(NodeId(node))));
+        assert!(!largest.has_removed(NodeId(1)) && !largest.has_removed(NodeId(1000)));
+        assert_eq!(largest.next_node(), Some(NodeId(1000)));
+
+        let bytes = largest.encode();
+        assert_eq!(bytes.len(), Configuration::BYTES_MAX);
+        assert!((0..bytes.len()).all(|end| Configuration::decode(&bytes[..end]).is_none()));
+        assert_eq!(Configuration::decode(&bytes), Some(largest));
+    }
+
+    #[test]
+    fn configuration_without_a_possible_leader_is_refused() {
+        let mut leaderless = voters(2);
+        (leaderless.members[0].votes, leaderless.members[1].is_witness) = (false, true);
+        assert_eq!(Configuration::decode(&leaderless.encode()), None);
+    }
+
+    #[test]
+    fn changes_survive_their_encoding() {
+        for change in [
+            MemberChange::Add(voters(1).members.remove(0)),
+            MemberChange::SetVotes { promote: None, demote: Some(NodeId(2)) },
+            MemberChange::Remove(NodeId(3)),
+            MemberChange::SetAddress(NodeId(4), "a:1".to_owned()),
+            MemberChange::SetAcceptQuorum(2),
+        ] {
+            let bytes = change.encode();
+            assert!(MemberChange::decode(&bytes[..bytes.len() - 1]).is_err());
+            assert_eq!(MemberChange::decode(&bytes), Ok(change));
+        }
+    }
+}
