@@ -360,6 +360,22 @@ impl Cluster {
         self.spawn(index, shell, flags);
     }
 
+    /// Formats a node that is to join the running cluster. Returns its index.
+    pub(crate) fn format_newcomer(&mut self, address: String) -> usize {
+        let id = self.nodes.iter().map(|node| node.id).max().unwrap_or(0) + 1;
+        let data = self.dir.path().join(format!("node-{id}"));
+        let (path, targets) = (data.to_str().expect("a plain path"), self.targets());
+        let output = run(&["format", "--data", path, "--join", &targets, "--address", &address]);
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout),
+            format!("{id}={address}\n"),
+            "{output:?}"
+        );
+        let stderr = self.dir.path().join(format!("node-{id}.log"));
+        self.nodes.push(NodeProcess { id, address, data, netns: None, stderr, child: None });
+        self.nodes.len() - 1
+    }
+
     fn spawn(&mut self, index: usize, mut command: Command, flags: &[&str]) {
         let node = &mut self.nodes[index];
         assert!(node.child.is_none(), "node {} runs already", node.id);
