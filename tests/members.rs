@@ -4,14 +4,13 @@ mod common;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use common::history::History;
 use common::http::send;
 use common::segments::{append, check_records, segments};
 use common::{
-    Cluster, TEST_TIMEOUT, check_cluster, free_ports, linearizable_readers, run, wait_for,
+    Cluster, TEST_TIMEOUT, check_cluster, free_ports, linearizable_readers, run, wait_for, writer,
 };
 use loggos::base::rng::Rng;
 use loggos_client::blocking::Client;
@@ -203,24 +202,6 @@ fn refused_change_says_why_and_changes_nothing() {
     );
     let (_, text) = command(&other.targets(), "member remove 1").expect_err("it is the last");
     assert!(text.contains("no voter would be left"), "{text}");
-}
-
-/// Appends until it is told to stop. Returns the longest time that an append took.
-fn writer(
-    name: usize,
-    client: Client,
-    history: Arc<History>,
-    stop: Arc<AtomicBool>,
-) -> JoinHandle<Duration> {
-    std::thread::spawn(move || {
-        let records = (0..).map(|number| format!("{name}-{number}").into_bytes());
-        let timed = records.take_while(|_| !stop.load(Ordering::Relaxed)).map(|record| {
-            let began = Instant::now();
-            assert!(history.append(record, |record| client.append(&[record])), "no append fails");
-            began.elapsed()
-        });
-        timed.max().unwrap_or_default()
-    })
 }
 
 /// Repeats a command until it is done. The leader is killed at some moment of it.

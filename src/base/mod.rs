@@ -29,7 +29,9 @@ pub use loggos_protocol::{
     Founding, GroupId, Incarnation, LogConfig, LogId, NodeId, Position, Retention, Sequence,
     SessionConfig, SessionId,
 };
-pub(crate) use loggos_protocol::{DEFAULT_LOG_NAME, Extent, Member, MemberChange};
+pub(crate) use loggos_protocol::{
+    DEFAULT_LOG_NAME, Extent, FEATURE_LEVEL_MAX, Member, MemberChange,
+};
 pub use memory::{Batch, BlockBuf, BlockPool};
 pub(crate) use position_index::PositionIndex;
 pub use slot_layout::SlotLayout;

@@ -86,7 +86,7 @@ pub(super) enum Command {
     TransferLeader(TransferLeaderArgs),
     /// Lists, adds, removes and replaces the members of a running cluster
     Member(MemberArgs),
-    /// Changes the quorums of a running cluster
+    /// Changes the quorums of a running cluster, or finishes its upgrade
     Cluster(ClusterArgs),
     /// Lets the survivors go on after a quorum is lost for good; records may be lost
     Recover(RecoverArgs),

@@ -1,4 +1,4 @@
-//! `loggos member` and `loggos cluster set`: lists and changes the members of a running cluster.
+//! `loggos member` and `loggos cluster`: lists and changes the members of a running cluster.
 //! And `serve --join-as`, by which a new node asks for that itself.
 //!
 //! The client library takes the steps; here they are chosen, and their progress is shown.
@@ -63,8 +63,18 @@ pub(super) fn run(command: &MemberCommand) -> Result<(), CliError> {
 
 /// Runs a command of `loggos cluster`.
 pub(super) fn run_cluster(command: &ClusterCommand) -> Result<(), CliError> {
-    let ClusterCommand::Set { accept_quorum, change: args } = command;
-    change(args, |_| Ok(vec![MemberChange::SetAcceptQuorum(*accept_quorum)]))
+    match command {
+        ClusterCommand::Set { accept_quorum, change: args } => {
+            change(args, |_| Ok(vec![MemberChange::SetAcceptQuorum(*accept_quorum)]))
+        }
+        ClusterCommand::Upgrade { finalize: false, change: args } => {
+            list(&connect(&args.target)?, Output::stdout(), args.json)
+        }
+        ClusterCommand::Upgrade { finalize: true, change: args } => change(args, |client| {
+            let level = Listing::ask(client)?.feature_level_max();
+            Ok(vec![MemberChange::RaiseFeatureLevel(level)])
+        }),
+    }
 }
 
 fn identify(client: &Client, named: &NamedMember, role: MemberRole) -> Result<Member, CliError> {
@@ -111,6 +121,7 @@ struct Listing {
     epoch: u32,
     accept_quorum: usize,
     prepare_quorum: usize,
+    feature_level: u16,
     members: Vec<ListedMember>,
     /// Groups with other members or quorums: a change is under way, or was cut short.
     groups_differing: Vec<u16>,
@@ -124,14 +135,26 @@ struct ListedMember {
     state: &'static str,
     /// In the group where it is furthest behind.
     lag: Option<u64>,
+    version: Option<String>,
+    feature_level_max: Option<u16>,
 }
 
 impl Listing {
+    fn ask(client: &Client) -> Result<Listing, CliError> {
+        let status = client.cluster_status().map_err(CliError::failed)?;
+        Listing::of(&status).ok_or_else(|| CliError::failed("no member answers"))
+    }
+
+    /// The highest feature level that any member knows.
+    fn feature_level_max(&self) -> u16 {
+        self.members.iter().filter_map(|member| member.feature_level_max).max().unwrap_or(0)
+    }
+
     fn of(status: &ClusterStatus) -> Option<Listing> {
         let configuration = |group: &GroupStatus| {
             let newest = group.newest()?;
             let members = newest.members.iter().map(|of| (of.id, of.role, of.address.clone()));
-            Some((newest.accept_quorum, members.collect::<Vec<_>>()))
+            Some((newest.accept_quorum, newest.feature_level, members.collect::<Vec<_>>()))
         };
         let differs = |group: &&GroupStatus| configuration(group) != configuration(&status.first);
         let newest = status.first.newest()?;
@@ -139,6 +162,7 @@ impl Listing {
             epoch: newest.epoch,
             accept_quorum: newest.accept_quorum,
             prepare_quorum: newest.prepare_quorum,
+            feature_level: newest.feature_level,
             members: newest.members.iter().map(|member| ListedMember::of(member, status)).collect(),
             groups_differing: status
                 .groups
@@ -150,10 +174,20 @@ impl Listing {
     }
 
     fn text(&self) -> String {
-        let mut rows = vec![["node", "address", "role", "state", "lag"].map(str::to_owned)];
-        rows.extend(self.members.iter().map(|ListedMember { node, address, role, state, lag }| {
+        let mut rows =
+            vec![["node", "address", "role", "state", "lag", "version"].map(str::to_owned)];
+        rows.extend(self.members.iter().map(|member| {
+            let ListedMember { node, address, role, state, lag, .. } = member;
+            let version = member.version.clone().unwrap_or_else(|| "-".to_owned());
             let lag = lag.map_or("-".to_owned(), |lag| lag.to_string());
-            [node.to_string(), address.clone(), role.name().to_owned(), (*state).to_owned(), lag]
+            [
+                node.to_string(),
+                address.clone(),
+                role.name().to_owned(),
+                (*state).to_owned(),
+                lag,
+                version,
+            ]
         }));
         let mut text = String::new();
         write_rows(&rows, &mut text);
@@ -163,6 +197,10 @@ impl Listing {
             "\nepoch {epoch}: an append needs {accept_quorum} of {voters} voters, an election \
              {prepare_quorum}"
         ));
+        text.push_str(&format!("; feature level {}", self.feature_level));
+        if self.feature_level_max() > self.feature_level {
+            text.push_str("\nwhen all members are upgraded: `loggos cluster upgrade --finalize`");
+        }
         if !groups_differing.is_empty() {
             text.push_str(&format!(
                 "\ngroups {groups_differing:?} differ from group 0: repeat the last change"
@@ -193,13 +231,14 @@ impl ListedMember {
             role: member.role,
             state,
             lag,
+            version: answers().next().map(|of| of.version.clone()),
+            feature_level_max: answers().next().map(|of| of.feature_level_max),
         }
     }
 }
 
 fn list(client: &Client, mut output: Output, json: bool) -> Result<(), CliError> {
-    let status = client.cluster_status().map_err(CliError::failed)?;
-    let listing = Listing::of(&status).ok_or_else(|| CliError::failed("no member answers"))?;
+    let listing = Listing::ask(client)?;
     if json {
         output.json(&listing)?
     } else {

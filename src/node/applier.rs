@@ -224,6 +224,14 @@ impl Applier {
         self.divergence = DivergenceDetector::new(peers);
     }
 
+    /// The cluster is at a feature level that this version does not know.
+    pub(super) fn halt_at_level(&mut self, level: u16) {
+        self.halt = Some(Halt::NewerVersion(
+            self.machine.applied().next(),
+            BatchError::FeatureLevel(level),
+        ));
+    }
+
     /// The node was removed from the cluster, and must stop.
     pub(super) fn halt_removed(&mut self) {
         self.halt = Some(Halt::Removed);

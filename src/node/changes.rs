@@ -11,6 +11,7 @@
 //!   former voter is needed. Only then is a change done, and the next one proposed.
 //! - A learner gets its vote when it holds all that too, and is close behind the leader.
 //! - The voters that answer must be both quorums of the new configuration, the leader among them.
+//! - The feature level rises only while every member answers, and knows the new one.
 
 use crate::base::limits::MEMBERS_MAX;
 use crate::base::{Configuration, Epoch, Member, MemberChange, NodeId};
@@ -42,6 +43,8 @@ pub(crate) enum ChangeRefusal {
     TooManyWitnesses,
     #[error("an accept quorum is from 2 to the number of voters, which is {0}")]
     QuorumSize(usize),
+    #[error("node {0} does not answer, or does not know that feature level: upgrade it first")]
+    OldVersion(NodeId),
     #[error("{answering} of the voters would answer, and {needed} must: start the others first")]
     NoQuorum { answering: usize, needed: usize },
 }
@@ -55,6 +58,7 @@ pub(super) struct MemberProgress {
     pub held: Epoch,
     /// How many slots it is behind, once it has nothing to fetch.
     pub lag: Option<u64>,
+    pub feature_level_max: u16,
 }
 
 /// What a leader does about a change.
@@ -121,6 +125,14 @@ pub(super) fn next_step(
     if answering < needed {
         return Err(ChangeRefusal::NoQuorum { answering, needed });
     }
+    let is_old = |member: &&Member| {
+        !answers(member) || !next.permits(progress(member.node).feature_level_max)
+    };
+    if next.feature_level > current.feature_level
+        && let Some(old) = next.members.iter().find(is_old)
+    {
+        return Err(ChangeRefusal::OldVersion(old.node));
+    }
     if !is_established {
         return Ok(ChangeStep::AwaitQuorum);
     }
@@ -163,6 +175,9 @@ fn changed(current: &Configuration, change: &MemberChange) -> Result<Configurati
         },
         MemberChange::SetAddress(node, address) => {
             member_mut(&mut next, *node)?.address.clone_from(address);
+        }
+        MemberChange::RaiseFeatureLevel(level) => {
+            next.feature_level = current.feature_level.max(*level)
         }
         MemberChange::SetAcceptQuorum(size) => {
             let voters = current.voters().count();
@@ -223,16 +238,21 @@ mod tests {
         }
     }
 
-    /// What node 1 does. Members are well (.), down (x), lack records (r), or lag (l).
+    /// What node 1 does. Members are well (.), down (x), old (o), lack records (r), or lag (l).
     fn step(roles: &str, states: &str, change: MemberChange) -> Result<ChangeStep, ChangeRefusal> {
         let members = (1..).zip(roles.chars()).map(|(node, role)| member(node, role)).collect();
         let removed = vec![NodeId(9)];
-        let current = Configuration { epoch: EPOCH, members, accept_quorum_wanted: 0, removed };
+        let current = Configuration { epoch: EPOCH, members, removed, ..Configuration::default() };
         let progress = |node: NodeId| {
             let state = states.as_bytes()[usize::from(node.0) - 1];
             let held = if b"xr".contains(&state) { Epoch(4) } else { EPOCH };
             let lag = Some(LAG_SLOTS_MAX + u64::from(state == b'l'));
-            MemberProgress { answers: state != b'x', held, lag }
+            MemberProgress {
+                answers: state != b'x',
+                held,
+                lag,
+                feature_level_max: u16::from(state != b'o'),
+            }
         };
         next_step(&current, (&change, Some(EPOCH)), NodeId(1), &progress)
     }
@@ -278,6 +298,8 @@ mod tests {
         let wiped = Member { incarnation: Incarnation(77), ..member(2, 'L') };
         for (roles, states, change, refusal) in [
             ("VVV", "..x", votes(0, 2), NoQuorum { answering: 1, needed: 2 }),
+            ("VVL", "..o", MemberChange::RaiseFeatureLevel(1), OldVersion(NodeId(3))),
+            ("VVV", "..x", MemberChange::RaiseFeatureLevel(1), OldVersion(NodeId(3))),
             ("VW", "..", votes(0, 1), LastVoter),
             ("VWw", "...", votes(3, 0), TooManyWitnesses),
             ("VV", "..", votes(7, 0), NoMember(NodeId(7))),

@@ -4,7 +4,8 @@
 //! the cluster is refused with a reason that says what does not match.
 
 use crate::base::{
-    ClusterDigest, ClusterId, Configuration, Epoch, Founding, GroupId, Incarnation, Member, NodeId,
+    ClusterDigest, ClusterId, Configuration, Epoch, FEATURE_LEVEL_MAX, Founding, GroupId,
+    Incarnation, Member, NodeId,
 };
 use crate::log::Identity;
 use crate::wire::hello::members_digest;
@@ -159,6 +160,7 @@ impl NodeIdentity {
                 standing: self.standing_to(Some(peer)),
                 pending: self.pending.clone(),
                 configuration: self.configuration.clone(),
+                feature_level_max: FEATURE_LEVEL_MAX,
             },
             group,
         }
@@ -218,6 +220,7 @@ impl NodeIdentity {
                 group_count,
                 standing,
                 configuration,
+                feature_level_max,
                 ..
             } => {
                 self.check_not_removed(*node, standing)?;
@@ -225,6 +228,14 @@ impl NodeIdentity {
                 let are_founders = self.configuration.is_none() && configuration.is_none();
                 self.check_peer(*node, *to, are_founders.then_some(*members_digest), *group_count)?;
                 self.check_standing(*node, standing)?;
+                if self
+                    .configuration
+                    .as_ref()
+                    .is_some_and(|known| !known.permits(*feature_level_max))
+                {
+                    let text = format!("node {node} needs a newer version for the feature level");
+                    return Err((RefuseReason::OtherVersion, text));
+                }
             }
         }
         if group != GroupId(0) && self.founding.is_none() {

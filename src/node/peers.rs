@@ -33,6 +33,7 @@ use crate::wire::{
 struct Inbound {
     node: NodeId,
     standing: Standing,
+    feature_level_max: u16,
     decoder: FrameDecoder,
     received: Received,
 }
@@ -117,6 +118,11 @@ impl Peers {
         self.clocks.retain(|node| identity.is_member(node));
         self.identity.clone_from(identity);
         gone.iter().map(Outbound::id).collect()
+    }
+
+    /// The highest feature level that the member knows, by its present connection; 0 without one.
+    pub(super) fn feature_level_max(&self, id: NodeId) -> u16 {
+        self.inbound.values().find(|from| from.node == id).map_or(0, |from| from.feature_level_max)
     }
 
     /// Whether the member is connected, and was heard within this time.
@@ -268,7 +274,7 @@ impl Peers {
         &mut self,
         now: Instant,
         conn: ConnId,
-        (node, standing): (NodeId, Standing),
+        (node, standing, feature_level_max): (NodeId, Standing, u16),
         decoder: FrameDecoder,
     ) -> Option<ConnId> {
         let replaced = self.inbound.iter().find(|(_, old)| old.node == node).map(|(id, _)| *id);
@@ -280,7 +286,7 @@ impl Peers {
             self.durability.on_handshake(node, &standing);
         }
         let received = Received::default();
-        self.inbound.insert(conn, Inbound { node, standing, decoder, received });
+        self.inbound.insert(conn, Inbound { node, standing, feature_level_max, decoder, received });
         self.peer_mut(node).on_inbound(now);
         replaced
     }

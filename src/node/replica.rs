@@ -189,7 +189,7 @@ impl Node {
         &mut self,
         io: &mut I,
         conn: ConnId,
-        peer: (NodeId, Standing),
+        peer: (NodeId, Standing, u16),
         decoder: FrameDecoder,
         rest: &[u8],
     ) {

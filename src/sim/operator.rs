@@ -211,6 +211,7 @@ fn branch_of(step: &MemberChange) -> Branch {
         MemberChange::Remove(_) => Branch::MemberRemoved,
         MemberChange::SetAddress(..) => Branch::AddressSet,
         MemberChange::SetAcceptQuorum(_) => Branch::QuorumSet,
+        MemberChange::RaiseFeatureLevel(_) => unreachable!("all nodes are of one version"),
     }
 }
 

@@ -208,6 +208,9 @@ pub enum BatchError {
     /// A command has an unknown kind.
     #[error("command kind {0} is not known to this version")]
     Kind(u8),
+    /// A configuration raises the feature level too far.
+    #[error("feature level {0} is not known to this version")]
+    FeatureLevel(u16),
     /// A command has unknown flags.
     #[error("a command's flags {0:#04x} are not known to this version")]
     CommandFlags(u8),

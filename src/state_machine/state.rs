@@ -6,15 +6,15 @@
 
 use std::collections::VecDeque;
 
-use super::batch::{BatchError, BatchView, Command, CommandKind};
+use super::batch::{BatchError, BatchView, Command, CommandKind, configuration_of};
 use super::hash::{SlotStateHash, StateHash};
 use super::logs::Logs;
 use super::outcome::CommandOutcome;
 use super::sessions::{DuplicateCheck, SessionCounters, SessionLimits, Sessions};
 use super::snapshot::{DecodeError, Decoder, Encoder};
 use crate::base::{
-    Checksum, Configuration, Epoch, LogConfig, LogId, Position, Retention, SessionConfig,
-    SessionId, Slot, SlotLayout,
+    Checksum, Configuration, Epoch, FEATURE_LEVEL_MAX, LogConfig, LogId, Position, Retention,
+    SessionConfig, SessionId, Slot, SlotLayout,
 };
 
 /// The state machine of one group.
@@ -204,6 +204,12 @@ impl StateMachine {
         if batch.names_too_many_logs() {
             // Its layout might need more bytes than are reserved for it.
             return Err(BatchError::Inconsistent);
+        }
+        if let Some(next) = configuration_of(value)
+            && next.epoch > self.epoch()
+            && !next.permits(FEATURE_LEVEL_MAX)
+        {
+            return Err(BatchError::FeatureLevel(next.feature_level));
         }
         self.applied = slot;
         self.time_ms = self.time_ms.max(batch.log_time_ms());

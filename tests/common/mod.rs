@@ -376,7 +376,8 @@ impl Cluster {
         self.nodes.len() - 1
     }
 
-    fn spawn(&mut self, index: usize, mut command: Command, flags: &[&str]) {
+    /// Starts a node with this program, which may be another version.
+    pub(crate) fn spawn(&mut self, index: usize, mut command: Command, flags: &[&str]) {
         let node = &mut self.nodes[index];
         assert!(node.child.is_none(), "node {} runs already", node.id);
         let stderr = File::options().create(true).append(true).open(&node.stderr);
@@ -535,4 +536,22 @@ pub(crate) fn read_all(address: &str) -> Vec<Vec<u8>> {
         assert_eq!(batch.first(), from, "records come from where they were asked for");
         records.extend(batch.iter().map(|record| record.bytes.to_vec()));
     }
+}
+
+/// Appends until it is told to stop. Returns the longest time that an append took.
+pub(crate) fn writer(
+    name: usize,
+    client: Client,
+    history: Arc<history::History>,
+    stop: Arc<AtomicBool>,
+) -> JoinHandle<Duration> {
+    std::thread::spawn(move || {
+        let records = (0..).map(|number| format!("{name}-{number}").into_bytes());
+        let timed = records.take_while(|_| !stop.load(Ordering::Relaxed)).map(|record| {
+            let began = Instant::now();
+            assert!(history.append(record, |record| client.append(&[record])), "no append fails");
+            began.elapsed()
+        });
+        timed.max().unwrap_or_default()
+    })
 }

@@ -5,8 +5,8 @@
 //! handshake. Guarantee: one that was decoded has a voter that can lead, and its quorums meet.
 //!
 //! ```text
-//! configuration  epoch u32, accept quorum u8 (0: a majority), member count u8, members,
-//!                count of removed nodes u16, each u16
+//! configuration  epoch u32, feature level u16, accept quorum u8 (0: a majority),
+//!                member count u8, members, count of removed nodes u16, each u16
 //! member         node u16, incarnation u128, votes u8, is a witness u8, address text
 //! ```
 
@@ -16,6 +16,10 @@ use crate::ids::{Epoch, Incarnation, NodeId};
 use crate::kind::FrameKind;
 use crate::limits::{ADDRESS_BYTES_MAX, MEMBERS_MAX};
 use crate::status::MemberRole;
+
+/// The highest feature level that this version knows. It also works at every lower one, and a
+/// cluster is founded at level 0.
+pub const FEATURE_LEVEL_MAX: u16 = 0;
 
 /// So many removed nodes are listed. Then every free id below the list counts as removed too.
 const REMOVED_MAX: usize = 256;
@@ -80,6 +84,8 @@ fn address(fields: &mut FieldReader<'_>) -> Result<String, WireError> {
 pub struct Configuration {
     /// One more than that of the configuration before.
     pub epoch: Epoch,
+    /// Commands, messages and formats of this level and below may be used. It never goes down.
+    pub feature_level: u16,
     /// All members, sorted by id.
     pub members: Vec<Member>,
     /// The size of an accept quorum that was asked for; 0: a majority.
@@ -90,7 +96,12 @@ pub struct Configuration {
 
 impl Configuration {
     /// The most bytes that one takes.
-    pub const BYTES_MAX: usize = 8 + MEMBERS_MAX * (22 + ADDRESS_BYTES_MAX) + REMOVED_MAX * 2;
+    pub const BYTES_MAX: usize = 10 + MEMBERS_MAX * (22 + ADDRESS_BYTES_MAX) + REMOVED_MAX * 2;
+
+    /// Whether a version that knows the feature levels up to this one may be a member.
+    pub fn permits(&self, feature_level_max: u16) -> bool {
+        self.feature_level <= feature_level_max
+    }
 
     /// The member with this id.
     pub fn member(&self, node: NodeId) -> Option<&Member> {
@@ -145,6 +156,7 @@ impl Configuration {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_u32(self.epoch.0);
+        out.put_u16(self.feature_level);
         out.put_u8(self.accept_quorum_wanted);
         out.put_u8(self.members.len() as u8);
         self.members.iter().for_each(|member| member.write(&mut out));
@@ -156,7 +168,8 @@ impl Configuration {
     /// The configuration in `bytes`, all of them; none when they are no such thing.
     pub fn decode(bytes: &[u8]) -> Option<Configuration> {
         let fields = &mut FieldReader::new(FrameKind::Hello, bytes);
-        let (epoch, accept_quorum_wanted) = (Epoch(fields.u32().ok()?), fields.u8().ok()?);
+        let (epoch, feature_level) = (Epoch(fields.u32().ok()?), fields.u16().ok()?);
+        let accept_quorum_wanted = fields.u8().ok()?;
         let members = (0..fields.u8().ok()?).map(|_| Member::read(fields).ok());
         let members: Vec<Member> = members.collect::<Option<_>>()?;
         let removed = (0..fields.u16().ok()?).map(|_| fields.u16().ok().map(NodeId));
@@ -168,7 +181,13 @@ impl Configuration {
             && members.iter().any(Member::may_lead)
             && removed.len() <= REMOVED_MAX
             && removed.is_sorted_by(|a, b| a < b);
-        is_valid.then_some(Configuration { epoch, members, accept_quorum_wanted, removed })
+        is_valid.then_some(Configuration {
+            epoch,
+            feature_level,
+            members,
+            accept_quorum_wanted,
+            removed,
+        })
     }
 }
 
@@ -190,6 +209,8 @@ pub enum MemberChange {
     SetAddress(NodeId, String),
     /// So many voters must accept a value; 0: a majority.
     SetAcceptQuorum(u8),
+    /// The feature level is this one at least. Nodes that do not know it are refused from then on.
+    RaiseFeatureLevel(u16),
 }
 
 impl MemberChange {
@@ -235,6 +256,10 @@ impl MemberChange {
                 out.put_text(address, ADDRESS_BYTES_MAX);
             }
             MemberChange::SetAcceptQuorum(size) => out.extend([5, *size]),
+            MemberChange::RaiseFeatureLevel(level) => {
+                out.put_u8(6);
+                out.put_u16(*level);
+            }
         }
         out
     }
@@ -251,6 +276,7 @@ impl MemberChange {
             3 => MemberChange::Remove(NodeId(f.u16()?)),
             4 => MemberChange::SetAddress(NodeId(f.u16()?), address(f)?),
             5 => MemberChange::SetAcceptQuorum(f.u8()?),
+            6 => MemberChange::RaiseFeatureLevel(f.u16()?),
             _ => return Err(f.malformed("an unknown change")),
         };
         f.end().map(|()| change)
@@ -313,6 +339,7 @@ mod tests {
             MemberChange::Remove(NodeId(3)),
             MemberChange::SetAddress(NodeId(4), "a:1".to_owned()),
             MemberChange::SetAcceptQuorum(2),
+            MemberChange::RaiseFeatureLevel(1),
         ] {
             let bytes = change.encode();
             assert!(MemberChange::decode(&bytes[..bytes.len() - 1]).is_err());

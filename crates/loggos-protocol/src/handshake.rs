@@ -9,7 +9,8 @@
 //!             node u16, to u16, members digest u64, group count u16        (0 for clients),
 //!             group u16                      (left out by a client when it is group 0)
 //!   peer:     standing, founding it has accepted (length u16, bytes),
-//!             configuration (length u16, bytes)                  (left out in epoch 0)
+//!             configuration (length u16, bytes; empty in epoch 0), highest feature level u16
+//!                                            (both left out when they are empty and 0)
 //! HelloReply  protocol u16, verdict u8 (0 welcome, 1 refused), 0 u8, then
 //!   welcome:  node u16, leader u16 (0 none), cluster name's digest u64, group count u16,
 //!             5 limits u32, member count u16, members (node u16, address text), cluster name text,
@@ -86,6 +87,8 @@ pub enum HelloRole {
         pending: Option<Founding>,
         /// The newest configuration that it knows as chosen; none in epoch 0.
         configuration: Option<Configuration>,
+        /// The [`crate::FEATURE_LEVEL_MAX`] of its version.
+        feature_level_max: u16,
     },
     /// A client, which has no identity of its own.
     Client,
@@ -291,11 +294,13 @@ pub fn encode_hello(hello: &Hello, encoder: &mut FrameEncoder, out: &mut Vec<u8>
     out.put_u16(to.0);
     out.put_u64(digest);
     out.put_u16(group_count);
-    if let HelloRole::Peer { standing, pending, configuration, .. } = &hello.role {
+    if let HelloRole::Peer { standing, pending, configuration, feature_level_max, .. } = &hello.role
+    {
         out.put_u16(hello.group.0);
         put_standing(standing, pending.as_ref(), out);
-        if let Some(configuration) = configuration {
-            out.put_bytes(&configuration.encode());
+        if configuration.is_some() || *feature_level_max > 0 {
+            out.put_bytes(&configuration.as_ref().map(Configuration::encode).unwrap_or_default());
+            out.put_u16(*feature_level_max);
         }
     } else if hello.group != GroupId(0) {
         out.put_u16(hello.group.0);
@@ -339,6 +344,7 @@ pub fn decode_hello<B: PayloadBuffer>(frame: &Frame<'_, B>) -> Result<Hello, Wir
                 standing,
                 pending,
                 configuration,
+                feature_level_max: fields.u16().ok().filter(|_| is_known).unwrap_or(0),
             }
         }
         ROLE_CLIENT => HelloRole::Client,

@@ -51,7 +51,7 @@ mod timestamps;
 
 pub use checksum::Checksum;
 pub use conditions::{AppendConditions, LogConfig, Retention, SessionConfig};
-pub use configuration::{Configuration, Member, MemberChange};
+pub use configuration::{Configuration, FEATURE_LEVEL_MAX, Member, MemberChange};
 pub use decoder::{Frame, FrameDecoder, PayloadBuffer};
 pub use envelope::{EnvelopeError, HeaderList, KEY_HEADER, LOST_HEADER, RecordParts, push_header};
 pub use error::WireError;

@@ -93,6 +93,10 @@ pub struct NodeStatus {
     pub accept_quorum: usize,
     /// How many voters elect a leader.
     pub prepare_quorum: usize,
+    /// The feature level of the group.
+    pub feature_level: u16,
+    /// The highest one that this node knows.
+    pub feature_level_max: u16,
     /// The id for a new member: the one after all that were ever used.
     pub next_node: Option<u16>,
     /// The incarnations of the members that founded the cluster, by their ids.

@@ -167,6 +167,7 @@ proptest! {
             members.into_iter().map(|(node, address)| (NodeId(node), address)).collect();
         let peer = HelloRole::Peer {
             configuration: None,
+            feature_level_max: 0,
             node: NodeId(nodes[0]), to: NodeId(nodes[1]), members_digest: digest,
             group_count: nodes[2], standing: Standing::default(), pending: None,
         };
@@ -267,6 +268,7 @@ fn the_hello_is_frozen() {
     let mut out = Vec::new();
     let role = HelloRole::Peer {
         configuration: None,
+        feature_level_max: 0,
         node: NodeId(1),
         to: NodeId(2),
         members_digest: 0x1122_3344_5566_7788,
@@ -308,6 +310,7 @@ fn standings_and_foundings_round_trip() {
     for (standing, pending) in [(standing, Some(founding)), (Standing::default(), None)] {
         let role = HelloRole::Peer {
             configuration: None,
+            feature_level_max: 0,
             node: NodeId(1),
             to: NodeId(2),
             members_digest: 3,
@@ -348,6 +351,7 @@ fn a_peer_must_name_its_cluster() {
     let mut out = Vec::new();
     let role = HelloRole::Peer {
         configuration: None,
+        feature_level_max: 0,
         node: NodeId(1),
         to: NodeId(2),
         members_digest: 0,

@@ -138,6 +138,14 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
+    /// Shows the version of each member, and the feature level of the cluster
+    Upgrade {
+        /// Raise the level to the highest that a member knows; all must. There is no way back
+        #[arg(long)]
+        finalize: bool,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
 }
 
 const RECOVER_EXAMPLES: &str = "Example, where only node 1 of three is left, and stopped:

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use super::Node;
 use crate::base::{
-    Ballot, Extent, Founding, GroupId, Instant, LogId, Member, NodeId, Position, Slot,
+    Ballot, Extent, FEATURE_LEVEL_MAX, Founding, GroupId, Instant, LogId, Member, NodeId, Position,
+    Slot,
 };
 use crate::io::Io;
 use crate::log::{LogStats, PositionLookup};
@@ -475,6 +476,8 @@ impl Node {
             epoch: known.epoch.0,
             accept_quorum: known.accept_quorum(),
             prepare_quorum: known.prepare_quorum(),
+            feature_level: known.feature_level,
+            feature_level_max: FEATURE_LEVEL_MAX,
             next_node: known.next_node().map(|node| node.0),
             founders: founders.map(|(node, at)| (node.0, at.to_string())).collect(),
             segment_bytes: self.options.log.segment_bytes,

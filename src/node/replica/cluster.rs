@@ -10,7 +10,8 @@ use tracing::info;
 
 use super::Node;
 use crate::base::{
-    Batch, Configuration, Epoch, Founding, GroupId, Instant, MemberChange, NodeId, Slot,
+    Batch, Configuration, Epoch, FEATURE_LEVEL_MAX, Founding, GroupId, Instant, MemberChange,
+    NodeId, Slot,
 };
 use crate::io::Io;
 use crate::log::{DataDir, IdentityError};
@@ -175,13 +176,19 @@ impl Node {
 
     fn progress_of(&self, now: Instant, node: NodeId) -> MemberProgress {
         if node == self.core.id() {
-            return MemberProgress { answers: true, held: self.held_epoch(), lag: Some(0) };
+            return MemberProgress {
+                answers: true,
+                held: self.held_epoch(),
+                lag: Some(0),
+                feature_level_max: FEATURE_LEVEL_MAX,
+            };
         }
         let has_vote = self.core.status().peers.iter().any(|peer| peer.id == node && peer.votes);
         MemberProgress {
             answers: has_vote && self.peers.answers(node, now, self.options.paxos.election_timeout),
             held: self.peers.coverage().held_by(node),
             lag: self.core.lag_of(node),
+            feature_level_max: self.peers.feature_level_max(node),
         }
     }
 
@@ -228,6 +235,9 @@ impl Node {
         let members = identity.member_ids();
         if let Some(known) = &identity.configuration {
             info!(%group, epoch = %known.epoch, members = describe(known), "configuration");
+            if !known.permits(FEATURE_LEVEL_MAX) {
+                self.applier.halt_at_level(known.feature_level);
+            }
         }
         let disconnected = self.peers.set_members(identity);
         self.inputs.extend(disconnected.into_iter().map(Input::PeerDisconnected));

@@ -19,8 +19,8 @@ use crate::wire::{
 
 /// The result of a handshake.
 enum HandshakeOutcome {
-    /// The connection is a member's.
-    Peer((NodeId, Standing)),
+    /// The connection is a member's, which knows the feature levels up to this one.
+    Peer((NodeId, Standing, u16)),
     /// The connection is a client's.
     Client,
     /// The connection is being closed.
@@ -147,9 +147,10 @@ impl Server {
         self.clients.reply_to_handshake(io, conn, &reply);
         match (reply, role) {
             (HelloReply::Refused { .. }, _) => HandshakeOutcome::Refused,
-            (HelloReply::Welcome(_), Some(HelloRole::Peer { node, standing, .. })) => {
-                HandshakeOutcome::Peer((node, standing))
-            }
+            (
+                HelloReply::Welcome(_),
+                Some(HelloRole::Peer { node, standing, feature_level_max, .. }),
+            ) => HandshakeOutcome::Peer((node, standing, feature_level_max)),
             (HelloReply::Welcome(_), _) => {
                 self.clients.promote(conn);
                 HandshakeOutcome::Client

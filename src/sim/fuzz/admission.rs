@@ -203,6 +203,7 @@ fn rejects_clients_over_the_limit() {
         standing: Standing::default(),
         pending: None,
         configuration: None,
+        feature_level_max: 0,
     };
     fixture.send(peer, &hello(role));
     let Some(HelloReply::Refused { reason, .. }) = fixture.replies.get(&peer) else {

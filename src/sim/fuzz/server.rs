@@ -182,6 +182,7 @@ impl Drive<'_> {
                 },
                 pending: None,
                 configuration: None,
+                feature_level_max: 0,
             },
             _ => HelloRole::Client,
         };
