@@ -11,6 +11,7 @@
 #[macro_use]
 pub mod base;
 
+mod backup;
 pub mod cli;
 pub mod io;
 mod loadgen;

@@ -46,3 +46,6 @@ const _: () = {
     // A full append always fits an empty batch, whatever headers stand around it.
     assert!(APPEND_BYTES_MAX + BLOCK_SIZE < VALUE_BYTES_MAX);
 };
+
+/// The most values in one request of a restore: far fewer than a leader may have in flight.
+pub(crate) const RESTORE_VALUES_MAX: usize = 64;

@@ -3,6 +3,7 @@
 //! Called by [`super::main`]. Nothing here touches the disk or the network. The command line as a
 //! whole is here, and what several commands share; the flags of each are with their like.
 
+mod backup;
 mod bench;
 mod client;
 mod member;
@@ -10,6 +11,7 @@ mod node;
 mod sim;
 mod time_of_day;
 
+pub(super) use backup::{BackupArgs, RestoreArgs};
 pub(super) use bench::{BenchArgs, BenchRole, JanitorArgs, ListenArgs};
 pub(super) use client::{
     AbandonArgs, AppendArgs, FILE_BYTES_MAX, FenceArgs, GatewayArgs, InitArgs, LogArgs, LogCommand,
@@ -88,6 +90,10 @@ pub(super) enum Command {
     Member(MemberArgs),
     /// Changes the quorums of a running cluster, or finishes its upgrade
     Cluster(ClusterArgs),
+    /// Copies what is new in a running cluster to a folder or an object store
+    Backup(BackupArgs),
+    /// Verifies a backup, and writes it to a new cluster
+    Restore(RestoreArgs),
     /// Lets the survivors go on after a quorum is lost for good; records may be lost
     Recover(RecoverArgs),
     /// Reads a stopped node's log and verifies every checksum

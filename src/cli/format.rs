@@ -24,7 +24,7 @@ use loggos_client::{ClientOptions, ReadLevel};
 /// A folder's name is safe once the folder above it has been flushed. Without that a power cut
 /// after `format` takes the whole directory with it, though everything in it was flushed, and a
 /// vote that this node has given by then.
-fn make_folder(path: &Path) -> io::Result<()> {
+pub(super) fn make_folder(path: &Path) -> io::Result<()> {
     let missing = path.ancestors().take_while(|folder| !exists(folder)).count();
     std::fs::create_dir_all(path)?;
     let path = path.canonicalize()?;

@@ -10,6 +10,7 @@ mod abandon;
 mod append;
 mod args;
 mod backend;
+mod backup;
 mod bench;
 mod doctor;
 pub(crate) mod error;
@@ -122,6 +123,8 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Member(args) => membership::run(&args.command),
         Command::Cluster(args) => membership::run_cluster(&args.command),
         Command::Recover(args) => recover::run(&args),
+        Command::Backup(args) => backup::backup(&args),
+        Command::Restore(args) => backup::restore(&args),
         Command::Init(args) => init::run(&args),
         Command::Serve(args) => run_serve(args),
         Command::Gateway(args) => {

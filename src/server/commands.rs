@@ -69,6 +69,7 @@ pub(super) fn outcome_response(
         | CommandOutcome::RetentionSet
         | CommandOutcome::Relocated { .. }
         | CommandOutcome::Configured(_)
+        | CommandOutcome::Started(_)
         | CommandOutcome::Founded => Ok(Response::Done { request }),
         CommandOutcome::Rejected(refusal) => Err(append_error(refusal, numbers)),
         CommandOutcome::SessionRefused => limit("the table of sessions is full"),

@@ -6,6 +6,7 @@
 //! down by its socket, never by an unbounded queue.
 
 mod admission;
+mod backups;
 mod clients;
 mod commands;
 mod error;

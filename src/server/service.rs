@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tracing::{debug, info};
 
+use super::backups::Listing;
 use super::clients::Clients;
 use super::log_numbers::LogNumbers;
 use super::read_index::ReadIndexWaits;
@@ -33,6 +34,7 @@ pub struct Server {
     clients: Clients,
     reads: ReadService,
     read_index: ReadIndexWaits,
+    listing: Listing,
     shutdown: Shutdown,
     limits: ServerLimits,
     /// Times that a client was not read from because it did not take its replies.
@@ -93,6 +95,7 @@ impl Server {
             numbers,
             reads: ReadService::default(),
             read_index: ReadIndexWaits::default(),
+            listing: Listing::default(),
             shutdown: Shutdown::default(),
             limits: ServerLimits::default(),
             clients_held_back: 0,

@@ -90,10 +90,12 @@ pub enum CommandKind {
     Relocate = 9,
     /// Begins the next epoch; the block holds its [`Configuration`]. It is alone in its batch.
     Configure = 10,
+    /// Lets a log that never had a record begin at the position in the block (u64), for a restore.
+    StartAt = 11,
 }
 
 impl CommandKind {
-    const ALL: [CommandKind; 10] = [
+    const ALL: [CommandKind; 11] = [
         CommandKind::Append,
         CommandKind::OpenSession,
         CommandKind::CloseSession,
@@ -104,6 +106,7 @@ impl CommandKind {
         CommandKind::SetRetention,
         CommandKind::Relocate,
         CommandKind::Configure,
+        CommandKind::StartAt,
     ];
 
     fn has_records(self) -> bool {
@@ -156,7 +159,7 @@ impl<'a> Command<'a> {
                 Command { kind, log: LogId(0), conditions, records, block: &[] }
             }
             CommandKind::DeleteLog => Command { kind, log, conditions: none, records, block: &[] },
-            CommandKind::SetRetention | CommandKind::Relocate => {
+            CommandKind::SetRetention | CommandKind::Relocate | CommandKind::StartAt => {
                 Command { kind, log, conditions: none, records, block }
             }
             CommandKind::Trim => {
@@ -173,7 +176,7 @@ impl<'a> Command<'a> {
             CommandKind::CreateLog => self.block.len() >= LogConfig::ENCODED_SIZE_MIN,
             CommandKind::Found => Founding::decode(self.block).is_some(),
             CommandKind::Configure => Configuration::decode(self.block).is_some(),
-            CommandKind::Trim => self.block.len() == size_of::<Position>(),
+            CommandKind::Trim | CommandKind::StartAt => self.block.len() == size_of::<Position>(),
             CommandKind::SetRetention => self.block.len() == Retention::ENCODED_SIZE,
             CommandKind::Relocate => self.relocation().is_some(),
             _ => true,

@@ -9,7 +9,7 @@ use super::batch::COMMAND_HEADER_SIZE;
 use super::kept_records::{self, IndexPoint, KeptRecords};
 use super::outcome::{AppendRejection, AppendResult, PositionRange};
 use super::relocation::{KeptRun, Relocation};
-use super::snapshot::{DecodeError, Decoder, Encoder};
+use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder};
 use crate::base::limits::{
     APPEND_BYTES_MAX, LOG_NAME_BYTES_MAX, LOGS_PER_BATCH_MAX, RECORD_BYTES_MAX,
 };
@@ -294,6 +294,17 @@ impl Logs {
         let (first, note_from) = self.kept.trim(log, before.min(state.tail), state.tail);
         state.note_from = note_from;
         Ok(first)
+    }
+
+    /// Lets a log that never had a record begin at `first`. Returns whether it is such a log, and
+    /// has positions left from there.
+    pub(super) fn start_at(&mut self, log: LogId, first: Position) -> bool {
+        let Some(state) = self.tails.get_mut(log) else { return false };
+        let is_taken = state.tail == Position(0) && first.0 <= COUNTER_MAX / 2;
+        if is_taken {
+            (state.tail, state.note_from) = self.kept.trim(log, first, first);
+        }
+        is_taken
     }
 
     /// `slot` holds copies of records of a log. Returns whether they take the place of the older

@@ -75,6 +75,8 @@ pub enum CommandOutcome {
     NoLogDeleted(LogId),
     /// The group is in this epoch: the next one, unless the configuration came too late.
     Configured(Epoch),
+    /// Whether the log now begins at the given position.
+    Started(bool),
     /// The cluster is founded.
     Founded,
     /// The log's retention has been changed.
@@ -112,6 +114,7 @@ impl CommandOutcome {
             CommandOutcome::LogDeleted(log) => other(5, u64::from(log.0)),
             CommandOutcome::NoLogDeleted(log) => other(6, u64::from(log.0)),
             CommandOutcome::Configured(epoch) => other(11, u64::from(epoch.0)),
+            CommandOutcome::Started(is_taken) => other(12, u64::from(is_taken)),
             CommandOutcome::Founded => other(7, 0),
             CommandOutcome::Trimmed { first } => other(8, first.0),
             CommandOutcome::RetentionSet => other(9, 0),

@@ -270,6 +270,10 @@ impl StateMachine {
                 }
                 CommandOutcome::Configured(self.epoch())
             }
+            CommandKind::StartAt => {
+                let first = u64::from_le_bytes(command.block.try_into().expect("parsed"));
+                CommandOutcome::Started(self.logs.start_at(command.log, Position(first)))
+            }
             CommandKind::Found => CommandOutcome::Founded,
             CommandKind::Relocate => {
                 let relocation = command.relocation().expect("parsed");

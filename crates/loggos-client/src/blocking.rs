@@ -222,6 +222,22 @@ impl Client {
         self.runtime.block_on(self.client.cluster_status())
     }
 
+    /// As [`crate::Client::list_logs_at_one_slot`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn list_logs_at_one_slot(&self) -> Result<Vec<LogStatus>, ClientError> {
+        self.runtime.block_on(self.client.list_logs_at_one_slot())
+    }
+
+    /// As [`crate::Client::restore`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn restore(&self, values: bytes::Bytes) -> Result<(), ClientError> {
+        self.runtime.block_on(self.client.restore(values))
+    }
+
     /// As [`crate::Client::identify`].
     ///
     /// # Errors

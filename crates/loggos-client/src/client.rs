@@ -765,12 +765,13 @@ fn has_effect(operation: &Operation) -> bool {
             | Operation::SetRetention { .. }
             | Operation::Trim { .. }
             | Operation::Abandon(_)
+            | Operation::Restore(_)
             | Operation::ChangeMembers(..)
             | Operation::Lead { .. }
     )
 }
 
-fn bad_answer(target: String, answer: &Reply) -> ClientError {
+pub(crate) fn bad_answer(target: String, answer: &Reply) -> ClientError {
     ClientError::BadAnswer { target, why: format!("{answer:?}") }
 }
 

@@ -603,6 +603,18 @@ impl<T> ClientConnection<T> {
         })
     }
 
+    /// Submits a [`Request::Restore`]; [`Response::Done`] answers it.
+    ///
+    /// # Errors
+    /// [`SubmitError`]; nothing was submitted then.
+    pub fn restore(&mut self, tag: T, values: &[u8]) -> Result<RequestId, (T, SubmitError)> {
+        let (size, limit) = (values.len(), self.limits().append_bytes_max as usize);
+        if size > limit {
+            return Err((tag, SubmitError::TooLarge { what: "values in bytes", size, limit }));
+        }
+        self.submit(tag, Expected::Done, |request| Request::Restore { request, values })
+    }
+
     /// Submits a request to transfer the leadership to `to`.
     ///
     /// # Errors

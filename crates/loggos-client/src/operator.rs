@@ -1,4 +1,4 @@
-//! What an operator asks of a cluster: how every member is, and changes of the members.
+//! What an operator asks of a cluster: how every member is, changes of the members, backups.
 //!
 //! Called by the commands and by the gateway. A change takes each step in every group, before the
 //! next step. The leaders remember nothing of a request, and each step says what is to be true. So
@@ -7,13 +7,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use loggos_protocol::{
-    Epoch, ErrorCode, GroupId, Incarnation, Member, MemberChange, MemberRole, NodeId, NodeStatus,
+    Epoch, ErrorCode, GroupId, Incarnation, LogStatus, Member, MemberChange, MemberRole, NodeId,
+    NodeStatus, ReadLevel,
 };
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::client::Client;
+use crate::client::{Client, bad_answer};
 use crate::cluster_status::{Answers, ClusterStatus, GroupStatus};
 use crate::error::ClientError;
 use crate::session::{Operation, Reply};
@@ -131,6 +133,32 @@ impl Client {
         answers
     }
 
+    /// Every log of this client's group as it was after one and the same slot, which each names.
+    /// All that was acknowledged before the call is in it.
+    ///
+    /// # Errors
+    /// [`ClientError`], also when the connection was lost between two pages.
+    pub async fn list_logs_at_one_slot(&self) -> Result<Vec<LogStatus>, ClientError> {
+        let (mut all, level) = (Vec::<LogStatus>::new(), ReadLevel::ReadIndex);
+        loop {
+            let after = all.last().map(|log| log.name.clone()).unwrap_or_default();
+            match self.ask(&Operation::ListLogs { after, logs_max: u32::MAX, level }).await? {
+                (Reply::Logs(logs), _) if logs.is_empty() => return Ok(all),
+                (Reply::Logs(logs), _) => all.extend(logs),
+                (other, target) => return Err(bad_answer(target, &other)),
+            }
+        }
+    }
+
+    /// Has this client's group apply batches that `loggos restore` has built, each behind its
+    /// length (u32). Repeating it is safe.
+    ///
+    /// # Errors
+    /// [`ClientError`], also when they hold what no restore writes.
+    pub async fn restore(&self, values: Bytes) -> Result<(), ClientError> {
+        self.ask_done(&Operation::Restore(values)).await
+    }
+
     /// Asks the node at `address` who it is, and returns it as a member with this role.
     ///
     /// # Errors
@@ -231,7 +259,7 @@ impl Client {
         match self.ask(&Operation::ChangeMembers(step.clone(), if_epoch)).await? {
             (Reply::Done, _) => Ok(None),
             (Reply::ChangePending { is_proposed, text }, _) => Ok(Some((is_proposed, text))),
-            (other, target) => Err(ClientError::BadAnswer { target, why: format!("{other:?}") }),
+            (other, target) => Err(bad_answer(target, &other)),
         }
     }
 }

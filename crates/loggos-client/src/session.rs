@@ -57,6 +57,7 @@ pub(crate) enum Operation {
     CreateLog(LogConfig),
     DeleteLog(LogId),
     Abandon(u64),
+    Restore(Bytes),
     ChangeMembers(MemberChange, Option<Epoch>),
     SetRetention {
         log: LogId,
@@ -537,6 +538,7 @@ impl Task {
             Operation::ChangeMembers(change, if_epoch) => {
                 connection.change_members(reply, &change, if_epoch)
             }
+            Operation::Restore(values) => connection.restore(reply, &values),
             Operation::Abandon(slot) => connection.abandon(reply, slot),
             Operation::Init { wait_ms } => connection.init(reply, wait_ms),
         };

@@ -19,7 +19,7 @@ type JsonReply = Result<Json<Value>, ApiError>;
 
 /// As `loggos log list --json` prints it: a fence that was never raised is null.
 pub(crate) fn to_json(log: &LogStatus) -> Value {
-    let LogStatus { log, name, first, tail, fence, record_bytes_max, bytes, retention } = log;
+    let LogStatus { log, name, first, tail, fence, record_bytes_max, bytes, retention, .. } = log;
     json!({
         "log": log, "name": name, "first": first, "tail": tail,
         "fence": (*fence > 0).then_some(fence),

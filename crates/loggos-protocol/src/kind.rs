@@ -157,6 +157,8 @@ kinds! {
     Abandon = 97,
     /// The frame of a [`crate::Request::ChangeMembers`].
     ChangeMembers = 98,
+    /// The frame of a [`crate::Request::Restore`].
+    Restore = 99,
 }
 
 impl FrameKind {

@@ -29,6 +29,9 @@ pub struct LogStatus {
     pub bytes: u64,
     /// How much of it is kept.
     pub retention: Retention,
+    /// The slot of its group after which it was so, where a listing at one slot was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slot: Option<u64>,
 }
 
 /// One group of one node. Watermarks (`chosen`, `applied`, `durable`, `trimmed`) are slots.
@@ -103,6 +106,8 @@ pub struct NodeStatus {
     pub founders: BTreeMap<u16, String>,
     /// The size of a segment file in bytes.
     pub segment_bytes: u64,
+    /// When the last command of a client arrived, in milliseconds since 1970; 0 if none has.
+    pub timestamp_ms: u64,
     /// The hash of the state.
     pub state: StateStatus,
     /// The sessions of clients.

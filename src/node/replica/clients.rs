@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::Node;
 use crate::base::{
-    Ballot, Extent, FEATURE_LEVEL_MAX, Founding, GroupId, Instant, LogId, Member, NodeId, Position,
-    Slot,
+    Ballot, Batch, Extent, FEATURE_LEVEL_MAX, Founding, GroupId, Instant, LogId, Member, NodeId,
+    Position, Slot,
 };
 use crate::io::Io;
 use crate::log::{LogStats, PositionLookup};
@@ -85,6 +85,38 @@ impl Node {
             return Err(Rejection::Overloaded);
         }
         self.appends.push(now, handle, command);
+        Ok(())
+    }
+
+    /// Proposes values of a restore as they are: [`Reply::Command`] follows when all are applied.
+    /// The caller has checked them.
+    ///
+    /// # Errors
+    /// When this replica does not lead, or has no room. Some may have been proposed.
+    pub(crate) fn restore(
+        &mut self,
+        now: Instant,
+        handle: RequestHandle,
+        values: &[&[u8]],
+    ) -> Result<(), Rejection> {
+        if self.role != Role::Leader {
+            return Err(Rejection::NotLeader { hint: self.core.leader() });
+        }
+        if self.is_disk_full() {
+            return Err(Rejection::DiskFull);
+        }
+        let pool = self.options.pool.clone();
+        let is_proposed = self.appends.is_empty()
+            && values.iter().all(|value| self.propose_value(now, Batch::copy_of(&pool, value)));
+        if !is_proposed || !self.may_propose() {
+            return Err(Rejection::Overloaded);
+        }
+        // It changes nothing, and carries the reply. With the time of day in it, no later record
+        // could keep an older timestamp.
+        let last = Command { kind: CommandKind::StartAt, ..Command::append(LogId(0), 0, &[0; 8]) };
+        self.appends.push(now, handle, &last);
+        let last = self.appends.seal(self.core.next_slot(), 0, 0);
+        self.step(now, Input::Propose(last));
         Ok(())
     }
 
@@ -478,6 +510,7 @@ impl Node {
             prepare_quorum: known.prepare_quorum(),
             feature_level: known.feature_level,
             feature_level_max: FEATURE_LEVEL_MAX,
+            timestamp_ms: machine.timestamp_ms(),
             next_node: known.next_node().map(|node| node.0),
             founders: founders.map(|(node, at)| (node.0, at.to_string())).collect(),
             segment_bytes: self.options.log.segment_bytes,

@@ -7,6 +7,7 @@ use super::Server;
 use crate::base::{AppendConditions, GroupId, Instant, LogConfig, LogId, MemberChange, Slot};
 use crate::io::{ConnId, Io};
 use crate::node::{Reply, RequestHandle};
+use crate::server::backups::RestoreLimits;
 use crate::server::commands::{
     change_response, check_append, command, failure_error, invalid_argument, outcome_response,
 };
@@ -99,7 +100,7 @@ impl Server {
                 });
             }
             request => {
-                if let Err(error) = self.submit(now, conn, &request) {
+                if let Err(error) = self.submit(&*io, now, conn, &request) {
                     self.clients.fail(conn, id, error);
                 }
             }
@@ -129,8 +130,9 @@ impl Server {
     // ---- changes ----------------------------------------------------------------------------
 
     /// Hands the node a request that changes something. Its reply follows once that is done.
-    fn submit(
+    fn submit<I: Io>(
         &mut self,
+        io: &I,
         now: Instant,
         conn: ConnId,
         request: &Request<'_>,
@@ -179,6 +181,15 @@ impl Server {
                 let conditions = AppendConditions { fence, ..AppendConditions::default() };
                 let trim = command(CommandKind::Trim, log.within_group(), &before);
                 self.node.submit(now, handle, &Command { conditions, ..trim })
+            }
+            Request::Restore { values, .. } => {
+                let limits = RestoreLimits {
+                    group: self.node.group(),
+                    group_count: self.node.group_count(),
+                    bytes_max: self.node.append_bytes_max(),
+                    time_of_day_ms: io.time_of_day_ms(),
+                };
+                self.node.restore(now, handle, &limits.check(values)?)
             }
             Request::TransferLeadership { node, .. } => {
                 let role = self.node.role_of(node);
@@ -250,18 +261,37 @@ impl Server {
                 }
             }
             AwaitingReadIndex::ListLogs { conn, request, after, logs_max } => {
-                let count = match logs_max as usize {
-                    0 => LOGS_LISTED_MAX,
-                    wanted => wanted.min(LOGS_LISTED_MAX),
-                };
-                // Log 0 exists in group 0 only.
-                let exists = |log: LogId| log != LogId(0) || self.node.group() == GroupId(0);
-                let logs = self.node.logs().by_name_after(&after);
-                let logs = logs.filter(|(log, _)| exists(*log)).take(count);
-                let logs: Vec<LogStatus> =
-                    logs.map(|(log, state)| self.log_status(log, state)).collect();
-                self.respond_logs(conn, request, &logs);
+                match self.list_logs(conn, &after, logs_max) {
+                    Ok(logs) => self.respond_logs(conn, request, &logs),
+                    Err(error) => self.clients.fail(conn, request, error),
+                }
             }
+        }
+    }
+
+    fn list_logs(
+        &mut self,
+        conn: ConnId,
+        after: &str,
+        logs_max: u32,
+    ) -> Result<Vec<LogStatus>, RequestError> {
+        // Log 0 exists in group 0 only.
+        let exists = |log: LogId| log != LogId(0) || self.node.group() == GroupId(0);
+        let logs = || {
+            let logs = self.node.logs().by_name_after(after).filter(|(log, _)| exists(*log));
+            logs.map(|(log, state)| self.log_status(log, state))
+        };
+        match logs_max {
+            0 => Ok(logs().take(LOGS_LISTED_MAX).collect()),
+            u32::MAX => {
+                if after.is_empty() {
+                    let slot = Some(self.node.watermarks().applied.0);
+                    let all = logs().map(|log| LogStatus { slot, ..log }).collect();
+                    self.listing.begin(conn, all);
+                }
+                self.listing.page(conn, after, LOGS_LISTED_MAX)
+            }
+            wanted => Ok(logs().take(LOGS_LISTED_MAX.min(wanted as usize)).collect()),
         }
     }
 
@@ -275,6 +305,7 @@ impl Server {
             record_bytes_max: state.config.record_bytes_max,
             bytes: state.bytes,
             retention: state.config.retention,
+            slot: None,
         }
     }
 

@@ -24,6 +24,7 @@ fn decided_by(outcome: CommandOutcome) -> Decision {
         | CommandOutcome::RetentionSet
         | CommandOutcome::Relocated { .. }
         | CommandOutcome::Configured(_)
+        | CommandOutcome::Started(_)
         | CommandOutcome::Founded => Decision::Done,
         CommandOutcome::SessionRefused | CommandOutcome::LogRefused => {
             refused(ErrorCode::LimitReached, 0)

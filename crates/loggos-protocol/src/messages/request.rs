@@ -73,6 +73,13 @@ pub enum Request<'a> {
         /// What is to be true: an encoded [`crate::MemberChange`].
         change: &'a [u8],
     },
+    /// Propose values that a restore has built, with their own timestamps. Repeating it is safe.
+    Restore {
+        /// Comes back with the response.
+        request: RequestId,
+        /// At most 64 batches, each behind its length (u32).
+        values: &'a [u8],
+    },
     /// Transfer the leadership to a member.
     TransferLeadership {
         /// Comes back with the response.
@@ -160,6 +167,7 @@ pub enum Request<'a> {
         /// Below every name, if empty.
         after: &'a str,
         /// The most logs wanted; 0 = what the server gives at a time.
+        /// `u32::MAX`: the pages that follow on this connection tell of the same slot as the first.
         logs_max: u32,
         /// How fresh the answer must be.
         level: ReadLevel,
@@ -200,6 +208,7 @@ impl Request<'_> {
             | Request::Tail { request, .. }
             | Request::TransferLeadership { request, .. }
             | Request::Abandon { request, .. }
+            | Request::Restore { request, .. }
             | Request::ChangeMembers { request, .. }
             | Request::Init { request, .. }
             | Request::Status { request }
@@ -229,6 +238,7 @@ impl Request<'_> {
             | Request::Follow { log, .. } => Some(log),
             Request::TransferLeadership { .. }
             | Request::Abandon { .. }
+            | Request::Restore { .. }
             | Request::ChangeMembers { .. }
             | Request::Init { .. }
             | Request::Status { .. }
@@ -294,6 +304,11 @@ pub fn encode_request(
             if_epoch.iter().for_each(|epoch| out.put_u32(epoch.0));
             out.put_bytes(change);
             FrameKind::ChangeMembers
+        }
+        Request::Restore { request: _, values } => {
+            let meta = start..out.len();
+            out.extend_from_slice(values);
+            return encoder.finish(FrameKind::Restore, group, meta, PayloadStamp::of(values), out);
         }
         Request::Abandon { request: _, slot } => {
             out.put_u64(slot);
@@ -448,6 +463,7 @@ pub fn decode_request<'f, B: PayloadBuffer>(
             let if_epoch = if fields.flag()? { Some(Epoch(fields.u32()?)) } else { None };
             Request::ChangeMembers { request, if_epoch, change: fields.bytes()? }
         }
+        FrameKind::Restore => Request::Restore { request, values: frame.payload() },
         FrameKind::Abandon => Request::Abandon { request, slot: fields.u64()? },
         FrameKind::Init => Request::Init { request, wait_ms: fields.u32()? },
         FrameKind::OpenSession => {
@@ -496,7 +512,7 @@ pub fn decode_request<'f, B: PayloadBuffer>(
         _ => Request::Status { request },
     };
     fields.end()?;
-    if kind != FrameKind::Append && !frame.payload().is_empty() {
+    if !matches!(kind, FrameKind::Append | FrameKind::Restore) && !frame.payload().is_empty() {
         return Err(fields.malformed("it carries a payload"));
     }
     Ok(decoded)

@@ -16,6 +16,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("posix", &["base", "io", "uring"]),
     ("node", &["base", "paxos", "log", "wire", "state_machine", "io"]),
     ("server", &["base", "node", "wire", "io", "log", "state_machine"]),
+    ("backup", &["base", "client", "state_machine"]),
     ("loadgen", &["base", "client", "wire"]),
     ("sim", &["base", "io", "log", "node", "server", "client", "wire", "state_machine", "paxos"]),
     (
@@ -32,6 +33,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "wire",
             "client",
             "gateway",
+            "backup",
             "loadgen",
             "sim",
         ],

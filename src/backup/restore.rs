@@ -1,0 +1,291 @@
+//! Restores a set to a new cluster, which may have other members and another number of groups.
+//!
+//! It builds the batches itself, so that each has the timestamp of its records. Every append names
+//! its position, so one that is sent twice takes effect once, and a restore can be resumed. Fences
+//! and retentions come last: the one would refuse the appends, the other trim them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{BufMut, Bytes};
+
+use super::error::BackupError;
+use super::point::{Object, Point};
+use super::runs::{Run, RunSource, merge};
+use super::store::Store;
+use crate::base::limits::{APPEND_BYTES_MAX, RESTORE_VALUES_MAX};
+use crate::base::{
+    AppendConditions, BlockPool, FenceToken, GroupId, LogConfig, LogId, Position, Retention,
+};
+use crate::state_machine::{
+    BATCH_HEADER_SIZE, BatchBuilder, Command, CommandKind, command_size_max,
+};
+use loggos_client::blocking::Client;
+use loggos_client::{LogStatus, ReadLevel};
+
+/// What is to be restored.
+pub(crate) struct RestorePlan<'a> {
+    store: &'a Store,
+    points: &'a [Point],
+    /// By their numbers in the set, each from its `first` up to its `tail` at most.
+    logs: BTreeMap<u32, LogStatus>,
+    until_ms: Option<u64>,
+}
+
+impl<'a> RestorePlan<'a> {
+    /// The last of these points, or the records that had arrived by `until_ms`.
+    ///
+    /// A time lies between two points. The logs of the earlier one are restored even if they were
+    /// trimmed or deleted since: that is mostly why a time is given.
+    pub(crate) fn new(
+        store: &'a Store,
+        points: &'a [Point],
+        until_ms: Option<u64>,
+    ) -> Result<RestorePlan<'a>, BackupError> {
+        let passed =
+            points.partition_point(|point| until_ms.is_none_or(|ms| point.newest_ms <= ms));
+        let newest_ms = points[..passed].last().map(|point| point.newest_ms);
+        // Points without new records may be from after that time. The first of them is not.
+        let base = match until_ms {
+            Some(_) => points.iter().find(|point| Some(point.newest_ms) == newest_ms),
+            None => points.last(),
+        };
+        base.or(points.first()).ok_or(BackupError::NoPoint)?;
+        let earlier = base.iter().flat_map(|point| &point.logs);
+        let names: BTreeSet<&str> = earlier.clone().map(|log| log.name.as_str()).collect();
+        let mut logs: BTreeMap<_, _> = earlier.map(|log| (log.log, log.clone())).collect();
+        for later in points.get(passed).iter().flat_map(|point| &point.logs) {
+            match logs.get_mut(&later.log) {
+                Some(log) if later.first <= log.tail => {
+                    (log.tail, log.fence) = (later.tail, later.fence)
+                }
+                None if !names.contains(later.name.as_str()) => {
+                    _ = logs.insert(later.log, later.clone())
+                }
+                _ => {}
+            }
+        }
+        Ok(RestorePlan { store, points: &points[..points.len().min(passed + 1)], logs, until_ms })
+    }
+
+    /// Reads every object, and checks that no record is missing. Returns the logs as they will be.
+    pub(crate) fn verify(&self, on_read: impl FnMut(u64)) -> Result<Vec<LogStatus>, BackupError> {
+        let mut tails = self.logs.values().map(|log| (log.log, log.first)).collect();
+        self.for_each_run(&mut tails, on_read, |_| Ok(()))?;
+        let is_short = |log: &&LogStatus| self.until_ms.is_none() && tails[&log.log] != log.tail;
+        if let Some(log) = self.logs.values().find(is_short) {
+            return Err(BackupError::MissingRecord(log.name.clone(), tails[&log.log]));
+        }
+        Ok(self
+            .logs
+            .values()
+            .map(|log| LogStatus { tail: tails[&log.log], ..log.clone() })
+            .collect())
+    }
+
+    /// Hands `take` the records from each log's tail on, and moves the tails.
+    fn for_each_run(
+        &self,
+        tails: &mut BTreeMap<u32, u64>,
+        mut on_read: impl FnMut(u64),
+        mut take: impl FnMut(&Run) -> Result<(), BackupError>,
+    ) -> Result<(), BackupError> {
+        let mut groups: BTreeMap<u16, Vec<&Object>> = BTreeMap::new();
+        for object in self.points.iter().flat_map(|point| &point.objects) {
+            groups.entry(object.group).or_default().push(object);
+        }
+        let reader = |objects: Vec<&'a Object>| ObjectReader {
+            store: self.store,
+            objects: objects.into_iter(),
+            name: "",
+            rest: Bytes::new(),
+        };
+        merge(&mut groups.into_values().map(reader).collect::<Vec<_>>(), |mut run| {
+            on_read(run.block.len() as u64);
+            let Some((log, tail)) = self.logs.get(&run.log).zip(tails.get_mut(&run.log)) else {
+                return Ok(());
+            };
+            let is_late = self.until_ms.is_some_and(|ms| run.timestamp_ms > ms);
+            if is_late || run.end() <= *tail || run.first >= log.tail {
+                return Ok(());
+            }
+            if run.first > *tail {
+                return Err(BackupError::MissingRecord(log.name.clone(), *tail));
+            }
+            run.skip_to(std::mem::replace(tail, run.end()));
+            take(&run)
+        })
+    }
+}
+
+/// Reads the objects of one group.
+struct ObjectReader<'a> {
+    store: &'a Store,
+    objects: std::vec::IntoIter<&'a Object>,
+    name: &'a str,
+    rest: Bytes,
+}
+
+impl RunSource for ObjectReader<'_> {
+    fn next_run(&mut self) -> Result<Option<Run>, BackupError> {
+        if self.rest.is_empty() {
+            let Some(object) = self.objects.next() else { return Ok(None) };
+            (self.name, self.rest) = (&object.name, object.read(self.store)?);
+        }
+        Run::read(&mut self.rest)
+            .map(Some)
+            .ok_or_else(|| BackupError::damaged(self.name, "holds no records"))
+    }
+}
+
+/// A cluster that may be restored to.
+pub(crate) struct RestoreTarget {
+    client: Client,
+    groups: Vec<GroupWriter>,
+}
+
+impl RestoreTarget {
+    /// Checks that the cluster is new. With `resumes` it may hold a part of the plan.
+    pub(crate) fn new(
+        client: Client,
+        plan: &RestorePlan<'_>,
+        resumes: bool,
+    ) -> Result<RestoreTarget, BackupError> {
+        let names: BTreeSet<_> = plan.logs.values().map(|log| &log.name).collect();
+        let mut groups = Vec::new();
+        for group in 0..client.group_count()? {
+            let client = client.of_group(GroupId(group));
+            let has_others =
+                client.list_logs_at_one_slot()?.iter().any(|log| !names.contains(&log.name));
+            let status = client.status()?;
+            let is_source = status.cluster_id.as_ref() == Some(&plan.points[0].cluster_id);
+            if is_source || has_others || (status.timestamp_ms > 0 && !resumes) {
+                return Err(BackupError::Used);
+            }
+            groups.push(GroupWriter::new(client));
+        }
+        Ok(RestoreTarget { client, groups })
+    }
+
+    /// Writes the plan. `logs`: what [`RestorePlan::verify`] has returned.
+    pub(crate) fn restore(
+        mut self,
+        plan: &RestorePlan<'_>,
+        logs: &[LogStatus],
+        on_read: impl FnMut(u64),
+    ) -> Result<(), BackupError> {
+        for log in logs.iter().filter(|log| log.log != 0) {
+            let config =
+                LogConfig { record_bytes_max: log.record_bytes_max, ..LogConfig::named(&log.name) };
+            let group = GroupId::of_log_name(&log.name, self.groups.len() as u16);
+            self.push_plain(
+                CommandKind::CreateLog,
+                LogId::of_group(group, LogId(0)),
+                &config.encode(),
+            )?;
+        }
+        let made = self.flush_and_find(logs)?;
+        let id_of = |log: u32| LogId(made[&log].log);
+        for log in logs.iter().filter(|log| log.first > 0) {
+            self.push_plain(CommandKind::StartAt, id_of(log.log), &log.first.to_le_bytes())?;
+        }
+        let mut tails =
+            logs.iter().map(|log| (log.log, made[&log.log].tail.max(log.first))).collect();
+        plan.for_each_run(&mut tails, on_read, |run| {
+            let conditions =
+                AppendConditions { if_tail: Some(Position(run.first)), ..Default::default() };
+            let append =
+                Command { conditions, ..Command::append(id_of(run.log), run.records, &run.block) };
+            self.push(run.timestamp_ms, append)
+        })?;
+        let written = self.flush_and_find(logs)?;
+        if let Some(log) = logs.iter().find(|log| written[&log.log].tail != log.tail) {
+            return Err(BackupError::Differs(log.name.clone()));
+        }
+        for log in logs {
+            let client = self.client.of_log(id_of(log.log));
+            if log.fence > 0 {
+                client.fence(FenceToken(log.fence))?;
+            }
+            if log.retention != Retention::default() {
+                client.set_retention(log.retention)?;
+            }
+        }
+        self.client.close();
+        Ok(())
+    }
+
+    fn push_plain(
+        &mut self,
+        kind: CommandKind,
+        log: LogId,
+        block: &[u8],
+    ) -> Result<(), BackupError> {
+        self.push(0, Command { kind, ..Command::append(log, 0, block) })
+    }
+
+    /// The command names its log as clients do.
+    fn push(&mut self, timestamp_ms: u64, command: Command<'_>) -> Result<(), BackupError> {
+        let within = Command { log: command.log.within_group(), ..command };
+        self.groups[usize::from(command.log.group().0)].push(timestamp_ms, &within)
+    }
+
+    /// Sends what is left. Returns how these logs are in the cluster, by their numbers in the set.
+    fn flush_and_find(
+        &mut self,
+        logs: &[LogStatus],
+    ) -> Result<BTreeMap<u32, LogStatus>, BackupError> {
+        self.groups.iter_mut().try_for_each(GroupWriter::send)?;
+        let listed = self.client.list_logs(ReadLevel::ReadIndex)?;
+        let find = |log: &LogStatus| match listed.binary_search_by(|of| of.name.cmp(&log.name)) {
+            Ok(at) => Ok((log.log, listed[at].clone())),
+            Err(_) => Err(BackupError::Differs(log.name.clone())),
+        };
+        logs.iter().map(find).collect()
+    }
+}
+
+/// Collects one group's commands in batches, and the batches in requests.
+struct GroupWriter {
+    client: Client,
+    batch: BatchBuilder,
+    timestamp_ms: u64,
+    request: Vec<u8>,
+    values: usize,
+}
+
+impl GroupWriter {
+    fn new(client: Client) -> GroupWriter {
+        let batch = BatchBuilder::new(BlockPool::new(2 * APPEND_BYTES_MAX));
+        GroupWriter { client, batch, timestamp_ms: 0, request: Vec::new(), values: 0 }
+    }
+
+    fn push(&mut self, timestamp_ms: u64, command: &Command<'_>) -> Result<(), BackupError> {
+        if timestamp_ms != self.timestamp_ms || !self.batch.fits(command.block.len()) {
+            self.seal();
+        }
+        let added = size_of::<u32>() + BATCH_HEADER_SIZE + command_size_max(command.block.len());
+        if self.values == RESTORE_VALUES_MAX
+            || self.request.len() + self.batch.size() + added > APPEND_BYTES_MAX
+        {
+            self.send()?;
+        }
+        self.timestamp_ms = timestamp_ms;
+        self.batch.push(command);
+        Ok(())
+    }
+
+    fn seal(&mut self) {
+        if !self.batch.is_empty() {
+            let batch = self.batch.seal_at(0, self.timestamp_ms);
+            self.request.put_u32_le(batch.value().len() as u32);
+            self.request.put_slice(batch.value());
+            self.values += 1;
+        }
+    }
+
+    fn send(&mut self) -> Result<(), BackupError> {
+        self.seal();
+        self.values = 0;
+        Ok(self.client.restore(std::mem::take(&mut self.request).into())?)
+    }
+}
