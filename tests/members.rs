@@ -152,8 +152,9 @@ fn witness_keeps_only_what_a_voter_lacks() {
 fn small_accept_quorum_appends_with_two_of_five() {
     let mut cluster = Cluster::start(5);
     let set = wait_for("enough nodes run", || {
-        command(&cluster.targets(), "cluster set --accept-quorum 2").ok()
+        command(&cluster.targets(), "cluster set --accept-quorum 2 --lease-ms 0").ok()
     });
+    assert_eq!(set["lease_ms"], 0);
     assert_eq!((&set["accept_quorum"], &set["prepare_quorum"]), (&2.into(), &4.into()));
     let leader = cluster.wait_for_leader();
     (2..5).for_each(|step| cluster.kill_node((leader + step) % 5));

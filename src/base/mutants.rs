@@ -320,6 +320,8 @@ mutants! {
     HeldBeforeDurable = 5 "held-before-durable",
     /// A witness drops what it has applied, whatever the voters hold.
     WitnessDropsEarly = 5 "witness-drops-early",
+    /// The feature level rises while a member does not know it.
+    FeatureLevelRaisedEarly = 5 "feature-level-raised-early",
 }
 
 impl Mutant {

@@ -64,8 +64,12 @@ pub(super) fn run(command: &MemberCommand) -> Result<(), CliError> {
 /// Runs a command of `loggos cluster`.
 pub(super) fn run_cluster(command: &ClusterCommand) -> Result<(), CliError> {
     match command {
-        ClusterCommand::Set { accept_quorum, change: args } => {
-            change(args, |_| Ok(vec![MemberChange::SetAcceptQuorum(*accept_quorum)]))
+        ClusterCommand::Set { accept_quorum, lease_ms, change: args } => {
+            let steps = [
+                accept_quorum.map(MemberChange::SetAcceptQuorum),
+                lease_ms.map(MemberChange::SetLease),
+            ];
+            change(args, |_| Ok(steps.into_iter().flatten().collect()))
         }
         ClusterCommand::Upgrade { finalize: false, change: args } => {
             list(&connect(&args.target)?, Output::stdout(), args.json)
@@ -122,6 +126,7 @@ struct Listing {
     accept_quorum: usize,
     prepare_quorum: usize,
     feature_level: u16,
+    lease_ms: Option<u8>,
     members: Vec<ListedMember>,
     /// Groups with other members or quorums: a change is under way, or was cut short.
     groups_differing: Vec<u16>,
@@ -154,7 +159,12 @@ impl Listing {
         let configuration = |group: &GroupStatus| {
             let newest = group.newest()?;
             let members = newest.members.iter().map(|of| (of.id, of.role, of.address.clone()));
-            Some((newest.accept_quorum, newest.feature_level, members.collect::<Vec<_>>()))
+            Some((
+                newest.accept_quorum,
+                newest.feature_level,
+                newest.lease_ms,
+                members.collect::<Vec<_>>(),
+            ))
         };
         let differs = |group: &&GroupStatus| configuration(group) != configuration(&status.first);
         let newest = status.first.newest()?;
@@ -163,6 +173,7 @@ impl Listing {
             accept_quorum: newest.accept_quorum,
             prepare_quorum: newest.prepare_quorum,
             feature_level: newest.feature_level,
+            lease_ms: newest.lease_ms,
             members: newest.members.iter().map(|member| ListedMember::of(member, status)).collect(),
             groups_differing: status
                 .groups
@@ -198,6 +209,7 @@ impl Listing {
              {prepare_quorum}"
         ));
         text.push_str(&format!("; feature level {}", self.feature_level));
+        text.extend(self.lease_ms.map(|ms| format!("; leases of {ms} ms")));
         if self.feature_level_max() > self.feature_level {
             text.push_str("\nwhen all members are upgraded: `loggos cluster upgrade --finalize`");
         }

@@ -87,6 +87,7 @@ pub(super) fn membership_of(configuration: &Configuration) -> Membership {
         witnesses: ids(|member| member.is_witness),
         accept_quorum: configuration.accept_quorum(),
         prepare_quorum: configuration.prepare_quorum(),
+        lease_ms: configuration.lease_ms,
     }
 }
 
@@ -176,6 +177,7 @@ fn changed(current: &Configuration, change: &MemberChange) -> Result<Configurati
         MemberChange::SetAddress(node, address) => {
             member_mut(&mut next, *node)?.address.clone_from(address);
         }
+        MemberChange::SetLease(ms) => next.lease_ms = (*ms < u8::MAX).then_some(*ms),
         MemberChange::RaiseFeatureLevel(level) => {
             next.feature_level = current.feature_level.max(*level)
         }
@@ -313,5 +315,12 @@ mod tests {
         ] {
             assert_eq!(step(roles, states, change), Err(refusal));
         }
+    }
+
+    #[cfg(feature = "mutants")]
+    #[test]
+    fn feature_level_raised_early_is_caught() {
+        use crate::base::mutants::{Mutant, is_caught};
+        assert!(is_caught(Mutant::FeatureLevelRaisedEarly, harmful_changes_are_refused));
     }
 }

@@ -134,11 +134,11 @@ impl Config {
 
     /// How long after sending its heartbeat a leader counts on what that asked for: the lease less
     /// what a slow clock here and a fast one there make of it, and the slack.
-    pub fn lease_held(&self) -> Duration {
+    pub fn lease_held(&self, lease: Duration) -> Duration {
         let apart = 2 * u128::from(self.clock_drift_ppm_max);
-        let drift = self.lease.as_nanos() * apart / 1_000_000;
+        let drift = lease.as_nanos() * apart / 1_000_000;
         let drift = Duration::from_nanos(u64::try_from(drift).unwrap_or(u64::MAX));
-        self.lease.saturating_sub(drift).saturating_sub(self.clock_slack)
+        lease.saturating_sub(drift).saturating_sub(self.clock_slack)
     }
 
     /// Checks that the parameters fit together.

@@ -27,6 +27,8 @@
 //! have granted before it promises anything. Both clocks must count while the machine is suspended,
 //! and `now` must be read after the message or the read has arrived.
 //!
+//! A configuration can only shorten leases, so that wait is the same in every epoch and version.
+//!
 //! Source: Gray and Cheriton, *Leases* (1989); Chandra, Griesemer, Redstone, *Paxos Made Live*
 //! (2007), section 5.2. The words grantor and holder are those of Moraru, Andersen, Kaminsky,
 //! *Paxos Quorum Leases* (2014).
@@ -34,7 +36,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::config::Config;
 use super::group_view::GroupView;
 use super::message::Release;
 use crate::base::{Instant, NodeId};
@@ -131,8 +132,8 @@ impl LeaseGrantor {
 /// The leases of one leadership.
 #[derive(Clone, Debug)]
 pub(super) struct LeaseHolder {
-    /// The heartbeats that asked: sequence, and when they were sent; oldest first.
-    asked: VecDeque<(u64, Instant)>,
+    /// The heartbeats that asked: sequence, when they were sent, what they earn; oldest first.
+    asked: VecDeque<(u64, Instant, Duration)>,
     /// By member index: the last of these sequences that it granted.
     granted: Vec<u64>,
     /// The lease is held before this.
@@ -148,22 +149,24 @@ impl LeaseHolder {
     }
 
     /// What the heartbeat to all with this sequence, sent now, asks for, in milliseconds.
-    pub(super) fn ask(&mut self, sequence: u64, now: Instant, config: &Config) -> u32 {
-        if now >= self.wanted_until || config.lease_held().is_zero() {
+    pub(super) fn ask(&mut self, sequence: u64, view: &GroupView) -> u32 {
+        let configured = view.membership().lease_ms.map(|ms| Duration::from_millis(ms.into()));
+        let lease = configured.unwrap_or(Duration::MAX).min(view.config().lease);
+        let held = view.config().lease_held(lease);
+        if view.now() >= self.wanted_until || held.is_zero() {
             return 0;
         }
         if self.asked.len() == LEASES_ASKED_MAX {
             self.asked.pop_front();
         }
-        self.asked.push_back((sequence, now));
-        u32::try_from(config.lease.as_millis()).expect("validated")
+        self.asked.push_back((sequence, view.now(), held));
+        u32::try_from(lease.as_millis()).expect("validated")
     }
 
     /// The peer has granted what the heartbeat with this sequence asked for.
     pub(super) fn note_granted(&mut self, peer: usize, sequence: u64, view: &GroupView) {
-        let held = view.config().lease_held();
         self.granted[peer] = self.granted[peer].max(sequence);
-        while let Some((asked, sent_at)) = self.asked.front().copied() {
+        while let Some((asked, sent_at, held)) = self.asked.front().copied() {
             if !view.has_accept_quorum(|peer| self.granted[peer] >= asked) {
                 break;
             }
@@ -199,6 +202,7 @@ impl LeaseHolder {
 mod tests {
     use super::*;
     use crate::base::{Ballot, NodeId};
+    use crate::paxos::Config;
 
     const LEASE_MS: u32 = 250;
 
@@ -234,6 +238,18 @@ mod tests {
     }
 
     #[test]
+    fn configuration_only_shortens_leases() {
+        let (mut view, mut holder) = (view(), LeaseHolder::new(3));
+        holder.want(&view);
+        for (configured, asked) in [(0, 0), (100, 100), (254, LEASE_MS)] {
+            let mut next = view.membership().clone();
+            (next.epoch.0, next.lease_ms) = (next.epoch.0 + 1, Some(configured));
+            view.set_membership(next);
+            assert_eq!(holder.ask(1, &view), asked);
+        }
+    }
+
+    #[test]
     fn restart_binds_against_everybody() {
         let grantor = LeaseGrantor::new(Instant(0), Duration::from_nanos(10));
         assert!(grantor.is_bound_against(Some(NodeId(1)), asked(u64::MAX), Instant(9)));
@@ -244,15 +260,18 @@ mod tests {
     fn lease_counts_from_the_sending() {
         let mut view = view();
         let mut holder = LeaseHolder::new(3);
-        assert_eq!(holder.ask(1, view.now(), view.config()), 0, "no read wants one");
+        assert_eq!(holder.ask(1, &view), 0, "no read wants one");
         holder.want(&view);
         let sent_at = view.now();
-        assert_eq!(holder.ask(2, sent_at, view.config()), LEASE_MS);
+        assert_eq!(holder.ask(2, &view), LEASE_MS);
         view.advance_clock(sent_at + Duration::from_millis(20));
         holder.note_granted(1, 1, &view);
         assert!(!holder.is_held(view.now()), "that heartbeat asked for none");
         holder.note_granted(1, 2, &view);
-        assert_eq!(holder.held_until(view.now()), Some(sent_at + view.config().lease_held()));
+        assert_eq!(
+            holder.held_until(view.now()),
+            Some(sent_at + view.config().lease_held(view.config().lease))
+        );
         holder.release();
         assert!(!holder.is_held(view.now()));
     }

@@ -42,6 +42,8 @@ pub struct Membership {
     pub accept_quorum: usize,
     /// How many voters elect a leader.
     pub prepare_quorum: usize,
+    /// Leaders ask for leases of this length, where it is below [`super::Config::lease`].
+    pub lease_ms: Option<u8>,
 }
 
 impl Membership {
@@ -55,6 +57,7 @@ impl Membership {
             witnesses: Vec::new(),
             accept_quorum: majority,
             prepare_quorum: majority,
+            lease_ms: None,
         }
     }
 

@@ -167,6 +167,7 @@ named! {
         VotesMoved = "member promoted or demoted",
         WitnessVotes = "change done with a witness among the voters",
         QuorumSet = "accept quorum set",
+        LeaseSet = "length of leases set",
         AddressSet = "member's address set",
         ChangeRefused = "change of the members refused",
         ChangeAbandoned = "change of the members left half done",

@@ -62,6 +62,8 @@ pub(crate) fn left_to_test(mutant: Mutant) -> Option<&'static str> {
         // A leader proposes copies only when it has applied those before them. So a gap takes a
         // value that outlives its leader, behind a whole lap of the next one.
         Mutant::RelocatedBehindGap => Some("state_machine::relocation::tests"),
+        // All simulated nodes are of one version.
+        Mutant::FeatureLevelRaisedEarly => Some("node::changes::tests"),
         // The member gets a snapshot, which costs it time and nothing else.
         Mutant::MemberLeftBehind => Some("node::member_coverage::tests"),
         // Both copies of a promise are damaged: that takes a node out, whatever it does.

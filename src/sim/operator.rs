@@ -132,6 +132,7 @@ impl Operator {
                 vec![MemberChange::SetAddress(one.node, address)]
             }
             _ if !one.votes => votes(Some(one.node), None),
+            (10, _) => vec![MemberChange::SetLease(rng.below(256) as u8)],
             _ => Vec::new(),
         }
     }
@@ -211,6 +212,7 @@ fn branch_of(step: &MemberChange) -> Branch {
         MemberChange::Remove(_) => Branch::MemberRemoved,
         MemberChange::SetAddress(..) => Branch::AddressSet,
         MemberChange::SetAcceptQuorum(_) => Branch::QuorumSet,
+        MemberChange::SetLease(_) => Branch::LeaseSet,
         MemberChange::RaiseFeatureLevel(_) => unreachable!("all nodes are of one version"),
     }
 }

@@ -6,6 +6,7 @@
 //!
 //! ```text
 //! configuration  epoch u32, feature level u16, accept quorum u8 (0: a majority),
+//!                lease in ms u8 (255: the longest),
 //!                member count u8, members, count of removed nodes u16, each u16
 //! member         node u16, incarnation u128, votes u8, is a witness u8, address text
 //! ```
@@ -90,13 +91,15 @@ pub struct Configuration {
     pub members: Vec<Member>,
     /// The size of an accept quorum that was asked for; 0: a majority.
     pub accept_quorum_wanted: u8,
+    /// Leaders ask for no longer leases than this; none: the longest, which every start waits out.
+    pub lease_ms: Option<u8>,
     /// Former members, sorted by id; see [`Configuration::has_removed`].
     pub removed: Vec<NodeId>,
 }
 
 impl Configuration {
     /// The most bytes that one takes.
-    pub const BYTES_MAX: usize = 10 + MEMBERS_MAX * (22 + ADDRESS_BYTES_MAX) + REMOVED_MAX * 2;
+    pub const BYTES_MAX: usize = 11 + MEMBERS_MAX * (22 + ADDRESS_BYTES_MAX) + REMOVED_MAX * 2;
 
     /// Whether a version that knows the feature levels up to this one may be a member.
     pub fn permits(&self, feature_level_max: u16) -> bool {
@@ -158,6 +161,7 @@ impl Configuration {
         out.put_u32(self.epoch.0);
         out.put_u16(self.feature_level);
         out.put_u8(self.accept_quorum_wanted);
+        out.put_u8(self.lease_ms.unwrap_or(u8::MAX));
         out.put_u8(self.members.len() as u8);
         self.members.iter().for_each(|member| member.write(&mut out));
         out.put_u16(self.removed.len() as u16);
@@ -170,6 +174,7 @@ impl Configuration {
         let fields = &mut FieldReader::new(FrameKind::Hello, bytes);
         let (epoch, feature_level) = (Epoch(fields.u32().ok()?), fields.u16().ok()?);
         let accept_quorum_wanted = fields.u8().ok()?;
+        let lease_ms = Some(fields.u8().ok()?).filter(|ms| *ms < u8::MAX);
         let members = (0..fields.u8().ok()?).map(|_| Member::read(fields).ok());
         let members: Vec<Member> = members.collect::<Option<_>>()?;
         let removed = (0..fields.u16().ok()?).map(|_| fields.u16().ok().map(NodeId));
@@ -186,6 +191,7 @@ impl Configuration {
             feature_level,
             members,
             accept_quorum_wanted,
+            lease_ms,
             removed,
         })
     }
@@ -211,6 +217,8 @@ pub enum MemberChange {
     SetAcceptQuorum(u8),
     /// The feature level is this one at least. Nodes that do not know it are refused from then on.
     RaiseFeatureLevel(u16),
+    /// A lease lasts so many milliseconds, and 250 at most; 0: every read asks a quorum.
+    SetLease(u8),
 }
 
 impl MemberChange {
@@ -256,6 +264,7 @@ impl MemberChange {
                 out.put_text(address, ADDRESS_BYTES_MAX);
             }
             MemberChange::SetAcceptQuorum(size) => out.extend([5, *size]),
+            MemberChange::SetLease(ms) => out.extend([7, *ms]),
             MemberChange::RaiseFeatureLevel(level) => {
                 out.put_u8(6);
                 out.put_u16(*level);
@@ -277,6 +286,7 @@ impl MemberChange {
             4 => MemberChange::SetAddress(NodeId(f.u16()?), address(f)?),
             5 => MemberChange::SetAcceptQuorum(f.u8()?),
             6 => MemberChange::RaiseFeatureLevel(f.u16()?),
+            7 => MemberChange::SetLease(f.u8()?),
             _ => return Err(f.malformed("an unknown change")),
         };
         f.end().map(|()| change)
@@ -340,6 +350,7 @@ mod tests {
             MemberChange::SetAddress(NodeId(4), "a:1".to_owned()),
             MemberChange::SetAcceptQuorum(2),
             MemberChange::RaiseFeatureLevel(1),
+            MemberChange::SetLease(0),
         ] {
             let bytes = change.encode();
             assert!(MemberChange::decode(&bytes[..bytes.len() - 1]).is_err());

@@ -98,6 +98,8 @@ pub struct NodeStatus {
     pub prepare_quorum: usize,
     /// The feature level of the group.
     pub feature_level: u16,
+    /// How long a lease lasts, where `cluster set` has said so.
+    pub lease_ms: Option<u8>,
     /// The highest one that this node knows.
     pub feature_level_max: u16,
     /// The id for a new member: the one after all that were ever used.

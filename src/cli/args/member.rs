@@ -130,11 +130,14 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Sets how many voters must hold an append; the fewer, the more must elect a leader
+    /// Sets how many voters must hold an append, and how long a lease lasts
     Set {
-        /// From 2 to the number of voters, or `majority`
-        #[arg(long, value_name = "Q", value_parser = quorum)]
-        accept_quorum: u8,
+        /// From 2 to the number of voters, or `majority`; the fewer, the more must elect a leader
+        #[arg(long, value_name = "Q", value_parser = quorum, required_unless_present = "lease_ms")]
+        accept_quorum: Option<u8>,
+        /// Up to 250, as in a new cluster. With 0 every read asks a quorum, and trusts no clock
+        #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u8).range(..=250))]
+        lease_ms: Option<u8>,
         #[command(flatten)]
         change: ChangeArgs,
     },

@@ -509,6 +509,7 @@ impl Node {
             accept_quorum: known.accept_quorum(),
             prepare_quorum: known.prepare_quorum(),
             feature_level: known.feature_level,
+            lease_ms: known.lease_ms,
             feature_level_max: FEATURE_LEVEL_MAX,
             timestamp_ms: machine.timestamp_ms(),
             next_node: known.next_node().map(|node| node.0),

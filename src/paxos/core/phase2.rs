@@ -197,7 +197,7 @@ impl<V: Value> Core<V> {
         let lease_ms = if leading.is_ending || leading.transfer.is_timeout_now_sent() {
             0
         } else {
-            leading.lease.ask(sequence, self.view.now(), self.view.config())
+            leading.lease.ask(sequence, &self.view)
         };
         for peer in self.view.peer_indices() {
             self.heartbeat(peer, (sequence, lease_ms), fx);
