@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use super::liveness::is_verified;
 use super::liveness_bound;
+use crate::base::limits::BLOCK_SIZE;
 use crate::base::{MemberChange, NodeId, Slot};
 use crate::paxos::Role;
 use crate::sim::checks::Violation;
@@ -229,7 +230,10 @@ fn check_space(cluster: &Cluster) -> Result<(), String> {
         let groups = process.groups().iter().zip(cluster.checkers());
         for (group, checker) in groups.filter(|(group, _)| group.node().role() == Role::Leader) {
             let (needed, live) = checker.needed_and_live_bytes(group.node());
-            if needed > 2 * live + log.compaction_slack_segments * log.segment_bytes {
+            // A block at most for each entry of copies, and those are half full at least.
+            let entry_bytes = log.entry_bytes_max.min(log.compaction_round_bytes) / 2;
+            let padding = live * BLOCK_SIZE as u64 / entry_bytes as u64;
+            if needed > 2 * live + padding + log.compaction_slack_segments * log.segment_bytes {
                 return Err(format!("node {} needs {needed} bytes of log for {live}", node.id()));
             }
         }

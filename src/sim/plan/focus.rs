@@ -103,6 +103,8 @@ impl Focus {
                 // A client of the library that rests may know no member that is left.
                 (plan.nodes, plan.library_clients) = (pick(rng, &[4, 5, 6, 7]), 0);
                 (plan.safety, plan.groups) = (SAFETY / 2, plan.groups.min(2));
+                // A lone voter chooses without a round trip: one slot for each never catches up.
+                plan.core.fetch_slots_max = plan.core.fetch_slots_max.max(16);
                 // Nodes that are no members would not stop at it.
                 plan.faults = plan.faults.without(Fault::NewerCommand);
                 plan.drawn = plan.drawn.without(Fault::NewerCommand);
