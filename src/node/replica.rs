@@ -639,7 +639,7 @@ impl Node {
         let holdings = Holdings { covered: self.log.covered(), held: self.held_epoch() };
         self.peers.advance(self.log.extent(self.initial_extent().life), holdings);
         let keep_from = self.snapshots.keep_from(self.keep_from());
-        self.log.set_needs(keep_from, self.peers.coverage().by_all_others());
+        self.log.set_needs(keep_from, self.covered_elsewhere());
         self.advance_snapshots(now);
         self.peers.tick(io);
         if self.retention.is_due(now) && self.may_propose() && self.log.has_reserve() {

@@ -285,6 +285,11 @@ impl Node {
         Some(held.min(self.applier.machine().applied()))
     }
 
+    /// Nobody needs the slots up to here from this node. A witness leaves learners to the voters.
+    pub(super) fn covered_elsewhere(&self) -> Slot {
+        self.peers.coverage().by_all_others().max(self.held_by_voters().unwrap_or_default())
+    }
+
     /// The first slot whose records this node keeps.
     pub(crate) fn keep_from(&self) -> Slot {
         self.first_needed_slot().max(self.held_by_voters().unwrap_or_default().next())
