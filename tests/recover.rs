@@ -65,7 +65,11 @@ fn recovered_cluster_refuses_its_former_life_and_grows_again() {
         ..Default::default()
     };
     let former = Client::connect([cluster.nodes[0].address.clone()], options).expect("it runs");
+    let new = cluster.format_newcomer(format!("127.0.0.1:{}", free_ports(1)[0]));
     (0..3).for_each(|index| cluster.kill_node(index));
+    let early = recover(&cluster, new, "--abandon-members 1,2,3").expect_err("it was never added");
+    assert!(early.contains("has not finished joining"), "{early}");
+    std::fs::remove_dir_all(&cluster.nodes.remove(new).data).expect("it is ours");
     recover(&cluster, 0, "--abandon-members 2,3").expect("it fits");
     cluster.start_node(0);
     wait_for("it is alone", || (member_ids(&cluster, 0, 0)? == [1]).then_some(()));

@@ -157,6 +157,12 @@ impl Node {
         )
     }
 
+    /// Whether the newest known members include this very directory.
+    pub(crate) fn is_admitted(&self) -> bool {
+        let identity = &self.options.identity;
+        identity.incarnation_of(identity.node) == Some(identity.incarnation)
+    }
+
     /// The first leader after `loggos recover` makes the survivors the members.
     pub(super) fn remove_abandoned(&mut self, now: Instant) {
         let (decision, identity) = (&self.options.paxos.abandonment, &self.options.identity);
