@@ -64,9 +64,12 @@ fn recovered_cluster_refuses_its_former_life_and_grows_again() {
         pin_to_targets: true,
         ..Default::default()
     };
-    let former = Client::connect([cluster.nodes[0].address.clone()], options).expect("it runs");
     let new = cluster.format_newcomer(format!("127.0.0.1:{}", free_ports(1)[0]));
-    (0..3).for_each(|index| cluster.kill_node(index));
+    (1..3).for_each(|index| cluster.kill_node(index));
+    wait_for("nobody leads", || cluster.nodes[0].status()?.leader.is_none().then_some(()));
+    let former = Client::connect([cluster.nodes[0].address.clone()], options).expect("it runs");
+    former.tail(ReadLevel::Local).expect("it needs no leader");
+    cluster.kill_node(0);
     let early = recover(&cluster, new, "--abandon-members 1,2,3").expect_err("it was never added");
     assert!(early.contains("has not finished joining"), "{early}");
     std::fs::remove_dir_all(&cluster.nodes.remove(new).data).expect("it is ours");

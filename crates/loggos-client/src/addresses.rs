@@ -25,7 +25,7 @@ struct Known {
     members: Vec<(NodeId, String)>,
     /// By which address each member was reached last.
     reached: BTreeMap<NodeId, String>,
-    /// The first cluster that was found with a leader.
+    /// The first cluster that was found with a leader, or has told a position.
     cluster: Option<ClusterId>,
 }
 
@@ -58,6 +58,11 @@ impl AddressBook {
             }
             _ => Ok(()),
         }
+    }
+
+    /// A node of this cluster has told a position.
+    pub(crate) fn bind(&self, cluster: ClusterId) {
+        self.known().cluster.get_or_insert(cluster);
     }
 
     /// `address` has answered with `welcome`.

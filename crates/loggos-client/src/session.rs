@@ -262,6 +262,7 @@ impl Session {
             last_progress: Instant::now(),
             received_bytes: received_bytes.clone(),
             prober,
+            unbound: welcome.standing.cluster.map(|cluster| (addresses.clone(), cluster)),
         };
         let (said, name) = (ended.clone(), target.to_owned());
         tokio::spawn(async move { task.run(stream, &name, &said).await });
@@ -384,6 +385,8 @@ struct Task {
     received_bytes: Arc<AtomicU64>,
     /// Asks the others when this node is silent; `None` where nobody else may be asked.
     prober: Option<Prober>,
+    /// The cluster to which the first position that comes binds the client.
+    unbound: Option<(AddressBook, ClusterId)>,
 }
 
 /// A probe that is under way, if one is.
@@ -426,8 +429,8 @@ impl Task {
                         self.last_progress = Instant::now();
                         self.received_bytes.fetch_add(size as u64, Ordering::Relaxed);
                         probe = None;
-                        if let Err(error) = self.connection.receive(&buffer[..size], finish) {
-                            return End::because(error.to_string());
+                        if let Err(end) = self.receive(&buffer[..size]) {
+                            return end;
                         }
                     }
                     Err(error) => return End::because(error.to_string()),
@@ -461,6 +464,16 @@ impl Task {
                 }
             }
         }
+    }
+
+    fn receive(&mut self, bytes: &[u8]) -> Result<(), End> {
+        let received = self.connection.receive(bytes, |incoming| {
+            if let Some((addresses, cluster)) = self.unbound.take_if(|_| has_position(&incoming)) {
+                addresses.bind(cluster);
+            }
+            finish(incoming);
+        });
+        received.map_err(|error| End::because(error.to_string()))
     }
 
     /// When the others are to be asked, if this node stays silent.
@@ -566,6 +579,16 @@ fn finish(incoming: Incoming<'_, ReplyTo>) {
         }
         _ => {}
     }
+}
+
+fn has_position(incoming: &Incoming<'_, ReplyTo>) -> bool {
+    let (Incoming::Reply { response, .. } | Incoming::Pushed { response, .. }) = incoming else {
+        return false;
+    };
+    matches!(
+        response,
+        Response::Appended { .. } | Response::Records { .. } | Response::TailReply { .. }
+    )
 }
 
 fn answer_of(response: &Response<'_>) -> Reply {
