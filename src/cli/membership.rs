@@ -3,6 +3,8 @@
 //!
 //! The client library takes the steps; here they are chosen, and their progress is shown.
 
+use std::fs::File;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
@@ -31,6 +33,9 @@ const LAG_SLOTS_MAX: u64 = 1024;
 /// How often a node asks to join, and the pause after each failure.
 const JOIN_ATTEMPTS_MAX: u32 = 600;
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Made once the node has joined. Else each start would undo a later `member demote`.
+const JOINED: &str = "JOINED";
 
 /// Runs a command of `loggos member`.
 pub(super) fn run(command: &MemberCommand) -> Result<(), CliError> {
@@ -260,12 +265,25 @@ fn list(client: &Client, mut output: Output, json: bool) -> Result<(), CliError>
 }
 
 /// Has the cluster add this node, on a thread that ends when that is done.
-pub(super) fn join_in_background(identity: &Identity, join: JoinOptions) -> Result<(), CliError> {
-    let identity = identity.clone();
+pub(super) fn join_in_background(
+    identity: &Identity,
+    data: &Path,
+    join: JoinOptions,
+) -> Result<(), CliError> {
+    let (identity, joined) = (identity.clone(), data.join(JOINED));
+    if joined.exists() {
+        info!("this node has joined before, and does not ask again");
+        return Ok(());
+    }
     let attempts = move || {
         for attempt in 0..JOIN_ATTEMPTS_MAX {
             match try_to_join(&identity, join) {
-                Ok(()) => return info!(role = join.role.name(), "this node is a member"),
+                Ok(()) => {
+                    if let Err(error) = File::create(&joined).and_then(|file| file.sync_all()) {
+                        warn!(%error, "the next start will ask to join again");
+                    }
+                    return info!(role = join.role.name(), "this node is a member");
+                }
                 // The node itself may not listen yet.
                 Err(_) if attempt == 0 => {}
                 Err(error) => warn!(%error, "this node has not joined yet"),

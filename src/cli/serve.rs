@@ -82,7 +82,7 @@ pub(super) fn run(options: &ServeOptions) -> Result<(), CliError> {
         |listener| gateway::start_beside_node(listener, &listen, &identity, http_connections_max);
     let gateway = http.map(start_beside).transpose()?;
     if let Some(join) = options.join {
-        membership::join_in_background(&identity, join)?;
+        membership::join_in_background(&identity, &options.data, join)?;
     }
     let shared = Arc::new(Shared {
         options,
