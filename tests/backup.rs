@@ -175,3 +175,28 @@ fn restore_is_resumed_after_it_and_the_leader_were_killed() {
     assert_eq!(restore(&target, &set, &["--resume"]), Some(0));
     assert!(contents(&target) == contents(&source));
 }
+
+#[test]
+fn deletion_in_an_idle_cluster_is_undone() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    let (set, orders) = (folder(&source), create(&source.client(), "orders"));
+    orders.append(&["x"]).expect("it leads");
+    backup(&source, &set);
+    append(&source, 0..1);
+    let before = contents(&source);
+    orders.delete_log(orders.log()).expect("it leads");
+    backup(&source, &set);
+    let until = before["default"].1[0].timestamp_ms.to_string();
+    assert_eq!(restore(&target, &set, &["--until", &until]), Some(0));
+    assert!(contents(&target) == before);
+}
+
+#[test]
+fn restore_is_not_resumed_behind_other_records() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    append(&source, 0..3);
+    backup(&source, &folder(&source));
+    target.client().append(&["a try"]).expect("it leads");
+    assert_ne!(restore(&target, &folder(&source), &["--resume"]), Some(0));
+    assert_eq!(contents(&target)["default"].0.tail, 1);
+}

@@ -28,8 +28,10 @@ pub(crate) struct Point {
     /// Counted from 1 within the set.
     pub number: usize,
     pub cluster_id: String,
-    /// The timestamp of the newest record in it or before it; 0 without one.
-    pub newest_ms: u64,
+    /// It has every record that had arrived by then, by the clock of the host that took it.
+    pub began_ms: u64,
+    /// It has nothing that happened later: no record, trim or deletion. It never goes back.
+    pub ended_ms: u64,
     /// Every log of that time.
     pub logs: Vec<LogStatus>,
     pub objects: Vec<Object>,

@@ -13,6 +13,7 @@ use super::point::{Object, Point};
 use super::runs::{Run, RunSource, merge};
 use super::store::Store;
 use crate::base::limits::{APPEND_BYTES_MAX, RESTORE_VALUES_MAX};
+use crate::base::records::push_record_parts;
 use crate::base::{
     AppendConditions, BlockPool, FenceToken, GroupId, LogConfig, LogId, Position, Retention,
 };
@@ -20,7 +21,7 @@ use crate::state_machine::{
     BATCH_HEADER_SIZE, BatchBuilder, Command, CommandKind, command_size_max,
 };
 use loggos_client::blocking::Client;
-use loggos_client::{LogStatus, ReadLevel};
+use loggos_client::{AsRecord, LogStatus, ReadLevel};
 
 /// What is to be restored.
 pub(crate) struct RestorePlan<'a> {
@@ -41,30 +42,25 @@ impl<'a> RestorePlan<'a> {
         points: &'a [Point],
         until_ms: Option<u64>,
     ) -> Result<RestorePlan<'a>, BackupError> {
-        let passed =
-            points.partition_point(|point| until_ms.is_none_or(|ms| point.newest_ms <= ms));
-        let newest_ms = points[..passed].last().map(|point| point.newest_ms);
-        // Points without new records may be from after that time. The first of them is not.
-        let base = match until_ms {
-            Some(_) => points.iter().find(|point| Some(point.newest_ms) == newest_ms),
-            None => points.last(),
-        };
+        let has_passed = |ms: u64| until_ms.is_none_or(|until_ms| ms <= until_ms);
+        let passed = points.partition_point(|point| has_passed(point.ended_ms));
+        let under_way = points[passed..].iter().take_while(|of| has_passed(of.began_ms)).count();
+        let points = &points[..points.len().min(passed + under_way + 1)];
+        let base = points[..passed].last();
         base.or(points.first()).ok_or(BackupError::NoPoint)?;
         let earlier = base.iter().flat_map(|point| &point.logs);
-        let names: BTreeSet<&str> = earlier.clone().map(|log| log.name.as_str()).collect();
+        let mut names: BTreeSet<&str> = earlier.clone().map(|log| log.name.as_str()).collect();
         let mut logs: BTreeMap<_, _> = earlier.map(|log| (log.log, log.clone())).collect();
-        for later in points.get(passed).iter().flat_map(|point| &point.logs) {
+        for later in points[passed..].iter().flat_map(|point| &point.logs) {
             match logs.get_mut(&later.log) {
                 Some(log) if later.first <= log.tail => {
                     (log.tail, log.fence) = (later.tail, later.fence)
                 }
-                None if !names.contains(later.name.as_str()) => {
-                    _ = logs.insert(later.log, later.clone())
-                }
+                None if names.insert(&later.name) => _ = logs.insert(later.log, later.clone()),
                 _ => {}
             }
         }
-        Ok(RestorePlan { store, points: &points[..points.len().min(passed + 1)], logs, until_ms })
+        Ok(RestorePlan { store, points, logs, until_ms })
     }
 
     /// Reads every object, and checks that no record is missing. Returns the logs as they will be.
@@ -87,7 +83,7 @@ impl<'a> RestorePlan<'a> {
         &self,
         tails: &mut BTreeMap<u32, u64>,
         mut on_read: impl FnMut(u64),
-        mut take: impl FnMut(&Run) -> Result<(), BackupError>,
+        mut take: impl FnMut(Run) -> Result<(), BackupError>,
     ) -> Result<(), BackupError> {
         let mut groups: BTreeMap<u16, Vec<&Object>> = BTreeMap::new();
         for object in self.points.iter().flat_map(|point| &point.objects) {
@@ -112,7 +108,7 @@ impl<'a> RestorePlan<'a> {
                 return Err(BackupError::MissingRecord(log.name.clone(), *tail));
             }
             run.skip_to(std::mem::replace(tail, run.end()));
-            take(&run)
+            take(run)
         })
     }
 }
@@ -188,9 +184,15 @@ impl RestoreTarget {
         for log in logs.iter().filter(|log| log.first > 0) {
             self.push_plain(CommandKind::StartAt, id_of(log.log), &log.first.to_le_bytes())?;
         }
-        let mut tails =
-            logs.iter().map(|log| (log.log, made[&log.log].tail.max(log.first))).collect();
-        plan.for_each_run(&mut tails, on_read, |run| {
+        // One record before each tail: it tells a restore that was cut short from other appends.
+        let from = |log: &LogStatus| made[&log.log].tail.saturating_sub(1).max(log.first);
+        let mut tails = logs.iter().map(|log| (log.log, from(log))).collect();
+        plan.for_each_run(&mut tails, on_read, |mut run| {
+            let log = &made[&run.log];
+            self.skip_written(&mut run, log)?;
+            if run.records == 0 {
+                return Ok(());
+            }
             let conditions =
                 AppendConditions { if_tail: Some(Position(run.first)), ..Default::default() };
             let append =
@@ -211,6 +213,22 @@ impl RestoreTarget {
             }
         }
         self.client.close();
+        Ok(())
+    }
+
+    /// Takes off the run what the log has already, which must be the same.
+    fn skip_written(&self, run: &mut Run, log: &LogStatus) -> Result<(), BackupError> {
+        if (log.first..log.tail).contains(&run.first) {
+            let client = self.client.of_log(LogId(log.log));
+            let (read, mut block) = (client.read(Position(run.first), Default::default())?, vec![]);
+            read.iter()
+                .take(1)
+                .for_each(|record| push_record_parts(&mut block, &record.as_record()));
+            if !run.block.starts_with(&block) {
+                return Err(BackupError::Differs(log.name.clone()));
+            }
+        }
+        run.skip_to(log.tail);
         Ok(())
     }
 

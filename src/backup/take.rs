@@ -4,6 +4,7 @@
 //! out, as is a log that is deleted meanwhile; the point then says so.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::UNIX_EPOCH;
 
 use super::error::BackupError;
 use super::point::{FORMAT, Object, Point, load_points};
@@ -37,12 +38,13 @@ pub(crate) fn take_point(
     }
     let saved: BTreeMap<u32, u64> =
         last.iter().flat_map(|last| &last.logs).map(|log| (log.log, log.tail)).collect();
-    let (number, newest_ms) = last.map_or((1, 0), |last| (last.number + 1, last.newest_ms));
+    let (number, ended_ms) = last.map_or((1, 0), |last| (last.number + 1, last.ended_ms));
     let mut point = Point {
         format: FORMAT,
         number,
         cluster_id,
-        newest_ms,
+        began_ms: now_ms(),
+        ended_ms,
         logs: Vec::new(),
         objects: Vec::new(),
     };
@@ -69,8 +71,13 @@ pub(crate) fn take_point(
         writer.flush()?;
         point.logs.extend(readers.into_iter().filter_map(|reader| reader.log));
     }
+    point.ended_ms = point.ended_ms.max(now_ms());
     point.write(store)?;
     Ok(point)
+}
+
+fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
 /// Reads one log up to its listed tail.
@@ -133,7 +140,7 @@ impl ObjectWriter<'_> {
     fn push(&mut self, run: &Run) -> Result<(), BackupError> {
         run.write(&mut self.bytes);
         self.records += u64::from(run.records);
-        self.point.newest_ms = self.point.newest_ms.max(run.timestamp_ms);
+        self.point.ended_ms = self.point.ended_ms.max(run.timestamp_ms);
         if self.bytes.len() >= OBJECT_BYTES { self.flush() } else { Ok(()) }
     }
 

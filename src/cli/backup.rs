@@ -9,6 +9,7 @@ use serde_json::json;
 use super::args::{BackupArgs, RestoreArgs, TargetArgs};
 use super::error::{CliError, Exit};
 use super::format::make_folder;
+use super::logs::utc;
 use super::output::Output;
 use super::status::write_rows;
 use super::targets::connect;
@@ -51,7 +52,7 @@ struct PointReport {
     point: usize,
     /// Of each group that has logs.
     slots: BTreeMap<u16, u64>,
-    newest_ms: u64,
+    ended_ms: u64,
     logs: usize,
     records: u64,
     bytes: u64,
@@ -63,7 +64,7 @@ impl PointReport {
         PointReport {
             point: point.number,
             slots: slots.collect(),
-            newest_ms: point.newest_ms,
+            ended_ms: point.ended_ms,
             logs: point.logs.len(),
             records: point.objects.iter().map(|object| object.records).sum(),
             bytes: point.objects.iter().map(|object| object.bytes).sum(),
@@ -73,7 +74,8 @@ impl PointReport {
     fn line(&self) -> String {
         let PointReport { point, slots, logs, records, bytes, .. } = self;
         let slots = slots.values().map(u64::to_string).collect::<Vec<_>>().join(", ");
-        format!("point {point} at slot {slots}: {logs} logs, {records} new records, {bytes} bytes")
+        let (time, new) = (utc(self.ended_ms), format!("{records} new records, {bytes} bytes"));
+        format!("point {point} of {time}, at slot {slots}: {logs} logs, {new}")
     }
 }
 

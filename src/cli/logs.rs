@@ -130,7 +130,7 @@ fn details(log: &LogStatus, ages: &Ages) -> String {
 }
 
 /// A time in milliseconds since 1970, as in RFC 3339.
-fn utc(ms: u64) -> String {
+pub(super) fn utc(ms: u64) -> String {
     const DAY_S: u64 = 24 * 3600;
     const DAYS_OF_400_YEARS: u64 = 146_097;
     let (seconds, ms) = (ms / 1000, ms % 1000);
