@@ -31,6 +31,13 @@ impl Value for Text {
     fn checksum(&self) -> Checksum {
         Checksum::of(self.text.as_bytes())
     }
+
+    /// `epoch-N` begins that epoch, with the members 1, 2 and 3.
+    fn membership(&self) -> Option<super::Membership> {
+        let epoch = crate::base::Epoch(self.text.strip_prefix("epoch-")?.parse().ok()?);
+        let members = [1, 2, 3].map(crate::base::NodeId).to_vec();
+        Some(super::Membership { epoch, ..super::Membership::of_founders(members) })
+    }
 }
 
 impl fmt::Display for Text {

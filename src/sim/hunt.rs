@@ -62,6 +62,9 @@ pub(crate) fn left_to_test(mutant: Mutant) -> Option<&'static str> {
         // A leader proposes copies only when it has applied those before them. So a gap takes a
         // value that outlives its leader, behind a whole lap of the next one.
         Mutant::RelocatedBehindGap => Some("state_machine::relocation::tests"),
+        // The leadership ends with the epoch. So the later slot must have its quorum first, and a
+        // leader of the next epoch must have chosen another value for it meanwhile.
+        Mutant::ProposesBehindConfiguration => Some("paxos::core::tests::replication"),
         // All simulated nodes are of one version.
         Mutant::FeatureLevelRaisedEarly => Some("node::changes::tests"),
         // The member gets a snapshot, which costs it time and nothing else.
@@ -81,7 +84,6 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         Mutant::ClientQueueUnbounded => Some(Focus::FullQueues),
         Mutant::ConfiguredWhenProposed
         | Mutant::NewQuorumNotAsked
-        | Mutant::ProposesBehindConfiguration
         | Mutant::ReadsWhileEpochEnds
         | Mutant::LearnerCounted
         | Mutant::ConfigurationForgotten

@@ -137,3 +137,20 @@ fn rejected_accept_is_sent_again_at_next_heartbeat() {
     (3..=4).for_each(|slot| led.accepted(Slot(slot)));
     assert_eq!(led.core.chosen(), Slot(4));
 }
+
+/// The voters of the next epoch have promised nothing to this ballot.
+#[test]
+fn nothing_is_proposed_behind_a_configuration() {
+    let mut led = Led::new();
+    for (value, goes_on) in [("epoch-0", true), ("epoch-1", false)] {
+        led.step(Input::Propose(Text::new(value)));
+        assert_eq!(led.core.can_propose(), goes_on, "{value}");
+    }
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn proposal_behind_a_configuration_is_caught() {
+    let test = nothing_is_proposed_behind_a_configuration;
+    assert!(crate::base::mutants::is_caught(Mutant::ProposesBehindConfiguration, test));
+}
