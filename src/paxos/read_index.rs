@@ -268,6 +268,25 @@ mod tests {
     }
 
     #[test]
+    fn confirmed_read_outlives_a_change_of_leader() {
+        let mut reads = ReadIndex::new(0);
+        assert!(reads.add_own(ReadId(1), false, &view()));
+        reads.groups[0].stage = ReadStage::Known(Slot(5));
+        reads.restart(&mut CoreCounters::default());
+        assert!(matches!(released(&mut reads, 5)[..], [Effect::ReadReady { .. }]));
+    }
+
+    #[cfg(feature = "mutants")]
+    #[test]
+    fn dropped_read_is_caught() {
+        use crate::base::mutants::{Mutant, is_caught};
+        assert!(is_caught(
+            Mutant::ConfirmedReadDropped,
+            confirmed_read_outlives_a_change_of_leader
+        ));
+    }
+
+    #[test]
     fn round_answers_reads_that_came_before_it() {
         let (mut reads, view) = (ReadIndex::new(0), view());
         assert!(!reads.wants_round());

@@ -62,6 +62,8 @@ pub(crate) fn left_to_test(mutant: Mutant) -> Option<&'static str> {
         // A leader proposes copies only when it has applied those before them. So a gap takes a
         // value that outlives its leader, behind a whole lap of the next one.
         Mutant::RelocatedBehindGap => Some("state_machine::relocation::tests"),
+        // A client whose read gets no answer asks again, and hundreds of seeds see no harm.
+        Mutant::ConfirmedReadDropped => Some("paxos::read_index::tests"),
         // The member gets a snapshot, which costs it time and nothing else.
         Mutant::MemberLeftBehind => Some("node::member_coverage::tests"),
         // Both copies of a promise are damaged: that takes a node out, whatever it does.
