@@ -67,6 +67,8 @@ pub(crate) fn left_to_test(mutant: Mutant) -> Option<&'static str> {
         Mutant::ProposesBehindConfiguration => Some("paxos::core::tests::replication"),
         // All simulated nodes are of one version.
         Mutant::FeatureLevelRaisedEarly => Some("node::changes::tests"),
+        // A client whose read gets no answer asks again, and hundreds of seeds see no harm.
+        Mutant::ConfirmedReadDropped => Some("paxos::read_index::tests"),
         // The member gets a snapshot, which costs it time and nothing else.
         Mutant::MemberLeftBehind => Some("node::member_coverage::tests"),
         // Both copies of a promise are damaged: that takes a node out, whatever it does.
