@@ -45,6 +45,8 @@ pub(super) struct Applier {
     machine: StateMachine,
     /// An earlier state, on its way into a checkpoint.
     encoding: Option<StateEncoding>,
+    /// The same for a peer that needs a snapshot.
+    snapshot_encoding: Option<StateEncoding>,
     /// Where the records are of slots that the log lacks since the last snapshot.
     layouts: LayoutTable,
     /// The outcomes of the last slot.
@@ -73,6 +75,7 @@ impl Applier {
             logs_max: options.logs_max,
             machine: StateMachine::new(),
             encoding: None,
+            snapshot_encoding: None,
             layouts: LayoutTable::default(),
             outcomes: Vec::new(),
             cache: SlotCache::new(options.cache_bytes_max),
@@ -143,7 +146,7 @@ impl Applier {
     /// of the slots that the log lacks then.
     pub(super) fn install(&mut self, machine: StateMachine, layouts: LayoutTable) {
         assert!(!self.is_encoding(), "the log writes a snapshot or a checkpoint, not both");
-        self.layouts = layouts;
+        (self.layouts, self.snapshot_encoding) = (layouts, None);
         let before = std::mem::replace(&mut self.machine, machine);
         self.machine.keep_session_counters(&before);
         self.set_limits();
@@ -165,7 +168,7 @@ impl Applier {
     ) -> Option<(Rc<SlotLayout>, Option<SlotStateHash>)> {
         self.outcomes.clear();
         let value = seam::applied(self.node, slot, batch.value());
-        if let Some(encoding) = &mut self.encoding {
+        for encoding in self.encoding.iter_mut().chain(&mut self.snapshot_encoding) {
             encoding.preserve(&self.machine, &value);
         }
         let layout = match self.machine.apply(slot, &value, &mut self.outcomes) {
@@ -295,6 +298,18 @@ impl Applier {
         let state = self.encoding.as_mut()?.advance(&self.machine, bytes)?;
         self.encoding = None;
         Some(self.layouts.encode_before(state))
+    }
+
+    /// Begins to encode the state after the last applied slot, for a peer.
+    pub(super) fn begin_snapshot(&mut self) {
+        self.snapshot_encoding = Some(StateEncoding::begin(&self.machine));
+    }
+
+    /// As [`Applier::encode_slice`], of that state. It is dropped when another one is installed.
+    pub(super) fn encode_snapshot_slice(&mut self, bytes: usize) -> Option<Vec<u8>> {
+        let state = self.snapshot_encoding.as_mut()?.advance(&self.machine, bytes)?;
+        self.snapshot_encoding = None;
+        Some(state)
     }
 
     /// The outcomes of the commands of the last slot.

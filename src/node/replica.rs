@@ -663,7 +663,7 @@ impl Node {
         self.log.submit(now, io);
         if self.snapshots.has_requests() {
             let founding = self.options.identity.founding.as_ref();
-            self.snapshots.answer(now, &self.applier, founding, &self.log, &mut self.peers);
+            self.snapshots.answer(now, &mut self.applier, founding, &self.log, &mut self.peers);
             self.peers.flush(io);
         }
         Ok(())

@@ -54,7 +54,8 @@ struct SentState {
     slot: Slot,
     /// The first slot with a record that this state keeps.
     first_needed: Slot,
-    bytes: Vec<u8>,
+    /// `None` while it is being encoded.
+    bytes: Option<Vec<u8>>,
     until: Instant,
 }
 
@@ -237,17 +238,18 @@ impl Snapshots {
         !self.requests.is_empty()
     }
 
-    /// Sends the chunks that were asked for. Encodes the state if that is necessary, which takes
-    /// as long as for a checkpoint: to be called when the turn's own writes and messages are with
-    /// the kernel.
+    /// Sends the chunks that were asked for. If the state is not encoded yet, encodes a slice of
+    /// it, and the requests wait for the next turn.
     pub(super) fn answer(
         &mut self,
         now: Instant,
-        applier: &Applier,
+        applier: &mut Applier,
         founding: Option<&Founding>,
         log: &Log,
         peers: &mut Peers,
     ) {
+        // A state that was begun is sent, however the log has changed since.
+        let mut is_fresh = self.sent.as_ref().is_some_and(|sent| sent.bytes.is_none());
         for (to, slot, offset) in std::mem::take(&mut self.requests) {
             let first_needed = applier.machine().first_needed_slot();
             let has_wanted = self.sent.as_ref().is_some_and(|sent| match slot {
@@ -259,16 +261,25 @@ impl Snapshots {
                 }
                 wanted => sent.slot == wanted,
             });
-            if !has_wanted {
-                let (slot, bytes) = (applier.machine().applied(), applier.machine().encode());
-                info!(peer = %to, %slot, bytes = bytes.len(), "sending a snapshot");
-                self.sent = Some(SentState { slot, first_needed, bytes, until: now });
+            if !has_wanted && !is_fresh {
+                let slot = applier.machine().applied();
+                info!(peer = %to, %slot, "sending a snapshot");
+                applier.begin_snapshot();
+                self.sent = Some(SentState { slot, first_needed, bytes: None, until: now });
+                is_fresh = true;
             }
             let sent = self.sent.as_mut().expect("it was just made");
             sent.until = now + STATE_KEPT;
-            let size = sent.bytes.len() as u64;
+            if sent.bytes.is_none() {
+                sent.bytes = applier.encode_snapshot_slice(self.chunk_bytes);
+            }
+            let Some(bytes) = &sent.bytes else {
+                self.requests.push((to, Slot::NONE, 0));
+                continue;
+            };
+            let size = bytes.len() as u64;
             let offset = if has_wanted && offset < size { offset } else { 0 };
-            let chunk = &sent.bytes[offset as usize..];
+            let chunk = &bytes[offset as usize..];
             let chunk = &chunk[..chunk.len().min(self.chunk_bytes)];
             self.counters.sent += u64::from(offset + chunk.len() as u64 == size);
             if let Some(founding) = founding.filter(|_| offset == 0) {
@@ -476,6 +487,7 @@ impl Snapshots {
         self.counters.installed += u64::from(is_newer);
         self.counters.confirmed += if is_newer { state.confirmed.len() as u64 } else { 0 };
         self.counters.outdated += u64::from(!is_newer);
+        _ = self.sent.take_if(|sent| is_newer && sent.bytes.is_none());
         is_newer.then_some(state)
     }
 
@@ -487,6 +499,7 @@ impl Snapshots {
             _ => None,
         };
         let until = self.sent.as_ref().map(|sent| sent.until);
+        let until = self.has_requests().then_some(Instant(0)).or(until);
         ask_at.into_iter().chain(until).chain(self.backfill.next_deadline()).min()
     }
 }
