@@ -13,7 +13,7 @@ use super::point::{Object, Point};
 use super::runs::{Run, RunSource, merge};
 use super::store::Store;
 use crate::base::limits::{APPEND_BYTES_MAX, RESTORE_VALUES_MAX};
-use crate::base::records::push_record_parts;
+use crate::base::records::{Records, push_record_parts};
 use crate::base::{
     AppendConditions, BlockPool, FenceToken, GroupId, LogConfig, LogId, Position, Retention,
 };
@@ -66,7 +66,15 @@ impl<'a> RestorePlan<'a> {
     /// Reads every object, and checks that no record is missing. Returns the logs as they will be.
     pub(crate) fn verify(&self, on_read: impl FnMut(u64)) -> Result<Vec<LogStatus>, BackupError> {
         let mut tails = self.logs.values().map(|log| (log.log, log.first)).collect();
-        self.for_each_run(&mut tails, on_read, |_| Ok(()))?;
+        // What stands for a lost record may be over the limit of its log, which is raised then.
+        let mut limits: BTreeMap<_, _> =
+            self.logs.values().map(|log| (log.log, log.record_bytes_max)).collect();
+        self.for_each_run(&mut tails, on_read, |run| {
+            let limit = limits.entry(run.log).or_default();
+            let records = Records::new(&run.block).map_while(Result::ok);
+            *limit = records.map(|record| record.size() as u32).fold(*limit, u32::max);
+            Ok(())
+        })?;
         let is_short = |log: &&LogStatus| self.until_ms.is_none() && tails[&log.log] != log.tail;
         if let Some(log) = self.logs.values().find(is_short) {
             return Err(BackupError::MissingRecord(log.name.clone(), tails[&log.log]));
@@ -74,7 +82,11 @@ impl<'a> RestorePlan<'a> {
         Ok(self
             .logs
             .values()
-            .map(|log| LogStatus { tail: tails[&log.log], ..log.clone() })
+            .map(|log| LogStatus {
+                tail: tails[&log.log],
+                record_bytes_max: limits[&log.log],
+                ..log.clone()
+            })
             .collect())
     }
 
