@@ -230,8 +230,8 @@ fn every_member_is_exchanged_under_load_while_leaders_are_killed() {
     let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..ClientOptions::default() };
     let client = Client::connect(cluster.addresses(), options).expect("the cluster answers");
     let (history, stop) = (Arc::new(History::default()), Arc::new(AtomicBool::new(false)));
-    let writers =
-        [0, 1, 2, 3].map(|name| writer(name, client.clone(), history.clone(), stop.clone()));
+    let start_writer = |name| writer(name, client.clone(), history.clone(), stop.clone());
+    let writers: Vec<_> = (0..256).map(start_writer).collect();
     let readers = linearizable_readers(&client, &history, &stop);
     for step in (0..rounds).flat_map(|_| ["add", "add", "remove", "remove", "replace"]) {
         let oldest = cluster.nodes[0].id;
