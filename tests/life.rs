@@ -5,8 +5,6 @@
 
 mod common;
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -42,20 +40,21 @@ fn write(client: &Client, logs: &[LogId], (steps, is_over): &(AtomicU64, AtomicB
     }
 }
 
-/// Flips a bit anywhere in a segment but in the header of an entry: no start gets past such a
-/// header where a checkpoint covers it and its segment has no index yet.
+/// Flips a bit in a segment: in its header, in that of an entry, near its end, or anywhere.
 fn flip_somewhere(data: &Path, rng: &mut Rng) {
     let numbers = segment_numbers(data);
     let number = numbers[rng.below(numbers.len() as u64) as usize];
-    let file = File::open(segment_path(data, number)).expect("it is listed");
-    let is_no_header = |offset: &u64| {
-        let mut magic = [0; 4];
-        file.read_exact_at(&mut magic, offset / 512 * 512).expect("the segment is whole");
-        &magic != b"LgE1"
+    let bytes = std::fs::read(segment_path(data, number)).expect("it is listed");
+    let anywhere = rng.below(bytes.len() as u64);
+    let is_header = |offset: &u64| bytes[*offset as usize..].starts_with(b"LgE1");
+    let header = (0..anywhere / 4096).rev().map(|block| block * 4096).find(is_header);
+    let offset = match rng.below(8) {
+        0 => rng.below(4096),
+        1 => SEGMENT_BYTES - 1 - rng.below(4096),
+        2 | 3 => header.map_or(anywhere, |header| header + rng.below(512)),
+        _ => anywhere,
     };
-    let offset =
-        std::iter::repeat_with(|| 4096 + rng.below(SEGMENT_BYTES - 4096)).find(is_no_header);
-    flip(data, number, offset.expect("the draws never end"));
+    flip(data, number, offset);
 }
 
 fn wait_until_whole(cluster: &Cluster, index: usize, applied: u64) {

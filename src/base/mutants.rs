@@ -239,6 +239,12 @@ mutants! {
     DamageTruncated = 3 "damage-truncated",
     /// Segments behind the one in which the log ends are not looked at.
     SparesTakenForBlank = 3 "spares-taken-for-blank",
+    /// What a recycled segment held before counts as damage.
+    OldSectorTakenForDamage = 3 "old-sector-taken-for-damage",
+    /// In a recycled segment, whatever does not continue the chain counts as the log's end.
+    DamageTakenForOldSector = 3 "damage-taken-for-old-sector",
+    /// An old sector that has the checksum of the new one makes a torn entry whole.
+    OldSectorTakenForNew = 3 "old-sector-taken-for-new",
     /// What a killed process left unflushed is trusted without a flush.
     RecoveredNotFlushed = 1 "recovered-not-flushed",
     /// Entries of an older use of a segment's blocks pass for entries of the log. Without a

@@ -16,6 +16,8 @@
 //! [`super::memory::Batch`] computes them when a value is sealed, and `log/` uses them to check
 //! what a crash has left ([`verify`]).
 
+use std::ops::Range;
+
 use super::checksum::{Checksum, then_sector};
 use super::limits::{BLOCK_SIZE, ENTRY_HEADER_SIZE, SECTOR_SIZE, VALUE_BYTES_MAX, block_align};
 
@@ -51,6 +53,12 @@ const fn table_sectors(value_size: usize) -> usize {
 /// The offset of the table in an entry.
 const fn table_at(value_size: usize) -> usize {
     ENTRY_HEADER_SIZE + value_sectors(value_size) * SECTOR_SIZE
+}
+
+/// Where the checksums of a value's sectors are in its entry, if it is large and has a table.
+pub(crate) fn value_checksums(value_size: usize) -> Option<Range<usize>> {
+    let at = table_at(value_size);
+    (table_sectors(value_size) > 0).then(|| at..at + 4 * value_sectors(value_size))
 }
 
 /// The offset of the zeros behind an entry's last sector.
@@ -137,6 +145,14 @@ pub enum EntryIntegrity {
 ///
 /// `entry`: as much of the entry as its file contains.
 pub fn verify(entry: &[u8], value_size: usize) -> EntryIntegrity {
+    verify_over(entry, value_size, &|_, _| false)
+}
+
+/// Whether the sector at this offset of an entry is as it was before the entry was written.
+pub(crate) type IsOld<'a> = &'a dyn Fn(usize, &[u8]) -> bool;
+
+/// As [`verify`], for an entry that was written over old sectors: these count as blank.
+pub(crate) fn verify_over(entry: &[u8], value_size: usize, is_old: IsOld<'_>) -> EntryIntegrity {
     let Some(entry) = entry.get(..entry_size(value_size)) else {
         return EntryIntegrity::Damaged("the value is cut off".into());
     };
@@ -147,7 +163,7 @@ pub fn verify(entry: &[u8], value_size: usize) -> EntryIntegrity {
         if is_new {
             return Ok(true);
         }
-        let blank = is_zero(sector);
+        let blank = is_zero(sector) || is_old(start, sector);
         if !blank && wanted.is_some() {
             let index = start / SECTOR_SIZE;
             return Err(format!("the checksum of {what}'s sector {index} does not match"));
@@ -176,8 +192,12 @@ pub fn verify(entry: &[u8], value_size: usize) -> EntryIntegrity {
             return EntryIntegrity::Damaged(why);
         }
     }
-    if !is_zero(&entry[padding_at(value_size)..]) {
-        return EntryIntegrity::Damaged("the padding behind the value is not zero".into());
+    for start in (padding_at(value_size)..entry.len()).step_by(SECTOR_SIZE) {
+        match &entry[start..start + SECTOR_SIZE] {
+            sector if is_zero(sector) => {}
+            sector if is_old(start, sector) => torn = Some("the padding is not written".into()),
+            _ => return EntryIntegrity::Damaged("the padding behind the value is not zero".into()),
+        }
     }
     torn.map_or(EntryIntegrity::Intact, EntryIntegrity::Torn)
 }

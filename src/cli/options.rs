@@ -82,6 +82,8 @@ pub(crate) struct ServeOptions {
     pub preallocate_bytes: Option<u64>,
     /// The most that the logs of all groups keep together for members that are away.
     pub held_bytes: u64,
+    /// How fast old records are read while their group's log is written.
+    pub scan_bytes_per_s: u64,
     /// How far the logs of all groups together may be over 1.5 times their kept records.
     pub compaction_slack_bytes: u64,
     /// The cores that the groups' threads are pinned to, in turn; none: any.
@@ -256,6 +258,7 @@ mod tests {
             scrub_interval: None,
             preallocate_bytes: None,
             held_bytes: 0,
+            scan_bytes_per_s: 1,
             compaction_slack_bytes: 0,
             pin: Vec::new(),
             busy_poll: Duration::ZERO,

@@ -21,7 +21,10 @@ use super::options::{ServeOptions, preallocate_bytes_default};
 use super::{gateway, listen, membership};
 use crate::base::limits::MIB;
 use crate::base::{BlockPool, ClusterId, Founding, GroupId};
-use crate::log::{DataDir, Identity as DiskIdentity, IdentityError, LogError, SCRUB_BYTES_PER_S};
+use crate::log::{
+    DataDir, Identity as DiskIdentity, IdentityError, LogError, RECYCLE_BYTES_MAX,
+    SCRUB_BYTES_PER_S,
+};
 use crate::node::{Node, NodeFailure, NodeOptions};
 use crate::posix::Posix;
 use crate::server::{CONNECTIONS_MAX, ConnectionLimits, Server, run as run_server};
@@ -468,6 +471,8 @@ fn node_options(
     node.log.scrub_interval = options.scrub_interval;
     node.log.held_bytes_max = options.held_bytes / u64::from(disk.group_count);
     node.compaction_slack_bytes = options.compaction_slack_bytes / u64::from(disk.group_count);
+    node.log.recycle_bytes_max = RECYCLE_BYTES_MAX / u64::from(disk.group_count);
+    node.log.reads.scan_bytes_per_s = options.scan_bytes_per_s;
     node.log.scrub_bytes_per_s = SCRUB_BYTES_PER_S / u64::from(disk.group_count);
     node.log.log_sync = options.log_sync;
     node

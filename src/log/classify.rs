@@ -10,6 +10,7 @@ use super::format::{
     ENTRY_MAGIC, SEGMENT_MAGIC, get_u16, get_u32, get_u64, is_zero, segment_number,
 };
 use super::identity::{FOUNDING_FILES, IDENTITY_FILES};
+pub(crate) use super::old_sectors::{OLD_SECTORS_TRAILER_SIZE, OldSectors};
 use super::promise::{LogStart, PROMISE_FILE, PromiseRecord};
 use super::truncation::TRUNCATION_FILE;
 use crate::base::Ballot;

@@ -67,6 +67,8 @@ pub(super) struct EntryHeader {
     pub chosen: Slot,
     pub value_size: u32,
     pub value_checksum: Checksum,
+    /// See [`value_digest`]; 0 while the log has recycled nothing.
+    pub value_digest: u64,
     /// The most bytes that the slot's layout will take in the segment's footer.
     pub layout_bytes_max: u32,
     /// The checksum of the previous entry's header; the log's first entry has 0.
@@ -135,6 +137,7 @@ impl EntryHeader {
         put_u32(out, 84, self.value_checksum.0);
         put_u32(out, 88, self.previous.0);
         put_u32(out, 92, self.layout_bytes_max);
+        put_u64(out, 96, self.value_digest);
         let checksum = Checksum::of(&out[..HEADER_CHECKSUM_AT]);
         put_u32(out, HEADER_CHECKSUM_AT, checksum.0);
         checksum
@@ -169,6 +172,7 @@ impl EntryHeader {
             value_checksum: Checksum(get_u32(bytes, 84)),
             previous: Checksum(get_u32(bytes, 88)),
             layout_bytes_max: get_u32(bytes, 92),
+            value_digest: get_u64(bytes, 96),
         };
         if header.value_size as usize > VALUE_BYTES_MAX {
             return Err(format!("a value of {} bytes is over the limit", header.value_size));
@@ -178,6 +182,17 @@ impl EntryHeader {
             return Err(format!("a slot layout of {bytes} bytes is over the limit"));
         }
         Ok((header, checksum))
+    }
+
+    /// Decodes a header in which one bit has flipped. Two headers differ in four bits at least, so
+    /// there is at most one. (Worse damage passes for that once in a million times.)
+    pub(super) fn decode_flipped(bytes: &[u8]) -> Option<(EntryHeader, Checksum)> {
+        let found = *bytes.first_chunk::<ENTRY_HEADER_SIZE>()?;
+        (0..ENTRY_HEADER_SIZE * 8).find_map(|bit| {
+            let mut bytes = found;
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            EntryHeader::decode(&bytes).ok()
+        })
     }
 
     /// Checks that the header belongs at this offset of this segment.
@@ -204,8 +219,8 @@ impl EntryHeader {
     /// Verifies everything behind the header in the entry's `bytes`, and distinguishes a tear from
     /// damage. The entry is intact if its value is: if only the table or the zeros around it have
     /// changed nothing is lost, and the value's own checksum proves that.
-    pub(super) fn verify_value(&self, bytes: &[u8]) -> EntryIntegrity {
-        match sectors::verify(bytes, self.value_size as usize) {
+    pub(super) fn verify_value(&self, bytes: &[u8], is_old: sectors::IsOld<'_>) -> EntryIntegrity {
+        match sectors::verify_over(bytes, self.value_size as usize, is_old) {
             EntryIntegrity::Damaged(_) if self.has_value(bytes) => EntryIntegrity::Intact,
             integrity => integrity,
         }
@@ -220,7 +235,7 @@ impl EntryHeader {
 
     /// Verifies the value in the entry's `bytes`.
     pub(super) fn check_value(&self, bytes: &[u8]) -> Result<(), String> {
-        match self.verify_value(bytes) {
+        match self.verify_value(bytes, &|_, _| false) {
             EntryIntegrity::Intact => Ok(()),
             EntryIntegrity::Torn(why) | EntryIntegrity::Damaged(why) => Err(why),
         }
@@ -231,6 +246,14 @@ impl EntryHeader {
     pub(super) fn is_as_written(&self, bytes: &[u8]) -> bool {
         sectors::verify(bytes, self.value_size as usize) == EntryIntegrity::Intact
     }
+}
+
+/// A hash of a value that is no CRC, for entries that are written over old ones.
+///
+/// Crash example: records of one size end in their own CRC-32, so that all their sectors have the
+/// same checksum. A torn write leaves a sector of old records among new ones, and every CRC fits.
+pub(super) fn value_digest(value: &[u8]) -> u64 {
+    twox_hash::XxHash3_64::oneshot(value)
 }
 
 pub(super) fn check_version(bytes: &[u8]) -> Result<(), String> {
@@ -366,6 +389,7 @@ mod tests {
             chosen: Slot(7),
             value_size: 5000,
             value_checksum: Checksum(0xdead_beef),
+            value_digest: 0,
             layout_bytes_max: 77,
             previous: Checksum(0x1234_5678),
         }
@@ -377,6 +401,7 @@ mod tests {
         let checksum = header().encode(&mut bytes);
         assert_eq!(EntryHeader::decode(&bytes), Ok((header(), checksum)));
         assert_eq!(checksum, Checksum(0x7b76_f9a9), "existing logs must stay readable");
+        assert_eq!(value_digest(b""), 0x2d06_8005_38d3_94c2, "that too");
         for bit in 0..ENTRY_HEADER_SIZE * 8 {
             let mut damaged = bytes;
             damaged[bit / 8] ^= 1 << (bit % 8);

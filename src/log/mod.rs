@@ -15,7 +15,7 @@
 //! the record of a truncation (`cut`) if there is one, and segments of fixed size (`segment-<16 hex
 //! digits>.log`). A segment has one header block, entries (header, value, zeros up to the block),
 //! zeros, and at the end an index footer, once everything in the segment is applied. The first
-//! segments are removed when nobody needs them any more ([`reclaim`]).
+//! segments are removed or recycled when nobody needs them any more ([`reclaim`]).
 //! `docs/formats.md` has the formats.
 //!
 //! [`Log`] only coordinates. Each part has a file of its own and does not know the others: they
@@ -39,6 +39,7 @@ mod index;
 mod index_entry;
 pub(crate) mod inspect;
 mod missing;
+mod old_sectors;
 mod options;
 mod preallocate;
 mod promise;
@@ -46,10 +47,12 @@ mod read_ahead;
 mod reads;
 mod reclaim;
 mod recovery;
+mod recycle;
 mod repair;
 mod replay;
 mod resource_retry;
 mod scan;
+mod scan_throttle;
 mod scrub;
 mod segment;
 mod shared;
@@ -71,8 +74,8 @@ pub(crate) use error::{Damage, LogError, LogFailure, ReadError, RestoreError};
 pub(crate) use identity::{DataDir, FormatRequest, Identity, IdentityError, Member, Reachability};
 pub use options::LogOptions;
 pub(crate) use options::{
-    FILL_WRITE_BYTES_MAX, PREALLOCATE_BYTES_DEFAULT, ReadLimits, SCRUB_BYTES_PER_S,
-    SECOND_WRITE_BYTES_MIN, segment_bytes_min,
+    FILL_WRITE_BYTES_MAX, PREALLOCATE_BYTES_DEFAULT, RECYCLE_BYTES_MAX, ReadLimits,
+    SCAN_BYTES_PER_S_DEFAULT, SCRUB_BYTES_PER_S, SECOND_WRITE_BYTES_MIN, segment_bytes_min,
 };
 pub(crate) use reads::NotStored;
 pub(crate) use recovery::RestoreState;
@@ -188,7 +191,7 @@ impl Log {
             checkpointer: opened.checkpointer,
             scrubber: opened.scrubber,
             corruption_flag: CorruptionFlagWriter::default(),
-            reclaimer: Reclaimer::default(),
+            reclaimer: opened.reclaimer,
             missing: opened.missing,
             repairs: opened.repairs,
             replay_through: opened.replay_through,
@@ -346,8 +349,9 @@ impl Log {
             is_writing: !self.writer.is_idle(),
             write_bytes_mean: self.writer.write_bytes_mean(),
             checkpoint_bytes: self.checkpointer.bytes(),
+            has_damage: self.repairs.found() > 0,
         };
-        self.allocator.advance(now, activity, &mut self.shared, disk);
+        self.allocator.advance(now, activity, self.reclaimer.dead_mut(), &mut self.shared, disk);
         let keep_from = self.reclaimer.keep_from();
         start_footers(&self.missing, keep_from, &mut self.shared, disk);
         self.checkpointer.advance(now, &mut self.shared, disk);
@@ -362,7 +366,7 @@ impl Log {
             scrubber: &mut self.scrubber,
             reader: &mut self.reader,
         };
-        self.reclaimer.advance(now, users, &mut self.shared, disk);
+        self.reclaimer.advance(now, activity.appended_bytes, users, &mut self.shared, disk);
         if self.promises.is_moving_start() {
             self.promises.start(&mut self.shared, disk);
         }
@@ -451,6 +455,9 @@ impl Log {
             Op::Preallocate => {
                 let ready = self.allocator.on_step(now, event, shared, reader, disk)?;
                 self.use_segment(now, ready, disk);
+            }
+            Op::Recycle(offset) => {
+                self.allocator.on_recycling(now, (offset, event), &shared.options, disk)?;
             }
             Op::OpenSpare => {
                 let ready = self.allocator.on_open(now, event, shared, reader, disk)?;
@@ -647,7 +654,7 @@ impl Log {
     /// Adds the reads to `out` that end without the disk, because their entries were read ahead.
     /// To be called in each turn.
     pub fn poll_reads<D: Disk>(&mut self, now: Instant, disk: &mut D, out: &mut Vec<LogEvent>) {
-        self.reader.poll(now, &mut self.shared, disk, out);
+        self.reader.poll(now, self.writer.appended_bytes(), &mut self.shared, disk, out);
     }
 
     // ---- status -----------------------------------------------------------------------------
@@ -696,6 +703,8 @@ impl Log {
             entries_in_memory: index.dense_count(),
             checkpoints: self.checkpointer.written(),
             removed_segments: self.reclaimer.removed(),
+            dead_segments: self.reclaimer.dead_count(),
+            recycled_segments: self.allocator.recycled(),
             needless_segments: self.reclaimer.needless(),
             held_segments: self.reclaimer.held(),
             checkpoint_bytes: self.checkpointer.bytes(),

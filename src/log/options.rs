@@ -51,6 +51,16 @@ pub(crate) const PREALLOCATE_BYTES_DEFAULT: u64 = 1024 * MIB as u64;
 /// The default of [`LogOptions::preallocate_pause`]: 32 MB/s in the background.
 pub(super) const PREALLOCATE_PAUSE: Duration = Duration::from_millis(2);
 
+/// Files that are kept for speed alone leave this many segments' space on the disk, for checkpoints
+/// and other programs. (On ext4 a reservation that fails for lack of space keeps what it got.)
+pub(super) const FREE_SEGMENTS_MIN: u64 = 16;
+/// How many bytes of dead segments all logs of a process keep together: what a compaction frees at
+/// once.
+pub(crate) const RECYCLE_BYTES_MAX: u64 = 768 * MIB as u64;
+
+/// The default of [`ReadLimits::scan_bytes_per_s`].
+pub(crate) const SCAN_BYTES_PER_S_DEFAULT: u64 = 128 * MIB as u64;
+
 /// How many bytes per second the scrubs of all logs of a process read together.
 pub(crate) const SCRUB_BYTES_PER_S: u64 = 32 * MIB as u64;
 
@@ -83,6 +93,8 @@ pub struct ReadLimits {
     pub files_cached_max: usize,
     /// How much a scan reads at once, in whole blocks.
     pub chunk_bytes: usize,
+    /// How fast all scans together read while the log is written, unless it grows faster.
+    pub scan_bytes_per_s: u64,
 }
 
 impl Default for ReadLimits {
@@ -92,6 +104,7 @@ impl Default for ReadLimits {
             footers_cached_max: 8,
             files_cached_max: 64,
             chunk_bytes: 512 * KIB,
+            scan_bytes_per_s: SCAN_BYTES_PER_S_DEFAULT,
         }
     }
 }
@@ -117,6 +130,8 @@ pub struct LogOptions {
     /// The pause after each chunk that is filled while the log is idle. A process with several logs
     /// makes it longer.
     pub preallocate_pause: Duration,
+    /// How many bytes of dead segments a busy log keeps, to use them again.
+    pub recycle_bytes_max: u64,
     /// How writes are made durable.
     pub log_sync: LogSync,
     /// A second write starts beside the one in flight when so many bytes of values are queued
@@ -171,6 +186,7 @@ impl LogOptions {
             spare_segments: 2,
             preallocate_bytes: 0,
             preallocate_pause: PREALLOCATE_PAUSE,
+            recycle_bytes_max: 0,
             log_sync: LogSync::Dsync,
             second_write_bytes_min: SECOND_WRITE_BYTES_MIN,
             fill_write_bytes_max: FILL_WRITE_BYTES_MAX,
@@ -204,6 +220,7 @@ impl LogOptions {
             (self.reads.reads_max >= 1, "at least one read must be allowed"),
             (self.reads.footers_cached_max >= 1, "at least one footer must be cached"),
             (self.reads.chunk_bytes.is_multiple_of(BLOCK_SIZE), "a chunk must be whole blocks"),
+            (self.reads.scan_bytes_per_s >= 1, "scan_bytes_per_s must not be 0"),
             (self.scrub_bytes_per_s >= 1, "scrub_bytes_per_s must not be 0"),
         ];
         match rules.into_iter().find(|(holds, _)| !holds) {

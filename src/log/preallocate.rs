@@ -2,6 +2,8 @@
 //! it with zeros, flushes and renames it, and flushes the folder. So an append never changes file
 //! metadata, and a half-made segment is never mistaken for a whole one.
 //!
+//! If the file of a dead segment is at hand, that is used instead, without zeros (`recycle.rs`).
+//!
 //! The filling is throttled so that it does not disturb commits: one small chunk is in flight, and
 //! a pause follows each, unless the log has used more bytes than were filled since. Then the
 //! filling goes on at once, to keep up with the log. Every flush of the disk waits for the chunk in
@@ -39,8 +41,9 @@ use crate::io::{Disk, DiskError, DiskEvent, FileId, FileOptions, Sync, WritePart
 
 use super::error::LogFailure;
 use super::format::{segment_name, segment_temporary};
-use super::options::{LogOptions, PREALLOCATE_PAUSE, PREALLOCATED_SEGMENTS_MAX};
+use super::options::{FREE_SEGMENTS_MIN, LogOptions, PREALLOCATE_PAUSE, PREALLOCATED_SEGMENTS_MAX};
 use super::reads::Reader;
+use super::recycle::{DeadSegments, Recycling, RecyclingStep};
 use super::resource_retry::ResourceRetry;
 use super::segment::Segment;
 use super::shared::{Op, Shared};
@@ -55,10 +58,7 @@ const FILL_BYTES_URGENT: usize = MIB;
 /// The log is idle when nothing was appended for so long and no write was in flight. A client that
 /// appends one record after the other does not leave such a gap, however slow the disk is.
 const IDLE_AFTER: Duration = Duration::from_millis(250);
-/// The reserve leaves this many segments' space on the disk, for checkpoints and for other
-/// programs. (On ext4, among others, a reservation that fails for lack of space keeps what it got.)
-const FREE_SEGMENTS_MIN: u64 = 16;
-/// How long the reserve does not grow after the disk had less free space than that.
+/// How long the reserve does not grow after the disk had too little free space.
 const FREE_SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How many preallocated segments are kept open. The log moves on to the next one at once, and has
@@ -68,7 +68,12 @@ pub(super) const SPARES_OPEN_MAX: u64 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AllocationStage {
+    /// A dead segment gets the temporary name.
+    Adopt,
     Open,
+    Recycle,
+    /// The dead segment is of no use, and makes way for a new file.
+    Discard,
     Reserve,
     Fill,
     Flush,
@@ -81,6 +86,7 @@ struct Allocation {
     number: u64,
     stage: AllocationStage,
     file: Option<FileId>,
+    recycling: Option<Recycling>,
     filled: u64,
     /// The whole file is reserved, so it can be used as it is.
     reserved: bool,
@@ -99,12 +105,17 @@ impl Allocation {
             number,
             stage: AllocationStage::Open,
             file: None,
+            recycling: None,
             filled: 0,
             reserved: false,
             chunk: 0,
             pause: PREALLOCATE_PAUSE,
             appended_at_start,
         }
+    }
+
+    fn recycling(&mut self) -> &mut Recycling {
+        self.recycling.as_mut().expect("this stage belongs to a recycling")
     }
 
     /// Whether the log uses more bytes than are filled meanwhile.
@@ -153,6 +164,8 @@ pub(super) struct LogActivity {
     pub write_bytes_mean: usize,
     /// The size of the last checkpoint.
     pub checkpoint_bytes: u64,
+    /// A damaged entry was found since the log was opened.
+    pub has_damage: bool,
 }
 
 /// How many bytes no segment may take: for two checkpoints, which may have grown.
@@ -201,6 +214,7 @@ pub(super) struct SegmentAllocator {
     retry: ResourceRetry,
     full_count: u64,
     unfilled_bytes: u64,
+    recycled: u64,
     idle: IdleDetector,
     /// When the reserve may grow again, if the log stays idle.
     reserve_at: Option<Instant>,
@@ -235,6 +249,7 @@ impl SegmentAllocator {
             retry: ResourceRetry::default(),
             full_count: 0,
             unfilled_bytes: 0,
+            recycled: 0,
             idle: IdleDetector::default(),
             reserve_at: None,
             no_space_until: None,
@@ -263,6 +278,11 @@ impl SegmentAllocator {
     /// Bytes of segments that were reserved and not filled with zeros.
     pub(super) fn unfilled_bytes(&self) -> u64 {
         self.unfilled_bytes
+    }
+
+    /// How many dead segments were used again.
+    pub(super) fn recycled(&self) -> u64 {
+        self.recycled
     }
 
     /// The file of a preallocated segment, if it is open. Otherwise it is passed on once it is.
@@ -340,6 +360,7 @@ impl SegmentAllocator {
         &mut self,
         now: Instant,
         activity: LogActivity,
+        dead: &mut DeadSegments,
         shared: &mut Shared,
         disk: &mut D,
     ) {
@@ -376,9 +397,16 @@ impl SegmentAllocator {
         if self.pause_until.is_some_and(|until| until > now) && !skips_pause {
             return;
         }
-        if allocation.stage == AllocationStage::Open
-            && !has_space(activity.checkpoint_bytes, &shared.options, disk)
-        {
+        let needs_file =
+            allocation.stage == AllocationStage::Open && allocation.recycling.is_none();
+        let lacks_space =
+            needs_file && !has_space(activity.checkpoint_bytes, &shared.options, disk);
+        // A new file is ready sooner.
+        let may_recycle = lacks_space || (needs_file && demand != Demand::Urgent);
+        if may_recycle && let Some(dead) = dead.take() {
+            allocation.recycling = Some(Recycling::new(dead, activity.has_damage, &shared.options));
+            allocation.stage = AllocationStage::Adopt;
+        } else if lacks_space {
             let source = io::ErrorKind::StorageFull.into();
             let error = DiskError { what: "the rest is for checkpoints".to_owned(), source };
             return self.wait(now, "preallocating segments", &error, shared, None, disk);
@@ -451,12 +479,24 @@ impl SegmentAllocator {
     }
 
     fn start_step<D: Disk>(&mut self, chunk: usize, shared: &mut Shared, disk: &mut D) {
-        let token = shared.start(Op::Preallocate);
         let allocation = self.allocation.as_mut().expect("a step belongs to an allocation");
         let temporary = shared.path(&segment_temporary(allocation.number));
         let file = allocation.file.unwrap_or(FileId(u32::MAX));
+        if allocation.stage == AllocationStage::Recycle {
+            return allocation.recycling().start(file, chunk, shared, disk);
+        }
+        let token = shared.start(Op::Preallocate);
         match allocation.stage {
+            AllocationStage::Adopt => {
+                let dead = shared.segment_path(allocation.recycling().dead());
+                disk.rename_async(token, &dead, &temporary);
+            }
+            AllocationStage::Open if allocation.recycling.is_some() => {
+                disk.open_async(token, &temporary, FileOptions::ReadWrite);
+            }
             AllocationStage::Open => disk.open_async(token, &temporary, FileOptions::CreateNew),
+            AllocationStage::Recycle => unreachable!("it has tokens of its own"),
+            AllocationStage::Discard => disk.remove_async(token, &temporary),
             AllocationStage::Reserve => disk.allocate(token, file, shared.options.segment_bytes),
             AllocationStage::Fill => {
                 let left = shared.options.segment_bytes - allocation.filled;
@@ -502,6 +542,13 @@ impl SegmentAllocator {
             {
                 0
             }
+            // Somebody has removed the dead segment.
+            (AllocationStage::Adopt, Err(error))
+                if error.source.kind() == io::ErrorKind::NotFound =>
+            {
+                self.allocation = None;
+                return Ok(None);
+            }
             // Nothing was done: not even the folder to be flushed was opened.
             (_, Err(error)) if error.is_out_of_files() => {
                 self.wait(now, &doing, &error, shared, Some(reader), disk);
@@ -518,10 +565,16 @@ impl SegmentAllocator {
             (_, Err(error)) => return Err(LogFailure::failed(&doing, &error)),
         };
         match allocation.stage {
+            AllocationStage::Adopt => allocation.stage = AllocationStage::Open,
             AllocationStage::Open => {
                 allocation.file = Some(FileId(done));
-                allocation.stage = AllocationStage::Reserve;
+                allocation.stage = match allocation.recycling {
+                    Some(_) => AllocationStage::Recycle,
+                    None => AllocationStage::Reserve,
+                };
             }
+            AllocationStage::Recycle => unreachable!("it has tokens of its own"),
+            AllocationStage::Discard => self.allocation = None,
             AllocationStage::Reserve => {
                 allocation.stage = AllocationStage::Fill;
                 // There is space again; if not, the filling finds out.
@@ -549,6 +602,36 @@ impl SegmentAllocator {
             }
         }
         Ok(None)
+    }
+
+    /// Takes the completion of a transfer at this `offset` of the file that is being recycled.
+    ///
+    /// # Errors
+    /// As [`Recycling::on_completion`].
+    pub(super) fn on_recycling<D: Disk>(
+        &mut self,
+        now: Instant,
+        (offset, event): (u64, DiskEvent),
+        options: &LogOptions,
+        disk: &mut D,
+    ) -> Result<(), LogFailure> {
+        let allocation = self.allocation.as_mut().expect("a step belongs to an allocation");
+        let recycling = allocation.recycling();
+        let Some(step) = recycling.on_completion(offset, event, options)? else { return Ok(()) };
+        (self.in_flight, self.is_full) = (false, false);
+        match step {
+            RecyclingStep::Continue => {
+                allocation.filled = recycling.recorded_bytes();
+                self.pause_until = Some(now + allocation.pause);
+            }
+            RecyclingStep::Done => allocation.stage = AllocationStage::Flush,
+            RecyclingStep::Unusable(why) => {
+                warn!(segment = recycling.dead(), why, "cannot recycle a dead segment");
+                disk.close(allocation.file.take().expect("it was being read"));
+                allocation.stage = AllocationStage::Discard;
+            }
+        }
+        Ok(())
     }
 
     /// A step has met a full disk or a lack of open files: it is repeated later.
@@ -585,6 +668,7 @@ impl SegmentAllocator {
         let allocation = self.allocation.take().expect("a step belongs to an allocation");
         let (number, file) = (allocation.number, allocation.file.expect("the first step opens it"));
         self.last_segment = number;
+        self.recycled += u64::from(allocation.recycling.is_some());
         self.is_full = false;
         self.retry.succeeded(&"preallocating segments");
         let comes_next = number == self.opened_through + 1 && !self.is_opening;

@@ -16,6 +16,7 @@ use crate::base::limits::BLOCK_SIZE;
 use crate::base::{BlockBuf, Instant};
 use crate::io::{Disk, DiskEvent};
 
+use super::scan_throttle::ScanThrottle;
 use super::segment::FooterState;
 use super::shared::{Op, Shared};
 use super::types::ReadHandle;
@@ -63,6 +64,9 @@ struct Scan {
     chunks: VecDeque<Chunk>,
     /// The reads that it is to serve, in order.
     waiting: VecDeque<(ReadHandle, Range<u64>)>,
+    /// Grows by what it is served. The scan with the lowest one comes next, so that a scan of
+    /// large entries does not starve one of small entries.
+    share_bytes: u64,
     is_used: bool,
     /// A chunk could not be read.
     has_failed: bool,
@@ -101,6 +105,11 @@ pub(super) struct ReadAhead {
     chunks_started: u64,
     /// When unused scans are looked for.
     expire_at: Instant,
+    /// No scan's share counts as lower: one that is new or has rested gets no long run.
+    share_bytes_min: u64,
+    throttle: ScanThrottle,
+    /// The log is being written: a commit must not queue behind many chunks.
+    is_yielding: bool,
 }
 
 impl ReadAhead {
@@ -117,7 +126,14 @@ impl ReadAhead {
     /// When [`ReadAhead::next_ready`] or [`ReadAhead::expire`] has something to do.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let is_ready = self.scans.iter().any(Scan::is_ready);
-        (!self.scans.is_empty()).then_some(if is_ready { Instant(0) } else { self.expire_at })
+        let at = if is_ready { self.throttle.next_at() } else { self.expire_at };
+        (!self.scans.is_empty()).then_some(at)
+    }
+
+    /// So many bytes were appended since the log was opened.
+    pub(super) fn note_appended(&mut self, now: Instant, appended_bytes: u64) {
+        self.throttle.note_appended(now, appended_bytes, self.scans.len());
+        self.is_yielding = self.throttle.is_yielding(now);
     }
 
     /// Ends the scans that nobody has used for a while.
@@ -171,7 +187,14 @@ impl ReadAhead {
             return None;
         }
         let (last, chunks, waiting) = (read.clone(), VecDeque::new(), VecDeque::new());
-        self.scans.push(Scan { last, chunks, waiting, is_used: true, has_failed: false });
+        self.scans.push(Scan {
+            last,
+            chunks,
+            waiting,
+            share_bytes: 0,
+            is_used: true,
+            has_failed: false,
+        });
         Some(self.scans.len() - 1)
     }
 
@@ -188,7 +211,9 @@ impl ReadAhead {
         let from = scan.waiting.front().map_or(scan.last.bytes.start, |(_, bytes)| bytes.start);
         scan.chunks.retain(|chunk| from < chunk.bytes.end);
         let mut start = scan.chunks.back().map_or(from, |chunk| chunk.bytes.end);
-        while scan.chunks.len() < CHUNKS_MAX && start < tail && !scan.has_failed {
+        let near = scan.last.bytes.end + shared.options.reads.chunk_bytes as u64;
+        let until = if self.is_yielding { tail.min(near) } else { tail };
+        while scan.chunks.len() < CHUNKS_MAX && start < until && !scan.has_failed {
             let size = shared.options.reads.chunk_bytes.min((tail - start) as usize);
             self.chunks_started += 1;
             let (id, end) = (self.chunks_started, start + size as u64);
@@ -215,18 +240,23 @@ impl ReadAhead {
     /// A read that can end, with its bytes. Without them it must be read alone.
     pub(super) fn next_ready<D: Disk>(
         &mut self,
+        now: Instant,
         shared: &mut Shared,
         disk: &mut D,
     ) -> Option<(ReadHandle, Option<BlockBuf>)> {
-        let at = self.scans.iter().position(Scan::is_ready)?;
+        let ready = self.scans.iter().enumerate().filter(|(_, scan)| scan.is_ready());
+        let (at, _) = ready.min_by_key(|(_, scan)| scan.share_bytes)?;
+        if now < self.throttle.next_at() {
+            return None;
+        }
         let scan = &mut self.scans[at];
         let (handle, wanted) = scan.waiting.pop_front().expect("it is ready");
+        let size = wanted.end - wanted.start;
+        self.throttle.note_served(now, size, shared.options.reads.scan_bytes_per_s);
+        self.share_bytes_min = self.share_bytes_min.max(scan.share_bytes);
+        scan.share_bytes = self.share_bytes_min + size;
         let bytes = (!scan.has_failed).then(|| scan.copy(&wanted, shared));
         self.advance(at, shared, disk);
-        if at < self.scans.len() {
-            // The other scans come first next time.
-            self.scans[at..].rotate_left(1);
-        }
         Some((handle, bytes))
     }
 }

@@ -341,13 +341,15 @@ impl Reader {
     pub(super) fn poll<D: Disk>(
         &mut self,
         now: Instant,
+        appended_bytes: u64,
         shared: &mut Shared,
         disk: &mut D,
         out: &mut Vec<LogEvent>,
     ) {
+        self.ahead.note_appended(now, appended_bytes);
         let mut bytes = 0;
         while bytes < READ_AHEAD_BYTES_PER_TURN
-            && let Some((handle, buffer)) = self.ahead.next_ready(shared, disk)
+            && let Some((handle, buffer)) = self.ahead.next_ready(now, shared, disk)
         {
             let found = self.reads[&handle].entry.as_ref().expect("its entry was located");
             let size = entry_size(found.entry.value_size as usize);

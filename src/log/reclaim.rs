@@ -21,7 +21,7 @@
 //! 1. the promise file says in both copies that the log begins behind the segment, and promises the
 //!    ballots of its entries (`promise.rs`);
 //! 2. the segment leaves the index, once no read and no scrub uses it;
-//! 3. its file is removed;
+//! 3. its file is removed, unless it is kept to be recycled (`recycle.rs`);
 //! 4. the folder is flushed.
 //!
 //! A crash after step 1 leaves segments from before the start of the log. The next start removes
@@ -43,6 +43,7 @@ use super::error::LogFailure;
 use super::options::LogOptions;
 use super::promise::{LogStart, PromiseWriter};
 use super::reads::Reader;
+use super::recycle::DeadSegments;
 use super::resource_retry::ResourceRetry;
 use super::scrub::Scrubber;
 use super::segment::FooterState;
@@ -90,6 +91,7 @@ pub(super) struct Reclaimer {
     needless: u64,
     /// How many of those stay only because another member may ask for their slots.
     held: u64,
+    dead: DeadSegments,
     /// The files that are to be removed, by number.
     removing: VecDeque<u64>,
     in_flight: Option<RemovalStep>,
@@ -101,6 +103,22 @@ pub(super) struct Reclaimer {
 }
 
 impl Reclaimer {
+    /// `segments`: the files that a start has found. Those before the `start` of the log go.
+    pub(super) fn new(mut segments: Vec<u64>, start: LogStart) -> Reclaimer {
+        segments.retain(|number| *number < start.segment);
+        Reclaimer { removing: segments.into(), ..Reclaimer::default() }
+    }
+
+    /// The files that can be recycled.
+    pub(super) fn dead_mut(&mut self) -> &mut DeadSegments {
+        &mut self.dead
+    }
+
+    /// How many files have left the log, and still take space.
+    pub(super) fn dead_count(&self) -> u64 {
+        self.dead.count() + self.removing.len() as u64
+    }
+
     /// What must stay: in the present state every record that is still kept is in the slot
     /// `keep_from` or a later one, and every other member covers the slots up to `covered_by_all`
     /// by two checkpoints of its own.
@@ -151,17 +169,20 @@ impl Reclaimer {
     pub(super) fn deadline(&self) -> Option<Instant> {
         let look_at = self.look_at.filter(|_| self.must_look);
         let cover_at = self.uncovered.and_then(|(_, at)| at);
-        self.pause_until.max(look_at).or(cover_at).filter(|_| self.in_flight.is_none())
+        let step_at = self.pause_until.max(look_at).or(cover_at);
+        step_at.filter(|_| self.in_flight.is_none()).into_iter().chain(self.dead.deadline()).min()
     }
 
-    /// Starts the next step, if there is one.
+    /// Starts the next step, if there is one. `appended_bytes`: since the log was opened.
     pub(super) fn advance<D: Disk>(
         &mut self,
         now: Instant,
+        appended_bytes: u64,
         users: SegmentUsers<'_>,
         shared: &mut Shared,
         disk: &mut D,
     ) {
+        self.removing.extend(self.dead.release(now, appended_bytes, &shared.options, disk));
         if self.in_flight.is_some() || self.pause_until.is_some_and(|until| until > now) {
             return;
         }
@@ -184,7 +205,9 @@ impl Reclaimer {
             && reader.forget(first, shared, disk)
         {
             shared.index.remove_first();
-            self.removing.push_back(first);
+            if !self.dead.keep(first, &shared.options, disk) {
+                self.removing.push_back(first);
+            }
         }
         let step = match self.removing.front() {
             Some(number) => {
@@ -292,7 +315,9 @@ impl Reclaimer {
         }
         self.retry.succeeded(&doing);
         self.must_sync = step == RemovalStep::File;
-        if let (RemovalStep::File, Some(number)) = (step, self.removing.pop_front()) {
+        if step == RemovalStep::File
+            && let Some(number) = self.removing.pop_front()
+        {
             self.removed += 1;
             info!(segment = number, folder = shared.folder, "removed a segment that nobody needs");
         }

@@ -19,13 +19,14 @@
 //!
 //! Damaged entries that an intact footer lists do not end the chain, if the node has peers, nor
 //! does the damaged header of a segment with such a footer: they are repaired while it runs
-//! (`repair.rs`, `scrub.rs`). So is a damaged value that a checkpoint covers, in any segment.
+//! (`repair.rs`, `scrub.rs`). So is a damaged value that a checkpoint covers, in any segment, and
+//! one behind a header with a flipped bit.
 //!
 //! A footer needs no such judgement, because it is derived from entries and rebuilt. The promise
 //! file and checkpoints have second copies.
 //!
-//! The log begins where the promise file says ([`LogStart`]). Segments before that are what a crash
-//! has left of a removal, and are removed. A log that does not begin with slot 1 needs a
+//! The log begins where the promise file says ([`LogStart`]). Segments before that are dead, and
+//! are removed while the log runs. A log that does not begin with slot 1 needs a
 //! checkpoint: without a usable one the start is refused, and nothing is removed.
 //!
 //! Everything is read and checked before anything is changed. The changes, in their order:
@@ -55,15 +56,17 @@ use super::error::{Damage, LogError};
 use super::footer::{self, Trailer};
 use super::format::{
     BlockLocation, EntryHeader, EntryKind, GENERATION_FIRST, check_numbers, is_segment_temporary,
-    join, segment_name, segment_number, segment_numbers, segment_temporary,
+    join, segment_name, segment_numbers, segment_temporary,
 };
 use super::index::Index;
 use super::index_entry::IndexEntry;
 use super::missing::MissingSlots;
+use super::old_sectors::OldSectors;
 use super::options::LogOptions;
 use super::preallocate::{SPARES_OPEN_MAX, SegmentAllocator};
 use super::promise::{self, LogStart, PROMISE_FILE, PromiseWriter};
 use super::reads::open_entry;
+use super::reclaim::Reclaimer;
 use super::repair::Repairs;
 use super::scan::{
     Chain, ChainEnd, EndKind, FoundFooter, READ_AHEAD_BYTES, SegmentReader, SegmentStart,
@@ -93,6 +96,7 @@ pub(super) struct Opened {
     pub allocator: SegmentAllocator,
     pub checkpointer: Checkpointer,
     pub scrubber: Scrubber,
+    pub reclaimer: Reclaimer,
     pub missing: MissingSlots,
     pub repairs: Repairs,
     /// The chosen slots up to here are to be replayed.
@@ -238,6 +242,7 @@ pub(super) fn open<S: Storage>(
         allocator,
         checkpointer: Checkpointer::new(last_checkpoint.as_ref(), is_restored),
         scrubber: Scrubber::new(unread),
+        reclaimer: Reclaimer::new(segment_numbers(&names), start),
         missing,
         repairs: recovery.repairs,
         replay_through: chosen,
@@ -314,7 +319,7 @@ impl<S: Storage> Recovery<'_, S> {
             self.storage.sync(file).map_err(syncing)?;
             let measuring = LogError::io(format!("measuring {name}"));
             let length = self.storage.len(file).map_err(measuring)?;
-            if length != self.options.segment_bytes {
+            if !OldSectors::fits(length, self.options.segment_bytes) {
                 let expected = self.options.segment_bytes;
                 let why = format!("the segment has {length} bytes, not {expected}");
                 return Err(LogError::Corrupt(Damage::new(&name, length, None, why)));
@@ -375,6 +380,16 @@ impl<S: Storage> Recovery<'_, S> {
                     // (A valid header that contradicts the chain is of another life of this log.)
                     let taken =
                         if is_unreadable { self.take_without_header(&mut reader)? } else { None };
+                    if taken.is_none() && is_unreadable && self.chain.sequence <= self.repairable.0
+                    {
+                        // Entries name their place too, and a checkpoint proves that some follow.
+                        warn!(file = reader.name, %why, "found a damaged segment header");
+                        self.repairs.note_damaged(None);
+                        reader.read_ahead = READ_AHEAD_BYTES;
+                        let location = self.options.location(number, GENERATION_FIRST);
+                        end = Some((number, self.scan_segment(&mut reader, &location)?));
+                        continue;
+                    }
                     let Some(segment_end) = taken else {
                         end = Some((number, ChainEnd { offset: 0, slot: None, why, kind }));
                         break;
@@ -440,8 +455,8 @@ impl<S: Storage> Recovery<'_, S> {
         let chain = &mut self.chain;
         let mut end = scan_entries(reader, self.storage, location, from, until, chain, &mut visit)?;
         for slot in reader.damaged.drain(..) {
-            warn!(file = reader.name, %slot, "found a damaged entry");
-            self.repairs.note_damaged(Some(slot));
+            warn!(file = reader.name, slot = slot.map(|slot| slot.0), "found a damaged entry");
+            self.repairs.note_damaged(slot);
         }
         let damage = match footer {
             FoundFooter::None => None,
@@ -640,15 +655,13 @@ impl<S: Storage> Recovery<'_, S> {
         Ok(())
     }
 
-    /// Removes temporary files, and segments from before the start of the log: a crash has
-    /// interrupted their preparation or removal.
+    /// Removes temporary files: a crash has interrupted their preparation.
     fn remove_leftovers(&mut self, names: &[String]) -> Result<(), LogError> {
         let existing = self.storage.list(self.folder).map_err(LogError::io("listing".into()))?;
         let is_leftover = |name: &&String| {
             is_segment_temporary(name)
                 || *name == CHECKPOINT_TEMPORARY
                 || *name == TRUNCATION_TEMPORARY
-                || segment_number(name).is_some_and(|number| number < self.start.segment)
         };
         for name in names.iter().filter(is_leftover) {
             if existing.contains(name) {

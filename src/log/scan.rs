@@ -15,6 +15,9 @@
 //! blank end was part of the writes in flight, of which any sector may have reached the disk or
 //! not.
 //!
+//! In a recycled segment a sector that still has its old content counts as blank, here and wherever
+//! this file speaks of zeros (`old_sectors.rs`).
+//!
 //! Only the first missing entry is checked in this way: nothing behind an entry that was never
 //! durable was ever acknowledged.
 
@@ -27,9 +30,11 @@ use crate::io::{FileId, Storage};
 use super::error::LogError;
 use super::footer::{self, Trailer};
 use super::format::{
-    BlockLocation, EntryHeader, EntryKind, GENERATION_FIRST, SegmentHeader, check_location, is_zero,
+    BlockLocation, EntryHeader, EntryKind, GENERATION_FIRST, SegmentHeader, check_location,
+    is_zero, value_digest,
 };
 use super::index_entry::IndexEntry;
+use super::old_sectors::OldSectors;
 use super::options::{WRITE_BYTES_MAX, WRITES_UNACKNOWLEDGED_MAX};
 use super::promise::LogStart;
 
@@ -50,10 +55,11 @@ pub(super) struct SegmentReader {
     /// A block that cannot be read counts as damage, and is no error.
     pub unread_is_damage: bool,
     /// A checkpoint proves the entries up to this sequence durable, and covers the slots up to this
-    /// one. Where peers have their values, a damaged one does not end the chain.
+    /// one. Where peers have their values, a damaged one does not end the chain, nor does a
+    /// flipped bit in its header.
     pub repairable: (u64, Slot),
-    /// The slots of such entries that a scan has passed.
-    pub damaged: Vec<Slot>,
+    /// The slots of such entries that a scan has passed; `None` for a sync entry.
+    pub damaged: Vec<Option<Slot>>,
     buffer: BlockBuf,
     start: u64,
     filled: usize,
@@ -113,6 +119,31 @@ impl SegmentReader {
         let from = (offset - self.start) as usize;
         let to = (from + length).min(self.filled);
         Ok(&self.buffer[from.min(to)..to])
+    }
+
+    /// What the segment held before, if it is recycled.
+    fn old_sectors<S: Storage>(&mut self, storage: &mut S) -> Result<OldSectors, LogError> {
+        let segment_bytes = self.length;
+        let measuring = LogError::io(format!("measuring {}", self.name));
+        let file_bytes = storage.len(self.file).map_err(measuring)?;
+        if !OldSectors::fits(file_bytes, segment_bytes) {
+            return Ok(OldSectors::default());
+        }
+        let (mut table, unread_is_damage) = (Vec::new(), self.unread_is_damage);
+        self.length = file_bytes;
+        let read = (segment_bytes..file_bytes).step_by(BLOCK_SIZE).try_for_each(|offset| {
+            match self.at(storage, offset, BLOCK_SIZE) {
+                // Then the old sectors that it lists look damaged.
+                Err(_) if unread_is_damage => table.extend([0; BLOCK_SIZE]),
+                block => table.extend_from_slice(block?),
+            }
+            Ok(())
+        });
+        self.length = segment_bytes;
+        if file_bytes > segment_bytes {
+            self.filled = 0;
+        }
+        read.map(|()| OldSectors::from_bytes(table))
     }
 }
 
@@ -185,6 +216,7 @@ pub(super) fn scan_entries<S: Storage>(
     use EndKind::{Damaged, Empty, Torn};
     let mut offset = from;
     let unread_is_damage = reader.unread_is_damage;
+    let (old, (sequence_max, slot_max)) = (reader.old_sectors(storage)?, reader.repairable);
     let (mut count, mut room) = (0, 0);
     let is_whole = from == BLOCK_SIZE as u64;
     loop {
@@ -204,49 +236,81 @@ pub(super) fn scan_entries<S: Storage>(
         if block.len() < BLOCK_SIZE {
             return end(None, "the segment ends here".into(), Empty);
         }
-        if is_zero(block) {
-            return end(None, "the block is all zeros".into(), Empty);
-        }
-        if is_full {
-            // A footer can begin here. It is derived from the entries, so a torn one is no loss.
-            return end(None, "the segment is full".into(), Torn);
-        }
-        if is_zero(&block[..SECTOR_SIZE]) {
-            return end(None, "the header's sector is blank".into(), Torn);
-        }
-        let (header, checksum) = match EntryHeader::decode(block) {
-            Ok(decoded) => decoded,
-            Err(why) => return end(None, why, Damaged),
+        let continuing = |(header, _): &(EntryHeader, Checksum)| {
+            !is_full && header.check_at(location, offset).and(chain.check_next(header)).is_ok()
+        };
+        let intact = EntryHeader::decode(block).ok().filter(continuing);
+        let flipped = || {
+            let found =
+                (chain.sequence <= sequence_max).then(|| EntryHeader::decode_flipped(block));
+            found?.filter(continuing).filter(|(header, _)| header.slot <= slot_max)
+        };
+        let Some((header, checksum)) = intact.or_else(flipped) else {
+            return Ok(end_at(block, (location, offset), is_full, chain, &old));
         };
         let slot = (header.kind == EntryKind::Value).then_some(header.slot);
-        if let Err(why) = header.check_at(location, offset) {
-            let kind = if header.is_older_generation_of(location) { Torn } else { Damaged };
-            return end(slot, why, kind);
-        }
-        if let Err(why) = chain.check_next(&header) {
-            return end(slot, why, Damaged);
-        }
         let size = header.entry_size();
-        let is_repairable =
-            header.sequence <= reader.repairable.0 && header.slot <= reader.repairable.1;
+        let is_repairable = header.sequence <= sequence_max && header.slot <= slot_max;
         let entry = match reader.at(storage, offset, size) {
             Err(error) if unread_is_damage => return end(slot, error.to_string(), Damaged),
             entry => entry?,
         };
-        let is_intact = match header.verify_value(entry) {
-            EntryIntegrity::Intact => true,
+        let is_old = |start: usize, sector: &[u8]| old.contains(offset + start as u64, sector);
+        let is_intact = match header.verify_value(entry, &is_old) {
+            EntryIntegrity::Intact => intact.is_some(),
             _ if is_repairable && entry.len() == size => false,
             EntryIntegrity::Torn(why) => return end(slot, why, Torn),
             EntryIntegrity::Damaged(why) => return end(slot, why, Damaged),
         };
-        visit(&header, &entry[ENTRY_HEADER_SIZE..][..header.value_size as usize]);
-        reader.damaged.extend(slot.filter(|_| !is_intact));
+        let value = &entry[ENTRY_HEADER_SIZE..][..header.value_size as usize];
+        if is_intact && header.value_digest != 0 && header.value_digest != value_digest(value) {
+            return end(slot, "an old sector has the checksum of the new one".into(), Torn);
+        }
+        visit(&header, value);
+        reader.damaged.extend((!is_intact).then_some(slot));
         (count, room) = (count + 1, room + u64::from(header.layout_bytes_max));
         chain.sequence += 1;
         chain.previous = checksum;
         chain.chosen = chain.chosen.max(header.chosen);
         offset += size as u64;
     }
+}
+
+/// Classifies a `block` that does not continue the chain. `is_full`: no entry fits there.
+fn end_at(
+    block: &[u8],
+    (location, offset): (&BlockLocation, u64),
+    is_full: bool,
+    chain: &Chain,
+    old: &OldSectors,
+) -> ChainEnd {
+    let end = |slot, why: &str, kind| ChainEnd { offset, slot, why: why.to_owned(), kind };
+    if is_unwritten(block, offset, old) {
+        let why = if is_zero(block) { "the block is all zeros" } else { "the block is old" };
+        return end(None, why, EndKind::Empty);
+    }
+    if is_full {
+        // A footer can begin here. It is derived from the entries, so a torn one is no loss.
+        return end(None, "the segment is full", EndKind::Torn);
+    }
+    if is_unwritten(&block[..SECTOR_SIZE], offset, old) {
+        return end(None, "the header's sector is blank", EndKind::Torn);
+    }
+    let header = match EntryHeader::decode(block) {
+        Ok((header, _)) => header,
+        Err(why) => return end(None, &why, EndKind::Damaged),
+    };
+    let checked = header.check_at(location, offset).and(chain.check_next(&header));
+    let why = checked.expect_err("it does not continue the chain");
+    let is_stale = header.is_older_generation_of(location);
+    let slot = (header.kind == EntryKind::Value).then_some(header.slot);
+    end(slot, &why, if is_stale { EndKind::Torn } else { EndKind::Damaged })
+}
+
+/// Whether each sector of these `bytes` at `offset` is zero or old.
+fn is_unwritten(bytes: &[u8], offset: u64, old: &OldSectors) -> bool {
+    let mut sectors = (offset..).step_by(SECTOR_SIZE).zip(bytes.chunks(SECTOR_SIZE));
+    sectors.all(|(offset, sector)| is_zero(sector) || old.contains(offset, sector))
 }
 
 /// The footer at the end of a segment.
@@ -357,6 +421,9 @@ pub(super) fn is_blank<S: Storage>(
         2..=IN_FLIGHT_SEGMENTS => IN_FLIGHT_BYTES,
         _ => BLOCK_SIZE as u64,
     };
+    // A recycled segment has zeros in its first and its last block too.
+    let is_near = distance <= IN_FLIGHT_SEGMENTS;
+    let old = if is_near { reader.old_sectors(storage)? } else { OldSectors::default() };
     let bytes = bytes.min(reader.length);
     let last = reader.length.saturating_sub(BLOCK_SIZE as u64);
     reader.read_ahead = BLOCK_SIZE;
@@ -364,24 +431,25 @@ pub(super) fn is_blank<S: Storage>(
     let mut offset = 0;
     while blank && offset < bytes {
         let length = (READ_AHEAD_BYTES as u64).min(bytes - offset);
-        blank = is_zero_at(reader, storage, offset, length as usize)?;
+        blank = is_unwritten_at(reader, storage, offset, length as usize, &old)?;
         offset += length;
     }
-    blank = blank && is_zero_at(reader, storage, last, BLOCK_SIZE)?;
+    blank = blank && is_unwritten_at(reader, storage, last, BLOCK_SIZE, &old)?;
     reader.read_ahead = READ_AHEAD_BYTES;
     Ok(blank)
 }
 
-fn is_zero_at<S: Storage>(
+fn is_unwritten_at<S: Storage>(
     reader: &mut SegmentReader,
     storage: &mut S,
     offset: u64,
     length: usize,
+    old: &OldSectors,
 ) -> Result<bool, LogError> {
     let unread_is_damage = reader.unread_is_damage;
     match reader.at(storage, offset, length) {
         Err(_) if unread_is_damage => Ok(false),
-        block => Ok(is_zero(block?)),
+        block => Ok(is_unwritten(block?, offset, old)),
     }
 }
 
@@ -398,7 +466,7 @@ pub(super) fn scan_behind<S: Storage>(
     from: u64,
     missing: u64,
 ) -> Result<Leftovers, LogError> {
-    let mut found = Leftovers::default();
+    let (mut found, old) = (Leftovers::default(), reader.old_sectors(storage)?);
     let block_size = BLOCK_SIZE as u64;
     let mut offset = from;
     while offset < reader.length {
@@ -408,7 +476,7 @@ pub(super) fn scan_behind<S: Storage>(
             Err(_) if unread_is_damage => None,
             block => Some(block?),
         };
-        if block.is_none_or(|block| !is_zero(block)) {
+        if block.is_none_or(|block| !is_unwritten(block, offset, &old)) {
             if let Some(block) = block
                 && found.proof.is_none()
             {

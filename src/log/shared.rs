@@ -29,6 +29,8 @@ pub(super) enum Op {
     Promise,
     /// A step of preallocating a segment.
     Preallocate,
+    /// A transfer at this offset of the file that is being recycled.
+    Recycle(u64),
     /// Opening the next preallocated segment.
     OpenSpare,
     /// Writing the footer of this segment.

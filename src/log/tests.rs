@@ -15,6 +15,7 @@ mod promises;
 mod random;
 mod reading;
 mod reclaim;
+mod recycling;
 mod repair;
 mod segments;
 mod snapshots;

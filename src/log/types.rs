@@ -160,6 +160,10 @@ pub struct LogStats {
     pub checkpoints: u64,
     /// Segments removed because nobody needed them any more.
     pub removed_segments: u64,
+    /// Such segments that were used again instead.
+    pub recycled_segments: u64,
+    /// Such segments whose files wait for either.
+    pub dead_segments: u64,
     /// The first segments of the log, as far as they have no record that is kept: they are about to
     /// go, or wait for checkpoints or for other members.
     pub needless_segments: u64,
@@ -197,4 +201,11 @@ pub struct LogStats {
     pub reads_refused: u64,
     /// Chunks that were read ahead of scans.
     pub chunks_read_ahead: u64,
+}
+
+impl LogStats {
+    /// How many segments take disk space, dead ones included.
+    pub(crate) fn segment_files(&self) -> u64 {
+        self.segments + self.dead_segments
+    }
 }

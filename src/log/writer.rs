@@ -17,11 +17,14 @@ use crate::io::{Disk, DiskEvent, FileId, Sync, WritePart};
 use super::error::LogFailure;
 use super::footer;
 use super::footer_cache::LoadedFooter;
-use super::format::{BlockLocation, EntryHeader, EntryKind, SegmentHeader, segment_name};
+use super::format::{
+    BlockLocation, EntryHeader, EntryKind, SegmentHeader, segment_name, value_digest,
+};
 use super::missing::MissingSlots;
 use super::options::{
     LogOptions, SECOND_WRITE_EQUAL_BYTES_MAX, WRITE_BYTES_MAX, WRITES_UNACKNOWLEDGED_MAX,
 };
+use super::promise::LogStart;
 use super::segment::FooterState;
 use super::shared::{Op, Shared, write_mode};
 use super::types::{AppendId, Entry};
@@ -335,6 +338,7 @@ impl Writer {
         location: BlockLocation,
         shared: &Shared,
     ) -> Batch {
+        let may_be_recycled = shared.index.segment(LogStart::FIRST.segment).is_none();
         let header = EntryHeader {
             location,
             kind: if entry.id.is_some() { EntryKind::Value } else { EntryKind::Sync },
@@ -346,6 +350,7 @@ impl Writer {
             chosen: entry.chosen,
             value_size: entry.batch.value_size() as u32,
             value_checksum: entry.batch.checksum(),
+            value_digest: if may_be_recycled { value_digest(entry.batch.value()) } else { 0 },
             layout_bytes_max: entry.layout_bytes_max,
             previous: self.previous,
         };

@@ -55,6 +55,7 @@ named! {
         AcceptedRecovered = "accepted slots above the watermark recovered",
         SegmentRolled = "segment rolled",
         SegmentRemoved = "segment removed that nobody needs",
+        SegmentRecycled = "dead segment used again",
         OpenRefused = "node refused to open its log",
         DamageFound = "node refused a damaged disk",
         DiskLied = "disk that lied about what it had stored: node taken out",

@@ -159,6 +159,11 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "DAYS", default_value_t = SCRUB_DAYS_DEFAULT,
           value_parser = clap::value_parser!(u32).range(..=SCRUB_DAYS_MAX))]
     pub scrub_days: u32,
+    /// While a group's log is written, read its old records at this rate: for clients, for members
+    /// that catch up, and for the compaction. Each may always read three times what is appended
+    #[arg(long, value_name = "BYTES", default_value_t = crate::log::SCAN_BYTES_PER_S_DEFAULT,
+          value_parser = clap::value_parser!(u64).range(1..))]
+    pub scan_bytes_per_s: u64,
     /// While nothing is appended, fill so many bytes of log with zeros ahead, of all groups
     /// together, at most 128 segments of each: a burst then gets the disk's whole bandwidth. Two
     /// segments are preallocated in any case [default: 1073741824, or an eighth of what is free at
@@ -219,6 +224,7 @@ impl ServeArgs {
             scrub_interval: (self.scrub_days > 0)
                 .then(|| Duration::from_secs(u64::from(self.scrub_days) * 24 * 3600)),
             preallocate_bytes: self.preallocate_bytes,
+            scan_bytes_per_s: self.scan_bytes_per_s,
             held_bytes: self.held_bytes,
             compaction_slack_bytes: self.compaction_slack_bytes,
             pin: self.pin,

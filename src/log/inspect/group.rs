@@ -26,6 +26,7 @@ use crate::log::format::{
     segment_name, segment_numbers,
 };
 use crate::log::identity::Identity;
+use crate::log::old_sectors::OldSectors;
 use crate::log::promise::{self, LogStart, PROMISE_FILE, PromiseRecord};
 use crate::log::scan::{
     Chain, ChainEnd, EndKind, FoundFooter, SegmentReader, SegmentStart, check_start,
@@ -384,7 +385,7 @@ impl<'a, S: Storage> GroupInspection<'a, S> {
         let (removed, numbers) = numbers.split_at(first);
         for number in removed {
             let name = join(folder, &segment_name(*number));
-            let why = "the log begins behind it: its removal was interrupted".to_owned();
+            let why = "the log begins behind it: it is to be removed".to_owned();
             self.mended.push(Damage::new(&name, 0, None, why));
         }
         if let Err(gap) = check_numbers(folder, self.start.segment, numbers) {
@@ -395,14 +396,24 @@ impl<'a, S: Storage> GroupInspection<'a, S> {
             let file = self.open(&name)?;
             let length = self.storage.len(file);
             let length = length.map_err(LogError::io(format!("measuring {name}")))?;
-            let wanted = *self.expected.segment_bytes.get_or_insert(length);
-            if length != wanted {
+            let wanted = match self.expected.segment_bytes {
+                Some(wanted) => wanted,
+                None => {
+                    let whole = length - length % BLOCK_SIZE as u64;
+                    let mut reader = SegmentReader::new(file, name.clone(), whole, self.pool);
+                    let last = whole.saturating_sub(BLOCK_SIZE as u64);
+                    OldSectors::segment_bytes(length, reader.at(self.storage, last, BLOCK_SIZE)?)
+                }
+            };
+            self.expected.segment_bytes = Some(wanted);
+            let fits = OldSectors::fits(length, wanted);
+            if !fits {
                 let why = format!("the segment has {length} bytes, not {wanted}");
                 self.damage.push(Damage::new(&name, length, None, why));
             }
             self.report.file_bytes += length;
             // A file of another length is inspected as far as its blocks are whole.
-            let length = length - length % BLOCK_SIZE as u64;
+            let length = if fits { wanted } else { length - length % BLOCK_SIZE as u64 };
             self.report.segments.push(SegmentReport {
                 segment: number,
                 file: name.clone(),

@@ -2,7 +2,8 @@
 //! of its family makes it fail.
 
 use super::{
-    corruption_flag, crashes, damage, failures, fast_start, promises, reading, reclaim, segments,
+    corruption_flag, crashes, damage, failures, fast_start, promises, reading, reclaim, recycling,
+    segments,
 };
 use crate::base::mutants::{Mutant, is_caught};
 
@@ -36,6 +37,9 @@ const FOUND_BY: &[(Mutant, fn())] = &[
     (Mutant::CorruptionFlagIgnored, corruption_flag::damage_is_remembered),
     (Mutant::OneCheckpointSuffices, reclaim::one_intact_checkpoint),
     (Mutant::PromiseTrimmedAway, reclaim::promise_only_in_entries),
+    (Mutant::OldSectorTakenForDamage, recycling::old_sectors_are_blank),
+    (Mutant::DamageTakenForOldSector, recycling::damage_of_the_last_entry_is_no_tear),
+    (Mutant::OldSectorTakenForNew, recycling::sectors_with_equal_checksums_are_not_mixed),
 ];
 
 #[test]

@@ -112,7 +112,7 @@ fn interrupted_removals_lose_nothing() {
                 fixture.power_loss(&mut rng)
             }
             let report = fixture.inspect();
-            let interrupted = "its removal was interrupted";
+            let interrupted = "it is to be removed";
             leftovers +=
                 u32::from(report.mended_at_start.iter().any(|what| what.why.contains(interrupted)));
             fixture.recover().unwrap_or_else(|e| panic!("event {events}, seed {seed}: {e}"));

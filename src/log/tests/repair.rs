@@ -76,6 +76,25 @@ fn damaged_entries_are_repaired() {
     assert!(repaired > 20 && refused < 15, "{repaired} repaired, {refused} refused");
 }
 
+/// No footer lists these entries yet, and they cannot be cut, since a checkpoint covers them.
+#[test]
+fn flipped_headers_below_a_checkpoint_are_passed() {
+    for (seed, block) in (0..20).map(|seed| (seed, seed % 2)) {
+        let mut fixture = Fixture::new(seed, LogOptions { has_peers: true, ..options() });
+        for size in [15_000, 15_000, 100] {
+            fixture.play(&[Append(size), Drain, Apply(1), Idle(50)], u32::MAX);
+        }
+        let rng = &mut Rng::new(seed);
+        fixture.kill(rng);
+        fixture.disk.flip_at(&Fixture::segment(1), block * 4096 + rng.below(512), 2);
+        fixture.reopen().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        scrub(&mut fixture);
+        assert_eq!((fixture.log().stats().damaged_entries, fixture.fetch_missing()), (1, block));
+        fixture.play(&[Drain], u32::MAX);
+        assert_positions(&mut fixture);
+    }
+}
+
 /// Without peers nobody has the entry, and the log ends.
 #[test]
 fn damage_without_peers_ends_the_log() {

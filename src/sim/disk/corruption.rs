@@ -8,7 +8,8 @@ use crate::base::limits::BLOCK_SIZE;
 use crate::base::rng::Rng;
 use crate::base::sectors::entry_size;
 use crate::log::classify::{
-    BlockKind, FileKind, HEADER_BYTES, block_kind, file_kind, footer_bytes,
+    BlockKind, FileKind, HEADER_BYTES, OLD_SECTORS_TRAILER_SIZE, OldSectors, block_kind, file_kind,
+    footer_bytes,
 };
 
 use super::content::Content;
@@ -32,7 +33,7 @@ pub(crate) enum Region {
     Footer,
     /// The last entry of a log.
     Tail,
-    /// Blocks of a segment that were never written.
+    /// Blocks of a segment that were never written, and the table of what they held before.
     Blank,
     /// One copy of a promise.
     Promise,
@@ -164,7 +165,7 @@ impl SimDisk {
     fn pick_sealed(&self, rng: &mut Rng) -> Option<Span> {
         let sealed = |inode: &Inode| {
             let content = &self.files[inode];
-            let last = (content.length() / BLOCK).checked_sub(1);
+            let last = (segment_bytes(content) / BLOCK).checked_sub(1);
             last.is_some_and(|last| footer_bytes(content.current(last)) > 0)
         };
         let mut spans = self.spans();
@@ -267,6 +268,12 @@ impl SimDisk {
     }
 }
 
+/// The size of the segment in this file.
+fn segment_bytes(content: &Content) -> u64 {
+    let last = (content.length() / BLOCK).checked_sub(1);
+    last.map_or(0, |last| OldSectors::segment_bytes(content.length(), content.current(last)))
+}
+
 /// Adds the spans of one file to those of others.
 struct Spans<'a> {
     inode: Inode,
@@ -283,14 +290,18 @@ impl Spans<'_> {
     /// Adds a segment's regions, and returns the spans of its last entry. The segment's header is
     /// written with its first entry, and counts as a part of that.
     fn add_segment(&mut self, content: &Content) -> Option<Range<usize>> {
-        let blocks = content.length() / BLOCK;
-        let last_block = blocks.checked_sub(1)?;
-        let end = content.length().saturating_sub(footer_bytes(content.current(last_block)) as u64);
+        let length = segment_bytes(content);
+        let last_block = (length / BLOCK).checked_sub(1)?;
+        let table = (last_block + 1..content.length() / BLOCK).map(|at| &content.current(at)[..]);
+        let old = OldSectors::from_bytes(table.collect::<Vec<_>>().concat());
+        let end = length.saturating_sub(footer_bytes(content.current(last_block)) as u64);
         let (mut header, mut last_entry) = (None, None);
         let mut offset = 0;
         while offset < end {
             let mut size = BLOCK;
-            match block_kind(content.current(offset / BLOCK)) {
+            let block = content.current(offset / BLOCK);
+            let is_old = old.contains(offset, &block[..HEADER_BYTES]);
+            match if is_old { BlockKind::Blank } else { block_kind(block) } {
                 BlockKind::SegmentHeader => {
                     header = Some(self.spans.len());
                     self.add(Region::SegmentHeader, offset, BLOCK, offset);
@@ -309,7 +320,9 @@ impl Spans<'_> {
             }
             offset += size;
         }
-        self.add(Region::Footer, end, content.length() - end, end);
+        self.add(Region::Footer, end, length - end, end);
+        let table_end = content.length() - OLD_SECTORS_TRAILER_SIZE as u64;
+        self.add(Region::Blank, length, table_end.saturating_sub(length), length);
         last_entry
     }
 

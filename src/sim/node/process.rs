@@ -418,6 +418,7 @@ impl GroupServer {
             (Branch::SessionWindowFull, node.sessions_status().window_full),
             (Branch::StartedByFooter, log.started_by_footer),
             (Branch::SegmentRemoved, log.removed_segments),
+            (Branch::SegmentRecycled, log.recycled_segments),
             (Branch::StartedByScan, log.started_by_scan),
             (Branch::CheckpointPassedOver, log.checkpoints_passed_over),
             (Branch::ShortageMet, log.resource_waits),

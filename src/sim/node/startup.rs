@@ -96,6 +96,8 @@ fn options(plan: &Plan, disk: DiskIdentity, group: GroupId, life: u64) -> NodeOp
     options.log.scrub_interval = log.scrub_interval;
     options.log.scrub_bytes_per_s = SCRUB_BYTES_PER_S / plan.groups as u64;
     options.log.reads = plan.environment.limits.reads;
+    options.log.reads.scan_bytes_per_s = log.scan_bytes_per_s;
+    options.log.recycle_bytes_max = log.recycled_segments_max * segment_bytes;
     // Entries span chunks, and the largest ones are too large for a scan.
     options.log.reads.chunk_bytes = 3 * crate::base::limits::BLOCK_SIZE;
     if log.write_then_fsync {

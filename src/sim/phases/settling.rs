@@ -214,7 +214,7 @@ fn check_segments(cluster: &Cluster) -> Result<(), String> {
         for group in process.groups() {
             let stats = group.node().log_stats();
             let worth = stats.checkpoint_bytes * log.checkpoint_factor + 2 * log.segment_bytes;
-            let count = stats.needless_segments;
+            let count = stats.needless_segments + stats.dead_segments;
             if count * log.segment_bytes > worth {
                 return Err(format!("node {} keeps {count} segments for nothing", node.id()));
             }

@@ -57,6 +57,9 @@ pub(crate) struct LogPlan {
     /// How far the log may be over its records before it is compacted.
     pub compaction_slack_segments: u64,
     pub compaction_round_bytes: usize,
+    /// Dead segments that are kept to be used again.
+    pub recycled_segments_max: u64,
+    pub scan_bytes_per_s: u64,
 }
 
 impl LogPlan {
@@ -89,6 +92,8 @@ impl LogPlan {
                 .map(Duration::from_millis),
             compaction_slack_segments: pick(checkpoints, &[4, 16, 1 << 20, 1 << 20]),
             compaction_round_bytes: pick(checkpoints, &[16 * KIB, 64 * KIB, MIB]),
+            recycled_segments_max: pick(checkpoints, &[0, 1, 4, 12]),
+            scan_bytes_per_s: pick(checkpoints, &[4 * MIB, 128 * MIB]) as u64,
         }
     }
 }
