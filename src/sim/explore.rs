@@ -151,7 +151,7 @@ impl Bounds {
         vec![
             (
                 "three slots, a change to other voters, a crash",
-                Bounds { slots: 3, crashes: 1, campaigns: 2, ..change.clone() },
+                Bounds { slots: 3, crashes: 1, ..change.clone() },
             ),
             (
                 "three slots, two changes",

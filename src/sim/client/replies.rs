@@ -325,6 +325,8 @@ impl SimClient {
         if matches!(answer, AppendReply::Appended { .. }) {
             self.habits.note_answered(id, sequence);
         }
+        let has_expired =
+            matches!(answer, AppendReply::Failed { code: ErrorCode::SessionExpired, .. });
         match session.queue.on_answer(id, sequence, answer) {
             Verdict::Done { tag: Some(queued), result } => self.appended(queued, result, context),
             Verdict::Done { tag: None, .. } => context.coverage.hit(Branch::LateOutcome),
@@ -332,6 +334,8 @@ impl SimClient {
                 context.coverage.hit(Branch::AppendSentAgain);
                 self.append_again(code, leader, target, context);
             }
+            // The connection breaks before the session's other appends are answered.
+            Verdict::Ignored if has_expired && self.rng.below(4) == 0 => self.leave(target),
             Verdict::Ignored => {}
         }
         self.end_doubtful_appends(context);

@@ -56,21 +56,18 @@ impl CleanStops {
             return;
         }
         let node = cluster.leader().filter(|_| is_aimed).unwrap_or(node);
-        let now = cluster.now();
-        let groups = 0..cluster.plan().groups;
-        let in_touch: Vec<bool> =
-            groups.map(|group| successor_in_touch(cluster, node, group).is_some()).collect();
-        let host = cluster.node(node).host();
-        let process = cluster.node_mut(node).process_mut();
-        let Some(process) = process.filter(|process| !process.is_stopping()) else { return };
-        process.request_stop(now, down_for, &in_touch);
-        cluster.note(host, Fault::StoppedCleanly.name(), [0; 3]);
-        cluster.hit(Fault::StoppedCleanly);
-        cluster.schedule_turn(node, now);
+        if !request_stop(cluster, node, down_for) {
+            return;
+        }
         let rng = &mut Rng::new(more);
         let cut = match rng.below(8) {
             0 => FaultStep::StopNode { node, power_lost: true, span: down_for },
             1 => FaultStep::RepeatStop(node),
+            // An operator stops the whole cluster: no leader has a successor.
+            2 => {
+                return (0..cluster.plan().nodes)
+                    .for_each(|all| _ = request_stop(cluster, all, down_for));
+            }
             _ => return,
         };
         // On a fast disk it takes a small part of that.
@@ -78,6 +75,22 @@ impl CleanStops {
         let after = rng.between(Duration::ZERO, within);
         cluster.after(after, SimEvent::FaultStep(cut));
     }
+}
+
+/// Returns whether the node runs, and was not stopping already.
+fn request_stop(cluster: &mut Cluster, node: usize, down_for: Duration) -> bool {
+    let now = cluster.now();
+    let groups = 0..cluster.plan().groups;
+    let in_touch: Vec<bool> =
+        groups.map(|group| successor_in_touch(cluster, node, group).is_some()).collect();
+    let host = cluster.node(node).host();
+    let process = cluster.node_mut(node).process_mut();
+    let Some(process) = process.filter(|process| !process.is_stopping()) else { return false };
+    process.request_stop(now, down_for, &in_touch);
+    cluster.note(host, Fault::StoppedCleanly.name(), [0; 3]);
+    cluster.hit(Fault::StoppedCleanly);
+    cluster.schedule_turn(node, now);
+    true
 }
 
 /// Asks a node that is stopping once more.

@@ -30,7 +30,7 @@ const CLASSES: &[(Fault, u64)] = &[
     (Fault::LinkNarrow, 3),
     (Fault::FarApart, 3),
     (Fault::WireFlip, 3),
-    (Fault::SlowReads, 6),
+    (Fault::SlowReads, 3),
     (Fault::NoMercy, 3),
     (Fault::ManyLogs, 3),
     (Fault::LargeRecords, 3),
@@ -205,7 +205,7 @@ pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
     if rng.below(2) > 0 && given.is_none() {
         return add_classes(plan, draw_classes(rng), limits);
     }
-    let drawn = Some(Focus::draw(rng)).filter(|_| rng.below(4) < 3);
+    let drawn = Some(Focus::draw(rng)).filter(|_| rng.below(8) < 7);
     let Some(focus) = given.or(drawn) else { return };
     // These do not strike again and again, so they keep nothing else from it.
     let kept = Fault::PERMANENT.into_iter().chain([Fault::NewerCommand, Fault::ShortLivedClients]);

@@ -40,14 +40,20 @@ named! {
         Compaction = "compaction",
         ReadErrors = "read-errors",
         RuinedDisks = "ruined-disks",
+        LyingDisks = "lying-disks",
+        FlippedBits = "flipped-bits",
+        Recycling = "recycling",
+        Scans = "scans",
+        Sessions = "sessions",
     }
 }
 
 impl Focus {
     /// Draws one. Those whose events happen once or twice in a run come more often.
     pub(super) fn draw(rng: &mut Rng) -> Focus {
-        let others = [Focus::RuinedDisks, Focus::RuinedDisks, Focus::WrongDisks];
-        pick(rng, &[&Focus::ALL[1..], &[Focus::Snapshots; 4], &others].concat())
+        use Focus::*;
+        let others = [RuinedDisks, RuinedDisks, WrongDisks, Recoveries, Stops, Scans];
+        pick(rng, &[&Focus::ALL[1..], &[Snapshots; 6], &others].concat())
     }
 
     /// The classes that strike.
@@ -76,6 +82,11 @@ impl Focus {
             Focus::Compaction => &[Kill, PowerCut, PowerCutAll, PartitionIsolate, LogTrimmed],
             Focus::ReadErrors => &[DiskReadFails, DamageSealed],
             Focus::RuinedDisks => &[DamageSealed, DamageFooters],
+            Focus::LyingDisks => &[DiskWriteLost, DiskWriteMisdirected, DiskOldCopy, DamageZeroed],
+            Focus::FlippedBits => &[DamageFlip, Kill, LogTrimmed],
+            Focus::Recycling => &[PowerCutAll, PowerCutAllBitRot, LogTrimmed, LargeRecords],
+            Focus::Scans => &[SlowReads, Kill],
+            Focus::Sessions => &[ClientPaused, ConnectionReset, Kill],
         };
         classes.iter().copied().fold(FaultSet::NONE, FaultSet::with)
     }
@@ -126,7 +137,8 @@ impl Focus {
                 shape_small_segments(plan);
             }
             Focus::Stops => {
-                plan.strike_every = timeout;
+                // Of two nodes, the successor is often down or stops too.
+                (plan.nodes, plan.strike_every) = (pick(rng, &[2, plan.nodes]), timeout);
                 shape_small_segments(plan);
             }
             Focus::FullQueues => shape_full_queues(plan, rng),
@@ -158,6 +170,26 @@ impl Focus {
                 (plan.safety, plan.strike_every) = (SAFETY / 3, timeout / 3);
                 plan.log.scrub_interval = Some(timeout);
                 shape_small_segments(plan);
+            }
+            Focus::LyingDisks => {
+                (plan.nodes, plan.groups, plan.environment.corruptible_min) = (7, 1, 6);
+                (plan.safety, plan.strike_every) = (SAFETY / 3, timeout);
+            }
+            Focus::FlippedBits => {
+                (plan.nodes, plan.groups, plan.environment.corruptible_min) = (5, 1, 4);
+                (plan.strike_every, plan.cache_bytes_max) = (timeout, 4 * KIB);
+                (plan.log.checkpoint_bytes_min, plan.log.checkpoint_factor) = (Some(1), 1);
+            }
+            Focus::Recycling => {
+                (plan.nodes, plan.groups, plan.workload.logs) = (3, 1, 0);
+                (plan.log.recycled_segments_max, plan.log.sync_entry_after) = (4, None);
+                (plan.library_clients, plan.safety) = (0, SAFETY / 2);
+                shape_small_segments(plan);
+            }
+            Focus::Scans => (plan.nodes, plan.groups) = (3, 1),
+            Focus::Sessions => {
+                plan.strike_every = timeout / 2;
+                shape_full_queues(plan, rng);
             }
         }
         plan.nodes = plan.nodes.min(limits.nodes_max);
