@@ -34,6 +34,9 @@ const BLOCK: u64 = BLOCK_SIZE as u64;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// They are not if the log takes more than so many intervals to fill one.
 const INTERVALS_PER_SEGMENT_MAX: u64 = 256;
+/// At each check a busy log removes this part of the files over its bound. A removal holds commits
+/// up, and a compaction can free hundreds of segments at once.
+const EXCESS_PARTS: u64 = 64;
 /// A segment with a larger footer has mostly small entries, and is read whole.
 const FOOTER_READ_BYTES: u64 = 256 * KIB as u64;
 /// The most reads of one step.
@@ -55,10 +58,9 @@ impl DeadSegments {
         self.numbers.len() as u64
     }
 
-    /// Keeps the file if there is room for it, and returns whether there is.
+    /// Keeps the file for now, unless space is short. Returns whether it does.
     pub(super) fn keep<D: Disk>(&mut self, number: u64, options: &LogOptions, disk: &D) -> bool {
-        let has_room = self.count() < options.recycle_bytes_max / options.segment_bytes
-            && has_free_space(options, disk);
+        let has_room = options.recycle_bytes_max > 0 && has_free_space(options, disk);
         self.numbers.extend(has_room.then_some(number));
         has_room
     }
@@ -72,8 +74,8 @@ impl DeadSegments {
         (!self.numbers.is_empty()).then_some(self.check_at)
     }
 
-    /// Returns the files that are to be removed after all: the log is nearly idle, or space is
-    /// short. `appended_bytes`: since the log was opened.
+    /// Returns the files that are to be removed: all if the log is nearly idle or space is short,
+    /// else some of those over the bound. `appended_bytes`: since the log was opened.
     pub(super) fn release<D: Disk>(
         &mut self,
         now: Instant,
@@ -88,7 +90,9 @@ impl DeadSegments {
         self.check_at = now + CHECK_INTERVAL;
         let is_busy = grown >= options.segment_bytes / INTERVALS_PER_SEGMENT_MAX;
         let keeps = self.numbers.is_empty() || (is_busy && has_free_space(options, disk));
-        if keeps { VecDeque::new() } else { std::mem::take(&mut self.numbers) }
+        let excess = self.count().saturating_sub(options.recycle_bytes_max / options.segment_bytes);
+        let kept = if keeps { self.count() - excess.div_ceil(EXCESS_PARTS) } else { 0 };
+        self.numbers.split_off(kept as usize)
     }
 }
 
