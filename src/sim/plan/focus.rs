@@ -52,8 +52,9 @@ impl Focus {
     /// Draws one. Those whose events happen once or twice in a run come more often.
     pub(super) fn draw(rng: &mut Rng) -> Focus {
         use Focus::*;
-        let others = [RuinedDisks, RuinedDisks, WrongDisks, Recoveries, Stops, Scans];
-        pick(rng, &[&Focus::ALL[1..], &[Snapshots; 6], &others].concat())
+        let twice = [WrongDisks, Transfers, ReadErrors, Scans];
+        let thrice = [RuinedDisks, LyingDisks, Recoveries, Stops];
+        pick(rng, &[&Focus::ALL[1..], &[Snapshots; 8], &twice, &thrice, &thrice].concat())
     }
 
     /// The classes that strike.
