@@ -145,22 +145,18 @@ impl Bounds {
         let bare = Bounds { catch_up: false, ..two.clone() };
         let after = Bounds { elected: true, ..bare.clone() };
         let late = |bounds: &Bounds| Bounds { crashes: 1, delays: 1, ..bounds.clone() };
-        let change = Bounds { campaigns: 1, ..Bounds::disjoint_change() };
-        let swap =
-            Bounds { replicas: 4, epochs: &[0b0111, 0b1011], heartbeats: false, ..change.clone() };
+        let change = Bounds { campaigns: 1, heartbeats: false, ..Bounds::disjoint_change() };
+        let three = Bounds { slots: 3, catch_up: false, ..change.clone() };
         vec![
+            ("two slots, a change to other voters, a crash", Bounds { crashes: 1, ..change }),
             (
-                "three slots, a change to other voters, a crash",
-                Bounds { slots: 3, crashes: 1, ..change.clone() },
+                "three slots, two changes, no catch-up",
+                Bounds { epochs: &[0b001, 0b111, 0b010], ..three.clone() },
             ),
+            // With a campaign of a rival, even two slots make more than 8 million worlds.
             (
-                "three slots, two changes",
-                Bounds { epochs: &[0b001, 0b111, 0b010], slots: 3, ..change },
-            ),
-            ("two slots, four replicas, one replaces another", swap.clone()),
-            (
-                "three slots, four replicas, one replaces another, no catch-up",
-                Bounds { slots: 3, catch_up: false, ..swap },
+                "three slots, four replicas, one replaces another, no rival, no catch-up",
+                Bounds { replicas: 4, epochs: &[0b0111, 0b1011], campaigns: 0, ..three },
             ),
             ("one slot, all hints, a crash, a late write", Bounds { hints: true, ..late(&small) }),
             (
