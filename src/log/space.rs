@@ -4,6 +4,7 @@
 //! Guarantee: a slot leaves the log only when the node has said that it has no kept record, and
 //! both checkpoints cover it (`reclaim.rs`).
 
+use super::footer::FOOTER_BYTES_MAX;
 use super::{ConfirmedSlots, Log};
 use crate::base::Slot;
 
@@ -124,9 +125,14 @@ impl Log {
     /// The highest slot that must go for the entries to take no more than so many `bytes`; 0 if
     /// they do. It looks at every segment.
     pub(crate) fn last_slot_beyond(&self, bytes: u64) -> Slot {
+        // A segment also ends when its footer is full, early if its slots have many logs.
+        // The rest of it takes space all the same.
+        let options = &self.shared.options;
+        let unused_max = (options.entry_bytes_max + FOOTER_BYTES_MAX) as u64;
+        let sealed_min = options.segment_bytes.saturating_sub(unused_max);
         let mut taken = 0;
         let beyond = self.shared.index.segments().iter().rev().skip_while(|segment| {
-            taken += segment.tail;
+            taken += if segment.sealed { segment.tail.max(sealed_min) } else { segment.tail };
             taken <= bytes
         });
         beyond.map(|segment| segment.slot_max).max().unwrap_or_default()

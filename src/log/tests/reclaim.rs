@@ -6,12 +6,12 @@ use std::time::Duration;
 use super::fixture::{Fixture, Step, folder, options};
 use super::reading::{assert_positions, read_slot};
 use crate::base::rng::Rng;
-use crate::base::{Ballot, Checksum, NodeId, Slot};
+use crate::base::{Ballot, Batch, Checksum, NodeId, Slot};
 use crate::io::Storage;
 use crate::log::block_header::Owner;
 use crate::log::checkpoint::{CheckpointHeader, Checkpointer};
 use crate::log::format::segment_numbers;
-use crate::log::{Log, LogError};
+use crate::log::{Entry, Log, LogError, LogOptions, layout_bytes_worst};
 use crate::sim::disk::{OpFault, OpKind, Region};
 
 use Step::*;
@@ -91,6 +91,19 @@ fn dead_segments_are_removed() {
     }
     assert!(segments(&mut fixture)[0] > after[0], "it goes on after a restart");
     assert!(segments(&mut fixture).len() <= after.len(), "space stays within a bound");
+}
+
+#[test]
+fn segment_that_ends_early_counts_as_full() {
+    let (segment_bytes, entry_bytes_max) = (16 << 20, 1 << 20);
+    let mut fixture = Fixture::new(1, LogOptions { segment_bytes, entry_bytes_max, ..options() });
+    let (ballot, batch) = (Ballot { round: 1, node: NodeId(1) }, &Batch::noop());
+    let layout_bytes_max = layout_bytes_worst(entry_bytes_max);
+    // Together they take 4 MB.
+    for slot in (1..=1000).map(Slot) {
+        fixture.log().append(Entry { slot, ballot, chosen: Slot::NONE, batch, layout_bytes_max });
+    }
+    assert!(fixture.log().last_slot_beyond(segment_bytes / 2) > Slot::NONE);
 }
 
 /// Crashes between any two steps of a removal.
