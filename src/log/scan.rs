@@ -43,7 +43,7 @@ pub(super) const READ_AHEAD_BYTES: usize = MIB;
 
 /// Where an unreadable block counts as damage, the read is repeated so often: damage may cost the
 /// vote, and a device with a short fault has lost nothing.
-const UNREADABLE_RETRIES: u32 = 4;
+pub(super) const UNREADABLE_RETRIES: u32 = 4;
 
 /// Reads a segment's file forwards, through a window.
 pub(super) struct SegmentReader {

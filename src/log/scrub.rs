@@ -35,7 +35,7 @@ use super::format::{BlockLocation, EntryHeader, EntryKind, SegmentHeader, segmen
 use super::index_entry::{EntryState, IndexEntry};
 use super::reads::Reader;
 use super::resource_retry::ResourceRetry;
-use super::scan::{Chain, SegmentStart, check_start};
+use super::scan::{Chain, SegmentStart, UNREADABLE_RETRIES, check_start};
 use super::segment::FooterState;
 use super::shared::{Op, Shared};
 
@@ -66,6 +66,8 @@ struct SegmentScrub {
     /// The footer's rows. `None` when the footer was damaged since the start; the next start
     /// rebuilds it.
     rows: Option<Vec<IndexEntry>>,
+    /// How often the read of the footer was repeated.
+    footer_retries: u32,
     chain: Chain,
     /// The offset of the next entry, or 0 for the segment's header.
     offset: u64,
@@ -93,6 +95,7 @@ impl SegmentScrub {
             stage: ScrubStage::Open,
             file: None,
             rows: None,
+            footer_retries: 0,
             chain,
             offset: 0,
             needed: BLOCK_SIZE,
@@ -309,6 +312,11 @@ impl Scrubber {
             }
             (ScrubStage::Entries, Some(why)) => {
                 current.pass_over_unread(why, &mut self.damaged, shared)
+            }
+            // Without the footer no damaged entry can be passed, and the node would stop at one.
+            (_, Some(_)) if current.footer_retries < UNREADABLE_RETRIES => {
+                current.footer_retries += 1;
+                Progress::More
             }
             _ => {
                 current.check_footer(bytes, shared);

@@ -7,6 +7,7 @@ use super::fixture::{Fixture, Step, options};
 use super::reading::assert_positions;
 use crate::base::rng::Rng;
 use crate::log::{LogError, LogOptions};
+use crate::sim::disk::{OpFault, OpKind};
 
 use Step::*;
 
@@ -92,6 +93,17 @@ fn flipped_headers_below_a_checkpoint_are_passed() {
         assert_eq!((fixture.log().stats().damaged_entries, fixture.fetch_missing()), (1, block));
         fixture.play(&[Drain], u32::MAX);
         assert_positions(&mut fixture);
+    }
+}
+
+#[test]
+fn failed_read_of_a_footer_is_repeated() {
+    for skip in 0..8 {
+        let mut fixture = filled(1);
+        fixture.disk.flip_at(&Fixture::segment(1), 4096 + 40, 0);
+        fixture.reopen().unwrap();
+        fixture.disk.inject(OpKind::Read, skip, OpFault::Error);
+        scrub(&mut fixture);
     }
 }
 
