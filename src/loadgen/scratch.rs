@@ -180,7 +180,8 @@ mod tests {
     /// What a killed owner leaves: the lock goes, the folder stays.
     fn abandon(scratch: Scratch) -> PathBuf {
         let Scratch { folder, _owner, janitor } = scratch;
-        drop(_owner);
+        // Closing is not enough while another test's child holds a copy, between fork and exec.
+        flock(_owner, FlockOperation::Unlock).unwrap();
         dismiss(janitor);
         folder.keep()
     }
