@@ -64,7 +64,7 @@ impl CleanStops {
             0 => FaultStep::StopNode { node, power_lost: true, span: down_for },
             1 => FaultStep::RepeatStop(node),
             // An operator stops the whole cluster: no leader has a successor.
-            2 => {
+            2..=4 => {
                 return (0..cluster.plan().nodes)
                     .for_each(|all| _ = request_stop(cluster, all, down_for));
             }

@@ -52,9 +52,9 @@ impl Focus {
     /// Draws one. Those whose events happen once or twice in a run come more often.
     pub(super) fn draw(rng: &mut Rng) -> Focus {
         use Focus::*;
-        let twice = [WrongDisks, Transfers, ReadErrors, Scans];
-        let thrice = [RuinedDisks, LyingDisks, Recoveries, Stops];
-        pick(rng, &[&Focus::ALL[1..], &[Snapshots; 8], &twice, &thrice, &thrice].concat())
+        let twice = [Transfers, ReadErrors];
+        let thrice = [RuinedDisks, LyingDisks, Recoveries, Stops, WrongDisks, Scans];
+        pick(rng, &[&Focus::ALL[1..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
     }
 
     /// The classes that strike.
