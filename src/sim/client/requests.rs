@@ -55,7 +55,11 @@ impl SimClient {
             }
             if self.slots[slot].call.is_none() {
                 self.operations_left -= 1;
-                let demand = self.checklist.draw(&mut self.rng);
+                // A poll at an outdated tail is a read of old records, which a full limit refuses.
+                let demand = match self.checklist.draw(&mut self.rng) {
+                    Some(Demand::LongPoll) if self.rng.below(2) == 0 => Some(Demand::Tail),
+                    demand => demand,
+                };
                 let index = self.invent(slot, demand, context);
                 self.slots[slot].call = Some(Call {
                     index,
