@@ -14,8 +14,8 @@
 //! goes past that slot, and puts a marked record without a body at each lost position.
 //!
 //! Guarantee: one read or one proposal is under way at a time, at [`BYTES_PER_S`] unless the log
-//! nears twice its records' size. A pass copies each record once, after at least a quarter of the
-//! kept bytes was appended or trimmed.
+//! nears twice its records' size. But for a new leader's first two, a pass copies each record once,
+//! after at least a quarter of the kept bytes was appended or trimmed.
 
 mod round;
 
@@ -98,6 +98,9 @@ pub(super) struct Compaction {
     overhead_bytes: u64,
     /// That counts while at least so many bytes are kept.
     overhead_live_bytes_min: u64,
+    /// A pass has ended since this replica leads. The first one tells nothing of the overhead: it
+    /// may finish what another leader has begun, and then copy those records once more.
+    has_passed: bool,
     is_urgent: bool,
     /// The lost slots that an operator has given up.
     abandoned: BTreeSet<Slot>,
@@ -122,6 +125,7 @@ impl Compaction {
             measure_at: Instant::default(),
             overhead_bytes: 0,
             overhead_live_bytes_min: 0,
+            has_passed: false,
             is_urgent: false,
             abandoned: BTreeSet::new(),
             counters: CompactionCounters::default(),
@@ -141,6 +145,7 @@ impl Compaction {
     pub(super) fn stop(&mut self) {
         self.counters.interrupted += u64::from(self.pass.take().is_some());
         (self.step, self.proposed) = (CompactionStep::Idle, Slot::NONE);
+        self.has_passed = false;
         self.abandoned.clear();
     }
 
@@ -250,7 +255,7 @@ impl Compaction {
             return CompactionStep::Scanning(round);
         }
         info!(%first, written_bytes = pass.written_bytes, "compacted the log");
-        if first > pass.last {
+        if std::mem::replace(&mut self.has_passed, true) && first > pass.last {
             let live_bytes = live_bytes.max(pass.live_bytes);
             self.overhead_live_bytes_min = live_bytes - live_bytes / 4;
             self.overhead_bytes = pass.written_bytes.saturating_sub(live_bytes);
