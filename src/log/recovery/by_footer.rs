@@ -1,15 +1,16 @@
 //! Segments that a start takes over by their index footers, without reading every entry.
 //!
 //! Guarantee: that happens only where the footer continues the chain and the next segment's header
-//! follows from it, so every entry was durable when the footer was written.
+//! or the own last entry confirms it, so every entry was durable when the footer was written.
 
 use super::Recovery;
 use super::segments::{FoundIndex, FoundSegment};
+use crate::base::Checksum;
 use crate::base::limits::BLOCK_SIZE;
 use crate::io::Storage;
 use crate::log::error::LogError;
 use crate::log::footer::{self, Trailer};
-use crate::log::format::{BlockLocation, GENERATION_FIRST, SegmentHeader};
+use crate::log::format::{BlockLocation, EntryHeader, GENERATION_FIRST, SegmentHeader};
 use crate::log::index_entry::IndexEntry;
 use crate::log::scan::{
     Chain, ChainEnd, EndKind, FoundFooter, SegmentReader, generation_of, header_at, read_footer,
@@ -25,14 +26,20 @@ impl<S: Storage> Recovery<'_, S> {
         reader: &mut SegmentReader,
         location: &BlockLocation,
     ) -> Result<Option<ChainEnd>, LogError> {
-        if self.options.verify_at_start { Ok(None) } else { self.take_linked(reader, location) }
+        if self.options.verify_at_start {
+            Ok(None)
+        } else {
+            self.take_linked(reader, location, false)
+        }
     }
 
-    /// As [`Recovery::take_by_footer`], whatever the options say.
+    /// As [`Recovery::take_by_footer`], whatever the options say. With `by_last_entry`, that may
+    /// confirm the footer instead of the next segment, which may be damaged too, or not begun.
     fn take_linked(
         &mut self,
         reader: &mut SegmentReader,
         location: &BlockLocation,
+        by_last_entry: bool,
     ) -> Result<Option<ChainEnd>, LogError> {
         let number = location.segment;
         if number >= self.last_segment() {
@@ -51,7 +58,8 @@ impl<S: Storage> Recovery<'_, S> {
             chosen: self.chain.chosen.max(trailer.chosen_max),
         };
         let linked = trailer.first_sequence == self.chain.sequence
-            && self.header_of(number + 1)?.is_some_and(|header| next.continues_in(&header));
+            && (self.header_of(number + 1)?.is_some_and(|header| next.continues_in(&header))
+                || (by_last_entry && self.last_checksum(reader, &entries) == Some(trailer.last)));
         if !linked {
             return Ok(None);
         }
@@ -59,6 +67,16 @@ impl<S: Storage> Recovery<'_, S> {
         self.chain = next;
         let why = "the segment ends with its index footer".to_owned();
         Ok(Some(ChainEnd { offset: tail, slot: None, why, kind: EndKind::Empty }))
+    }
+
+    /// The checksum of the last entry's header, which binds all before it, if it is intact.
+    fn last_checksum(
+        &mut self,
+        reader: &mut SegmentReader,
+        entries: &[IndexEntry],
+    ) -> Option<Checksum> {
+        let block = reader.at(self.storage, entries.last()?.offset.into(), BLOCK_SIZE).ok()?;
+        EntryHeader::decode(block).ok().map(|(_, checksum)| checksum)
     }
 
     /// Scans a segment entry by entry. If some are damaged that its footer lists, and the node has
@@ -73,7 +91,7 @@ impl<S: Storage> Recovery<'_, S> {
         let result = self.scan_segment(reader, location);
         if self.options.has_peers && matches!(result, Err(LogError::Corrupt(_))) {
             self.chain = chain;
-            if let Some(end) = self.take_linked(reader, location)? {
+            if let Some(end) = self.take_linked(reader, location, true)? {
                 return Ok(end);
             }
         }
@@ -89,7 +107,7 @@ impl<S: Storage> Recovery<'_, S> {
     ) -> Result<Option<ChainEnd>, LogError> {
         let number = self.found.last().map_or(self.start.segment, |found| found.number + 1);
         let location = self.options.location(number, GENERATION_FIRST);
-        if self.options.has_peers { self.take_linked(reader, &location) } else { Ok(None) }
+        if self.options.has_peers { self.take_linked(reader, &location, false) } else { Ok(None) }
     }
 
     /// The header of a segment, if the segment exists and its header is valid.

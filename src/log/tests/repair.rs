@@ -107,6 +107,17 @@ fn failed_read_of_a_footer_is_repeated() {
     }
 }
 
+#[test]
+fn damage_before_a_damaged_segment_header_is_repaired() {
+    let mut fixture = filled(1);
+    fixture.disk.flip_at(&Fixture::segment(1), 4096 + 40, 0);
+    fixture.disk.flip_at(&Fixture::segment(1), 4096 + 41, 0);
+    fixture.disk.flip_at(&Fixture::segment(2), 40, 0);
+    fixture.reopen().unwrap();
+    scrub(&mut fixture);
+    assert_eq!(fixture.fetch_missing(), 1);
+}
+
 /// Without peers nobody has the entry, and the log ends.
 #[test]
 fn damage_without_peers_ends_the_log() {
