@@ -46,6 +46,8 @@ pub(crate) fn left_to_test(mutant: Mutant) -> Option<&'static str> {
         // Writes in flight that fill one segment and begin another, of which a power loss loses the
         // first.
         Mutant::SparesTakenForBlank => Some("log::tests::mutants"),
+        // Bit rot in an acknowledged last entry of a recycled segment: 260 seeds did not show it.
+        Mutant::DamageTakenForOldSector => Some("log::tests::mutants"),
         // No simulated client ends its records in their checksums.
         Mutant::OldSectorTakenForNew => Some("log::tests::mutants"),
         // Whole footers of another life of the log come to no disk of the simulator; and a log that

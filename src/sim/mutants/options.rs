@@ -10,10 +10,10 @@ const NEVER: Duration = Duration::from_secs(24 * 3600);
 
 /// Changes the options of a node that starts.
 pub(crate) fn node(options: &mut NodeOptions) {
-    let paxos = &mut options.paxos;
-    if paxos.priority > 0 && mutant!(PriorityNeverActs) {
-        paxos.priority = 0;
+    if options.spreads_leaders && mutant!(PriorityNeverActs) {
+        options.spreads_leaders = false;
     }
+    let paxos = &mut options.paxos;
     if mutant!(AcceptNeedsPrefix) {
         paxos.accept_ahead_slots_max = paxos.retained_slots_max;
     }
