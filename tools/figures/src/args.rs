@@ -37,7 +37,7 @@ pub enum Command {
     Matrix(MatrixArgs),
     /// Does the same on your hosts, over ssh: one cluster size after the other
     Hosts(HostsArgs),
-    /// Measures etcd, ZooKeeper and NATS JetStream beside Loggos, in one run on this host
+    /// Measures etcd, ZooKeeper, NATS JetStream and s2 lite beside Loggos, in one run on this host
     Peers(PeersArgs),
     /// Kills the leader again and again, and tells how long nothing is acknowledged
     Failover(FailoverArgs),
@@ -171,6 +171,8 @@ pub enum PeerName {
     Nats,
     /// The same with `sync_interval: always`
     NatsSyncAlways,
+    /// S2's own server, by appends to a stream; one node only
+    S2Lite,
 }
 
 impl PeerName {

@@ -68,7 +68,7 @@ pub fn measure(session: &Session<'_>, peers: &[PeerName], repeats: u32) -> Resul
         let Some(system) = find(session, peer)? else { continue };
         session.note(system.note());
         for repeat in 1..=repeats {
-            for &nodes in &session.plan.nodes {
+            for &nodes in session.plan.nodes.iter().filter(|nodes| **nodes <= peer.nodes_max()) {
                 measure_cluster(session, &system, nodes, repeat)?;
             }
         }
@@ -153,7 +153,7 @@ pub fn rehearse(rehearsal: &mut Rehearsal<'_>, plan: &Plan, peers: &[PeerName]) 
     }
     for &peer in peers {
         rehearsal.say_to(&cast.members, |_| peer.probe_script());
-        for &nodes in &plan.nodes {
+        for &nodes in plan.nodes.iter().filter(|nodes| **nodes <= peer.nodes_max()) {
             let (members, loads) = (&cast.members[..nodes], loads(plan, nodes));
             let Some(first) = loads.first() else { continue };
             let servers = servers(members.iter().map(|host| host.address.as_str()), rehearsal.port);

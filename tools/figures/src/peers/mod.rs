@@ -2,7 +2,7 @@
 //!
 //! Loggos is measured before and after each of them, so that a ratio is of one stretch of time and
 //! the two Loggos runs around a peer show what the machine's mood was worth. All write to the same
-//! disk; all are three nodes on loopback; all connections go to the leader.
+//! disk; all that can are three nodes on loopback; all connections go to the leader.
 
 use std::path::Path;
 use std::process::Command;
@@ -27,6 +27,7 @@ mod etcd;
 mod nats;
 mod process;
 pub mod report;
+mod s2_lite;
 pub mod system;
 mod zookeeper;
 
@@ -129,10 +130,10 @@ fn runtime() -> Result<Runtime, Error> {
 
 /// Starts a cluster in `folder`. Returns its processes, and the addresses for clients.
 fn start(peer: PeerName, folder: &Path) -> Result<(Vec<Service>, Vec<String>), Error> {
-    let ports = free_ports(3 * NODES)?;
+    let ports = free_ports(3 * NODES.min(peer.nodes_max()))?;
     let server = |ports: &[u16; 3]| Server { host: "127.0.0.1".to_owned(), ports: *ports };
     let servers: Vec<Server> = ports.as_chunks().0.iter().map(server).collect();
-    let services = (0..NODES).map(|index| {
+    let services = (0..servers.len()).map(|index| {
         let name = format!("{}-{}", peer.name(), index + 1);
         let own = host::from_repository(&folder.join(&name)).display().to_string();
         let log = folder.join(format!("{name}.log"));
@@ -210,6 +211,7 @@ impl Session<'_> {
             let measured = peer.load(&addresses, &mut services, &load, self.stop).await?;
             let remarks = measured.remarks();
             let Measured { operations, histogram, usage, began, .. } = measured;
+            // Named like the run of Loggos that it is compared with.
             let (raw, name) = (self.results.raw(), closed_name(NODES, record_bytes, depth));
             let file = format!("{}-{name}-r{turn}.hlog", peer.name());
             write_histogram(&raw.join(&file), &histogram, began, self.args.duration)?;
@@ -221,7 +223,12 @@ impl Session<'_> {
                 command: commands.join(" & "),
                 histogram: Some(file),
                 remarks,
-                report: json!(system.report((NODES, like.host.clone()), &load, operations, usage)),
+                report: json!(system.report(
+                    (addresses.len(), like.host.clone()),
+                    &load,
+                    operations,
+                    usage
+                )),
             };
             record.write(&raw)?;
             history::announce(&self.results, &self.meta, &Run::new(record, &raw)?)?;

@@ -11,6 +11,7 @@ use super::drive::{Load, Measured, Target, Usage, drive};
 use super::etcd::{self, EtcdConnection};
 use super::nats::{self, NatsConnection};
 use super::process::{Service, cpu_s_of, wait_until};
+use super::s2_lite::{self, S2Connection};
 use super::zookeeper::{self, ZooKeeperConnection};
 use crate::args::{DriveArgs, PeerName};
 use crate::bench::{
@@ -53,7 +54,7 @@ pub struct About {
     pub durability: &'static str,
     /// The settings, those of durability first.
     pub settings: String,
-    /// The Debian package that has it.
+    /// The Debian package that has it, or how else to get it.
     pub package: &'static str,
     /// Shell that prints its version, and fails where it cannot run with these settings.
     pub probe: String,
@@ -71,7 +72,13 @@ impl PeerName {
             PeerName::Zookeeper => zookeeper::about(),
             PeerName::Nats => nats::about(false),
             PeerName::NatsSyncAlways => nats::about(true),
+            PeerName::S2Lite => s2_lite::about(),
         }
+    }
+
+    /// The most servers that one cluster of it can have.
+    pub fn nodes_max(self) -> usize {
+        if self == PeerName::S2Lite { 1 } else { usize::MAX }
     }
 
     /// Shell that prints what [`Installed::new`] reads.
@@ -86,6 +93,7 @@ impl PeerName {
             PeerName::Zookeeper => zookeeper::serve_script(index, servers),
             PeerName::Nats => nats::serve_script(index, servers, false),
             PeerName::NatsSyncAlways => nats::serve_script(index, servers, true),
+            PeerName::S2Lite => s2_lite::serve_script(&servers[index]),
         };
         format!("{PATH}; mkdir {0} && cd {0} && {serve}", quoted(folder))
     }
@@ -104,6 +112,7 @@ impl PeerName {
             PeerName::Zookeeper => {
                 load_leader::<ZooKeeperConnection>(addresses, services, load, stop).await
             }
+            PeerName::S2Lite => load_leader::<S2Connection>(addresses, services, load, stop).await,
             PeerName::Nats | PeerName::NatsSyncAlways => {
                 load_leader::<NatsConnection>(addresses, services, load, stop).await
             }
@@ -150,7 +159,7 @@ impl Installed {
         let Some(version) = words.find(|word| word.starts_with(|c: char| c.is_ascii_digit()))
         else {
             let (name, package) = (peer.name(), peer.about().package);
-            return Err(format!("{name} is left out: not installed (Debian package {package})"));
+            return Err(format!("{name} is left out: not installed ({package})"));
         };
         Ok(Installed { peer, version: version.to_owned() })
     }
