@@ -191,7 +191,7 @@ def away(seconds):
 
 
 def soak(seconds):
-    are_intact, rate = old_records(100), int(report(load(4, "--logs", 100))["per_s"] / 2)
+    are_intact, rate = old_records(1000), int(report(load(4, "--logs", 100))["per_s"] / 2)
     live = rate * 256 * seconds // 20
     for number in range(100):
         ask("log", "set", f"bench-{number:04}", "--retention-bytes", live // 100)
