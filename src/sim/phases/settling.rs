@@ -214,7 +214,9 @@ fn check_segments(cluster: &Cluster) -> Result<(), String> {
         for group in process.groups() {
             let stats = group.node().log_stats();
             let worth = stats.checkpoint_bytes * log.checkpoint_factor + 2 * log.segment_bytes;
-            let count = stats.needless_segments + stats.dead_segments;
+            // The slots that carry the log's time fill tiny segments, so some are still recycled.
+            let dead = stats.dead_segments.saturating_sub(log.recycled_segments_max);
+            let count = stats.needless_segments + dead;
             if count * log.segment_bytes > worth {
                 return Err(format!("node {} keeps {count} segments for nothing", node.id()));
             }
