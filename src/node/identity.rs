@@ -119,8 +119,12 @@ impl NodeIdentity {
 
     /// Whether this node drops the records that the voters hold.
     pub(super) fn is_witness(&self) -> bool {
-        let own = self.configuration.as_ref().and_then(|known| known.member(self.node));
-        own.is_some_and(|member| member.is_witness)
+        self.own_member().is_some_and(|member| member.is_witness)
+    }
+
+    /// This node in the newest configuration that it knows.
+    pub(super) fn own_member(&self) -> Option<&Member> {
+        self.configuration.as_ref()?.member(self.node)
     }
 
     /// Whether the founding lists the directory `at` as that of the member `node`.

@@ -303,8 +303,13 @@ impl Node {
 
     /// The first slot that is fetched if the log lacks it. A witness that has not heard every voter
     /// fetches nothing: else it would fill its disk with the whole log after a start.
+    ///
+    /// But it does before it gets its vote. It may replace the witness that holds the second copy
+    /// of what an absent voter has missed: in seed 3306 those records were left on one disk.
     pub(super) fn fetch_from(&self) -> Slot {
-        if self.held_by_voters() == Some(Slot::NONE) { Slot::MAX } else { self.keep_from() }
+        let votes = || self.options.identity.own_member().is_some_and(|member| member.votes);
+        let waits = self.held_by_voters() == Some(Slot::NONE) && votes();
+        if waits { Slot::MAX } else { self.keep_from() }
     }
 }
 
