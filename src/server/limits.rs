@@ -13,7 +13,8 @@ pub(crate) struct ServerLimits {
     pub(crate) waiting_reads_max: usize,
     /// The most followers, over all clients.
     pub(crate) followers_max: usize,
-    /// The most reads of the log's files in flight for clients.
+    /// The most reads of the log's files in flight for clients. As many more may wait on each
+    /// connection.
     pub(crate) disk_reads_max: usize,
     /// The most bytes of records in one reply to a read. A single larger record is still sent,
     /// alone.

@@ -6,6 +6,7 @@
 //! in its follower; and no more reads are in flight or wait than the limits permit.
 
 mod followers;
+mod queue;
 
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use crate::node::{Node, RequestHandle};
 use crate::wire::ErrorCode;
 
 use followers::Followers;
+use queue::FairQueue;
 
 /// The longest that a read may wait for new records.
 const READ_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -71,6 +73,8 @@ pub(super) struct ReadService {
     /// Reads of the log's files in flight, by the number in their handle.
     disk_reads: IdMap<u64, RecordRead>,
     disk_reads_started: u64,
+    /// Reads that wait for room among those.
+    queued: FairQueue<RecordRead>,
     long_polls: LongPolls,
     followers: Followers,
     /// Empty between turns: kept for its memory.
@@ -102,6 +106,7 @@ impl ReadService {
     /// The connection has ended.
     pub(super) fn drop_conn(&mut self, conn: ConnId) {
         self.long_polls.drop_conn(conn);
+        self.queued.drop_conn(conn);
         self.followers.drop_conn(conn);
     }
 
@@ -143,13 +148,30 @@ impl ReadService {
         }
     }
 
-    /// Reads the slot with the next record from the log's files.
-    pub(super) fn read_disk<I: Io>(&mut self, at: &mut Backend<'_, I>, mut read: RecordRead) {
-        if self.disk_reads.len() >= self.limits.disk_reads_max {
+    /// Reads the slot with the next record from the log's files, when it is this client's turn. If
+    /// a full limit refused reads instead, one client could lose each time (seed 357).
+    pub(super) fn read_disk<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
+        let has_begun = read.deadline.is_some();
+        let room = match read.purpose {
+            ReadPurpose::Request => self.limits.disk_reads_max,
+            ReadPurpose::Follower => self.limits.disk_reads_max + self.limits.followers_max,
+        };
+        if has_begun || (self.has_disk_room() && self.queued.is_empty()) {
+            self.start_disk_read(at, read);
+        } else if self.queued.count_of(read.conn) < room {
+            self.queued.push(read.conn, read);
+        } else {
             self.counters.disk_reads_refused += 1;
-            let text = "too many reads of old records are under way";
-            return self.fail(at, &read, RequestError::new(ErrorCode::Overloaded, text));
+            let text = "too many reads of old records wait on this connection";
+            self.fail(at, &read, RequestError::new(ErrorCode::Overloaded, text));
         }
+    }
+
+    fn has_disk_room(&self) -> bool {
+        self.disk_reads.len() < self.limits.disk_reads_max
+    }
+
+    fn start_disk_read<I: Io>(&mut self, at: &mut Backend<'_, I>, mut read: RecordRead) {
         read.deadline.get_or_insert(at.io.now() + COLLECT_TIME_MAX);
         self.disk_reads_started += 1;
         let handle = RequestHandle { conn: read.conn, request: self.disk_reads_started };
@@ -169,7 +191,25 @@ impl ReadService {
         result: Result<ReadEntry, ReadError>,
     ) {
         let read = self.disk_reads.remove(&handle.request);
-        let mut read = read.expect("every read of the log's files was recorded");
+        self.collect_entry(at, read.expect("every read of the log's files was recorded"), result);
+        while self.has_disk_room()
+            && let Some(read) = self.queued.pop()
+        {
+            // Its log may have been trimmed or deleted while it waited.
+            if is_at_tail(at, &read) || at.check_trimmed(read.log, read.from).is_some() {
+                self.finish(at, read);
+            } else if !self.pause_follower_if_full(at, &read) {
+                self.start_disk_read(at, read);
+            }
+        }
+    }
+
+    fn collect_entry<I: Io>(
+        &mut self,
+        at: &mut Backend<'_, I>,
+        mut read: RecordRead,
+        result: Result<ReadEntry, ReadError>,
+    ) {
         let entry = match result {
             Ok(entry) => entry,
             Err(error) => {

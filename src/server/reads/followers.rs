@@ -11,7 +11,7 @@ use super::{Backend, ReadService};
 use crate::base::{LogId, Position};
 use crate::io::{ConnId, Io};
 use crate::server::error::RequestError;
-use crate::server::record_read::RecordRead;
+use crate::server::record_read::{ReadPurpose, RecordRead};
 use crate::wire::{ErrorCode, RequestId, Response};
 
 /// Names a follower: its connection and the number of its request.
@@ -169,6 +169,21 @@ impl ReadService {
             }
             self.push(at, &read);
         }
+    }
+
+    /// Drops the queued read of a follower whose connection has become full meanwhile, and returns
+    /// whether it did. The follower goes on when a send completes.
+    pub(super) fn pause_follower_if_full<I: Io>(
+        &mut self,
+        at: &mut Backend<'_, I>,
+        read: &RecordRead,
+    ) -> bool {
+        let pauses = matches!(read.purpose, ReadPurpose::Follower)
+            && !at.clients.takes_replies(read.conn, &self.limits);
+        if pauses && let Some(follower) = self.followers.all.get_mut(&(read.conn, read.request)) {
+            follower.is_reading = false;
+        }
+        pauses
     }
 
     /// A read of the log's files for a follower has completed.

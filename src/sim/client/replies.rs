@@ -579,8 +579,7 @@ impl SimClient {
             context.coverage.hit(Branch::AnswerTrimmed);
             self.note_trimmed(follower.log(), follower.next(), Position(*first));
         }
-        // Where a node takes few disk reads, it may always refuse the follower.
-        if matches!(reply, Reply::Failed(ErrorCode::LimitReached | ErrorCode::Overloaded, ..)) {
+        if matches!(reply, Reply::Failed(ErrorCode::LimitReached, ..)) {
             self.checklist.done(Demand::Follow);
         }
         let was_ending = self.follower.take().is_some_and(|follower| follower.is_ending());

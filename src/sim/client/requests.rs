@@ -55,7 +55,7 @@ impl SimClient {
             }
             if self.slots[slot].call.is_none() {
                 self.operations_left -= 1;
-                // A poll at an outdated tail is a read of old records, which a full limit refuses.
+                // A poll at an outdated tail would not wait: it is a read of old records.
                 let demand = match self.checklist.draw(&mut self.rng) {
                     Some(Demand::LongPoll) if self.rng.below(2) == 0 => Some(Demand::Tail),
                     demand => demand,
@@ -79,10 +79,10 @@ impl SimClient {
     /// Draws the next operation of a process, and adds it to the history.
     fn invent(&mut self, slot: usize, demand: Option<Demand>, context: &mut Context<'_>) -> usize {
         let index = self.rng.below(self.logs.count() as u64) as usize;
-        let KnownLog { id, tail_seen, first_seen, .. } = self.logs.get(index);
+        let id = self.logs.get(index).id;
         // A log that does not exist yet is left for later.
         let log = id.unwrap_or(LogId(0));
-        let tail_seen = if id.is_some() { tail_seen } else { self.logs.get(0).tail_seen };
+        let KnownLog { tail_seen, first_seen, .. } = self.logs.get(id.map_or(0, |_| index));
         let wanted = demand.and_then(|demand| self.kind_for(demand, first_seen, tail_seen));
         let rng = &mut self.rng;
         let kind = if let Some(kind) = wanted {

@@ -191,12 +191,7 @@ fn choose_healed(cluster: &mut Cluster) -> (Vec<usize>, Vec<usize>) {
 }
 
 fn begin_checklists(cluster: &mut Cluster, healed: &[usize]) -> Result<(), Violation> {
-    // Reads of old records beyond a node's limit are refused, whoever asks. If slow ones fill a
-    // tiny limit for ever, one client may lose each time: in seed 357 one did for 20 s.
-    let plan = cluster.plan();
-    let may_starve = plan.faults.has(Fault::SlowReads)
-        && plan.environment.limits.server.disk_reads_max < plan.clients * INFLIGHT_MAX;
-    let is_loaded = cluster.rng().below(4) == 0 && !may_starve;
+    let is_loaded = cluster.rng().below(4) == 0;
     let workload = Workload {
         think_max: Duration::from_millis(20),
         timeout: CLIENT_TIMEOUT,
