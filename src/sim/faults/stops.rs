@@ -34,23 +34,34 @@ const TRANSFER_WAIT_MIN: Duration = Duration::from_millis(700);
 
 pub(crate) struct CleanStops {
     rng: Rng,
+    /// Only the leader is left: it is stopped next.
+    is_leader_next: bool,
 }
 
 impl CleanStops {
     pub(crate) fn new(plan: &Plan) -> CleanStops {
         // The first number of the stream has decided whether there are clean stops.
-        CleanStops { rng: Rng::new(Stream::Stops.seed(plan.seed, 1)) }
+        CleanStops { rng: Rng::new(Stream::Stops.seed(plan.seed, 1)), is_leader_next: false }
     }
 
     /// Asks a node to stop.
     pub(crate) fn strike(&mut self, cluster: &mut Cluster) {
         let rng = &mut self.rng;
         let next = draw_interval(rng, cluster.plan().strike_every * INTERVAL_STRIKES);
-        let is_aimed = rng.below(3) == 0;
+        let is_aimed = (rng.below(3) == 0) | std::mem::take(&mut self.is_leader_next);
         let node = rng.below(cluster.plan().nodes as u64) as usize;
         let scale = [1, 20, 200, 1000][rng.below(4) as usize];
         let down_for = rng.between(Duration::from_millis(1), Duration::from_millis(scale));
         let more = rng.next_u64();
+        let stops_in_order = more.is_multiple_of(8) && cluster.may_strike(Fault::StoppedCleanly);
+        if let Some(leader) = cluster.leader().filter(|_| stops_in_order) {
+            // An operator stops one node after the other, and the leader last.
+            for follower in (0..cluster.plan().nodes).filter(|node| *node != leader) {
+                request_stop(cluster, follower, down_for + 2 * CUT_WITHIN);
+            }
+            self.is_leader_next = true;
+            return cluster.after(CUT_WITHIN, SimEvent::Strike(Injector::CleanStops));
+        }
         cluster.after(next, SimEvent::Strike(Injector::CleanStops));
         if !cluster.may_strike(Fault::StoppedCleanly) {
             return;

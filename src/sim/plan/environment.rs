@@ -184,7 +184,8 @@ impl Environment {
         let LimitsPlan { server, node, .. } = &self.limits;
         // Each record may have a timestamp of its own, which is no longer than the record.
         let largest = 2 * server.read_bytes_max.max(workload.record_bytes_max) + SMALL_REPLY_BYTES;
-        let reads = server.disk_reads_max + server.waiting_reads_max + node.confirming_reads_max;
+        let reads =
+            2 * server.disk_reads_max + server.waiting_reads_max + node.confirming_reads_max;
         let small = workload.requests_max() * SMALL_REPLY_BYTES;
         // One more reply fills the queue, and one push to a follower.
         server.client_queue_bytes_max + (reads + 2) * largest + small + LIST_BYTES
@@ -206,7 +207,7 @@ pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
         return add_classes(plan, draw_classes(rng), limits);
     }
     let drawn = Some(Focus::draw(rng)).filter(|_| rng.below(8) < 7);
-    let Some(focus) = given.or(drawn) else { return };
+    let Some(focus) = given.or(drawn).or_else(|| Focus::draw_rare(rng)) else { return };
     // These do not strike again and again, so they keep nothing else from it.
     let kept = Fault::PERMANENT.into_iter().chain([Fault::NewerCommand, Fault::ShortLivedClients]);
     let kept = kept.fold(FaultSet::NONE.with(Fault::CrashedWhileFounding), FaultSet::with);

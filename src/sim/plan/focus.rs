@@ -57,6 +57,13 @@ impl Focus {
         pick(rng, &[&Focus::ALL[1..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
     }
 
+    /// Draws one of those whose events are the rarest, or none.
+    pub(super) fn draw_rare(rng: &mut Rng) -> Option<Focus> {
+        use Focus::*;
+        let rare = [WrongDisks, WrongDisks, OldCopies, LyingDisks, DiskErrors, Scans, Stops];
+        rare.get(rng.below(rare.len() as u64 + 1) as usize).copied()
+    }
+
     /// The classes that strike.
     pub(super) fn classes(self) -> FaultSet {
         use Fault::*;
@@ -77,9 +84,14 @@ impl Focus {
             Focus::FullQueues => &[ClientReadsSlowly, ClientPaused, LogsManaged],
             Focus::Snapshots => &[AwayForLong, LogTrimmed, SnapshotStruck],
             Focus::Damage => &[DamageSealed, DamageFooters],
-            Focus::DiskErrors => {
-                &[DiskWriteFails, DiskWriteFull, DiskReadFails, DiskNameFails, LeaderDiskFull]
-            }
+            Focus::DiskErrors => &[
+                DiskWriteFails,
+                DiskWriteShort,
+                DiskWriteFull,
+                DiskReadFails,
+                DiskNameFails,
+                LeaderDiskFull,
+            ],
             Focus::Compaction => &[Kill, PowerCut, PowerCutAll, PartitionIsolate, LogTrimmed],
             Focus::ReadErrors => &[DiskReadFails, DamageSealed],
             Focus::RuinedDisks => &[DamageSealed, DamageFooters],
