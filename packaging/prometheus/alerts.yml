@@ -1,5 +1,5 @@
 # Alerts for Prometheus on the metrics of `loggos serve --http` (docs/http.md). Each says what to do first.
-# `promtool check rules alerts.yml` checks the file.
+# `promtool test rules alerts_test.yml` tries them.
 groups:
   - name: loggos
     rules:
@@ -26,6 +26,22 @@ groups:
           summary: "Node {{ $labels.node }} has no space for its log"
           description: Trim logs or set a retention, or make the disk larger. It heals by itself then.
 
+      - alert: LoggosDiskFilling
+        expr: loggos_disk_free_bytes / loggos_disk_bytes < 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} has {{ $value | humanizePercentage }} of its disk left"
+          description: Trim logs or set a retention, or make the disk larger.
+
+      - alert: LoggosDamageUnrepaired
+        expr: loggos_unrepaired_slots > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "Node {{ $labels.node }} gets no copy of {{ $value }} damaged slots"
+          description: Start the members that are down. `loggos status` names the records.
+
       - alert: LoggosStateDiffers
         expr: loggos_state_differs > 0
         labels: { severity: critical }
@@ -34,7 +50,7 @@ groups:
           description: Keep the data directories as they are, and see docs/failure-modes.md.
 
       - alert: LoggosMemberBehind
-        expr: loggos_peer_lag_slots and on (node, group) (loggos_role{role="leader"}) > 10000
+        expr: loggos_peer_lag_slots > 10000 and on (node, group) loggos_role{role="leader"}
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -95,6 +95,8 @@ pub(crate) struct NodeCounters {
     pub peer_queue_full: u64,
     /// Times that no further read was started for such a peer.
     pub peer_reads_full: u64,
+    /// Trims proposed because a log was over its retention.
+    pub retention_trims: u64,
     pub snapshots: SnapshotCounters,
     pub compaction: CompactionCounters,
 }

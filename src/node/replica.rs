@@ -585,7 +585,8 @@ impl Node {
         let quorum = self.clock_quorum();
         let now_ms = self.peers.clocks().quorum_ms(now, self.time_of_day_ms, quorum);
         let (logs, is_disk_full) = (self.applier.machine().logs(), self.is_disk_full());
-        self.retention.trim_expired(now, now_ms, is_disk_full, logs, &mut self.appends);
+        let trims = self.retention.trim_expired(now, now_ms, is_disk_full, logs, &mut self.appends);
+        self.counters.retention_trims += trims as u64;
     }
 
     /// Takes a step of the compaction. It comes after the clients' batch of the turn.

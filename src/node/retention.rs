@@ -47,6 +47,8 @@ impl RetentionSchedule {
 
     /// Adds the trims that are due to the open batch, as far as that has room. `now_ms`: the time
     /// of day by the clocks of a quorum; without it, no record is too old.
+    ///
+    /// Returns how many it has added.
     pub(super) fn trim_expired(
         &mut self,
         now: Instant,
@@ -54,16 +56,16 @@ impl RetentionSchedule {
         is_disk_full: bool,
         logs: &Logs,
         appends: &mut AppendBatcher,
-    ) {
+    ) -> usize {
         if is_disk_full && !appends.is_idle() {
-            return;
+            return 0;
         }
         let trims_max = if is_disk_full { TRIMS_ON_FULL_DISK_MAX } else { LOGS_PER_TURN_MAX };
         let mut trims = 0;
         for (looked_at, log) in logs.limited(self.next).enumerate() {
             if looked_at == LOGS_PER_TURN_MAX || trims == trims_max || !appends.has_room() {
                 self.next = log;
-                return;
+                return trims;
             }
             let Some(before) = logs.expired(log, now_ms) else { continue };
             // The log's own token: whoever has fenced it wants its retention, too.
@@ -76,6 +78,7 @@ impl RetentionSchedule {
             trims += 1;
         }
         (self.next, self.due_at) = (LogId(0), now + INTERVAL);
+        trims
     }
 }
 

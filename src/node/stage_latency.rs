@@ -15,6 +15,9 @@ use crate::wire::status::StageStatus;
 const STAGE_NS_MAX: u64 = 60 * 1_000_000_000;
 /// The histograms are accurate to 1%.
 const SIGNIFICANT_DIGITS: u8 = 2;
+/// The buckets that the status has, for Prometheus.
+const BUCKETS_US: [u32; 13] =
+    [50, 100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
 
 /// A stage of a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +72,7 @@ struct Proposed {
 /// The histograms, and the slots that are between two stages.
 #[derive(Debug)]
 pub(super) struct StageLatencies {
-    histograms: [Histogram<u32>; CommitStage::ALL.len()],
+    histograms: [Histogram<u64>; CommitStage::ALL.len()],
     /// By slot, without a gap; bounded by the core's window.
     proposed: VecDeque<Proposed>,
     /// When the first slot was chosen whose replies are not queued yet.
@@ -136,6 +139,7 @@ impl StageLatencies {
         let status = |stage: CommitStage| {
             let histogram = &self.histograms[stage as usize];
             let at = |quantile| us(histogram.value_at_quantile(quantile));
+            let bucket = |us| (us, histogram.count_between(0, u64::from(us) * 1000));
             StageStatus {
                 stage: stage.name().to_owned(),
                 count: histogram.len(),
@@ -145,6 +149,7 @@ impl StageLatencies {
                 us_p999: at(0.999),
                 us_max: us(histogram.max()),
                 us_mean: histogram.mean() / 1e3,
+                buckets: BUCKETS_US.map(bucket).to_vec(),
             }
         };
         CommitStage::ALL.into_iter().map(status).collect()

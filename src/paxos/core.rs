@@ -426,6 +426,7 @@ impl<V: Value> Core<V> {
     fn start_transfer(&mut self, peer: usize) {
         if let RoleState::Leading(leading) = &mut self.role {
             leading.transfer.start(peer, &self.view);
+            self.counters.transfers += 1;
         }
     }
 

@@ -7,6 +7,10 @@
 /// Counts of one core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CoreCounters {
+    /// Times that phase 1 was begun.
+    pub elections: u64,
+    /// Transfers started, for any reason.
+    pub transfers: u64,
     /// Leaderships given up because no accept quorum answered.
     pub stepped_down_quorum_lost: u64,
     /// Leaderships given up because the own disk completed no write.

@@ -46,9 +46,15 @@ impl ServerLimits {
     }
 }
 
-/// How often a limit was reached since the server started. Nothing decides by them.
+/// Reads, and how often a limit was reached, since the server started. Nothing decides by them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ServerCounters {
+    /// Reads that were answered with records, or with the tail.
+    pub(crate) reads: u64,
+    /// Reads that the cache has completed.
+    pub(crate) cache_hits: u64,
+    /// Reads of the log's files.
+    pub(crate) cache_misses: u64,
     /// Reads rejected that would have waited for new records.
     pub(crate) waiting_reads_refused: u64,
     /// Followers rejected: there were too many.

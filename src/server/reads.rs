@@ -88,7 +88,7 @@ impl ReadService {
 
     /// How often a limit was reached.
     pub(super) fn counters(&self) -> ServerCounters {
-        self.counters
+        ServerCounters { cache_misses: self.disk_reads_started, ..self.counters }
     }
 
     /// Fills in how many reads there are.
@@ -142,6 +142,7 @@ impl ReadService {
     fn advance<I: Io>(&mut self, at: &mut Backend<'_, I>, mut read: RecordRead) {
         let is_done = at.collect_cached(&mut read) || read.is_full() || is_at_tail(at, &read);
         if is_done {
+            self.counters.cache_hits += 1;
             self.finish(at, read);
         } else {
             self.read_disk(at, read);
@@ -258,6 +259,7 @@ impl ReadService {
         if let Some(error) = at.check_trimmed(read.log, read.from) {
             return at.clients.fail(read.conn, read.request, error);
         }
+        self.counters.reads += 1;
         match at.tail(read.log) {
             Some(tail) => at.clients.respond(read.conn, &read.response(tail)),
             None => at.clients.fail_no_log(read.conn, read.request, read.log),

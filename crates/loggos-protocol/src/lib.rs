@@ -83,8 +83,9 @@ pub use records::{
     push_record_parts, split_record,
 };
 pub use status::{
-    BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, IoBackend, LeaseStatus,
-    LogStatus, LostRecords, MemberRole, MemberStatus, NodeStatus, ResourceStatus, RoleStatus,
-    SessionsStatus, SnapshotStatus, SpaceHeldStatus, StageStatus, StateDiffers, StateStatus,
+    ActivityStatus, BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, IoBackend,
+    LeaseStatus, LogStatus, LostRecords, MemberRole, MemberStatus, NodeStatus, ResourceStatus,
+    RoleStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus, StageStatus, StateDiffers,
+    StateStatus,
 };
 pub use timestamps::{Timestamps, push_timestamp};

@@ -79,6 +79,8 @@ pub struct NodeStatus {
     pub first_needed: u64,
     /// Bytes of the log's segments on the disk, those prepared ahead included.
     pub log_bytes: u64,
+    /// Of these, the bytes of segments that are prepared ahead.
+    pub spare_bytes: u64,
     /// What keeps disk space in use that no record needs; null when nothing does.
     pub space_held: Option<SpaceHeldStatus>,
     /// What the node has compacted as the leader.
@@ -118,6 +120,8 @@ pub struct NodeStatus {
     pub lease: Option<LeaseStatus>,
     /// What has been batched since the node started.
     pub batching: BatchingStatus,
+    /// Elections, reads and limits.
+    pub activity: ActivityStatus,
     /// What the process uses.
     pub resources: ResourceStatus,
     /// Requests of clients answered with an error since the node started, by the error's name
@@ -330,6 +334,40 @@ pub struct BatchingStatus {
     pub log_bytes: u64,
 }
 
+/// Counters since the node started, and what waits now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ActivityStatus {
+    /// Times that the node has asked for promises.
+    pub elections: u64,
+    /// Transfers of the leadership that it has begun.
+    pub transfers: u64,
+    /// Leaderships that it gave up, because no quorum answered or its disk hung.
+    pub step_downs: u64,
+    /// Trims that it has proposed for the retention of logs.
+    pub retention_trims: u64,
+    /// Segments that were removed, or used again.
+    pub reclaimed_segments: u64,
+    /// Checkpoints written since the start.
+    pub checkpoints: u64,
+    /// Snapshots that have replaced its state.
+    pub snapshots_installed: u64,
+    /// Reads of clients that were answered.
+    pub reads: u64,
+    /// Reads that the cache of recent slots has completed.
+    pub cache_hits: u64,
+    /// Slots that reads and followers needed from the disk.
+    pub cache_misses: u64,
+    /// Times that a client was not read from, because it did not take its replies.
+    pub client_pauses: u64,
+    /// Times that a peer was sent no more, because too much was unanswered.
+    pub peer_pauses: u64,
+    /// Clients whose input is held back now.
+    pub backpressured_clients: u64,
+    /// Followers, and reads that wait for new records, now.
+    pub waiting_readers: u64,
+}
+
 /// One stage of a slot's way, in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -352,6 +390,8 @@ pub struct StageStatus {
     pub us_max: f64,
     /// The mean of all times.
     pub us_mean: f64,
+    /// Times in microseconds, rising, each with how many passes took no longer.
+    pub buckets: Vec<(u32, u64)>,
 }
 
 /// How a process works with its disks and sockets.
@@ -398,4 +438,8 @@ pub struct ResourceStatus {
     pub uptime_ms: u64,
     /// Lines of its log that were dropped because standard error was closed, full or not read.
     pub log_lines_dropped: u64,
+    /// The size of the data directory's file system.
+    pub disk_bytes: Option<u64>,
+    /// What was free of it a few seconds ago.
+    pub disk_free_bytes: Option<u64>,
 }

@@ -499,6 +499,7 @@ impl Node {
             first_needed: machine.first_needed_slot().0,
             trimmed: self.log.trimmed().0,
             log_bytes: self.log.stats().segment_files() * self.options.log.segment_bytes,
+            spare_bytes: self.log.stats().spare_segments * self.options.log.segment_bytes,
             space_held: self.space_held_status(),
             compaction: self.compaction_status(),
             snapshot: self.snapshot_status(),

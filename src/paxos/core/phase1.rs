@@ -203,6 +203,7 @@ impl<V: Value> Core<V> {
     // ---- phase 1a and 1b ----
 
     pub(super) fn start_prepare(&mut self, ballot: Ballot, release: Release, fx: &mut Effects<V>) {
+        self.counters.elections += 1;
         let (chosen, has_truncated) = (self.chosen(), self.own_truncation.is_some());
         self.role = RoleState::Preparing(PrepareRound::new(ballot, chosen, release, has_truncated));
         self.election.note_campaign(ballot);

@@ -16,7 +16,7 @@ use crate::server::read_index::AwaitingReadIndex;
 use crate::server::record_read::RecordRead;
 use crate::state_machine::{Command, CommandKind, LogState};
 use crate::wire::client::decode_request;
-use crate::wire::status::{LogStatus, MemberRole, ResourceStatus};
+use crate::wire::status::{ActivityStatus, LogStatus, MemberRole, ResourceStatus};
 use crate::wire::{
     ErrorCode, Frame, NodeStatus, ReadLevel, Request, RequestId, Response, WireError,
 };
@@ -338,7 +338,28 @@ impl Server {
             ..(self.resources)()
         };
         let failures = self.clients.failures();
-        NodeStatus { resources, failures, ..self.node.status(now) }
+        NodeStatus { resources, failures, activity: self.activity(), ..self.node.status(now) }
+    }
+
+    fn activity(&self) -> ActivityStatus {
+        let (own, gauges, log) = (self.counters(), self.gauges(), self.node.log_stats());
+        let (core, node) = (self.node.core_counters(), self.node.counters());
+        ActivityStatus {
+            elections: core.elections,
+            transfers: core.transfers,
+            step_downs: core.stepped_down_quorum_lost + core.stepped_down_disk_stalled,
+            retention_trims: node.retention_trims,
+            reclaimed_segments: log.removed_segments + log.recycled_segments,
+            checkpoints: log.checkpoints,
+            snapshots_installed: node.snapshots.installed,
+            reads: own.reads,
+            cache_hits: own.cache_hits,
+            cache_misses: own.cache_misses,
+            client_pauses: own.clients_held_back,
+            peer_pauses: core.blocked_full + node.peer_queue_full,
+            backpressured_clients: gauges.backpressured_clients as u64,
+            waiting_readers: (gauges.followers + gauges.waiting_reads) as u64,
+        }
     }
 
     // ---- replies of the node ----------------------------------------------------------------

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::mem::replace;
 
 use loggos_client::NodeStatus;
 use prometheus_client::collector::Collector;
@@ -28,6 +29,7 @@ const GAUGES: &[(&str, &str, OfGroup)] = &[
     ("ballot_round", "Round of the ballot that the node has promised", |s| {
         Some(s.ballot.round as f64)
     }),
+    ("epoch", "Number of the configuration", |s| Some(s.epoch.into())),
     ("chosen_slot", "Every slot up to here is known to be chosen", |s| Some(s.chosen as f64)),
     ("applied_slot", "Every slot up to here is applied", |s| Some(s.applied as f64)),
     ("durable_slot", "Every slot up to here is on the node's disk", |s| Some(s.durable as f64)),
@@ -41,12 +43,20 @@ const GAUGES: &[(&str, &str, OfGroup)] = &[
         Some(s.damage.unrepaired_slots as f64)
     }),
     ("log_bytes", "Bytes of the log's segments on the disk", |s| Some(s.log_bytes as f64)),
+    ("segments", "Segment files", |s| Some(s.log_bytes.checked_div(s.segment_bytes)? as f64)),
+    ("spare_bytes", "Bytes of segments that are prepared ahead", |s| Some(s.spare_bytes as f64)),
     ("space_held_bytes", "Disk space kept only for a member that is behind", |s| {
         Some(s.space_held.map_or(0, |held| held.bytes) as f64)
     }),
     ("compaction_running", "Whether the node leads a compaction", |s| flag(s.compaction.running)),
     ("lease_remaining_seconds", "What is left of the leader's lease", |s| {
         s.lease.map(|lease| lease.remaining_ms as f64 / 1e3)
+    }),
+    ("backpressured_clients", "Clients whose input is held back", |s| {
+        Some(s.activity.backpressured_clients as f64)
+    }),
+    ("waiting_readers", "Followers, and reads that wait for new records", |s| {
+        Some(s.activity.waiting_readers as f64)
     }),
     ("sessions", "Open sessions of clients", |s| Some(s.sessions.open as f64)),
     ("session_results", "Results of appends held for repetitions", |s| {
@@ -70,6 +80,30 @@ const COUNTERS: &[(&str, &str, OfGroup)] = &[
     ("compaction_written_bytes", "Bytes that this node's compactions have added to the log", |s| {
         Some(s.compaction.written_bytes as f64)
     }),
+    ("elections", "Times that the node asked for promises", |s| Some(s.activity.elections as f64)),
+    ("transfers", "Transfers of the leadership begun", |s| Some(s.activity.transfers as f64)),
+    ("step_downs", "Leaderships given up: no quorum, or a hung disk", |s| {
+        Some(s.activity.step_downs as f64)
+    }),
+    ("retention_trims", "Trims proposed for retention", |s| {
+        Some(s.activity.retention_trims as f64)
+    }),
+    ("reclaimed_segments", "Segments removed or used again", |s| {
+        Some(s.activity.reclaimed_segments as f64)
+    }),
+    ("checkpoints", "Checkpoints written", |s| Some(s.activity.checkpoints as f64)),
+    ("snapshots_installed", "Snapshots received", |s| Some(s.activity.snapshots_installed as f64)),
+    ("reads", "Reads of clients answered", |s| Some(s.activity.reads as f64)),
+    ("cache_hits", "Reads completed from the cache", |s| Some(s.activity.cache_hits as f64)),
+    ("cache_misses", "Slots read from the disk for clients", |s| {
+        Some(s.activity.cache_misses as f64)
+    }),
+    ("client_pauses", "Times that a client did not take its replies", |s| {
+        Some(s.activity.client_pauses as f64)
+    }),
+    ("peer_pauses", "Times that a peer had too much unanswered", |s| {
+        Some(s.activity.peer_pauses as f64)
+    }),
     ("sessions_opened", "Sessions opened", |s| Some(s.sessions.opened as f64)),
     ("sessions_refused", "Sessions refused for want of space", |s| Some(s.sessions.refused as f64)),
     ("sessions_expired", "Sessions ended by their time-out", |s| Some(s.sessions.expired as f64)),
@@ -78,6 +112,8 @@ const COUNTERS: &[(&str, &str, OfGroup)] = &[
 /// Of each process: what its groups share.
 const PROCESS_GAUGES: &[(&str, &str, OfGroup)] = &[
     ("uptime_seconds", "Time since the node started", |s| Some(s.resources.uptime_ms as f64 / 1e3)),
+    ("disk_bytes", "Size of the file system", |s| Some(s.resources.disk_bytes? as f64)),
+    ("disk_free_bytes", "Free space there", |s| Some(s.resources.disk_free_bytes? as f64)),
     ("resident_bytes_max", "Largest resident set so far", |s| {
         Some(s.resources.rss_bytes_max as f64)
     }),
@@ -205,7 +241,21 @@ impl Nodes {
             percentiles.map(|(name, us)| (with(labels.clone(), "percentile", name), us / 1e6))
         });
         let what = ("stage_latency_seconds", "Time for one pass of the stage, since the start");
-        write(encoder, what, MetricType::Gauge, percentiles)
+        write(encoder, what, MetricType::Gauge, percentiles)?;
+        let (name, help) = ("stage_duration_seconds", "Time for one pass of the stage");
+        let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        for (stage, labels) in stages() {
+            let bounded = stage.buckets.iter().map(|(us, count)| (f64::from(*us) / 1e6, *count));
+            // The encoder sums the buckets up again.
+            let mut below = 0;
+            let apart =
+                |(le, count): (f64, u64)| (le, count.saturating_sub(replace(&mut below, count)));
+            let buckets: Vec<_> = bounded.chain([(f64::MAX, stage.count)]).map(apart).collect();
+            let sum = stage.us_mean * stage.count as f64 / 1e6;
+            let mut sample = metric.encode_family(&labels)?;
+            sample.encode_histogram::<NoLabelSet>(sum, stage.count, &buckets, None)?;
+        }
+        Ok(())
     }
 }
 

@@ -1,0 +1,27 @@
+# `promtool test rules alerts_test.yml`: each alert fires for its cause, and none for a sound node.
+rule_files: [alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'loggos_up{address="a:1"}', values: 0x400 }
+      - { series: 'loggos_leader{node="1",group="0"}', values: 0x400 }
+      - { series: 'loggos_disk_full{node="1"}', values: 1x400 }
+      - { series: 'loggos_disk_bytes{node="1"}', values: 100x400 }
+      - { series: 'loggos_disk_free_bytes{node="1"}', values: 9x400 }
+      - { series: 'loggos_state_differs{node="1"}', values: 1x400 }
+      - { series: 'loggos_role{node="1",group="0",role="leader"}', values: 1x400 }
+      - { series: 'loggos_peer_lag_slots{node="1",group="0",peer="2"}', values: 20000x400 }
+      - { series: 'loggos_vote_lost{node="1"}', values: 1x400 }
+      - { series: 'loggos_unrepaired_slots{node="1"}', values: 1x400 }
+      - { series: 'loggos_space_held_bytes{node="1"}', values: 1073741824x400 }
+      - { series: 'loggos_stage_seconds_total{node="1",stage="quorum"}', values: 0+2x400 }
+      - { series: 'loggos_stage_passes_total{node="1",stage="quorum"}', values: 0+10x400 }
+      # These are sound.
+      - { series: 'loggos_leader{node="1",group="1"}', values: 1x400 }
+      - { series: 'loggos_peer_lag_slots{node="1",group="0",peer="3"}', values: 5x400 }
+      - { series: 'loggos_disk_bytes{node="2"}', values: 100x400 }
+      - { series: 'loggos_disk_free_bytes{node="2"}', values: 50x400 }
+    promql_expr_test:
+      - expr: count(count by (alertname) (ALERTS{alertstate="firing"}) == 1)
+        eval_time: 390m
+        exp_samples: [{ value: 10 }]
