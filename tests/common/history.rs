@@ -82,10 +82,21 @@ impl History {
         records_max: u64,
         act: impl FnOnce() -> Result<RecordBatch, ClientError>,
     ) -> bool {
+        let act = || Some(act().ok()?.iter().map(|record| record.bytes.to_vec()).collect());
+        self.read_records(level, from, records_max, act)
+    }
+
+    /// The same, by any protocol.
+    pub(crate) fn read_records(
+        &self,
+        level: ReadLevel,
+        from: u64,
+        records_max: u64,
+        act: impl FnOnce() -> Option<Vec<Vec<u8>>>,
+    ) -> bool {
         let invoked = Instant::now();
-        let Ok(batch) = act() else { return false };
+        let Some(records) = act() else { return false };
         let returned = Instant::now();
-        let records = batch.iter().map(|record| record.bytes.to_vec()).collect();
         let what = What::Read { level, from, records_max, records };
         self.note(invoked, Outcome::Ok(returned), what);
         true

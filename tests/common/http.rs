@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::Value;
 
-use super::TEST_TIMEOUT;
+use super::{Cluster, TEST_TIMEOUT, free_ports, wait_for};
 
 /// A reply whose body has not been read.
 pub(crate) struct Head {
@@ -110,4 +110,25 @@ pub(crate) fn send(address: &str, request: &str, body: &Value) -> Reply {
     let json = [("content-type", "application/json")];
     let body = body.to_string();
     try_request(address, request, &json, body.as_bytes()).expect("it answers")
+}
+
+/// Three nodes, and where each serves HTTP.
+pub(crate) fn start_cluster() -> (Cluster, Vec<String>) {
+    let mut cluster = Cluster::formatted(3);
+    let ports = free_ports(3).into_iter();
+    let http: Vec<String> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
+    for (index, address) in http.iter().enumerate() {
+        cluster.start_node_with(index, &["--http", address]);
+    }
+    for address in &http {
+        wait_until_ready(address);
+    }
+    (cluster, http)
+}
+
+pub(crate) fn wait_until_ready(address: &str) {
+    wait_for("the gateway is ready", || {
+        let answer = try_request(address, "GET /readyz", &[], &[]).ok()?;
+        (answer.status == 200).then_some(())
+    });
 }

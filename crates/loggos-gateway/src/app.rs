@@ -23,8 +23,6 @@ use crate::request_metrics::RequestMetrics;
 const DEFAULT_LOG: (&str, LogId) = ("default", LogId(0));
 /// Between two attempts to reach the cluster for the first time.
 const CONNECT_PAUSE: Duration = Duration::from_millis(500);
-/// Permits for the bytes of bodies stand for so many bytes each.
-const BODY_PERMIT_BYTES: usize = 1024;
 
 /// A client that is there once the cluster has answered for the first time.
 #[derive(Debug)]
@@ -51,6 +49,9 @@ impl Connecting {
     }
 
     async fn client(&self) -> Result<Client, ClientError> {
+        if let Ok(client) = &*self.0.borrow() {
+            return Ok(client.clone());
+        }
         let mut state = self.0.clone();
         // A cluster that is not founded refuses, and does so for longer than a request can wait.
         let is_known = |state: &Result<Client, ClientError>| {
@@ -88,7 +89,7 @@ pub(crate) struct App {
     status: tokio::sync::Mutex<KnownStatus>,
     request_permits: Arc<Semaphore>,
     follower_permits: Arc<Semaphore>,
-    body_permits: Arc<Semaphore>,
+    body_permits: Semaphore,
 }
 
 impl App {
@@ -97,6 +98,8 @@ impl App {
         let client = ClientOptions {
             cluster: options.cluster.clone(),
             operation_timeout: OPERATION_TIME_MAX,
+            // Each of them may wait for new records.
+            inflight_max: FOLLOWERS_MAX + REQUESTS_MAX,
             ..ClientOptions::default()
         };
         let observer = ClientOptions { allow_blank: true, ..client.clone() };
@@ -111,7 +114,7 @@ impl App {
             status: tokio::sync::Mutex::default(),
             request_permits: Arc::new(Semaphore::new(REQUESTS_MAX)),
             follower_permits: Arc::new(Semaphore::new(FOLLOWERS_MAX)),
-            body_permits: Arc::new(Semaphore::new(BODIES_BYTES_MAX / BODY_PERMIT_BYTES)),
+            body_permits: Semaphore::new(BODIES_BYTES_MAX),
         }
     }
 
@@ -212,10 +215,31 @@ impl App {
         permit.map_err(|_| ApiError::overloaded(format!("{FOLLOWERS_MAX} followers are there")))
     }
 
-    /// Lets in the body of an append, of at most so many bytes.
-    pub(crate) fn admit_body(&self, bytes: usize) -> Result<OwnedSemaphorePermit, ApiError> {
-        let permits = bytes.div_ceil(BODY_PERMIT_BYTES) as u32;
-        let permit = self.body_permits.clone().try_acquire_many_owned(permits);
-        permit.map_err(|_| ApiError::overloaded("too many bytes of other appends are on their way"))
+    /// Lets in the body of an append, piece by piece.
+    pub(crate) fn admit_body(&self) -> BodyPermit<'_> {
+        BodyPermit { budget: &self.body_permits, bytes: 0 }
+    }
+}
+
+/// The bytes of one body. They count as they come: a client that only announces them takes nothing
+/// from the others.
+pub(crate) struct BodyPermit<'a> {
+    budget: &'a Semaphore,
+    bytes: usize,
+}
+
+impl BodyPermit<'_> {
+    pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
+        let more = self.budget.try_acquire_many(bytes as u32);
+        more.map_err(|_| ApiError::overloaded("too many bytes of appends are on their way"))?
+            .forget();
+        self.bytes += bytes;
+        Ok(())
+    }
+}
+
+impl Drop for BodyPermit<'_> {
+    fn drop(&mut self) {
+        self.budget.add_permits(self.bytes);
     }
 }

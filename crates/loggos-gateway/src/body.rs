@@ -3,11 +3,13 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::body::Body;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http_body::{Body as HttpBody, Frame, SizeHint};
+use http_body::{Body as HttpBody, Frame};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 /// The next piece is made once the connection has room for it.
@@ -25,8 +27,32 @@ impl<I: Iterator<Item = Bytes> + Unpin> HttpBody for Pieces<I> {
     }
 }
 
+/// The content type of Server-Sent Events.
+pub(crate) const EVENT_STREAM: &str = "text/event-stream";
+/// Pieces that are ready before the connection takes them.
+const PIECES_MAX: usize = 1;
+
+/// In the extensions of a response: it counts, as a request or as a follower, until it is sent.
+pub(crate) type Permit = Arc<OwnedSemaphorePermit>;
+
+/// A response that lasts until its sender is dropped.
+pub(crate) fn session_response(
+    content_type: &'static str,
+    permit: OwnedSemaphorePermit,
+) -> (mpsc::Sender<Bytes>, Response) {
+    let (pieces, receiver) = mpsc::channel(PIECES_MAX);
+    let headers = [
+        ("content-type", content_type),
+        ("cache-control", "no-store"),
+        // nginx would hold the pieces back otherwise.
+        ("x-accel-buffering", "no"),
+    ];
+    let body = Body::new(Stream(receiver));
+    (pieces, (headers, axum::Extension(Permit::new(permit)), body).into_response())
+}
+
 /// Pieces that another task makes, until it ends.
-pub(crate) struct Stream(pub(crate) mpsc::Receiver<Bytes>);
+struct Stream(mpsc::Receiver<Bytes>);
 
 impl HttpBody for Stream {
     type Data = Bytes;
@@ -37,31 +63,5 @@ impl HttpBody for Stream {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         self.0.poll_recv(context).map(|piece| piece.map(|piece| Ok(Frame::data(piece))))
-    }
-}
-
-/// Holds a permit until the connection has taken the whole body, or has ended.
-pub(crate) struct Counted {
-    pub(crate) body: Body,
-    pub(crate) _permit: OwnedSemaphorePermit,
-}
-
-impl HttpBody for Counted {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        Pin::new(&mut self.body).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }

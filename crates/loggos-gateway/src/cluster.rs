@@ -7,25 +7,51 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
+use axum::response::Response;
 use loggos_client::{
-    ChangeOptions, Client, ClusterStatus, Epoch, LogId, MemberChange, MemberRole, NodeId, ReadLevel,
+    ChangeOptions, Client, ClusterStatus, Epoch, GroupId, LogId, MemberChange, MemberRole, NodeId,
+    ReadLevel,
 };
 use serde::Deserialize;
+use serde_json::json;
 use tokio::time::timeout;
 
-use crate::app::App;
+use crate::app::{App, stopped};
+use crate::body::{EVENT_STREAM, session_response};
 use crate::error::ApiError;
 use crate::request::read_json;
 
 /// Who asks whether the gateway is ready does not wait for long.
 const READY_TIME_MAX: Duration = Duration::from_secs(2);
 
+/// A node that is ready has applied all but so many of the slots that its leader had before.
+const READY_LAG_SLOTS_MAX: u64 = 1000;
+
 /// A change that takes longer is answered as unfinished, and goes on when it is repeated.
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(20);
+
+const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What `loggos status --json` prints.
 pub(crate) async fn status(State(app): State<Arc<App>>) -> Result<Json<ClusterStatus>, ApiError> {
     Ok(Json(Arc::unwrap_or_clone(app.cluster_status().await?)))
+}
+
+/// The status every second, as Server-Sent Events; an error in its place while there is none.
+pub(crate) async fn events(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
+    let (pieces, response) = session_response(EVENT_STREAM, app.admit_follower()?);
+    let mut stop = app.stop.clone();
+    tokio::spawn(async move {
+        while let Ok(room) = pieces.reserve().await {
+            let status = app.cluster_status().await;
+            let data = status.map_or_else(|error| error.to_json(), |status| json!(*status));
+            room.send(format!("data: {data}\n\n").into());
+            if timeout(EVENT_INTERVAL, stopped(&mut stop)).await.is_ok() {
+                return;
+            }
+        }
+    });
+    Ok(response)
 }
 
 #[derive(Deserialize)]
@@ -87,17 +113,41 @@ pub(crate) async fn health() -> &'static str {
     "ok\n"
 }
 
-/// The gateway can serve: the cluster answers a linearizable read, and so has a leader.
+/// Of the gateway. The status has those of the nodes.
+pub(crate) async fn version() -> Json<serde_json::Value> {
+    Json(json!({"name": "loggos", "version": env!("CARGO_PKG_VERSION")}))
+}
+
+/// The gateway can serve: the cluster answers a linearizable read, and so has a leader. In a node's
+/// process that node must also keep up, so that a rolling restart waits for it.
 pub(crate) async fn ready(State(app): State<Arc<App>>) -> Result<&'static str, ApiError> {
     if *app.stop.borrow() {
         return Err(ApiError::unavailable("the gateway is ending"));
     }
     let asked = timeout(READY_TIME_MAX, async {
         let log = app.client().await?.of_log(LogId(0));
-        Ok::<_, ApiError>(log.tail(ReadLevel::ReadIndex).await?)
+        log.tail(ReadLevel::ReadIndex).await?;
+        match &app.options.own_node {
+            Some(own) => check_lag(&log, own).await,
+            None => Ok(()),
+        }
     });
     match asked.await {
-        Ok(answer) => answer.map(|_| "ready\n"),
+        Ok(answer) => answer.map(|()| "ready\n"),
         Err(_) => Err(ApiError::unavailable("the cluster does not answer: it may have no leader")),
     }
+}
+
+async fn check_lag(client: &Client, node: &str) -> Result<(), ApiError> {
+    for group in (0..client.group_count().await?).map(GroupId) {
+        let client = client.of_group(group);
+        let chosen = client.status().await?.chosen;
+        let own = client.status_of(node).await?;
+        let lag = chosen.saturating_sub(own.applied);
+        if lag > READY_LAG_SLOTS_MAX || own.vote_lost || own.leader.is_none() {
+            let why = format!("this node has not caught up in group {group}: {lag} slots behind");
+            return Err(ApiError::unavailable(why));
+        }
+    }
+    Ok(())
 }

@@ -10,7 +10,7 @@ use loggos_client::{AppendError, ClientError, ErrorCode, RefuseReason, SubmitErr
 use serde_json::{Map, Value};
 
 /// When a client that is told to come back should do so.
-const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
+pub(crate) const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
 
 /// A request that failed.
 #[derive(Clone, Debug, PartialEq)]
@@ -18,7 +18,7 @@ pub(crate) struct ApiError {
     pub(crate) status: StatusCode,
     /// For programs to act on; `docs/http.md` lists them.
     pub(crate) code: &'static str,
-    message: String,
+    pub(crate) message: String,
     /// What the code's condition was compared with, by name: `tail`, `fence`, `first`.
     current: Option<(&'static str, u64)>,
 }

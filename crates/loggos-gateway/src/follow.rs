@@ -10,18 +10,17 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, HeaderValue, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::HeaderMap;
+use axum::response::Response;
 use bytes::Bytes;
 use loggos_client::{ClientError, ErrorCode, Follower, LogId, Position, ReadLevel, Record};
 use serde::Deserialize;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::app::{App, stopped};
-use crate::body::Stream;
+use crate::body::{EVENT_STREAM, session_response};
 use crate::error::ApiError;
 use crate::limits::{CHUNK_BYTES, HEARTBEAT_INTERVAL};
 use crate::records::{Encoding, write_json};
@@ -29,8 +28,6 @@ use crate::request::{InPath, InQuery};
 
 /// The position of the last record that the client has seen.
 const LAST_EVENT_ID: &str = "last-event-id";
-/// Pieces of text that are ready before the connection takes them.
-const PIECES_MAX: usize = 1;
 /// Between two attempts to go on, beside those of the client library.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -90,16 +87,9 @@ pub(crate) async fn follow(
     }
     let follower = app.followers().await?.of_log(LogId(log.log)).follow(Position(from));
     let follower = if query.skip_trimmed { follower.skip_trimmed() } else { follower };
-    let (pieces, receiver) = mpsc::channel(PIECES_MAX);
-    let feed = Feed { pieces, encoding: query.encoding, stop: app.stop.clone(), _permit: permit };
-    tokio::spawn(feed.run(follower));
-    let headers = [
-        (header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream")),
-        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-        // nginx would hold the events back otherwise.
-        (header::HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
-    ];
-    Ok((headers, Body::new(Stream(receiver))).into_response())
+    let (pieces, response) = session_response(EVENT_STREAM, permit);
+    tokio::spawn(Feed { pieces, encoding: query.encoding, stop: app.stop.clone() }.run(follower));
+    Ok(response)
 }
 
 /// What turns the records of one follower into events.
@@ -107,7 +97,6 @@ struct Feed {
     pieces: mpsc::Sender<Bytes>,
     encoding: Encoding,
     stop: watch::Receiver<bool>,
-    _permit: OwnedSemaphorePermit,
 }
 
 impl Feed {
@@ -192,6 +181,8 @@ fn is_final(error: &ClientError) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use axum::http::HeaderValue;
+
     use super::*;
 
     #[test]

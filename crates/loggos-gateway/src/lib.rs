@@ -1,5 +1,5 @@
-//! HTTP for [Loggos](https://docs.rs/loggos), a replicated log: a JSON API, metrics for Prometheus
-//! and a status page, so that curl, any HTTP client and a browser can use a cluster.
+//! HTTP for [Loggos](https://docs.rs/loggos), a replicated log: a JSON API, the API of S2, metrics
+//! for Prometheus and a status page, so that curl, any language and a browser can use a cluster.
 //!
 //! A [`Gateway`] has threads of its own and talks to the cluster by the client library alone. So
 //! `loggos serve --http` embeds one, and `loggos gateway` runs any number of them elsewhere; they
@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
 
+mod activity;
 mod app;
 mod body;
 mod cluster;
@@ -24,6 +25,7 @@ mod records;
 mod request;
 mod request_metrics;
 mod routes;
+mod s2;
 mod server;
 
 pub use limits::CONNECTIONS_MAX;

@@ -3,16 +3,19 @@
 
 use std::time::Duration;
 
-/// Connections at a time. More wait in the kernel's queue until one ends.
+/// Connections at a time. One more takes the place of an idle one, or is told to come back.
 pub const CONNECTIONS_MAX: usize = 1024;
 /// Requests at a time, over all connections; one more is told to come back. Its response counts
 /// until the last byte is handed to the connection.
-pub(crate) const REQUESTS_MAX: usize = 256;
-/// Followers at a time; one more is told to come back. Each may hold a push of the node and two
+pub(crate) const REQUESTS_MAX: usize = 512;
+/// Followers and S2's sessions at a time. Each may hold a push of the node and two
 /// pieces of text for a reader that is slow: 4 MiB where records have 1 MiB.
-pub(crate) const FOLLOWERS_MAX: usize = 256;
+pub(crate) const FOLLOWERS_MAX: usize = 512;
 /// Requests at a time on one HTTP/2 connection.
 pub(crate) const H2_STREAMS_MAX: u32 = 128;
+/// What a client may send ahead on one HTTP/2 connection: four times what it may on one stream, so
+/// that a session that waits does not stop the others.
+pub(crate) const H2_WINDOW_BYTES: u32 = 4 << 20;
 
 /// The header of a request, in bytes.
 pub(crate) const HEADER_BYTES_MAX: usize = 16 * 1024;
@@ -26,6 +29,8 @@ pub(crate) const JSON_BYTES_MAX: usize = 64 * 1024;
 pub(crate) const DISCARDED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Bodies of appends that are held at a time, all together; one more is told to come back.
 pub(crate) const BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Records that wait for their turn in S2's streams, all together; more are not read.
+pub(crate) const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Records that one read brings, unless it asks for fewer.
 pub(crate) const READ_RECORDS_DEFAULT: u32 = 1000;
@@ -51,6 +56,8 @@ pub(crate) const HEADER_TIME_MAX: Duration = Duration::from_secs(10);
 pub(crate) const BODY_TIME_MAX: Duration = Duration::from_secs(30);
 /// A connection whose client takes nothing for this long is closed.
 pub(crate) const WRITE_STALL_MAX: Duration = Duration::from_secs(30);
+/// A connection without a request for this long is closed.
+pub(crate) const IDLE_TIME_MAX: Duration = Duration::from_secs(300);
 /// A follower without a new record gets a heartbeat this often.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a request waits for the first connection to the cluster.

@@ -27,7 +27,7 @@ use crate::limits::{
     APPEND_JSON_BYTES_MAX, CHUNK_BYTES, READ_BYTES_MAX, READ_RECORDS_DEFAULT, READ_WAIT_MAX,
 };
 use crate::request::{
-    InPath, InQuery, Level, content_length, fence, is_form, is_json, parse_json, read_body,
+    InPath, InQuery, Level, check_record_count, fence, is_form, is_json, parse_json, read_body,
 };
 
 /// The largest record of any log.
@@ -180,10 +180,10 @@ pub(crate) async fn append(
     }
     let is_json = is_json(&headers);
     let bytes_max = if is_json { APPEND_JSON_BYTES_MAX } else { RECORD_BYTES_MAX };
-    let bytes = content_length(&headers).unwrap_or(bytes_max).min(bytes_max);
-    let _permit = app.admit_body(bytes)?;
-    let body = read_body(&headers, body, bytes_max).await?;
+    let mut permit = app.admit_body();
+    let body = read_body(&headers, body, bytes_max, |bytes| permit.grow(bytes)).await?;
     let records: Vec<NewRecord> = if is_json {
+        check_record_count(&body, RECORDS_MAX as usize)?;
         let AppendBody { records } = parse_json(&body)?;
         let records = records.into_iter().enumerate();
         records.map(|(index, record)| record.into_record(index)).collect::<Result<_, _>>()?

@@ -14,7 +14,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
 use loggos_client::{FenceToken, ReadLevel};
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use tokio::time::timeout;
 
@@ -94,7 +94,7 @@ fn media_type(headers: &HeaderMap) -> String {
 }
 
 /// The bytes that the body is said to have.
-pub(crate) fn content_length(headers: &HeaderMap) -> Option<usize> {
+fn content_length(headers: &HeaderMap) -> Option<usize> {
     headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
@@ -117,11 +117,24 @@ pub(crate) fn check_origin(request: &Parts) -> Result<(), ApiError> {
     }
 }
 
-/// The whole body, of at most `bytes_max`.
+/// Refuses JSON with too many records before any is built: `{},` would take a hundred bytes.
+pub(crate) fn check_record_count(body: &[u8], count_max: usize) -> Result<(), ApiError> {
+    #[derive(Deserialize)]
+    struct Counted {
+        records: Vec<IgnoredAny>,
+    }
+    if body.len() > JSON_BYTES_MAX && parse_json::<Counted>(body)?.records.len() > count_max {
+        return Err(ApiError::too_large(format!("an append has {count_max} records at most")));
+    }
+    Ok(())
+}
+
+/// The whole body, of at most `bytes_max`. `admit` is asked for each piece.
 pub(crate) async fn read_body(
     headers: &HeaderMap,
     body: Body,
     bytes_max: usize,
+    mut admit: impl FnMut(usize) -> Result<(), ApiError>,
 ) -> Result<Bytes, ApiError> {
     let too_large = || ApiError::too_large(format!("the body has more than {bytes_max} bytes"));
     let expected = content_length(headers).unwrap_or(0);
@@ -131,7 +144,7 @@ pub(crate) async fn read_body(
     }
     let read = async {
         let mut body = pin!(body);
-        let mut bytes = BytesMut::with_capacity(if expected > bytes_max { 0 } else { expected });
+        let mut bytes = BytesMut::with_capacity(expected.min(JSON_BYTES_MAX));
         let mut received = 0;
         while let Some(frame) = poll_fn(|context| body.as_mut().poll_frame(context)).await {
             let frame = frame.map_err(|error| {
@@ -145,6 +158,7 @@ pub(crate) async fn read_body(
                 return Err(too_large());
             }
             if received <= bytes_max {
+                admit(data.len())?;
                 bytes.extend_from_slice(&data);
             }
         }
@@ -167,7 +181,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: Body,
 ) -> Result<T, ApiError> {
-    parse_json(&read_body(headers, body, JSON_BYTES_MAX).await?)
+    parse_json(&read_body(headers, body, JSON_BYTES_MAX, |_| Ok(())).await?)
 }
 
 #[cfg(test)]
@@ -208,9 +222,13 @@ mod tests {
     async fn a_body_over_the_limit_is_refused_with_and_without_its_length() {
         let length = headers(&[(header::CONTENT_LENGTH, "5")]);
         for headers in [length, HeaderMap::new()] {
-            let refused = read_body(&headers, Body::from("12345"), 4).await.unwrap_err();
+            let refused =
+                read_body(&headers, Body::from("12345"), 4, |_| Ok(())).await.unwrap_err();
             assert_eq!(refused.status, StatusCode::PAYLOAD_TOO_LARGE);
-            assert_eq!(read_body(&headers, Body::from("12345"), 5).await.unwrap(), "12345");
+            assert_eq!(
+                read_body(&headers, Body::from("12345"), 5, |_| Ok(())).await.unwrap(),
+                "12345"
+            );
         }
     }
 }

@@ -13,6 +13,9 @@ use tokio::time::Instant;
 /// Label names with their values.
 pub(crate) type Labels = Vec<(&'static str, String)>;
 
+/// All others count as one: a client may make up methods without end.
+const METHODS: [&str; 6] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
+
 /// Seconds; from a read that a lease answers to an append over a failover.
 const LATENCY_BUCKETS: [f64; 12] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 2.5, 10.0];
@@ -65,6 +68,7 @@ impl RequestMetrics {
 
     pub(crate) fn begin(&self, method: &str, route: &str) -> Observed<'_> {
         self.in_flight.inc();
+        let method = if METHODS.contains(&method) { method } else { "other" };
         let labels = vec![("method", method.to_owned()), ("route", route.to_owned())];
         Observed { metrics: self, labels, since: Instant::now() }
     }
@@ -95,6 +99,7 @@ mod tests {
     fn requests_are_counted_by_route_and_status() {
         let metrics = RequestMetrics::default();
         metrics.begin("GET", "/a").answered(StatusCode::OK);
+        metrics.begin("MADE-UP", "/a").answered(StatusCode::OK);
         // Its client has left.
         drop(metrics.begin("GET", "/a"));
         let _waiting = metrics.begin("GET", "/b");
@@ -103,6 +108,7 @@ mod tests {
         for line in [
             r#"loggos_http_requests_total{method="GET",route="/a",status="200"} 1"#,
             r#"loggos_http_request_duration_seconds_count{method="GET",route="/a"} 1"#,
+            r#"loggos_http_requests_total{method="other",route="/a",status="200"} 1"#,
             "loggos_http_requests_in_flight 1",
         ] {
             assert!(text.lines().any(|found| found == line), "{line} in\n{text}");

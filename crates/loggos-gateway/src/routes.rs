@@ -3,18 +3,17 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::Body;
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 
 use crate::app::App;
-use crate::body::Counted;
+use crate::body::Permit;
 use crate::error::ApiError;
 use crate::request::check_origin;
-use crate::{cluster, follow, logs, metrics, openapi, page, records};
+use crate::{cluster, follow, logs, metrics, openapi, page, records, s2};
 
 /// Asked for by what watches the process, which must learn of an overload and not be stopped by it.
 const ALWAYS_ADMITTED: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
@@ -25,9 +24,12 @@ pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Arc<App>>)> {
         ("/", get(page::page)),
         ("/healthz", get(cluster::health)),
         ("/readyz", get(cluster::ready)),
+        ("/version", get(cluster::version)),
+        ("/openapi.json", get(openapi::document)),
         ("/metrics", get(metrics::scrape)),
         ("/api/v1/openapi.json", get(openapi::document)),
         ("/api/v1/cluster/status", get(cluster::status)),
+        ("/api/v1/cluster/events", get(cluster::events)),
         ("/api/v1/cluster/add-node", post(cluster::add_node)),
         ("/api/v1/cluster/remove-node", post(cluster::remove_node)),
         ("/api/v1/log/entries", get(records::entries)),
@@ -46,6 +48,7 @@ pub(crate) fn router(app: Arc<App>) -> Router {
     let routes = table().into_iter();
     routes
         .fold(Router::new(), |router, (path, methods)| router.route(path, methods))
+        .merge(s2::router(app.clone()))
         .fallback(|| async {
             ApiError::new(StatusCode::NOT_FOUND, "no_such_path", "/api/v1/openapi.json lists them")
         })
@@ -64,6 +67,7 @@ async fn observe(State(app): State<Arc<App>>, request: Request, next: Next) -> R
     let observed = app.requests.begin(request.method().as_str(), route);
     let response = match admit(&app, route, request, next).await {
         Ok(response) => response,
+        Err(error) if route.starts_with(s2::PATH_PREFIX) => s2::error_response(error),
         Err(error) => error.into_response(),
     };
     observed.answered(response.status());
@@ -78,10 +82,18 @@ async fn admit(app: &App, route: &str, request: Request, next: Next) -> Result<R
         return Ok(next.run(request).await);
     }
     let permit = app.admit_request()?;
-    let response = next.run(request).await;
-    // Followers are counted by themselves.
-    if route.ends_with("/follow") {
-        return Ok(response);
+    let has_steps = matches!(*request.method(), Method::PUT | Method::PATCH | Method::DELETE);
+    let answer = async move {
+        let mut response = next.run(request).await;
+        // A follower has a permit of its own.
+        response.extensions_mut().get_or_insert(Permit::new(permit));
+        response
+    };
+    if has_steps {
+        // A client that leaves must not stop a change half way.
+        return Ok(tokio::spawn(answer)
+            .await
+            .unwrap_or_else(|_| StatusCode::GATEWAY_TIMEOUT.into_response()));
     }
-    Ok(response.map(|body| Body::new(Counted { body, _permit: permit })))
+    Ok(answer.await)
 }

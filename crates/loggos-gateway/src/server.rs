@@ -1,26 +1,30 @@
 //! The gateway as a part of a process: its threads, its connections, and how it ends.
 
-use std::io;
+use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use axum::Router;
+use futures_util::TryFutureExt;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpStream;
 use tokio::runtime::Builder;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::activity::Activity;
 use crate::app::{App, stopped};
 use crate::connection::Watched;
+use crate::error::ApiError;
 use crate::limits::{
-    CHUNK_BYTES, H2_STREAMS_MAX, HEADER_BYTES_MAX, HEADER_LINES_MAX, HEADER_TIME_MAX,
-    WRITE_STALL_MAX,
+    CHUNK_BYTES, H2_STREAMS_MAX, H2_WINDOW_BYTES, HEADER_BYTES_MAX, HEADER_LINES_MAX,
+    HEADER_TIME_MAX, WRITE_STALL_MAX,
 };
 use crate::options::GatewayOptions;
 use crate::routes::router;
@@ -104,16 +108,19 @@ async fn serve(
     options: GatewayOptions,
     mut stopping: watch::Receiver<bool>,
 ) {
-    let places = Arc::new(Semaphore::new(options.connections_max));
+    let mut open = OpenConnections { taken: Vec::new(), count: options.connections_max };
     let router = router(Arc::new(App::new(options, stopping.clone())));
     let connections = GracefulShutdown::new();
     loop {
         let accepted = tokio::select! {
-            accepted = accept(&listener, &places) => accepted,
+            accepted = accept(&listener) => accepted,
             () = stopped(&mut stopping) => break,
         };
         match accepted {
-            Ok((stream, place)) => serve_connection(stream, place, &router, &connections),
+            Ok(stream) if open.make_room().await => {
+                open.taken.push(serve_connection(stream, &router, &connections))
+            }
+            Ok(stream) => refuse(stream),
             Err(error) => {
                 tracing::warn!(%error, "the HTTP gateway cannot take a connection");
                 sleep(ACCEPT_PAUSE).await;
@@ -127,23 +134,56 @@ async fn serve(
     }
 }
 
-async fn accept(
-    listener: &tokio::net::TcpListener,
-    places: &Arc<Semaphore>,
-) -> io::Result<(TcpStream, OwnedSemaphorePermit)> {
-    let place = places.clone().acquire_owned().await.map_err(io::Error::other)?;
+async fn accept(listener: &tokio::net::TcpListener) -> io::Result<TcpStream> {
     let (stream, _) = listener.accept().await?;
     stream.set_nodelay(true)?;
-    Ok((stream, place))
+    Ok(stream)
+}
+
+/// A connection, and the task that serves it.
+type Served = (Activity, tokio::task::JoinHandle<()>);
+
+/// The connections that a gateway may have.
+struct OpenConnections {
+    taken: Vec<Served>,
+    count: usize,
+}
+
+impl OpenConnections {
+    /// Whether there is one more. If need be, it closes the connection that was idle for longest:
+    /// those who only connect must not lock the others out.
+    async fn make_room(&mut self) -> bool {
+        if self.taken.len() >= self.count {
+            self.taken.retain(|(_, task)| !task.is_finished());
+        }
+        if self.taken.len() < self.count {
+            return true;
+        }
+        let idle = self.taken.iter().zip(0..).filter_map(|(of, at)| Some((of.0.idle_since()?, at)));
+        let Some((_, oldest)) = idle.min() else { return false };
+        let (_, task) = self.taken.swap_remove(oldest);
+        task.abort();
+        // Its socket is closed then, however it has ended.
+        drop(task.await);
+        true
+    }
+}
+
+/// Tells a client to come back, without waiting for it.
+fn refuse(stream: TcpStream) {
+    let body = ApiError::overloaded("all connections are in use").to_json().to_string();
+    let answer = format!(
+        "HTTP/1.1 429 Too Many Requests\r\nretry-after: 1\r\nconnection: close\r\n\
+         content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    if let Err(error) = stream.into_std().and_then(|mut to| to.write_all(answer.as_bytes())) {
+        tracing::debug!(%error, "a client that is refused has left");
+    }
 }
 
 /// Serves a connection on a task of its own: HTTP/1.1, or HTTP/2 for clients that begin with it.
-fn serve_connection(
-    stream: TcpStream,
-    place: OwnedSemaphorePermit,
-    router: &Router,
-    connections: &GracefulShutdown,
-) {
+fn serve_connection(stream: TcpStream, router: &Router, connections: &GracefulShutdown) -> Served {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -156,16 +196,27 @@ fn serve_connection(
         .timer(TokioTimer::new())
         .max_header_list_size(HEADER_BYTES_MAX as u32)
         .max_concurrent_streams(H2_STREAMS_MAX)
+        .initial_connection_window_size(H2_WINDOW_BYTES)
+        .max_frame_size(CHUNK_BYTES as u32)
         .max_send_buf_size(CHUNK_BYTES)
         .keep_alive_interval(WRITE_STALL_MAX)
         .keep_alive_timeout(WRITE_STALL_MAX);
-    let service = TowerToHyperService::new(router.clone());
+    let (router, activity) = (TowerToHyperService::new(router.clone()), Activity::new());
+    let (of_requests, of_task) = (activity.clone(), activity.clone());
+    let service = service_fn(move |request| {
+        let open = of_requests.begin_request();
+        router.call(request).map_ok(|response| open.respond(response))
+    });
     let connection = builder.serve_connection(TokioIo::new(Watched::new(stream)), service);
     let connection = connections.watch(connection.into_owned());
-    tokio::spawn(async move {
-        if let Err(error) = connection.await {
+    let task = tokio::spawn(async move {
+        let ended = tokio::select! {
+            ended = connection => ended,
+            () = of_task.stalled() => Err("the client has stalled".into()),
+        };
+        if let Err(error) = ended {
             tracing::debug!(%error, "a connection of the HTTP gateway has ended early");
         }
-        drop(place);
     });
+    (activity, task)
 }

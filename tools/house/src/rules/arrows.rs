@@ -44,7 +44,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 const CRATES: &[(&str, &[&str])] = &[
     ("loggos-protocol", &[]),
     ("loggos-client", &["loggos_protocol"]),
-    ("loggos-gateway", &["loggos_client"]),
+    ("loggos-gateway", &["loggos_client", "loggos_protocol"]),
 ];
 
 /// What the protocol core must not hold: it gets the time, and does nothing itself.

@@ -1,0 +1,60 @@
+//! The API of [S2](https://s2.dev), version 1, so that its SDKs and its command line use a cluster.
+//!
+//! The wire types are those of the crate `s2-api`. Nodes know nothing of S2: each stream is a log,
+//! and names and settings are in one more log. `docs/s2.md` has the design.
+
+mod append;
+mod basins;
+mod catalog;
+mod error;
+mod extract;
+mod read;
+mod reader;
+mod record;
+mod round;
+mod sequencer;
+mod service;
+mod store;
+mod streams;
+mod sweeper;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, get};
+use s2_api::v1::error::ErrorCode;
+
+use crate::app::App;
+use crate::error::ApiError;
+use error::S2Error;
+use service::Service;
+
+/// Every path of the API begins so.
+pub(crate) const PATH_PREFIX: &str = "/v1/";
+
+/// The routes. Starts the work in the background, so it must be called on the gateway's runtime.
+pub(crate) fn router<S>(app: Arc<App>) -> Router<S> {
+    let service = Arc::new(Service::new(app));
+    tokio::spawn(sweeper::run(service.store.clone()));
+    let basin = get(basins::show).put(basins::ensure).patch(basins::change).delete(basins::delete);
+    let stream =
+        get(streams::show).put(streams::ensure).patch(streams::change).delete(streams::delete);
+    let other = async || {
+        S2Error::new(ErrorCode::NotImplemented, "Loggos serves basins, streams and their records")
+    };
+    Router::new()
+        .route("/v1/basins", get(basins::list).post(basins::create))
+        .route("/v1/basins/{basin}", basin)
+        .route("/v1/streams", get(streams::list).post(streams::create))
+        .route("/v1/streams/{stream}", stream)
+        .route("/v1/streams/{stream}/records", get(read::read).post(append::append))
+        .route("/v1/streams/{stream}/records/tail", get(read::tail))
+        .route("/v1/{*other}", any(other))
+        .with_state(service)
+}
+
+/// An error of the gateway, as the SDKs read it.
+pub(crate) fn error_response(error: ApiError) -> Response {
+    S2Error::from(error).into_response()
+}

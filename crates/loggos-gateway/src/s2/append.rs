@@ -1,0 +1,174 @@
+//! `POST /v1/streams/{stream}/records`: one batch, or a session of batches.
+//!
+//! Guarantee: a session's batches are appended in their order, and none after one that failed.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{DefaultBodyLimit, FromRequest, Request};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::stream::{BoxStream, Fuse};
+use futures_util::{FutureExt, StreamExt};
+use s2_api::data::{Json, Proto};
+use s2_api::mime::{JsonOrProto, content_type, is_s2s_proto};
+use s2_api::v1::error::ErrorCode;
+use s2_api::v1::stream::extract::AppendRequestRejection;
+use s2_api::v1::stream::s2s::{CompressionAlgorithm, SessionMessage};
+use s2_api::v1::stream::{AppendAck, AppendInputStreamError, AppendRequest, proto};
+use s2_common::caps::RECORD_BATCH_MAX;
+use s2_common::stream::AppendInput;
+use tokio::sync::mpsc;
+use tokio::time::{Duration, sleep};
+
+use super::error::{S2Error, S2Result, refuse_encryption};
+use super::extract::{StreamKey, unpacked_body};
+use super::record::Input;
+use super::round::Outcome;
+use super::sequencer::RoundSize;
+use super::service::{S2S, Service, Shared};
+use super::store::{Access, StreamRef};
+use crate::app::{BodyPermit, stopped};
+use crate::body::session_response;
+use crate::limits::APPEND_JSON_BYTES_MAX;
+use crate::request::{check_record_count, is_json};
+
+/// The largest batch in protobuf, as in a frame of a session.
+const PROTO_BYTES_MAX: usize = 2 << 20;
+/// An append session ends after this long without a batch. SDKs then open another one.
+const SESSION_IDLE_MAX: Duration = Duration::from_secs(3600);
+
+pub(super) async fn append(
+    service: Shared,
+    StreamKey(key): StreamKey,
+    request: Request,
+) -> S2Result<Response> {
+    let Service { store, sequencers } = &**service;
+    let mut permit = store.app.admit_body();
+    match parse(&mut permit, request).await? {
+        AppendRequest::Unary {
+            encryption_key,
+            create_stream_config_patch,
+            input,
+            response_mime,
+        } => {
+            refuse_encryption(encryption_key)?;
+            let inputs: Arc<[Input]> = Arc::new([Input::try_from(input)?.detached()]);
+            let append = |stream| sequencers.append(stream, inputs.clone());
+            let access = Access::Append(create_stream_config_patch);
+            let Outcome { mut acks, error } = store.with_stream(&key, &access, append).await?;
+            let ack = acks.pop().ok_or_else(|| error.expect("an input is appended, or fails"))?;
+            Ok(match response_mime {
+                JsonOrProto::Json => Json(AppendAck::from(ack)).into_response(),
+                JsonOrProto::Proto => Proto(proto::AppendAck::from(ack)).into_response(),
+            })
+        }
+        AppendRequest::S2s { encryption_key, create_stream_config_patch, inputs, .. } => {
+            refuse_encryption(encryption_key)?;
+            let permit = store.app.admit_follower()?;
+            let stream = store.resolve(&key, &Access::Append(create_stream_config_patch)).await?;
+            let (frames, response) = session_response(S2S, permit);
+            let session = Session { inputs: inputs.fuse(), held: None, frames };
+            tokio::spawn(session.run(service.0.clone(), stream));
+            Ok(response)
+        }
+    }
+}
+
+async fn parse(permit: &mut BodyPermit<'_>, request: Request) -> S2Result<AppendRequest> {
+    let (head, mut body) = request.into_parts();
+    if !content_type(&head.headers).as_ref().is_some_and(is_s2s_proto) {
+        let bytes_max =
+            if is_json(&head.headers) { APPEND_JSON_BYTES_MAX } else { PROTO_BYTES_MAX };
+        let bytes = unpacked_body(&head.headers, body, bytes_max, |more| permit.grow(more)).await?;
+        if is_json(&head.headers) {
+            check_record_count(&bytes, RECORD_BATCH_MAX.count)?;
+        }
+        body = Body::from(bytes);
+    }
+    let mut request = Request::from_parts(head, body);
+    DefaultBodyLimit::disable().apply(&mut request);
+    AppendRequest::from_request(request, &()).await.map_err(|rejection| {
+        let code = match rejection {
+            AppendRequestRejection::HeaderRejection(_) => ErrorCode::BadHeader,
+            AppendRequestRejection::JsonRejection(_) => ErrorCode::BadJson,
+            AppendRequestRejection::ProtoRejection(_) => ErrorCode::BadProto,
+            AppendRequestRejection::Validation(_) => ErrorCode::Invalid,
+        };
+        S2Error::new(code, rejection)
+    })
+}
+
+/// Appends all batches that have come in one round, and then those that came meanwhile.
+struct Session {
+    inputs: Fuse<BoxStream<'static, Result<AppendInput, AppendInputStreamError>>>,
+    /// It has come, and did not fit the last round.
+    held: Option<S2Result<Input>>,
+    frames: mpsc::Sender<Bytes>,
+}
+
+impl Session {
+    async fn run(mut self, service: Arc<Service>, stream: StreamRef) {
+        let mut stop = service.store.app.stop.clone();
+        let frames = self.frames.clone();
+        loop {
+            let first = tokio::select! {
+                biased;
+                () = frames.closed() => None,
+                () = stopped(&mut stop) => Some(Err(S2Error::draining())),
+                first = self.next() => first,
+                // Over HTTP/1.1 nothing else would notice a client that is gone.
+                () = sleep(SESSION_IDLE_MAX) => {
+                    Some(Err(S2Error::new(ErrorCode::ServerDraining, "the session was idle")))
+                }
+            };
+            let outcome = match first {
+                None => return,
+                Some(Err(error)) => Err(error),
+                Some(Ok(first)) => {
+                    service.sequencers.append(stream.clone(), self.gather(first)).await
+                }
+            };
+            let outcome = outcome.unwrap_or_else(Outcome::from);
+            let has_failed = outcome.error.is_some();
+            if frames.send(encode(outcome)).await.is_err() || has_failed {
+                return;
+            }
+        }
+    }
+
+    /// May be dropped half way: nothing is lost.
+    async fn next(&mut self) -> Option<S2Result<Input>> {
+        if self.held.is_some() {
+            return self.held.take();
+        }
+        Some(match self.inputs.next().await? {
+            Ok(input) => input.try_into(),
+            Err(AppendInputStreamError::Validation(error)) => Err(error.into()),
+            Err(error) => Err(S2Error::new(ErrorCode::BadFrame, error)),
+        })
+    }
+
+    /// `first`, and as many of those that have come behind it as fit one round.
+    fn gather(&mut self, first: Input) -> Arc<[Input]> {
+        let (mut inputs, mut size, mut next) = (Vec::new(), RoundSize::default(), Some(Ok(first)));
+        self.held = loop {
+            match next {
+                Some(Ok(input)) if size.add(std::slice::from_ref(&input)) => inputs.push(input),
+                rest => break rest,
+            }
+            next = self.next().now_or_never().flatten();
+        };
+        inputs.into()
+    }
+}
+
+fn encode(Outcome { acks, error }: Outcome) -> Bytes {
+    let mut frames = Vec::new();
+    for ack in acks {
+        let ack = SessionMessage::regular(CompressionAlgorithm::None, &proto::AppendAck::from(ack));
+        frames.extend_from_slice(&ack.expect("six numbers fit a frame").encode());
+    }
+    frames.extend_from_slice(&error.map(S2Error::frame).unwrap_or_default());
+    frames.into()
+}

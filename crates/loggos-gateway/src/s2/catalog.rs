@@ -1,0 +1,366 @@
+//! The names and settings of basins and streams: a map that is kept in the log `s2/catalog`.
+//!
+//! Each record sets or removes one key, and every gateway replays them. A change is appended on the
+//! condition that the log ends where it was read, so changes are serializable over all gateways.
+//!
+//! The log does not grow for ever. Once it is twice as long as the map, changes carry copies of the
+//! oldest entries along, and the log is trimmed to the oldest entry that is left.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use loggos_client::{
+    AppendError, AppendOptions, Client, ClientError, FenceToken, LOST_HEADER, LogConfig, LogId,
+    Position, ReadLevel, ReadOptions,
+};
+use s2_api::v1::config::{BasinConfig, StreamConfig};
+use s2_api::v1::error::ErrorCode;
+use s2_common::record::FencingToken;
+use s2_common::resources::RequestToken;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout};
+
+use super::error::{S2Error, S2Result};
+use crate::app::App;
+use crate::limits::OPERATION_TIME_MAX;
+
+const LOG_NAME: &str = "s2/catalog";
+/// Shuts out a `loggos append` to the wrong log.
+const FENCE: FenceToken = FenceToken(1);
+/// The log may have so many records more than twice the map.
+const SLACK_RECORDS: u64 = 256;
+/// Old entries that one change carries along. They fit an append: none has more than 5 KiB.
+const COPIES_MAX: usize = 64;
+/// Every gateway holds all entries in memory.
+const ENTRIES_MAX: usize = 4 << 20;
+
+/// The keys of basins begin so. Those of streams begin with their basin, which has no `/`.
+pub(super) const BASINS: &str = "/";
+
+pub(super) fn basin_key(basin: &str) -> String {
+    format!("{BASINS}{basin}")
+}
+
+pub(super) fn stream_key(basin: &str, stream: &str) -> String {
+    format!("{basin}/{stream}")
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Basin {
+    pub created_ms: u64,
+    /// Its streams are being deleted since then.
+    pub deleted_ms: Option<u64>,
+    /// Of the request that created it.
+    pub request: Option<RequestToken>,
+    pub config: BasinConfig,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Stream {
+    /// Tells it from earlier streams of its name, and is in the name of its log.
+    pub id: u64,
+    pub created_ms: u64,
+    /// Of the request that created it.
+    pub request: Option<RequestToken>,
+    /// With the defaults of its basin filled in.
+    pub config: StreamConfig,
+    pub phase: Phase,
+    /// An earlier end of the stream, which outlives the records. It has the newest fencing token,
+    /// unless the last record says otherwise.
+    pub saved: StreamEnd,
+    /// For delete-on-empty: it was found without records at this tail, and at this time.
+    pub empty_since: Option<(u64, u64)>,
+}
+
+/// What is still to be done to a stream's log. Any gateway may do it. A nonce tells one visit of a
+/// phase from the next.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Phase {
+    #[default]
+    Active,
+    /// The log and its sequencer may still go by the settings before.
+    Reconfiguring {
+        nonce: u64,
+    },
+    /// It is deleted if it still ends at `tail`, and no writer comes first.
+    Expiring {
+        nonce: u64,
+        tail: u64,
+    },
+    Deleting {
+        since_ms: u64,
+    },
+}
+
+/// All that the next append to a stream depends on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct StreamEnd {
+    pub tail: u64,
+    /// Of the last record.
+    pub timestamp: u64,
+    pub token: FencingToken,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Entry {
+    Basin(Basin),
+    Stream(Stream),
+}
+
+/// A record of the log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Change {
+    key: String,
+    entry: Option<Entry>,
+}
+
+/// The map, after the records before `next`.
+#[derive(Debug, Default)]
+pub(super) struct View {
+    next: Position,
+    entries: BTreeMap<Arc<str>, (Position, Box<Entry>)>,
+    /// By the positions of their newest records.
+    keys: BTreeMap<Position, Arc<str>>,
+}
+
+impl View {
+    pub(super) fn get(&self, key: &str) -> Option<&Entry> {
+        self.entries.get(key).map(|(_, entry)| &**entry)
+    }
+
+    pub(super) fn basin(&self, name: &str) -> S2Result<&Basin> {
+        match self.get(&basin_key(name)) {
+            Some(Entry::Basin(basin)) => Ok(basin),
+            _ => Err(S2Error::new(ErrorCode::BasinNotFound, format!("there is no basin {name}"))),
+        }
+    }
+
+    /// A basin that is not being deleted.
+    pub(super) fn live_basin(&self, name: &str) -> S2Result<&Basin> {
+        let basin = Some(self.basin(name)?).filter(|basin| basin.deleted_ms.is_none());
+        let why = "the basin is being deleted";
+        basin.ok_or_else(|| S2Error::new(ErrorCode::BasinDeletionPending, why))
+    }
+
+    pub(super) fn stream(&self, key: &str) -> Option<&Stream> {
+        match self.get(key)? {
+            Entry::Stream(stream) => Some(stream),
+            Entry::Basin(_) => None,
+        }
+    }
+
+    /// The stream, if there is one. An error if it is being deleted, or its basin is not live.
+    pub(super) fn live_stream(&self, key: &str) -> S2Result<Option<&Stream>> {
+        self.live_basin(basin_of(key))?;
+        match self.stream(key) {
+            Some(Stream { phase: Phase::Deleting { .. }, .. }) => {
+                Err(S2Error::new(ErrorCode::StreamDeletionPending, "the stream is being deleted"))
+            }
+            stream => Ok(stream),
+        }
+    }
+
+    /// The entries whose keys begin with `prefix` and come behind `after`, in order.
+    pub(super) fn range<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &str,
+    ) -> impl Iterator<Item = (&'a str, &'a Entry)> + use<'a> {
+        let from = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
+        let rest = self.entries.range::<str, _>((from, Bound::Unbounded));
+        rest.map(|(key, (_, entry))| (&**key, &**entry))
+            .take_while(move |(key, _)| key.starts_with(prefix))
+    }
+
+    fn apply(&mut self, Change { key, entry }: Change) {
+        if let Some((older, _)) = self.entries.remove(&*key) {
+            self.keys.remove(&older);
+        }
+        if let Some(entry) = entry {
+            let key = Arc::<str>::from(key);
+            self.keys.insert(self.next, key.clone());
+            self.entries.insert(key, (self.next, Box::new(entry)));
+        }
+        self.next = self.next.plus(1);
+    }
+
+    /// No record before this one is needed.
+    fn first_needed(&self) -> Position {
+        self.keys.first_key_value().map_or(self.next, |(position, _)| *position)
+    }
+
+    /// The records for a change. Copies come first: one may be of the key that changes.
+    fn with_copies(&self, change: Change) -> Vec<Change> {
+        let length = self.next.0 - self.first_needed().0;
+        let is_long = length > 2 * self.entries.len() as u64 + SLACK_RECORDS;
+        let oldest = self.keys.values().take(if is_long { COPIES_MAX } else { 0 });
+        let copy = |key: &Arc<str>| Change { key: key.to_string(), entry: self.get(key).cloned() };
+        oldest.map(copy).chain([change]).collect()
+    }
+}
+
+/// The basin in the key of a stream.
+pub(super) fn basin_of(key: &str) -> &str {
+    key.split_once('/').map_or(key, |(basin, _)| basin)
+}
+
+/// The catalog's log, once it exists.
+#[derive(Debug, Default)]
+struct CatalogLog {
+    client: Option<Client>,
+    /// This gateway has trimmed it so far.
+    trimmed: Position,
+}
+
+/// One gateway's replica of the map.
+#[derive(Debug)]
+pub(super) struct Catalog {
+    app: Arc<App>,
+    /// Changes only while `log` is held.
+    view: Mutex<View>,
+    log: tokio::sync::Mutex<CatalogLog>,
+}
+
+impl Catalog {
+    pub(super) fn new(app: Arc<App>) -> Catalog {
+        Catalog { app, view: Mutex::default(), log: tokio::sync::Mutex::default() }
+    }
+
+    /// The map as far as it was read. Entries may be outdated or missing.
+    pub(super) fn cached(&self) -> MutexGuard<'_, View> {
+        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Looks at the map with every change that was made before the call.
+    pub(super) async fn read<T>(&self, look: impl FnOnce(&View) -> S2Result<T>) -> S2Result<T> {
+        let mut log = self.lock().await?;
+        self.catch_up(&mut log).await?;
+        look(&self.cached())
+    }
+
+    /// Sets the key to what `decide` makes of the present map, or removes it. `decide` is asked
+    /// again if another gateway was faster.
+    pub(super) async fn update<T>(
+        &self,
+        key: &str,
+        decide: impl Fn(&View) -> S2Result<(Option<Entry>, T)>,
+    ) -> S2Result<T> {
+        let mut log = self.lock().await?;
+        let deadline = Instant::now() + OPERATION_TIME_MAX;
+        while Instant::now() < deadline {
+            self.catch_up(&mut log).await?;
+            let (entry, result) = decide(&self.cached())?;
+            let is_same = entry.as_ref() == self.cached().get(key);
+            if is_same || self.write(&mut log, Change { key: key.to_owned(), entry }).await? {
+                return Ok(result);
+            }
+        }
+        Err(S2Error::new(ErrorCode::TransactionConflict, "other gateways change the catalog"))
+    }
+
+    async fn lock(&self) -> S2Result<tokio::sync::MutexGuard<'_, CatalogLog>> {
+        let locked = timeout(OPERATION_TIME_MAX, self.log.lock()).await;
+        locked.map_err(|_| S2Error::new(ErrorCode::Unavailable, "the catalog is busy"))
+    }
+
+    async fn catch_up(&self, log: &mut CatalogLog) -> S2Result<()> {
+        if log.client.is_none() {
+            let client = self.app.client().await?;
+            let found = client.find_log(LOG_NAME, ReadLevel::ReadIndex).await?;
+            log.client = found.map(|found| client.of_log(LogId(found.log)));
+        }
+        while let Some(client) = &log.client {
+            let next = self.cached().next;
+            let read = client.read(next, ReadOptions::default()).await;
+            let mut view = self.cached();
+            let batch = match read {
+                // What was missed may have removed entries. All others have newer records.
+                Err(ClientError::Trimmed { first }) => {
+                    *view = View { next: first, ..View::default() };
+                    continue;
+                }
+                Err(ClientError::Server { code: loggos_client::ErrorCode::NoSuchLog, .. }) => {
+                    (*view, *log) = Default::default();
+                    return Err(S2Error::new(ErrorCode::Unavailable, "the catalog was deleted"));
+                }
+                read => read?,
+            };
+            for record in batch.iter() {
+                if record.headers.get(LOST_HEADER).is_some() {
+                    view.next = view.next.plus(1);
+                    continue;
+                }
+                view.apply(serde_json::from_slice(&record.bytes).map_err(|error| {
+                    let why = format!("record {} of {LOG_NAME}: {error}", record.position);
+                    S2Error::new(ErrorCode::Storage, why)
+                })?);
+            }
+            if batch.next() >= batch.tail() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the change was made.
+    async fn write(&self, log: &mut CatalogLog, change: Change) -> S2Result<bool> {
+        let Some(client) = &log.client else {
+            self.app.client().await?.create_log(&LogConfig::named(LOG_NAME)).await?;
+            return Ok(false);
+        };
+        let (next, changes) = {
+            let view = self.cached();
+            if view.entries.len() >= ENTRIES_MAX && view.get(&change.key).is_none() {
+                return Err(S2Error::new(ErrorCode::QuotaExhausted, "there are too many streams"));
+            }
+            (view.next, view.with_copies(change))
+        };
+        let encode = |change| serde_json::to_vec(change).expect("it has no map");
+        let records: Vec<Vec<u8>> = changes.iter().map(encode).collect();
+        let options = AppendOptions { if_tail: Some(next), fence: Some(FENCE) };
+        match client.append_if(options, &records).await {
+            Err(AppendError::TailMoved { .. }) => return Ok(false),
+            appended => appended?,
+        };
+        changes.into_iter().for_each(|change| self.cached().apply(change));
+        // A gateway that is a little behind need not read everything again.
+        let first = Position(self.cached().first_needed().0.saturating_sub(SLACK_RECORDS));
+        if first > log.trimmed.plus(SLACK_RECORDS) {
+            match client.trim(first, Some(FENCE)).await {
+                Ok(first) => log.trimmed = first,
+                Err(error) => tracing::warn!(%error, "the next change trims the catalog"),
+            }
+        }
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_end_of_the_log_has_the_whole_map() {
+        let (mut view, mut log, mut model) = (View::default(), Vec::new(), BTreeMap::new());
+        for id in 0..5000 {
+            // The first keys never change again.
+            let key = if id < 200 { format!("a/{id}") } else { format!("b/{}", id * id % 37) };
+            let entry = (id % 3 > 0).then(|| Entry::Stream(Stream { id, ..Stream::default() }));
+            model.insert(key.clone(), entry.clone());
+            for change in view.with_copies(Change { key, entry }) {
+                log.push(change.clone());
+                view.apply(change);
+            }
+        }
+        let kept = log.split_off(view.first_needed().0 as usize);
+        assert!(kept.len() < 800, "{}", kept.len());
+        let mut replayed = View::default();
+        kept.into_iter().for_each(|change| replayed.apply(change));
+        assert!(model.iter().all(|(key, entry)| replayed.get(key) == entry.as_ref()));
+        let keys = |after| replayed.range("a/19", after).map(|(key, _)| key).collect::<Vec<_>>();
+        assert_eq!((keys("")[0], keys("a/196")), ("a/19", vec!["a/197", "a/199"]));
+    }
+}

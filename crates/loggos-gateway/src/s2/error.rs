@@ -1,0 +1,163 @@
+//! Errors as S2's SDKs read them. They decide by the code whether to try again.
+//!
+//! Guarantee: a request that may have taken effect never gets a code that promises it had none.
+
+use std::fmt::Display;
+
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use loggos_client::{AppendError, ClientError};
+use s2_api::v1::error::{ErrorCode, ErrorInfo, ErrorResponse, StandardError};
+use s2_api::v1::stream::s2s::{SessionMessage, TerminalMessage};
+use s2_api::v1::stream::{AppendConditionFailed, TailResponse};
+use s2_common::ValidationError;
+use s2_common::http::extract::HeaderRejection;
+use s2_common::record::StreamPosition;
+
+use crate::error::{ApiError, NO_SUCH_LOG, RETRY_AFTER_S};
+
+/// A message may quote the client's input, and must fit a frame.
+const MESSAGE_CHARS_MAX: usize = 1024;
+
+pub(super) type S2Result<T> = Result<T, S2Error>;
+
+/// A request that failed.
+#[derive(Clone, Debug)]
+pub(super) enum S2Error {
+    Coded(ErrorCode, String),
+    /// A condition of an append does not hold.
+    Condition(AppendConditionFailed),
+    /// A read begins at this tail, or behind it.
+    Unwritten(StreamPosition),
+}
+
+impl S2Error {
+    pub(super) fn new(code: ErrorCode, message: impl Display) -> S2Error {
+        S2Error::Coded(code, message.to_string().chars().take(MESSAGE_CHARS_MAX).collect())
+    }
+
+    pub(super) fn invalid(message: impl Display) -> S2Error {
+        S2Error::new(ErrorCode::Invalid, message)
+    }
+
+    pub(super) fn draining() -> S2Error {
+        S2Error::new(ErrorCode::ServerDraining, "the gateway is ending")
+    }
+
+    pub(super) fn no_stream() -> S2Error {
+        S2Error::new(ErrorCode::StreamNotFound, "there is no such stream")
+    }
+
+    /// Whether the stream was deleted. Another one may have its name by now.
+    pub(super) fn is_gone(&self) -> bool {
+        matches!(self, S2Error::Coded(ErrorCode::StreamNotFound, _))
+    }
+
+    /// The same failure, of a request whose first step has taken effect.
+    pub(super) fn after_effect(self) -> S2Error {
+        S2Error::new(ErrorCode::Unavailable, format!("it is not finished yet: {}", self.json()))
+    }
+
+    fn response(self) -> ErrorResponse {
+        match self {
+            S2Error::Coded(code, message) => ErrorResponse::Standard(StandardError {
+                status: code.status(),
+                info: ErrorInfo { code: code.into(), message },
+            }),
+            S2Error::Condition(failed) => ErrorResponse::AppendConditionFailed(failed),
+            S2Error::Unwritten(tail) => {
+                ErrorResponse::Unwritten(TailResponse { tail: tail.into() })
+            }
+        }
+    }
+
+    pub(super) fn json(self) -> String {
+        self.response().to_parts().1
+    }
+
+    /// As the frame that ends a session.
+    pub(super) fn frame(self) -> Bytes {
+        let (status, body) = self.response().to_parts();
+        SessionMessage::Terminal(TerminalMessage { status: status.as_u16(), body }).encode()
+    }
+}
+
+impl IntoResponse for S2Error {
+    fn into_response(self) -> Response {
+        let mut response = self.response().into_response();
+        if let StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE = response.status() {
+            response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER_S);
+        }
+        response
+    }
+}
+
+impl From<ApiError> for S2Error {
+    fn from(error: ApiError) -> S2Error {
+        let code = match error.code {
+            NO_SUCH_LOG => return S2Error::no_stream(),
+            "bad_request" | "too_large" => ErrorCode::Invalid,
+            "other_origin" => ErrorCode::PermissionDenied,
+            "too_slow" => ErrorCode::RequestTimeout,
+            "overloaded" => ErrorCode::RateLimited,
+            "limit_reached" | "disk_full" => ErrorCode::QuotaExhausted,
+            "corrupted" => ErrorCode::Storage,
+            "outcome_unknown" => ErrorCode::UpstreamTimeout,
+            _ => ErrorCode::Unavailable,
+        };
+        S2Error::new(code, error.message)
+    }
+}
+
+impl From<ClientError> for S2Error {
+    fn from(error: ClientError) -> S2Error {
+        ApiError::from(error).into()
+    }
+}
+
+impl From<AppendError> for S2Error {
+    fn from(error: AppendError) -> S2Error {
+        ApiError::from(error).into()
+    }
+}
+
+impl From<ValidationError> for S2Error {
+    fn from(error: ValidationError) -> S2Error {
+        S2Error::invalid(error)
+    }
+}
+
+impl From<HeaderRejection> for S2Error {
+    fn from(error: HeaderRejection) -> S2Error {
+        S2Error::new(ErrorCode::BadHeader, error)
+    }
+}
+
+/// Refuses a key or a cipher: records that a client wants encrypted are not stored in plain.
+pub(super) fn refuse_encryption<T>(asked: Option<T>) -> S2Result<()> {
+    let refuse = |_| Err(S2Error::new(ErrorCode::NotImplemented, "streams cannot be encrypted"));
+    asked.map_or(Ok(()), refuse)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_outcomes_promise_nothing() {
+        let refused = S2Error::from(ApiError::overloaded(""));
+        let promises = |error: &S2Error| match error {
+            S2Error::Coded(code, _) => code.has_no_side_effects(),
+            _ => true,
+        };
+        assert!(promises(&refused));
+        for error in [
+            AppendError::OutcomeUnknown { why: String::new() }.into(),
+            ClientError::OutcomeUnknown { why: String::new() }.into(),
+            refused.after_effect(),
+        ] {
+            assert!(!promises(&error), "{error:?}");
+        }
+    }
+}

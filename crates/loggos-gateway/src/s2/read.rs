@@ -1,0 +1,156 @@
+//! `GET /v1/streams/{stream}/records` and its tail: one answer, Server-Sent Events, or a session.
+//!
+//! Guarantee: a client that reads slowly holds one batch, beside that in its connection.
+
+use axum::http::Uri;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use s2_api::data::{Format, Json, Proto};
+use s2_api::mime::JsonOrProto;
+use s2_api::v1::error::ErrorCode;
+use s2_api::v1::stream::json::serialize_read_batch;
+use s2_api::v1::stream::s2s::{CompressionAlgorithm, SessionMessage};
+use s2_api::v1::stream::sse::{LastEventId, PingEventData};
+use s2_api::v1::stream::{self as api, ReadRequest, TailResponse, proto};
+use s2_common::caps::RECORD_BATCH_MAX;
+use s2_common::http::extract::HeaderRejection;
+use s2_common::read_extent::{CountOrBytes, ReadLimit};
+use s2_common::stream::{ReadBatch, ReadEnd, ReadFrom, ReadSessionOutput, ReadStart};
+use tokio::sync::{mpsc, watch};
+
+use super::error::{S2Error, S2Result, refuse_encryption};
+use super::extract::{StreamKey, query};
+use super::reader::{Reader, open};
+use super::service::{S2S, Shared};
+use super::store::{Access, Store, now_ms};
+use crate::app::stopped;
+use crate::body::{EVENT_STREAM, session_response};
+use crate::limits::READ_WAIT_MAX;
+
+pub(super) async fn tail(
+    service: Shared,
+    StreamKey(key): StreamKey,
+) -> S2Result<Json<TailResponse>> {
+    let (store, access) = (&service.store, Access::Read(Default::default()));
+    let (_, tail) = store.with_stream(&key, &access, |stream| open(store, stream)).await?;
+    Ok(Json(TailResponse { tail: tail.into() }))
+}
+
+pub(super) async fn read(
+    service: Shared,
+    StreamKey(key): StreamKey,
+    uri: Uri,
+    request: Result<ReadRequest, HeaderRejection>,
+) -> S2Result<Response> {
+    let (request, app) = (request?, &service.store.app);
+    let reader = begin(&service.store, &key, &uri, &request).await?;
+    let mut stop = app.stop.clone();
+    let (content_type, encoding) = match request {
+        ReadRequest::Unary { format, response_mime, .. } => {
+            let batch = tokio::select! {
+                batch = reader.read_all() => batch?,
+                () = stopped(&mut stop) => return Err(S2Error::draining()),
+            };
+            return Ok(match response_mime {
+                JsonOrProto::Json => Json(serialize_read_batch(format, &batch)).into_response(),
+                JsonOrProto::Proto => Proto(proto::ReadBatch::from(batch)).into_response(),
+            });
+        }
+        ReadRequest::EventStream { format, .. } => (EVENT_STREAM, Encoding::Events(format)),
+        ReadRequest::S2s { response_compression: packed, .. } => (S2S, Encoding::Frames(packed)),
+    };
+    let (pieces, response) = session_response(content_type, app.admit_follower()?);
+    tokio::spawn(feed(reader, encoding, pieces, stop));
+    Ok(response)
+}
+
+async fn begin(store: &Store, key: &str, uri: &Uri, request: &ReadRequest) -> S2Result<Reader> {
+    let (ReadRequest::Unary { encryption_key, create_stream_config_patch: config, .. }
+    | ReadRequest::EventStream { encryption_key, create_stream_config_patch: config, .. }
+    | ReadRequest::S2s { encryption_key, create_stream_config_patch: config, .. }) = request;
+    refuse_encryption(encryption_key.as_ref())?;
+    let mut start = ReadStart::try_from(query::<api::ReadStart>(uri)?)?;
+    let mut end = ReadEnd::from(query::<api::ReadEnd>(uri)?);
+    let mut delivered = CountOrBytes::ZERO;
+    match *request {
+        ReadRequest::Unary { .. } => {
+            end.limit = ReadLimit::CountOrBytes(end.limit.into_allowance(RECORD_BATCH_MAX));
+            end.wait = end.wait.map(|wait| wait.min(READ_WAIT_MAX));
+        }
+        ReadRequest::EventStream { last_event_id: Some(last), .. } => {
+            start.from = ReadFrom::SeqNum(last.seq_num.saturating_add(1));
+            delivered = CountOrBytes { count: last.count, bytes: last.bytes };
+        }
+        _ => {}
+    }
+    let access = Access::Read(config.clone());
+    let opened = store.with_stream(key, &access, |stream| open(store, stream)).await?;
+    Reader::new(&store.app.followers().await?, opened, (start, end), delivered).await
+}
+
+/// Ends with the read, the client or the gateway.
+async fn feed(
+    mut reader: Reader,
+    encoding: Encoding,
+    pieces: mpsc::Sender<Bytes>,
+    mut stop: watch::Receiver<bool>,
+) {
+    while let Ok(room) = pieces.reserve().await {
+        let next = tokio::select! {
+            () = pieces.closed() => return,
+            () = stopped(&mut stop) => Err(S2Error::draining()),
+            next = reader.next() => next,
+        };
+        let render = |output| encoding.render(output, reader.delivered());
+        match next.and_then(|output| output.map(render).transpose()) {
+            Ok(Some(piece)) => room.send(piece),
+            end => return room.send(encoding.render_end(end.err())),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Encoding {
+    Events(Format),
+    Frames(CompressionAlgorithm),
+}
+
+impl Encoding {
+    fn render(self, output: ReadSessionOutput, delivered: CountOrBytes) -> S2Result<Bytes> {
+        let frame = |compression, batch: ReadBatch| {
+            Ok(SessionMessage::regular(compression, &proto::ReadBatch::from(batch))?.encode())
+        };
+        let rendered = match (self, output) {
+            (Encoding::Frames(packed), ReadSessionOutput::Batch(batch)) => frame(packed, batch),
+            (Encoding::Frames(packed), ReadSessionOutput::Heartbeat(tail)) => {
+                frame(packed, ReadBatch { tail: Some(tail), ..ReadBatch::default() })
+            }
+            (Encoding::Events(format), ReadSessionOutput::Batch(batch)) => {
+                let seq_num = batch.records.last().expect("it has records").position().seq_num;
+                let id = LastEventId { seq_num, count: delivered.count, bytes: delivered.bytes };
+                event(&format!("batch\nid: {id}"), &serialize_read_batch(format, &batch))
+            }
+            (Encoding::Events(_), ReadSessionOutput::Heartbeat(tail)) => {
+                event("ping", &PingEventData { timestamp: now_ms(), tail: tail.into() })
+            }
+        };
+        rendered.map_err(|error| S2Error::new(ErrorCode::Other, error))
+    }
+
+    fn render_end(self, error: Option<S2Error>) -> Bytes {
+        match (self, error) {
+            (Encoding::Frames(_), error) => error.map(S2Error::frame).unwrap_or_default(),
+            (Encoding::Events(_), None) => Bytes::from_static(b"data: [DONE]\n\n"),
+            (Encoding::Events(_), Some(error)) => {
+                format!("event: error\ndata: {}\n\n", error.json()).into()
+            }
+        }
+    }
+}
+
+fn event(head: &str, data: &impl serde::Serialize) -> std::io::Result<Bytes> {
+    let mut event = format!("event: {head}\ndata: ").into_bytes();
+    serde_json::to_writer(&mut event, data)?;
+    event.extend_from_slice(b"\n\n");
+    Ok(event.into())
+}

@@ -1,0 +1,307 @@
+//! Streams and their logs: keeps each log as the catalog says.
+//!
+//! Handlers, sequencers and the sweeper use it. A stream gets its log when it is first used. Every
+//! change goes to the catalog first, as a [`Phase`], and to the log second. So any gateway can
+//! finish what one that died has begun.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use loggos_client::{
+    AppendError, Client, ClientError, FenceToken, LogConfig, LogId, LogStatus, Position, ReadLevel,
+    ReadOptions, Record, Retention,
+};
+use s2_api::v1::config::RetentionPolicy;
+use s2_api::v1::error::ErrorCode;
+use s2_common::config::{BasinConfig, OptionalStreamConfig};
+use tokio::sync::Notify;
+
+use super::catalog::{Basin, Catalog, Entry, Phase, Stream, View, basin_of};
+use super::error::{S2Error, S2Result};
+use crate::app::App;
+
+/// So much of a stream's name is in the name of its log, for operators.
+const NAME_CHARS_MAX: usize = 128;
+/// A storage class is kept and shown, and has no effect.
+const STORAGE_CLASSES: [&str; 2] = ["express", "standard"];
+/// How often work on a log begins again because others have changed its stream meanwhile.
+const ATTEMPTS_MAX: usize = 16;
+
+pub(super) fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
+
+/// A number that no other gateway draws: the standard library's keys come from the kernel.
+pub(super) fn nonce() -> u64 {
+    std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), now_ms())
+}
+
+pub(super) fn check_storage_class(config: &OptionalStreamConfig) -> S2Result<()> {
+    let is_known = config.storage_class.as_deref().is_none_or(|of| STORAGE_CLASSES.contains(&of));
+    is_known.then_some(()).ok_or_else(|| S2Error::invalid("there is no such storage class"))
+}
+
+/// A new stream with these settings, and otherwise those of its basin.
+pub(super) fn new_stream(basin: &Basin, config: OptionalStreamConfig) -> S2Result<Stream> {
+    check_storage_class(&config)?;
+    let mut config =
+        config.merge(BasinConfig::try_from(basin.config.clone())?.default_stream_config);
+    config.storage_class.get_or_insert(STORAGE_CLASSES[0].into());
+    Ok(Stream { id: nonce(), created_ms: now_ms(), config: config.into(), ..Stream::default() })
+}
+
+fn retention_of(stream: &Stream) -> Retention {
+    match stream.config.retention_policy {
+        Some(RetentionPolicy::Age(age_s)) => {
+            Retention { age_s: Some(age_s), ..Retention::default() }
+        }
+        _ => Retention::default(),
+    }
+}
+
+/// Names one stream, and no later one of the same name.
+#[derive(Clone, Debug)]
+pub(super) struct StreamRef {
+    pub key: String,
+    pub id: u64,
+}
+
+impl StreamRef {
+    fn log_name(&self) -> String {
+        let basin = basin_of(&self.key);
+        let name = self.key.chars().skip(basin.len() + 1).take(NAME_CHARS_MAX);
+        let name: String = name.map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+        format!("s2/{basin}/{name}.{:016x}", self.id)
+    }
+
+    fn find_in<'a>(&self, view: &'a View) -> S2Result<&'a Stream> {
+        view.stream(&self.key).filter(|stream| stream.id == self.id).ok_or_else(S2Error::no_stream)
+    }
+}
+
+/// A stream's log, as it was a moment ago.
+#[derive(Debug)]
+pub(super) struct StreamLog {
+    pub client: Client,
+    pub status: LogStatus,
+}
+
+impl StreamLog {
+    /// Shuts out every sequencer that began before the log was looked up. Returns the new fence
+    /// and the tail there; `None` if another gateway has raised the fence further meanwhile.
+    pub(super) async fn raise_fence(&self) -> S2Result<Option<(FenceToken, u64)>> {
+        let fence = FenceToken(self.status.fence.saturating_add(1));
+        match self.client.fence(fence).await {
+            Err(AppendError::Fenced { .. }) => Ok(None),
+            tail => Ok(Some((fence, tail?.0))),
+        }
+    }
+
+    /// The record before `end`, unless it was trimmed.
+    pub(super) async fn record_before(&self, end: u64) -> S2Result<Option<Record>> {
+        let Some(position) = end.checked_sub(1) else { return Ok(None) };
+        let options = ReadOptions { records_max: 1, ..ReadOptions::default() };
+        match self.client.read(Position(position), options).await {
+            Err(ClientError::Trimmed { .. }) => Ok(None),
+            batch => Ok(batch?.iter().next()),
+        }
+    }
+}
+
+/// Why a stream is looked up. Its basin may have it created for that, with these settings.
+#[derive(Clone, Debug)]
+pub(super) enum Access {
+    Append(OptionalStreamConfig),
+    Read(OptionalStreamConfig),
+}
+
+#[derive(Debug)]
+pub(super) struct Store {
+    pub app: Arc<App>,
+    pub catalog: Catalog,
+    /// Starts a sweep before its time.
+    pub sweep: Notify,
+}
+
+impl Store {
+    pub(super) fn new(app: Arc<App>) -> Store {
+        Store { catalog: Catalog::new(app.clone()), app, sweep: Notify::new() }
+    }
+
+    /// The stream that has this key now.
+    pub(super) async fn resolve(&self, key: &str, access: &Access) -> S2Result<StreamRef> {
+        let id = self.catalog.update(key, |view| {
+            let basin = view.live_basin(basin_of(key))?;
+            let (creates, config) = match access {
+                Access::Append(config) => (basin.config.create_stream_on_append, config),
+                Access::Read(config) => (basin.config.create_stream_on_read, config),
+            };
+            let stream = match view.live_stream(key)? {
+                Some(stream) => stream.clone(),
+                None if creates => new_stream(basin, config.clone())?,
+                None => return Err(S2Error::no_stream()),
+            };
+            let id = stream.id;
+            Ok((Some(Entry::Stream(stream)), id))
+        });
+        Ok(StreamRef { key: key.to_owned(), id: id.await? })
+    }
+
+    /// Does `operation` with the stream that has this key. It tries the cached one first: if that
+    /// was deleted, so was its log.
+    pub(super) async fn with_stream<T, F: Future<Output = S2Result<T>>>(
+        &self,
+        key: &str,
+        access: &Access,
+        operation: impl Fn(StreamRef) -> F,
+    ) -> S2Result<T> {
+        let cached = self.catalog.cached().live_stream(key).map(|of| of.map(|stream| stream.id));
+        if let Ok(Some(id)) = cached {
+            match operation(StreamRef { key: key.to_owned(), id }).await {
+                Err(error) if error.is_gone() => {}
+                result => return result,
+            }
+        }
+        operation(self.resolve(key, access).await?).await
+    }
+
+    /// The stream's entry as it is now, unless it is being deleted.
+    pub(super) async fn live_entry(&self, stream: &StreamRef) -> S2Result<Stream> {
+        let entry = self.catalog.read(|view| {
+            let entry = stream.find_in(view)?;
+            view.live_stream(&stream.key)?;
+            Ok(entry.clone())
+        });
+        entry.await
+    }
+
+    /// Changes the stream's entry, and returns it.
+    pub(super) async fn edit(
+        &self,
+        stream: &StreamRef,
+        change: impl Fn(&mut Stream),
+    ) -> S2Result<Stream> {
+        let edited = self.catalog.update(&stream.key, |view| {
+            let mut entry = stream.find_in(view)?.clone();
+            change(&mut entry);
+            Ok((Some(Entry::Stream(entry.clone())), entry))
+        });
+        edited.await
+    }
+
+    /// Moves the stream from one phase to another, unless it has left the first.
+    pub(super) async fn advance(&self, of: &StreamRef, from: Phase, to: Phase) -> S2Result<Stream> {
+        self.edit(of, |entry| entry.phase = if entry.phase == from { to } else { entry.phase })
+            .await
+    }
+
+    pub(super) async fn find_log(&self, stream: &StreamRef) -> S2Result<Option<StreamLog>> {
+        let client = self.app.client().await?;
+        let found = client.find_log(&stream.log_name(), ReadLevel::ReadIndex).await?;
+        Ok(found.map(|status| StreamLog { client: client.of_log(LogId(status.log)), status }))
+    }
+
+    /// The stream's log, which is created if this is its first use.
+    pub(super) async fn open_log(&self, stream: &StreamRef) -> S2Result<StreamLog> {
+        if let Some(log) = self.find_log(stream).await? {
+            return Ok(log);
+        }
+        let retention = retention_of(&self.live_entry(stream).await?);
+        let client = self.app.client().await?;
+        let config = LogConfig { retention, ..LogConfig::named(&stream.log_name()) };
+        let log = client.create_log(&config).await?;
+        // Another gateway may have deleted the stream meanwhile, and found no log to delete.
+        let phase = self.catalog.read(|view| Ok(stream.find_in(view).ok().map(|of| of.phase)));
+        if let None | Some(Phase::Deleting { .. }) = phase.await? {
+            client.delete_log(log).await?;
+        }
+        self.find_log(stream).await?.ok_or_else(S2Error::no_stream)
+    }
+
+    /// Gives the log the retention of its stream. A slow gateway may set an outdated one, so each
+    /// looks at the catalog again after it has set one.
+    pub(super) async fn sync_retention(
+        &self,
+        stream: &StreamRef,
+        log: &StreamLog,
+        entry: &Stream,
+    ) -> S2Result<()> {
+        let (mut set, mut wanted) = (log.status.retention, retention_of(entry));
+        for _ in 0..ATTEMPTS_MAX {
+            if set == wanted {
+                return Ok(());
+            }
+            log.client.set_retention(wanted).await?;
+            set = wanted;
+            wanted = self.catalog.read(|view| stream.find_in(view).map(retention_of)).await?;
+        }
+        Err(changes_too_often())
+    }
+
+    /// Does what a trim record asks for. That holds whichever gateway has the stream by now.
+    pub(super) async fn trim(&self, stream: &StreamRef, before: u64) -> S2Result<()> {
+        for _ in 0..ATTEMPTS_MAX {
+            let log = self.find_log(stream).await?.filter(|log| log.status.first < before);
+            let Some(StreamLog { client, status }) = log else { return Ok(()) };
+            match client.trim(Position(before), Some(FenceToken(status.fence))).await {
+                Err(ClientError::Server { code: loggos_client::ErrorCode::Fenced, .. }) => {}
+                trimmed => return Ok(trimmed.map(drop)?),
+            }
+        }
+        Err(changes_too_often())
+    }
+
+    /// Does to the stream's log what its phase asks for.
+    pub(super) async fn settle(&self, stream: &StreamRef) -> S2Result<()> {
+        for _ in 0..ATTEMPTS_MAX {
+            match self.settle_phase(stream).await {
+                Ok(Phase::Active) => return Ok(()),
+                Ok(_) => {}
+                Err(error) => return if error.is_gone() { Ok(()) } else { Err(error) },
+            }
+        }
+        Err(changes_too_often())
+    }
+
+    /// Returns the next phase.
+    async fn settle_phase(&self, stream: &StreamRef) -> S2Result<Phase> {
+        let entry = self.catalog.read(|view| stream.find_in(view).cloned()).await?;
+        // After the catalog: a sequencer that raises the fence later sees this phase by itself.
+        let log = self.find_log(stream).await?;
+        let deleting = Phase::Deleting { since_ms: now_ms() };
+        let next = match (entry.phase, log) {
+            (Phase::Active, _) => return Ok(Phase::Active),
+            (Phase::Reconfiguring { .. }, None) => Phase::Active,
+            (Phase::Reconfiguring { .. }, Some(log)) => {
+                log.raise_fence().await?;
+                self.sync_retention(stream, &log, &entry).await?;
+                Phase::Active
+            }
+            (Phase::Expiring { .. }, None) => deleting,
+            (Phase::Expiring { tail, .. }, Some(log)) => {
+                let is_unchanged = log.raise_fence().await?.is_some_and(|(_, now)| now == tail);
+                if is_unchanged { deleting } else { Phase::Active }
+            }
+            (Phase::Deleting { .. }, log) => {
+                if let Some(StreamLog { client, .. }) = log {
+                    client.delete_log(client.log()).await?;
+                }
+                let remove = |view: &View| stream.find_in(view).map(|_| (None, ()));
+                self.catalog.update(&stream.key, remove).await?;
+                return Err(S2Error::no_stream());
+            }
+        };
+        Ok(self.advance(stream, entry.phase, next).await?.phase)
+    }
+
+    /// Deletes a stream with its log.
+    pub(super) async fn delete(&self, stream: &StreamRef) -> S2Result<()> {
+        let since_ms = now_ms();
+        self.edit(stream, |entry| entry.phase = Phase::Deleting { since_ms }).await?;
+        self.settle(stream).await.map_err(S2Error::after_effect)
+    }
+}
+
+fn changes_too_often() -> S2Error {
+    S2Error::new(ErrorCode::Unavailable, "others change the stream again and again")
+}
