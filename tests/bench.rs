@@ -262,3 +262,23 @@ fn an_agent_that_is_killed_leaves_no_report() {
     });
     assert!(number(&reports(&again)[0], "/appends/ok") > 0.0);
 }
+
+#[test]
+fn every_protocol_appends_what_it_counts() {
+    let (cluster, http) = common::http::start_cluster();
+    let client = cluster.client();
+    let logs = || client.list_logs(loggos_client::ReadLevel::ReadIndex).unwrap().into_iter();
+    let stored = || logs().filter(|of| of.name.contains("bench-")).map(|of| of.tail).sum::<u64>();
+    for protocol in ["s2", "s2-unary", "http", "s2 --rate 100"] {
+        let line = format!(
+            "bench --protocol {protocol} --target {} --duration 0.3 --warmup 0 --logs 2 \
+             --follow 2 --records-per-append 3 --inflight 4 --json",
+            http.join(",")
+        );
+        let before = stored();
+        let report = &reports(&run(&line.split(' ').collect::<Vec<_>>()))[0];
+        let records = (stored() - before) as f64;
+        assert_eq!(3.0 * number(report, "/appends/ok"), records, "{report}");
+        assert_eq!(number(report, "/follow/records"), records, "{report}");
+    }
+}

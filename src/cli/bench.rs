@@ -27,12 +27,13 @@ use crate::base::GroupId;
 use crate::loadgen::agents::{self, AgentError};
 use crate::loadgen::bench::{self, RunError};
 use crate::loadgen::histogram::write_interval_log;
+use crate::loadgen::http::{self, Protocol};
 use crate::loadgen::local::{LEADER_TIMEOUT, LocalCluster, LocalError, LocalOptions};
 use crate::loadgen::logs::LogsError;
 use crate::loadgen::null::{self, NullProcess};
 use crate::loadgen::report::{
-    BaselineReport, BatchingReport, ClusterReport, DURABILITY_FSYNC, DURABILITY_NULL, HostReport,
-    Report, ResourcesReport, WorkloadReport, bytes, count,
+    BaselineReport, BatchingReport, ClusterReport, DURABILITY_FSYNC, DURABILITY_NULL,
+    DURABILITY_UNKNOWN, HostReport, Report, ResourcesReport, WorkloadReport, bytes, count,
 };
 use crate::loadgen::run::{RunOptions, RunResult};
 use crate::loadgen::worker_pool::WorkerPoolError;
@@ -75,8 +76,9 @@ pub(super) fn run(args: &BenchArgs) -> Result<(), CliError> {
     interrupted(&stop)?;
 
     let target = start_target(args, folder.as_deref(), io, &stop)?;
-    let client = connect(&target.addresses())?;
-    if let Some(size) = args.accept_quorum {
+    let knows_nodes = args.protocol == Protocol::Native || args.target.is_empty();
+    let client = knows_nodes.then(|| connect(&target.addresses())).transpose()?;
+    if let Some((size, client)) = args.accept_quorum.zip(client.as_ref()) {
         let steps = [MemberChange::SetAcceptQuorum(size)];
         client
             .change_members(&steps, ChangeOptions::default(), |_, _| {})
@@ -168,7 +170,8 @@ fn connect(addresses: &[String]) -> Result<Client, CliError> {
 struct Bench<'a> {
     args: &'a BenchArgs,
     target: Target,
-    client: Client,
+    /// None where only gateways were named.
+    client: Option<Client>,
     floor: Option<HardwareBaseline>,
     host: HostReport,
     /// Where the latencies of the one run go.
@@ -203,11 +206,8 @@ impl Bench<'_> {
         output
     }
 
-    fn run_load(&self, workload: &Workload) -> Result<Measured, CliError> {
-        let nodes = self.client.members().map_or(0, |members| members.len());
-        let groups = self.client.group_count().map_err(CliError::failed)?;
-        let mut watch = Watch::new(&self.client, groups, self.target.cluster(), workload);
-        let options = RunOptions {
+    fn generate(&self, workload: &Workload, watch: &mut Watch<'_>) -> Result<RunResult, CliError> {
+        let mut options = RunOptions {
             workload: workload.clone(),
             addresses: self.target.addresses(),
             cpus: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
@@ -215,11 +215,25 @@ impl Bench<'_> {
             history: self.args.history.clone(),
         };
         let agents: Vec<String> = self.args.agents.iter().map(ToString::to_string).collect();
-        let run = if agents.is_empty() {
-            bench::run(&options, &mut watch, &self.stop).map_err(describe_run)
+        if self.args.protocol != Protocol::Native {
+            options.addresses =
+                self.target.cluster().map_or(options.addresses, LocalCluster::gateways);
+            http::run(&options, self.args.protocol, watch, &self.stop).map_err(|error| {
+                CliError::usage(format!("the gateways {}: {error}", options.addresses.join(", ")))
+            })
+        } else if agents.is_empty() {
+            bench::run(&options, watch, &self.stop).map_err(describe_run)
         } else {
-            agents::run(&options, &agents, &mut watch, &self.stop).map_err(describe_agents)
-        };
+            agents::run(&options, &agents, watch, &self.stop).map_err(describe_agents)
+        }
+    }
+
+    fn run_load(&self, workload: &Workload) -> Result<Measured, CliError> {
+        let client = self.client.as_ref();
+        let nodes = client.and_then(|client| client.members().ok()).map_or(0, |all| all.len());
+        let groups = client.map_or(Ok(0), Client::group_count).map_err(CliError::failed)?;
+        let mut watch = Watch::new(client, groups, self.target.cluster(), workload);
+        let run = self.generate(workload, &mut watch);
         watch.end();
         if !matches!(&run, Ok(run) if run.measured > Duration::ZERO) {
             interrupted(&self.stop)?;
@@ -258,11 +272,16 @@ impl Bench<'_> {
             Target::Local(_) => usize::from(self.args.local),
             _ => measured.nodes,
         };
-        let durability = if measured.is_null { DURABILITY_NULL } else { DURABILITY_FSYNC };
+        let durability = match self.client {
+            None => DURABILITY_UNKNOWN,
+            _ if measured.is_null => DURABILITY_NULL,
+            _ => DURABILITY_FSYNC,
+        };
         let local = self.args.target.is_empty();
         let preallocate_bytes = self.target.cluster().map(LocalCluster::preallocate_bytes);
         let run = measured.run;
         let mut load = WorkloadReport::from(workload);
+        load.protocol = self.args.protocol.name();
         load.duration_s = run.measured.as_secs_f64();
         Report {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -444,9 +463,9 @@ fn start_cluster(
         folder.display(),
         bytes(preallocate_bytes as f64)
     );
-    let io = io.name();
+    let (io, http) = (io.name(), args.http || args.protocol != Protocol::Native);
     let options =
-        LocalOptions { executable, nodes, groups, io, preallocate_bytes, parent, keep_data };
+        LocalOptions { executable, nodes, groups, io, preallocate_bytes, parent, keep_data, http };
     let cluster = LocalCluster::start(&options, stop).map_err(|error| describe_local(&error))?;
     if groups > 1 {
         spread_leaders(&cluster, groups)?;

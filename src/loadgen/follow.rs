@@ -74,7 +74,7 @@ pub(crate) enum FollowError {
 
 /// What all followers have counted.
 #[derive(Debug, Default)]
-struct Tally {
+pub(super) struct Tally {
     /// Deliveries of records whose append started in the measured phase.
     records: u64,
     latencies: Latencies,
@@ -84,19 +84,29 @@ struct Tally {
 
 impl Tally {
     fn add(&mut self, block: &[u8], at: usize, phases: &Phases, now: Nanos) {
-        let in_window = phases.measures(now);
         let records = Records::new(block).flatten().filter_map(|record| record.parts().ok());
         for record in records.map(|record| record.body) {
-            if in_window {
-                self.bytes_in_window += record.len() as u64;
-            }
             let stamp = record.get(at..at + STAMP_BYTES).and_then(|stamp| stamp.try_into().ok());
             // Others may append to the log, too: theirs carry no time of this run.
             let started = stamp.map(|stamp| Nanos(u64::from_le_bytes(stamp)));
-            if let Some(started) = started.filter(|started| phases.measures(*started)) {
-                self.records += 1;
-                self.latencies.record(now.since(started));
-            }
+            self.add_record(started, record.len(), phases, now);
+        }
+    }
+
+    /// A record has come, whose append was started then.
+    pub(super) fn add_record(
+        &mut self,
+        started: Option<Nanos>,
+        bytes: usize,
+        phases: &Phases,
+        now: Nanos,
+    ) {
+        if phases.measures(now) {
+            self.bytes_in_window += bytes as u64;
+        }
+        if let Some(started) = started.filter(|started| phases.measures(*started)) {
+            self.records += 1;
+            self.latencies.record(now.since(started));
         }
     }
 }
@@ -172,7 +182,7 @@ async fn run(mut plan: FollowPlan) -> FollowReport {
     report(&plan.workload, &tally, late)
 }
 
-fn report(workload: &Workload, tally: &Tally, late: usize) -> FollowReport {
+pub(super) fn report(workload: &Workload, tally: &Tally, late: usize) -> FollowReport {
     let latencies = tally.latencies.report();
     FollowReport {
         followers: workload.follow,

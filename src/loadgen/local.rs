@@ -54,6 +54,8 @@ pub(crate) struct LocalOptions {
     pub parent: PathBuf,
     /// Leave data and logs when done.
     pub keep_data: bool,
+    /// Whether each node serves HTTP.
+    pub http: bool,
 }
 
 /// Why the embedded cluster does not run.
@@ -110,6 +112,7 @@ fn system(what: impl Into<String>) -> impl FnOnce(io::Error) -> LocalError {
 struct Node {
     number: usize,
     address: String,
+    gateway: Option<String>,
     log: PathBuf,
     child: Child,
 }
@@ -163,7 +166,9 @@ impl LocalCluster {
         let in_parent = format!("a folder in {}", options.parent.display());
         let folder = Scratch::make(&options.parent, &options.executable);
         let folder = folder.map_err(system(in_parent))?;
-        let addresses = free_addresses(options.nodes).map_err(system("a free port"))?;
+        let ports = if options.http { 2 * options.nodes } else { options.nodes };
+        let mut addresses = free_addresses(ports).map_err(system("a free port"))?;
+        let mut gateways = addresses.split_off(options.nodes);
         let members: Vec<_> =
             addresses.iter().enumerate().map(|(index, a)| format!("{}={a}", index + 1)).collect();
         let members = members.join(",");
@@ -182,9 +187,10 @@ impl LocalCluster {
             let number = index + 1;
             let data = data_of(cluster.path(), number);
             let log = cluster.path().join(format!("node{number}.log"));
-            let child =
-                serve(options, &data, &log).map_err(system(format!("starting node {number}")))?;
-            cluster.nodes.push(Node { number, address, log, child });
+            let gateway = gateways.pop();
+            let child = serve(options, &data, gateway.as_deref(), &log)
+                .map_err(system(format!("starting node {number}")))?;
+            cluster.nodes.push(Node { number, address, gateway, log, child });
         }
         cluster.found(options, stop)?;
         for group in (0..options.groups).map(GroupId) {
@@ -231,6 +237,11 @@ impl LocalCluster {
     /// Where the nodes can be reached.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.address.clone()).collect()
+    }
+
+    /// Where the nodes serve HTTP.
+    pub(crate) fn gateways(&self) -> Vec<String> {
+        self.nodes.iter().filter_map(|node| node.gateway.clone()).collect()
     }
 
     /// Whether every node still runs.
@@ -365,10 +376,15 @@ fn format(
     }
 }
 
-fn serve(options: &LocalOptions, data: &Path, log: &Path) -> io::Result<Child> {
+fn serve(options: &LocalOptions, data: &Path, http: Option<&str>, log: &Path) -> io::Result<Child> {
     let log = File::create(log)?;
+    // Such variables are the settings of a node that this host may run besides.
+    let is_setting = |name: &str| name.starts_with("LOGGOS_") && name != "LOGGOS_LOG";
     Command::new(&options.executable)
+        .env_clear()
+        .envs(std::env::vars_os().filter(|(name, _)| !name.to_str().is_some_and(is_setting)))
         .arg("serve")
+        .args(http.map(|address| format!("--http={address}")))
         .arg("--data")
         .arg(data)
         .args(["--io", options.io])
@@ -399,7 +415,7 @@ fn cpu_ticks(stat: &str) -> Option<u64> {
 }
 
 /// The peak resident size from `/proc/PID/status` (proc_pid_status(5)), in bytes.
-pub(super) fn rss_bytes_max(status: &str) -> Option<u64> {
+pub(crate) fn rss_bytes_max(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kib * 1024)
@@ -444,6 +460,7 @@ mod tests {
     fn start(body: &str, stop: bool) -> (LocalError, usize) {
         let folder = tempfile::tempdir().unwrap();
         let options = LocalOptions {
+            http: false,
             executable: script(folder.path(), body),
             nodes: 2,
             groups: 1,

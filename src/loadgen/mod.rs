@@ -14,6 +14,7 @@ pub(crate) mod connect;
 pub(crate) mod follow;
 pub(crate) mod histogram;
 pub(crate) mod history;
+pub(crate) mod http;
 pub(crate) mod link;
 pub(crate) mod local;
 pub(crate) mod logs;

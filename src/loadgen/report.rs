@@ -79,7 +79,7 @@ pub(crate) struct ClusterReport {
     pub groups: usize,
     /// Whether it was the embedded one.
     pub local: bool,
-    /// What an acknowledgement means: [`DURABILITY_FSYNC`] or [`DURABILITY_NULL`].
+    /// What an acknowledgement means: [`DURABILITY_FSYNC`], unless the run has no cluster.
     pub durability: &'static str,
     /// Bytes of log that each node was to have filled with zeros before the load, in whole
     /// segments; null where the bench did not make the nodes, and so does not know.
@@ -92,6 +92,8 @@ pub(crate) struct ClusterReport {
 pub(crate) const DURABILITY_FSYNC: &str = "fsync";
 /// Nothing was stored: the load generator was measured, not a cluster.
 pub(crate) const DURABILITY_NULL: &str = "none (null server)";
+/// Only gateways were named: the load generator does not see what is behind them.
+pub(crate) const DURABILITY_UNKNOWN: &str = "unknown";
 
 /// The load, as it was asked for.
 #[derive(Clone, Debug, Serialize)]
@@ -111,6 +113,7 @@ pub(crate) struct WorkloadReport {
     pub(crate) sessions: bool,
     pub(crate) logs: usize,
     pub(crate) follow: usize,
+    pub(crate) protocol: &'static str,
 }
 
 impl From<&Workload> for WorkloadReport {
@@ -137,6 +140,7 @@ impl From<&Workload> for WorkloadReport {
             sessions: workload.sessions,
             logs: workload.logs,
             follow: workload.follow,
+            protocol: "native",
         }
     }
 }

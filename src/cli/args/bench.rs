@@ -10,6 +10,7 @@ use super::super::error::CliError;
 use super::super::members::HostPort;
 use super::{PREALLOCATE_BYTES_MAX, positive, seconds};
 use crate::base::limits::{GROUPS_MAX, MEMBERS_MAX};
+use crate::loadgen::http::{Protocol, STAMP_BYTES};
 use crate::loadgen::workload::{Pacing, ReadFrom, ReadLevel, Workload};
 
 /// The most runs of one sweep.
@@ -61,6 +62,13 @@ pub(crate) struct BenchArgs {
     /// Load this running cluster instead: HOST:PORT with commas between
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     pub target: Vec<HostPort>,
+    /// What the load speaks. All but native append over HTTP/2, and follow by Server-Sent Events;
+    /// --target then names gateways, or another server of S2
+    #[arg(long, value_enum, default_value_t = Protocol::Native)]
+    pub protocol: Protocol,
+    /// Let the nodes of the embedded cluster serve HTTP, also where the load does not use it
+    #[arg(long, conflicts_with_all = ["target", "null"])]
+    pub http: bool,
     /// Measure the load generator itself: a null server, in a process of its own on this host,
     /// answers everything at once and stores nothing
     #[arg(long, conflicts_with_all = ["target", "local", "groups", "preallocate_bytes", "keep_data",
@@ -202,6 +210,7 @@ impl BenchArgs {
     /// # Errors
     /// Exit 2 when one cannot be generated.
     pub(crate) fn workloads(&self) -> Result<Vec<Workload>, CliError> {
+        self.check_protocol()?;
         let pacings: Vec<Pacing> = match &self.rate[..] {
             [] => vec![Pacing::Closed],
             rates => rates.iter().map(|&rate_per_s| Pacing::Open { rate_per_s }).collect(),
@@ -254,6 +263,26 @@ impl BenchArgs {
             }
         }
         Ok(workloads)
+    }
+
+    /// Refuses what only the native protocol can do.
+    fn check_protocol(&self) -> Result<(), CliError> {
+        let is_short = self.record_bytes.iter().any(|bytes| *bytes < STAMP_BYTES);
+        let native_only = [
+            (self.null, "--null"),
+            (!self.agents.is_empty(), "--agents"),
+            (self.history.is_some(), "--history"),
+            (self.sessions, "--sessions"),
+            (self.append_percent < 100, "--append-percent"),
+            (self.connections.iter().any(|count| *count < self.logs), "--logs above --connections"),
+            (self.follow > 0 && is_short, "--follow with records as short as these"),
+        ];
+        match native_only.iter().find(|(is_given, _)| *is_given) {
+            Some((_, what)) if self.protocol != Protocol::Native => {
+                Err(CliError::usage(format!("{what} needs --protocol native")))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// What all loads of a sweep have in common.

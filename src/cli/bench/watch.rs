@@ -58,7 +58,7 @@ impl Counters {
 
 /// Shows the run and reads the cluster's counters at both ends of the measured phase.
 pub(super) struct Watch<'a> {
-    client: &'a Client,
+    client: Option<&'a Client>,
     groups: u16,
     cluster: Option<&'a LocalCluster>,
     display: Display,
@@ -71,7 +71,7 @@ pub(super) struct Watch<'a> {
 impl<'a> Watch<'a> {
     /// Watches a run of `workload` on a cluster of so many groups; asks `client` for the counters.
     pub(super) fn new(
-        client: &'a Client,
+        client: Option<&'a Client>,
         groups: u16,
         cluster: Option<&'a LocalCluster>,
         workload: &Workload,
@@ -90,8 +90,9 @@ impl<'a> Watch<'a> {
         }
     }
 
-    fn counters(&self) -> Counters {
-        let groups = (0..self.groups).map(|group| self.client.of_group(GroupId(group)));
+    fn counters(&self) -> Option<Counters> {
+        let client = self.client?;
+        let groups = (0..self.groups).map(|group| client.of_group(GroupId(group)));
         let leaders: Result<Vec<_>, _> = groups.map(|client| client.status()).collect();
         let leaders = leaders.map_err(|error| {
             tracing::warn!(%error, "a leader does not tell its counters");
@@ -100,14 +101,14 @@ impl<'a> Watch<'a> {
             Some(cluster) => Some(cluster.usage()),
             None => self.usage_elsewhere(),
         };
-        Counters { leaders: leaders.ok(), usage, steal: StealTime::read() }
+        Some(Counters { leaders: leaders.ok(), usage, steal: StealTime::read() })
     }
 
     /// The members' own word on what they use; none unless all of them answer.
     fn usage_elsewhere(&self) -> Option<Usage> {
-        let mut usage = Usage::default();
-        for (_, address) in self.client.members().ok()? {
-            let resources = self.client.status_of(&address).ok()?.resources;
+        let (client, mut usage) = (self.client?, Usage::default());
+        for (_, address) in client.members().ok()? {
+            let resources = client.status_of(&address).ok()?.resources;
             usage.cpu_s += resources.cpu_us as f64 / 1e6;
             usage.rss_bytes_max = usage.rss_bytes_max.max(resources.rss_bytes_max);
         }
@@ -121,11 +122,11 @@ impl Observer for Watch<'_> {
     }
 
     fn measure_begins(&mut self) {
-        self.before = Some(self.counters());
+        self.before = self.counters();
     }
 
     fn measure_ends(&mut self) {
-        self.after = Some(self.counters());
+        self.after = self.counters();
     }
 }
 

@@ -44,6 +44,9 @@ impl Report {
             writeln!(out, "disk      {filesystem} on {}", host.disk.as_deref().unwrap_or("?"))?;
         }
         let cluster = &self.cluster;
+        if cluster.durability == super::DURABILITY_UNKNOWN {
+            return writeln!(out, "cluster   unknown: behind the gateways that were named");
+        }
         if cluster.durability == DURABILITY_NULL {
             return writeln!(out, "cluster   none: a null server answers at once, stores nothing");
         }
@@ -75,6 +78,9 @@ impl Report {
         if let Some(level) = w.level {
             write!(out, ", {}% appends, reads at level {level}", w.append_percent)?;
             write!(out, " from {}", w.read_from.unwrap_or("leader"))?;
+        }
+        if w.protocol != "native" {
+            write!(out, ", protocol {}", w.protocol)?;
         }
         if w.sessions {
             write!(out, ", in sessions")?;
