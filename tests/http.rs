@@ -3,37 +3,18 @@
 mod common;
 
 use std::io::BufRead;
+use std::net::TcpStream;
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use common::http::{get, open, send, try_request};
+use common::http::{get, open, send, start_cluster, try_request, wait_until_ready};
 use common::{Cluster, free_ports, loggos, scratch_dir, wait_for};
 use serde_json::{Value, json};
 
 /// What an append of bytes says that it is.
 const BYTES: [(&str, &str); 1] = [("content-type", "application/octet-stream")];
-
-/// Three nodes, and where each serves HTTP.
-fn start() -> (Cluster, Vec<String>) {
-    let mut cluster = Cluster::formatted(3);
-    let ports = free_ports(3).into_iter();
-    let http: Vec<String> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
-    for (index, address) in http.iter().enumerate() {
-        cluster.start_node_with(index, &["--http", address]);
-    }
-    for address in &http {
-        wait_until_ready(address);
-    }
-    (cluster, http)
-}
-
-fn wait_until_ready(address: &str) {
-    wait_for("the gateway is ready", || {
-        let answer = try_request(address, "GET /readyz", &[], &[]).ok()?;
-        (answer.status == 200).then_some(())
-    });
-}
 
 /// The code and, if there is one, the current value in an error.
 fn error(answer: &Value, current: &str) -> (String, Value) {
@@ -43,7 +24,7 @@ fn error(answer: &Value, current: &str) -> (String, Value) {
 
 #[test]
 fn clients_use_a_cluster_by_http_alone() {
-    let (mut cluster, http) = start();
+    let (mut cluster, http) = start_cluster();
     documented_session(&http[0]);
     create_and_list(&http);
     append_and_read(&http);
@@ -233,6 +214,8 @@ fn watch(http: &str) {
     // A node's own gateway tells of that node alone.
     for line in [
         r#"loggos_durable_slot{node="2",group="0"} "#,
+        r#"loggos_disk_free_bytes{node="2"} "#,
+        r#"loggos_stage_duration_seconds_bucket{node="2",group="0",stage="write",le="+Inf"} "#,
         r#"loggos_peer_connected{node="2",group="0",peer="1"} 1"#,
         r#"loggos_http_requests_total{method="GET",route="/readyz",status="200"} "#,
     ] {
@@ -351,4 +334,41 @@ fn a_gateway_runs_alone_and_starts_before_its_cluster() {
     let id = rustix::process::Pid::from_raw(gateway.0.id() as i32).expect("a process has a number");
     rustix::process::kill_process(id, rustix::process::Signal::TERM).expect("it is our child");
     assert!(gateway.0.wait().expect("it ends").success());
+}
+
+#[test]
+fn idle_connections_make_room_and_busy_ones_do_not() {
+    let mut cluster = Cluster::formatted(1);
+    let http = format!("127.0.0.1:{}", free_ports(1)[0]);
+    // So the gateway takes 32 connections.
+    cluster.start_node_under(0, "ulimit -n 256", &["--http", &http]);
+    wait_until_ready(&http);
+    let _idle: Vec<_> = (0..100).map(|_| TcpStream::connect(&http).unwrap()).collect();
+    let follow = |_| open(&http, "GET /api/v1/logs/default/follow", &[], &[]).unwrap();
+    let followers: Vec<_> = (0..32).map(follow).collect();
+    assert!(followers.iter().all(|head| head.status == 200));
+    let refusal = std::io::read_to_string(TcpStream::connect(&http).unwrap()).unwrap();
+    assert!(refusal.starts_with("HTTP/1.1 429") && refusal.contains("overloaded"), "{refusal}");
+}
+
+#[test]
+fn the_packaged_settings_start_a_node_that_tells_systemd() {
+    let (mut cluster, folder) = (Cluster::formatted(1), tempfile::tempdir().unwrap());
+    let (http, path) = (format!("127.0.0.1:{}", free_ports(1)[0]), folder.path().join("notify"));
+    let systemd = UnixDatagram::bind(&path).unwrap();
+    systemd.set_read_timeout(Some(common::TEST_TIMEOUT)).unwrap();
+    let command = || {
+        let mut command = loggos();
+        command.env("LOGGOS_CONFIG", "packaging/loggos.toml").env("LOGGOS_HTTP", &http);
+        command.env("NOTIFY_SOCKET", &path);
+        command
+    };
+    cluster.spawn(0, command(), &[]);
+    let mut told = [0; 7];
+    assert_eq!((systemd.recv(&mut told).unwrap(), &told), (7, b"READY=1"));
+    wait_until_ready(&http);
+    let check = |data| command().args(["serve", "--check", "--data"]).arg(data).output().unwrap();
+    let listing = String::from_utf8(check(cluster.nodes[0].data.as_path()).stdout).unwrap();
+    assert!(listing.contains(&format!("http = \"{http}\"")), "{listing}");
+    assert_eq!(check(folder.path()).status.code(), Some(2));
 }

@@ -69,7 +69,7 @@ pub(super) enum Command {
     Init(InitArgs),
     /// Runs a node of a cluster
     Serve(ServeArgs),
-    /// Serves HTTP for a cluster: a JSON API, metrics and a status page
+    /// Serves HTTP for a cluster: a JSON API, the S2 API, metrics and a status page
     Gateway(GatewayArgs),
     /// Appends standard input, a record a line, and prints the positions
     Append(AppendArgs),
@@ -102,6 +102,25 @@ pub(super) enum Command {
     Doctor(DoctorArgs),
     /// Runs simulated clusters with every fault, from seeds, and checks what must hold
     Sim(SimArgs),
+    /// Makes completions for a shell, or man pages
+    #[command(subcommand)]
+    Generate(Generated),
+}
+
+/// What `loggos generate` makes.
+#[derive(Debug, Subcommand)]
+pub(super) enum Generated {
+    /// Prints the completions for a shell
+    Completions {
+        /// The shell that is to load them
+        shell: clap_complete::Shell,
+    },
+    /// Writes a man page for each command
+    Man {
+        /// The folder for them, such as /usr/local/share/man/man1
+        #[arg(value_name = "DIR")]
+        folder: std::path::PathBuf,
+    },
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {

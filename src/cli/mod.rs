@@ -17,6 +17,7 @@ pub(crate) mod error;
 mod explore;
 mod format;
 mod gateway;
+mod generate;
 mod init;
 mod inspect;
 mod listen;
@@ -28,7 +29,9 @@ mod output;
 mod printed;
 mod read;
 mod recover;
+mod resources;
 mod serve;
+mod settings;
 mod sim;
 mod status;
 mod targets;
@@ -60,7 +63,14 @@ pub fn main() -> ExitCode {
 }
 
 fn run_command_line() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let line: Vec<_> = std::env::args_os().collect();
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let of_serve = line.get(1..).filter(|rest| rest.starts_with(&["serve".into()]));
+    let settings = match of_serve.map(|line| settings::load(line, variable)).transpose() {
+        Ok(settings) => settings.unwrap_or_default(),
+        Err(error) => return exit_code(Err(error)),
+    };
+    let cli = match Cli::try_parse_from(line.into_iter().chain(settings.flags)) {
         Ok(cli) => cli,
         Err(error) => return refuse(&error),
     };
@@ -70,7 +80,10 @@ fn run_command_line() -> ExitCode {
         Command::Sim(_) => "off",
         _ => "warn",
     };
-    let result = init_logging(default).and_then(|()| run(cli.command));
+    exit_code(init_logging(default).and_then(|()| run(cli.command, &settings.listing)))
+}
+
+fn exit_code(result: Result<(), CliError>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(CliError { exit, message }) => {
@@ -116,7 +129,7 @@ fn init_logging(default: &str) -> Result<(), CliError> {
     subscriber.with_target(false).try_init().map_err(CliError::failed)
 }
 
-fn run(command: Command) -> Result<(), CliError> {
+fn run(command: Command, settings: &str) -> Result<(), CliError> {
     match command {
         Command::Bench(args) => bench::run(&args),
         Command::Format(args) => format::run(args),
@@ -126,6 +139,7 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Backup(args) => backup::backup(&args),
         Command::Restore(args) => backup::restore(&args),
         Command::Init(args) => init::run(&args),
+        Command::Serve(args) if args.check => serve::check(&args.options()?, settings),
         Command::Serve(args) => run_serve(args),
         Command::Gateway(args) => {
             ignore_hangups()?;
@@ -141,6 +155,7 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Inspect(args) => inspect::run(&args),
         Command::Doctor(args) => doctor::run(&args),
         Command::Sim(args) => sim::run(&args),
+        Command::Generate(what) => generate::run(&what),
     }
 }
 

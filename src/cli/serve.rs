@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use loggos_gateway::{Gateway, StopHandle};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use sd_notify::NotifyState;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tracing::{error, info, warn};
@@ -18,7 +19,8 @@ use tracing::{error, info, warn};
 use super::backend::{self, Backend, BackendOptions};
 use super::error::{CliError, Exit};
 use super::options::{ServeOptions, preallocate_bytes_default};
-use super::{gateway, listen, membership};
+use super::output::Output;
+use super::{gateway, listen, membership, resources};
 use crate::base::limits::MIB;
 use crate::base::{BlockPool, ClusterId, Founding, GroupId};
 use crate::log::{
@@ -33,7 +35,7 @@ use crate::uring::{
     DirLock, DirectStorage, DrainStatus, FILES_MAX, MigrationEndpoint, Resolver, Uring, Waker,
     lock_data_dir, migration_endpoints, random_u128,
 };
-use crate::wire::status::{IoBackend, ResourceStatus};
+use crate::wire::status::IoBackend;
 
 /// Returned buffers kept for reuse, in bytes, by all groups together.
 const POOL_IDLE_BYTES_MAX: usize = 32 * MIB;
@@ -51,8 +53,23 @@ const FILES_OF_LOG_LEAST: usize = 16;
 /// takes for its writes that is slow and does not hang.
 const STOP_MAX: Duration = Duration::from_secs(5);
 
-/// Runs the node until a signal asks it to stop.
-pub(super) fn run(options: &ServeOptions) -> Result<(), CliError> {
+/// Prints the settings, if a node could start with them. It changes nothing, so one may be running.
+pub(super) fn check(options: &ServeOptions, settings: &str) -> Result<(), CliError> {
+    check_data(options)?;
+    for address in options.listen.iter().chain(&options.http) {
+        address.resolve_all().map_err(CliError::usage)?;
+    }
+    let mut output = Output::stdout();
+    output.write(settings.as_bytes())?;
+    output.flush()
+}
+
+fn unusable(options: &ServeOptions, error: &IdentityError) -> CliError {
+    CliError::new(identity_exit(error), format!("{}: {error}", options.data.display()))
+}
+
+/// The data directory, if it is formatted and on a real disk, and the free bytes there.
+fn check_data(options: &ServeOptions) -> Result<(DirectStorage, u64), CliError> {
     let data = options.data.display();
     if !options.data.is_dir() {
         return Err(CliError::usage(format!(
@@ -65,18 +82,23 @@ pub(super) fn run(options: &ServeOptions) -> Result<(), CliError> {
     }
     let mut storage = DirectStorage::new(&options.data)
         .map_err(|error| CliError::usage(format!("{data} cannot be used: {error}")))?;
-    let unusable =
-        |error: IdentityError| CliError::new(identity_exit(&error), format!("{data}: {error}"));
+    DataDir::load(&mut storage).map_err(|error| unusable(options, &error))?;
+    Ok((storage, filesystem.free_bytes))
+}
+
+/// Runs the node until a signal asks it to stop.
+pub(super) fn run(options: &ServeOptions) -> Result<(), CliError> {
     // A directory that is not formatted is not even locked.
-    DataDir::load(&mut storage).map_err(unusable)?;
+    let (mut storage, free_bytes) = check_data(options)?;
     let lock = lock_data_dir(&options.data).map_err(CliError::usage)?;
-    let identity = DataDir::open(&mut storage).map_err(unusable)?;
+    let identity = DataDir::open(&mut storage).map_err(|error| unusable(options, &error))?;
+    resources::watch_disk(options.data.clone()).map_err(CliError::failed)?;
     let listen = listen::ListenAddress::of(options.listen.as_ref(), &identity)?;
     let http = options.http.as_ref().map(gateway::listen).transpose()?;
     let io = backend::choose(options.io, |why| warn!("{why}"));
 
     let group_count = identity.group_count;
-    let preallocate_bytes_default = preallocate_bytes_default(filesystem.free_bytes, 1);
+    let preallocate_bytes_default = preallocate_bytes_default(free_bytes, 1);
     let preallocate_bytes = options.preallocate_bytes.unwrap_or(preallocate_bytes_default);
     let options = options.clone();
     let (connections_max, http_connections_max) =
@@ -273,12 +295,17 @@ fn supervise(
                 if let Some(watch) = watch_signals.take() {
                     watch()?;
                 }
+                // It listens now. Waiting for a quorum would keep a first node from ever starting.
+                if group.group == GroupId(0) {
+                    notify_systemd(NotifyState::Ready);
+                }
                 if stop_at.is_some() {
                     group.waker.wake();
                 }
                 running.push(group);
             }
             Progress::StopAsked => {
+                notify_systemd(NotifyState::Stopping);
                 stop_at.get_or_insert_with(|| Instant::now() + stop_max);
                 running.iter().for_each(|group| group.waker.wake());
             }
@@ -296,6 +323,13 @@ fn supervise(
             }
             return Ok(());
         }
+    }
+}
+
+/// Does nothing unless systemd has started the process, with `Type=notify`.
+fn notify_systemd(state: NotifyState<'_>) {
+    if let Err(error) = sd_notify::notify(&[state]) {
+        warn!(%error, "systemd cannot be told how the node is");
     }
 }
 
@@ -431,7 +465,7 @@ fn serve_on<B: Backend>(
         _ => listen.to_string(),
     };
     let now = io.now();
-    let mut server = Server::new(node, pool, now, resources::<B>);
+    let mut server = Server::new(node, pool, now, resources::status::<B>);
     if group == GroupId(0) {
         let shared = shared.clone();
         server.when_founded(move |founding| shared.founded.set(founding));
@@ -535,25 +569,6 @@ fn io_exit(error: &std::io::Error) -> Exit {
         ErrorKind::PermissionDenied | ErrorKind::Unsupported => Exit::Usage,
         _ if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) => Exit::Usage,
         _ => Exit::Disk,
-    }
-}
-
-/// What this process has used so far.
-fn resources<B: Backend>() -> ResourceStatus {
-    let cpu = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let peak_kib = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmHWM:"))
-        .and_then(|rest| rest.split_whitespace().next())
-        .and_then(|number| number.parse::<u64>().ok());
-    ResourceStatus {
-        io: Some(B::NAME),
-        process_id: std::process::id(),
-        cpu_us: cpu.tv_sec as u64 * 1_000_000 + cpu.tv_nsec as u64 / 1_000,
-        rss_bytes_max: peak_kib.unwrap_or(0) * 1024,
-        log_lines_dropped: super::stderr::lines_dropped(),
-        ..ResourceStatus::default()
     }
 }
 

@@ -101,13 +101,21 @@ const SCRUB_DAYS_DEFAULT: u32 = 30;
 /// Ten years: longer ones mean never, which 0 says.
 const SCRUB_DAYS_MAX: i64 = 3650;
 
-const SERVE_EXAMPLES: &str = "Example:
-  loggos serve --data /var/lib/loggos";
+const SERVE_EXAMPLES: &str = "Examples:
+  loggos serve --data /var/lib/loggos
+  LOGGOS_HTTP=127.0.0.1:8080 loggos serve --config /etc/loggos/loggos.toml --check";
 
 /// The flags of `loggos serve`.
 #[derive(Debug, Args)]
 #[command(after_help = SERVE_EXAMPLES)]
 pub(crate) struct ServeArgs {
+    /// Read the other flags from this TOML file: `scrub-days = 7`. A variable such as
+    /// LOGGOS_SCRUB_DAYS wins over the file, and a flag over both
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<String>,
+    /// Check the settings and the data directory, print the settings, and start nothing
+    #[arg(long)]
+    pub check: bool,
     /// The node's directory, made by `loggos format`
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
@@ -115,8 +123,8 @@ pub(crate) struct ServeArgs {
     /// a name that cannot be resolved, or means no address of this host, its port on all addresses]
     #[arg(long, value_name = "HOST:PORT")]
     pub listen: Option<HostPort>,
-    /// Serve HTTP here, too: a JSON API, metrics and a status page. There is no password: whoever
-    /// reaches the port can do everything [default: no HTTP]
+    /// Serve HTTP here, too: a JSON API, the S2 API, metrics and a status page. There is no
+    /// password: whoever reaches the port can do everything [default: no HTTP]
     #[arg(long, value_name = "HOST:PORT")]
     pub http: Option<HostPort>,
     /// How to work with disk and network [default: uring, or posix where the host forbids io_uring]
