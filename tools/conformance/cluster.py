@@ -1,0 +1,96 @@
+"""Three nodes on this host, and HTTP for them: what the checks of other people's clients run on."""
+import json, os, socket, subprocess as sp, tempfile, threading, time, urllib.request
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+WORK = ROOT / "target" / "conformance"
+NODES = (1, 2, 3)
+
+
+def free_addresses(count):
+    with ExitStack() as held:
+        ports = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [f"127.0.0.1:{port.getsockname()[1]}" for port in ports]
+
+
+def wait_until_ready(http):
+    deadline = time.monotonic() + 60
+    while True:
+        try:
+            return urllib.request.urlopen(f"http://{http}/readyz", timeout=10).close()
+        except OSError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.05)
+
+
+class Cluster:
+    """`http[0]` is a gateway of its own, and `http[n]` that of node n. So is `processes`."""
+
+    def __init__(self, loggos, data):
+        self.loggos, self.data, self.processes = loggos, data, {}
+        addresses = free_addresses(7)
+        self.native, self.http = addresses[:3], addresses[3:]
+        self.targets = ",".join(self.native)
+
+    def run(self, *args):
+        return sp.check_output([self.loggos, *map(str, args)], text=True)
+
+    def start(self, node):
+        args = ["gateway", "--target", self.targets] if node == 0 else [
+            "serve", "--data", self.data / str(node), "--preallocate-bytes", "0"]
+        with open(WORK / f"{node}.log", "a") as log:
+            command = [self.loggos, *args, "--http", self.http[node]]
+            self.processes[node] = sp.Popen(command, stderr=log)
+
+    def kill(self, node):
+        process = self.processes.pop(node)
+        assert process.poll() is None, f"process {node} has ended: see {WORK}/{node}.log"
+        process.kill()
+        process.wait()
+
+    def environment(self, node):
+        """What points S2's SDKs at that gateway."""
+        url = f"http://{self.http[node]}"
+        return dict(os.environ, S2_ACCOUNT_ENDPOINT=url, S2_BASIN_ENDPOINT=url, S2_ACCESS_TOKEN="-")
+
+    @contextmanager
+    def leader_killed_every(self, seconds):
+        done, killed = threading.Event(), []
+
+        def strike():
+            while not done.wait(seconds):
+                status = json.loads(self.run("status", "--target", self.targets, "--json"))
+                if leader := status["leader"]:
+                    self.kill(leader)
+                    self.start(leader)
+                    killed.append(leader)
+
+        thread = threading.Thread(target=strike)
+        thread.start()
+        try:
+            yield killed
+            assert thread.is_alive(), "the leader could not be killed"
+        finally:
+            done.set()
+            thread.join()
+
+
+@contextmanager
+def cluster(loggos):
+    WORK.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=WORK) as data:
+        made = Cluster(loggos, Path(data))
+        try:
+            members = ",".join(f"{node}={at}" for node, at in zip(NODES, made.native))
+            for node in NODES:
+                made.run("format", "--data", made.data / str(node), "--cluster", "orders",
+                         "--node", node, "--members", members, "--segment-bytes", 8 << 20)
+            [made.start(node) for node in (0, *NODES)]
+            made.run("init", "--target", made.targets, "--timeout", 60)
+            [wait_until_ready(http) for http in made.http]
+            yield made
+            [made.kill(node) for node in list(made.processes)]
+        finally:
+            [(process.kill(), process.wait()) for process in made.processes.values()]

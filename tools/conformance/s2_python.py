@@ -1,0 +1,51 @@
+"""S2's Python SDK against a gateway: append, read, tail, sessions, fence and trim."""
+import asyncio
+
+from s2_sdk import (S2, AppendInput, CommandRecord, Compression, Endpoints,
+                    FencingTokenMismatchError, ReadLimit, ReadUnwrittenError, Record, SeqNum,
+                    SeqNumMismatchError)
+
+
+async def refused(error, call):
+    try:
+        await call
+    except error:
+        return
+    raise AssertionError(f"no {error.__name__}")
+
+
+async def check(stream):
+    first = Record(body=bytes(range(256)) * 20, headers=[(b"key", b"\xff")], timestamp=7)
+    assert (await stream.append(AppendInput([first], match_seq_num=0))).end.seq_num == 1
+    await refused(SeqNumMismatchError, stream.append(AppendInput([first], match_seq_num=0)))
+    [read] = (await stream.read(start=SeqNum(0))).records
+    assert (read.body, read.headers, read.timestamp) == (first.body, first.headers, 7)
+    await refused(ReadUnwrittenError, stream.read(start=SeqNum(1)))
+
+    async def follow():
+        session = stream.read_session(start=SeqNum(1), limit=ReadLimit(count=200), wait=60)
+        return [record.body async for batch in session for record in batch.records]
+
+    bodies, follower = [b"%d" % n * 1000 for n in range(200)], asyncio.create_task(follow())
+    async with stream.append_session() as session:
+        tickets = [await session.submit(AppendInput([Record(body=body)])) for body in bodies]
+        assert [(await ticket).start.seq_num for ticket in tickets] == list(range(1, 201))
+    assert await follower == bodies
+
+    await stream.append(AppendInput([CommandRecord.fence("new")]))
+    await refused(FencingTokenMismatchError, stream.append(AppendInput([first], fencing_token="a")))
+    await stream.append(AppendInput([CommandRecord.trim(150)], fencing_token="new"))
+    assert (await stream.read(start=SeqNum(0))).records[0].seq_num == 150
+    assert (await stream.check_tail()).seq_num == 203
+
+
+async def main():
+    for compression in Compression:
+        async with S2("-", endpoints=Endpoints.from_env(), compression=compression) as s2:
+            await s2.ensure_basin("from-python")
+            basin, name = s2.basin("from-python"), f"jobs/{compression.name} é"
+            await basin.create_stream(name)
+            await check(basin.stream(name))
+
+
+asyncio.run(main())
