@@ -47,6 +47,8 @@ pub(super) struct Settling {
     since: Time,
     /// The fewest slots that the slowest node has lacked so far.
     behind_min: u64,
+    /// The fewest bytes of log that the leaders have needed so far, while they had to compact.
+    needed_bytes_min: u64,
     /// The leader of each group, and since when these lead.
     leaders: Option<(Vec<NodeId>, Time)>,
     /// What was missing at the last check.
@@ -93,7 +95,13 @@ impl Settling {
             cluster.begin_lasting_fault(FaultTarget::Clock(node), rate);
         }
         let (since, behind_min) = (cluster.now(), u64::MAX);
-        Settling { since, behind_min, leaders: None, missing: String::new() }
+        Settling {
+            since,
+            behind_min,
+            needed_bytes_min: u64::MAX,
+            leaders: None,
+            missing: String::new(),
+        }
     }
 
     /// Returns whether the cluster is at rest. `pending`: what the operator still waits for.
@@ -136,6 +144,11 @@ impl Settling {
                     return Ok(true);
                 }
                 Err(missing) => self.missing = missing,
+            }
+            // A compaction reads slot by slot too. It has its time as long as the log shrinks.
+            let needed_bytes = needed_bytes(cluster);
+            if needed_bytes < self.needed_bytes_min && check_space(cluster).is_err() {
+                (self.needed_bytes_min, self.since) = (needed_bytes, now);
             }
         }
         let bound = settling_bound(cluster.plan());
@@ -241,6 +254,14 @@ fn check_space(cluster: &Cluster) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// The bytes of log that the leaders of all groups need.
+fn needed_bytes(cluster: &Cluster) -> u64 {
+    let groups =
+        undamaged_running(cluster).flat_map(|(_, of)| of.groups().iter().zip(cluster.checkers()));
+    let leaders = groups.filter(|(group, _)| group.node().role() == Role::Leader);
+    leaders.map(|(group, checker)| checker.needed_and_live_bytes(group.node()).0).sum()
 }
 
 /// How many slots the slowest node lacks.
