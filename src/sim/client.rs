@@ -176,6 +176,9 @@ pub(super) struct SimClient {
     session: Option<SessionQueue>,
     follower: Option<Follower>,
     follow_at: Time,
+    /// Where a follower with a goal has come to. The next one goes on from there, as the library's
+    /// does: connections may last for fewer records than the checklist demands.
+    followed_to: Option<(LogId, Position, Position)>,
     /// When it next asks for a log of another group.
     foreign_at: Time,
     /// When it next asks for a leadership transfer, and to which node.
@@ -229,6 +232,7 @@ impl SimClient {
             session: SessionQueue::new(&workload, u128::from(seed) << 64 | (index as u128 + 1)),
             follower: None,
             follow_at: Time::default(),
+            followed_to: None,
             foreign_at: Time::default(),
             transfer_at: Time::default(),
             transfer_to: None,

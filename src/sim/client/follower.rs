@@ -73,6 +73,11 @@ impl Follower {
         self.next
     }
 
+    /// The position that it is to reach, until it has.
+    pub(super) fn goal(&self) -> Option<Position> {
+        self.goal
+    }
+
     pub(super) fn is_ending(&self) -> bool {
         self.is_ending
     }

@@ -555,6 +555,7 @@ impl SimClient {
                 return;
             }
         }
+        self.followed_to = follower.goal().map(|goal| (follower.log(), follower.next(), goal));
         if !had_credit {
             self.complaint.get_or_insert("records are pushed without credit".to_owned());
         }

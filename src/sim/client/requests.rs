@@ -358,7 +358,12 @@ impl SimClient {
             // The longest log, from shortly before its tail on.
             let (_, log) = self.logs.longest();
             let next = log.tail_seen.saturating_sub(FOLLOWED_RECORDS).max(log.first_seen);
-            (log, next, Some(Position(log.tail_seen.max(next + 1))))
+            let is_left =
+                |(of, to, _): &(_, Position, _)| log.id == Some(*of) && to.0 >= log.first_seen;
+            match self.followed_to.filter(is_left) {
+                Some((_, to, goal)) => (log, to.0, Some(goal)),
+                None => (log, next, Some(Position(log.tail_seen.max(next + 1)))),
+            }
         } else {
             let log = self.logs.get(drawn);
             (log, if from_start { 0 } else { log.tail_seen }, None)
