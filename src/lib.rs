@@ -22,6 +22,7 @@ mod posix;
 pub mod server;
 pub mod sim;
 pub mod state_machine;
+mod tls;
 pub mod uring;
 pub mod wire;
 

@@ -1,4 +1,4 @@
-//! Two versions in one cluster. `tools/upgrade/run` builds them, and runs this.
+//! Two versions in one cluster. `tools/upgrade/run` builds the old one, and runs this.
 
 mod common;
 
@@ -9,20 +9,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use common::history::History;
 use common::{Cluster, check_cluster, linearizable_readers, run, wait_for, writer};
 
-const OLD: &str = "LOGGOS_OLD";
-const NEW: &str = "LOGGOS_NEW";
+#[derive(Clone, Copy)]
+enum Version {
+    Old,
+    New,
+}
+use Version::{New, Old};
 
-fn restart(cluster: &mut Cluster, index: usize, version: &str) {
+fn restart(cluster: &mut Cluster, index: usize, version: Version) {
     if cluster.nodes[index].is_running() {
         cluster.nodes[index].terminate();
         assert!(cluster.nodes[index].wait().success());
     }
-    let program = std::env::var_os(version).expect("it names a program");
-    cluster.spawn(index, Command::new(program), &[]);
+    let program = match version {
+        Old => Command::new(std::env::var_os("LOGGOS_OLD").expect("it names a program")),
+        New => common::loggos(),
+    };
+    cluster.spawn(index, program, &[]);
 }
 
 /// Restarts a node with a version, and lets it lead for some appends.
-fn roll(cluster: &mut Cluster, index: usize, version: &str) {
+fn roll(cluster: &mut Cluster, index: usize, version: Version) {
     restart(cluster, index, version);
     let node = &cluster.nodes[index];
     let transfer = ["transfer-leader", "--to", &node.id.to_string(), "--target", &node.address];
@@ -32,33 +39,36 @@ fn roll(cluster: &mut Cluster, index: usize, version: &str) {
 }
 
 #[test]
-#[ignore = "needs the two programs that tools/upgrade/run builds"]
+#[ignore = "needs the old program that tools/upgrade/run builds"]
 fn upgrade_is_taken_back_and_then_finalized_under_load() {
     let mut cluster = Cluster::blank(3);
-    (0..3).for_each(|index| restart(&mut cluster, index, OLD));
+    (0..3).for_each(|index| restart(&mut cluster, index, Old));
     cluster.found();
     let (client, targets) = (cluster.client(), cluster.targets());
     let (history, stop) = (Arc::new(History::default()), Arc::new(AtomicBool::new(false)));
     let writers = [0, 1].map(|name| writer(name, client.clone(), history.clone(), stop.clone()));
     let readers = linearizable_readers(&client, &history, &stop);
     let finalize = || run(&["cluster", "upgrade", "--finalize", "--target", &targets]);
+    let create_token = || run(&["token", "create", "first", "--target", &targets]);
 
-    for version in [NEW, OLD] {
+    for version in [New, Old] {
         (0..3).for_each(|index| roll(&mut cluster, index, version));
     }
-    (0..2).for_each(|index| roll(&mut cluster, index, NEW));
+    (0..2).for_each(|index| roll(&mut cluster, index, New));
     let early = finalize();
     assert!(String::from_utf8_lossy(&early.stderr).contains("upgrade it first"), "{early:?}");
-    roll(&mut cluster, 2, NEW);
-    assert!(cluster.nodes.iter().all(|node| !node.log().contains("the next level's command")));
+    assert!(!create_token().status.success(), "the old version would not know the command");
+    roll(&mut cluster, 2, New);
     wait_for("the upgrade is finalized", || finalize().status.success().then_some(()));
-    wait_for("the new command is used", || {
-        cluster.nodes[0].log().contains("the next level's command").then_some(())
+    let created = create_token();
+    assert!(created.status.success(), "{created:?}");
+    wait_for("the new command is applied", || {
+        (cluster.nodes[0].status()?.security.tokens == 1).then_some(())
     });
 
-    restart(&mut cluster, 0, OLD);
+    restart(&mut cluster, 0, Old);
     assert_eq!(cluster.nodes[0].wait().code(), Some(10), "it needs a newer version");
-    roll(&mut cluster, 0, NEW);
+    roll(&mut cluster, 0, New);
     stop.store(true, Ordering::Relaxed);
     readers.into_iter().for_each(|reader| reader.join().expect("it reads"));
     writers.into_iter().for_each(|writer| _ = writer.join().expect("it appends"));

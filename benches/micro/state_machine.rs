@@ -21,15 +21,9 @@ fn machine(count: u64, results: u64) -> StateMachine {
         let conditions = AppendConditions::default();
         let block = LogConfig::named(&format!("a-log-of-a-name-of-usual-length-{number}")).encode();
         let (kind, log, records) = (CommandKind::CreateLog, LogId(0), 0);
-        builder.push(&Command { kind, log, conditions, records, block: &block });
+        builder.push(&Command { conditions, records, ..Command::new(kind, log, &block) });
         let block = SessionConfig { timeout_ms: 60_000, window: 64, nonce: 0 }.encode();
-        builder.push(&Command {
-            kind: CommandKind::OpenSession,
-            log,
-            conditions,
-            records,
-            block: &block,
-        });
+        builder.push(&Command::new(CommandKind::OpenSession, log, &block));
         if number % (BATCH_APPENDS / 2) == BATCH_APPENDS / 2 - 1 {
             apply(&mut machine, &mut builder);
         }

@@ -27,6 +27,16 @@ number!(
     pub Slot(u64)
 );
 
+number!(
+    /// A token within its group, from 1. The number is never used again.
+    pub TokenId(u64)
+);
+
+impl TokenId {
+    /// Of a command that may do everything: the root token's, or the node's own.
+    pub const NONE: TokenId = TokenId(0);
+}
+
 impl Slot {
     /// The watermark before the first slot.
     pub const NONE: Slot = Slot(0);

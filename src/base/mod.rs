@@ -8,6 +8,7 @@
 pub(crate) mod mutants;
 
 pub(crate) mod checksum;
+pub(crate) mod fair_queue;
 pub(crate) mod hash;
 pub(crate) mod ids;
 pub mod limits;
@@ -20,17 +21,19 @@ pub(crate) mod slot_layout;
 pub(crate) mod time;
 
 pub(crate) use checksum::RunningChecksum;
+pub(crate) use fair_queue::FairQueue;
 pub(crate) use hash::{IdMap, IdSet};
 pub(crate) use ids::IncarnationTag;
-pub use ids::{Abandonment, Ballot, Slot};
+pub use ids::{Abandonment, Ballot, Slot, TokenId};
 pub(crate) use log_map::LogMap;
+pub(crate) use loggos_protocol::{
+    AccessRequest, Action, DEFAULT_LOG_NAME, Extent, FEATURE_LEVEL_MAX, Member, MemberChange,
+    Meter, Quota, Secret, Token,
+};
 pub use loggos_protocol::{
     AppendConditions, Checksum, ClusterDigest, ClusterId, Configuration, Epoch, FenceToken,
     Founding, GroupId, Incarnation, LogConfig, LogId, NodeId, Position, Retention, Sequence,
     SessionConfig, SessionId,
-};
-pub(crate) use loggos_protocol::{
-    DEFAULT_LOG_NAME, Extent, FEATURE_LEVEL_MAX, Member, MemberChange,
 };
 pub use memory::{Batch, BlockBuf, BlockPool};
 pub(crate) use position_index::PositionIndex;

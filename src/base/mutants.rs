@@ -182,6 +182,19 @@ mutants! {
     AppendRefusedOutOfTurn = 6 "append-refused-out-of-turn",
     /// A client that does not take its answers is read all the same: they queue without a bound.
     ClientQueueUnbounded = 8 "client-queue-unbounded",
+    // ---- server: access ----
+    /// Any certificate of the cluster may speak for any member.
+    MemberIdUnchecked = 6 "member-id-unchecked",
+    /// A command whose token was revoked between its proposal and its slot takes effect.
+    TokenCheckedAtProposalOnly = 6 "token-checked-at-proposal-only",
+    /// A token that may append to some log appends to any.
+    AppendScopeUnchecked = 6 "append-scope-unchecked",
+    /// A token that may read some log reads any.
+    ReadScopeUnchecked = 6 "read-scope-unchecked",
+    /// The connections of a revoked token stay open, and its followers are served.
+    RevokedTokenServed = 6 "revoked-token-served",
+    /// Each connection of a token has the token's whole quota.
+    QuotaPerConnection = 8 "quota-per-connection",
     // ---- machine: sessions, conditions, fences ----
     /// A command of a session that has been applied is applied again when it comes again.
     RepetitionAppended = 6 "repetition-appended",

@@ -8,20 +8,26 @@ mod bench;
 mod client;
 mod member;
 mod node;
+mod security;
 mod sim;
 mod time_of_day;
 
 pub(super) use backup::{BackupArgs, RestoreArgs};
-pub(super) use bench::{BenchArgs, BenchRole, JanitorArgs, ListenArgs};
+pub(super) use bench::{AgentArgs, BenchArgs, BenchRole, JanitorArgs, ListenArgs};
 pub(super) use client::{
-    AbandonArgs, AppendArgs, FILE_BYTES_MAX, FenceArgs, GatewayArgs, InitArgs, LogArgs, LogCommand,
-    LogNameArgs, ReadArgs, StatusArgs, TailArgs, TargetArgs, TransferLeaderArgs, TrimArgs,
+    AbandonArgs, AppendArgs, CredentialArgs, FILE_BYTES_MAX, FenceArgs, InitArgs, LogArgs,
+    LogCommand, LogNameArgs, ReadArgs, StatusArgs, TailArgs, TargetArgs, TransferLeaderArgs,
+    TrimArgs,
 };
 pub(super) use member::{ChangeArgs, ClusterCommand, MemberCommand, RecoverArgs};
 use member::{ClusterArgs, MemberArgs};
 pub(super) use node::{DoctorArgs, FormatArgs, InspectArgs, ServeArgs};
+pub(super) use security::{
+    AuditArgs, CertCommand, CreateTokenArgs, GatewayArgs, IssueArgs, NodeSecurityArgs, TokenCommand,
+};
 pub(super) use sim::SimArgs;
 use time_of_day::TimeOfDay;
+pub(super) use time_of_day::now_ms;
 
 use std::time::Duration;
 
@@ -42,7 +48,8 @@ fn exit_codes() -> String {
     );
     text.push_str(
         "\nEnvironment:\n  LOGGOS_LOG  what to log to standard error, as \
-         tracing's filters (default: warn; for serve: info), e.g. LOGGOS_LOG=debug\n\n\
+         tracing's filters (default: warn; for serve: info), e.g. LOGGOS_LOG=debug\n  \
+         LOGGOS_TOKEN  the token to show; also LOGGOS_TOKEN_FILE and LOGGOS_TLS_CA\n\n\
          Examples:\n  loggos bench\n  loggos bench --target 10.0.0.1:7400,10.0.0.2:7400 --json\n  \
          loggos doctor --data /var/lib/loggos\n",
     );
@@ -68,7 +75,7 @@ pub(super) enum Command {
     /// Founds a cluster once all of its members run; repeating it is safe
     Init(InitArgs),
     /// Runs a node of a cluster
-    Serve(ServeArgs),
+    Serve(Box<ServeArgs>),
     /// Serves HTTP for a cluster: a JSON API, the S2 API, metrics and a status page
     Gateway(GatewayArgs),
     /// Appends standard input, a record a line, and prints the positions
@@ -90,6 +97,14 @@ pub(super) enum Command {
     Member(MemberArgs),
     /// Changes the quorums of a running cluster, or finishes its upgrade
     Cluster(ClusterArgs),
+    /// Creates, lists and revokes tokens
+    #[command(subcommand, after_help = security::TOKEN_EXAMPLES)]
+    Token(TokenCommand),
+    /// Makes a certificate authority, and certificates for nodes and clients
+    #[command(subcommand, after_help = security::CERT_EXAMPLES)]
+    Cert(CertCommand),
+    /// Prints who has asked to change logs, members or tokens
+    Audit(AuditArgs),
     /// Copies what is new in a running cluster to a folder or an object store
     Backup(BackupArgs),
     /// Verifies a backup, and writes it to a new cluster

@@ -1,7 +1,7 @@
 //! `loggos backup` and `loggos restore`: progress, reports and exit codes around `backup/`.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use serde_json::json;
@@ -102,11 +102,11 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), CliError> {
 pub(super) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     let store = Store::at(&args.from).map_err(CliError::usage)?;
     let points = load_points(&store, args.point).map_err(failed)?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let until_ms = args.until.map(|time| time.to_ms(now.as_millis() as u64));
+    let until_ms = args.until.map(|time| time.to_ms(super::args::now_ms()));
     let plan = RestorePlan::new(&store, &points, until_ms).map_err(failed)?;
     let target = (!args.check).then(|| {
-        let client = connect(&TargetArgs { target: args.target.clone(), timeout: args.timeout })?;
+        let (target, credentials) = (args.target.clone(), args.credentials.clone());
+        let client = connect(&TargetArgs { target, timeout: args.timeout, credentials })?;
         RestoreTarget::new(client, &plan, args.resume).map_err(failed)
     });
     let target = target.transpose()?;

@@ -23,7 +23,7 @@ use super::error::{CliError, Exit};
 use super::options::preallocate_bytes_default;
 use super::output::Output;
 use super::targets::look_up;
-use crate::base::GroupId;
+use crate::base::{Action, GroupId, Secret, Token};
 use crate::loadgen::agents::{self, AgentError};
 use crate::loadgen::bench::{self, RunError};
 use crate::loadgen::histogram::write_interval_log;
@@ -38,6 +38,7 @@ use crate::loadgen::report::{
 use crate::loadgen::run::{RunOptions, RunResult};
 use crate::loadgen::worker_pool::WorkerPoolError;
 use crate::loadgen::workload::Workload;
+use crate::tls::Credentials;
 use crate::uring::baseline::HardwareBaseline;
 use crate::uring::host::{filesystem_of, probe, require_real_disk};
 use crate::wire::status::{IoBackend, StageStatus};
@@ -77,7 +78,15 @@ pub(super) fn run(args: &BenchArgs) -> Result<(), CliError> {
 
     let target = start_target(args, folder.as_deref(), io, &stop)?;
     let knows_nodes = args.protocol == Protocol::Native || args.target.is_empty();
-    let client = knows_nodes.then(|| connect(&target.addresses())).transpose()?;
+    let mut credentials = match &target {
+        Target::Local(cluster) => cluster.credentials().clone(),
+        Target::Null(_) => Credentials::default(),
+        Target::Elsewhere(_) => args.credentials.load()?,
+    };
+    let client = knows_nodes.then(|| connect(&target.addresses(), &credentials)).transpose()?;
+    if let Some(client) = client.as_ref().filter(|_| args.local_tokens) {
+        credentials.token = Some(create_token(client)?);
+    }
     if let Some((size, client)) = args.accept_quorum.zip(client.as_ref()) {
         let steps = [MemberChange::SetAcceptQuorum(size)];
         client
@@ -85,7 +94,7 @@ pub(super) fn run(args: &BenchArgs) -> Result<(), CliError> {
             .map_err(CliError::usage)?;
     }
     let host = host_report(folder.as_deref(), io);
-    let mut bench = Bench { args, target, client, floor, host, histogram, stop };
+    let mut bench = Bench { args, target, credentials, client, floor, host, histogram, stop };
     let result = match (args.ramp, &workloads[..]) {
         (true, [workload]) => ramp::run(&bench, workload),
         _ => sweep::run(&bench, &workloads),
@@ -158,8 +167,22 @@ fn start_target(
     }
 }
 
-fn connect(addresses: &[String]) -> Result<Client, CliError> {
-    let options = ClientOptions { operation_timeout: STATUS_TIMEOUT, ..ClientOptions::default() };
+/// For the load: the root token would be spared the check of each command.
+fn create_token(client: &Client) -> Result<Secret, CliError> {
+    let (actions, all) = (vec![Action::Append, Action::Read, Action::Manage], vec!["*".to_owned()]);
+    let token = Token {
+        name: "bench".to_owned(),
+        actions,
+        logs: all.clone(),
+        basins: all,
+        ..Token::default()
+    };
+    client.create_token(&token).map_err(CliError::failed)
+}
+
+fn connect(addresses: &[String], credentials: &Credentials) -> Result<Client, CliError> {
+    let options =
+        ClientOptions { operation_timeout: STATUS_TIMEOUT, ..credentials.client_options() };
     Client::connect(addresses.to_vec(), options).map_err(|error| {
         let targets = addresses.join(", ");
         CliError::usage(format!("no connection to {targets}: {error}; are the nodes running?"))
@@ -170,6 +193,8 @@ fn connect(addresses: &[String]) -> Result<Client, CliError> {
 struct Bench<'a> {
     args: &'a BenchArgs,
     target: Target,
+    /// What the load shows.
+    credentials: Credentials,
     /// None where only gateways were named.
     client: Option<Client>,
     floor: Option<HardwareBaseline>,
@@ -210,6 +235,7 @@ impl Bench<'_> {
         let mut options = RunOptions {
             workload: workload.clone(),
             addresses: self.target.addresses(),
+            credentials: self.credentials.clone(),
             cpus: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
             io: self.host.io,
             history: self.args.history.clone(),
@@ -464,8 +490,18 @@ fn start_cluster(
         bytes(preallocate_bytes as f64)
     );
     let (io, http) = (io.name(), args.http || args.protocol != Protocol::Native);
-    let options =
-        LocalOptions { executable, nodes, groups, io, preallocate_bytes, parent, keep_data, http };
+    let options = LocalOptions {
+        executable,
+        nodes,
+        groups,
+        io,
+        preallocate_bytes,
+        parent,
+        keep_data,
+        http,
+        tls: args.local_tls,
+        tokens: args.local_tokens,
+    };
     let cluster = LocalCluster::start(&options, stop).map_err(|error| describe_local(&error))?;
     if groups > 1 {
         spread_leaders(&cluster, groups)?;
@@ -476,7 +512,7 @@ fn start_cluster(
 /// The leaders of several groups spread over the nodes by themselves, after a while. This is that
 /// while, so that a run has the same leaders from its beginning to its end.
 fn spread_leaders(cluster: &LocalCluster, groups: u16) -> Result<(), CliError> {
-    let client = Client::connect(cluster.addresses(), ClientOptions::default());
+    let client = Client::connect(cluster.addresses(), cluster.credentials().client_options());
     let client = client.map_err(CliError::failed)?;
     let members = client.members().map_err(CliError::failed)?;
     for group in (0..groups).map(GroupId) {

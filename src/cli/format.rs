@@ -71,7 +71,8 @@ fn ask_cluster(
     address: &HostPort,
 ) -> Result<(FormatOptions, Founding), CliError> {
     let timeout = ClientOptions::default().operation_timeout;
-    let client = connect(&TargetArgs { target: args.join.clone(), timeout })?;
+    let credentials = args.credentials.clone();
+    let client = connect(&TargetArgs { target: args.join.clone(), timeout, credentials })?;
     // After a linearizable read the node knows the newest members.
     client.tail(ReadLevel::ReadIndex).map_err(CliError::failed)?;
     let status = client.status().map_err(CliError::failed)?;

@@ -6,8 +6,9 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use loggos_gateway::{Gateway, GatewayOptions};
-use signal_hook::consts::{SIGINT, SIGTERM};
+use loggos_client::ClientOptions;
+use loggos_gateway::{Gateway, GatewayOptions, HttpsOptions};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tracing::info;
 
@@ -15,8 +16,10 @@ use super::args::GatewayArgs;
 use super::error::CliError;
 use super::listen::ListenAddress;
 use super::members::HostPort;
+use super::security::{NodeSecurity, check_exposure};
 use super::targets::look_up;
 use crate::log::Identity;
+use crate::tls::{Credentials, Reloader};
 
 /// How long the names of the targets may take to be looked up, before the gateway starts without.
 const LOOK_UP_MAX: Duration = Duration::from_secs(5);
@@ -26,21 +29,57 @@ const FILES_SHARE: u64 = 8;
 /// Runs a gateway by itself until a signal asks it to stop.
 pub(super) fn run(args: &GatewayArgs) -> Result<(), CliError> {
     let cannot = |error| CliError::failed(format!("cannot watch for signals: {error}"));
-    let mut signals = Signals::new([SIGINT, SIGTERM]).map_err(cannot)?;
+    let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM]).map_err(cannot)?;
+    let files = args.credentials.tls_files()?;
+    let serves_https = files.as_ref().is_some_and(|files| files.own.is_some());
+    if args.tls_verify_clients && !serves_https {
+        return Err(CliError::usage("--tls-verify-clients needs --tls-cert"));
+    }
+    let reloader =
+        files.map(|files| Reloader::start(files, None)).transpose().map_err(CliError::usage)?;
+    let certificates = reloader.as_ref().map(|reloader| reloader.certificates().clone());
+    let (is_required, verifies_clients) = (!args.allow_plain_http, args.tls_verify_clients);
+    let https = certificates.clone().filter(|_| serves_https);
+    let https =
+        https.map(|certificates| HttpsOptions { certificates, is_required, verifies_clients });
+    let credentials = Credentials {
+        certificates,
+        cluster: args.cluster.clone(),
+        token: args.credentials.token()?,
+    };
+    let has = (serves_https && is_required, credentials.token.is_some());
+    check_exposure(exposed(&args.http)?, has, args.require_auth)?;
     look_up(&args.target, LOOK_UP_MAX)?;
-    let listener = listen(&args.http)?;
     let options = GatewayOptions {
         targets: args.target.iter().map(ToString::to_string).collect(),
-        cluster: args.cluster.clone(),
+        client: client_options(&credentials),
+        https,
         ..GatewayOptions::default()
     };
-    let gateway = start(listener, options)?;
-    if let Some(signal) = signals.forever().next() {
-        info!(signal, "asked to stop");
+    let gateway = start(listen(&args.http)?, options)?;
+    for signal in signals.forever() {
+        if signal != SIGHUP {
+            info!(signal, "asked to stop");
+            break;
+        }
+        reloader.iter().for_each(Reloader::reload);
     }
     gateway.stop_handle().stop();
     gateway.wait();
     Ok(())
+}
+
+fn client_options(credentials: &Credentials) -> ClientOptions {
+    ClientOptions { cluster: credentials.cluster.clone(), ..credentials.client_options() }
+}
+
+/// The address, if other hosts reach it.
+///
+/// # Errors
+/// Exit 2 when it cannot be resolved.
+pub(super) fn exposed(http: &HostPort) -> Result<Option<String>, CliError> {
+    let addresses = http.resolve_all().map_err(CliError::usage)?;
+    Ok(addresses.iter().any(|address| !address.ip().is_loopback()).then(|| http.to_string()))
 }
 
 /// Takes the address, before anything else is started that would have to end for want of it.
@@ -59,6 +98,7 @@ pub(super) fn start_beside_node(
     listener: TcpListener,
     node: &ListenAddress,
     identity: &Identity,
+    security: &NodeSecurity,
     connections_max: usize,
 ) -> Result<Gateway, CliError> {
     let own = node.reached_at();
@@ -66,7 +106,9 @@ pub(super) fn start_beside_node(
     let targets = std::iter::once(own.clone()).chain(others.map(|member| member.address.clone()));
     let options = GatewayOptions {
         targets: targets.collect(),
-        cluster: Some(identity.cluster.clone()),
+        client: client_options(&security.credentials()),
+        https: security.https(),
+        quota: security.access().quota,
         own_node: Some(own),
         connections_max,
     };

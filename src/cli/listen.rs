@@ -56,6 +56,14 @@ impl ListenAddress {
         })
     }
 
+    /// Whether only this host reaches the node. A name is not looked up for that.
+    pub(super) fn is_loopback(&self) -> bool {
+        match self {
+            ListenAddress::Fixed(_, addresses) => addresses.iter().all(|of| of.ip().is_loopback()),
+            ListenAddress::Named(name) => name.to_string().starts_with("localhost:"),
+        }
+    }
+
     /// Where the process itself reaches the node.
     pub(super) fn reached_at(&self) -> String {
         match self {

@@ -269,6 +269,7 @@ pub(super) fn join_in_background(
     identity: &Identity,
     data: &Path,
     join: JoinOptions,
+    options: ClientOptions,
 ) -> Result<(), CliError> {
     let (identity, joined) = (identity.clone(), data.join(JOINED));
     if joined.exists() {
@@ -277,7 +278,7 @@ pub(super) fn join_in_background(
     }
     let attempts = move || {
         for attempt in 0..JOIN_ATTEMPTS_MAX {
-            match try_to_join(&identity, join) {
+            match try_to_join(&identity, join, options.clone()) {
                 Ok(()) => {
                     if let Err(error) = File::create(&joined).and_then(|file| file.sync_all()) {
                         warn!(%error, "the next start will ask to join again");
@@ -296,9 +297,13 @@ pub(super) fn join_in_background(
     thread.map(drop).map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))
 }
 
-fn try_to_join(identity: &Identity, join: JoinOptions) -> Result<(), ClientError> {
+fn try_to_join(
+    identity: &Identity,
+    join: JoinOptions,
+    options: ClientOptions,
+) -> Result<(), ClientError> {
     let targets = identity.members.iter().map(|member| member.address.clone());
-    let client = Client::connect(targets, ClientOptions::default())?;
+    let client = Client::connect(targets, options)?;
     let own = client.identify(identity.node, identity.address(), join.role)?;
     let steps = match join.replaces {
         Some(old) => MemberChange::steps_to_replace(old, own),

@@ -12,6 +12,7 @@ mod args;
 mod backend;
 mod backup;
 mod bench;
+mod cert;
 mod doctor;
 pub(crate) mod error;
 mod explore;
@@ -30,11 +31,13 @@ mod printed;
 mod read;
 mod recover;
 mod resources;
+mod security;
 mod serve;
 mod settings;
 mod sim;
 mod status;
 mod targets;
+mod tokens;
 mod transfer_leader;
 
 use std::io::{self, IsTerminal};
@@ -139,8 +142,10 @@ fn run(command: Command, settings: &str) -> Result<(), CliError> {
         Command::Backup(args) => backup::backup(&args),
         Command::Restore(args) => backup::restore(&args),
         Command::Init(args) => init::run(&args),
-        Command::Serve(args) if args.check => serve::check(&args.options()?, settings),
-        Command::Serve(args) => run_serve(args),
+        Command::Serve(args) => run_serve(*args, settings),
+        Command::Token(command) => tokens::run(&command),
+        Command::Audit(args) => tokens::audit(&args),
+        Command::Cert(command) => cert::run(&command),
         Command::Gateway(args) => {
             ignore_hangups()?;
             gateway::run(&args)
@@ -159,12 +164,16 @@ fn run(command: Command, settings: &str) -> Result<(), CliError> {
     }
 }
 
-fn run_serve(args: ServeArgs) -> Result<(), CliError> {
+fn run_serve(args: ServeArgs, settings: &str) -> Result<(), CliError> {
+    let security = args.security.clone();
+    if args.check {
+        return serve::check(&args.options()?, &security, settings);
+    }
     if let Some(parent) = args.exit_with_parent {
         follow_parent(parent)?;
     }
     ignore_hangups()?;
-    serve::run(&args.options()?)
+    serve::run(&args.options()?, &security)
 }
 
 /// A node, or a gateway, outlives the terminal that it was started from, also while it starts.

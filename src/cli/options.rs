@@ -50,6 +50,12 @@ pub(crate) fn preallocate_bytes_default(free_bytes: u64, nodes: u64) -> u64 {
 /// Longest name of a cluster in bytes.
 pub(crate) const CLUSTER_NAME_BYTES_MAX: usize = 64;
 
+/// Whether a cluster may have this name. It fits a file's name and a URI.
+pub(crate) fn is_plain_name(name: &str) -> bool {
+    let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    (1..=CLUSTER_NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(good)
+}
+
 /// Options of `loggos serve`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ServeOptions {
@@ -185,9 +191,7 @@ impl FormatOptions {
         if !(1..=GROUPS_MAX).contains(&usize::from(self.groups)) {
             return Err(OptionsError::Groups(self.groups));
         }
-        let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-        let length = self.cluster.len();
-        if length == 0 || length > CLUSTER_NAME_BYTES_MAX || !self.cluster.chars().all(good) {
+        if !is_plain_name(&self.cluster) {
             return Err(OptionsError::ClusterName(self.cluster));
         }
         if !self.members.0.iter().any(|member| member.node == self.node) {

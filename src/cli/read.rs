@@ -1,6 +1,6 @@
 //! `loggos read` and `loggos tail`.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::json;
@@ -29,8 +29,7 @@ pub(super) fn run(args: &ReadArgs) -> Result<(), CliError> {
     let mut next = match args.since {
         None => from,
         Some(time) => {
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            let found = client.find_time(time.to_ms(now.as_millis() as u64), args.level.into());
+            let found = client.find_time(time.to_ms(super::args::now_ms()), args.level.into());
             found.map_err(|error| describe(&error, args.level))?
         }
     };

@@ -1,17 +1,27 @@
 //! What the process of a node uses, and what is left of its disk: for its status.
 
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
+
+use loggos_tls::Certificates;
 
 use super::backend::Backend;
 use crate::loadgen::local::rss_bytes_max;
+use crate::tls::certificate_status;
 use crate::wire::status::ResourceStatus;
 
 const DISK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The free and the total bytes of the data directory's file system, as last seen.
 static DISK_BYTES: Mutex<Option<(u64, u64)>> = Mutex::new(None);
+
+static CERTIFICATES: OnceLock<Certificates> = OnceLock::new();
+
+/// From now on the status tells when they expire.
+pub(super) fn watch_certificates(certificates: &Certificates) {
+    CERTIFICATES.get_or_init(|| certificates.clone());
+}
 
 /// Looks at the disk until the process ends. A group's thread must not: the call may hang.
 pub(super) fn watch_disk(data: PathBuf) -> std::io::Result<()> {
@@ -41,6 +51,7 @@ pub(super) fn status<B: Backend>() -> ResourceStatus {
         log_lines_dropped: super::stderr::lines_dropped(),
         disk_free_bytes,
         disk_bytes,
+        certificate: CERTIFICATES.get().and_then(certificate_status),
         ..ResourceStatus::default()
     }
 }

@@ -16,13 +16,16 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tracing::{error, info, warn};
 
+use super::args::NodeSecurityArgs;
 use super::backend::{self, Backend, BackendOptions};
 use super::error::{CliError, Exit};
 use super::options::{ServeOptions, preallocate_bytes_default};
 use super::output::Output;
+use super::security::NodeSecurity;
 use super::{gateway, listen, membership, resources};
 use crate::base::limits::MIB;
 use crate::base::{BlockPool, ClusterId, Founding, GroupId};
+use crate::io::Clock;
 use crate::log::{
     DataDir, Identity as DiskIdentity, IdentityError, LogError, RECYCLE_BYTES_MAX,
     SCRUB_BYTES_PER_S,
@@ -30,6 +33,7 @@ use crate::log::{
 use crate::node::{Node, NodeFailure, NodeOptions};
 use crate::posix::Posix;
 use crate::server::{CONNECTIONS_MAX, ConnectionLimits, Server, run as run_server};
+use crate::tls::{Reloader, Secured, TlsLayer};
 use crate::uring::host::require_real_disk;
 use crate::uring::{
     DirLock, DirectStorage, DrainStatus, FILES_MAX, MigrationEndpoint, Resolver, Uring, Waker,
@@ -54,22 +58,34 @@ const FILES_OF_LOG_LEAST: usize = 16;
 const STOP_MAX: Duration = Duration::from_secs(5);
 
 /// Prints the settings, if a node could start with them. It changes nothing, so one may be running.
-pub(super) fn check(options: &ServeOptions, settings: &str) -> Result<(), CliError> {
-    check_data(options)?;
-    for address in options.listen.iter().chain(&options.http) {
-        address.resolve_all().map_err(CliError::usage)?;
-    }
+pub(super) fn check(
+    options: &ServeOptions,
+    security: &NodeSecurityArgs,
+    settings: &str,
+) -> Result<(), CliError> {
+    let (_, identity, _) = check_data(options)?;
+    let listen = listen::ListenAddress::of(options.listen.as_ref(), &identity)?;
+    NodeSecurity::load(security, &identity, exposed(options, &listen)?)?;
     let mut output = Output::stdout();
     output.write(settings.as_bytes())?;
     output.flush()
+}
+
+/// An address of the node that other hosts reach, if it has one.
+fn exposed(
+    options: &ServeOptions,
+    listen: &listen::ListenAddress,
+) -> Result<Option<String>, CliError> {
+    let http = options.http.as_ref().map(gateway::exposed).transpose()?.flatten();
+    Ok((!listen.is_loopback()).then(|| listen.to_string()).or(http))
 }
 
 fn unusable(options: &ServeOptions, error: &IdentityError) -> CliError {
     CliError::new(identity_exit(error), format!("{}: {error}", options.data.display()))
 }
 
-/// The data directory, if it is formatted and on a real disk, and the free bytes there.
-fn check_data(options: &ServeOptions) -> Result<(DirectStorage, u64), CliError> {
+/// The data directory, if it is formatted and on a real disk; whose it is, and its free bytes.
+fn check_data(options: &ServeOptions) -> Result<(DirectStorage, DiskIdentity, u64), CliError> {
     let data = options.data.display();
     if !options.data.is_dir() {
         return Err(CliError::usage(format!(
@@ -82,18 +98,21 @@ fn check_data(options: &ServeOptions) -> Result<(DirectStorage, u64), CliError> 
     }
     let mut storage = DirectStorage::new(&options.data)
         .map_err(|error| CliError::usage(format!("{data} cannot be used: {error}")))?;
-    DataDir::load(&mut storage).map_err(|error| unusable(options, &error))?;
-    Ok((storage, filesystem.free_bytes))
+    let identity = DataDir::load(&mut storage).map_err(|error| unusable(options, &error))?;
+    Ok((storage, identity, filesystem.free_bytes))
 }
 
 /// Runs the node until a signal asks it to stop.
-pub(super) fn run(options: &ServeOptions) -> Result<(), CliError> {
+pub(super) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result<(), CliError> {
     // A directory that is not formatted is not even locked.
-    let (mut storage, free_bytes) = check_data(options)?;
+    let (mut storage, _, free_bytes) = check_data(options)?;
     let lock = lock_data_dir(&options.data).map_err(CliError::usage)?;
     let identity = DataDir::open(&mut storage).map_err(|error| unusable(options, &error))?;
     resources::watch_disk(options.data.clone()).map_err(CliError::failed)?;
     let listen = listen::ListenAddress::of(options.listen.as_ref(), &identity)?;
+    let security = NodeSecurity::load(security, &identity, exposed(options, &listen)?)?;
+    let reloader = security.reloader().cloned();
+    reloader.iter().for_each(|reloader| resources::watch_certificates(reloader.certificates()));
     let http = options.http.as_ref().map(gateway::listen).transpose()?;
     let io = backend::choose(options.io, |why| warn!("{why}"));
 
@@ -103,11 +122,17 @@ pub(super) fn run(options: &ServeOptions) -> Result<(), CliError> {
     let options = options.clone();
     let (connections_max, http_connections_max) =
         permit_connections(usize::from(group_count), identity.members.len(), http.is_some())?;
-    let start_beside =
-        |listener| gateway::start_beside_node(listener, &listen, &identity, http_connections_max);
+    let start_beside = |listener| {
+        gateway::start_beside_node(listener, &listen, &identity, &security, http_connections_max)
+    };
     let gateway = http.map(start_beside).transpose()?;
     if let Some(join) = options.join {
-        membership::join_in_background(&identity, &options.data, join)?;
+        membership::join_in_background(
+            &identity,
+            &options.data,
+            join,
+            security.credentials().client_options(),
+        )?;
     }
     let shared = Arc::new(Shared {
         options,
@@ -115,6 +140,7 @@ pub(super) fn run(options: &ServeOptions) -> Result<(), CliError> {
         lock,
         identity,
         listen,
+        security,
         resolver: Resolver::default(),
         connections_max,
         fresh_cluster: ClusterId(random_u128().map_err(CliError::failed)?),
@@ -134,7 +160,7 @@ pub(super) fn run(options: &ServeOptions) -> Result<(), CliError> {
             .map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))?;
     }
     let stop_gateway = gateway.as_ref().map(Gateway::stop_handle);
-    let watch = || watch_signals(progress.clone(), stop_gateway);
+    let watch = || watch_signals(progress.clone(), stop_gateway, reloader);
     supervise(&reports, usize::from(group_count), STOP_MAX, watch)?;
     // It was asked to end together with the groups, and answers what it has taken.
     gateway.into_iter().for_each(Gateway::wait);
@@ -215,6 +241,7 @@ struct Shared {
     lock: DirLock,
     identity: DiskIdentity,
     listen: listen::ListenAddress,
+    security: NodeSecurity,
     resolver: Resolver,
     /// Connections that each group takes.
     connections_max: usize,
@@ -364,6 +391,7 @@ fn hung(running: &[Running]) -> CliError {
 fn watch_signals(
     progress: mpsc::Sender<Progress>,
     gateway: Option<StopHandle>,
+    reloader: Option<Reloader>,
 ) -> Result<(), CliError> {
     let cannot = |error| CliError::failed(format!("cannot watch for signals: {error}"));
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM]).map_err(cannot)?;
@@ -373,7 +401,9 @@ fn watch_signals(
             let mut is_hangup_told = false;
             for signal in signals.forever() {
                 if signal == SIGHUP {
-                    if !std::mem::replace(&mut is_hangup_told, true) {
+                    if let Some(reloader) = &reloader {
+                        reloader.reload();
+                    } else if !std::mem::replace(&mut is_hangup_told, true) {
                         info!("SIGHUP is ignored: SIGTERM stops the node");
                     }
                     continue;
@@ -424,10 +454,12 @@ fn serve_group<B: Backend>(
     let mut io = B::start(&options.data, backend)?;
     io.hold_lock(lock)?;
     io.set_migration_endpoint(endpoint);
-    let result = serve_on(&mut io, shared, group, progress).map_err(|error| {
-        let data = options.data.display();
-        CliError::new(error.exit, format!("{data}, group {group}: {error}"))
-    });
+    let mut tls = TlsLayer::new(shared.security.tls(group, shared.identity.group_count));
+    let result =
+        serve_on(&mut Secured::new(&mut io, &mut tls), shared, group, progress).map_err(|error| {
+            let data = options.data.display();
+            CliError::new(error.exit, format!("{data}, group {group}: {error}"))
+        });
     if let Err(error) = &result {
         // Told before the backend is dropped, which waits for what is in flight: a disk that hangs
         // would keep the node half alive meanwhile, the other groups serving and this one's peers
@@ -439,7 +471,7 @@ fn serve_group<B: Backend>(
 
 /// Opens the log of a group on the thread's backend, then serves.
 fn serve_on<B: Backend>(
-    io: &mut B,
+    io: &mut Secured<'_, B>,
     shared: &Arc<Shared>,
     group: GroupId,
     progress: &mpsc::Sender<Progress>,
@@ -465,16 +497,18 @@ fn serve_on<B: Backend>(
         _ => listen.to_string(),
     };
     let now = io.now();
-    let mut server = Server::new(node, pool, now, resources::status::<B>);
+    let mut server =
+        Server::new(node, pool, now, resources::status::<B>).with_access(shared.security.access());
     if group == GroupId(0) {
         let shared = shared.clone();
         server.when_founded(move |founding| shared.founded.set(founding));
     }
     server.limit_connections(ConnectionLimits::within(*connections_max, identity.members.len()));
-    io.start_serving();
+    io.backend().start_serving();
     info!(%cluster, node = %id, %group, %listening, io = B::NAME.name(), "serving");
     // The receiver lives until the process ends.
-    let running = Running { group, waker: io.waker(), drain_status: io.drain_status() };
+    let running =
+        Running { group, waker: io.backend().waker(), drain_status: io.backend().drain_status() };
     drop(progress.send(Progress::Running(running)));
     run_server(io, &mut server).map_err(|failure| {
         error!(

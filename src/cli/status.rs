@@ -79,6 +79,13 @@ fn table(cluster: &ClusterStatus) -> String {
             ));
         }
     }
+    for (node, status) in answers(&groups[..groups.len().min(1)]) {
+        if let Some(warning) =
+            status.resources.certificate.as_ref().and_then(|of| of.warning.as_ref())
+        {
+            text.push_str(&format!("\n{node}: {warning}\n"));
+        }
+    }
     write_snapshots(groups, &mut text);
     write_damage(groups, &mut text);
     groups.iter().for_each(|group| write_lost(group, &mut text));

@@ -18,23 +18,26 @@ use loggos_client::{ClientError, ClientOptions, LogStatus, ReadLevel};
 /// # Errors
 /// Exit 2 when no node can be reached or all refuse.
 pub(super) fn connect(args: &TargetArgs) -> Result<Client, CliError> {
-    connect_with(args, ClientOptions::default())
+    connect_with(args, |options| options)
 }
 
 /// As [`connect`], also where the cluster is not founded yet.
 pub(super) fn connect_to_blank(args: &TargetArgs) -> Result<Client, CliError> {
     // Whoever is asked to found the cluster is silent until every member has answered it.
     let stall_timeout = args.timeout;
-    let options = ClientOptions { allow_blank: true, stall_timeout, ..ClientOptions::default() };
-    connect_with(args, options)
+    connect_with(args, |options| ClientOptions { allow_blank: true, stall_timeout, ..options })
 }
 
 /// As [`connect`], but stays with the nodes that the flags name: their replicas are read.
 pub(super) fn connect_to_stay(args: &TargetArgs) -> Result<Client, CliError> {
-    connect_with(args, ClientOptions { pin_to_targets: true, ..ClientOptions::default() })
+    connect_with(args, |options| ClientOptions { pin_to_targets: true, ..options })
 }
 
-fn connect_with(args: &TargetArgs, options: ClientOptions) -> Result<Client, CliError> {
+fn connect_with(
+    args: &TargetArgs,
+    adjust: impl FnOnce(ClientOptions) -> ClientOptions,
+) -> Result<Client, CliError> {
+    let options = adjust(args.credentials.load()?.client_options());
     look_up(&args.target, args.timeout)?;
     let targets = args.target.iter().map(ToString::to_string);
     let operation_timeout = args.timeout;

@@ -5,20 +5,23 @@
 #[doc(hidden)]
 #[macro_export]
 macro_rules! delegate_storage {
-    ($type:ty, $disk:ident) => {
-        impl $crate::io::Storage for $type {
+    (impl[$($generics:tt)*] $type:ty, |$own:ident| $disk:expr) => {
+        impl<$($generics)*> $crate::io::Storage for $type {
             fn open(
                 &mut self,
                 name: &str,
                 options: $crate::io::FileOptions,
             ) -> std::io::Result<$crate::io::FileId> {
-                $crate::io::Storage::open(&mut self.$disk, name, options)
+                let $own = self;
+                $crate::io::Storage::open(&mut $disk, name, options)
             }
             fn close(&mut self, file: $crate::io::FileId) {
-                $crate::io::Storage::close(&mut self.$disk, file);
+                let $own = self;
+                $crate::io::Storage::close(&mut $disk, file);
             }
             fn len(&mut self, file: $crate::io::FileId) -> std::io::Result<u64> {
-                $crate::io::Storage::len(&mut self.$disk, file)
+                let $own = self;
+                $crate::io::Storage::len(&mut $disk, file)
             }
             fn read_at(
                 &mut self,
@@ -27,7 +30,8 @@ macro_rules! delegate_storage {
                 buffer: &mut $crate::base::BlockBuf,
                 length: usize,
             ) -> std::io::Result<usize> {
-                $crate::io::Storage::read_at(&mut self.$disk, file, offset, buffer, length)
+                let $own = self;
+                $crate::io::Storage::read_at(&mut $disk, file, offset, buffer, length)
             }
             fn write_at(
                 &mut self,
@@ -36,26 +40,36 @@ macro_rules! delegate_storage {
                 buffer: &$crate::base::BlockBuf,
                 length: usize,
             ) -> std::io::Result<()> {
-                $crate::io::Storage::write_at(&mut self.$disk, file, offset, buffer, length)
+                let $own = self;
+                $crate::io::Storage::write_at(&mut $disk, file, offset, buffer, length)
             }
             fn sync(&mut self, file: $crate::io::FileId) -> std::io::Result<()> {
-                $crate::io::Storage::sync(&mut self.$disk, file)
+                let $own = self;
+                $crate::io::Storage::sync(&mut $disk, file)
             }
             fn list(&mut self, folder: &str) -> std::io::Result<Vec<String>> {
-                $crate::io::Storage::list(&mut self.$disk, folder)
+                let $own = self;
+                $crate::io::Storage::list(&mut $disk, folder)
             }
             fn create_folder(&mut self, folder: &str) -> std::io::Result<()> {
-                $crate::io::Storage::create_folder(&mut self.$disk, folder)
+                let $own = self;
+                $crate::io::Storage::create_folder(&mut $disk, folder)
             }
             fn sync_folder(&mut self, folder: &str) -> std::io::Result<()> {
-                $crate::io::Storage::sync_folder(&mut self.$disk, folder)
+                let $own = self;
+                $crate::io::Storage::sync_folder(&mut $disk, folder)
             }
             fn remove(&mut self, name: &str) -> std::io::Result<()> {
-                $crate::io::Storage::remove(&mut self.$disk, name)
+                let $own = self;
+                $crate::io::Storage::remove(&mut $disk, name)
             }
             fn rename(&mut self, from: &str, to: &str) -> std::io::Result<()> {
-                $crate::io::Storage::rename(&mut self.$disk, from, to)
+                let $own = self;
+                $crate::io::Storage::rename(&mut $disk, from, to)
             }
         }
+    };
+    ($type:ty, $disk:ident) => {
+        $crate::delegate_storage!(impl[] $type, |own| own.$disk);
     };
 }

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 pub use disk::{Disk, DiskEvent, FileId, FileOptions, Storage, Sync, Token, WritePart};
 pub(crate) use disk::{DiskError, LogSync, check_name, check_rename, is_full, is_out_of_files};
-pub use net::Net;
-pub(crate) use net::{CloseReason, ConnId, LookupId, MIGRATION_BYTES_MAX, SendPart};
+pub use net::{Channel, Net};
+pub(crate) use net::{CloseReason, ConnId, LookupId, MIGRATION_BYTES_MAX, SendPart, Source};
 
 use crate::base::Instant;
 

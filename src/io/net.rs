@@ -3,11 +3,11 @@
 
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Deref;
 
 use crate::base::limits::KIB;
-use crate::base::{Batch, GroupId};
+use crate::base::{Batch, GroupId, NodeId};
 
 /// The most bytes that may have been received on a connection when it is migrated to another
 /// thread. A handshake is far smaller, and by the protocol nothing follows it before its reply.
@@ -21,6 +21,33 @@ pub struct ConnId(pub u64);
 /// Names one [`Net::look_up`]; never reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LookupId(pub u64);
+
+/// Where a connection comes from, as limits count it: an IPv4 address, or the first half of an IPv6
+/// address, since one host may use every address of the other half.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Source(bool, u64);
+
+impl Source {
+    pub(crate) fn of(from: SocketAddr) -> Source {
+        match from.ip().to_canonical() {
+            IpAddr::V4(address) => Source(false, address.to_bits().into()),
+            IpAddr::V6(address) => Source(true, (address.to_bits() >> 64) as u64),
+        }
+    }
+}
+
+/// What a connection proves of its other side.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Channel {
+    /// Nothing: it is not encrypted.
+    Plain,
+    /// It is encrypted, and the other side has no certificate that names this cluster.
+    Anonymous,
+    /// The other side has the certificate of a client of this cluster.
+    Client,
+    /// The other side has the certificate of this member.
+    Node(NodeId),
+}
 
 /// One part of a gathered send; kept until the send has completed.
 #[derive(Debug)]
@@ -58,6 +85,13 @@ pub enum CloseReason {
     Failed(io::Error),
 }
 
+impl CloseReason {
+    /// Whether TLS has refused what arrived. No system call fails with that kind of error.
+    pub(crate) fn is_of_tls(&self) -> bool {
+        matches!(self, CloseReason::Failed(error) if error.kind() == io::ErrorKind::InvalidData)
+    }
+}
+
 impl fmt::Display for CloseReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -83,6 +117,14 @@ pub trait Net {
     fn look_up(&mut self, name: &str) -> LookupId;
     /// Starts to connect. Ends in `Connected` or `Closed` for the returned id.
     fn connect(&mut self, address: SocketAddr) -> ConnId;
+    /// As [`Net::connect`]. Under TLS the other side must prove that it is this member.
+    fn connect_member(&mut self, address: SocketAddr, _member: NodeId) -> ConnId {
+        self.connect(address)
+    }
+    /// What an accepted connection has proved, once bytes have arrived on it.
+    fn channel(&self, _conn: ConnId) -> Channel {
+        Channel::Plain
+    }
     /// Sends `parts` one after the other, whole: the implementation continues short sends. Ends in
     /// `Sent` or `Closed`. At most [`Net::SEND_PARTS_MAX`] parts, not all empty.
     ///

@@ -6,12 +6,14 @@
 //! connections, and a connection does what it does wherever it runs (`schedule`, `worker`). The
 //! coordinator merges the workers' counts and histograms as it does for workers of its own.
 //!
-//! There is no authentication: agents belong on a network that is trusted. What comes in is bounded
-//! and checked all the same, and whatever is wrong with it is an [`AgentError`].
+//! An agent shows its own token to the cluster, and serves only coordinators that prove to have the
+//! same one; the token itself does not travel here. Nothing here is encrypted. What comes in is
+//! bounded and checked, and whatever is wrong with it is an [`AgentError`].
 //!
 //! ```text
 //! coordinator                         agent
-//!   Hello { version }          ─►     Welcome { version, build, cpus }    (or Refused)
+//!   Hello { version }          ─►     Challenge { nonce }                 (if it has a token)
+//!   Proof { tag }              ─►     Welcome { version, build, cpus }    (or Refused)
 //!   Run { workload, … }        ─►     Ready { workers }                   (or Failed)
 //!   Start { delay_us }         ─►     Interval, each second of each worker …
 //!                                     Done { … }                          (or Failed)
@@ -30,6 +32,7 @@ use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
+use ring::hmac;
 use serde::{Deserialize, Serialize};
 
 use super::histogram::{InterchangeError, Latencies};
@@ -37,6 +40,7 @@ use super::logs::LogsError;
 use super::run::ThreadError;
 use super::stats::{Counts, Snapshot, TallySnapshot};
 use super::workload::Workload;
+use crate::base::Secret;
 
 /// The version of what is said here; both ends must speak the same.
 pub(crate) const VERSION: u32 = 2;
@@ -118,6 +122,8 @@ pub(crate) enum Rejection {
     Version,
     /// What it is asked for cannot be done.
     Invalid,
+    /// The coordinator does not have its token.
+    Token,
 }
 
 /// What is wrong with bytes that came in.
@@ -153,6 +159,8 @@ pub(crate) enum FrameError {
 #[serde(tag = "say", rename_all = "kebab-case", deny_unknown_fields)]
 enum Message {
     Hello { version: u32 },
+    Challenge { nonce: String },
+    Proof { tag: Vec<u8> },
     Welcome { version: u32, build: String, cpus: usize },
     Refused { reason: Rejection, text: String },
     Run(Box<Part>),
@@ -161,6 +169,11 @@ enum Message {
     Interval { end_ns: i64, snapshot: WireSnapshot },
     Done(Box<Done>),
     Failed { text: String },
+}
+
+/// The key with which a coordinator proves that it has a token.
+fn proof_key(token: &Secret) -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA256, token.expose().as_bytes())
 }
 
 /// One agent's part of a run.

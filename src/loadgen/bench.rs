@@ -73,6 +73,7 @@ pub(crate) fn run(
         workload,
         logs: Arc::clone(&logs),
         addresses: &options.addresses,
+        credentials: &options.credentials,
         cpus: options.cpus,
         io: options.io,
         connections: 0..workload.connections,
@@ -113,6 +114,7 @@ impl Followers {
             workload: options.workload.clone(),
             logs: Arc::clone(logs),
             addresses: options.addresses.clone(),
+            credentials: options.credentials.clone(),
             ready: ready_sender,
             phases,
             ends: ends_receiver,
@@ -128,7 +130,7 @@ impl Followers {
     /// Tells them where their logs end, and waits until they have got everything.
     fn finish(self, options: &RunOptions, logs: &[LogId]) -> Result<FollowReport, RunError> {
         let followed = logs.len().min(options.workload.follow);
-        let ends = tails(&options.addresses, &logs[..followed])?;
+        let ends = tails(options, &logs[..followed])?;
         self.ends.send_replace(Some(ends.into()));
         self.thread.join().map_err(|_| ThreadError::Panicked.into())
     }

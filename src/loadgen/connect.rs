@@ -8,6 +8,7 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use crate::base::{GroupId, NodeId};
+use crate::tls::Credentials;
 use loggos_client::{ClientConnection, ConnectionError, Incoming, Welcome};
 
 /// How long one connect or one hello may take.
@@ -53,11 +54,74 @@ pub(crate) enum ConnectError {
     Stale(NodeId),
 }
 
+/// TLS on a connection, or none.
+#[derive(Debug)]
+pub(crate) struct Cipher {
+    session: Option<loggos_tls::Session>,
+    spare: Vec<u8>,
+}
+
+impl Cipher {
+    /// Does the handshake on a blocking socket, if the credentials ask for TLS.
+    fn start(
+        stream: &mut TcpStream,
+        address: &str,
+        credentials: &Credentials,
+        group: GroupId,
+    ) -> io::Result<Cipher> {
+        let Some(certificates) = &credentials.certificates else {
+            return Ok(Cipher { session: None, spare: Vec::new() });
+        };
+        let mut session =
+            loggos_tls::Session::dial(certificates, credentials.destination(), address, group)?;
+        while session.is_handshaking() {
+            let mut output = Vec::new();
+            session.take_output(&mut output);
+            stream.write_all(&output)?;
+            session.decrypt(&read_some(stream)?, &mut Vec::new())?;
+        }
+        Ok(Cipher { session: Some(session), spare: Vec::new() })
+    }
+
+    /// Replaces plain text by what is to be sent for it.
+    pub(crate) fn encrypt(&mut self, buffer: &mut Vec<u8>) {
+        if let Some(session) = &mut self.session {
+            self.spare.clear();
+            session.encrypt([&buffer[..]], &mut self.spare);
+            std::mem::swap(buffer, &mut self.spare);
+        }
+    }
+
+    /// Replaces what was received by its plain text, which may be none yet.
+    ///
+    /// # Errors
+    /// When the connection must end.
+    pub(crate) fn decrypt(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
+        let Some(session) = &mut self.session else { return Ok(()) };
+        self.spare.clear();
+        // The caller reads into what it gets.
+        self.spare.reserve_exact(buffer.capacity());
+        std::mem::swap(buffer, &mut self.spare);
+        session.decrypt(&self.spare, buffer)
+    }
+}
+
+/// At least one byte.
+fn read_some(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let mut buffer = [0; HELLO_READ_BYTES];
+    match stream.read(&mut buffer)? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        count => Ok(buffer[..count].to_vec()),
+    }
+}
+
 /// A connection with the hellos exchanged.
 #[derive(Debug)]
 pub(crate) struct Session {
     /// The socket, behind the handshake.
     pub stream: TcpStream,
+    /// What its bytes go through.
+    pub cipher: Cipher,
     /// What the node says of itself.
     pub welcome: Welcome,
     /// The protocol's half, ready for requests; their tags are the caller's places.
@@ -84,6 +148,7 @@ impl Session {
 /// All but [`ConnectError::NoLeader`] and [`ConnectError::Stale`].
 pub(crate) fn connect(
     address: &str,
+    credentials: &Credentials,
     group: GroupId,
     inflight_max: usize,
 ) -> Result<Session, ConnectError> {
@@ -91,18 +156,20 @@ pub(crate) fn connect(
     let unreachable =
         |source: io::Error| ConnectError::Unreachable { address: address_owned(), source };
     let mut stream = open(address).map_err(unreachable)?;
-    let mut connection = ClientConnection::of_group(None, group, inflight_max);
-    stream.write_all(&connection.take_output(Vec::new())).map_err(unreachable)?;
+    let mut cipher =
+        Cipher::start(&mut stream, address, credentials, group).map_err(unreachable)?;
+    let mut connection =
+        ClientConnection::with_token(None, group, credentials.token.clone(), inflight_max);
+    let mut hello = connection.take_output(Vec::new());
+    cipher.encrypt(&mut hello);
+    stream.write_all(&hello).map_err(unreachable)?;
 
-    let mut buffer = [0; HELLO_READ_BYTES];
     let mut reply = None;
     // Ends: every turn reads at least a byte, and a hello's answer has a largest size.
     while reply.is_none() {
-        let count = stream.read(&mut buffer).map_err(unreachable)?;
-        if count == 0 {
-            return Err(unreachable(io::ErrorKind::UnexpectedEof.into()));
-        }
-        let received = connection.receive(&buffer[..count], |incoming| match incoming {
+        let mut buffer = read_some(&mut stream).map_err(unreachable)?;
+        cipher.decrypt(&mut buffer).map_err(unreachable)?;
+        let received = connection.receive(&buffer, |incoming| match incoming {
             Incoming::Welcome(welcome) => reply = Some(Ok(welcome.clone())),
             Incoming::Refused { text, .. } => reply = Some(Err(text.to_owned())),
             Incoming::Reply { .. } | Incoming::Pushed { .. } => {
@@ -115,7 +182,7 @@ pub(crate) fn connect(
         Ok(welcome) => {
             stream.set_read_timeout(None).map_err(unreachable)?;
             stream.set_write_timeout(None).map_err(unreachable)?;
-            Ok(Session { stream, welcome, connection })
+            Ok(Session { stream, cipher, welcome, connection })
         }
         Err(text) => Err(ConnectError::Refused { address: address_owned(), text }),
     }
@@ -147,13 +214,14 @@ fn open_one(address: SocketAddr) -> io::Result<TcpStream> {
 /// The last failure, when no address leads to a leader.
 pub(crate) fn connect_to_leader(
     addresses: &[String],
+    credentials: &Credentials,
     group: GroupId,
     inflight_max: usize,
 ) -> Result<Session, ConnectError> {
+    let connect = |address: &str| connect(address, credentials, group, inflight_max);
     let mut last = ConnectError::NoLeader { asked: addresses.join(", ") };
     for address in addresses {
-        let session = connect(address, group, inflight_max);
-        match session.and_then(|session| follow(session, group, inflight_max)) {
+        match connect(address).and_then(|session| follow(session, connect)) {
             Ok(session) => return Ok(session),
             // That there is no leader says more than that some other node is down.
             Err(error) if !matches!(last, ConnectError::Refused { .. }) => last = error,
@@ -164,7 +232,10 @@ pub(crate) fn connect_to_leader(
 }
 
 /// The session itself if its node leads, else one with the node that it names.
-fn follow(session: Session, group: GroupId, inflight_max: usize) -> Result<Session, ConnectError> {
+fn follow(
+    session: Session,
+    connect: impl Fn(&str) -> Result<Session, ConnectError>,
+) -> Result<Session, ConnectError> {
     if session.is_leader() {
         return Ok(session);
     }
@@ -172,6 +243,6 @@ fn follow(session: Session, group: GroupId, inflight_max: usize) -> Result<Sessi
         return Err(ConnectError::NoLeader { asked: format!("node {}", session.welcome.node) });
     };
     let address = session.address_of(leader).ok_or(ConnectError::Stale(leader))?.to_owned();
-    let next = connect(&address, group, inflight_max)?;
+    let next = connect(&address)?;
     if next.is_leader() { Ok(next) } else { Err(ConnectError::Stale(leader)) }
 }

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::clock::Nanos;
-use super::connect::{ConnectError, connect};
+use super::connect::{Cipher, ConnectError, connect};
 use super::histogram::Latencies;
 use super::link::LinkError;
 use super::report::FollowReport;
@@ -29,6 +29,7 @@ use super::worker::DRAIN_TIMEOUT;
 use super::workload::{STAMP_BYTES, Workload};
 use crate::base::records::Records;
 use crate::base::{LogId, Position};
+use crate::tls::Credentials;
 use crate::wire::RequestId;
 use loggos_client::ReadLevel;
 use loggos_client::{ClientConnection, Incoming, Response};
@@ -53,6 +54,8 @@ pub(crate) struct FollowPlan {
     pub logs: Arc<[LogId]>,
     /// Where the nodes can be reached; follower `i` starts at the `i`-th, round and round.
     pub addresses: Vec<String>,
+    /// What is shown to them.
+    pub credentials: Credentials,
     /// Told once: all of them follow, or why not.
     pub ready: SyncSender<Result<(), FollowError>>,
     /// Says when the run starts; dropped when it does not.
@@ -144,6 +147,7 @@ async fn run(mut plan: FollowPlan) -> FollowReport {
             log_index: index % plan.logs.len(),
             log: plan.logs[index % plan.logs.len()],
             addresses: plan.addresses.clone(),
+            credentials: plan.credentials.clone(),
             address_next: index % plan.addresses.len(),
             next: None,
             stamp_at: at,
@@ -200,6 +204,7 @@ struct Follower {
     log_index: usize,
     log: LogId,
     addresses: Vec<String>,
+    credentials: Credentials,
     address_next: usize,
     /// The first position that has not come; none before the tail is known.
     next: Option<Position>,
@@ -210,6 +215,7 @@ struct Follower {
 /// A node that pushes.
 struct Stream {
     socket: TcpStream,
+    cipher: Cipher,
     connection: ClientConnection<u32>,
     request: RequestId,
     /// Taken, and not yet given back as credit.
@@ -233,7 +239,8 @@ enum Lost {
 impl Stream {
     async fn send(&mut self) -> io::Result<()> {
         let spare = std::mem::take(&mut self.spare);
-        let output = self.connection.take_output(spare);
+        let mut output = self.connection.take_output(spare);
+        self.cipher.encrypt(&mut output);
         let sent = self.socket.write_all(&output).await;
         self.spare = output;
         sent
@@ -254,7 +261,7 @@ impl Stream {
         buffer.clear();
         match self.socket.read_buf(buffer).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
-            _ => Ok(()),
+            _ => self.cipher.decrypt(buffer),
         }
     }
 }
@@ -276,15 +283,16 @@ impl Follower {
     }
 
     async fn open(&mut self, address: String) -> Result<Stream, Lost> {
-        let group = self.log.group();
-        let session = tokio::task::spawn_blocking(move || connect(&address, group, INFLIGHT))
-            .await
-            .expect("connecting does not panic")?;
+        let (credentials, group) = (self.credentials.clone(), self.log.group());
+        let session =
+            tokio::task::spawn_blocking(move || connect(&address, &credentials, group, INFLIGHT))
+                .await
+                .expect("connecting does not panic")?;
         session.stream.set_nonblocking(true)?;
         let socket = TcpStream::from_std(session.stream)?;
-        let connection = session.connection;
+        let (cipher, connection) = (session.cipher, session.connection);
         let (request, owed_bytes, spare) = (RequestId(0), 0, Vec::new());
-        let mut stream = Stream { socket, connection, request, owed_bytes, spare };
+        let mut stream = Stream { socket, cipher, connection, request, owed_bytes, spare };
         let next = match self.next {
             Some(next) => next,
             None => ask_tail(&mut stream, self.log).await?,

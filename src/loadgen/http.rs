@@ -36,12 +36,13 @@ pub(crate) fn run(
     observer: &mut dyn Observer,
     stop: &Arc<AtomicBool>,
 ) -> Result<RunResult, HttpError> {
-    let RunOptions { workload, addresses, cpus, .. } = options;
+    let RunOptions { workload, addresses, credentials, cpus, .. } = options;
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(worker_count(workload.connections, *cpus));
     let runtime = runtime.enable_all().build()?;
     // The writers of an S2 stream are fastest through one gateway.
-    let log = |index: usize| Log::new(protocol, &addresses[index % addresses.len()], index);
+    let log =
+        |index: usize| Log::new(protocol, &addresses[index % addresses.len()], credentials, index);
     let logs: Vec<Log> = (0..workload.logs).map(log).collect::<Result<_, _>>()?;
     let in_turn = |count| logs.iter().cycle().take(count);
     let (links, events) = runtime.block_on(async {

@@ -7,6 +7,9 @@
 //! parent dies without a chance to do so (`serve --exit-with-parent`); `scratch` removes their
 //! data.
 
+mod keys;
+
+use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::net::TcpListener;
@@ -20,6 +23,8 @@ use super::connect::connect_to_leader;
 use super::scratch::Scratch;
 use crate::base::GroupId;
 use crate::base::limits::MEMBERS_MAX;
+use crate::tls::Credentials;
+use keys::Keys;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// How long the nodes may take to elect a leader.
@@ -56,6 +61,10 @@ pub(crate) struct LocalOptions {
     pub keep_data: bool,
     /// Whether each node serves HTTP.
     pub http: bool,
+    /// Whether the nodes take TLS only.
+    pub tls: bool,
+    /// Whether they ask for a token.
+    pub tokens: bool,
 }
 
 /// Why the embedded cluster does not run.
@@ -133,6 +142,7 @@ pub(crate) struct LocalCluster {
     folder: Option<Scratch>,
     keep_data: bool,
     preallocate_bytes: u64,
+    keys: Keys,
 }
 
 impl LocalCluster {
@@ -172,7 +182,15 @@ impl LocalCluster {
         let members: Vec<_> =
             addresses.iter().enumerate().map(|(index, a)| format!("{}={a}", index + 1)).collect();
         let members = members.join(",");
+        let keys = Keys::make(
+            folder.path(),
+            CLUSTER_NAME,
+            options.tls.then_some(options.nodes),
+            options.tokens,
+        )
+        .map_err(system("certificates and a token"))?;
         let mut cluster = LocalCluster {
+            keys,
             nodes: Vec::with_capacity(options.nodes),
             folder: Some(folder),
             keep_data: options.keep_data,
@@ -188,8 +206,9 @@ impl LocalCluster {
             let data = data_of(cluster.path(), number);
             let log = cluster.path().join(format!("node{number}.log"));
             let gateway = gateways.pop();
-            let child = serve(options, &data, gateway.as_deref(), &log)
-                .map_err(system(format!("starting node {number}")))?;
+            let child =
+                serve(options, &data, gateway.as_deref(), &cluster.keys.node_flags(number), &log)
+                    .map_err(system(format!("starting node {number}")))?;
             cluster.nodes.push(Node { number, address, gateway, log, child });
         }
         cluster.found(options, stop)?;
@@ -208,8 +227,9 @@ impl LocalCluster {
                 return Err(LocalError::Interrupted);
             }
             self.check()?;
-            let mut command = Command::new(&options.executable);
+            let mut command = command(options);
             command.args(["init", "--target", &targets, "--timeout", INIT_TIMEOUT_S]);
+            command.args(self.keys.client_flags());
             let output = command.stdin(Stdio::null()).output();
             let output =
                 output.map_err(system(format!("running {}", options.executable.display())))?;
@@ -237,6 +257,11 @@ impl LocalCluster {
     /// Where the nodes can be reached.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.address.clone()).collect()
+    }
+
+    /// With which everything may be done to it.
+    pub(crate) fn credentials(&self) -> &Credentials {
+        &self.keys.credentials
     }
 
     /// Where the nodes serve HTTP.
@@ -268,7 +293,7 @@ impl LocalCluster {
                 return Err(LocalError::Interrupted);
             }
             self.check()?;
-            match connect_to_leader(&addresses, group, 1) {
+            match connect_to_leader(&addresses, self.credentials(), group, 1) {
                 Ok(_) => return Ok(()),
                 Err(error) if Instant::now() >= give_up => {
                     return Err(LocalError::NoLeader { why: error.to_string() });
@@ -376,14 +401,17 @@ fn format(
     }
 }
 
-fn serve(options: &LocalOptions, data: &Path, http: Option<&str>, log: &Path) -> io::Result<Child> {
+fn serve(
+    options: &LocalOptions,
+    data: &Path,
+    http: Option<&str>,
+    flags: &[OsString],
+    log: &Path,
+) -> io::Result<Child> {
     let log = File::create(log)?;
-    // Such variables are the settings of a node that this host may run besides.
-    let is_setting = |name: &str| name.starts_with("LOGGOS_") && name != "LOGGOS_LOG";
-    Command::new(&options.executable)
-        .env_clear()
-        .envs(std::env::vars_os().filter(|(name, _)| !name.to_str().is_some_and(is_setting)))
+    command(options)
         .arg("serve")
+        .args(flags)
         .args(http.map(|address| format!("--http={address}")))
         .arg("--data")
         .arg(data)
@@ -396,6 +424,15 @@ fn serve(options: &LocalOptions, data: &Path, http: Option<&str>, log: &Path) ->
         // A group of its own: Ctrl-C is for the parent, which ends the nodes in good order.
         .process_group(0)
         .spawn()
+}
+
+fn command(options: &LocalOptions) -> Command {
+    // Such variables are the settings of a cluster that this host may use besides.
+    let is_setting = |name: &str| name.starts_with("LOGGOS_") && name != "LOGGOS_LOG";
+    let variables = std::env::vars_os().filter(|(name, _)| !name.to_str().is_some_and(is_setting));
+    let mut command = Command::new(&options.executable);
+    command.env_clear().envs(variables);
+    command
 }
 
 fn log_tail(path: &Path) -> String {
@@ -461,6 +498,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let options = LocalOptions {
             http: false,
+            tls: false,
+            tokens: false,
             executable: script(folder.path(), body),
             nodes: 2,
             groups: 1,

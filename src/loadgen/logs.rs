@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::run::{RunOptions, ThreadError};
 use crate::base::{GroupId, LogConfig, LogId, Position};
 use loggos_client::blocking::Client;
-use loggos_client::{ClientError, ClientOptions, ReadLevel};
+use loggos_client::{ClientError, ReadLevel};
 
 /// Threads that create logs, so that these share the cluster's durable writes.
 const CREATORS: usize = 32;
@@ -47,8 +47,8 @@ pub(super) fn create_logs(options: &RunOptions) -> Result<Arc<[LogId]>, LogsErro
 ///
 /// # Errors
 /// [`LogsError::Client`] when the cluster does not say.
-pub(super) fn tails(addresses: &[String], logs: &[LogId]) -> Result<Vec<Position>, LogsError> {
-    let client = Client::connect(addresses.to_vec(), ClientOptions::default())?;
+pub(super) fn tails(options: &RunOptions, logs: &[LogId]) -> Result<Vec<Position>, LogsError> {
+    let client = Client::connect(options.addresses.clone(), options.credentials.client_options())?;
     let tail = |log: &LogId| Ok(client.of_log(*log).tail(ReadLevel::ReadIndex)?);
     logs.iter().map(tail).collect()
 }
@@ -64,7 +64,7 @@ fn make_logs(options: &RunOptions) -> Result<Arc<[LogId]>, LogsError> {
     if count == 1 {
         return Ok(Arc::new([LogId(0)]));
     }
-    let client = Client::connect(options.addresses.clone(), ClientOptions::default())?;
+    let client = Client::connect(options.addresses.clone(), options.credentials.client_options())?;
     let group_count = client.group_count()?;
     let create = |creator: usize| -> Result<Vec<(usize, LogId)>, ClientError> {
         let mine = (creator..count).step_by(CREATORS);

@@ -155,6 +155,7 @@ impl NullState {
             | Request::Trim { request, .. }
             | Request::SetRetention { request, .. }
             | Request::Abandon { request, .. }
+            | Request::Access { request, .. }
             | Request::Restore { request, .. }
             | Request::ChangeMembers { request, .. }
             | Request::Follow { request, .. } => {

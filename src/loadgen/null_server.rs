@@ -224,6 +224,7 @@ fn answer(request: &Request<'_>, behaviour: &Behaviour) -> Response<'static> {
         Request::DeleteLog { request, .. }
         | Request::SetRetention { request, .. }
         | Request::Abandon { request, .. }
+        | Request::Access { request, .. }
         | Request::Restore { request, .. }
         | Request::ChangeMembers { request, .. }
         | Request::Follow { request, .. }

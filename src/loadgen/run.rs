@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use super::histogram::Interval;
 use super::report::{AgentReport, FollowReport, OperationsReport, PaceReport};
 use super::workload::Workload;
+use crate::tls::Credentials;
 use crate::wire::status::IoBackend;
 
 /// What to run, against which cluster.
@@ -17,6 +18,8 @@ pub(crate) struct RunOptions {
     pub workload: Workload,
     /// Where nodes of the cluster can be reached (`host:port`).
     pub addresses: Vec<String>,
+    /// What is shown to the cluster.
+    pub credentials: Credentials,
     /// Processors that the workers may use.
     pub cpus: usize,
     /// What the workers' runtimes work with.

@@ -45,6 +45,7 @@ fn run_on(server: &NullServer, workload: Workload) -> (RunResult, Watcher) {
     let options = RunOptions {
         workload: workload.validate().unwrap(),
         addresses: vec![server.address.clone()],
+        credentials: Default::default(),
         cpus: 2,
         io: usable_backend(),
         history: None,
@@ -212,6 +213,7 @@ fn the_history_has_every_append_with_its_own_value() {
             .validate()
             .unwrap(),
         addresses: vec![server.address.clone()],
+        credentials: Default::default(),
         cpus: 2,
         io: usable_backend(),
         history: Some(path.clone()),
@@ -243,6 +245,7 @@ fn nobody_there_is_an_error_after_the_start_timeout_or_a_stop() {
         workload: workload(100),
         // A port of our own that nobody listens on.
         addresses: vec![NullServer::start(1).address.clone()],
+        credentials: Default::default(),
         cpus: 2,
         io: usable_backend(),
         history: None,

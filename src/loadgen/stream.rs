@@ -2,12 +2,14 @@
 //!
 //! Used by `worker`. Buffers are passed by value, as io_uring needs it.
 
+use std::cell::RefCell;
 use std::future::Future;
 use std::io;
 use std::net::TcpStream;
 
 use rustix::net::Shutdown;
 
+use super::connect::Cipher;
 use crate::wire::status::IoBackend;
 
 /// Entries of the ring: two operations for each connection, and some.
@@ -38,7 +40,12 @@ pub(crate) fn usable_backend() -> IoBackend {
 }
 
 /// A connected socket of a worker.
-pub(crate) enum Stream {
+pub(crate) struct Stream {
+    socket: Socket,
+    cipher: RefCell<Cipher>,
+}
+
+enum Socket {
     /// On the worker's ring.
     Uring(tokio_uring::net::TcpStream),
     /// Non-blocking, watched by the worker's epoll.
@@ -50,23 +57,30 @@ impl Stream {
     ///
     /// # Errors
     /// When epoll cannot watch it.
-    pub(crate) fn new(io: IoBackend, stream: TcpStream) -> io::Result<Stream> {
-        if io == IoBackend::Uring {
+    pub(crate) fn new(io: IoBackend, stream: TcpStream, cipher: Cipher) -> io::Result<Stream> {
+        let socket = if io == IoBackend::Uring {
             // It stays blocking: the ring then waits for it instead of failing at once.
-            return Ok(Stream::Uring(tokio_uring::net::TcpStream::from_std(stream)));
-        }
-        stream.set_nonblocking(true)?;
-        tokio::net::TcpStream::from_std(stream).map(Stream::Epoll)
+            Socket::Uring(tokio_uring::net::TcpStream::from_std(stream))
+        } else {
+            stream.set_nonblocking(true)?;
+            Socket::Epoll(tokio::net::TcpStream::from_std(stream)?)
+        };
+        Ok(Stream { socket, cipher: RefCell::new(cipher) })
+    }
+
+    /// As [`Cipher::decrypt`], for what [`Stream::read`] has given.
+    pub(crate) fn decrypt(&self, buffer: &mut Vec<u8>) -> io::Result<()> {
+        self.cipher.borrow_mut().decrypt(buffer)
     }
 
     /// Reads what there is into the buffer, from its beginning, and gives it back. 0 bytes: the
     /// other side has ended.
     pub(crate) async fn read(&self, mut buffer: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
-        let stream = match self {
-            Stream::Uring(stream) => return stream.read(buffer).await,
-            Stream::Epoll(stream) => stream,
-        };
         buffer.clear();
+        let stream = match &self.socket {
+            Socket::Uring(stream) => return stream.read(buffer).await,
+            Socket::Epoll(stream) => stream,
+        };
         loop {
             match stream.try_read_buf(&mut buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -78,11 +92,12 @@ impl Stream {
         }
     }
 
-    /// Writes the whole buffer and gives it back.
-    pub(crate) async fn write_all(&self, buffer: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
-        let stream = match self {
-            Stream::Uring(stream) => return stream.write_all(buffer).await,
-            Stream::Epoll(stream) => stream,
+    /// Encrypts and writes the whole buffer, and gives its memory back.
+    pub(crate) async fn write_all(&self, mut buffer: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
+        self.cipher.borrow_mut().encrypt(&mut buffer);
+        let stream = match &self.socket {
+            Socket::Uring(stream) => return stream.write_all(buffer).await,
+            Socket::Epoll(stream) => stream,
         };
         let mut written = 0;
         while written < buffer.len() {
@@ -106,9 +121,9 @@ impl Stream {
     /// # Errors
     /// When the connection has ended already.
     pub(crate) fn shutdown(&self) -> io::Result<()> {
-        match self {
-            Stream::Uring(stream) => stream.shutdown(std::net::Shutdown::Both),
-            Stream::Epoll(stream) => Ok(rustix::net::shutdown(stream, Shutdown::Both)?),
+        match &self.socket {
+            Socket::Uring(stream) => stream.shutdown(std::net::Shutdown::Both),
+            Socket::Epoll(stream) => Ok(rustix::net::shutdown(stream, Shutdown::Both)?),
         }
     }
 }

@@ -35,6 +35,7 @@ use super::stats::{Phases, Snapshot};
 use super::stream::{Stream, run_on};
 use super::workload::Workload;
 use crate::base::{GroupId, LogId};
+use crate::tls::Credentials;
 use crate::wire::status::IoBackend;
 
 /// Bytes of one read from a socket.
@@ -68,6 +69,8 @@ pub(crate) struct WorkerPlan {
     pub logs: Arc<[LogId]>,
     /// Where nodes of the cluster can be reached.
     pub addresses: Vec<String>,
+    /// What is shown to them.
+    pub credentials: Credentials,
     /// What its runtime works with.
     pub io: IoBackend,
     /// Where it notes what it sees.
@@ -197,7 +200,7 @@ async fn start(plan: &WorkerPlan) -> Result<(Timer, Vec<Session>), StartError> {
         let reader = plan.workload.reader(plan.connections.start + sessions.len());
         let reader = reader.map(|reader| reader + turn);
         let group = group_of(&plan.logs, plan.connections.start + sessions.len());
-        match find_node(plan.addresses.clone(), group, plan.workload.inflight, reader).await {
+        match find_node(plan, plan.addresses.clone(), group, reader).await {
             Ok(session) => {
                 sessions.push(session);
                 turn = 0;
@@ -217,14 +220,15 @@ async fn start(plan: &WorkerPlan) -> Result<(Timer, Vec<Session>), StartError> {
 /// Connects to the leader or, for a connection that only reads, to the address whose turn it is;
 /// on a thread of its own.
 async fn find_node(
+    plan: &WorkerPlan,
     addresses: Vec<String>,
     group: GroupId,
-    inflight: usize,
     reader: Option<usize>,
 ) -> Result<Session, ConnectError> {
+    let (credentials, inflight) = (plan.credentials.clone(), plan.workload.inflight);
     let find = move || match reader {
-        None => connect_to_leader(&addresses, group, inflight),
-        Some(turn) => connect(&addresses[turn % addresses.len()], group, inflight),
+        None => connect_to_leader(&addresses, &credentials, group, inflight),
+        Some(turn) => connect(&addresses[turn % addresses.len()], &credentials, group, inflight),
     };
     tokio::task::spawn_blocking(find).await.expect("connecting does not panic")
 }
@@ -332,7 +336,7 @@ impl Worker {
                 self.learn_addresses(&next);
             }
             slot.link.borrow_mut().connected(next.connection);
-            let leave = match Stream::new(self.plan.io, next.stream) {
+            let leave = match Stream::new(self.plan.io, next.stream, next.cipher) {
                 Ok(stream) => self.pump_to_end(slot, &stream).await,
                 Err(error) => Leave::Lost(error.to_string()),
             };
@@ -374,7 +378,7 @@ impl Worker {
                 None => self.addresses.borrow().clone(),
                 Some(_) => self.plan.addresses.clone(),
             };
-            match find_node(addresses, slot.group, self.plan.workload.inflight, reader).await {
+            match find_node(&self.plan, addresses, slot.group, reader).await {
                 Ok(session) => return Some(session),
                 Err(error) => {
                     tracing::debug!(%error, "no leader yet");
@@ -443,8 +447,11 @@ impl Worker {
                 Event::Read(Ok(0), _) => {
                     return Leave::Lost("the node has closed the connection".to_owned());
                 }
-                Event::Read(Ok(count), buffer) => {
-                    let handled = self.receive(slot, &buffer[..count], now);
+                Event::Read(Ok(_), mut buffer) => {
+                    let handled = match stream.decrypt(&mut buffer) {
+                        Ok(()) => self.receive(slot, &buffer, now),
+                        Err(error) => return Leave::Lost(error.to_string()),
+                    };
                     read.set(stream.read(buffer));
                     handled
                 }

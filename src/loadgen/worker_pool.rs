@@ -17,6 +17,7 @@ use super::stats::Phases;
 use super::worker::{self, StartError, WorkerInterval, WorkerPlan, WorkerResult};
 use super::workload::Workload;
 use crate::base::LogId;
+use crate::tls::Credentials;
 use crate::wire::status::IoBackend;
 
 /// Why there are no workers, or no numbers of theirs.
@@ -38,6 +39,8 @@ pub(super) struct WorkerPoolPlan<'a> {
     pub logs: Arc<[LogId]>,
     /// Where nodes of the cluster can be reached.
     pub addresses: &'a [String],
+    /// What is shown to them.
+    pub credentials: &'a Credentials,
     /// Processors that the workers may use.
     pub cpus: usize,
     /// What the workers' runtimes work with.
@@ -89,6 +92,7 @@ impl WorkerPool {
                 workload: plan.workload.clone(),
                 logs: Arc::clone(&plan.logs),
                 addresses: plan.addresses.to_vec(),
+                credentials: plan.credentials.clone(),
                 io: plan.io,
                 recorder: plan.history.map(history::Writer::recorder),
                 ready: ready_sender.clone(),

@@ -310,7 +310,7 @@ impl Outbound {
     fn start_dial<I: Io>(&mut self, io: &mut I) {
         let now = io.now();
         if let Some(address) = self.untried.pop_front().or(self.literal) {
-            let conn = io.connect(address);
+            let conn = io.connect_member(address, self.id);
             self.dial = Dial::Connecting { conn, since: now };
             return;
         }

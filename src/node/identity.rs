@@ -167,6 +167,7 @@ impl NodeIdentity {
                 feature_level_max: FEATURE_LEVEL_MAX,
             },
             group,
+            token: None,
         }
     }
 

@@ -18,7 +18,7 @@ pub(crate) struct RequestHandle {
 
 impl RequestHandle {
     /// Of the node's own commands: their results are dropped.
-    pub(super) const NOBODY: RequestHandle = RequestHandle { conn: ConnId(u64::MAX), request: 0 };
+    pub(crate) const NOBODY: RequestHandle = RequestHandle { conn: ConnId(u64::MAX), request: 0 };
 }
 
 /// The result of a request that the node has accepted.

@@ -73,7 +73,7 @@ impl RetentionSchedule {
             let conditions = AppendConditions { fence, ..AppendConditions::default() };
             let before = before.0.to_le_bytes();
             let kind = CommandKind::Trim;
-            let trim = Command { kind, log, conditions, records: 0, block: &before };
+            let trim = Command { conditions, ..Command::new(kind, log, &before) };
             appends.push(now, RequestHandle::NOBODY, &trim);
             trims += 1;
         }
@@ -101,7 +101,7 @@ mod tests {
             let config = LogConfig { retention, ..LogConfig::named(&format!("log-{log}")) };
             let (kind, conditions) = (CommandKind::CreateLog, AppendConditions::default());
             let config = config.encode();
-            let create = Command { kind, log: LogId(0), conditions, records: 0, block: &config };
+            let create = Command { conditions, ..Command::new(kind, LogId(0), &config) };
             builder.push(&create);
             builder.push(&Command::append(log, 9, &block));
         }

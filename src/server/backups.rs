@@ -7,7 +7,7 @@
 use super::commands::{check_append, invalid_argument};
 use super::error::RequestError;
 use crate::base::limits::RESTORE_VALUES_MAX;
-use crate::base::{GroupId, LogConfig, LogId, SessionId};
+use crate::base::{GroupId, LogConfig, LogId, SessionId, TokenId};
 use crate::io::ConnId;
 use crate::state_machine::{BatchView, Command, CommandKind};
 use crate::wire::status::LogStatus;
@@ -82,6 +82,7 @@ impl RestoreLimits {
         // Log 0 exists in group 0 only.
         let has_log = command.log != LogId(0) || self.group == GroupId(0);
         match command.kind {
+            _ if command.token != TokenId::NONE => false,
             CommandKind::Append => {
                 has_log
                     && command.conditions.session == SessionId::NONE

@@ -4,23 +4,26 @@
 //! Owned by the [`super::Server`]. A connection that turns out to be a peer's goes to the node, one
 //! for another group to that group's thread.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
 use tracing::{debug, warn};
 
+use super::access::REFUSAL_DELAY;
+use super::accounts::{Accounts, Principal, Usage};
 use super::admission::{Admission, ConnectionLimits, LogRateLimiter};
-use super::error::RequestError;
+use super::audit_log::AuditEntry;
+use super::error::{RequestError, refusal};
 use super::log_numbers::LogNumbers;
 use super::{HANDSHAKE_TIMEOUT, ServerLimits};
-use crate::base::{GroupId, IdMap, Instant, LogId};
-use crate::io::{ConnId, Io, MIGRATION_BYTES_MAX, Net, SendPart};
+use crate::base::{Ballot, GroupId, IdMap, Instant, LogId, Quota};
+use crate::io::{CloseReason, ConnId, Io, MIGRATION_BYTES_MAX, Net, SendPart};
 use crate::node::SendQueue;
 use crate::wire::client::encode_response;
 use crate::wire::hello::encode_hello_reply;
+use crate::wire::status::SecurityStatus;
 use crate::wire::{
-    ErrorCode, FrameDecoder, FrameEncoder, HelloReply, HelloRole, PROTOCOL_VERSION, RefuseReason,
-    RequestId, Response,
+    ErrorCode, FrameDecoder, FrameEncoder, Hello, HelloReply, RefuseReason, RequestId, Response,
 };
 
 /// The state of a connection.
@@ -28,6 +31,8 @@ use crate::wire::{
 pub(super) enum Phase {
     /// The handshake is pending.
     Handshake,
+    /// Its hello has a token that is not known. The reply is delayed.
+    Delayed,
     /// A client, which sends requests.
     Client,
     /// For another group's thread, to which it is migrated at the end of the turn.
@@ -43,7 +48,7 @@ pub(super) enum Input {
     Decode,
     /// Nothing: they are kept for later, or the connection is closing.
     Done,
-    /// More has arrived than may be migrated with the connection: it must be closed.
+    /// More has arrived than may follow a hello before its reply: the connection must be closed.
     TooMuch,
 }
 
@@ -56,14 +61,21 @@ struct Client {
     queue: SendQueue,
     from: SocketAddr,
     handshake_deadline: Instant,
-    /// Counted among the clients, also while it is being closed.
-    is_client: bool,
+    /// Whose it is, once it is a client's: also while it is being closed.
+    principal: Option<Principal>,
+    /// Its principal has a limit on requests or bytes.
+    is_metered: bool,
+    /// Its hello, while the reply is delayed.
+    delayed: Option<Box<Hello>>,
+    last_audited: Option<Box<(Ballot, AuditEntry)>>,
     /// Everything received so far, as long as the connection may be for another group's thread.
     /// Bounded by [`MIGRATION_BYTES_MAX`].
     to_migrate: Vec<u8>,
     /// Input received while the client was backpressured: decoded before anything that arrives
     /// later. Bounded by what was on its way when receiving was paused.
     backlog: Vec<u8>,
+    /// So many of those bytes are decoded already.
+    backlog_decoded: usize,
     is_paused: bool,
     /// The connection is listed in [`Clients::dirty`].
     is_dirty: bool,
@@ -81,9 +93,13 @@ impl Client {
             queue: SendQueue::default(),
             from,
             handshake_deadline,
-            is_client: false,
+            principal: None,
+            is_metered: false,
+            delayed: None,
+            last_audited: None,
             to_migrate: Vec::new(),
             backlog: Vec::new(),
+            backlog_decoded: 0,
             is_paused: false,
             is_dirty: false,
         }
@@ -97,6 +113,11 @@ pub(super) struct Clients {
     numbers: LogNumbers,
     conns: IdMap<ConnId, Client>,
     admission: Admission,
+    accounts: Accounts,
+    /// When the delayed handshakes are answered, in that order. Some may have ended.
+    delayed: VecDeque<(Instant, ConnId)>,
+    authentication_failures: u64,
+    tls_failures: u64,
     refusals: LogRateLimiter,
     /// Requests answered with an error since the start, in the order of [`ErrorCode::ALL`].
     failures: [u64; ErrorCode::ALL.len()],
@@ -113,6 +134,10 @@ impl Clients {
             numbers,
             conns: IdMap::default(),
             admission: Admission::default(),
+            accounts: Accounts::default(),
+            delayed: VecDeque::new(),
+            authentication_failures: 0,
+            tls_failures: 0,
             refusals: LogRateLimiter::default(),
             failures: Default::default(),
             dirty: Vec::new(),
@@ -126,6 +151,46 @@ impl Clients {
 
     pub(super) fn admission(&self) -> &Admission {
         &self.admission
+    }
+
+    pub(super) fn accounts(&self) -> &Accounts {
+        &self.accounts
+    }
+
+    /// Returns the connections whose quota lets them go on.
+    pub(super) fn begin_turn(&mut self, now: Instant) -> Vec<ConnId> {
+        self.accounts.begin_turn(now)
+    }
+
+    /// When a handshake is to be answered or times out, or a throttled client may go on.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let delayed = self.delayed.front().map(|(until, _)| *until);
+        let deadlines = [self.admission.next_deadline(), self.accounts.next_deadline(), delayed];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Whose a connection is; `None` unless it is a client's, and open.
+    pub(super) fn principal(&self, conn: ConnId) -> Option<Principal> {
+        self.conns.get(&conn)?.principal
+    }
+
+    pub(super) fn address(&mut self, conn: ConnId) -> SocketAddr {
+        self.client_mut(conn).from
+    }
+
+    /// What was last written to the audit log for this connection, and under which ballot.
+    pub(super) fn last_audited(&mut self, conn: ConnId) -> &mut Option<Box<(Ballot, AuditEntry)>> {
+        &mut self.client_mut(conn).last_audited
+    }
+
+    /// Who was refused or slowed down.
+    pub(super) fn security_status(&self) -> SecurityStatus {
+        SecurityStatus {
+            authentication_failures: self.authentication_failures,
+            tls_failures: self.tls_failures,
+            throttles: self.accounts.throttles(),
+            ..SecurityStatus::default()
+        }
     }
 
     /// The state of a connection; `None` once it has ended.
@@ -168,15 +233,35 @@ impl Clients {
         }
     }
 
-    /// `reply`, or a refusal if it would welcome a client for which there is no room.
-    pub(super) fn admit(&self, role: &HelloRole, reply: HelloReply) -> HelloReply {
-        let is_client = *role == HelloRole::Client && matches!(reply, HelloReply::Welcome(_));
+    /// The refusal of a client, if there is no room for it.
+    pub(super) fn check_room(&self, principal: Principal, quota: &Quota) -> Option<HelloReply> {
         let clients_max = self.admission.clients_max();
-        if !is_client || self.admission.clients() < clients_max {
-            return reply;
+        let text = if self.admission.clients() >= clients_max {
+            format!("{clients_max} clients are connected, as many as this node takes")
+        } else if !self.accounts.has_room(principal, quota) {
+            "this client has as many connections as its quota permits".to_owned()
+        } else {
+            return None;
+        };
+        Some(refusal(RefuseReason::TooManyConnections, text))
+    }
+
+    /// Puts the reply to a hello off. It stays a pending handshake, with their bound.
+    pub(super) fn delay(&mut self, now: Instant, conn: ConnId, hello: Hello) {
+        let client = self.client_mut(conn);
+        (client.phase, client.delayed) = (Phase::Delayed, Some(Box::new(hello)));
+        self.delayed.push_back((now + REFUSAL_DELAY, conn));
+    }
+
+    /// A hello whose delay is over.
+    pub(super) fn take_delayed(&mut self, now: Instant) -> Option<(ConnId, Box<Hello>)> {
+        while self.delayed.front().is_some_and(|(until, _)| *until <= now) {
+            let (_, conn) = self.delayed.pop_front()?;
+            if let Some(hello) = self.conns.get_mut(&conn).and_then(|of| of.delayed.take()) {
+                return Some((conn, hello));
+            }
         }
-        let text = format!("{clients_max} clients are connected, as many as this node takes");
-        refusal(RefuseReason::TooManyConnections, text)
+        None
     }
 
     /// Replies to the handshake. After a refusal the connection is closed.
@@ -187,6 +272,9 @@ impl Clients {
         reply: &HelloReply,
     ) {
         if let HelloReply::Refused { reason, text, .. } = reply {
+            use RefuseReason::{TlsRequired, Unauthenticated, WrongCertificate};
+            let has_failed = matches!(reason, TlsRequired | Unauthenticated | WrongCertificate);
+            self.authentication_failures += u64::from(has_failed);
             self.log_refusal(io.now(), conn, &format!("{text} ({reason:?})"));
         }
         let client = self.client_mut(conn);
@@ -201,10 +289,11 @@ impl Clients {
     }
 
     /// The handshake is done, and the connection is a client's.
-    pub(super) fn promote(&mut self, conn: ConnId) {
+    pub(super) fn promote(&mut self, conn: ConnId, principal: Principal, quota: &Quota) {
+        self.accounts.connect(principal, quota, conn);
         let client = self.client_mut(conn);
-        assert!(!client.is_client, "a client is admitted once");
-        client.is_client = true;
+        assert!(client.principal.replace(principal).is_none(), "a client is admitted once");
+        client.is_metered = Quota { connections: None, ..*quota } != Quota::default();
         client.phase = Phase::Client;
         let deadline = client.handshake_deadline;
         self.admission.promote(deadline, conn);
@@ -260,6 +349,9 @@ impl Clients {
             client.backlog.extend_from_slice(bytes);
             return Input::Done;
         }
+        if client.phase == Phase::Delayed {
+            return Input::TooMuch;
+        }
         let is_migrating = matches!(client.phase, Phase::Migrating(_));
         if is_migrating || (client.phase == Phase::Handshake && may_migrate) {
             client.to_migrate.extend_from_slice(bytes);
@@ -290,6 +382,16 @@ impl Clients {
         }
     }
 
+    /// Counts a client's request of so many bytes. Returns whose it is.
+    pub(super) fn on_request(&mut self, conn: ConnId, bytes: usize) -> Principal {
+        let client = self.client_mut(conn);
+        let principal = client.principal.expect("requests follow the handshake");
+        if client.is_metered {
+            self.accounts.charge(principal, Usage::Request(bytes));
+        }
+        principal
+    }
+
     /// Keeps `rest` of the input for later, and stops receiving.
     pub(super) fn pause<N: Net>(&mut self, net: &mut N, conn: ConnId, rest: &[u8]) {
         let client = self.client_mut(conn);
@@ -299,29 +401,40 @@ impl Clients {
         }
     }
 
-    /// Takes the input that was kept, to be decoded now.
-    pub(super) fn take_backlog(&mut self, conn: ConnId) -> Option<Vec<u8>> {
-        self.conns.get_mut(&conn).map(|client| std::mem::take(&mut client.backlog))
+    /// Takes the input that was kept, and how much of it is decoded already.
+    pub(super) fn take_backlog(&mut self, conn: ConnId) -> (Vec<u8>, usize) {
+        let client = self.client_mut(conn);
+        (std::mem::take(&mut client.backlog), std::mem::take(&mut client.backlog_decoded))
     }
 
-    /// The input that was kept has been decoded. Receives again, unless some of it is kept once
-    /// more. `backlog`: memory for the next time.
-    pub(super) fn resume<N: Net>(&mut self, net: &mut N, conn: ConnId, mut backlog: Vec<u8>) {
-        let Some(client) = self.conns.get_mut(&conn) else { return };
-        if client.backlog.is_empty() {
-            client.is_paused = false;
+    /// Gives that input back, of which so many bytes are `decoded` now. Receives again if that is
+    /// all. Returns whether some is left.
+    pub(super) fn return_backlog<N: Net>(
+        &mut self,
+        net: &mut N,
+        conn: ConnId,
+        (mut backlog, decoded): (Vec<u8>, usize),
+    ) -> bool {
+        let Some(client) = self.conns.get_mut(&conn) else { return false };
+        client.is_paused = decoded < backlog.len();
+        if client.is_paused {
+            client.backlog_decoded = decoded;
+        } else {
             net.resume(conn);
             backlog.clear();
-            client.backlog = backlog;
         }
+        client.backlog = backlog;
+        client.is_paused
     }
 
     // ---- replies ----------------------------------------------------------------------------
 
-    /// Whether the client takes its replies: few enough bytes wait for it.
+    /// Whether the client may be sent more: few enough bytes wait for it, and it is not throttled.
     pub(super) fn takes_replies(&self, conn: ConnId, limits: &ServerLimits) -> bool {
-        let client = self.conns.get(&conn);
-        client.is_some_and(|client| client.queue.queued_bytes() < limits.client_queue_bytes_max)
+        self.conns.get(&conn).is_some_and(|client| {
+            client.queue.queued_bytes() < limits.client_queue_bytes_max
+                && !client.principal.is_some_and(|of| self.accounts.is_throttled(of))
+        })
     }
 
     /// How many requests were answered with each error, without those that none was.
@@ -336,8 +449,15 @@ impl Clients {
         if let Response::Failed { error, .. } = response {
             self.failures[*error as usize] += 1;
         }
-        if let Some(Client { encoder, queue, .. }) = self.conns.get_mut(&conn) {
+        if let Some(Client { encoder, queue, principal, is_metered, .. }) =
+            self.conns.get_mut(&conn)
+        {
             queue.encode(|out| encode_response(response, group, encoder, out));
+            if let (true, Some(principal), Response::Records { block, .. }) =
+                (*is_metered, *principal, response)
+            {
+                self.accounts.charge(principal, Usage::Records(block.len()));
+            }
             self.mark_dirty(conn);
         }
     }
@@ -399,11 +519,21 @@ impl Clients {
 
     // ---- the end of a connection ------------------------------------------------------------
 
+    /// A connection has ended. Returns whether it was one of these.
+    pub(super) fn on_closed(&mut self, now: Instant, conn: ConnId, reason: &CloseReason) -> bool {
+        if self.phase(conn) == Some(Phase::Handshake) && reason.is_of_tls() {
+            self.tls_failures += 1;
+            self.log_refusal(now, conn, &reason.to_string());
+        }
+        self.remove(conn).is_some()
+    }
+
     /// Removes a connection that has ended, or belongs to the node from now on. Returns where it
     /// came from.
     pub(super) fn remove(&mut self, conn: ConnId) -> Option<SocketAddr> {
         let client = self.conns.remove(&conn)?;
-        self.admission.remove(client.handshake_deadline, conn, client.is_client);
+        self.admission.remove(client.handshake_deadline, conn, client.principal.is_some());
+        client.principal.into_iter().for_each(|of| self.accounts.disconnect(of, conn));
         Some(client.from)
     }
 
@@ -411,12 +541,7 @@ impl Clients {
     pub(super) fn bytes_max(&self) -> (usize, usize) {
         let clients = self.conns.values();
         let replies = clients.clone().map(|client| client.queue.queued_bytes()).max();
-        let input = clients.map(|client| client.backlog.len()).max();
+        let input = clients.map(|client| client.backlog.len() - client.backlog_decoded).max();
         (replies.unwrap_or(0), input.unwrap_or(0))
     }
-}
-
-/// The reply that refuses a handshake.
-pub(super) fn refusal(reason: RefuseReason, text: String) -> HelloReply {
-    HelloReply::Refused { protocol_version: PROTOCOL_VERSION, reason, text }
 }

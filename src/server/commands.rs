@@ -10,9 +10,9 @@ use std::borrow::Cow;
 use super::error::RequestError;
 use super::log_numbers::LogNumbers;
 use crate::base::records::{RecordsError, check_record_block};
-use crate::base::{AppendConditions, LogId, NodeId, SessionId};
+use crate::base::{NodeId, SessionId};
 use crate::node::{ChangeStep, CommandFailure, Rejection};
-use crate::state_machine::{AppendRejection, Command, CommandKind, CommandOutcome, PositionRange};
+use crate::state_machine::{AppendRejection, Command, CommandOutcome, PositionRange, TokenOutcome};
 use crate::wire::{ErrorCode, RequestId, Response};
 
 /// Checks an append; its record block may have at most `bytes_max` bytes.
@@ -43,11 +43,6 @@ pub(super) fn invalid_argument(fault: &'static str) -> RequestError {
     RequestError::new(ErrorCode::BadRequest, fault)
 }
 
-/// A command that appends nothing.
-pub(super) fn command(kind: CommandKind, log: LogId, arguments: &[u8]) -> Command<'_> {
-    Command { kind, log, conditions: AppendConditions::default(), records: 0, block: arguments }
-}
-
 /// The reply to an applied command.
 pub(super) fn outcome_response(
     request: RequestId,
@@ -70,18 +65,28 @@ pub(super) fn outcome_response(
         | CommandOutcome::Relocated { .. }
         | CommandOutcome::Configured(_)
         | CommandOutcome::Started(_)
+        | CommandOutcome::Token(TokenOutcome::Done)
         | CommandOutcome::Founded => Ok(Response::Done { request }),
         CommandOutcome::Rejected(refusal) => Err(append_error(refusal, numbers)),
         CommandOutcome::SessionRefused => limit("the table of sessions is full"),
         CommandOutcome::LogRefused => limit("there are as many logs as a group holds"),
+        CommandOutcome::Token(TokenOutcome::TooMany) => limit("there are as many tokens as may be"),
+        CommandOutcome::Token(TokenOutcome::Unknown) => Err(RequestError::no_such_token()),
+        CommandOutcome::Token(TokenOutcome::Exists) => {
+            Err(RequestError::new(ErrorCode::TokenExists, "another token has this name"))
+        }
         CommandOutcome::NoLogDeleted(log) => Err(numbers.no_such_log(log)),
     }
 }
 
-/// Why the state machine has refused an append, a trim or a change of retention.
+/// Why the state machine has refused a command.
 fn append_error(refusal: AppendRejection, numbers: LogNumbers) -> RequestError {
     let (code, detail, text): (ErrorCode, u64, Cow<'static, str>) = match refusal {
         AppendRejection::NoSuchLog(log) => return numbers.no_such_log(log),
+        AppendRejection::Unauthenticated => return RequestError::unauthenticated(),
+        AppendRejection::Denied => {
+            (ErrorCode::Denied, 0, "the token does not permit that on this log".into())
+        }
         AppendRejection::TailMoved { tail } => {
             (ErrorCode::TailMoved, tail.0, format!("the tail is at {tail}").into())
         }

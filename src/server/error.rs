@@ -4,7 +4,12 @@ use std::borrow::Cow;
 
 use crate::base::{LogId, NodeId, Position};
 use crate::node::{InitFailure, Rejection};
-use crate::wire::{ErrorCode, RequestId, Response};
+use crate::wire::{ErrorCode, HelloReply, PROTOCOL_VERSION, RefuseReason, RequestId, Response};
+
+/// The reply that refuses a handshake.
+pub(super) fn refusal(reason: RefuseReason, text: String) -> HelloReply {
+    HelloReply::Refused { protocol_version: PROTOCOL_VERSION, reason, text }
+}
 
 /// Why a request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +38,14 @@ impl RequestError {
     /// `log`: the number that clients use.
     pub(super) fn no_such_log(log: LogId) -> RequestError {
         RequestError::new(ErrorCode::NoSuchLog, format!("there is no log {log}"))
+    }
+
+    pub(super) fn unauthenticated() -> RequestError {
+        RequestError::new(ErrorCode::Unauthenticated, "the token was revoked, or has expired")
+    }
+
+    pub(super) fn no_such_token() -> RequestError {
+        RequestError::new(ErrorCode::NoSuchToken, "there is no such token")
     }
 
     /// The records asked for were trimmed: the log's oldest one is at `first`.

@@ -9,7 +9,7 @@ use crate::base::{GroupId, LogId};
 use crate::wire::{ErrorCode, Request};
 
 /// No log ever has this number within its group.
-const NO_LOG: LogId = LogId(u32::MAX);
+pub(super) const NO_LOG: LogId = LogId(u32::MAX);
 
 const _: () = assert!(NO_LOG.0 > LogId::WITHIN_GROUP_MAX);
 

@@ -5,7 +5,11 @@
 //! reply, or its connection ends. A client that sends faster than the cluster commits is slowed
 //! down by its socket, never by an unbounded queue.
 
+mod access;
+mod accounts;
 mod admission;
+mod audit_log;
+mod authorizer;
 mod backups;
 mod clients;
 mod commands;
@@ -21,6 +25,7 @@ mod shutdown;
 
 use std::time::Duration;
 
+pub(crate) use access::{AccessOptions, hash_secret};
 pub(crate) use admission::ConnectionLimits;
 pub(crate) use limits::{Gauges, ServerCounters, ServerLimits};
 pub(crate) use service::Turn;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::record_read::RecordRead;
-use crate::base::{Epoch, LogId, MemberChange};
+use crate::base::{AccessRequest, Epoch, LogId, MemberChange};
 use crate::io::ConnId;
 use crate::wire::RequestId;
 
@@ -21,6 +21,8 @@ pub(super) enum AwaitingReadIndex {
     FindLog { conn: ConnId, request: RequestId, name: String },
     /// The logs with names above `after`.
     ListLogs { conn: ConnId, request: RequestId, after: String, logs_max: u32 },
+    /// A list of tokens, or the check of a secret.
+    Tokens { conn: ConnId, request: RequestId, asked: AccessRequest },
     /// A change of the members, which must start from the newest ones.
     Change { conn: ConnId, request: RequestId, change: MemberChange, if_epoch: Option<Epoch> },
 }
@@ -33,6 +35,7 @@ impl AwaitingReadIndex {
             AwaitingReadIndex::Tail { conn, request, .. }
             | AwaitingReadIndex::Change { conn, request, .. }
             | AwaitingReadIndex::FindLog { conn, request, .. }
+            | AwaitingReadIndex::Tokens { conn, request, .. }
             | AwaitingReadIndex::ListLogs { conn, request, .. } => (*conn, *request),
         }
     }

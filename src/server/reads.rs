@@ -6,7 +6,6 @@
 //! in its follower; and no more reads are in flight or wait than the limits permit.
 
 mod followers;
-mod queue;
 
 use std::time::Duration;
 
@@ -17,14 +16,13 @@ use super::error::RequestError;
 use super::long_polls::LongPolls;
 use super::record_read::{ReadPurpose, RecordRead};
 use super::{Gauges, ServerCounters, ServerLimits};
-use crate::base::{IdMap, Instant, LogId, Position};
+use crate::base::{FairQueue, IdMap, Instant, LogId, Position};
 use crate::io::{ConnId, Io};
 use crate::log::{ReadEntry, ReadError};
 use crate::node::{Node, RequestHandle};
 use crate::wire::ErrorCode;
 
 use followers::Followers;
-use queue::FairQueue;
 
 /// The longest that a read may wait for new records.
 const READ_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -74,7 +72,7 @@ pub(super) struct ReadService {
     disk_reads: IdMap<u64, RecordRead>,
     disk_reads_started: u64,
     /// Reads that wait for room among those.
-    queued: FairQueue<RecordRead>,
+    queued: FairQueue<ConnId, RecordRead>,
     long_polls: LongPolls,
     followers: Followers,
     /// Empty between turns: kept for its memory.
@@ -106,7 +104,7 @@ impl ReadService {
     /// The connection has ended.
     pub(super) fn drop_conn(&mut self, conn: ConnId) {
         self.long_polls.drop_conn(conn);
-        self.queued.drop_conn(conn);
+        self.queued.remove(conn);
         self.followers.drop_conn(conn);
     }
 

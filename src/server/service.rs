@@ -7,19 +7,20 @@
 mod input;
 mod requests;
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use tracing::{debug, info};
 
+use super::accounts::Principal;
+use super::authorizer::Authorizer;
 use super::backups::Listing;
 use super::clients::Clients;
 use super::log_numbers::LogNumbers;
 use super::read_index::ReadIndexWaits;
 use super::reads::{Backend, ReadService};
 use super::shutdown::{Shutdown, StopStage};
-use super::{ConnectionLimits, Gauges, ServerCounters, ServerLimits};
-use crate::base::{BlockPool, Founding, Instant};
+use super::{AccessOptions, ConnectionLimits, Gauges, ServerCounters, ServerLimits};
+use crate::base::{BlockPool, FairQueue, Founding, Instant};
 use crate::io::{ConnId, Event, Io, Net, Wait};
 use crate::node::{CommitStage, Node, NodeFailure, Reply};
 use crate::wire::status::ResourceStatus;
@@ -32,6 +33,7 @@ pub struct Server {
     node: Node,
     numbers: LogNumbers,
     clients: Clients,
+    authorizer: Authorizer,
     reads: ReadService,
     read_index: ReadIndexWaits,
     listing: Listing,
@@ -41,8 +43,10 @@ pub struct Server {
     clients_held_back: u64,
     /// Where the memory of received values comes from.
     pool: BlockPool,
-    /// Clients whose input is held back, in the order in which they are looked at again.
-    backpressured: VecDeque<ConnId>,
+    /// Clients whose input is held back. Their principals take turns.
+    backpressured: FairQueue<Principal, ConnId>,
+    /// Some of them wait for room in the node, so new input must not pass them.
+    is_contended: bool,
     /// Connections that are migrated to other groups' threads at the end of the turn.
     migrating: Vec<ConnId>,
     /// A change of the members was handled after the node had ended its turn.
@@ -91,6 +95,7 @@ impl Server {
         let numbers = LogNumbers::new(node.group(), node.group_count());
         Server {
             clients: Clients::new(node.group(), numbers),
+            authorizer: Authorizer::new(AccessOptions::default(), &node),
             node,
             numbers,
             reads: ReadService::default(),
@@ -100,7 +105,8 @@ impl Server {
             limits: ServerLimits::default(),
             clients_held_back: 0,
             pool,
-            backpressured: VecDeque::new(),
+            backpressured: FairQueue::default(),
+            is_contended: false,
             migrating: Vec::new(),
             needs_turn: false,
             started: now,
@@ -114,6 +120,11 @@ impl Server {
     pub(crate) fn with_limits(mut self, limits: ServerLimits) -> Server {
         self.reads.set_limits(limits);
         Server { limits, ..self }
+    }
+
+    /// The same server, which asks this of those who connect.
+    pub(crate) fn with_access(self, options: AccessOptions) -> Server {
+        Server { authorizer: Authorizer::new(options, &self.node), ..self }
     }
 
     /// Sets the most connections by kind.
@@ -160,7 +171,7 @@ impl Server {
             client_bytes_max,
             client_bytes_at_request_max: self.clients.bytes_at_request_max(),
             backpressured_bytes_max,
-            backpressured_clients: self.backpressured.len(),
+            backpressured_clients: self.backpressured.iter().count(),
             clients: self.clients.admission().clients(),
             pending_handshakes: self.clients.admission().pending_handshakes(),
             ..Gauges::default()
@@ -183,7 +194,7 @@ impl Server {
         let deadlines = [
             self.node.next_deadline(),
             self.reads.next_deadline(),
-            self.clients.admission().next_deadline(),
+            self.clients.next_deadline(),
             self.shutdown.deadline(),
         ];
         let deadline = deadlines.into_iter().flatten().min();
@@ -210,7 +221,12 @@ impl Server {
             return Ok(Turn::Stop);
         }
         self.shutdown.advance(woken_at, &mut self.node);
-        let has_work = self.node.begin_turn(io.time_of_day_ms()) || !events.is_empty();
+        let time_of_day_ms = io.time_of_day_ms();
+        let has_work = self.node.begin_turn(time_of_day_ms) || !events.is_empty();
+        self.authorizer.begin_turn(time_of_day_ms);
+        for conn in self.clients.begin_turn(woken_at) {
+            self.resume_followers(io, conn);
+        }
         for event in events.drain(..) {
             if matches!(event, Event::Woken) && self.shutdown.request(woken_at, &mut self.node) {
                 return Ok(Turn::Stop);
@@ -246,14 +262,11 @@ impl Server {
                 }
             }
             Event::Sent { conn, parts } => match self.clients.on_sent(conn, parts) {
-                Ok(()) => {
-                    let (reads, mut at) = self.reads(io);
-                    reads.resume_followers(&mut at, conn);
-                }
+                Ok(()) => self.resume_followers(io, conn),
                 Err(parts) => self.node.on_sent(conn, parts),
             },
             Event::Closed { conn, reason } => {
-                if self.clients.remove(conn).is_some() {
+                if self.clients.on_closed(io.now(), conn, &reason) {
                     debug!(?conn, %reason, "a client has disconnected");
                     self.reads.drop_conn(conn);
                 } else {
@@ -264,6 +277,19 @@ impl Server {
             Event::Woken => {}
         }
         Ok(())
+    }
+
+    fn resume_followers<I: Io>(&mut self, io: &mut I, conn: ConnId) {
+        self.close_invalid(io);
+        let (reads, mut at) = self.reads(io);
+        reads.resume_followers(&mut at, conn);
+    }
+
+    /// To be called before anything is served, if slots may have been applied since the last call.
+    fn close_invalid<I: Io>(&mut self, io: &mut I) {
+        for conn in self.authorizer.close_invalid(io, &self.node, &mut self.clients) {
+            self.reads.drop_conn(conn);
+        }
     }
 
     /// The reads, and what they are served with.
@@ -293,11 +319,9 @@ impl Server {
                 Net::migrate(io, conn, group, received);
             }
         }
+        self.answer_delayed(io);
         self.clients.expire_handshakes(io);
-        for _ in 0..self.backpressured.len() {
-            let conn = self.backpressured.pop_front().expect("counted above");
-            self.resume(io, conn);
-        }
+        self.resume_backpressured(io);
         // Clients first: they wait, while peers only learn what is not urgent.
         self.node.check()?;
         self.send_replies(io);
@@ -309,6 +333,7 @@ impl Server {
 
     /// Queues the replies to everything that is decided, and starts the sends.
     fn send_replies<I: Io>(&mut self, io: &mut I) {
+        self.close_invalid(io);
         let mut replies = std::mem::take(&mut self.replies);
         self.node.take_replies(&mut replies);
         for reply in replies.drain(..) {

@@ -78,7 +78,8 @@ impl Fixture {
 fn asks(group: GroupId, log: LogId) -> Vec<u8> {
     let (mut encoder, mut bytes) = (FrameEncoder::new(), Vec::new());
     let role = HelloRole::Client;
-    let hello = Hello { protocol_version: PROTOCOL_VERSION, cluster: None, role, group };
+    let hello =
+        Hello { protocol_version: PROTOCOL_VERSION, cluster: None, role, group, token: None };
     encode_hello(&hello, &mut encoder, &mut bytes);
     let tail = Request::Tail { request: RequestId(1), log, level: ReadLevel::Local };
     encode_request(&tail, group, &mut encoder, &mut bytes);
@@ -147,7 +148,8 @@ fn migrates_connection_with_received_bytes() {
 
 fn encode_hello_again(encoder: &mut FrameEncoder, out: &mut Vec<u8>) {
     let (role, group) = (HelloRole::Client, GroupId(1));
-    let hello = Hello { protocol_version: PROTOCOL_VERSION, cluster: None, role, group };
+    let hello =
+        Hello { protocol_version: PROTOCOL_VERSION, cluster: None, role, group, token: None };
     encode_hello(&hello, encoder, out);
 }
 

@@ -69,6 +69,13 @@ pub(crate) fn left_to_test(mutant: Mutant) -> Option<&'static str> {
         // The leadership ends with the epoch. So the later slot must have its quorum first, and a
         // leader of the next epoch must have chosen another value for it meanwhile.
         Mutant::ProposesBehindConfiguration => Some("paxos::core::tests::replication"),
+        // Only those clusters have TLS and tokens.
+        Mutant::MemberIdUnchecked
+        | Mutant::TokenCheckedAtProposalOnly
+        | Mutant::AppendScopeUnchecked
+        | Mutant::ReadScopeUnchecked
+        | Mutant::RevokedTokenServed
+        | Mutant::QuotaPerConnection => Some("sim::access"),
         // All simulated nodes are of one version.
         Mutant::FeatureLevelRaisedEarly => Some("node::changes::tests"),
         // A client whose read gets no answer asks again, and hundreds of seeds see no harm.

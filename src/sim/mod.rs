@@ -55,6 +55,8 @@ pub(crate) mod explore;
 pub mod fuzz;
 
 #[cfg(test)]
+mod access;
+#[cfg(test)]
 mod conformance;
 #[cfg(test)]
 mod full_disk;

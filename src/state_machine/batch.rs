@@ -7,14 +7,14 @@
 //! ```text
 //! batch header, 40 bytes              command header, 32 bytes
 //!   0  u32 magic "LGB1"                 0  u8  kind
-//!   4  u16 format (3)                   1  u8  flags (1: if_tail, 2: fence)
+//!   4  u16 format (3)                   1  u8  flags (1: if_tail, 2: fence, 4: token)
 //!   6  u16 flags (0)                    2  u16 unanswered
 //!   8  u32 commands                     4  u32 log
 //!  12  u32 records                      8  u64 session (0: none)
 //!  16  u32 size, header included       16  u64 sequence
 //!  20  u64 log time, in milliseconds   24  u32 records
 //!  28  u32 logs besides `default`      28  u32 block size, padding excluded
-//!  32  u64 timestamp                   32  u64 if_tail, u64 fence: each if its flag is set
+//!  32  u64 timestamp                   32  u64 if_tail, fence, token: each if its flag is set
 //!                                      ..  block, zero-padded to 8 bytes
 //! ```
 //!
@@ -33,13 +33,14 @@
 //! not care.
 
 use super::relocation::Relocation;
+use super::tokens::StoredToken;
 use crate::base::limits::{
     APPEND_BYTES_MAX, ENTRY_HEADER_SIZE, LOGS_PER_BATCH_MAX, VALUE_BYTES_MAX,
 };
 use crate::base::sectors::entry_size;
 use crate::base::{
     AppendConditions, Batch, BlockBuf, BlockPool, Configuration, FenceToken, Founding, IdSet,
-    LogConfig, LogId, Position, Retention, SESSION_CONFIG_SIZE, Sequence, SessionId,
+    LogConfig, LogId, Position, Retention, SESSION_CONFIG_SIZE, Sequence, SessionId, TokenId,
 };
 
 /// Bytes of the header of a batch.
@@ -50,6 +51,7 @@ pub(crate) const COMMAND_HEADER_SIZE: usize = 32;
 const CONDITION_SIZE: usize = 8;
 const FLAG_IF_TAIL: u8 = 1;
 const FLAG_FENCE: u8 = 2;
+const FLAG_TOKEN: u8 = 4;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LGB1");
 const FORMAT: u16 = 3;
@@ -61,7 +63,7 @@ const _: () = assert!(BATCH_HEADER_SIZE + command_size_max(APPEND_BYTES_MAX) <= 
 
 /// The most bytes that a command takes in a batch, with a block of `block_bytes` bytes.
 pub(crate) const fn command_size_max(block_bytes: usize) -> usize {
-    COMMAND_HEADER_SIZE + 2 * CONDITION_SIZE + block_bytes.div_ceil(ALIGNMENT) * ALIGNMENT
+    COMMAND_HEADER_SIZE + 3 * CONDITION_SIZE + block_bytes.div_ceil(ALIGNMENT) * ALIGNMENT
 }
 
 /// What a command does.
@@ -92,10 +94,14 @@ pub enum CommandKind {
     Configure = 10,
     /// Lets a log that never had a record begin at the position in the block (u64), for a restore.
     StartAt = 11,
+    /// Creates the token in its block, behind the hash of its secret. From feature level 1 on.
+    CreateToken = 12,
+    /// Revokes the token whose name its block holds. From feature level 1 on.
+    RevokeToken = 13,
 }
 
 impl CommandKind {
-    const ALL: [CommandKind; 11] = [
+    const ALL: [CommandKind; 13] = [
         CommandKind::Append,
         CommandKind::OpenSession,
         CommandKind::CloseSession,
@@ -107,6 +113,8 @@ impl CommandKind {
         CommandKind::Relocate,
         CommandKind::Configure,
         CommandKind::StartAt,
+        CommandKind::CreateToken,
+        CommandKind::RevokeToken,
     ];
 
     fn has_records(self) -> bool {
@@ -123,6 +131,8 @@ pub struct Command<'a> {
     pub log: LogId,
     /// Its sequence in its session, and its conditions.
     pub conditions: AppendConditions,
+    /// Its client's token, which must permit it when it is applied.
+    pub token: TokenId,
     /// How many records the block contains; 0 unless it is an append or a relocation.
     pub records: u32,
     /// The record block (see [`crate::base::records`]), or the parameters of the kind.
@@ -132,8 +142,13 @@ pub struct Command<'a> {
 impl<'a> Command<'a> {
     /// An append without a session or conditions.
     pub fn append(log: LogId, records: u32, block: &'a [u8]) -> Command<'a> {
-        let conditions = AppendConditions::default();
-        Command { kind: CommandKind::Append, log, conditions, records, block }
+        Command { records, ..Command::new(CommandKind::Append, log, block) }
+    }
+
+    /// A command without records, conditions or a token.
+    pub fn new(kind: CommandKind, log: LogId, block: &'a [u8]) -> Command<'a> {
+        let (conditions, token) = (AppendConditions::default(), TokenId::NONE);
+        Command { kind, log, conditions, token, records: 0, block }
     }
 
     /// What it says, if it is a relocation.
@@ -145,26 +160,24 @@ impl<'a> Command<'a> {
     /// The command with the fields that its kind does not use set to zero.
     fn canonical(&self) -> Command<'a> {
         let none = AppendConditions::default();
-        let Command { kind, log, conditions, records, block } = *self;
+        let Command { kind, conditions, .. } = *self;
+        let bare = Command { conditions: none, ..*self };
         match kind {
             CommandKind::Append => *self,
             CommandKind::OpenSession
             | CommandKind::CreateLog
             | CommandKind::Found
-            | CommandKind::Configure => {
-                Command { kind, log: LogId(0), conditions: none, records, block }
-            }
+            | CommandKind::Configure
+            | CommandKind::CreateToken
+            | CommandKind::RevokeToken => Command { log: LogId(0), ..bare },
             CommandKind::CloseSession => {
                 let conditions = AppendConditions { session: conditions.session, ..none };
-                Command { kind, log: LogId(0), conditions, records, block: &[] }
+                Command { log: LogId(0), conditions, block: &[], ..bare }
             }
-            CommandKind::DeleteLog => Command { kind, log, conditions: none, records, block: &[] },
-            CommandKind::SetRetention | CommandKind::Relocate | CommandKind::StartAt => {
-                Command { kind, log, conditions: none, records, block }
-            }
+            CommandKind::DeleteLog => Command { block: &[], ..bare },
+            CommandKind::SetRetention | CommandKind::Relocate | CommandKind::StartAt => bare,
             CommandKind::Trim => {
-                let conditions = AppendConditions { fence: conditions.fence, ..none };
-                Command { kind, log, conditions, records, block }
+                Command { conditions: AppendConditions { fence: conditions.fence, ..none }, ..bare }
             }
         }
     }
@@ -179,6 +192,8 @@ impl<'a> Command<'a> {
             CommandKind::Trim | CommandKind::StartAt => self.block.len() == size_of::<Position>(),
             CommandKind::SetRetention => self.block.len() == Retention::ENCODED_SIZE,
             CommandKind::Relocate => self.relocation().is_some(),
+            CommandKind::CreateToken => StoredToken::decode(self.block).is_some(),
+            CommandKind::RevokeToken => str::from_utf8(self.block).is_ok(),
             _ => true,
         };
         block_is_known && (self.kind == CommandKind::Append || *self == self.canonical())
@@ -186,7 +201,8 @@ impl<'a> Command<'a> {
 
     fn size(&self) -> usize {
         let conditions = usize::from(self.conditions.if_tail.is_some())
-            + usize::from(self.conditions.fence.is_some());
+            + usize::from(self.conditions.fence.is_some())
+            + usize::from(self.token != TokenId::NONE);
         COMMAND_HEADER_SIZE
             + conditions * CONDITION_SIZE
             + self.block.len().next_multiple_of(ALIGNMENT)
@@ -303,7 +319,8 @@ impl BatchBuilder {
         header[28..32].copy_from_slice(&(command.block.len() as u32).to_le_bytes());
         let if_tail = conditions.if_tail.map(|position| (FLAG_IF_TAIL, position.0));
         let fence = conditions.fence.map(|token| (FLAG_FENCE, token.0));
-        for (flag, value) in [if_tail, fence].into_iter().flatten() {
+        let token = (command.token != TokenId::NONE).then_some((FLAG_TOKEN, command.token.0));
+        for (flag, value) in [if_tail, fence, token].into_iter().flatten() {
             header[1] |= flag;
             let (condition, behind) = rest.split_at_mut(CONDITION_SIZE);
             condition.copy_from_slice(&value.to_le_bytes());
@@ -523,11 +540,12 @@ fn split_command(bytes: &[u8]) -> Result<(Command<'_>, &[u8]), BatchError> {
         .find(|kind| *kind as u8 == header[0])
         .ok_or(BatchError::Kind(header[0]))?;
     let flags = header[1];
-    if flags & !(FLAG_IF_TAIL | FLAG_FENCE) != 0 {
+    if flags & !(FLAG_IF_TAIL | FLAG_FENCE | FLAG_TOKEN) != 0 {
         return Err(BatchError::CommandFlags(flags));
     }
     let (if_tail, rest) = condition(flags & FLAG_IF_TAIL != 0, rest)?;
     let (fence, rest) = condition(flags & FLAG_FENCE != 0, rest)?;
+    let (token, rest) = condition(flags & FLAG_TOKEN != 0, rest)?;
     let records = u32_at(header, 24);
     let block_bytes = u32_at(header, 28) as usize;
     let padded = block_bytes.checked_next_multiple_of(ALIGNMENT).ok_or(BatchError::Inconsistent)?;
@@ -543,8 +561,10 @@ fn split_command(bytes: &[u8]) -> Result<(Command<'_>, &[u8]), BatchError> {
         if_tail: if_tail.map(Position),
         fence: fence.map(FenceToken),
     };
-    let command = Command { kind, log: LogId(u32_at(header, 4)), conditions, records, block };
-    if padding.iter().any(|byte| *byte != 0) || !command.is_known() {
+    let (log, has_no_token) = (LogId(u32_at(header, 4)), token == Some(TokenId::NONE.0));
+    let token = token.map_or(TokenId::NONE, TokenId);
+    let command = Command { kind, log, conditions, token, records, block };
+    if has_no_token || padding.iter().any(|byte| *byte != 0) || !command.is_known() {
         return Err(BatchError::Unused(kind));
     }
     Ok((command, rest))
@@ -579,208 +599,4 @@ pub(crate) fn stated_counts(value: &[u8]) -> (usize, usize) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::Checksum;
-    use crate::base::records::push_record;
-
-    fn block(records: &[&[u8]]) -> Vec<u8> {
-        let mut block = Vec::new();
-        records.iter().for_each(|record| push_record(&mut block, record));
-        block
-    }
-
-    fn append<'a>(records: u32, block: &'a [u8]) -> Command<'a> {
-        let conditions = AppendConditions {
-            session: SessionId(7),
-            sequence: Sequence(9),
-            unanswered: 3,
-            if_tail: (records > 1).then_some(Position(40)),
-            fence: Some(FenceToken(u64::from(records))),
-        };
-        Command { conditions, ..Command::append(LogId(records), records, block) }
-    }
-
-    #[test]
-    fn batch_round_trip() {
-        let mut builder = BatchBuilder::new(BlockPool::new(1 << 20));
-        let blocks = [block(&[b"a", b"bcd"]), block(&[b""]), block(&[&[7; 5000]])];
-        for round in 0..3 {
-            for (block, records) in blocks.iter().zip([2, 1, 1]) {
-                builder.push(&append(records, block));
-            }
-            let batch = builder.seal_at(1000 + round, 5 << 40);
-            assert!(builder.is_empty(), "round {round}");
-            assert_eq!(batch.checksum(), Checksum::of(batch.value()));
-            let view = BatchView::parse(batch.value()).unwrap();
-            assert_eq!((view.records(), view.logs()), (4, 2));
-            assert_eq!((view.log_time_ms(), view.timestamp_ms()), (1000 + round, 5 << 40));
-            assert_eq!(stated_counts(batch.value()), (3, 2));
-            let found: Vec<_> = view.commands().collect();
-            assert_eq!(found.len(), 3);
-            for (command, (block, records)) in found.iter().zip(blocks.iter().zip([2, 1, 1])) {
-                assert_eq!(*command, append(records, block));
-            }
-        }
-    }
-
-    #[test]
-    fn full_batch_rejects_commands() {
-        let mut builder = BatchBuilder::new(BlockPool::new(0));
-        let big = vec![0; APPEND_BYTES_MAX];
-        builder.push(&Command::append(LogId(0), 1, &big));
-        assert!(!builder.fits(APPEND_BYTES_MAX));
-        assert!(builder.fits(VALUE_BYTES_MAX - builder.size() - command_size_max(0)));
-    }
-
-    #[test]
-    fn logs_per_batch_are_bounded() {
-        let mut builder = BatchBuilder::new(BlockPool::new(0));
-        for log in 0..LOGS_PER_BATCH_MAX as u32 {
-            assert!(builder.fits(0), "log {log}");
-            builder.push(&Command::append(LogId(log + 1), 0, &[]));
-        }
-        assert!(!builder.fits(0));
-        let batch = builder.seal(0);
-        assert_eq!(BatchView::parse(batch.value()).unwrap().logs() as usize, LOGS_PER_BATCH_MAX);
-    }
-
-    #[test]
-    fn parse_survives_damaged_headers() {
-        let mut builder = BatchBuilder::new(BlockPool::new(1 << 20));
-        let block = block(&[b"0123456789"]);
-        builder.push(&append(1, &block));
-        builder.push(&append(2, &block));
-        let batch = builder.seal(5);
-        for cut in 1..batch.value().len() {
-            assert!(BatchView::parse(&batch.value()[..cut]).is_err(), "cut at {cut}");
-        }
-        let mut value = batch.value().to_vec();
-        for index in 0..value.len() {
-            for bit in 0..8 {
-                value[index] ^= 1 << bit;
-                if let Ok(view) = BatchView::parse(&value) {
-                    assert_eq!(view.commands().count(), 2);
-                }
-                stated_counts(&value);
-                value[index] ^= 1 << bit;
-            }
-        }
-    }
-
-    /// Parses a batch of one command, with the byte at `at` set to `byte`.
-    fn changed(command: &Command<'_>, at: usize, byte: u8) -> Result<(), BatchError> {
-        let mut builder = BatchBuilder::new(BlockPool::new(0));
-        builder.push(command);
-        let mut value = builder.seal(0).value().to_vec();
-        assert_eq!(BatchView::parse(&value).map(drop), Ok(()), "unchanged");
-        value[at] = byte;
-        BatchView::parse(&value).map(drop)
-    }
-
-    fn of_kind(kind: CommandKind, block: &[u8]) -> Command<'_> {
-        let conditions = AppendConditions { session: SessionId(7), ..AppendConditions::default() };
-        Command { kind, log: LogId(0), conditions, records: 0, block }
-    }
-
-    #[test]
-    fn unknown_kinds_and_flags_are_distinguished() {
-        let block = block(&[b"0123456789"]);
-        let command = Command::append(LogId(0), 1, &block);
-        let kinds = CommandKind::ALL.map(|kind| kind as u8);
-        for byte in (0..=u8::MAX).filter(|byte| !kinds.contains(byte)) {
-            assert_eq!(changed(&command, BATCH_HEADER_SIZE, byte), Err(BatchError::Kind(byte)));
-        }
-        for bit in 0..8 {
-            let flag = 1 << bit;
-            let unknown = Err(BatchError::Flags(u16::from(flag)));
-            assert_eq!(changed(&command, 6, flag), unknown);
-            assert_eq!(changed(&command, 7, flag), Err(BatchError::Flags(u16::from(flag) << 8)));
-            if flag & (FLAG_IF_TAIL | FLAG_FENCE) == 0 {
-                let unknown = Err(BatchError::CommandFlags(flag));
-                assert_eq!(changed(&command, BATCH_HEADER_SIZE + 1, flag), unknown);
-            }
-        }
-        assert_eq!(changed(&command, 4, 4), Err(BatchError::Format(4)));
-        assert_eq!(changed(&command, 4, 2), Ok(()), "a log that an older version has begun");
-        assert_eq!(changed(&command, 3, b'2'), Err(BatchError::Magic));
-    }
-
-    #[test]
-    fn unused_fields_must_be_zero() {
-        let (header, behind) = (BATCH_HEADER_SIZE, BATCH_HEADER_SIZE + COMMAND_HEADER_SIZE);
-        let config =
-            crate::base::SessionConfig { timeout_ms: 60_000, window: 4, nonce: 1 }.encode();
-        let log = crate::base::LogConfig::named("log").encode();
-        let (unanswered, log_at, session, sequence) = (2..4, 4..8, 8..16, 16..24);
-        let fields = |ranges: &[std::ops::Range<usize>]| {
-            ranges.iter().cloned().flatten().map(|at| header + at).collect::<Vec<_>>()
-        };
-        let block = block(&[b"0123456789"]);
-        let padding = (behind + block.len()..(behind + block.len()).next_multiple_of(8)).collect();
-        let by_kind = [
-            (Command::append(LogId(0), 1, &block), padding),
-            (
-                of_kind(CommandKind::OpenSession, &config),
-                fields(&[unanswered.clone(), log_at.clone(), session.clone(), sequence.clone()]),
-            ),
-            (
-                of_kind(CommandKind::CloseSession, &[]),
-                fields(&[unanswered.clone(), log_at.clone(), sequence.clone()]),
-            ),
-            (
-                of_kind(CommandKind::CreateLog, &log),
-                fields(&[unanswered.clone(), log_at, session.clone(), sequence.clone()]),
-            ),
-            (
-                of_kind(CommandKind::DeleteLog, &[]),
-                fields(&[unanswered.clone(), session.clone(), sequence.clone()]),
-            ),
-            (
-                of_kind(CommandKind::Trim, &[0; 8]),
-                fields(&[unanswered.clone(), session.clone(), sequence.clone()]),
-            ),
-            (
-                of_kind(CommandKind::SetRetention, &[0; Retention::ENCODED_SIZE]),
-                fields(&[unanswered, session, sequence]),
-            ),
-        ];
-        for (command, unused) in by_kind {
-            let kind = command.kind;
-            assert!(!unused.is_empty());
-            for at in unused {
-                let error = changed(&command, at, 1);
-                assert_eq!(error, Err(BatchError::Unused(kind)), "{kind:?}, byte {at}");
-            }
-        }
-    }
-
-    #[test]
-    fn rejects_payloads_of_wrong_size() {
-        for (kind, size) in [
-            (CommandKind::OpenSession, SESSION_CONFIG_SIZE - 8),
-            (CommandKind::OpenSession, SESSION_CONFIG_SIZE + 8),
-            (CommandKind::CloseSession, 8),
-            (CommandKind::DeleteLog, 8),
-            (CommandKind::Trim, 0),
-            (CommandKind::Trim, 16),
-            (CommandKind::SetRetention, 16),
-        ] {
-            let block = vec![0; size];
-            // By hand: no builder makes such a command.
-            let mut builder = BatchBuilder::new(BlockPool::new(0));
-            builder.push(&Command::append(LogId(0), 0, &block));
-            let mut value = builder.seal(0).value().to_vec();
-            value[BATCH_HEADER_SIZE] = kind as u8;
-            let error = BatchView::parse(&value).map(drop);
-            assert_eq!(error, Err(BatchError::Unused(kind)), "{kind:?} of {size} bytes");
-        }
-    }
-
-    #[test]
-    fn noop_has_no_commands() {
-        let noop = Batch::noop();
-        let view = BatchView::parse(noop.value()).unwrap();
-        assert_eq!((view.records(), view.commands().count()), (0, 0));
-    }
-}
+mod tests;

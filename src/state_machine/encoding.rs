@@ -150,7 +150,7 @@ mod tests {
             let conditions = AppendConditions { session, sequence, ..AppendConditions::default() };
             let log = LogId(rng.below(1 + slot / 4) as u32);
             let records = u32::from(kind == CommandKind::Append);
-            builder.push(&Command { kind, log, conditions, records, block: &block });
+            builder.push(&Command { conditions, records, ..Command::new(kind, log, &block) });
         }
         builder.seal(slot * 200)
     }

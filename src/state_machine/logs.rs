@@ -182,6 +182,11 @@ impl Logs {
         self.tails.get(log).map(|log| log.tail)
     }
 
+    /// The name of the log with this number.
+    pub fn name(&self, log: LogId) -> Option<&str> {
+        self.settings.get(&log).map(|settings| settings.config.name.as_str())
+    }
+
     /// The log with this name.
     pub fn find(&self, name: &str) -> Option<(LogId, LogState<'_>)> {
         let id = *self.by_name.get(name)?;
@@ -200,15 +205,17 @@ impl Logs {
         self.settings.len()
     }
 
+    /// Whether no further log can be created.
+    pub fn is_full(&self) -> bool {
+        self.count() >= self.count_max || self.last.0 >= LogId::WITHIN_GROUP_MAX
+    }
+
     /// Creates a log, or finds the one of that name. `None`: there are too many.
     pub(super) fn create(&mut self, config: LogConfig) -> Option<(LogId, bool)> {
         if let Some(id) = self.by_name.get(&config.name) {
             return Some((*id, false));
         }
-        if self.settings.len() >= self.count_max {
-            return None;
-        }
-        if self.last.0 >= LogId::WITHIN_GROUP_MAX {
+        if self.is_full() {
             return None;
         }
         self.last = LogId(self.last.0 + 1);

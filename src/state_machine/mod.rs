@@ -17,6 +17,7 @@ mod snapshot;
 mod state;
 #[cfg(test)]
 mod tests;
+mod tokens;
 
 pub use batch::{BATCH_HEADER_SIZE, BatchBuilder, BatchView, Command, CommandKind};
 pub(crate) use batch::{
@@ -31,3 +32,4 @@ pub(crate) use sessions::SessionLimits;
 pub(crate) use slot_records::{StoredRecords, visit_records};
 pub(crate) use snapshot::DecodeError;
 pub use state::StateMachine;
+pub(crate) use tokens::{SecretHash, StoredToken, TokenOutcome, Tokens};

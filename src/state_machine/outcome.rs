@@ -1,5 +1,6 @@
 //! What a command came to: the answer to whoever sent it, the same on every replica.
 
+use super::tokens::TokenOutcome;
 use crate::base::{Epoch, FenceToken, LogId, Position, Sequence, SessionId};
 
 /// The positions of an append's records.
@@ -11,7 +12,7 @@ pub struct PositionRange {
     pub records: u32,
 }
 
-/// Why an append, a trim or a change of retention was applied without effect.
+/// Why a command was applied without effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendRejection {
     /// The log does not exist.
@@ -42,6 +43,10 @@ pub enum AppendRejection {
     Forgotten,
     /// The client has as many unanswered appends as its window allows.
     WindowFull,
+    /// The command's token does not permit it.
+    Denied,
+    /// The command's token was revoked, or has expired.
+    Unauthenticated,
 }
 
 /// The result of an append.
@@ -81,6 +86,8 @@ pub enum CommandOutcome {
     Founded,
     /// The log's retention has been changed.
     RetentionSet,
+    /// A token was to be created or revoked.
+    Token(TokenOutcome),
     /// Copies of kept records were proposed.
     Relocated {
         /// Whether they take the place of the older ones.
@@ -118,6 +125,7 @@ impl CommandOutcome {
             CommandOutcome::Founded => other(7, 0),
             CommandOutcome::Trimmed { first } => other(8, first.0),
             CommandOutcome::RetentionSet => other(9, 0),
+            CommandOutcome::Token(outcome) => other(13, outcome as u64),
             CommandOutcome::Relocated { is_taken } => other(10, u64::from(is_taken)),
         }
     }
@@ -135,5 +143,7 @@ pub(super) fn numbers_of(result: &AppendResult) -> (u32, u32, u64) {
         Err(AppendRejection::OutOfOrder { expected }) => (6, 0, expected.0),
         Err(AppendRejection::Forgotten) => (7, 0, 0),
         Err(AppendRejection::WindowFull) => (8, 0, 0),
+        Err(AppendRejection::Denied) => (9, 0, 0),
+        Err(AppendRejection::Unauthenticated) => (10, 0, 0),
     }
 }

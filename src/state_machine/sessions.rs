@@ -20,6 +20,9 @@
 //! A client draws a nonce for each session that it opens. While the session of that nonce is open,
 //! opening it again finds it: a client that lost the answer asks again, and no session is leaked.
 //!
+//! A session belongs to the token that opened it. Its number is easy to guess, and another client
+//! that took its next sequence would have its owner's append answered as a duplicate.
+//!
 //! Expiry costs O(log n) per session and timeout, however many sessions there are. Each has one
 //! entry in a queue, by the earliest time at which it can expire. A use of the session leaves the
 //! entry alone; when the entry comes up, it is put back by the time of the last use. The result of
@@ -31,7 +34,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use super::outcome::{AppendRejection, AppendResult, PositionRange, numbers_of};
 use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder};
 use crate::base::{
-    AppendConditions, FenceToken, LogId, Position, Sequence, SessionConfig, SessionId,
+    AppendConditions, FenceToken, LogId, Position, Sequence, SessionConfig, SessionId, TokenId,
 };
 
 /// The most open sessions.
@@ -86,6 +89,7 @@ pub struct SessionCounters {
 #[derive(Clone, Debug)]
 struct Session {
     config: SessionConfig,
+    owner: TokenId,
     /// The log's time at its last command, in milliseconds.
     used_ms: u64,
     /// The sequence of the last applied command.
@@ -102,8 +106,8 @@ struct Session {
 /// The time in the expiry queue is not a part of the state.
 impl PartialEq for Session {
     fn eq(&self, other: &Session) -> bool {
-        (&self.config, self.used_ms, self.last, &self.results)
-            == (&other.config, other.used_ms, other.last, &other.results)
+        (&self.config, self.owner, self.used_ms, self.last, &self.results)
+            == (&other.config, other.owner, other.used_ms, other.last, &other.results)
     }
 }
 
@@ -159,8 +163,10 @@ impl Session {
 type EncodedResult = [u8; ENCODED_RESULT_SIZE];
 
 const ENCODED_RESULT_SIZE: usize = 16;
-/// The size of a session in a snapshot, without its results.
-const ENCODED_SESSION_SIZE: usize = 52;
+/// The largest size of a session in a snapshot, without its results.
+const ENCODED_SESSION_SIZE_MAX: usize = 60;
+/// Set in a session's window, in a snapshot: the number of its owner follows.
+const HAS_OWNER: u32 = 1 << 31;
 
 fn encode_result(result: &AppendResult) -> EncodedResult {
     let (kind, small, large) = numbers_of(result);
@@ -181,6 +187,7 @@ fn decode_result(encoded: &EncodedResult) -> Result<AppendResult, DecodeError> {
         6 => Err(AppendRejection::OutOfOrder { expected: Sequence(large) }),
         7 => Err(AppendRejection::Forgotten),
         8 => Err(AppendRejection::WindowFull),
+        9 => Err(AppendRejection::Denied),
         _ => return Err(DecodeError::Wrong("a remembered result has an unknown kind")),
     };
     // A state has only one encoding: unused numbers are 0.
@@ -272,11 +279,19 @@ impl Sessions {
     }
 
     /// Opens a session, or finds the open one with the same nonce. `None`: there are too many
-    /// sessions with results.
-    pub(super) fn open(&mut self, config: SessionConfig, now_ms: u64) -> Option<SessionId> {
+    /// sessions with results, or the nonce is another owner's.
+    pub(super) fn open(
+        &mut self,
+        config: SessionConfig,
+        owner: TokenId,
+        now_ms: u64,
+    ) -> Option<SessionId> {
         let standing = self.of_nonce(config.nonce);
         if let Some(id) = standing {
             let session = self.open.get_mut(&id).expect("a known nonce belongs to an open session");
+            if session.owner != owner {
+                return None;
+            }
             session.used_ms = now_ms;
             self.counters.found += 1;
             return Some(id);
@@ -288,7 +303,7 @@ impl Sessions {
         self.last = SessionId(self.last.0 + 1);
         let (last, results) = (Sequence(0), VecDeque::new());
         let session =
-            Session { config, used_ms: now_ms, last, results, is_empty: true, queued_ms: 0 };
+            Session { config, owner, used_ms: now_ms, last, results, is_empty: true, queued_ms: 0 };
         self.insert(self.last, session);
         self.counters.opened += 1;
         Some(self.last)
@@ -322,9 +337,9 @@ impl Sessions {
         })
     }
 
-    /// Closes a session. Returns whether it was open.
-    pub(super) fn close(&mut self, session: SessionId) -> bool {
-        self.remove(session)
+    /// Closes a session of this owner. Returns whether there was one.
+    pub(super) fn close(&mut self, session: SessionId, owner: TokenId) -> bool {
+        self.open.get(&session).is_some_and(|open| open.owner == owner) && self.remove(session)
     }
 
     fn remove(&mut self, id: SessionId) -> bool {
@@ -354,9 +369,9 @@ impl Sessions {
         due.filter(expires).chain(empty).copied()
     }
 
-    /// The bytes that the sessions take in a snapshot.
+    /// The most bytes that the sessions take in a snapshot.
     pub(super) fn encoded_bytes(&self) -> usize {
-        12 + self.count() * ENCODED_SESSION_SIZE + self.results as usize * ENCODED_RESULT_SIZE
+        12 + self.count() * ENCODED_SESSION_SIZE_MAX + self.results as usize * ENCODED_RESULT_SIZE
     }
 
     /// Encodes what stands before the sessions, and returns these in their order.
@@ -373,7 +388,12 @@ impl Sessions {
         let session = &self.open[&id];
         out.put_u64(id.0);
         out.put_u32(session.config.timeout_ms);
-        out.put_u32(session.config.window);
+        if session.owner == TokenId::NONE {
+            out.put_u32(session.config.window);
+        } else {
+            out.put_u32(session.config.window | HAS_OWNER);
+            out.put_u64(session.owner.0);
+        }
         out.put_u128(session.config.nonce);
         out.put_u64(session.used_ms);
         out.put_u64(session.last.0);
@@ -399,7 +419,13 @@ impl Sessions {
                 return wrong("its sessions are out of order");
             }
             before = id;
-            let (timeout_ms, window, nonce) = (from.u32()?, from.u32()?, from.u128()?);
+            let (timeout_ms, window) = (from.u32()?, from.u32()?);
+            let owner = (window & HAS_OWNER != 0).then(|| from.u64()).transpose()?.map(TokenId);
+            if owner == Some(TokenId::NONE) {
+                return wrong("a session's owner is none");
+            }
+            let (owner, window, nonce) =
+                (owner.unwrap_or_default(), window & !HAS_OWNER, from.u128()?);
             let config = SessionConfig { timeout_ms, window, nonce };
             let used_ms = from.counter("the time of a session's last command")?;
             let last = Sequence(from.counter("a session's last sequence")?);
@@ -414,7 +440,7 @@ impl Sessions {
             let results: VecDeque<EncodedResult> = results.as_chunks().0.iter().copied().collect();
             results.iter().try_for_each(check_result)?;
             let is_empty = results.is_empty();
-            let session = Session { config, used_ms, last, results, is_empty, queued_ms: 0 };
+            let session = Session { config, owner, used_ms, last, results, is_empty, queued_ms: 0 };
             sessions.insert(id, session);
             if sessions.results > RESULTS_MAX {
                 return wrong("its sessions remember too many results");
@@ -424,9 +450,17 @@ impl Sessions {
     }
 
     /// Whether the command is new. Counts as a use of the session.
-    pub(super) fn check(&mut self, conditions: &AppendConditions, now_ms: u64) -> DuplicateCheck {
+    pub(super) fn check(
+        &mut self,
+        conditions: &AppendConditions,
+        owner: TokenId,
+        now_ms: u64,
+    ) -> DuplicateCheck {
         let expired = DuplicateCheck::Rejected(AppendRejection::SessionExpired);
-        let Some(session) = self.open.get_mut(&conditions.session) else { return expired };
+        let session = self.open.get_mut(&conditions.session);
+        let Some(session) = session.filter(|session| session.owner == owner) else {
+            return expired;
+        };
         if session.has_expired(now_ms) {
             // The sweep has removed it already. This is a guard, should that ever change.
             self.remove(conditions.session);
@@ -465,6 +499,8 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const NOBODY: TokenId = TokenId::NONE;
     use crate::base::Position;
 
     const CONFIG: SessionConfig = SessionConfig { timeout_ms: 1000, window: 4, nonce: 0 };
@@ -480,52 +516,55 @@ mod tests {
     #[test]
     fn duplicate_gets_first_result() {
         let mut sessions = Sessions::default();
-        let id = sessions.open(CONFIG, 0).unwrap();
+        let id = sessions.open(CONFIG, NOBODY, 0).unwrap();
         for sequence in 1..=3 {
             let conditions = conditions(id, sequence, 3);
-            assert_eq!(sessions.check(&conditions, 0), DuplicateCheck::New);
+            assert_eq!(sessions.check(&conditions, NOBODY, 0), DuplicateCheck::New);
             sessions.remember(&conditions, placed(sequence * 10));
         }
         for sequence in 1..=3 {
             let result = DuplicateCheck::Duplicate(placed(sequence * 10));
-            assert_eq!(sessions.check(&conditions(id, sequence, 3), 0), result);
+            assert_eq!(sessions.check(&conditions(id, sequence, 3), NOBODY, 0), result);
         }
         // The client has the first two.
-        assert_eq!(sessions.check(&conditions(id, 4, 1), 0), DuplicateCheck::New);
+        assert_eq!(sessions.check(&conditions(id, 4, 1), NOBODY, 0), DuplicateCheck::New);
         sessions.remember(&conditions(id, 4, 1), placed(40));
-        assert_eq!(sessions.check(&conditions(id, 3, 0), 0), DuplicateCheck::Duplicate(placed(30)));
+        assert_eq!(
+            sessions.check(&conditions(id, 3, 0), NOBODY, 0),
+            DuplicateCheck::Duplicate(placed(30))
+        );
         let forgotten = DuplicateCheck::Rejected(AppendRejection::Forgotten);
-        assert_eq!(sessions.check(&conditions(id, 2, 0), 0), forgotten);
+        assert_eq!(sessions.check(&conditions(id, 2, 0), NOBODY, 0), forgotten);
     }
 
     #[test]
     fn gap_and_full_window_are_rejected() {
         let mut sessions = Sessions::default();
-        let id = sessions.open(CONFIG, 0).unwrap();
+        let id = sessions.open(CONFIG, NOBODY, 0).unwrap();
         let gap = AppendRejection::OutOfOrder { expected: Sequence(1) };
-        assert_eq!(sessions.check(&conditions(id, 2, 1), 0), DuplicateCheck::Rejected(gap));
+        assert_eq!(sessions.check(&conditions(id, 2, 1), NOBODY, 0), DuplicateCheck::Rejected(gap));
         for sequence in 1..=4 {
             let conditions = conditions(id, sequence, 10);
-            assert_eq!(sessions.check(&conditions, 0), DuplicateCheck::New);
+            assert_eq!(sessions.check(&conditions, NOBODY, 0), DuplicateCheck::New);
             sessions.remember(&conditions, placed(sequence));
         }
         let full = DuplicateCheck::Rejected(AppendRejection::WindowFull);
-        assert_eq!(sessions.check(&conditions(id, 5, 10), 0), full);
-        assert_eq!(sessions.check(&conditions(id, 5, 3), 0), DuplicateCheck::New);
+        assert_eq!(sessions.check(&conditions(id, 5, 10), NOBODY, 0), full);
+        assert_eq!(sessions.check(&conditions(id, 5, 3), NOBODY, 0), DuplicateCheck::New);
     }
 
     #[test]
     fn sessions_expire_or_are_closed() {
         let mut sessions = Sessions::default();
         let expired = DuplicateCheck::Rejected(AppendRejection::SessionExpired);
-        let id = sessions.open(CONFIG, 5000).unwrap();
-        assert_eq!(sessions.check(&conditions(id, 1, 0), 6000), DuplicateCheck::New);
+        let id = sessions.open(CONFIG, NOBODY, 5000).unwrap();
+        assert_eq!(sessions.check(&conditions(id, 1, 0), NOBODY, 6000), DuplicateCheck::New);
         sessions.remember(&conditions(id, 1, 0), placed(0));
-        assert_eq!(sessions.check(&conditions(id, 1, 0), 7001), expired, "1001 ms later");
-        assert_eq!(sessions.check(&conditions(id, 1, 0), 6500), expired, "and for ever");
-        let id = sessions.open(CONFIG, 5000).unwrap();
-        assert!(sessions.close(id) && !sessions.close(id));
-        assert_eq!(sessions.check(&conditions(id, 1, 0), 5000), expired);
+        assert_eq!(sessions.check(&conditions(id, 1, 0), NOBODY, 7001), expired, "1001 ms later");
+        assert_eq!(sessions.check(&conditions(id, 1, 0), NOBODY, 6500), expired, "and for ever");
+        let id = sessions.open(CONFIG, NOBODY, 5000).unwrap();
+        assert!(sessions.close(id, NOBODY) && !sessions.close(id, NOBODY));
+        assert_eq!(sessions.check(&conditions(id, 1, 0), NOBODY, 5000), expired);
         assert_eq!((sessions.count(), sessions.results()), (0, 0));
     }
 
@@ -538,7 +577,7 @@ mod tests {
     /// Carries out the next command of a session, which then holds its result.
     fn append(sessions: &mut Sessions, id: SessionId, sequence: u64, now_ms: u64) {
         let conditions = conditions(id, sequence, 10);
-        assert_eq!(sessions.check(&conditions, now_ms), DuplicateCheck::New);
+        assert_eq!(sessions.check(&conditions, NOBODY, now_ms), DuplicateCheck::New);
         sessions.remember(&conditions, placed(sequence));
     }
 
@@ -547,12 +586,12 @@ mod tests {
         let wide = SessionConfig { timeout_ms: 1000, window: 16 * 1024, nonce: 0 };
         let mut sessions = Sessions::default();
         for _ in 0..SESSIONS_MAX {
-            assert!(sessions.open(wide, 0).is_some());
+            assert!(sessions.open(wide, NOBODY, 0).is_some());
         }
         assert_eq!(sessions.counters.evicted, 0);
         // A hundred thousand more, one after another, of clients that never came to append.
         for _ in 0..100_000 {
-            assert!(sessions.open(wide, 500).is_some());
+            assert!(sessions.open(wide, NOBODY, 500).is_some());
         }
         assert_eq!((sessions.count(), sessions.counters.evicted), (SESSIONS_MAX, 100_000));
         sessions.sweep(1501);
@@ -562,25 +601,26 @@ mod tests {
     #[test]
     fn session_with_results_is_not_evicted() {
         let mut sessions = limited(3, 100);
-        let held: Vec<SessionId> = (0..3).map(|_| sessions.open(CONFIG, 0).unwrap()).collect();
+        let held: Vec<SessionId> =
+            (0..3).map(|_| sessions.open(CONFIG, NOBODY, 0).unwrap()).collect();
         append(&mut sessions, held[0], 1, 0);
         append(&mut sessions, held[1], 1, 0);
         // The third holds nothing: it makes room.
-        let fourth = sessions.open(CONFIG, 1).unwrap();
+        let fourth = sessions.open(CONFIG, NOBODY, 1).unwrap();
         let gone = DuplicateCheck::Rejected(AppendRejection::SessionExpired);
-        assert_eq!(sessions.check(&conditions(held[2], 1, 0), 1), gone);
+        assert_eq!(sessions.check(&conditions(held[2], 1, 0), NOBODY, 1), gone);
         append(&mut sessions, fourth, 1, 1);
-        assert_eq!(sessions.open(CONFIG, 1000), None, "all of them hold results");
+        assert_eq!(sessions.open(CONFIG, NOBODY, 1000), None, "all of them hold results");
         assert_eq!(sessions.counters.refused, 1);
         for id in [held[0], held[1], fourth] {
             let repeated = DuplicateCheck::Duplicate(placed(1));
-            assert_eq!(sessions.check(&conditions(id, 1, 0), 1), repeated);
+            assert_eq!(sessions.check(&conditions(id, 1, 0), NOBODY, 1), repeated);
         }
         // Its client has the result, and says so: then it holds none.
         let ahead = conditions(held[1], 3, 1);
-        assert!(matches!(sessions.check(&ahead, 1), DuplicateCheck::Rejected(_)));
-        assert!(sessions.open(CONFIG, 1).is_some());
-        assert_eq!(sessions.check(&conditions(held[1], 2, 0), 1), gone);
+        assert!(matches!(sessions.check(&ahead, NOBODY, 1), DuplicateCheck::Rejected(_)));
+        assert!(sessions.open(CONFIG, NOBODY, 1).is_some());
+        assert_eq!(sessions.check(&conditions(held[1], 2, 0), NOBODY, 1), gone);
         sessions.sweep(1002);
         assert_eq!(sessions.count(), 0);
     }
@@ -588,14 +628,14 @@ mod tests {
     #[test]
     fn results_bound_openings_before_appends() {
         let mut sessions = limited(10, 8);
-        let id = sessions.open(SessionConfig { window: 100, ..CONFIG }, 0).unwrap();
+        let id = sessions.open(SessionConfig { window: 100, ..CONFIG }, NOBODY, 0).unwrap();
         (1..=6).for_each(|sequence| append(&mut sessions, id, sequence, 0));
-        assert_eq!(sessions.open(CONFIG, 0), None);
+        assert_eq!(sessions.open(CONFIG, NOBODY, 0), None);
         (7..=8).for_each(|sequence| append(&mut sessions, id, sequence, 0));
         let full = DuplicateCheck::Rejected(AppendRejection::WindowFull);
-        assert_eq!(sessions.check(&conditions(id, 9, 8), 0), full);
+        assert_eq!(sessions.check(&conditions(id, 9, 8), NOBODY, 0), full);
         // The client has some: the command behind them is taken.
-        assert_eq!(sessions.check(&conditions(id, 9, 5), 0), DuplicateCheck::New);
+        assert_eq!(sessions.check(&conditions(id, 9, 5), NOBODY, 0), DuplicateCheck::New);
         sessions.remember(&conditions(id, 9, 5), placed(9));
         assert_eq!(sessions.results(), 6);
     }
@@ -604,25 +644,29 @@ mod tests {
     fn nonce_finds_its_session() {
         let mut sessions = Sessions::default();
         let asked = SessionConfig { nonce: 77, ..CONFIG };
-        let id = sessions.open(asked, 0).unwrap();
-        assert_eq!(sessions.open(asked, 900), Some(id));
+        let id = sessions.open(asked, NOBODY, 0).unwrap();
+        assert_eq!(sessions.open(asked, NOBODY, 900), Some(id));
         append(&mut sessions, id, 1, 1900);
-        assert_eq!(sessions.open(asked, 1900), Some(id), "the second opening was a use");
-        assert_ne!(sessions.open(SessionConfig { nonce: 78, ..CONFIG }, 1900), Some(id));
-        assert_ne!(sessions.open(CONFIG, 1900), sessions.open(CONFIG, 1900), "0 is no nonce");
-        assert!(sessions.close(id));
-        let another = sessions.open(asked, 1900).unwrap();
+        assert_eq!(sessions.open(asked, NOBODY, 1900), Some(id), "the second opening was a use");
+        assert_ne!(sessions.open(SessionConfig { nonce: 78, ..CONFIG }, NOBODY, 1900), Some(id));
+        assert_ne!(
+            sessions.open(CONFIG, NOBODY, 1900),
+            sessions.open(CONFIG, NOBODY, 1900),
+            "0 is no nonce"
+        );
+        assert!(sessions.close(id, NOBODY));
+        let another = sessions.open(asked, NOBODY, 1900).unwrap();
         assert_ne!(another, id);
         sessions.sweep(2901);
-        assert_ne!(sessions.open(asked, 2901), Some(another));
+        assert_ne!(sessions.open(asked, NOBODY, 2901), Some(another));
     }
 
     #[test]
     fn sweep_removes_expired_sessions() {
         let mut sessions = Sessions::default();
-        let short = sessions.open(CONFIG, 0).unwrap();
-        let long = sessions.open(SessionConfig { timeout_ms: 5000, ..CONFIG }, 0).unwrap();
-        let used = sessions.open(CONFIG, 0).unwrap();
+        let short = sessions.open(CONFIG, NOBODY, 0).unwrap();
+        let long = sessions.open(SessionConfig { timeout_ms: 5000, ..CONFIG }, NOBODY, 0).unwrap();
+        let used = sessions.open(CONFIG, NOBODY, 0).unwrap();
         append(&mut sessions, used, 1, 800);
         sessions.sweep(1000);
         assert_eq!(sessions.count(), 3, "each lives at the last moment of its time");

@@ -7,15 +7,17 @@
 //!   4  u16 version, u16 size of the configuration (0 in epoch 0), the configuration
 //!      u64 applied slot, u64 records, u64 log time in ms, u64 last timestamp
 //!      hash:     u64, u32 hashes, each u64 slot, u64 hash
+//!      tokens:   in version 5 only: u64 last number, u32 how many, by name: u64 number, u16
+//!                size, the hash of the secret, the token
 //!      logs:     u32 last number, u32 how many, by number:
 //!                u32 number, u32 largest record, u64 tail, u64 fence, u64 last timestamp, u32
 //!                bytes since the last point, u64 x 3 retention, u64 first, u8 points of its index,
 //!                each u64 slot, u64 position, u64 timestamp, u64 bytes before; if bit 7 of their
 //!                count is set, u64 x 5 for relocated records; u16 name size, name
 //!      sessions: u64 last number, u32 how many, by number:
-//!                u64 number, u32 timeout in ms, u32 window, u128 nonce, u64 log time of its
-//!                last command, u64 its last sequence, u32 remembered results, each u32 kind,
-//!                u32, u64
+//!                u64 number, u32 timeout in ms, u32 window, u64 owner if bit 31 of that is set,
+//!                u128 nonce, u64 log time of its last command, u64 its last sequence, u32
+//!                remembered results, each u32 kind, u32, u64
 //!      u32 checksum of everything before
 //! ```
 //!
@@ -26,7 +28,9 @@ use crate::base::limits::KIB;
 use crate::base::{Checksum, Configuration, RunningChecksum};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
-const VERSION: u16 = 4;
+const VERSION: u16 = 5;
+/// Written until the first token is created, so that an upgrade can be taken back.
+const VERSION_WITHOUT_TOKENS: u16 = 4;
 /// The oldest version that is still read. No log of it was relocated; the rest is the same.
 const VERSION_OLDEST: u16 = 3;
 const CHECKSUM_SIZE: usize = 4;
@@ -76,10 +80,10 @@ pub(super) struct Encoder {
 
 impl Encoder {
     /// Begins with magic, version and configuration.
-    pub(super) fn begin(configuration: Option<&Configuration>) -> Encoder {
+    pub(super) fn begin(configuration: Option<&Configuration>, has_tokens: bool) -> Encoder {
         let mut encoder = Encoder::default();
         encoder.put_u32(MAGIC);
-        encoder.put_u16(VERSION);
+        encoder.put_u16(if has_tokens { VERSION } else { VERSION_WITHOUT_TOKENS });
         let configuration = configuration.map(Configuration::encode).unwrap_or_default();
         encoder.put_u16(configuration.len() as u16);
         encoder.put_bytes(&configuration);
@@ -144,6 +148,7 @@ impl Encoder {
 /// Decodes a state: what is left of it.
 pub(super) struct Decoder<'a> {
     rest: &'a [u8],
+    has_tokens: bool,
 }
 
 impl<'a> Decoder<'a> {
@@ -153,7 +158,7 @@ impl<'a> Decoder<'a> {
     ) -> Result<(Decoder<'a>, Option<Configuration>), DecodeError> {
         let end = bytes.len().checked_sub(CHECKSUM_SIZE).ok_or(DecodeError::Size)?;
         let (content, checksum) = bytes.split_at(end);
-        let mut head = Decoder { rest: content };
+        let mut head = Decoder { rest: content, has_tokens: false };
         if head.u32()? != MAGIC {
             return Err(DecodeError::Magic);
         }
@@ -162,7 +167,7 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Checksum);
         }
         match version {
-            VERSION_OLDEST..=VERSION => {}
+            VERSION_OLDEST..=VERSION => head.has_tokens = version > VERSION_WITHOUT_TOKENS,
             version if version > VERSION => return Err(DecodeError::Newer(version)),
             version => return Err(DecodeError::Version(version)),
         }
@@ -171,6 +176,10 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Wrong("its configuration cannot be read"));
         }
         Ok((head, configuration))
+    }
+
+    pub(super) fn has_tokens(&self) -> bool {
+        self.has_tokens
     }
 
     pub(super) fn bytes(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {

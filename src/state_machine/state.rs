@@ -1,4 +1,4 @@
-//! The state that chosen slots build up: the logs, the sessions, and the last applied slot.
+//! The state that chosen slots build up: logs, sessions, tokens, and the last applied slot.
 //!
 //! `node/` calls it for every chosen slot, in slot order, while it serves and when it replays its
 //! log at start. The outcome of a command depends only on the slots before it. Conditions, fences
@@ -9,12 +9,13 @@ use std::collections::VecDeque;
 use super::batch::{BatchError, BatchView, Command, CommandKind, configuration_of};
 use super::hash::{SlotStateHash, StateHash};
 use super::logs::Logs;
-use super::outcome::CommandOutcome;
+use super::outcome::{AppendRejection, CommandOutcome};
 use super::sessions::{DuplicateCheck, SessionCounters, SessionLimits, Sessions};
 use super::snapshot::{DecodeError, Decoder, Encoder};
+use super::tokens::{StoredToken, Tokens};
 use crate::base::{
-    Checksum, Configuration, Epoch, FEATURE_LEVEL_MAX, LogConfig, LogId, Position, Retention,
-    SessionConfig, SessionId, Slot, SlotLayout,
+    Action, Checksum, Configuration, Epoch, FEATURE_LEVEL_MAX, LogConfig, LogId, Position,
+    Retention, SessionConfig, SessionId, Slot, SlotLayout, TokenId,
 };
 
 /// The state machine of one group.
@@ -30,6 +31,7 @@ pub struct StateMachine {
     hash: StateHash,
     logs: Logs,
     sessions: Sessions,
+    tokens: Tokens,
 }
 
 impl StateMachine {
@@ -89,6 +91,11 @@ impl StateMachine {
         &self.logs
     }
 
+    /// The tokens of the cluster, as this group has them.
+    pub(crate) fn tokens(&self) -> &Tokens {
+        &self.tokens
+    }
+
     /// Adds the last applied slot to the hash of the state: the checksum of its value, and its
     /// outcomes. The hash is kept at each multiple of `interval`, which is the same on every
     /// replica. Returns the hash, if it was kept.
@@ -146,12 +153,15 @@ impl StateMachine {
 
     /// Encodes what stands before the logs and the sessions (`encoding.rs`).
     pub(super) fn encode_head(&self) -> Encoder {
-        let mut out = Encoder::begin(self.configuration.as_ref());
+        let mut out = Encoder::begin(self.configuration.as_ref(), self.tokens.is_used());
         out.put_u64(self.applied.0);
         out.put_u64(self.records);
         out.put_u64(self.time_ms);
         out.put_u64(self.timestamp_ms);
         self.hash.encode(&mut out);
+        if self.tokens.is_used() {
+            self.tokens.encode(&mut out);
+        }
         out
     }
 
@@ -168,6 +178,7 @@ impl StateMachine {
         let (records, time_ms) = (from.counter("its records")?, from.counter("its log time")?);
         let timestamp_ms = from.counter("its timestamp")?;
         let hash = StateHash::decode(&mut from, applied)?;
+        let tokens = if from.has_tokens() { Tokens::decode(&mut from)? } else { Tokens::default() };
         let logs = Logs::decode(&mut from, applied)?;
         let sessions = Sessions::decode(&mut from)?;
         from.end()?;
@@ -180,6 +191,7 @@ impl StateMachine {
             hash,
             logs,
             sessions,
+            tokens,
         })
     }
 
@@ -237,15 +249,54 @@ impl StateMachine {
         Ok(layout)
     }
 
+    /// Checks a command against its token. A log that does not exist is refused later.
+    fn authorize(&self, command: &Command<'_>) -> Result<(), AppendRejection> {
+        if command.token == TokenId::NONE {
+            return Ok(());
+        }
+        let token = self.tokens.valid(command.token, self.timestamp_ms);
+        let token = token.ok_or(AppendRejection::Unauthenticated)?;
+        let on_log =
+            |action| self.logs.name(command.log).is_none_or(|name| token.permits(action, name));
+        let is_permitted = match command.kind {
+            CommandKind::Append => on_log(Action::Append),
+            CommandKind::OpenSession | CommandKind::CloseSession => token.has(Action::Append),
+            CommandKind::Trim => on_log(Action::Trim),
+            CommandKind::DeleteLog | CommandKind::SetRetention => on_log(Action::Manage),
+            CommandKind::CreateLog => LogConfig::decode(command.block)
+                .is_some_and(|config| token.permits(Action::Manage, &config.name)),
+            _ => token.has(Action::Admin),
+        };
+        if is_permitted { Ok(()) } else { Err(AppendRejection::Denied) }
+    }
+
     /// The outcome, and whether it is new (`false`: it is remembered).
     fn apply_command(&mut self, command: &Command<'_>) -> (CommandOutcome, bool) {
-        let outcome = match command.kind {
-            CommandKind::Append => return self.append(command),
+        match (command.kind, self.authorize(command)) {
+            (CommandKind::Append, permitted @ (Ok(()) | Err(AppendRejection::Denied))) => {
+                self.append(command, permitted)
+            }
+            (_, Ok(())) => (self.change(command), true),
+            (_, Err(rejection)) => (CommandOutcome::Rejected(rejection), true),
+        }
+    }
+
+    /// Applies a command that is no append.
+    fn change(&mut self, command: &Command<'_>) -> CommandOutcome {
+        match command.kind {
+            CommandKind::Append => unreachable!("it has a place in its session"),
+            CommandKind::CreateToken => {
+                let token = StoredToken::decode(command.block).expect("parsed");
+                CommandOutcome::Token(self.tokens.create(token, self.timestamp_ms))
+            }
+            CommandKind::RevokeToken => CommandOutcome::Token(
+                self.tokens.revoke(str::from_utf8(command.block).expect("parsed")),
+            ),
             CommandKind::OpenSession => SessionConfig::decode(command.block)
-                .and_then(|config| self.sessions.open(config, self.time_ms))
+                .and_then(|config| self.sessions.open(config, command.token, self.time_ms))
                 .map_or(CommandOutcome::SessionRefused, CommandOutcome::SessionOpened),
             CommandKind::CloseSession => {
-                self.sessions.close(command.conditions.session);
+                self.sessions.close(command.conditions.session, command.token);
                 CommandOutcome::SessionClosed
             }
             CommandKind::CreateLog => {
@@ -295,24 +346,29 @@ impl StateMachine {
                     Err(rejection) => CommandOutcome::Rejected(rejection),
                 }
             }
-        };
-        (outcome, true)
+        }
     }
 
-    fn append(&mut self, command: &Command<'_>) -> (CommandOutcome, bool) {
+    /// An append that is not `permitted` still takes its turn in its session.
+    fn append(
+        &mut self,
+        command: &Command<'_>,
+        permitted: Result<(), AppendRejection>,
+    ) -> (CommandOutcome, bool) {
         let Command { log, conditions, records, block, .. } = command;
         let outcome = |result| match result {
             Ok(placed) => CommandOutcome::Appended(placed),
             Err(refusal) => CommandOutcome::Rejected(refusal),
         };
         let now = (self.applied, self.timestamp_ms);
+        let mut append =
+            || permitted.and_then(|()| self.logs.append(now, *log, conditions, *records, block));
         if conditions.session == SessionId::NONE {
-            let result = self.logs.append(now, *log, conditions, *records, block);
-            return (outcome(result), true);
+            return (outcome(append()), true);
         }
-        match self.sessions.check(conditions, self.time_ms) {
+        match self.sessions.check(conditions, command.token, self.time_ms) {
             DuplicateCheck::New => {
-                let result = self.logs.append(now, *log, conditions, *records, block);
+                let result = append();
                 self.sessions.remember(conditions, result);
                 (outcome(result), true)
             }
@@ -353,7 +409,7 @@ mod tests {
 
         fn command(&mut self, kind: CommandKind, log: u32, block: &[u8]) -> &mut Fixture {
             let conditions = AppendConditions::default();
-            self.builder.push(&Command { kind, log: LogId(log), conditions, records: 0, block });
+            self.builder.push(&Command { conditions, ..Command::new(kind, LogId(log), block) });
             self
         }
 

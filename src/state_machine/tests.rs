@@ -56,7 +56,7 @@ fn batch(rng: &mut Rng, builder: &mut BatchBuilder, time_ms: u64) -> Batch {
             _ => {}
         }
         let log = LogId(rng.below(6) as u32);
-        builder.push(&Command { kind, log, conditions, records, block: &block });
+        builder.push(&Command { conditions, records, ..Command::new(kind, log, &block) });
     }
     if builder.is_empty() {
         return Batch::noop();
@@ -207,7 +207,7 @@ fn with_number(at: isize, number: u64) -> Vec<u8> {
     let conditions = AppendConditions::default();
     let block = SessionConfig { timeout_ms: 60_000, window: 4, nonce: 9 }.encode();
     let (kind, log) = (CommandKind::OpenSession, LogId(0));
-    builder.push(&Command { kind, log, conditions, records: 0, block: &block });
+    builder.push(&Command { conditions, ..Command::new(kind, log, &block) });
     let conditions =
         AppendConditions { session: SessionId(1), sequence: Sequence(1), ..conditions };
     let mut block = Vec::new();
@@ -285,10 +285,10 @@ fn large_state_round_trip() {
             let block = config.encode();
             let kind = CommandKind::CreateLog;
             let conditions = AppendConditions::default();
-            builder.push(&Command { kind, log: LogId(0), conditions, records: 0, block: &block });
+            builder.push(&Command { conditions, ..Command::new(kind, LogId(0), &block) });
             let block = SessionConfig { timeout_ms: 60_000, window: 64, nonce: 0 }.encode();
             let kind = CommandKind::OpenSession;
-            builder.push(&Command { kind, log: LogId(0), conditions, records: 0, block: &block });
+            builder.push(&Command { conditions, ..Command::new(kind, LogId(0), &block) });
         }
         let batch = builder.seal(0);
         let slot = machine.applied().next();

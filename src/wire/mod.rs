@@ -43,9 +43,10 @@ pub mod hello {
 /// What a node tells of itself.
 pub mod status {
     pub(crate) use loggos_protocol::{
-        ActivityStatus, BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, LeaseStatus,
-        LogStatus, LostRecords, MemberRole, MemberStatus, SessionsStatus, SnapshotStatus,
-        SpaceHeldStatus, StageStatus, StateDiffers, StateStatus,
+        ActivityStatus, BallotStatus, BatchingStatus, CertificateStatus, CompactionStatus,
+        DamageStatus, LeaseStatus, LogStatus, LostRecords, MemberRole, MemberStatus,
+        SecurityStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus, StageStatus, StateDiffers,
+        StateStatus,
     };
     pub use loggos_protocol::{IoBackend, NodeStatus, ResourceStatus, RoleStatus};
 }

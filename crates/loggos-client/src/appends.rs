@@ -339,7 +339,7 @@ impl<T> AppendQueue<T> {
             ErrorCode::Fenced => {
                 self.end_refused(at, AppendError::Fenced { token: FenceToken(detail) })
             }
-            ErrorCode::NoSuchLog => {
+            ErrorCode::NoSuchLog | ErrorCode::Denied => {
                 self.end_refused(at, AppendError::Rejected { code, text: text.to_owned() })
             }
             ErrorCode::SessionExpired => self.on_expired(at, text),

@@ -6,7 +6,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use loggos_protocol::{
     ClusterId, FenceToken, GroupId, LogConfig, LogId, LogStatus, Member, MemberChange, MemberRole,
-    NodeId, NodeStatus, Position, ReadLevel, Retention,
+    NodeId, NodeStatus, Position, ReadLevel, Retention, Secret, Token,
 };
 
 use crate::{
@@ -294,6 +294,30 @@ impl Client {
     /// As there.
     pub fn status_of(&self, target: &str) -> Result<NodeStatus, ClientError> {
         self.runtime.block_on(self.client.status_of(target))
+    }
+
+    /// As [`crate::Client::create_token`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn create_token(&self, token: &Token) -> Result<Secret, ClientError> {
+        self.runtime.block_on(self.client.create_token(token))
+    }
+
+    /// As [`crate::Client::revoke_token`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn revoke_token(&self, name: &str) -> Result<bool, ClientError> {
+        self.runtime.block_on(self.client.revoke_token(name))
+    }
+
+    /// As [`crate::Client::list_tokens`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn list_tokens(&self) -> Result<Vec<Token>, ClientError> {
+        self.runtime.block_on(self.client.list_tokens())
     }
 
     /// As [`crate::Client::members`].

@@ -80,8 +80,8 @@ impl Inner {
         self.groups[usize::from(group.0)].get_or_init(|| {
             let (addresses, options) = (self.addresses.clone(), self.options.clone());
             let cluster = options.cluster.as_deref().map(ClusterDigest::of_name);
-            let transport = options.transport.clone();
-            let destination = Destination { transport, cluster, group };
+            let (transport, token) = (options.transport.clone(), options.token.clone());
+            let destination = Destination { transport, cluster, group, token };
             let link = Arc::new(Link::new(addresses, options, destination, self.seed()));
             GroupEnd { link, driver: OnceLock::new() }
         })
@@ -672,7 +672,9 @@ impl Client {
         match (outcome, doubt) {
             // The last try had no effect. One before it may have had, and nobody says otherwise.
             (Err(Failure::NoEffect(_)), Some(why)) => Err(Failure::Unknown(why)),
-            (Ok((Reply::Failed { code, .. }, _)), Some(why)) if may_retry(operation, code) => {
+            (Ok((Reply::Failed { code, .. }, _)), Some(why))
+                if may_retry(operation, code) || code == ErrorCode::Unauthenticated =>
+            {
                 Err(Failure::Unknown(why))
             }
             (outcome, _) => outcome,
@@ -693,7 +695,7 @@ impl Client {
             let session = link.session(deadline).await.map_err(Failure::NoEffect)?;
             match session.call(operation.clone(), deadline).await {
                 Ok(Reply::Failed { code, leader, detail, text }) if may_retry(operation, code) => {
-                    if code == ErrorCode::OutcomeUnknown && has_effect(operation) {
+                    if code == ErrorCode::OutcomeUnknown && operation.has_effect() {
                         *doubt = Some(text.clone());
                     }
                     if code != ErrorCode::Overloaded {
@@ -711,7 +713,7 @@ impl Client {
                 }
                 Ok(answer) => return Ok((answer, session.target.clone())),
                 Err(lost) => {
-                    if lost.sent && has_effect(operation) {
+                    if lost.sent && operation.has_effect() {
                         *doubt = Some(lost.why.clone());
                     }
                     self.after_loss(&session, operation, lost).await?;
@@ -754,21 +756,6 @@ fn may_retry(operation: &Operation, code: ErrorCode) -> bool {
     let is_append = operation.is_append();
     let without_harm = matches!(code, ErrorCode::Corrupted | ErrorCode::OutcomeUnknown);
     code.is_retryable() || (!is_append && without_harm)
-}
-
-/// Whether `operation`, which is no append, changes something.
-fn has_effect(operation: &Operation) -> bool {
-    matches!(
-        operation,
-        Operation::CreateLog(_)
-            | Operation::DeleteLog(_)
-            | Operation::SetRetention { .. }
-            | Operation::Trim { .. }
-            | Operation::Abandon(_)
-            | Operation::Restore(_)
-            | Operation::ChangeMembers(..)
-            | Operation::Lead { .. }
-    )
 }
 
 pub(crate) fn bad_answer(target: String, answer: &Reply) -> ClientError {

@@ -11,14 +11,15 @@
 use std::fmt;
 
 use loggos_protocol::{
-    AppendConditions, AppendHead, ClusterDigest, Epoch, FenceToken, Frame, FrameDecoder,
-    FrameEncoder, GroupId, Hello, HelloReply, HelloRole, Limits, LogConfig, LogId, MemberChange,
-    NodeId, PROTOCOL_VERSION, Position, RECORD_BYTES_MAX, RECORD_PREFIX_SIZE, ReadLevel,
-    RefuseReason, Request, RequestId, Response, Retention, SessionConfig, SessionId, Welcome,
-    WireError, decode_hello_reply, decode_response, encode_append, encode_hello, encode_request,
-    push_record_parts,
+    AccessRequest, AppendConditions, AppendHead, ClusterDigest, Epoch, FenceToken, Frame,
+    FrameDecoder, FrameEncoder, GroupId, Hello, HelloReply, HelloRole, Limits, LogConfig, LogId,
+    MemberChange, NodeId, PROTOCOL_VERSION, Position, RECORD_BYTES_MAX, RECORD_PREFIX_SIZE,
+    ReadLevel, RefuseReason, Request, RequestId, Response, Retention, Secret, SessionConfig,
+    SessionId, Welcome, WireError, decode_hello_reply, decode_response, encode_append,
+    encode_hello, encode_request, push_record_parts,
 };
 
+use crate::inflight::{Expected, Slab};
 use crate::new_record::AsRecord;
 use crate::reused_buffer::{ReusedBuffer, SpareBuffer};
 
@@ -95,79 +96,6 @@ pub enum Incoming<'a, T> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Expected {
-    Append {
-        records: u32,
-    },
-    Read,
-    Tail,
-    Status,
-    Session,
-    Created,
-    Trimmed,
-    Logs,
-    Done,
-    /// Any number of records, then the end.
-    Follow,
-    Lead,
-    Init,
-}
-
-#[derive(Debug)]
-struct Entry<T> {
-    /// Rises with each use, so that a doubled answer does not hit the entry's next user.
-    generation: u32,
-    pending: Option<(T, Expected)>,
-}
-
-/// The requests in flight. An id is the entry's index and generation.
-#[derive(Debug)]
-struct Slab<T> {
-    entries: Vec<Entry<T>>,
-    free: Vec<u32>,
-    count_max: usize,
-    followers: usize,
-}
-
-impl<T> Slab<T> {
-    fn count(&self) -> usize {
-        self.entries.len() - self.free.len()
-    }
-
-    fn insert(&mut self, tag: T, expected: Expected) -> RequestId {
-        let index = self.free.pop().unwrap_or_else(|| {
-            self.entries.push(Entry { generation: 0, pending: None });
-            (self.entries.len() - 1) as u32
-        });
-        let entry = &mut self.entries[index as usize];
-        entry.generation = entry.generation.wrapping_add(1);
-        self.followers += usize::from(expected == Expected::Follow);
-        entry.pending = Some((tag, expected));
-        RequestId(u64::from(entry.generation) << 32 | u64::from(index))
-    }
-
-    /// What the request in flight with this id expects.
-    fn expected(&self, id: RequestId) -> Option<Expected> {
-        let entry = self.entries.get(id.0 as u32 as usize)?;
-        let (_, expected) = entry.pending.as_ref()?;
-        Some(*expected).filter(|_| entry.generation == (id.0 >> 32) as u32)
-    }
-
-    fn tag(&self, id: RequestId) -> Option<&T> {
-        self.entries.get(id.0 as u32 as usize)?.pending.as_ref().map(|(tag, _)| tag)
-    }
-
-    /// Ends the request in flight with this id.
-    fn remove(&mut self, id: RequestId) -> Option<T> {
-        let index = id.0 as u32;
-        let (tag, expected) = self.entries.get_mut(index as usize)?.pending.take()?;
-        self.followers -= usize::from(expected == Expected::Follow);
-        self.free.push(index);
-        Some(tag)
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Handshaking,
     Ready,
@@ -224,23 +152,28 @@ impl<T> ClientConnection<T> {
         group: GroupId,
         inflight_max: usize,
     ) -> ClientConnection<T> {
+        Self::with_token(cluster, group, None, inflight_max)
+    }
+
+    /// As [`ClientConnection::of_group`], and panics as that. The hello shows `token`.
+    pub fn with_token(
+        cluster: Option<ClusterDigest>,
+        group: GroupId,
+        token: Option<Secret>,
+        inflight_max: usize,
+    ) -> ClientConnection<T> {
         assert!((1..=INFLIGHT_MAX).contains(&inflight_max), "inflight_max {inflight_max}");
         let mut encoder = FrameEncoder::new();
         let mut output = Vec::new();
         let role = HelloRole::Client;
-        let hello = Hello { protocol_version: PROTOCOL_VERSION, cluster, role, group };
+        let hello = Hello { protocol_version: PROTOCOL_VERSION, cluster, role, group, token };
         encode_hello(&hello, &mut encoder, &mut output);
         ClientConnection {
             encoder,
             decoder: FrameDecoder::new(),
             spare: SpareBuffer::default(),
             output,
-            slab: Slab {
-                entries: Vec::new(),
-                free: Vec::new(),
-                count_max: inflight_max,
-                followers: 0,
-            },
+            slab: Slab::new(inflight_max),
             state: State::Handshaking,
             limits: Limits::default(),
             group,
@@ -254,7 +187,7 @@ impl<T> ClientConnection<T> {
 
     /// Whether a request would be taken now.
     pub fn can_submit(&self) -> bool {
-        self.is_ready() && self.slab.count() < self.slab.count_max
+        self.is_ready() && self.slab.has_room()
     }
 
     /// Requests submitted and not yet answered.
@@ -264,7 +197,7 @@ impl<T> ClientConnection<T> {
 
     /// Of the requests submitted and not yet answered: followers.
     pub fn followers_count(&self) -> usize {
-        self.slab.followers
+        self.slab.followers()
     }
 
     /// The limits of the server, or those of this version before it has answered.
@@ -603,6 +536,21 @@ impl<T> ClientConnection<T> {
         })
     }
 
+    /// Submits a request about tokens, of which a new one must be valid. [`Response::Tokens`]
+    /// answers a list and a check, [`Response::Appended`] a note, [`Response::Done`] the others.
+    ///
+    /// # Errors
+    /// [`SubmitError`]; nothing was submitted then.
+    pub fn access(&mut self, tag: T, asked: &AccessRequest) -> Result<RequestId, (T, SubmitError)> {
+        let expected = match asked {
+            AccessRequest::List(_) | AccessRequest::Check { .. } => Expected::Tokens,
+            AccessRequest::Note { .. } => Expected::Append { records: 1 },
+            _ => Expected::Done,
+        };
+        let asked = &asked.encode();
+        self.submit(tag, expected, |request| Request::Access { request, asked })
+    }
+
     /// Submits a [`Request::Restore`]; [`Response::Done`] answers it.
     ///
     /// # Errors
@@ -671,9 +619,7 @@ impl<T> ClientConnection<T> {
     /// outcome is unknown (they are in the output or beyond).
     pub fn drain(&mut self) -> impl Iterator<Item = T> + '_ {
         self.state = State::Ended;
-        self.slab.free.clear();
-        self.slab.followers = 0;
-        self.slab.entries.drain(..).filter_map(|entry| entry.pending.map(|(tag, _)| tag))
+        self.slab.drain()
     }
 }
 
@@ -734,7 +680,7 @@ fn finish_handshake<T>(
             *state = State::Ready;
             *limits = welcome.limits;
             let inflight_max = (limits.inflight_max as usize).max(1);
-            slab.count_max = slab.count_max.min(inflight_max);
+            slab.limit(inflight_max);
             on_incoming(Incoming::Welcome(&welcome));
         }
         HelloReply::Refused { protocol_version: _, reason, text } => {
@@ -767,6 +713,7 @@ fn answer<T>(
         | (Response::LogCreated { .. }, Expected::Created)
         | (Response::Trimmed { .. }, Expected::Trimmed)
         | (Response::LogsReply { .. }, Expected::Logs)
+        | (Response::Tokens { .. }, Expected::Tokens)
         | (Response::Done { .. }, Expected::Done | Expected::Follow)
         | (Response::LeadershipTransferred { .. }, Expected::Lead)
         | (Response::Founded { .. }, Expected::Init) => {}

@@ -50,6 +50,7 @@ pub(crate) struct Driver {
     jobs: mpsc::Receiver<Job>,
     /// Whether a handle is left.
     is_open: bool,
+    config: SessionConfig,
     queue: AppendQueue<Waiting>,
     /// Appends that the queue has no room for yet. Their time is over in the order in which they
     /// came: all calls of a client have the same time.
@@ -81,6 +82,7 @@ impl Driver {
             link,
             jobs,
             is_open: true,
+            config,
             queue: AppendQueue::new(config),
             backlog: VecDeque::new(),
             backoff: Backoff::new(seed),
@@ -277,6 +279,14 @@ impl Driver {
         let (again, leader) = match back {
             Back::Session(Reply::SessionOpened(opened)) => {
                 self.queue.on_session(Some(opened));
+                return None;
+            }
+            // The token may not append, so none of them was ever sent.
+            Back::Session(Reply::Failed { code: code @ ErrorCode::Denied, text, .. }) => {
+                while self.queue.oldest().is_some() {
+                    self.fail_oldest(AppendError::Rejected { code, text: text.clone() });
+                }
+                self.queue = AppendQueue::new(self.config);
                 return None;
             }
             Back::Session(answer) => {

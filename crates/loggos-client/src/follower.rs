@@ -143,7 +143,11 @@ impl Follower {
                     self.backoff.reset();
                     return Ok(batch);
                 }
-                Ok(Some(Reply::Failed { code: code @ ErrorCode::NoSuchLog, text, .. })) => {
+                Ok(Some(Reply::Failed {
+                    code: code @ (ErrorCode::NoSuchLog | ErrorCode::Denied),
+                    text,
+                    ..
+                })) => {
                     self.stream = None;
                     return Err(ClientError::Server { code, text });
                 }

@@ -1,6 +1,8 @@
 //! Connects to a node and says hello: the way into every connection, one that stays and one that
 //! only asks who leads.
 
+use std::io;
+
 use loggos_protocol::{RefuseReason, Welcome};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -24,15 +26,29 @@ pub(crate) async fn connect<T>(
     inflight_max: usize,
 ) -> Result<(Connection, ClientConnection<T>, Welcome), OpenError> {
     let failed = |error: &dyn std::fmt::Display| OpenError::Failed(format!("{target}: {error}"));
-    let Destination { transport, cluster, group } = destination;
-    let dialled = transport.dial(target.to_owned()).await;
-    let mut stream = dialled.map_err(|error| failed(&error))?;
-    let mut connection = ClientConnection::of_group(*cluster, *group, inflight_max);
+    let broken = |error: io::Error| {
+        // The node's alert about a certificate comes after this side's handshake has ended.
+        #[cfg(feature = "tls")]
+        let error = loggos_tls::TlsError::explain(error);
+        match error.kind() {
+            io::ErrorKind::InvalidData => OpenError::Refused {
+                reason: RefuseReason::WrongCertificate,
+                text: error.to_string(),
+            },
+            _ => failed(&error),
+        }
+    };
+    let Destination { transport, cluster, group, token } = destination;
+    let dialled = transport.dial_group(target.to_owned(), *group).await;
+    let mut stream = dialled.map_err(broken)?;
+    let mut connection =
+        ClientConnection::with_token(*cluster, *group, token.clone(), inflight_max);
     let hello = connection.take_output(Vec::new());
     stream.writer.write_all(&hello).await.map_err(|error| failed(&error))?;
+    stream.writer.flush().await.map_err(|error| failed(&error))?;
     let mut buffer = vec![0; RECEIVE_BYTES];
     loop {
-        let size = stream.reader.read(&mut buffer).await.map_err(|error| failed(&error))?;
+        let size = stream.reader.read(&mut buffer).await.map_err(broken)?;
         if size == 0 {
             return Err(failed(&"closed the connection instead of answering the hello"));
         }

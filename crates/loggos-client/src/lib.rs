@@ -7,6 +7,7 @@
 //! - `Client`: async, on `tokio` (feature `tokio`, on by default). Cheap to clone; concurrent calls
 //!   share one connection.
 //! - `blocking::Client`: the same calls for threads (feature `blocking`, on by default).
+//! - `Tls`: the transport for a cluster that has certificates (feature `tls`).
 //! - [`ClientConnection`] and [`AppendQueue`]: the protocol without sockets, clock or runtime, for
 //!   a runtime of your own. They are there without any feature.
 //!
@@ -34,6 +35,7 @@ mod appends;
 mod connection;
 mod error;
 mod headers;
+mod inflight;
 mod new_record;
 mod reused_buffer;
 
@@ -69,6 +71,9 @@ mod records;
 mod session;
 #[cfg(all(test, feature = "tokio"))]
 mod tests;
+#[cfg(feature = "tls")]
+mod tls;
+#[cfg(feature = "tokio")]
 #[cfg(feature = "tokio")]
 mod transport;
 
@@ -81,10 +86,11 @@ pub use headers::Headers;
 pub use new_record::{AsRecord, NewRecord};
 // What users of the above name.
 pub use loggos_protocol::{
-    AppendConditions, ClusterDigest, ClusterId, Epoch, ErrorCode, FenceToken, GroupId, HeaderList,
-    LOST_HEADER, Limits, LogConfig, LogId, LogStatus, Member, MemberChange, MemberRole, NodeId,
-    NodeStatus, Position, ReadLevel, RecordParts, RefuseReason, RequestId, Response, Retention,
-    Sequence, SessionConfig, SessionId, Welcome, WireError,
+    AccessRequest, Action, AppendConditions, ClusterDigest, ClusterId, Epoch, ErrorCode,
+    FenceToken, GroupId, HeaderList, LOST_HEADER, Limits, LogConfig, LogId, LogStatus, Member,
+    MemberChange, MemberRole, NodeId, NodeStatus, Position, Quota, ReadLevel, RecordParts,
+    RefuseReason, RequestId, Response, Retention, Secret, Sequence, SessionConfig, SessionId,
+    Token, Welcome, WireError,
 };
 
 #[cfg(feature = "tokio")]
@@ -93,6 +99,8 @@ pub use client::{Appended, Client};
 pub use cluster_status::{Answers, ClusterStatus, GroupStatus, MemberReport};
 #[cfg(feature = "tokio")]
 pub use follower::Follower;
+#[cfg(feature = "tls")]
+pub use loggos_tls::{Certificates, TlsError, TlsFiles};
 #[cfg(feature = "tokio")]
 pub use operator::ChangeOptions;
 #[cfg(feature = "tokio")]
@@ -101,6 +109,8 @@ pub use options::{AppendOptions, ClientOptions, ReadOptions};
 pub use quorum_status::{QuorumState, QuorumStatus};
 #[cfg(feature = "tokio")]
 pub use records::{Record, RecordBatch};
+#[cfg(feature = "tls")]
+pub use tls::Tls;
 #[cfg(feature = "tokio")]
 pub use transport::{Connection, Dialing, Tcp, Transport};
 

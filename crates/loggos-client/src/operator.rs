@@ -1,4 +1,5 @@
-//! What an operator asks of a cluster: how every member is, changes of the members, backups.
+//! What an operator asks of a cluster: how every member is, changes of the members, tokens,
+//! backups.
 //!
 //! Called by the commands and by the gateway. A change takes each step in every group, before the
 //! next step. The leaders remember nothing of a request, and each step says what is to be true. So
@@ -9,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_protocol::{
-    Epoch, ErrorCode, GroupId, Incarnation, LogStatus, Member, MemberChange, MemberRole, NodeId,
-    NodeStatus, ReadLevel,
+    AccessRequest, Epoch, ErrorCode, GroupId, Incarnation, LogStatus, Member, MemberChange,
+    MemberRole, NodeId, NodeStatus, ReadLevel, Secret, Token,
 };
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -259,6 +260,129 @@ impl Client {
         match self.ask(&Operation::ChangeMembers(step.clone(), if_epoch)).await? {
             (Reply::Done, _) => Ok(None),
             (Reply::ChangePending { is_proposed, text }, _) => Ok(Some((is_proposed, text))),
+            (other, target) => Err(bad_answer(target, &other)),
+        }
+    }
+}
+
+/// How long the feature level may take to be raised for the first token.
+const UPGRADE_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// The error of a group after those before it were changed.
+fn after_effect(group: u16, error: ClientError) -> ClientError {
+    match group {
+        0 => error,
+        _ => ClientError::OutcomeUnknown { why: format!("group {group} is not changed: {error}") },
+    }
+}
+
+/// Tokens. All of this takes a token that permits [`crate::Action::Admin`].
+///
+/// Each group keeps its own copy of the tokens, so that it checks commands in its own order. A call
+/// here changes one group after the other.
+impl Client {
+    /// Creates a token, and returns its secret. The cluster keeps only a hash of that.
+    ///
+    /// The first token raises the cluster's feature level to [`Token::FEATURE_LEVEL`]. Every member
+    /// must answer then, and version 0.2.0 cannot be a member any more.
+    ///
+    /// # Errors
+    /// [`ErrorCode::TokenExists`] when the name is taken. After [`ClientError::OutcomeUnknown`] a
+    /// token may exist whose secret nobody has: revoke it.
+    pub async fn create_token(&self, token: &Token) -> Result<Secret, ClientError> {
+        token.validate().map_err(ClientError::Options)?;
+        let mut random = [0; 32];
+        getrandom::fill(&mut random).map_err(|error| ClientError::Unavailable {
+            why: format!("the system gives no random bytes: {error}"),
+        })?;
+        let secret = Secret::of_random(random);
+        let create = Operation::Access(AccessRequest::Create(token.clone(), secret.clone()));
+        for group in 0..self.group_count().await? {
+            let client = self.of_group(GroupId(group));
+            let created = match client.ask_done(&create).await {
+                Err(ClientError::Server { code: ErrorCode::Unsupported, .. }) => {
+                    let steps = [MemberChange::RaiseFeatureLevel(Token::FEATURE_LEVEL)];
+                    let options = ChangeOptions { if_epoch: None, wait: UPGRADE_TIME_MAX };
+                    match self.change_members(&steps, options, |_, _| {}).await {
+                        Ok(()) => client.ask_done(&create).await,
+                        failed => failed,
+                    }
+                }
+                created => created,
+            };
+            created.map_err(|error| after_effect(group, error))?;
+        }
+        Ok(secret)
+    }
+
+    /// Revokes a token. Once this has returned, none of its commands takes effect, and no record
+    /// that is appended later is sent to its holders. Returns whether there was one (a lost answer
+    /// is asked for again, and the token is gone then). Repeating it is safe.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn revoke_token(&self, name: &str) -> Result<bool, ClientError> {
+        let revoke = Operation::Access(AccessRequest::Revoke(name.to_owned()));
+        let mut was_there = false;
+        // Gateways go by group 0, so that comes first.
+        for group in 0..self.group_count().await? {
+            match self.of_group(GroupId(group)).ask_done(&revoke).await {
+                Ok(()) => was_there = true,
+                Err(ClientError::Server { code: ErrorCode::NoSuchToken, .. }) => {}
+                Err(error) => return Err(after_effect(group, error)),
+            }
+        }
+        Ok(was_there)
+    }
+
+    /// The tokens that any group has, by name. Expired ones are among them.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn list_tokens(&self) -> Result<Vec<Token>, ClientError> {
+        let mut all = BTreeMap::new();
+        for group in (0..self.group_count().await?).map(GroupId) {
+            let mut after = String::new();
+            loop {
+                let page = self.of_group(group).ask_tokens(AccessRequest::List(after)).await?;
+                let Some(last) = page.last() else { break };
+                after = last.name.clone();
+                all.extend(page.into_iter().map(|token| (token.name.clone(), token)));
+            }
+        }
+        Ok(all.into_values().collect())
+    }
+
+    /// The token that a secret stands for, if it is valid. For gateways. Unless the answer
+    /// `is_linearizable`, it needs no quorum and may be stale.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn check_token(
+        &self,
+        secret: &Secret,
+        is_linearizable: bool,
+    ) -> Result<Option<Token>, ClientError> {
+        let check = AccessRequest::Check { secret: secret.clone(), is_linearizable };
+        Ok(self.of_group(GroupId(0)).ask_tokens(check).await?.pop())
+    }
+
+    /// Writes to the audit log that the holder of the token `by` asks for `action` on `subject`.
+    /// For gateways, which do it with their own token.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn audit(&self, by: &str, action: &str, subject: &str) -> Result<(), ClientError> {
+        let [by, action, subject] = [by, action, subject].map(str::to_owned);
+        match self.ask(&Operation::Access(AccessRequest::Note { by, action, subject })).await? {
+            (Reply::Appended { .. }, _) => Ok(()),
+            (other, target) => Err(bad_answer(target, &other)),
+        }
+    }
+
+    async fn ask_tokens(&self, request: AccessRequest) -> Result<Vec<Token>, ClientError> {
+        match self.ask(&Operation::Access(request)).await? {
+            (Reply::Tokens(tokens), _) => Ok(tokens),
             (other, target) => Err(bad_answer(target, &other)),
         }
     }

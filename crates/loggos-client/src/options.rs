@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::{
-    APPEND_RECORDS_MAX, FenceToken, Position, ReadLevel, SESSION_WINDOW_MAX, SessionConfig,
+    APPEND_RECORDS_MAX, FenceToken, Position, ReadLevel, SESSION_WINDOW_MAX, Secret, SessionConfig,
 };
 
 use crate::connection::INFLIGHT_MAX;
@@ -49,6 +49,8 @@ pub struct ClientOptions {
     /// Where connections come from: [`Tcp`], unless another [`Transport`] is given (TLS, a tunnel,
     /// a simulated network).
     pub transport: Arc<dyn Transport>,
+    /// The token that is shown to every node. Without TLS it crosses the network as it is.
+    pub token: Option<Secret>,
     /// A number that no other client of the cluster has: its sessions are known by it, and its
     /// pauses are drawn from it. Random, unless a test that must repeat itself gives one.
     pub client_id: Option<u128>,
@@ -69,6 +71,7 @@ impl Default for ClientOptions {
             exactly_once: true,
             session_timeout: Duration::from_secs(300),
             transport: Arc::new(Tcp),
+            token: None,
             client_id: None,
         }
     }

@@ -14,14 +14,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use loggos_protocol::{
-    AppendConditions, ClusterId, Epoch, ErrorCode, FenceToken, LogConfig, LogId, LogStatus,
-    MemberChange, NodeId, NodeStatus, Position, ReadLevel, RequestId, Response, Retention,
-    Sequence, SessionConfig, SessionId, Welcome,
+    AccessRequest, AppendConditions, ClusterId, Epoch, ErrorCode, FenceToken, LogConfig, LogId,
+    LogStatus, MemberChange, NodeId, NodeStatus, Position, ReadLevel, RequestId, Response,
+    Retention, Sequence, SessionConfig, SessionId, Token, Welcome,
 };
 
 use crate::addresses::AddressBook;
@@ -30,7 +30,7 @@ use crate::handshake::{OpenError, RECEIVE_BYTES, connect};
 use crate::options::ClientOptions;
 use crate::probe::Prober;
 use crate::records::RecordBatch;
-use crate::transport::{Connection, Destination};
+use crate::transport::{Connection, Destination, write};
 
 /// Calls handed to a connection and not yet encoded; more wait.
 const COMMANDS_MAX: usize = 1024;
@@ -57,6 +57,7 @@ pub(crate) enum Operation {
     CreateLog(LogConfig),
     DeleteLog(LogId),
     Abandon(u64),
+    Access(AccessRequest),
     Restore(Bytes),
     ChangeMembers(MemberChange, Option<Epoch>),
     SetRetention {
@@ -103,6 +104,22 @@ impl Operation {
     pub(crate) fn is_append(&self) -> bool {
         matches!(self, Operation::Append { .. })
     }
+
+    /// Whether it is no append, and changes something.
+    pub(crate) fn has_effect(&self) -> bool {
+        matches!(
+            self,
+            Operation::CreateLog(_)
+                | Operation::DeleteLog(_)
+                | Operation::SetRetention { .. }
+                | Operation::Trim { .. }
+                | Operation::Abandon(_)
+                | Operation::Restore(_)
+                | Operation::ChangeMembers(..)
+                | Operation::Lead { .. }
+                | Operation::Access(AccessRequest::Create(..) | AccessRequest::Revoke(_))
+        )
+    }
 }
 
 /// A follower's number on its connection, known once it is submitted.
@@ -122,6 +139,7 @@ pub(crate) enum Reply {
     LogCreated(LogId),
     Trimmed(Position),
     Logs(Vec<LogStatus>),
+    Tokens(Vec<Token>),
     Done,
     LeadershipTransferred(NodeId),
     Founded(ClusterId),
@@ -406,9 +424,10 @@ impl Task {
         let mut probe: Probe = None;
         let Connection { mut reader, mut writer } = stream;
         let mut buffer = vec![0; RECEIVE_BYTES];
+        let mut is_flushed = true;
         loop {
             self.refill();
-            let has_output = self.written < self.outgoing.len();
+            let has_output = self.written < self.outgoing.len() || !is_flushed;
             let inflight = self.connection.inflight_count();
             // Followers may be silent for as long as there is nothing to tell.
             let waiting = inflight - self.connection.followers_count();
@@ -435,10 +454,11 @@ impl Task {
                     }
                     Err(error) => return End::because(error.to_string()),
                 },
-                result = writer.write(&self.outgoing[self.written..]), if has_output => {
+                result = write(&mut writer, &self.outgoing[self.written..]), if has_output => {
                     match result {
-                        Ok(0) => return End::because("the socket takes nothing more"),
-                        Ok(size) => self.written += size,
+                        Ok((size, flushed)) => {
+                            (self.written, is_flushed) = (self.written + size, flushed);
+                        }
                         Err(error) => return End::because(error.to_string()),
                     }
                 }
@@ -552,6 +572,7 @@ impl Task {
                 connection.change_members(reply, &change, if_epoch)
             }
             Operation::Restore(values) => connection.restore(reply, &values),
+            Operation::Access(asked) => connection.access(reply, &asked),
             Operation::Abandon(slot) => connection.abandon(reply, slot),
             Operation::Init { wait_ms } => connection.init(reply, wait_ms),
         };
@@ -615,6 +636,10 @@ fn answer_of(response: &Response<'_>) -> Reply {
         Response::LogsReply { json, .. } => match serde_json::from_slice(json) {
             Ok(logs) => Reply::Logs(logs),
             Err(error) => Reply::Bad(format!("the list of logs: {error}")),
+        },
+        Response::Tokens { tokens, .. } => match Token::decode_all(tokens) {
+            Ok(tokens) => Reply::Tokens(tokens),
+            Err(error) => Reply::Bad(format!("the list of tokens: {error}")),
         },
         Response::Done { .. } => Reply::Done,
         Response::Failed { error: ErrorCode::ChangePending, detail, text, .. } => {

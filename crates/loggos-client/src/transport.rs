@@ -11,8 +11,9 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Poll, ready};
 
-use loggos_protocol::{ClusterDigest, GroupId};
+use loggos_protocol::{ClusterDigest, GroupId, Secret};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
@@ -33,6 +34,24 @@ impl Connection {
     }
 }
 
+/// Writes some of `bytes`. Returns how many, and whether the writer holds nothing back, as TLS may.
+/// If it does, a call without bytes waits for the rest. It may be dropped before it is ready.
+pub(crate) fn write<'a>(
+    writer: &'a mut (impl AsyncWrite + Unpin),
+    bytes: &'a [u8],
+) -> impl Future<Output = io::Result<(usize, bool)>> + 'a {
+    std::future::poll_fn(move |context| {
+        let mut writer = Pin::new(&mut *writer);
+        if bytes.is_empty() {
+            return writer.poll_flush(context).map_ok(|()| (0, true));
+        }
+        Poll::Ready(match ready!(writer.as_mut().poll_write(context, bytes))? {
+            0 => Err(io::Error::other("the socket takes nothing more")),
+            size => Ok((size, writer.poll_flush(context)?.is_ready())),
+        })
+    })
+}
+
 /// A dial under way: what [`Transport::dial`] returns.
 pub type Dialing = Pin<Box<dyn Future<Output = io::Result<Connection>> + Send>>;
 
@@ -45,9 +64,9 @@ pub type Dialing = Pin<Box<dyn Future<Output = io::Result<Connection>> + Send>>;
 /// # async fn encrypt(stream: TcpStream) -> io::Result<TcpStream> { Ok(stream) }
 ///
 /// #[derive(Debug)]
-/// struct Tls;
+/// struct Tunnel;
 ///
-/// impl Transport for Tls {
+/// impl Transport for Tunnel {
 ///     fn dial(&self, target: String) -> Dialing {
 ///         Box::pin(async {
 ///             let stream = TcpStream::connect(target).await?;
@@ -56,11 +75,16 @@ pub type Dialing = Pin<Box<dyn Future<Output = io::Result<Connection>> + Send>>;
 ///     }
 /// }
 ///
-/// let options = ClientOptions { transport: Arc::new(Tls), ..ClientOptions::default() };
+/// let options = ClientOptions { transport: Arc::new(Tunnel), ..ClientOptions::default() };
 /// ```
 pub trait Transport: Debug + Send + Sync {
     /// Connects to `target` (`host:port`).
     fn dial(&self, target: String) -> Dialing;
+
+    /// Connects to one group of the node at `target`. TLS names the group in its handshake.
+    fn dial_group(&self, target: String, _group: GroupId) -> Dialing {
+        self.dial(target)
+    }
 }
 
 /// Names that the process looks up for its clients at the same time. A look-up may hang for as long
@@ -107,6 +131,12 @@ async fn resolve(target: String) -> io::Result<Vec<SocketAddr>> {
     answer.await.map_err(|_| io::Error::other("the look-up of the name has failed"))?
 }
 
+pub(crate) async fn connect_tcp(target: String) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(&resolve(target).await?[..]).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
 /// TCP, without delay for small writes.
 #[derive(Debug)]
 pub struct Tcp;
@@ -114,10 +144,7 @@ pub struct Tcp;
 impl Transport for Tcp {
     fn dial(&self, target: String) -> Dialing {
         Box::pin(async move {
-            let addresses = resolve(target).await?;
-            let stream = TcpStream::connect(&addresses[..]).await?;
-            stream.set_nodelay(true)?;
-            let (reader, writer) = stream.into_split();
+            let (reader, writer) = connect_tcp(target).await?.into_split();
             Ok(Connection { reader: Box::new(reader), writer: Box::new(writer) })
         })
     }
@@ -130,4 +157,5 @@ pub(crate) struct Destination {
     /// The cluster that is meant; any, if none is given.
     pub(crate) cluster: Option<ClusterDigest>,
     pub(crate) group: GroupId,
+    pub(crate) token: Option<Secret>,
 }

@@ -161,7 +161,7 @@ mod tests {
         let stalls = async || timeout(10 * IDLE_TIME_MAX, activity.stalled()).await.is_ok();
         assert!(stalls().await, "no request");
         let (pieces, response) =
-            session_response("a/b", permits.clone().try_acquire_owned().unwrap());
+            session_response("a/b", crate::accounts::Admission::take(&permits, None).unwrap());
         let mut body = activity.begin_request().respond(response).into_body();
         assert!(stalls().await, "the body is not asked for");
         let mut next = || poll_fn(|context| Pin::new(&mut body).poll_frame(context)).now_or_never();

@@ -3,66 +3,23 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-use loggos_client::{
-    Client, ClientError, ClientOptions, ClusterStatus, LogId, LogStatus, ReadLevel,
-};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::time::{Instant, sleep, timeout};
+use loggos_client::{Client, ClientOptions, ClusterStatus, LogId};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
 
-use crate::error::{ApiError, NO_SUCH_LOG};
+use crate::accounts::{Account, Accounts, Admission};
+use crate::connecting::{Clients, Connecting};
+use crate::error::ApiError;
 use crate::limits::{
-    BODIES_BYTES_MAX, CONNECT_WAIT_MAX, FOLLOWERS_MAX, LOG_NAMES_MAX, OPERATION_TIME_MAX,
-    REQUESTS_MAX, STATUS_AGE_MAX,
+    BODIES_BYTES_MAX, FOLLOWERS_MAX, LOG_NAMES_MAX, OPERATION_TIME_MAX, REQUESTS_MAX,
+    STATUS_AGE_MAX,
 };
 use crate::options::GatewayOptions;
 use crate::request_metrics::RequestMetrics;
 
 /// The name and the number of the log that every cluster has.
 const DEFAULT_LOG: (&str, LogId) = ("default", LogId(0));
-/// Between two attempts to reach the cluster for the first time.
-const CONNECT_PAUSE: Duration = Duration::from_millis(500);
-
-/// A client that is there once the cluster has answered for the first time.
-#[derive(Debug)]
-struct Connecting(watch::Receiver<Result<Client, ClientError>>);
-
-impl Connecting {
-    /// Tries until a node answers, in the background.
-    fn start(targets: Vec<String>, options: ClientOptions) -> Connecting {
-        let why = "no node has answered yet".to_owned();
-        let (sender, receiver) = watch::channel(Err(ClientError::Unavailable { why }));
-        tokio::spawn(async move {
-            loop {
-                let attempt = Client::connect(targets.clone(), options.clone()).await;
-                let is_connected = attempt.is_ok();
-                drop(sender.send_replace(attempt));
-                if is_connected {
-                    // From here on the client finds the nodes again by itself.
-                    return;
-                }
-                sleep(CONNECT_PAUSE).await;
-            }
-        });
-        Connecting(receiver)
-    }
-
-    async fn client(&self) -> Result<Client, ClientError> {
-        if let Ok(client) = &*self.0.borrow() {
-            return Ok(client.clone());
-        }
-        let mut state = self.0.clone();
-        // A cluster that is not founded refuses, and does so for longer than a request can wait.
-        let is_known = |state: &Result<Client, ClientError>| {
-            matches!(state, Ok(_) | Err(ClientError::Refused { .. }))
-        };
-        match timeout(CONNECT_WAIT_MAX, state.wait_for(is_known)).await {
-            Ok(Ok(state)) => state.clone(),
-            _ => self.0.borrow().clone(),
-        }
-    }
-}
 
 /// Waits until the gateway is to end.
 pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
@@ -80,9 +37,9 @@ pub(crate) struct App {
     pub(crate) requests: RequestMetrics,
     /// Turns true when the gateway is to end.
     pub(crate) stop: watch::Receiver<bool>,
-    client: Connecting,
-    /// Of the followers, whose pushes would hold up the answers to everybody else.
-    followers: Connecting,
+    pub(crate) accounts: Accounts,
+    /// With the gateway's own token.
+    clients: Clients,
     /// Also takes nodes whose cluster is not founded, which have nothing but a status.
     observer: Connecting,
     log_numbers: Mutex<HashMap<String, LogId>>,
@@ -94,18 +51,14 @@ pub(crate) struct App {
 
 impl App {
     /// Must be called on the gateway's runtime.
-    pub(crate) fn new(options: GatewayOptions, stop: watch::Receiver<bool>) -> App {
-        let client = ClientOptions {
-            cluster: options.cluster.clone(),
-            operation_timeout: OPERATION_TIME_MAX,
-            // Each of them may wait for new records.
-            inflight_max: FOLLOWERS_MAX + REQUESTS_MAX,
-            ..ClientOptions::default()
-        };
-        let observer = ClientOptions { allow_blank: true, ..client.clone() };
+    pub(crate) fn new(mut options: GatewayOptions, stop: watch::Receiver<bool>) -> App {
+        options.client.operation_timeout = OPERATION_TIME_MAX;
+        // Each of them may wait for new records.
+        options.client.inflight_max = FOLLOWERS_MAX + REQUESTS_MAX;
+        let observer = ClientOptions { allow_blank: true, ..options.client.clone() };
         App {
-            followers: Connecting::start(options.targets.clone(), client.clone()),
-            client: Connecting::start(options.targets.clone(), client),
+            accounts: Accounts::new(options.quota),
+            clients: Clients::new(&options.targets, options.client.clone()),
             observer: Connecting::start(options.targets.clone(), observer),
             options,
             requests: RequestMetrics::default(),
@@ -118,14 +71,14 @@ impl App {
         }
     }
 
-    /// A client of the cluster.
+    /// A client of the cluster, which may do all that the gateway may.
     pub(crate) async fn client(&self) -> Result<Client, ApiError> {
-        Ok(self.client.client().await?)
+        Ok(self.clients.for_requests().await?)
     }
 
     /// A client whose connection is for followers alone.
     pub(crate) async fn followers(&self) -> Result<Client, ApiError> {
-        Ok(self.followers.client().await?)
+        Ok(self.clients.for_followers().await?)
     }
 
     /// A client that is good for the status of nodes, also before the cluster is founded.
@@ -147,51 +100,17 @@ impl App {
         Ok(status)
     }
 
-    /// The log of this name, as it is now.
-    pub(crate) async fn find_log(
-        &self,
-        name: &str,
-        level: ReadLevel,
-    ) -> Result<LogStatus, ApiError> {
-        let found = self.client().await?.find_log(name, level).await?;
-        let found = found.ok_or_else(|| ApiError::no_such_log(name))?;
-        self.remember(name, LogId(found.log));
-        Ok(found)
-    }
-
-    /// Does `operation` with a client of the log. Numbers of logs are remembered; they are never
-    /// used again, so that an old one leads to no other log, but to none. Then the name is looked
-    /// up again, since a new log may have it.
-    pub(crate) async fn with_log<T, E, F>(
-        &self,
-        name: &str,
-        operation: impl Fn(Client) -> F,
-    ) -> Result<T, ApiError>
-    where
-        E: Into<ApiError>,
-        F: Future<Output = Result<T, E>>,
-    {
-        let client = self.client().await?;
-        if let Some(log) = self.remembered(name) {
-            match operation(client.of_log(log)).await.map_err(Into::into) {
-                Err(error) if error.code == NO_SUCH_LOG => self.forget(name),
-                result => return result,
-            }
-        }
-        let found = self.find_log(name, ReadLevel::ReadIndex).await?;
-        operation(client.of_log(LogId(found.log))).await.map_err(Into::into)
-    }
-
     fn log_numbers(&self) -> MutexGuard<'_, HashMap<String, LogId>> {
         self.log_numbers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn remembered(&self, name: &str) -> Option<LogId> {
+    /// The number that this name had when it was last looked up.
+    pub(crate) fn remembered(&self, name: &str) -> Option<LogId> {
         let (default, log) = DEFAULT_LOG;
         self.log_numbers().get(name).copied().or((name == default).then_some(log))
     }
 
-    fn remember(&self, name: &str, log: LogId) {
+    pub(crate) fn remember(&self, name: &str, log: LogId) {
         let mut numbers = self.log_numbers();
         if numbers.len() >= LOG_NAMES_MAX {
             numbers.clear();
@@ -199,20 +118,24 @@ impl App {
         numbers.insert(name.to_owned(), log);
     }
 
-    fn forget(&self, name: &str) {
+    pub(crate) fn forget(&self, name: &str) {
         self.log_numbers().remove(name);
     }
 
     /// Lets one more request in.
-    pub(crate) fn admit_request(&self) -> Result<OwnedSemaphorePermit, ApiError> {
-        let permit = self.request_permits.clone().try_acquire_owned();
-        permit.map_err(|_| ApiError::overloaded(format!("{REQUESTS_MAX} requests are going on")))
+    pub(crate) fn admit_request(&self, account: Option<&Account>) -> Result<Admission, ApiError> {
+        let place = Admission::take(&self.request_permits, account.map(|of| &of.requests));
+        place.ok_or_else(|| {
+            ApiError::overloaded(format!("up to {REQUESTS_MAX} requests are going on"))
+        })
     }
 
     /// Lets one more follower in.
-    pub(crate) fn admit_follower(&self) -> Result<OwnedSemaphorePermit, ApiError> {
-        let permit = self.follower_permits.clone().try_acquire_owned();
-        permit.map_err(|_| ApiError::overloaded(format!("{FOLLOWERS_MAX} followers are there")))
+    pub(crate) fn admit_follower(&self, account: Option<&Account>) -> Result<Admission, ApiError> {
+        let place = Admission::take(&self.follower_permits, account.map(|of| &of.followers));
+        place.ok_or_else(|| {
+            ApiError::overloaded(format!("up to {FOLLOWERS_MAX} followers are there"))
+        })
     }
 
     /// Lets in the body of an append, piece by piece.

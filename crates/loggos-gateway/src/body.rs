@@ -10,7 +10,9 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
+
+use crate::accounts::Admission;
 
 /// The next piece is made once the connection has room for it.
 pub(crate) struct Pieces<I>(pub(crate) I);
@@ -33,12 +35,12 @@ pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 const PIECES_MAX: usize = 1;
 
 /// In the extensions of a response: it counts, as a request or as a follower, until it is sent.
-pub(crate) type Permit = Arc<OwnedSemaphorePermit>;
+pub(crate) type Permit = Arc<Admission>;
 
 /// A response that lasts until its sender is dropped.
 pub(crate) fn session_response(
     content_type: &'static str,
-    permit: OwnedSemaphorePermit,
+    permit: Admission,
 ) -> (mpsc::Sender<Bytes>, Response) {
     let (pieces, receiver) = mpsc::channel(PIECES_MAX);
     let headers = [

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use crate::app::{App, stopped};
 use crate::body::{EVENT_STREAM, session_response};
+use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::request::read_json;
 
@@ -38,12 +39,15 @@ pub(crate) async fn status(State(app): State<Arc<App>>) -> Result<Json<ClusterSt
 }
 
 /// The status every second, as Server-Sent Events; an error in its place while there is none.
-pub(crate) async fn events(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    let (pieces, response) = session_response(EVENT_STREAM, app.admit_follower()?);
-    let mut stop = app.stop.clone();
+pub(crate) async fn events(caller: Caller) -> Result<Response, ApiError> {
+    let (pieces, response) = session_response(EVENT_STREAM, caller.admit_follower()?);
+    let mut stop = caller.app.stop.clone();
     tokio::spawn(async move {
         while let Ok(room) = pieces.reserve().await {
-            let status = app.cluster_status().await;
+            let status = match caller.check_again().await {
+                Ok(()) => caller.app.cluster_status().await,
+                Err(error) => Err(error),
+            };
             let data = status.map_or_else(|error| error.to_json(), |status| json!(*status));
             room.send(format!("data: {data}\n\n").into());
             if timeout(EVENT_INTERVAL, stopped(&mut stop)).await.is_ok() {
@@ -67,12 +71,13 @@ struct AddBody {
 
 /// Does what `loggos member add` does, or `member replace`.
 pub(crate) async fn add_node(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<ClusterStatus>, ApiError> {
+    caller.require_admin()?;
     let AddBody { node, address, role, replaces, if_epoch } = read_json(&headers, body).await?;
-    let client = app.client().await?;
+    let client = caller.client().await?;
     let new = client.identify(NodeId(node), &address, role).await?;
     let steps = match replaces {
         Some(old) => MemberChange::steps_to_replace(NodeId(old), new),
@@ -90,12 +95,13 @@ struct RemoveBody {
 
 /// Does what `loggos member remove` does.
 pub(crate) async fn remove_node(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<ClusterStatus>, ApiError> {
+    caller.require_admin()?;
     let RemoveBody { node, if_epoch } = read_json(&headers, body).await?;
-    change(app.client().await?, &MemberChange::steps_to_remove(NodeId(node)), if_epoch).await
+    change(caller.client().await?, &MemberChange::steps_to_remove(NodeId(node)), if_epoch).await
 }
 
 async fn change(

@@ -6,9 +6,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use crate::https::Socket;
 use crate::limits::{HEADER_TIME_MAX, WRITE_STALL_MAX};
 
 /// HTTP/2 begins with so many bytes, and no request of HTTP/1.1 that names a host is shorter.
@@ -16,7 +16,7 @@ const FIRST_BYTES: usize = 24;
 
 /// A connection that ends by itself when its client stalls.
 pub(crate) struct Watched {
-    stream: TcpStream,
+    stream: Box<dyn Socket>,
     /// Bytes of the first request that are still to come before `deadline`. The time limits of
     /// the HTTP library begin once it knows which protocol it is.
     first_bytes_left: usize,
@@ -25,7 +25,7 @@ pub(crate) struct Watched {
 }
 
 impl Watched {
-    pub(crate) fn new(stream: TcpStream) -> Watched {
+    pub(crate) fn new(stream: Box<dyn Socket>) -> Watched {
         let deadline = sleep_until(Instant::now() + HEADER_TIME_MAX);
         Watched { stream, first_bytes_left: FIRST_BYTES, deadline: Some(Box::pin(deadline)) }
     }
@@ -41,11 +41,11 @@ impl Watched {
     }
 
     /// Looks after a write that has ended, or waits for the client.
-    fn after_write(
+    fn after_write<T>(
         &mut self,
         context: &mut Context<'_>,
-        result: Poll<io::Result<usize>>,
-    ) -> Poll<io::Result<usize>> {
+        result: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
         if result.is_ready() {
             if self.first_bytes_left == 0 {
                 self.deadline = None;
@@ -104,7 +104,9 @@ impl AsyncWrite for Watched {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        // TLS holds bytes of its own.
+        let result = Pin::new(&mut self.stream).poll_flush(context);
+        if result.is_ready() { result } else { self.after_write(context, result) }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

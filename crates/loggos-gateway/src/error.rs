@@ -36,6 +36,14 @@ impl ApiError {
         ApiError::new(StatusCode::BAD_REQUEST, "bad_request", message)
     }
 
+    pub(crate) fn unauthenticated(message: impl Into<String>) -> ApiError {
+        ApiError::new(StatusCode::UNAUTHORIZED, "unauthenticated", message)
+    }
+
+    pub(crate) fn denied(message: impl Into<String>) -> ApiError {
+        ApiError::new(StatusCode::FORBIDDEN, "denied", message)
+    }
+
     pub(crate) fn overloaded(message: impl Into<String>) -> ApiError {
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, "overloaded", message)
     }
@@ -93,6 +101,8 @@ impl ApiError {
             ErrorCode::Overloaded => return ApiError::overloaded(text),
             ErrorCode::OutcomeUnknown => return ApiError::outcome_unknown(text),
             ErrorCode::BadRequest => return ApiError::bad_request(text),
+            ErrorCode::Unauthenticated => return ApiError::unauthenticated(text),
+            ErrorCode::Denied => return ApiError::denied(text),
             // A session of the gateway's own that the cluster has let go: the next append opens
             // another.
             ErrorCode::NotLeader
@@ -110,6 +120,8 @@ impl ApiError {
             ErrorCode::LimitReached => (StatusCode::SERVICE_UNAVAILABLE, "limit_reached"),
             ErrorCode::NotFounded => (StatusCode::SERVICE_UNAVAILABLE, NOT_FOUNDED),
             ErrorCode::Trimmed => (StatusCode::GONE, "trimmed"),
+            ErrorCode::TokenExists => (StatusCode::CONFLICT, "token_exists"),
+            ErrorCode::NoSuchToken => (StatusCode::NOT_FOUND, "no_such_token"),
         };
         ApiError::new(status, name, text)
     }
@@ -127,6 +139,9 @@ impl From<ClientError> for ApiError {
             ClientError::Options(why) => ApiError::bad_request(*why),
             ClientError::Refused { reason: RefuseReason::NotFounded, text, .. } => {
                 ApiError::new(StatusCode::SERVICE_UNAVAILABLE, NOT_FOUNDED, text)
+            }
+            ClientError::Refused { reason: RefuseReason::Unauthenticated, text, .. } => {
+                ApiError::unauthenticated(text)
             }
             ClientError::Refused { .. } | ClientError::Unavailable { .. } => {
                 ApiError::unavailable(error.to_string())
@@ -166,6 +181,13 @@ impl IntoResponse for ApiError {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
             headers.insert(header::RETRY_AFTER, RETRY_AFTER_S);
+        }
+        if self.status == StatusCode::UNAUTHORIZED {
+            // A browser then asks for the token, as the password of any user.
+            let schemes = ["Bearer realm=\"loggos\"", "Basic realm=\"loggos\""];
+            for scheme in schemes.map(HeaderValue::from_static) {
+                headers.append(header::WWW_AUTHENTICATE, scheme);
+            }
         }
         response
     }

@@ -6,11 +6,9 @@
 //! node and a few pieces of text, and its connection is closed when it takes nothing for long.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use bytes::Bytes;
@@ -19,8 +17,9 @@ use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::app::{App, stopped};
+use crate::app::stopped;
 use crate::body::{EVENT_STREAM, session_response};
+use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::limits::{CHUNK_BYTES, HEARTBEAT_INTERVAL};
 use crate::records::{Encoding, write_json};
@@ -69,14 +68,14 @@ fn resumed_from(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
 
 /// Streams the log's records as they are appended.
 pub(crate) async fn follow(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     InPath(name): InPath<String>,
     InQuery(query): InQuery<FollowQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let permit = app.admit_follower()?;
+    let permit = caller.admit_follower()?;
     let resumed = resumed_from(&headers)?;
-    let log = app.find_log(&name, ReadLevel::ReadIndex).await?;
+    let log = caller.find_log(&name, ReadLevel::ReadIndex).await?;
     let from = match (resumed, query.from) {
         (Some(position), _) | (None, Some(From::Position(position))) => position,
         (None, Some(From::Tail)) => log.tail,
@@ -85,10 +84,12 @@ pub(crate) async fn follow(
     if from < log.first && !query.skip_trimmed {
         return Err(ApiError::trimmed(log.first));
     }
-    let follower = app.followers().await?.of_log(LogId(log.log)).follow(Position(from));
+    let follower = caller.followers().await?.of_log(LogId(log.log)).follow(Position(from));
     let follower = if query.skip_trimmed { follower.skip_trimmed() } else { follower };
     let (pieces, response) = session_response(EVENT_STREAM, permit);
-    tokio::spawn(Feed { pieces, encoding: query.encoding, stop: app.stop.clone() }.run(follower));
+    tokio::spawn(
+        Feed { pieces, encoding: query.encoding, stop: caller.app.stop.clone() }.run(follower),
+    );
     Ok(response)
 }
 
@@ -174,7 +175,12 @@ fn at_once(follower: &mut Follower) -> Option<Record> {
 fn is_final(error: &ClientError) -> bool {
     match error {
         ClientError::Trimmed { .. } => true,
-        ClientError::Server { code, .. } => *code == ErrorCode::NoSuchLog,
+        ClientError::Server { code, .. } => {
+            matches!(code, ErrorCode::NoSuchLog | ErrorCode::Denied | ErrorCode::Unauthenticated)
+        }
+        ClientError::Refused { reason, .. } => {
+            *reason == loggos_client::RefuseReason::Unauthenticated
+        }
         _ => false,
     }
 }

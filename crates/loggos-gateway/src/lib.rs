@@ -8,13 +8,17 @@
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
 
+mod accounts;
 mod activity;
 mod app;
 mod body;
+mod caller;
 mod cluster;
+mod connecting;
 mod connection;
 mod error;
 mod follow;
+mod https;
 mod limits;
 mod logs;
 mod metrics;
@@ -29,5 +33,5 @@ mod s2;
 mod server;
 
 pub use limits::CONNECTIONS_MAX;
-pub use options::GatewayOptions;
+pub use options::{GatewayOptions, HttpsOptions};
 pub use server::{Gateway, StopHandle};

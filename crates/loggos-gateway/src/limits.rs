@@ -11,6 +11,10 @@ pub(crate) const REQUESTS_MAX: usize = 512;
 /// Followers and S2's sessions at a time. Each may hold a push of the node and two
 /// pieces of text for a reader that is slow: 4 MiB where records have 1 MiB.
 pub(crate) const FOLLOWERS_MAX: usize = 512;
+/// Tokens that have connections of their own to the cluster, and a count of their quota.
+pub(crate) const ACCOUNTS_MAX: usize = 128;
+/// Questions to the cluster at a time about secrets that were not seen before.
+pub(crate) const NEW_SECRETS_MAX: usize = 8;
 /// Requests at a time on one HTTP/2 connection.
 pub(crate) const H2_STREAMS_MAX: u32 = 128;
 /// What a client may send ahead on one HTTP/2 connection: four times what it may on one stream, so

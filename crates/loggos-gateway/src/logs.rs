@@ -1,16 +1,13 @@
 //! The logs of the cluster: list, create, show, change, delete, trim, fence.
 
-use std::sync::Arc;
-
 use axum::Json;
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use loggos_client::{FenceToken, LogConfig, LogStatus, Position, ReadLevel, Retention};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
-use crate::app::App;
+use crate::caller::Caller;
 use crate::error::{ApiError, FENCED};
 use crate::limits::{LOGS_DEFAULT, LOGS_MAX};
 use crate::request::{InPath, InQuery, Level, fence, read_json};
@@ -38,15 +35,12 @@ pub(crate) struct ListQuery {
 }
 
 /// A page of logs, and where the next one begins, if there may be one.
-pub(crate) async fn list(
-    State(app): State<Arc<App>>,
-    InQuery(query): InQuery<ListQuery>,
-) -> JsonReply {
+pub(crate) async fn list(caller: Caller, InQuery(query): InQuery<ListQuery>) -> JsonReply {
     let limit = query.limit.unwrap_or(LOGS_DEFAULT).min(LOGS_MAX);
     if limit == 0 {
         return Err(ApiError::bad_request("limit is from 1 on"));
     }
-    let client = app.client().await?;
+    let client = caller.client().await?;
     let logs = client.list_logs_after(&query.after, limit, query.level.into()).await?;
     let next = logs.last().filter(|_| logs.len() == limit).map(|log| log.name.clone());
     let logs: Vec<Value> = logs.iter().map(to_json).collect();
@@ -64,7 +58,7 @@ pub(crate) struct CreateBody {
 
 /// A log of this name, new (201) or there before (200) and left as it is.
 pub(crate) async fn create(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     headers: HeaderMap,
     body: Body,
 ) -> Result<(StatusCode, Json<Value>), ApiError> {
@@ -76,12 +70,12 @@ pub(crate) async fn create(
         ..named
     };
     config.validate().map_err(ApiError::bad_request)?;
-    let client = app.client().await?;
+    let client = caller.client().await?;
     if let Some(found) = client.find_log(&name, ReadLevel::ReadIndex).await? {
         return Ok((StatusCode::OK, Json(to_json(&found))));
     }
     client.create_log(&config).await?;
-    let created = app.find_log(&name, ReadLevel::ReadIndex).await?;
+    let created = caller.find_log(&name, ReadLevel::ReadIndex).await?;
     Ok((StatusCode::CREATED, Json(to_json(&created))))
 }
 
@@ -93,11 +87,11 @@ pub(crate) struct LevelQuery {
 }
 
 pub(crate) async fn show(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     InPath(name): InPath<String>,
     InQuery(query): InQuery<LevelQuery>,
 ) -> JsonReply {
-    Ok(Json(to_json(&app.find_log(&name, query.level.into()).await?)))
+    Ok(Json(to_json(&caller.find_log(&name, query.level.into()).await?)))
 }
 
 /// A limit that a request names, be it to lift it with `null`.
@@ -135,36 +129,36 @@ pub(crate) struct ChangeBody {
 
 /// Changes how much of the log is kept.
 pub(crate) async fn change(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     InPath(name): InPath<String>,
     headers: HeaderMap,
     body: Body,
 ) -> JsonReply {
     let ChangeBody { retention } = read_json(&headers, body).await?;
-    let found = app.find_log(&name, ReadLevel::ReadIndex).await?;
+    let found = caller.find_log(&name, ReadLevel::ReadIndex).await?;
     let retention = retention.apply(found.retention);
-    app.with_log(&name, |log| async move { log.set_retention(retention).await }).await?;
+    caller.with_log(&name, |log| async move { log.set_retention(retention).await }).await?;
     Ok(Json(to_json(&LogStatus { retention, ..found })))
 }
 
 pub(crate) async fn delete(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     InPath(name): InPath<String>,
 ) -> Result<StatusCode, ApiError> {
-    let found = app.find_log(&name, ReadLevel::ReadIndex).await?;
+    let found = caller.find_log(&name, ReadLevel::ReadIndex).await?;
     // False: somebody else was faster, or a lost answer was asked for again.
-    let _ = app.client().await?.delete_log(loggos_client::LogId(found.log)).await?;
+    let _ = caller.client().await?.delete_log(loggos_client::LogId(found.log)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// The next position to be given out.
 pub(crate) async fn tail(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     InPath(name): InPath<String>,
     InQuery(query): InQuery<LevelQuery>,
 ) -> JsonReply {
     let level = query.level.into();
-    let tail = app.with_log(&name, |log| async move { log.tail(level).await }).await?;
+    let tail = caller.with_log(&name, |log| async move { log.tail(level).await }).await?;
     Ok(Json(json!({ "tail": tail.0 })))
 }
 
@@ -178,19 +172,19 @@ pub(crate) struct TrimBody {
 
 /// Drops the records below a position; tells the oldest one that is kept.
 pub(crate) async fn trim(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     InPath(name): InPath<String>,
     headers: HeaderMap,
     body: Body,
 ) -> JsonReply {
     let TrimBody { before, fence } = read_json(&headers, body).await?;
     let trimmed =
-        app.with_log(&name, |log| async move { log.trim(Position(before), fence).await }).await;
+        caller.with_log(&name, |log| async move { log.trim(Position(before), fence).await }).await;
     match trimmed {
         Ok(first) => Ok(Json(json!({ "first": first.0 }))),
         // The client library does not hand on the token that stood in the way.
         Err(error) if error.code == FENCED => {
-            let now = app.find_log(&name, ReadLevel::ReadIndex).await;
+            let now = caller.find_log(&name, ReadLevel::ReadIndex).await;
             Err(now.map_or(error, |log| ApiError::fenced(log.fence)))
         }
         Err(error) => Err(error),
@@ -206,14 +200,14 @@ pub(crate) struct FenceBody {
 
 /// Raises the fencing token without a record; tells the tail from then on.
 pub(crate) async fn raise_fence(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     InPath(name): InPath<String>,
     headers: HeaderMap,
     body: Body,
 ) -> JsonReply {
     let FenceBody { token } = read_json(&headers, body).await?;
     let token = token.ok_or_else(|| ApiError::bad_request("token is a number from 1 on"))?;
-    let tail = app.with_log(&name, |log| async move { log.fence(token).await }).await?;
+    let tail = caller.with_log(&name, |log| async move { log.fence(token).await }).await?;
     Ok(Json(json!({ "tail": tail.0, "fence": token.0 })))
 }
 

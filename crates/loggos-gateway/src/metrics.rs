@@ -14,6 +14,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use loggos_client::{GroupId, NodeStatus};
 use prometheus_client::encoding::prometheus_text::{CONTENT_TYPE, encode};
+use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use tokio::time::{Instant, timeout_at};
 
@@ -28,6 +29,14 @@ const OWN_NODE_TIME_MAX: Duration = Duration::from_secs(2);
 pub(crate) async fn scrape(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     let mut registry = Registry::with_prefix("loggos");
     registry.register_collector(Box::new(Nodes(statuses(&app).await)));
+    if let Some(expiry) = app.options.https.as_ref().and_then(|https| https.certificates.expiry()) {
+        let help = "When the gateway's first certificate expires, since 1970";
+        registry.register(
+            "http_certificate_expiry_seconds",
+            help,
+            ConstGauge::new(expiry.time_s as f64),
+        );
+    }
     let mut text = String::new();
     let encoded =
         encode(&mut text, &registry).and_then(|()| encode(&mut text, app.requests.registry()));

@@ -1,12 +1,10 @@
 //! The records of a log: append and read.
 
 use std::iter::from_fn;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
@@ -22,6 +20,7 @@ use tokio::time::Instant;
 
 use crate::app::{App, stopped};
 use crate::body::Pieces;
+use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::limits::{
     APPEND_JSON_BYTES_MAX, CHUNK_BYTES, READ_BYTES_MAX, READ_RECORDS_DEFAULT, READ_WAIT_MAX,
@@ -167,7 +166,7 @@ impl JsonNewRecord {
 
 /// Appends the records of a JSON body, or any other body as one record.
 pub(crate) async fn append(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     InPath(name): InPath<String>,
     InQuery(query): InQuery<AppendQuery>,
     headers: HeaderMap,
@@ -180,7 +179,7 @@ pub(crate) async fn append(
     }
     let is_json = is_json(&headers);
     let bytes_max = if is_json { APPEND_JSON_BYTES_MAX } else { RECORD_BYTES_MAX };
-    let mut permit = app.admit_body();
+    let mut permit = caller.app.admit_body();
     let body = read_body(&headers, body, bytes_max, |bytes| permit.grow(bytes)).await?;
     let records: Vec<NewRecord> = if is_json {
         check_record_count(&body, RECORDS_MAX as usize)?;
@@ -193,7 +192,7 @@ pub(crate) async fn append(
     let options = AppendOptions { if_tail: query.if_tail.map(Position), fence: query.fence };
     let records = &records;
     let append = |log: Client| async move { log.append_if(options, records).await };
-    let appended = app.with_log(&name, append).await?;
+    let appended = caller.with_log(&name, append).await?;
     Ok(Json(json!({ "first": appended.first.0, "count": appended.count })))
 }
 
@@ -214,7 +213,7 @@ pub(crate) struct ReadQuery {
 
 /// Records from a position or a time on, or from the oldest that is kept.
 pub(crate) async fn read(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     InPath(name): InPath<String>,
     InQuery(query): InQuery<ReadQuery>,
 ) -> Result<Response, ApiError> {
@@ -231,7 +230,8 @@ pub(crate) async fn read(
         (None, Some(timestamp_ms)) => Start::Time(timestamp_ms),
         (None, None) => Start::Oldest,
     };
-    let batch = app.with_log(&name, |log| read_until(&app, log, from, options, until)).await?;
+    let batch =
+        caller.with_log(&name, |log| read_until(&caller.app, log, from, options, until)).await?;
     Ok(render(&batch, query.encoding))
 }
 
@@ -312,12 +312,13 @@ fn render(batch: &RecordBatch, encoding: Encoding) -> Response {
 
 /// One record, as its bytes.
 pub(crate) async fn show(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     InPath((name, position)): InPath<(String, u64)>,
 ) -> Result<Response, ApiError> {
     let options = ReadOptions { records_max: 1, ..ReadOptions::default() };
     let position = Position(position);
-    let batch = app.with_log(&name, |log| async move { log.read(position, options).await }).await?;
+    let batch =
+        caller.with_log(&name, |log| async move { log.read(position, options).await }).await?;
     let record = batch.iter().next().ok_or_else(|| {
         let why = format!("there is no record at position {position} yet");
         ApiError::new(StatusCode::NOT_FOUND, "no_such_record", why)
@@ -339,7 +340,7 @@ pub(crate) struct EntriesQuery {
 
 /// A range of a log, both ends included, in the words of other replicated logs: index, command.
 pub(crate) async fn entries(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     InQuery(query): InQuery<EntriesQuery>,
 ) -> Result<Json<Value>, ApiError> {
     let EntriesQuery { start_index, end_index, log } = query;
@@ -355,7 +356,8 @@ pub(crate) async fn entries(
     let options = ReadOptions { records_max: wanted, ..ReadOptions::default() };
     let from = start_index.map_or(Start::Oldest, |index| Start::Position(Position(index)));
     let now = Instant::now();
-    let batch = app.with_log(name, |log| read_until(&app, log, from, options, now)).await?;
+    let batch =
+        caller.with_log(name, |log| read_until(&caller.app, log, from, options, now)).await?;
     let in_range = |record: &Record| end_index.is_none_or(|end| record.position.0 <= end);
     let entries: Vec<Value> =
         batch.iter().take_while(in_range).map(|record| entry(&record)).collect();

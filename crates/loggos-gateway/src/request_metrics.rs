@@ -30,6 +30,9 @@ pub(crate) struct RequestMetrics {
     answered: Family<Labels, Counter>,
     latency: Family<Labels, Histogram, fn() -> Histogram>,
     in_flight: Gauge,
+    pub(crate) authentication_failures: Counter,
+    pub(crate) tls_failures: Counter,
+    pub(crate) throttles: Counter,
 }
 
 impl fmt::Debug for RequestMetrics {
@@ -49,7 +52,25 @@ impl Default for RequestMetrics {
         let help = "From a request's header to its response's";
         registry.register("request_duration_seconds", help, latency.clone());
         registry.register("requests_in_flight", "Requests without a response", in_flight.clone());
-        RequestMetrics { registry, answered, latency, in_flight }
+        let [authentication_failures, tls_failures, throttles] = [
+            ("authentication_failures", "Requests refused for their token or their connection"),
+            ("tls_failures", "Handshakes of TLS that have failed"),
+            ("throttles", "Times that a client of S2 was slowed down by its quota"),
+        ]
+        .map(|(name, help)| {
+            let counter = Counter::default();
+            registry.register(name, help, counter.clone());
+            counter
+        });
+        RequestMetrics {
+            registry,
+            answered,
+            latency,
+            in_flight,
+            authentication_failures,
+            tls_failures,
+            throttles,
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{MatchedPath, Request, State};
+use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
@@ -11,12 +12,16 @@ use axum::routing::{MethodRouter, get, post};
 
 use crate::app::App;
 use crate::body::Permit;
+use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::request::check_origin;
 use crate::{cluster, follow, logs, metrics, openapi, page, records, s2};
 
-/// Asked for by what watches the process, which must learn of an overload and not be stopped by it.
-const ALWAYS_ADMITTED: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+/// What watches the process must learn of an overload, and not be stopped by it.
+const ALWAYS_ADMITTED: &str = "/metrics";
+/// They need neither a token nor TLS, and tell nothing of the cluster but whether it is ready.
+const OPEN: [&str; 5] =
+    ["/healthz", "/readyz", "/version", "/openapi.json", "/api/v1/openapi.json"];
 
 /// Every path with its methods; `openapi.json` describes the same.
 pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Arc<App>>)> {
@@ -74,14 +79,38 @@ async fn observe(State(app): State<Arc<App>>, request: Request, next: Next) -> R
     response
 }
 
-async fn admit(app: &App, route: &str, request: Request, next: Next) -> Result<Response, ApiError> {
-    let (head, body) = request.into_parts();
+/// Who asks, if the connection and the token are good enough.
+async fn authenticate(app: &Arc<App>, route: &str, head: &Parts) -> Result<Caller, ApiError> {
+    let is_s2 = route.starts_with(s2::PATH_PREFIX);
+    let caller = match head.extensions.get::<ApiError>() {
+        Some(of_connection) => Err(of_connection.clone()),
+        None => Caller::authenticate(app, &head.headers, is_s2).await,
+    };
+    if caller.as_ref().is_err_and(|error| error.status.is_client_error()) {
+        app.requests.authentication_failures.inc();
+    }
+    caller
+}
+
+async fn admit(
+    app: &Arc<App>,
+    route: &str,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let (mut head, body) = request.into_parts();
     check_origin(&head)?;
+    // They take no place: strangers could hold them all.
+    if OPEN.contains(&route) {
+        return Ok(next.run(Request::from_parts(head, body)).await);
+    }
+    let caller = authenticate(app, route, &head).await?;
+    head.extensions.insert(caller.clone());
     let request = Request::from_parts(head, body);
-    if ALWAYS_ADMITTED.contains(&route) {
+    if route == ALWAYS_ADMITTED {
         return Ok(next.run(request).await);
     }
-    let permit = app.admit_request()?;
+    let permit = caller.admit_request()?;
     let has_steps = matches!(*request.method(), Method::PUT | Method::PATCH | Method::DELETE);
     let answer = async move {
         let mut response = next.run(request).await;

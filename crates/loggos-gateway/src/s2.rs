@@ -8,21 +8,24 @@ mod basins;
 mod catalog;
 mod error;
 mod extract;
+mod grant;
 mod read;
 mod reader;
 mod record;
 mod round;
+mod scope;
 mod sequencer;
 mod service;
 mod store;
 mod streams;
 mod sweeper;
+mod tokens;
 
 use std::sync::Arc;
 
 use axum::Router;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{any, get};
+use axum::routing::{any, delete, get};
 use s2_api::v1::error::ErrorCode;
 
 use crate::app::App;
@@ -41,9 +44,11 @@ pub(crate) fn router<S>(app: Arc<App>) -> Router<S> {
     let stream =
         get(streams::show).put(streams::ensure).patch(streams::change).delete(streams::delete);
     let other = async || {
-        S2Error::new(ErrorCode::NotImplemented, "Loggos serves basins, streams and their records")
+        S2Error::new(ErrorCode::NotImplemented, "Loggos serves basins, streams, records, tokens")
     };
     Router::new()
+        .route("/v1/access-tokens", get(tokens::list).post(tokens::issue))
+        .route("/v1/access-tokens/{id}", delete(tokens::revoke))
         .route("/v1/basins", get(basins::list).post(basins::create))
         .route("/v1/basins/{basin}", basin)
         .route("/v1/streams", get(streams::list).post(streams::create))

@@ -22,6 +22,7 @@ use crate::activity::Activity;
 use crate::app::{App, stopped};
 use crate::connection::Watched;
 use crate::error::ApiError;
+use crate::https;
 use crate::limits::{
     CHUNK_BYTES, H2_STREAMS_MAX, H2_WINDOW_BYTES, HEADER_BYTES_MAX, HEADER_LINES_MAX,
     HEADER_TIME_MAX, WRITE_STALL_MAX,
@@ -109,7 +110,8 @@ async fn serve(
     mut stopping: watch::Receiver<bool>,
 ) {
     let mut open = OpenConnections { taken: Vec::new(), count: options.connections_max };
-    let router = router(Arc::new(App::new(options, stopping.clone())));
+    let app = Arc::new(App::new(options, stopping.clone()));
+    let router = router(app.clone());
     let connections = GracefulShutdown::new();
     loop {
         let accepted = tokio::select! {
@@ -118,7 +120,7 @@ async fn serve(
         };
         match accepted {
             Ok(stream) if open.make_room().await => {
-                open.taken.push(serve_connection(stream, &router, &connections))
+                open.taken.push(serve_connection(stream, &app, &router, &connections))
             }
             Ok(stream) => refuse(stream),
             Err(error) => {
@@ -182,8 +184,8 @@ fn refuse(stream: TcpStream) {
     }
 }
 
-/// Serves a connection on a task of its own: HTTP/1.1, or HTTP/2 for clients that begin with it.
-fn serve_connection(stream: TcpStream, router: &Router, connections: &GracefulShutdown) -> Served {
+/// HTTP/1.1, or HTTP/2 for clients that begin with it.
+fn protocols() -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -201,14 +203,36 @@ fn serve_connection(stream: TcpStream, router: &Router, connections: &GracefulSh
         .max_send_buf_size(CHUNK_BYTES)
         .keep_alive_interval(WRITE_STALL_MAX)
         .keep_alive_timeout(WRITE_STALL_MAX);
+    builder
+}
+
+/// Serves a connection on a task of its own.
+fn serve_connection(
+    stream: TcpStream,
+    app: &Arc<App>,
+    router: &Router,
+    connections: &GracefulShutdown,
+) -> Served {
     let (router, activity) = (TowerToHyperService::new(router.clone()), Activity::new());
     let (of_requests, of_task) = (activity.clone(), activity.clone());
-    let service = service_fn(move |request| {
-        let open = of_requests.begin_request();
-        router.call(request).map_ok(|response| open.respond(response))
-    });
-    let connection = builder.serve_connection(TokioIo::new(Watched::new(stream)), service);
-    let connection = connections.watch(connection.into_owned());
+    let (app, watcher) = (app.clone(), connections.watcher());
+    let connection = async move {
+        let opened =
+            timeout(HEADER_TIME_MAX, https::open(stream, app.options.https.as_ref())).await?;
+        if opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
+            app.requests.tls_failures.inc();
+        }
+        let (socket, error) = opened?;
+        let service = service_fn(move |mut request: hyper::Request<_>| {
+            if let Some(error) = &error {
+                request.extensions_mut().insert(error.clone());
+            }
+            let open = of_requests.begin_request();
+            router.call(request).map_ok(|response| open.respond(response))
+        });
+        let socket = TokioIo::new(Watched::new(socket));
+        watcher.watch(protocols().serve_connection(socket, service).into_owned()).await
+    };
     let task = tokio::spawn(async move {
         let ended = tokio::select! {
             ended = connection => ended,

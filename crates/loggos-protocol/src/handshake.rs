@@ -7,7 +7,8 @@
 //! ```text
 //! Hello       protocol u16, role u8 (1 peer, 2 client), cluster name known u8, its digest u64,
 //!             node u16, to u16, members digest u64, group count u16        (0 for clients),
-//!             group u16                      (left out by a client when it is group 0)
+//!             group u16        (left out by a client without a token when it is group 0)
+//!   client:   its token's secret as a text, if it has one
 //!   peer:     standing, founding it has accepted (length u16, bytes),
 //!             configuration (length u16, bytes; empty in epoch 0), highest feature level u16
 //!                                            (both left out when they are empty and 0)
@@ -36,6 +37,7 @@ use crate::limits::{
     ADDRESS_BYTES_MAX, APPEND_BYTES_MAX, APPEND_RECORDS_MAX, MEMBERS_MAX, META_SIZE_MAX,
     PAYLOAD_SIZE_MAX, RECORD_BYTES_MAX,
 };
+use crate::tokens::Secret;
 
 /// The version of everything behind the hello. Both sides must have the same.
 pub const PROTOCOL_VERSION: u16 = 10;
@@ -65,6 +67,8 @@ pub struct Hello {
     pub role: HelloRole,
     /// The group that everything behind the hello is about.
     pub group: GroupId,
+    /// A client's token. Peers have none: their certificates say who they are.
+    pub token: Option<Secret>,
 }
 
 /// What whoever connects is.
@@ -90,7 +94,7 @@ pub enum HelloRole {
         /// The [`crate::FEATURE_LEVEL_MAX`] of its version.
         feature_level_max: u16,
     },
-    /// A client, which has no identity of its own.
+    /// A client of the cluster.
     Client,
 }
 
@@ -213,6 +217,12 @@ pub enum RefuseReason {
     Starting,
     /// The sender was a member, and has been removed.
     Removed,
+    /// The node takes TLS only.
+    TlsRequired,
+    /// The sender has no certificate, or not that of who it says to be.
+    WrongCertificate,
+    /// The sender has no token, or one that is unknown, revoked or expired.
+    Unauthenticated,
     /// A reason of a later version.
     Other(u16),
 }
@@ -235,6 +245,9 @@ impl RefuseReason {
             RefuseReason::RunsFromOlderCopy => 13,
             RefuseReason::Starting => 14,
             RefuseReason::Removed => 15,
+            RefuseReason::TlsRequired => 16,
+            RefuseReason::WrongCertificate => 17,
+            RefuseReason::Unauthenticated => 18,
             RefuseReason::Other(number) => number,
         }
     }
@@ -256,6 +269,9 @@ impl RefuseReason {
             13 => RefuseReason::RunsFromOlderCopy,
             14 => RefuseReason::Starting,
             15 => RefuseReason::Removed,
+            16 => RefuseReason::TlsRequired,
+            17 => RefuseReason::WrongCertificate,
+            18 => RefuseReason::Unauthenticated,
             other => RefuseReason::Other(other),
         }
     }
@@ -302,8 +318,9 @@ pub fn encode_hello(hello: &Hello, encoder: &mut FrameEncoder, out: &mut Vec<u8>
             out.put_bytes(&configuration.as_ref().map(Configuration::encode).unwrap_or_default());
             out.put_u16(*feature_level_max);
         }
-    } else if hello.group != GroupId(0) {
+    } else if hello.group != GroupId(0) || hello.token.is_some() {
         out.put_u16(hello.group.0);
+        hello.token.iter().for_each(|token| out.put_text(token.expose(), Secret::BYTES_MAX));
     }
     let meta_end = out.len();
     encoder.finish(FrameKind::Hello, GroupId(0), start..meta_end, PayloadStamp::NONE, out);
@@ -350,7 +367,9 @@ pub fn decode_hello<B: PayloadBuffer>(frame: &Frame<'_, B>) -> Result<Hello, Wir
         ROLE_CLIENT => HelloRole::Client,
         _ => return Err(fields.malformed("an unknown role")),
     };
-    Ok(Hello { protocol_version, cluster, role, group })
+    let may_have_token = role == HelloRole::Client && protocol_version == PROTOCOL_VERSION;
+    let token = Secret::read(&mut fields).ok().filter(|_| may_have_token);
+    Ok(Hello { protocol_version, cluster, role, group, token })
 }
 
 /// Adds the frame of `reply` to the end of `out`.

@@ -151,6 +151,8 @@ kinds! {
     Founded = 90,
     /// The frame of a [`crate::Response::Trimmed`].
     Trimmed = 91,
+    /// The frame of a [`crate::Response::Tokens`].
+    Tokens = 92,
     /// The frame of a [`crate::Request::SetRetention`].
     SetRetention = 96,
     /// The frame of a [`crate::Request::Abandon`].
@@ -159,6 +161,8 @@ kinds! {
     ChangeMembers = 98,
     /// The frame of a [`crate::Request::Restore`].
     Restore = 99,
+    /// The frame of a [`crate::Request::Access`].
+    Access = 100,
 }
 
 impl FrameKind {

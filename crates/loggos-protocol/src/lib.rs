@@ -43,11 +43,13 @@ mod ids;
 mod kind;
 mod limits;
 mod messages;
+mod quota;
 mod records;
 mod status;
 #[cfg(test)]
 mod tests;
 mod timestamps;
+mod tokens;
 
 pub use checksum::Checksum;
 pub use conditions::{AppendConditions, LogConfig, Retention, SessionConfig};
@@ -78,14 +80,16 @@ pub use messages::{
     AppendHead, ErrorCode, ReadLevel, RecordsHead, Request, RequestId, Response, decode_request,
     decode_response, encode_append, encode_records, encode_request, encode_response,
 };
+pub use quota::{Meter, Quota};
 pub use records::{
     FramedRecord, RECORD_PREFIX_SIZE, Records, RecordsError, check_record_block, push_record,
     push_record_parts, split_record,
 };
 pub use status::{
-    ActivityStatus, BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, IoBackend,
-    LeaseStatus, LogStatus, LostRecords, MemberRole, MemberStatus, NodeStatus, ResourceStatus,
-    RoleStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus, StageStatus, StateDiffers,
-    StateStatus,
+    ActivityStatus, BallotStatus, BatchingStatus, CertificateStatus, CompactionStatus,
+    DamageStatus, IoBackend, LeaseStatus, LogStatus, LostRecords, MemberRole, MemberStatus,
+    NodeStatus, ResourceStatus, RoleStatus, SecurityStatus, SessionsStatus, SnapshotStatus,
+    SpaceHeldStatus, StageStatus, StateDiffers, StateStatus,
 };
 pub use timestamps::{Timestamps, push_timestamp};
+pub use tokens::{AccessRequest, Action, Secret, Token};

@@ -122,6 +122,8 @@ pub struct NodeStatus {
     pub batching: BatchingStatus,
     /// Elections, reads and limits.
     pub activity: ActivityStatus,
+    /// What it asks of clients, and whom it has refused or slowed down.
+    pub security: SecurityStatus,
     /// What the process uses.
     pub resources: ResourceStatus,
     /// Requests of clients answered with an error since the node started, by the error's name
@@ -419,7 +421,7 @@ impl IoBackend {
 }
 
 /// What the process uses.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ResourceStatus {
     /// How it works with disk and network; null of a node that does not tell.
@@ -442,4 +444,36 @@ pub struct ResourceStatus {
     pub disk_bytes: Option<u64>,
     /// What was free of it a few seconds ago.
     pub disk_free_bytes: Option<u64>,
+    /// The certificate that expires first; null without TLS.
+    pub certificate: Option<CertificateStatus>,
+}
+
+/// When a node stops being accepted, unless a file is replaced.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CertificateStatus {
+    /// The file, on the node's host.
+    pub file: String,
+    /// In milliseconds since 1970.
+    pub expires_ms: u64,
+    /// In words, once that is less than 30 days away.
+    pub warning: Option<String>,
+}
+
+/// What one group of a node asks of its clients. Counts are since the node started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SecurityStatus {
+    /// Connections without TLS are refused.
+    pub requires_tls: bool,
+    /// Clients without a token are refused.
+    pub requires_token: bool,
+    /// How many tokens there are, beside the root token.
+    pub tokens: u32,
+    /// Connections refused for their token or their certificate, or for having none.
+    pub authentication_failures: u64,
+    /// Handshakes of TLS that have failed.
+    pub tls_failures: u64,
+    /// Times that a client was slowed down by its quota.
+    pub throttles: u64,
 }

@@ -177,7 +177,7 @@ proptest! {
             (None, HelloRole::Client)]
             .map(|(cluster, role)| Hello {
                 protocol_version: version, cluster: cluster.map(ClusterDigest), role,
-                group: GroupId(group),
+                group: GroupId(group), token: None,
             });
         hellos.iter().for_each(|hello| encode_hello(hello, &mut encoder, &mut out));
         let welcome = Welcome {
@@ -278,7 +278,13 @@ fn the_hello_is_frozen() {
         pending: None,
     };
     let group = GroupId(0);
-    let hello = Hello { protocol_version: 1, cluster: Some(ClusterDigest(0xaabb)), role, group };
+    let hello = Hello {
+        protocol_version: 1,
+        cluster: Some(ClusterDigest(0xaabb)),
+        role,
+        group,
+        token: None,
+    };
     encode_hello(&hello, &mut FrameEncoder::new(), &mut out);
     assert_eq!(out[..12], *b"LGS\x01\x01\0\0\0\0\0\0\0");
     let meta =
@@ -321,7 +327,7 @@ fn standings_and_foundings_round_trip() {
         };
         let cluster = Some(ClusterDigest(5));
         let protocol_version = PROTOCOL_VERSION;
-        let hello = Hello { protocol_version, cluster, role, group: GroupId(0) };
+        let hello = Hello { protocol_version, cluster, role, group: GroupId(0), token: None };
         let welcome = HelloReply::Welcome(Welcome {
             protocol_version,
             node: NodeId(1),
@@ -360,7 +366,7 @@ fn a_peer_must_name_its_cluster() {
         standing: Standing::default(),
         pending: None,
     };
-    let hello = Hello { protocol_version: 1, cluster: None, role, group: GroupId(0) };
+    let hello = Hello { protocol_version: 1, cluster: None, role, group: GroupId(0), token: None };
     encode_hello(&hello, &mut FrameEncoder::new(), &mut out);
     let mut decoder = FrameDecoder::plain();
     let frame = decoder.next(&mut &out[..], &()).unwrap().unwrap();

@@ -71,4 +71,7 @@ pub(crate) struct RestoreArgs {
     /// Print one JSON object [default: text]
     #[arg(long)]
     pub json: bool,
+    /// What is shown to the cluster.
+    #[command(flatten)]
+    pub credentials: super::CredentialArgs,
 }

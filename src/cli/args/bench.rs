@@ -159,6 +159,15 @@ pub(crate) struct BenchArgs {
     /// [default: the system's temporary folder, or this one where that is in memory]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
+    /// The embedded cluster requires TLS, from its members and from the load
+    #[arg(long, conflicts_with_all = ["target", "null"])]
+    pub local_tls: bool,
+    /// The embedded cluster requires tokens; the load shows one with a scope
+    #[arg(long, conflicts_with_all = ["target", "null"])]
+    pub local_tokens: bool,
+    /// What is shown to the cluster of --target.
+    #[command(flatten)]
+    pub credentials: super::CredentialArgs,
 }
 
 /// What else `loggos bench` can be.
@@ -168,11 +177,22 @@ pub(crate) enum BenchRole {
     /// stores nothing
     Null(ListenArgs),
     /// Makes a part of the load of a `loggos bench --agents …` on another host, one at a time.
-    /// There is no authentication: use it on a network you trust
-    Agent(ListenArgs),
+    /// With a token it serves only coordinators that have the same one
+    Agent(AgentArgs),
     /// Removes the data of a bench once that has been killed; started by `loggos bench` itself
     #[command(hide = true)]
     Janitor(JanitorArgs),
+}
+
+/// The flags of `loggos bench agent`.
+#[derive(Debug, Args)]
+pub(crate) struct AgentArgs {
+    /// Where coordinators reach it.
+    #[command(flatten)]
+    pub listen: ListenArgs,
+    /// What is shown to the cluster.
+    #[command(flatten)]
+    pub credentials: super::CredentialArgs,
 }
 
 /// What a janitor watches.
@@ -186,8 +206,7 @@ pub(crate) struct JanitorArgs {
 /// A part of a bench that waits for others.
 #[derive(Debug, Args)]
 pub(crate) struct ListenArgs {
-    /// Where to listen; port 0 is any free one. Printed once it listens. There is no
-    /// authentication: use it on a network you trust
+    /// Where to listen; port 0 is any free one. Printed once it listens
     #[arg(long, value_name = "HOST:PORT", value_parser = listen_address)]
     pub listen: String,
     /// End when the process with this id, which started this one, ends

@@ -24,6 +24,29 @@ pub(crate) struct TargetArgs {
     /// How long an operation may take, retries included, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub timeout: Duration,
+    /// What is shown to it.
+    #[command(flatten)]
+    pub credentials: CredentialArgs,
+}
+
+/// Above the flags of TLS and tokens, in the help.
+pub(super) const TLS_HEADING: &str = "TLS and tokens";
+
+/// What a command shows to the cluster.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct CredentialArgs {
+    /// Use TLS, and trust the certificate authorities in this PEM file [default: LOGGOS_TLS_CA]
+    #[arg(long, help_heading = TLS_HEADING, value_name = "FILE")]
+    pub tls_ca: Option<PathBuf>,
+    /// Show this certificate, where nodes ask for one [default: LOGGOS_TLS_CERT]
+    #[arg(long, help_heading = TLS_HEADING, value_name = "FILE")]
+    pub tls_cert: Option<PathBuf>,
+    /// The private key of --tls-cert [default: LOGGOS_TLS_KEY]
+    #[arg(long, help_heading = TLS_HEADING, value_name = "FILE")]
+    pub tls_key: Option<PathBuf>,
+    /// Show the token in this file [default: LOGGOS_TOKEN_FILE, or the token in LOGGOS_TOKEN]
+    #[arg(long, help_heading = TLS_HEADING, value_name = "FILE")]
+    pub token_file: Option<PathBuf>,
 }
 
 /// Which log of the cluster.
@@ -207,15 +230,15 @@ fn limit(text: &str, units: &[(&str, u64)]) -> Result<Limit, String> {
     }
 }
 
-fn age(text: &str) -> Result<Limit, String> {
+pub(super) fn age(text: &str) -> Result<Limit, String> {
     limit(text, &TIME_UNITS)
 }
 
-fn size(text: &str) -> Result<Limit, String> {
+pub(super) fn size(text: &str) -> Result<Limit, String> {
     limit(text, &[("K", 1 << 10), ("M", 1 << 20), ("G", 1 << 30), ("T", 1 << 40)])
 }
 
-fn count(text: &str) -> Result<Limit, String> {
+pub(super) fn count(text: &str) -> Result<Limit, String> {
     limit(text, &[])
 }
 
@@ -369,29 +392,6 @@ pub(crate) struct TrimArgs {
     /// Print a JSON object: {"log":1,"name":"orders","first":1000000} [default: the position]
     #[arg(long)]
     pub json: bool,
-}
-
-const GATEWAY_EXAMPLES: &str = "Example:
-  loggos gateway --target 10.0.0.1:7400,10.0.0.2:7400,10.0.0.3:7400 --http 0.0.0.0:8080
-  curl http://127.0.0.1:8080/api/v1/logs
-
-It keeps nothing: any number of them serve one cluster. There is no password: whoever reaches the
-port can do everything. `loggos serve --http` does the same within a node.";
-
-/// The flags of `loggos gateway`.
-#[derive(Debug, Args)]
-#[command(after_help = GATEWAY_EXAMPLES)]
-pub(crate) struct GatewayArgs {
-    /// Nodes of the cluster, HOST:PORT with commas between; one that answers is enough, and it may
-    /// start later
-    #[arg(long, value_name = "HOST:PORT,…", required = true, value_delimiter = ',')]
-    pub target: Vec<HostPort>,
-    /// Where to listen for HTTP/1.1 and HTTP/2
-    #[arg(long, value_name = "HOST:PORT")]
-    pub http: HostPort,
-    /// The cluster's name; nodes of another one are refused [default: any]
-    #[arg(long, value_name = "NAME")]
-    pub cluster: Option<String>,
 }
 
 /// The flags of `loggos tail`.

@@ -67,6 +67,9 @@ pub(crate) struct FormatArgs {
     #[arg(long, value_name = "BYTES", default_value_t = 0,
           value_parser = clap::value_parser!(u64).range(..=PREALLOCATE_BYTES_MAX))]
     pub preallocate_bytes: u64,
+    /// What is shown to the cluster of --join.
+    #[command(flatten)]
+    pub credentials: super::CredentialArgs,
 }
 
 impl FormatArgs {
@@ -123,8 +126,8 @@ pub(crate) struct ServeArgs {
     /// a name that cannot be resolved, or means no address of this host, its port on all addresses]
     #[arg(long, value_name = "HOST:PORT")]
     pub listen: Option<HostPort>,
-    /// Serve HTTP here, too: a JSON API, the S2 API, metrics and a status page. There is no
-    /// password: whoever reaches the port can do everything [default: no HTTP]
+    /// Serve HTTP here, too: a JSON API, the S2 API, metrics and a status page. It asks for
+    /// TLS and tokens as the node does [default: no HTTP]
     #[arg(long, value_name = "HOST:PORT")]
     pub http: Option<HostPort>,
     /// How to work with disk and network [default: uring, or posix where the host forbids io_uring]
@@ -202,6 +205,9 @@ pub(crate) struct ServeArgs {
     #[cfg(feature = "mutants")]
     #[arg(long, value_name = "NAME", hide = true, value_parser = mutant)]
     pub mutant: Option<Mutant>,
+    /// What it asks of those who connect.
+    #[command(flatten)]
+    pub security: super::NodeSecurityArgs,
 }
 
 #[cfg(feature = "mutants")]

@@ -41,6 +41,11 @@ impl FromStr for TimeOfDay {
     }
 }
 
+/// The present time, in milliseconds since 1970.
+pub(crate) fn now_ms() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
+
 fn ago(text: &str) -> Option<u64> {
     let unit = TIME_UNITS.iter().find_map(|(unit, size)| Some((text.strip_suffix(unit)?, *size)));
     let (number, size_s) = unit?;

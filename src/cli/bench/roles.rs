@@ -5,7 +5,7 @@
 use std::net::TcpListener;
 use std::sync::atomic::AtomicBool;
 
-use super::super::args::{JanitorArgs, ListenArgs};
+use super::super::args::{AgentArgs, JanitorArgs, ListenArgs};
 use super::super::backend;
 use super::super::error::CliError;
 use super::super::follow_parent;
@@ -28,14 +28,15 @@ pub(super) fn null(args: &ListenArgs) -> Result<(), CliError> {
 }
 
 /// Takes part in the benches of other hosts until the process is ended.
-pub(super) fn agent(args: &ListenArgs) -> Result<(), CliError> {
+pub(super) fn agent(AgentArgs { listen: args, credentials }: &AgentArgs) -> Result<(), CliError> {
+    let credentials = credentials.load()?;
     let listener = listen(args)?;
     super::permit_files(0);
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let address = listener.local_addr().map_err(CliError::failed)?;
     say_address(address)?;
     let io = backend::choose(None, |why| note!("{why}"));
-    agents::serve(&listener, cpus, io, &AtomicBool::new(false), |line| note!("{line}"))
+    agents::serve(&listener, cpus, io, credentials, &AtomicBool::new(false), |line| note!("{line}"))
         .map_err(|error| CliError::failed(format!("--listen {}: {error}", args.listen)))
 }
 

@@ -15,7 +15,7 @@ use super::{
     AGENTS_MAX, AgentError, COUNT_MAX, FrameError, HELLO_TIMEOUT, Message, Part, READY_TIMEOUT,
     SEND_TIMEOUT, SILENCE_MAX, VERSION,
 };
-use crate::base::LogId;
+use crate::base::{LogId, Secret};
 use crate::loadgen::clock::{NANOS_PER_S, Nanos};
 use crate::loadgen::collect::{Collector, INTERVALS_QUEUED_MAX, Total};
 use crate::loadgen::logs::create_logs;
@@ -61,8 +61,10 @@ pub(crate) fn run(
 ) -> Result<RunResult, AgentError> {
     let workload = &options.workload;
     check_count(agents, workload.connections)?;
-    let mut agents: Vec<Agent> =
-        agents.iter().map(|address| connect(address)).collect::<Result<_, _>>()?;
+    let mut agents: Vec<Agent> = agents
+        .iter()
+        .map(|address| connect(address, options.credentials.token.as_ref()))
+        .collect::<Result<_, _>>()?;
     let logs = create_logs(options)?;
     hand_out(options, &logs, &mut agents)?;
 
@@ -153,16 +155,25 @@ fn read(
     }
 }
 
-fn connect(address: &str) -> Result<Agent, AgentError> {
+fn connect(address: &str, token: Option<&Secret>) -> Result<Agent, AgentError> {
     let lost = |error: std::io::Error| FrameError::from(error).of(address);
     let mut found = address.to_socket_addrs().map_err(lost)?;
     let resolved = found.next().ok_or_else(|| lost(std::io::ErrorKind::NotFound.into()))?;
     let stream = TcpStream::connect_timeout(&resolved, HELLO_TIMEOUT).map_err(lost)?;
     stream.set_nodelay(true).map_err(lost)?;
-    let asked = Instant::now();
+    let mut asked = Instant::now();
     let hello = Message::Hello { version: VERSION };
     write_within(&stream, &hello, &[], SEND_TIMEOUT).map_err(|error| error.of(address))?;
-    match read(address, &stream, HANDSHAKE, HELLO_TIMEOUT)?.0 {
+    let mut said = read(address, &stream, HANDSHAKE, HELLO_TIMEOUT)?.0;
+    if let Message::Challenge { nonce } = said {
+        let sign = |token| ring::hmac::sign(&super::proof_key(token), nonce.as_bytes());
+        let tag = token.map(sign).map_or(Vec::new(), |tag| tag.as_ref().to_vec());
+        asked = Instant::now();
+        let written = write_within(&stream, &Message::Proof { tag }, &[], SEND_TIMEOUT);
+        written.map_err(|error| error.of(address))?;
+        said = read(address, &stream, HANDSHAKE, HELLO_TIMEOUT)?.0;
+    }
+    match said {
         Message::Welcome { version: VERSION, build, cpus } => Ok(Agent {
             address: address.to_owned(),
             stream,

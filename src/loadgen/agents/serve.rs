@@ -25,6 +25,7 @@ use crate::loadgen::stats::{Phases, Snapshot};
 use crate::loadgen::worker::WorkerInterval;
 use crate::loadgen::worker_pool::{WorkerPool, WorkerPoolPlan};
 use crate::loadgen::workload::LOGS_MAX;
+use crate::tls::{Credentials, random_secret};
 use crate::wire::status::IoBackend;
 
 /// Connections that are looked at at a time: a coordinator's, and some that are told to go.
@@ -43,12 +44,14 @@ pub(crate) fn serve(
     listener: &TcpListener,
     cpus: usize,
     io: IoBackend,
+    credentials: Credentials,
     stop: &AtomicBool,
     note: impl Fn(&str) + Send + Sync + 'static,
 ) -> io::Result<()> {
     let agent = Arc::new(Agent {
         cpus,
         io,
+        credentials,
         busy: AtomicBool::new(false),
         guests: AtomicUsize::new(0),
         note: Box::new(note),
@@ -86,6 +89,7 @@ impl Drop for Guest {
 struct Agent {
     cpus: usize,
     io: IoBackend,
+    credentials: Credentials,
     busy: AtomicBool,
     guests: AtomicUsize,
     note: Box<dyn Fn(&str) + Send + Sync>,
@@ -109,6 +113,10 @@ impl Agent {
         if version != VERSION {
             let text = format!("the agent speaks version {VERSION}, not {version}");
             return refuse(stream, Rejection::Version, text);
+        }
+        if !self.is_authentic(stream)? {
+            let text = "give the coordinator the agent's token".to_owned();
+            return refuse(stream, Rejection::Token, text);
         }
         if self.busy.swap(true, Ordering::SeqCst) {
             return refuse(stream, Rejection::Busy, "it takes part in another bench".to_owned());
@@ -134,6 +142,17 @@ impl Agent {
         write_within(stream, &message, &blob, SEND_TIMEOUT)
     }
 
+    /// Whether the coordinator has this agent's token, if there is one.
+    fn is_authentic(&self, stream: &TcpStream) -> Result<bool, FrameError> {
+        let Some(token) = &self.credentials.token else { return Ok(true) };
+        let nonce = random_secret()?.expose().to_owned();
+        write_within(stream, &Message::Challenge { nonce: nonce.clone() }, &[], SEND_TIMEOUT)?;
+        let Message::Proof { tag } = read(stream, HANDSHAKE, HELLO_TIMEOUT)? else {
+            return Err(FrameError::Unexpected("behind the challenge comes a proof"));
+        };
+        Ok(ring::hmac::verify(&super::proof_key(token), nonce.as_bytes(), &tag).is_ok())
+    }
+
     /// A part of a run: what is to be said in the end; or what the coordinator has done wrong.
     fn take_part(&self, stream: &TcpStream, part: &Part) -> Result<Outcome, FrameError> {
         let stop = Arc::new(AtomicBool::new(false));
@@ -141,6 +160,7 @@ impl Agent {
             workload: &part.workload,
             logs: part.logs.iter().map(|log| LogId(*log)).collect(),
             addresses: &part.addresses,
+            credentials: &self.credentials,
             cpus: self.cpus,
             io: self.io,
             connections: part.connections.clone(),

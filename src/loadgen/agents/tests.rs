@@ -13,6 +13,7 @@ use crate::loadgen::null::NullServer;
 use crate::loadgen::run::{Live, Observer, RunOptions, RunResult};
 use crate::loadgen::stream::usable_backend;
 use crate::loadgen::workload::Pacing;
+use crate::tls::Credentials;
 
 struct Nobody;
 
@@ -32,6 +33,10 @@ struct Agent {
 
 impl Agent {
     fn start() -> Agent {
+        Agent::start_with(Credentials::default())
+    }
+
+    fn start_with(credentials: Credentials) -> Agent {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let stop = Arc::new(AtomicBool::new(false));
@@ -40,7 +45,7 @@ impl Agent {
             let stop = Arc::clone(&stop);
             move || {
                 let note = move |line: &str| drop(sender.try_send(line.to_owned()));
-                serve(&listener, 2, usable_backend(), &stop, note).unwrap();
+                serve(&listener, 2, usable_backend(), credentials, &stop, note).unwrap();
             }
         });
         Agent { address, stop, notes, thread: Some(thread) }
@@ -80,21 +85,25 @@ fn workload() -> Workload {
     }
 }
 
+fn options(server: &NullServer, workload: Workload) -> RunOptions {
+    RunOptions {
+        workload: workload.validate().unwrap(),
+        addresses: vec![server.address().to_string()],
+        credentials: Credentials::default(),
+        cpus: 2,
+        io: usable_backend(),
+        history: None,
+    }
+}
+
 fn run_with(
     agents: &[&str],
     server: &NullServer,
     workload: Workload,
     stop: &Arc<AtomicBool>,
 ) -> Result<RunResult, AgentError> {
-    let options = RunOptions {
-        workload: workload.validate().unwrap(),
-        addresses: vec![server.address().to_string()],
-        cpus: 2,
-        io: usable_backend(),
-        history: None,
-    };
     let agents: Vec<String> = agents.iter().map(|&agent| agent.to_owned()).collect();
-    run(&options, &agents, &mut Nobody, stop)
+    run(&options(server, workload), &agents, &mut Nobody, stop)
 }
 
 fn run_on(
@@ -103,6 +112,20 @@ fn run_on(
     workload: Workload,
 ) -> Result<RunResult, AgentError> {
     run_with(agents, server, workload, &Arc::new(AtomicBool::new(false)))
+}
+
+#[test]
+fn an_agent_with_a_token_serves_only_who_has_it() {
+    let with = |text| Credentials { token: Secret::new(text), ..Credentials::default() };
+    let (server, agent) = (null_server(), Agent::start_with(with("right")));
+    let run_as = |text| {
+        let options = RunOptions { credentials: with(text), ..options(&server, workload()) };
+        run(&options, std::slice::from_ref(&agent.address), &mut Nobody, &Arc::default())
+    };
+    for text in ["", "wrong"] {
+        assert!(matches!(run_as(text), Err(AgentError::Refused { reason: Rejection::Token, .. })));
+    }
+    assert!(run_as("right").unwrap().appends.ok > 0);
 }
 
 #[test]

@@ -10,15 +10,19 @@ use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Method, Request, Uri};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use loggos_tls::{Destination, Session};
 use prost::Message;
 use s2_api::v1::stream::proto::{AppendInput, AppendRecord};
 use s2_api::v1::stream::s2s::{CompressionAlgorithm, SessionMessage};
 use serde_json::json;
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_util::either::Either;
 
 use crate::loadgen::clock::Nanos;
 use crate::loadgen::stats::Loss;
 use crate::loadgen::workload::Workload;
+use crate::tls::Credentials;
 
 const BASIN: &str = "loggos-bench";
 const BASIN_HEADER: HeaderName = HeaderName::from_static("s2-basin");
@@ -84,19 +88,39 @@ pub(super) struct Log {
     address: String,
     name: String,
     records: Uri,
+    credentials: Credentials,
 }
 
 impl Log {
-    pub(super) fn new(protocol: Protocol, address: &str, index: usize) -> io::Result<Log> {
+    pub(super) fn new(
+        protocol: Protocol,
+        address: &str,
+        credentials: &Credentials,
+        index: usize,
+    ) -> io::Result<Log> {
         let name = format!("bench-{index:04}");
         let logs = if protocol == Protocol::Http { "api/v1/logs" } else { "v1/streams" };
         let records = uri(address, &format!("{logs}/{name}/records"))?;
-        Ok(Log { protocol, address: address.to_owned(), name, records })
+        Ok(Log {
+            protocol,
+            address: address.to_owned(),
+            name,
+            records,
+            credentials: credentials.clone(),
+        })
     }
 
     pub(super) async fn connect(&self) -> Result<SendRequest<Body>, HttpError> {
         let socket = TcpStream::connect(&self.address).await?;
         socket.set_nodelay(true)?;
+        let socket = match &self.credentials.certificates {
+            None => Either::Left(socket),
+            Some(certificates) => {
+                let config = certificates.client_config(Destination::Host, vec![b"h2".to_vec()]);
+                let host = Session::host_of(&self.address)?;
+                Either::Right(TlsConnector::from(config).connect(host, socket).await?)
+            }
+        };
         let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(socket)).await?;
         // Its requests report how it ends.
         tokio::spawn(connection);
@@ -156,6 +180,11 @@ impl Log {
         (*request.method_mut(), *request.uri_mut()) = (method, uri);
         let headers = request.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(of));
+        if let Some(token) = &self.credentials.token {
+            let bearer = format!("Bearer {}", token.expose()).try_into();
+            headers
+                .insert(hyper::header::AUTHORIZATION, bearer.expect("a secret is visible ASCII"));
+        }
         if self.protocol != Protocol::Http {
             headers.insert(ACCEPT, HeaderValue::from_static(of));
             headers.insert(BASIN_HEADER, HeaderValue::from_static(BASIN));

@@ -17,7 +17,7 @@ use crate::node::{
     AppliedSlot, CommitStage, NodeCounters, RecoveredState, Rejection, Reply, RequestHandle,
 };
 use crate::paxos::{CoreCounters, Granted, Input, Role, TransferStage, Truncation};
-use crate::state_machine::{Command, CommandKind, Logs, SlotStateHash};
+use crate::state_machine::{Command, CommandKind, Logs, SlotStateHash, Tokens};
 use crate::wire::status::{
     BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, LeaseStatus, LostRecords,
     MemberRole, MemberStatus, RoleStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus,
@@ -44,9 +44,10 @@ pub(crate) struct Watermarks {
 }
 
 /// Whether the command is taken on a full disk, too: it lets segments of the log go, at once or by
-/// the trims that follow from it.
+/// the trims that follow from it. Or it stops the client that fills the disk.
 fn frees_space(kind: CommandKind) -> bool {
-    matches!(kind, CommandKind::Trim | CommandKind::DeleteLog | CommandKind::SetRetention)
+    use CommandKind::{DeleteLog, RevokeToken, SetRetention, Trim};
+    matches!(kind, Trim | DeleteLog | SetRetention | RevokeToken)
 }
 
 impl Node {
@@ -54,6 +55,15 @@ impl Node {
     /// waiting does not change. Otherwise the client sockets are not read: back-pressure.
     pub(crate) fn has_append_room(&self) -> bool {
         !self.takes_appends() || self.appends.has_room() || self.core.can_propose()
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.role == Role::Leader
+    }
+
+    /// The rejection of what only the leader does.
+    pub(crate) fn not_leader(&self) -> Rejection {
+        Rejection::NotLeader { hint: self.core.leader() }
     }
 
     fn takes_appends(&self) -> bool {
@@ -71,10 +81,22 @@ impl Node {
         handle: RequestHandle,
         command: &Command<'_>,
     ) -> Result<(), Rejection> {
+        self.submit_as(now, handle, command, frees_space(command.kind))
+    }
+
+    /// As [`Node::submit`]. A command that `frees_space`, or belongs to one that does, is taken on
+    /// a full disk.
+    pub(crate) fn submit_as(
+        &mut self,
+        now: Instant,
+        handle: RequestHandle,
+        command: &Command<'_>,
+        frees_space: bool,
+    ) -> Result<(), Rejection> {
         if !self.takes_appends() {
-            return Err(Rejection::NotLeader { hint: self.core.leader() });
+            return Err(self.not_leader());
         }
-        let may_use_reserve = frees_space(command.kind) && self.log.has_reserve();
+        let may_use_reserve = frees_space && self.log.has_reserve();
         if !self.log.has_room() && !may_use_reserve {
             return Err(Rejection::DiskFull);
         }
@@ -100,7 +122,7 @@ impl Node {
         values: &[&[u8]],
     ) -> Result<(), Rejection> {
         if self.role != Role::Leader {
-            return Err(Rejection::NotLeader { hint: self.core.leader() });
+            return Err(self.not_leader());
         }
         if self.is_disk_full() {
             return Err(Rejection::DiskFull);
@@ -132,7 +154,7 @@ impl Node {
     ) -> Result<(), Rejection> {
         if self.role != Role::Leader {
             self.counters.transfers_not_leading += 1;
-            return Err(Rejection::NotLeader { hint: self.core.leader() });
+            return Err(self.not_leader());
         }
         if self.transfers.len() >= self.options.limits.transfers_max {
             self.counters.transfers_refused += 1;
@@ -150,7 +172,7 @@ impl Node {
     /// When this replica does not lead.
     pub(crate) fn abandon(&mut self, slot: Slot) -> Result<bool, Rejection> {
         if self.role != Role::Leader {
-            return Err(Rejection::NotLeader { hint: self.core.leader() });
+            return Err(self.not_leader());
         }
         let is_lost = self.log.unavailable().contains_key(&slot);
         if is_lost {
@@ -237,6 +259,16 @@ impl Node {
     /// The logs, as of the last applied slot.
     pub(crate) fn logs(&self) -> &Logs {
         self.applier.machine().logs()
+    }
+
+    /// The tokens, as of the last applied slot.
+    pub(crate) fn tokens(&self) -> &Tokens {
+        self.applier.machine().tokens()
+    }
+
+    /// The feature level that is in force.
+    pub(crate) fn feature_level(&self) -> u16 {
+        self.applier.machine().configuration().map_or(0, |in_force| in_force.feature_level)
     }
 
     /// Moves the results since the last call to the end of `replies`.

@@ -4,19 +4,26 @@
 use std::time::Duration;
 
 use super::Server;
-use crate::base::{AppendConditions, GroupId, Instant, LogConfig, LogId, MemberChange, Slot};
+use crate::base::{
+    AccessRequest, Action, AppendConditions, GroupId, Instant, LogConfig, LogId, MemberChange,
+    Slot, Token, TokenId,
+};
 use crate::io::{ConnId, Io};
 use crate::node::{Reply, RequestHandle};
+use crate::server::access::{check_log, check_request};
+use crate::server::accounts::Principal;
+use crate::server::authorizer::Caller;
 use crate::server::backups::RestoreLimits;
 use crate::server::commands::{
-    change_response, check_append, command, failure_error, invalid_argument, outcome_response,
+    change_response, check_append, failure_error, invalid_argument, outcome_response,
 };
 use crate::server::error::RequestError;
+use crate::server::log_numbers::NO_LOG;
 use crate::server::read_index::AwaitingReadIndex;
 use crate::server::record_read::RecordRead;
 use crate::state_machine::{Command, CommandKind, LogState};
 use crate::wire::client::decode_request;
-use crate::wire::status::{ActivityStatus, LogStatus, MemberRole, ResourceStatus};
+use crate::wire::status::{ActivityStatus, LogStatus, MemberRole, ResourceStatus, SecurityStatus};
 use crate::wire::{
     ErrorCode, Frame, NodeStatus, ReadLevel, Request, RequestId, Response, WireError,
 };
@@ -37,7 +44,10 @@ impl Server {
         let now = io.now();
         let request = decode_request(frame)?;
         let id = request.id();
-        if let Err(error) = self.check(&request) {
+        let principal = self.clients.on_request(conn, frame.meta.len() + frame.payload().len());
+        let caller = Caller { handle: RequestHandle { conn, request: id.0 }, principal, now };
+        let checked = self.check(&request).and_then(|()| self.authorize(caller, &request));
+        if let Err(error) = checked {
             self.clients.fail(conn, id, error);
             return Ok(());
         }
@@ -75,9 +85,12 @@ impl Server {
                 let (reads, mut at) = self.reads(io);
                 reads.unfollow(&mut at, (conn, request));
             }
-            Request::Init { request, wait_ms } => {
+            Request::Access { asked, .. } => {
+                self.on_access(io, caller, AccessRequest::decode(asked)?)
+            }
+            Request::Init { wait_ms, .. } => {
                 let wait = Duration::from_millis(u64::from(wait_ms)).min(INIT_WAIT_MAX);
-                self.node.init(now, RequestHandle { conn, request: request.0 }, wait);
+                self.node.init(now, caller.handle, wait);
             }
             Request::Abandon { request, slot } => match self.node.abandon(Slot(slot)) {
                 Ok(true) => self.clients.respond(conn, &Response::Done { request }),
@@ -100,7 +113,7 @@ impl Server {
                 });
             }
             request => {
-                if let Err(error) = self.submit(&*io, now, conn, &request) {
+                if let Err(error) = self.submit(&*io, caller, &request) {
                     self.clients.fail(conn, id, error);
                 }
             }
@@ -127,40 +140,86 @@ impl Server {
         Ok(())
     }
 
+    /// Checks the request against its client's token, and writes it to the audit log.
+    fn authorize(&mut self, caller: Caller, request: &Request<'_>) -> Result<(), RequestError> {
+        let Server { node, clients, authorizer, .. } = self;
+        let token = authorizer.token_of(node, caller.principal)?;
+        token.map_or(Ok(()), |token| check_request(token, node.logs(), request))?;
+        if let Request::Append { log, conditions, .. } = *request {
+            let log = self.numbers.for_append(log);
+            let is_denied =
+                |token| check_log(token, Some(Action::Append), node.logs(), log).is_err();
+            // One that will be refused in its turn has no place in the audit log.
+            if conditions.fence.is_none() || log == NO_LOG || token.is_some_and(is_denied) {
+                return Ok(());
+            }
+        }
+        let is_reserved = match *request {
+            Request::CreateLog { name, .. } => name.starts_with(Token::AUDIT_PREFIX),
+            Request::DeleteLog { log, .. } => authorizer.is_audit_log(node, log.within_group()),
+            Request::Trim { log, fence: Some(_), .. } => {
+                authorizer.is_audit_log(node, log.within_group())
+            }
+            _ => false,
+        };
+        if is_reserved {
+            return Err(invalid_argument("an audit log is not created, fenced or deleted by hand"));
+        }
+        authorizer.audit((node, clients), caller, request)
+    }
+
+    fn on_access<I: Io>(&mut self, io: &mut I, caller: Caller, asked: AccessRequest) {
+        let (conn, request) = (caller.handle.conn, RequestId(caller.handle.request));
+        let level = match asked {
+            AccessRequest::Check { is_linearizable: false, .. } => ReadLevel::Local,
+            AccessRequest::Check { .. } => ReadLevel::Lease,
+            AccessRequest::List(_) => ReadLevel::ReadIndex,
+            _ => {
+                let from = self.clients.address(conn);
+                if let Err(error) = self.authorizer.submit(&mut self.node, from, caller, asked) {
+                    self.clients.fail(conn, request, error);
+                }
+                return;
+            }
+        };
+        self.await_read_index(io, level, AwaitingReadIndex::Tokens { conn, request, asked });
+    }
+
     // ---- changes ----------------------------------------------------------------------------
 
     /// Hands the node a request that changes something. Its reply follows once that is done.
     fn submit<I: Io>(
         &mut self,
         io: &I,
-        now: Instant,
-        conn: ConnId,
+        Caller { handle, principal, now }: Caller,
         request: &Request<'_>,
     ) -> Result<(), RequestError> {
-        let handle = RequestHandle { conn, request: request.id().0 };
+        let token = principal.token();
         let submitted = match *request {
             Request::Append { log, conditions, records, block, .. } => {
                 let log = self.numbers.for_append(log);
-                let append = Command { conditions, ..Command::append(log, records, block) };
+                // Only the server appends to the audit log.
+                let log = if self.authorizer.is_audit_log(&self.node, log) { NO_LOG } else { log };
+                let append = Command { conditions, token, ..Command::append(log, records, block) };
                 check_append(&append, self.node.append_bytes_max())?;
                 self.node.submit(now, handle, &append)
             }
             Request::OpenSession { config, .. } => {
                 config.validate().map_err(invalid_argument)?;
                 let open = config.encode();
-                let open = command(CommandKind::OpenSession, LogId(0), &open);
+                let open = command(token, CommandKind::OpenSession, LogId(0), &open);
                 self.node.submit(now, handle, &open)
             }
             Request::CloseSession { session, .. } => {
                 let conditions = AppendConditions { session, ..AppendConditions::default() };
-                let close = command(CommandKind::CloseSession, LogId(0), &[]);
+                let close = command(token, CommandKind::CloseSession, LogId(0), &[]);
                 self.node.submit(now, handle, &Command { conditions, ..close })
             }
             Request::CreateLog { name, record_bytes_max, retention, .. } => {
                 let config = LogConfig { name: name.to_owned(), record_bytes_max, retention };
                 config.validate().map_err(invalid_argument)?;
                 let create = config.encode();
-                let create = command(CommandKind::CreateLog, LogId(0), &create);
+                let create = command(token, CommandKind::CreateLog, LogId(0), &create);
                 self.node.submit(now, handle, &create)
             }
             Request::DeleteLog { log, .. } => {
@@ -169,17 +228,21 @@ impl Server {
                     let text = "the log `default` cannot be deleted";
                     return Err(RequestError::new(ErrorCode::BadRequest, text));
                 }
-                self.node.submit(now, handle, &command(CommandKind::DeleteLog, log, &[]))
+                self.node.submit(now, handle, &command(token, CommandKind::DeleteLog, log, &[]))
             }
             Request::SetRetention { log, retention, .. } => {
                 retention.validate().map_err(invalid_argument)?;
                 let (log, retention) = (log.within_group(), retention.encode());
-                self.node.submit(now, handle, &command(CommandKind::SetRetention, log, &retention))
+                self.node.submit(
+                    now,
+                    handle,
+                    &command(token, CommandKind::SetRetention, log, &retention),
+                )
             }
             Request::Trim { log, before, fence, .. } => {
                 let before = before.0.to_le_bytes();
                 let conditions = AppendConditions { fence, ..AppendConditions::default() };
-                let trim = command(CommandKind::Trim, log.within_group(), &before);
+                let trim = command(token, CommandKind::Trim, log.within_group(), &before);
                 self.node.submit(now, handle, &Command { conditions, ..trim })
             }
             Request::Restore { values, .. } => {
@@ -231,8 +294,33 @@ impl Server {
         }
     }
 
+    /// Checks a read against its client's token. Its log may have been created while it waited.
+    fn check_read(
+        &self,
+        principal: Principal,
+        read: &AwaitingReadIndex,
+    ) -> Result<(), RequestError> {
+        let Some(token) = self.authorizer.token_of(&self.node, principal)? else { return Ok(()) };
+        let (action, log) = match read {
+            AwaitingReadIndex::Read(read, _) => (Some(Action::Read), read.log),
+            AwaitingReadIndex::Tail { log, .. } => (None, *log),
+            _ => return Ok(()),
+        };
+        check_log(token, action, self.node.logs(), log)
+    }
+
     fn serve_read<I: Io>(&mut self, io: &mut I, confirmed: AwaitingReadIndex) {
+        let (conn, request) = confirmed.client();
+        // Its connection may have been closed for its token, and then no member may be changed.
+        let Some(principal) = self.clients.principal(conn) else { return };
+        if let Err(error) = self.check_read(principal, &confirmed) {
+            return self.clients.fail(conn, request, error);
+        }
         match confirmed {
+            AwaitingReadIndex::Tokens { asked, .. } => {
+                let tokens = &self.authorizer.read(&self.node, &asked);
+                self.clients.respond(conn, &Response::Tokens { request, tokens });
+            }
             AwaitingReadIndex::Read(read, wait) => {
                 let (reads, mut at) = self.reads(io);
                 reads.start(&mut at, read, wait);
@@ -261,7 +349,7 @@ impl Server {
                 }
             }
             AwaitingReadIndex::ListLogs { conn, request, after, logs_max } => {
-                match self.list_logs(conn, &after, logs_max) {
+                match self.list_logs((conn, principal), &after, logs_max) {
                     Ok(logs) => self.respond_logs(conn, request, &logs),
                     Err(error) => self.clients.fail(conn, request, error),
                 }
@@ -271,14 +359,19 @@ impl Server {
 
     fn list_logs(
         &mut self,
-        conn: ConnId,
+        (conn, principal): (ConnId, Principal),
         after: &str,
         logs_max: u32,
     ) -> Result<Vec<LogStatus>, RequestError> {
         // Log 0 exists in group 0 only.
         let exists = |log: LogId| log != LogId(0) || self.node.group() == GroupId(0);
+        let token = self.authorizer.token_of(&self.node, principal)?;
+        let is_listed = |name: &str| {
+            !name.starts_with(Token::AUDIT_PREFIX) && token.is_none_or(|token| token.sees(name))
+        };
         let logs = || {
             let logs = self.node.logs().by_name_after(after).filter(|(log, _)| exists(*log));
+            let logs = logs.filter(|(_, state)| is_listed(&state.config.name));
             logs.map(|(log, state)| self.log_status(log, state))
         };
         match logs_max {
@@ -338,7 +431,14 @@ impl Server {
             ..(self.resources)()
         };
         let failures = self.clients.failures();
-        NodeStatus { resources, failures, activity: self.activity(), ..self.node.status(now) }
+        let security = SecurityStatus {
+            requires_tls: self.authorizer.options().requires_tls,
+            requires_token: self.authorizer.options().requires_token(),
+            tokens: self.node.tokens().count() as u32,
+            ..self.clients.security_status()
+        };
+        let activity = self.activity();
+        NodeStatus { resources, failures, security, activity, ..self.node.status(now) }
     }
 
     fn activity(&self) -> ActivityStatus {
@@ -413,4 +513,9 @@ impl Server {
         let error = RequestError::new(ErrorCode::Unavailable, text);
         self.clients.fail(conn, request, error.with_leader(self.node.leader()));
     }
+}
+
+/// A command of a client that appends nothing.
+fn command(token: TokenId, kind: CommandKind, log: LogId, arguments: &[u8]) -> Command<'_> {
+    Command { token, ..Command::new(kind, log, arguments) }
 }

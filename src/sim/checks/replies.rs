@@ -101,6 +101,11 @@ pub(crate) fn is_decided_by_slots(code: ErrorCode) -> bool {
         | ErrorCode::Corrupted
         | ErrorCode::NotFounded
         | ErrorCode::ChangePending
+        // These clients have no tokens: `access` has those that do.
+        | ErrorCode::Denied
+        | ErrorCode::Unauthenticated
+        | ErrorCode::TokenExists
+        | ErrorCode::NoSuchToken
         // For reads and followers only.
         | ErrorCode::Trimmed => false,
     }

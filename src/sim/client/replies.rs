@@ -653,9 +653,10 @@ impl Reply {
             Response::LogsReply { json, .. } => {
                 serde_json::from_slice(json).map_or(Reply::Other, Reply::Logs)
             }
-            Response::StatusReply { .. } | Response::Done { .. } | Response::Founded { .. } => {
-                Reply::Other
-            }
+            Response::StatusReply { .. }
+            | Response::Done { .. }
+            | Response::Founded { .. }
+            | Response::Tokens { .. } => Reply::Other,
             Response::Failed { error, leader, detail, .. } => {
                 Reply::Failed(*error, *leader, *detail)
             }

@@ -114,7 +114,7 @@ impl Fixture {
 
 fn hello(role: HelloRole) -> Vec<u8> {
     let protocol_version = PROTOCOL_VERSION;
-    let hello = Hello { protocol_version, cluster: None, role, group: GroupId(0) };
+    let hello = Hello { protocol_version, cluster: None, role, group: GroupId(0), token: None };
     let mut bytes = Vec::new();
     encode_hello(&hello, &mut FrameEncoder::new(), &mut bytes);
     bytes

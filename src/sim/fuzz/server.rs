@@ -188,7 +188,7 @@ impl Drive<'_> {
         };
         let cluster = (odd == 3).then_some(ClusterDigest(self.script.u64()));
         let group = GroupId(0);
-        let hello = Hello { protocol_version, cluster, role, group };
+        let hello = Hello { protocol_version, cluster, role, group, token: None };
         let mut bytes = Vec::new();
         encode_hello(&hello, &mut self.clients[index].encoder, &mut bytes);
         self.send(index, bytes);

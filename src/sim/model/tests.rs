@@ -25,6 +25,7 @@ fn decided_by(outcome: CommandOutcome) -> Decision {
         | CommandOutcome::Relocated { .. }
         | CommandOutcome::Configured(_)
         | CommandOutcome::Started(_)
+        | CommandOutcome::Token(_)
         | CommandOutcome::Founded => Decision::Done,
         CommandOutcome::SessionRefused | CommandOutcome::LogRefused => {
             refused(ErrorCode::LimitReached, 0)
@@ -39,6 +40,8 @@ fn decided_by(outcome: CommandOutcome) -> Decision {
             }
             AppendRejection::SessionExpired => refused(ErrorCode::SessionExpired, 0),
             AppendRejection::OutOfOrder { expected } => refused(ErrorCode::OutOfOrder, expected.0),
+            AppendRejection::Denied => refused(ErrorCode::Denied, 0),
+            AppendRejection::Unauthenticated => refused(ErrorCode::Unauthenticated, 0),
             AppendRejection::Forgotten => refused(ErrorCode::Forgotten, 0),
             AppendRejection::WindowFull => refused(ErrorCode::LimitReached, 0),
         },
@@ -49,7 +52,8 @@ fn push_drawn(rng: &mut Rng, builder: &mut BatchBuilder, machine: &StateMachine)
     let log = LogId(rng.below(6) as u32);
     let session = SessionId(rng.below(12));
     let none = AppendConditions::default();
-    let command = |kind, conditions, block| Command { kind, log, conditions, records: 0, block };
+    let command =
+        |kind, conditions, block| Command { conditions, ..Command::new(kind, log, block) };
     match rng.below(20) {
         0 => {
             let config = SessionConfig {

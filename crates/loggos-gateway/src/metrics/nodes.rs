@@ -65,6 +65,7 @@ const GAUGES: &[(&str, &str, OfGroup)] = &[
     ("client_connections", "Connections of clients", |s| {
         Some(s.resources.client_connections.into())
     }),
+    ("tokens", "Tokens beside the root token", |s| Some(s.security.tokens.into())),
 ];
 
 /// Of each group of each node, since the node started.
@@ -107,6 +108,13 @@ const COUNTERS: &[(&str, &str, OfGroup)] = &[
     ("sessions_opened", "Sessions opened", |s| Some(s.sessions.opened as f64)),
     ("sessions_refused", "Sessions refused for want of space", |s| Some(s.sessions.refused as f64)),
     ("sessions_expired", "Sessions ended by their time-out", |s| Some(s.sessions.expired as f64)),
+    ("authentication_failures", "Connections refused for their token or certificate", |s| {
+        Some(s.security.authentication_failures as f64)
+    }),
+    ("tls_failures", "Handshakes of TLS that have failed", |s| {
+        Some(s.security.tls_failures as f64)
+    }),
+    ("throttles", "Times that a quota slowed a client down", |s| Some(s.security.throttles as f64)),
 ];
 
 /// Of each process: what its groups share.
@@ -114,6 +122,9 @@ const PROCESS_GAUGES: &[(&str, &str, OfGroup)] = &[
     ("uptime_seconds", "Time since the node started", |s| Some(s.resources.uptime_ms as f64 / 1e3)),
     ("disk_bytes", "Size of the file system", |s| Some(s.resources.disk_bytes? as f64)),
     ("disk_free_bytes", "Free space there", |s| Some(s.resources.disk_free_bytes? as f64)),
+    ("certificate_expiry_seconds", "When the first certificate expires, since 1970", |s| {
+        Some(s.resources.certificate.as_ref()?.expires_ms as f64 / 1e3)
+    }),
     ("resident_bytes_max", "Largest resident set so far", |s| {
         Some(s.resources.rss_bytes_max as f64)
     }),

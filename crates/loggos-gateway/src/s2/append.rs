@@ -22,7 +22,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Duration, sleep};
 
 use super::error::{S2Error, S2Result, refuse_encryption};
-use super::extract::{StreamKey, unpacked_body};
+use super::extract::{StreamPath, unpacked_body};
+use super::grant::Grant;
 use super::record::Input;
 use super::round::Outcome;
 use super::sequencer::RoundSize;
@@ -40,10 +41,12 @@ const SESSION_IDLE_MAX: Duration = Duration::from_secs(3600);
 
 pub(super) async fn append(
     service: Shared,
-    StreamKey(key): StreamKey,
+    grant: Grant,
+    path: StreamPath,
     request: Request,
 ) -> S2Result<Response> {
     let Service { store, sequencers } = &**service;
+    let key = grant.stream_to_write(&path)?;
     let mut permit = store.app.admit_body();
     match parse(&mut permit, request).await? {
         AppendRequest::Unary {
@@ -53,7 +56,8 @@ pub(super) async fn append(
             response_mime,
         } => {
             refuse_encryption(encryption_key)?;
-            let inputs: Arc<[Input]> = Arc::new([Input::try_from(input)?.detached()]);
+            let inputs: Arc<[Input]> = Arc::new([grant.permit(input.try_into()?)?.detached()]);
+            grant.admit(&key, &inputs).await?;
             let append = |stream| sequencers.append(stream, inputs.clone());
             let access = Access::Append(create_stream_config_patch);
             let Outcome { mut acks, error } = store.with_stream(&key, &access, append).await?;
@@ -65,10 +69,10 @@ pub(super) async fn append(
         }
         AppendRequest::S2s { encryption_key, create_stream_config_patch, inputs, .. } => {
             refuse_encryption(encryption_key)?;
-            let permit = store.app.admit_follower()?;
+            let permit = grant.caller.admit_follower()?;
             let stream = store.resolve(&key, &Access::Append(create_stream_config_patch)).await?;
             let (frames, response) = session_response(S2S, permit);
-            let session = Session { inputs: inputs.fuse(), held: None, frames };
+            let session = Session { grant, inputs: inputs.fuse(), held: None, frames };
             tokio::spawn(session.run(service.0.clone(), stream));
             Ok(response)
         }
@@ -101,6 +105,7 @@ async fn parse(permit: &mut BodyPermit<'_>, request: Request) -> S2Result<Append
 
 /// Appends all batches that have come in one round, and then those that came meanwhile.
 struct Session {
+    grant: Grant,
     inputs: Fuse<BoxStream<'static, Result<AppendInput, AppendInputStreamError>>>,
     /// It has come, and did not fit the last round.
     held: Option<S2Result<Input>>,
@@ -126,7 +131,11 @@ impl Session {
                 None => return,
                 Some(Err(error)) => Err(error),
                 Some(Ok(first)) => {
-                    service.sequencers.append(stream.clone(), self.gather(first)).await
+                    let inputs = self.gather(first);
+                    match self.grant.admit(&stream.key, &inputs).await {
+                        Ok(()) => service.sequencers.append(stream.clone(), inputs).await,
+                        Err(error) => Err(error),
+                    }
                 }
             };
             let outcome = outcome.unwrap_or_else(Outcome::from);
@@ -143,7 +152,7 @@ impl Session {
             return self.held.take();
         }
         Some(match self.inputs.next().await? {
-            Ok(input) => input.try_into(),
+            Ok(input) => input.try_into().and_then(|input| self.grant.permit(input)),
             Err(AppendInputStreamError::Validation(error)) => Err(error.into()),
             Err(error) => Err(S2Error::new(ErrorCode::BadFrame, error)),
         })

@@ -4,6 +4,7 @@
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
 use s2_api::data::Json;
+use s2_api::v1::access::Operation;
 use s2_api::v1::basin::{
     BasinInfo, CreateBasinRequest, EnsureBasinRequest, ListBasinsRequest, ListBasinsResponse,
 };
@@ -14,6 +15,7 @@ use s2_common::config;
 use super::catalog::{BASINS, Basin, Entry, basin_key};
 use super::error::{S2Result, refuse_encryption};
 use super::extract::{JsonBody, Named, optional_header, query};
+use super::grant::Grant;
 use super::service::{Provision, Provisioned, Shared, date, page};
 use super::store::{Store, check_storage_class, now_ms};
 
@@ -28,8 +30,13 @@ fn checked(config: config::BasinConfig) -> S2Result<BasinConfig> {
     Ok(config.into())
 }
 
-pub(super) async fn list(service: Shared, uri: Uri) -> S2Result<Json<ListBasinsResponse>> {
+pub(super) async fn list(
+    service: Shared,
+    grant: Grant,
+    uri: Uri,
+) -> S2Result<Json<ListBasinsResponse>> {
     let ListBasinsRequest { prefix, start_after, limit } = query(&uri)?;
+    grant.require(Operation::ListBasins, true)?;
     let prefix = basin_key(&prefix.unwrap_or_default());
     let after = basin_key(&start_after.unwrap_or_default());
     let listed = service.store.catalog.read(|view| {
@@ -37,7 +44,7 @@ pub(super) async fn list(service: Shared, uri: Uri) -> S2Result<Json<ListBasinsR
             Entry::Basin(basin) => Some(info(key.strip_prefix(BASINS)?.parse().ok()?, basin)),
             Entry::Stream(_) => None,
         });
-        Ok(page(basins, limit))
+        Ok(page(basins.filter(|info| grant.scope.basins.contains(&info.name)), limit))
     });
     let (basins, has_more) = listed.await?;
     Ok(Json(ListBasinsResponse { basins, has_more }))
@@ -45,18 +52,23 @@ pub(super) async fn list(service: Shared, uri: Uri) -> S2Result<Json<ListBasinsR
 
 pub(super) async fn create(
     service: Shared,
+    grant: Grant,
     headers: HeaderMap,
     JsonBody(body): JsonBody<CreateBasinRequest>,
 ) -> S2Result<Response> {
     let how = Provision::Create(optional_header(&headers)?);
+    grant.change_basin(Operation::CreateBasin, &body.basin).await?;
     provision(&service.store, body.basin, body.config, how).await
 }
 
 pub(super) async fn ensure(
     service: Shared,
+    grant: Grant,
     Named(name): Named<BasinName>,
     JsonBody(body): JsonBody<Option<EnsureBasinRequest>>,
 ) -> S2Result<Response> {
+    grant.basin(Operation::ReconfigureBasin, &name)?;
+    grant.change_basin(Operation::CreateBasin, &name).await?;
     provision(&service.store, name, body.and_then(|body| body.config), Provision::Ensure).await
 }
 
@@ -85,16 +97,20 @@ async fn provision(
 
 pub(super) async fn show(
     service: Shared,
+    grant: Grant,
     Named(name): Named<BasinName>,
 ) -> S2Result<Json<BasinConfig>> {
+    grant.basin(Operation::GetBasinConfig, &name)?;
     service.store.catalog.read(|view| Ok(Json(view.basin(&name)?.config.clone()))).await
 }
 
 pub(super) async fn change(
     service: Shared,
+    grant: Grant,
     Named(name): Named<BasinName>,
     JsonBody(patch): JsonBody<BasinReconfiguration>,
 ) -> S2Result<Json<BasinConfig>> {
+    grant.change_basin(Operation::ReconfigureBasin, &name).await?;
     let (key, patch) = (basin_key(&name), config::BasinReconfiguration::try_from(patch)?);
     let changed = service.store.catalog.update(&key, |view| {
         let old = view.live_basin(&name)?.clone();
@@ -106,7 +122,12 @@ pub(super) async fn change(
 }
 
 /// The sweeper deletes its streams, and then the basin.
-pub(super) async fn delete(service: Shared, Named(name): Named<BasinName>) -> S2Result<StatusCode> {
+pub(super) async fn delete(
+    service: Shared,
+    grant: Grant,
+    Named(name): Named<BasinName>,
+) -> S2Result<StatusCode> {
+    grant.change_basin(Operation::DeleteBasin, &name).await?;
     let key = basin_key(&name);
     let marked = service.store.catalog.update(&key, |view| {
         let mut basin = view.basin(&name)?.clone();

@@ -98,7 +98,11 @@ impl From<ApiError> for S2Error {
         let code = match error.code {
             NO_SUCH_LOG => return S2Error::no_stream(),
             "bad_request" | "too_large" => ErrorCode::Invalid,
-            "other_origin" => ErrorCode::PermissionDenied,
+            "unauthenticated" => ErrorCode::Authn,
+            "denied" | "other_origin" | "tls_required" | "certificate_required" => {
+                ErrorCode::PermissionDenied
+            }
+            "token_exists" => ErrorCode::ResourceAlreadyExists,
             "too_slow" => ErrorCode::RequestTimeout,
             "overloaded" => ErrorCode::RateLimited,
             "limit_reached" | "disk_full" => ErrorCode::QuotaExhausted,

@@ -16,7 +16,6 @@ use s2_common::http::extract::parse_header;
 use s2_common::stream::StreamName;
 use serde::de::DeserializeOwned;
 
-use super::catalog::stream_key;
 use super::error::{S2Error, S2Result};
 use crate::error::ApiError;
 use crate::limits::JSON_BYTES_MAX;
@@ -37,15 +36,18 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Named<T
     }
 }
 
-/// The key of the stream in the path, in the basin of the header.
-pub(super) struct StreamKey(pub String);
+/// The stream in the path, and the basin in the header.
+pub(super) struct StreamPath {
+    pub basin: BasinName,
+    pub stream: StreamName,
+}
 
-impl<S: Send + Sync> FromRequestParts<S> for StreamKey {
+impl<S: Send + Sync> FromRequestParts<S> for StreamPath {
     type Rejection = S2Error;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> S2Result<StreamKey> {
-        let Named::<StreamName>(name) = Named::from_request_parts(parts, state).await?;
-        Ok(StreamKey(stream_key(&parse_header::<BasinName>(&parts.headers)?, &name)))
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> S2Result<StreamPath> {
+        let Named(stream) = Named::from_request_parts(parts, state).await?;
+        Ok(StreamPath { basin: parse_header(&parts.headers)?, stream })
     }
 }
 

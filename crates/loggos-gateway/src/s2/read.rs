@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use s2_api::data::{Format, Json, Proto};
 use s2_api::mime::JsonOrProto;
+use s2_api::v1::access::Operation;
 use s2_api::v1::error::ErrorCode;
 use s2_api::v1::stream::json::serialize_read_batch;
 use s2_api::v1::stream::s2s::{CompressionAlgorithm, SessionMessage};
@@ -15,11 +16,13 @@ use s2_api::v1::stream::{self as api, ReadRequest, TailResponse, proto};
 use s2_common::caps::RECORD_BATCH_MAX;
 use s2_common::http::extract::HeaderRejection;
 use s2_common::read_extent::{CountOrBytes, ReadLimit};
+use s2_common::record::MeteredSize;
 use s2_common::stream::{ReadBatch, ReadEnd, ReadFrom, ReadSessionOutput, ReadStart};
 use tokio::sync::{mpsc, watch};
 
 use super::error::{S2Error, S2Result, refuse_encryption};
-use super::extract::{StreamKey, query};
+use super::extract::{StreamPath, query};
+use super::grant::Grant;
 use super::reader::{Reader, open};
 use super::service::{S2S, Shared};
 use super::store::{Access, Store, now_ms};
@@ -29,8 +32,10 @@ use crate::limits::READ_WAIT_MAX;
 
 pub(super) async fn tail(
     service: Shared,
-    StreamKey(key): StreamKey,
+    grant: Grant,
+    path: StreamPath,
 ) -> S2Result<Json<TailResponse>> {
+    let key = grant.stream(Operation::CheckTail, &path)?;
     let (store, access) = (&service.store, Access::Read(Default::default()));
     let (_, tail) = store.with_stream(&key, &access, |stream| open(store, stream)).await?;
     Ok(Json(TailResponse { tail: tail.into() }))
@@ -38,10 +43,12 @@ pub(super) async fn tail(
 
 pub(super) async fn read(
     service: Shared,
-    StreamKey(key): StreamKey,
+    grant: Grant,
+    path: StreamPath,
     uri: Uri,
     request: Result<ReadRequest, HeaderRejection>,
 ) -> S2Result<Response> {
+    let key = grant.stream(Operation::Read, &path)?;
     let (request, app) = (request?, &service.store.app);
     let reader = begin(&service.store, &key, &uri, &request).await?;
     let mut stop = app.stop.clone();
@@ -51,6 +58,7 @@ pub(super) async fn read(
                 batch = reader.read_all() => batch?,
                 () = stopped(&mut stop) => return Err(S2Error::draining()),
             };
+            grant.release(batch.records.metered_size()).await?;
             return Ok(match response_mime {
                 JsonOrProto::Json => Json(serialize_read_batch(format, &batch)).into_response(),
                 JsonOrProto::Proto => Proto(proto::ReadBatch::from(batch)).into_response(),
@@ -59,8 +67,8 @@ pub(super) async fn read(
         ReadRequest::EventStream { format, .. } => (EVENT_STREAM, Encoding::Events(format)),
         ReadRequest::S2s { response_compression: packed, .. } => (S2S, Encoding::Frames(packed)),
     };
-    let (pieces, response) = session_response(content_type, app.admit_follower()?);
-    tokio::spawn(feed(reader, encoding, pieces, stop));
+    let (pieces, response) = session_response(content_type, grant.caller.admit_follower()?);
+    tokio::spawn(feed(reader, grant, encoding, pieces, stop));
     Ok(response)
 }
 
@@ -91,6 +99,7 @@ async fn begin(store: &Store, key: &str, uri: &Uri, request: &ReadRequest) -> S2
 /// Ends with the read, the client or the gateway.
 async fn feed(
     mut reader: Reader,
+    grant: Grant,
     encoding: Encoding,
     pieces: mpsc::Sender<Bytes>,
     mut stop: watch::Receiver<bool>,
@@ -103,7 +112,10 @@ async fn feed(
         };
         let render = |output| encoding.render(output, reader.delivered());
         match next.and_then(|output| output.map(render).transpose()) {
-            Ok(Some(piece)) => room.send(piece),
+            Ok(Some(piece)) => match grant.release(piece.len()).await {
+                Ok(()) => room.send(piece),
+                Err(error) => return room.send(encoding.render_end(Some(error))),
+            },
             end => return room.send(encoding.render_end(end.err())),
         }
     }

@@ -5,6 +5,7 @@
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
 use s2_api::data::Json;
+use s2_api::v1::access::Operation;
 use s2_api::v1::config::{StreamConfig, StreamReconfiguration};
 use s2_api::v1::stream::{
     CreateStreamRequest, ListStreamsRequest, ListStreamsResponse, StreamInfo,
@@ -15,16 +16,19 @@ use s2_common::http::extract::parse_header;
 
 use super::catalog::{Entry, Phase, Stream, View, basin_of, stream_key};
 use super::error::{S2Error, S2Result};
-use super::extract::{JsonBody, StreamKey, optional_header, query};
+use super::extract::{JsonBody, StreamPath, optional_header, query};
+use super::grant::Grant;
 use super::service::{Provision, Provisioned, Shared, date, page};
 use super::store::{Store, StreamRef, new_stream, nonce};
 
-fn info(key: &str, stream: &Stream) -> Option<StreamInfo> {
+/// None for a stream that is out of the scope.
+fn info(grant: &Grant, key: &str, stream: &Stream) -> Option<StreamInfo> {
     let deleted_at = match stream.phase {
         Phase::Deleting { since_ms } => Some(date(since_ms)),
         _ => None,
     };
-    let name = key.split_once('/')?.1.parse().ok()?;
+    let name = Some(key.split_once('/')?.1).filter(|name| grant.scope.streams.contains(name))?;
+    let name = name.strip_prefix(&grant.scope.stream_prefix)?.parse().ok()?;
     Some(StreamInfo { name, created_at: date(stream.created_ms), deleted_at, cipher: None })
 }
 
@@ -51,17 +55,19 @@ async fn apply(store: &Store, key: &str, stream: &Stream) -> S2Result<()> {
 
 pub(super) async fn list(
     service: Shared,
+    grant: Grant,
     headers: HeaderMap,
     uri: Uri,
 ) -> S2Result<Json<ListStreamsResponse>> {
     let basin: BasinName = parse_header(&headers)?;
     let ListStreamsRequest { prefix, start_after, limit } = query(&uri)?;
-    let prefix = stream_key(&basin, &prefix.unwrap_or_default());
-    let after = stream_key(&basin, &start_after.unwrap_or_default());
+    grant.basin(Operation::ListStreams, &basin)?;
+    let key = |name: &str| stream_key(&basin, &format!("{}{name}", grant.scope.stream_prefix));
+    let (prefix, after) = (key(&prefix.unwrap_or_default()), key(&start_after.unwrap_or_default()));
     let listed = service.store.catalog.read(|view| {
         view.basin(&basin)?;
         let keys = view.range(&prefix, &after).map(|(key, _)| key);
-        Ok(page(keys.filter_map(|key| info(key, view.stream(key)?)), limit))
+        Ok(page(keys.filter_map(|key| info(&grant, key, view.stream(key)?)), limit))
     });
     let (streams, has_more) = listed.await?;
     Ok(Json(ListStreamsResponse { streams, has_more }))
@@ -69,24 +75,36 @@ pub(super) async fn list(
 
 pub(super) async fn create(
     service: Shared,
+    grant: Grant,
     headers: HeaderMap,
     JsonBody(body): JsonBody<CreateStreamRequest>,
 ) -> S2Result<Response> {
-    let key = stream_key(&parse_header::<BasinName>(&headers)?, &body.stream);
-    provision(&service.store, &key, body.config, Provision::Create(optional_header(&headers)?))
-        .await
+    let path = StreamPath { basin: parse_header(&headers)?, stream: body.stream };
+    let key = grant.change_stream(Operation::CreateStream, &path).await?;
+    provision(
+        &service.store,
+        &grant,
+        &key,
+        body.config,
+        Provision::Create(optional_header(&headers)?),
+    )
+    .await
 }
 
 pub(super) async fn ensure(
     service: Shared,
-    StreamKey(key): StreamKey,
+    grant: Grant,
+    path: StreamPath,
     JsonBody(config): JsonBody<Option<StreamConfig>>,
 ) -> S2Result<Response> {
-    provision(&service.store, &key, config, Provision::Ensure).await
+    grant.stream(Operation::ReconfigureStream, &path)?;
+    let key = grant.change_stream(Operation::CreateStream, &path).await?;
+    provision(&service.store, &grant, &key, config, Provision::Ensure).await
 }
 
 async fn provision(
     store: &Store,
+    grant: &Grant,
     key: &str,
     config: Option<StreamConfig>,
     how: Provision,
@@ -105,21 +123,25 @@ async fn provision(
     });
     let (done, stream) = provisioned.await?;
     apply(store, key, &stream).await?;
-    Ok(how.response(done, info(key, &stream)))
+    Ok(how.response(done, info(grant, key, &stream)))
 }
 
 pub(super) async fn show(
     service: Shared,
-    StreamKey(key): StreamKey,
+    grant: Grant,
+    path: StreamPath,
 ) -> S2Result<Json<StreamConfig>> {
+    let key = grant.stream(Operation::GetStreamConfig, &path)?;
     service.store.catalog.read(|view| Ok(Json(existing(view, &key)?.config.clone()))).await
 }
 
 pub(super) async fn change(
     service: Shared,
-    StreamKey(key): StreamKey,
+    grant: Grant,
+    path: StreamPath,
     JsonBody(patch): JsonBody<StreamReconfiguration>,
 ) -> S2Result<Json<StreamConfig>> {
+    let key = grant.change_stream(Operation::ReconfigureStream, &path).await?;
     let patch = config::StreamReconfiguration::try_from(patch)?;
     let changed = service.store.catalog.update(&key, |view| {
         let old = existing(view, &key)?;
@@ -133,7 +155,12 @@ pub(super) async fn change(
     Ok(Json(stream.config))
 }
 
-pub(super) async fn delete(service: Shared, StreamKey(key): StreamKey) -> S2Result<StatusCode> {
+pub(super) async fn delete(
+    service: Shared,
+    grant: Grant,
+    path: StreamPath,
+) -> S2Result<StatusCode> {
+    let key = grant.change_stream(Operation::DeleteStream, &path).await?;
     let id = service.store.catalog.read(|view| {
         view.basin(basin_of(&key))?;
         view.stream(&key).map(|stream| stream.id).ok_or_else(S2Error::no_stream)

@@ -50,11 +50,19 @@ pub enum ErrorCode {
     /// A change of the members is not done yet, and the text says what it waits for. The detail is
     /// 1 if it has been proposed, else 0.
     ChangePending,
+    /// The token does not permit that. No effect; never retry.
+    Denied,
+    /// The token was revoked, or has expired, before the request came to its turn. No effect.
+    Unauthenticated,
+    /// Another token has that name. No effect.
+    TokenExists,
+    /// There is no token of that name. No effect.
+    NoSuchToken,
 }
 
 impl ErrorCode {
     /// Every code, in the order of their numbers.
-    pub const ALL: [ErrorCode; 19] = [
+    pub const ALL: [ErrorCode; 23] = [
         ErrorCode::TooLarge,
         ErrorCode::Overloaded,
         ErrorCode::NotLeader,
@@ -74,6 +82,10 @@ impl ErrorCode {
         ErrorCode::NotFounded,
         ErrorCode::Trimmed,
         ErrorCode::ChangePending,
+        ErrorCode::Denied,
+        ErrorCode::Unauthenticated,
+        ErrorCode::TokenExists,
+        ErrorCode::NoSuchToken,
     ];
 
     /// As reports and metrics name it.
@@ -98,6 +110,10 @@ impl ErrorCode {
             ErrorCode::NotFounded => "not_founded",
             ErrorCode::Trimmed => "trimmed",
             ErrorCode::ChangePending => "change_pending",
+            ErrorCode::Denied => "denied",
+            ErrorCode::Unauthenticated => "unauthenticated",
+            ErrorCode::TokenExists => "token_exists",
+            ErrorCode::NoSuchToken => "no_such_token",
         }
     }
 

@@ -80,6 +80,13 @@ pub enum Request<'a> {
         /// At most 64 batches, each behind its length (u32).
         values: &'a [u8],
     },
+    /// Create, revoke, list or check tokens.
+    Access {
+        /// Comes back with the response.
+        request: RequestId,
+        /// An encoded [`crate::AccessRequest`]. It may hold a secret.
+        asked: &'a [u8],
+    },
     /// Transfer the leadership to a member.
     TransferLeadership {
         /// Comes back with the response.
@@ -209,6 +216,7 @@ impl Request<'_> {
             | Request::TransferLeadership { request, .. }
             | Request::Abandon { request, .. }
             | Request::Restore { request, .. }
+            | Request::Access { request, .. }
             | Request::ChangeMembers { request, .. }
             | Request::Init { request, .. }
             | Request::Status { request }
@@ -239,6 +247,7 @@ impl Request<'_> {
             Request::TransferLeadership { .. }
             | Request::Abandon { .. }
             | Request::Restore { .. }
+            | Request::Access { .. }
             | Request::ChangeMembers { .. }
             | Request::Init { .. }
             | Request::Status { .. }
@@ -309,6 +318,10 @@ pub fn encode_request(
             let meta = start..out.len();
             out.extend_from_slice(values);
             return encoder.finish(FrameKind::Restore, group, meta, PayloadStamp::of(values), out);
+        }
+        Request::Access { request: _, asked } => {
+            out.put_bytes(asked);
+            FrameKind::Access
         }
         Request::Abandon { request: _, slot } => {
             out.put_u64(slot);
@@ -464,6 +477,7 @@ pub fn decode_request<'f, B: PayloadBuffer>(
             Request::ChangeMembers { request, if_epoch, change: fields.bytes()? }
         }
         FrameKind::Restore => Request::Restore { request, values: frame.payload() },
+        FrameKind::Access => Request::Access { request, asked: fields.bytes()? },
         FrameKind::Abandon => Request::Abandon { request, slot: fields.u64()? },
         FrameKind::Init => Request::Init { request, wait_ms: fields.u32()? },
         FrameKind::OpenSession => {

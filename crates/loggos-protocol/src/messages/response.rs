@@ -95,6 +95,13 @@ pub enum Response<'a> {
         /// JSON of a list of [`crate::LogStatus`].
         json: &'a [u8],
     },
+    /// The tokens asked for.
+    Tokens {
+        /// The request that this answers.
+        request: RequestId,
+        /// One after the other, for [`crate::Token::decode_all`].
+        tokens: &'a [u8],
+    },
     /// It is done; or, for a follower, at its end.
     Done {
         /// The request that this answers.
@@ -129,6 +136,7 @@ impl Response<'_> {
             | Response::LogCreated { request, .. }
             | Response::Trimmed { request, .. }
             | Response::LogsReply { request, .. }
+            | Response::Tokens { request, .. }
             | Response::Done { request }
             | Response::Failed { request, .. } => request,
         }
@@ -191,6 +199,7 @@ pub fn encode_response(
             (FrameKind::Trimmed, &[])
         }
         Response::LogsReply { request: _, json } => (FrameKind::LogsReply, json),
+        Response::Tokens { request: _, tokens } => (FrameKind::Tokens, tokens),
         Response::Done { request: _ } => (FrameKind::Done, &[]),
         Response::Failed { request: _, error, leader, detail, text } => {
             out.put_u16(error.number());
@@ -287,6 +296,7 @@ pub fn decode_response<'f, B: PayloadBuffer>(
         }
         FrameKind::Trimmed => Response::Trimmed { request, first: Position(fields.u64()?) },
         FrameKind::LogsReply => Response::LogsReply { request, json: frame.payload() },
+        FrameKind::Tokens => Response::Tokens { request, tokens: frame.payload() },
         FrameKind::Done => Response::Done { request },
         _ => {
             let error = ErrorCode::from_number(fields.u16()?)
@@ -296,8 +306,10 @@ pub fn decode_response<'f, B: PayloadBuffer>(
         }
     };
     fields.end()?;
-    let carries_payload =
-        matches!(kind, FrameKind::Records | FrameKind::StatusReply | FrameKind::LogsReply);
+    let carries_payload = matches!(
+        kind,
+        FrameKind::Records | FrameKind::StatusReply | FrameKind::LogsReply | FrameKind::Tokens
+    );
     if !carries_payload && !frame.payload().is_empty() {
         return Err(fields.malformed("it carries a payload"));
     }

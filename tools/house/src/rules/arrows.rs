@@ -14,11 +14,15 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("log", &["base", "io"]),
     ("uring", &["base", "io"]),
     ("posix", &["base", "io", "uring"]),
+    ("tls", &["base", "io", "wire", "client"]),
     ("node", &["base", "paxos", "log", "wire", "state_machine", "io"]),
     ("server", &["base", "node", "wire", "io", "log", "state_machine"]),
     ("backup", &["base", "client", "state_machine"]),
-    ("loadgen", &["base", "client", "wire"]),
-    ("sim", &["base", "io", "log", "node", "server", "client", "wire", "state_machine", "paxos"]),
+    ("loadgen", &["base", "client", "wire", "tls"]),
+    (
+        "sim",
+        &["base", "io", "log", "node", "server", "client", "wire", "state_machine", "paxos", "tls"],
+    ),
     (
         "cli",
         &[
@@ -35,6 +39,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "gateway",
             "backup",
             "loadgen",
+            "tls",
             "sim",
         ],
     ),
@@ -43,8 +48,9 @@ const ARROWS: &[(&str, &[&str])] = &[
 /// The crates that others embed → what each may import of the others.
 const CRATES: &[(&str, &[&str])] = &[
     ("loggos-protocol", &[]),
-    ("loggos-client", &["loggos_protocol"]),
-    ("loggos-gateway", &["loggos_client", "loggos_protocol"]),
+    ("loggos-tls", &["loggos_protocol"]),
+    ("loggos-client", &["loggos_protocol", "loggos_tls"]),
+    ("loggos-gateway", &["loggos_client", "loggos_protocol", "loggos_tls"]),
 ];
 
 /// What the protocol core must not hold: it gets the time, and does nothing itself.

@@ -1,0 +1,103 @@
+//! The requests in flight on one connection, each with its tag and the answer that it expects.
+//!
+//! Owned by [`crate::ClientConnection`]. Guarantee: an answer that comes twice finds no request.
+
+use loggos_protocol::RequestId;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Expected {
+    Append {
+        records: u32,
+    },
+    Read,
+    Tail,
+    Status,
+    Session,
+    Created,
+    Trimmed,
+    Logs,
+    Tokens,
+    Done,
+    /// Any number of records, then the end.
+    Follow,
+    Lead,
+    Init,
+}
+
+#[derive(Debug)]
+struct Entry<T> {
+    /// Rises with each use, so that a doubled answer does not hit the entry's next user.
+    generation: u32,
+    pending: Option<(T, Expected)>,
+}
+
+/// The requests in flight. An id is the entry's index and generation.
+#[derive(Debug)]
+pub(crate) struct Slab<T> {
+    entries: Vec<Entry<T>>,
+    free: Vec<u32>,
+    count_max: usize,
+    followers: usize,
+}
+
+impl<T> Slab<T> {
+    pub(crate) fn new(count_max: usize) -> Slab<T> {
+        Slab { entries: Vec::new(), free: Vec::new(), count_max, followers: 0 }
+    }
+
+    /// From now on no more than so many are in flight.
+    pub(crate) fn limit(&mut self, count_max: usize) {
+        self.count_max = self.count_max.min(count_max);
+    }
+
+    pub(crate) fn has_room(&self) -> bool {
+        self.count() < self.count_max
+    }
+
+    pub(crate) fn followers(&self) -> usize {
+        self.followers
+    }
+
+    /// Ends every request in flight.
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = T> + '_ {
+        self.free.clear();
+        self.followers = 0;
+        self.entries.drain(..).filter_map(|entry| entry.pending.map(|(tag, _)| tag))
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.entries.len() - self.free.len()
+    }
+
+    pub(crate) fn insert(&mut self, tag: T, expected: Expected) -> RequestId {
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.entries.push(Entry { generation: 0, pending: None });
+            (self.entries.len() - 1) as u32
+        });
+        let entry = &mut self.entries[index as usize];
+        entry.generation = entry.generation.wrapping_add(1);
+        self.followers += usize::from(expected == Expected::Follow);
+        entry.pending = Some((tag, expected));
+        RequestId(u64::from(entry.generation) << 32 | u64::from(index))
+    }
+
+    /// What the request in flight with this id expects.
+    pub(crate) fn expected(&self, id: RequestId) -> Option<Expected> {
+        let entry = self.entries.get(id.0 as u32 as usize)?;
+        let (_, expected) = entry.pending.as_ref()?;
+        Some(*expected).filter(|_| entry.generation == (id.0 >> 32) as u32)
+    }
+
+    pub(crate) fn tag(&self, id: RequestId) -> Option<&T> {
+        self.entries.get(id.0 as u32 as usize)?.pending.as_ref().map(|(tag, _)| tag)
+    }
+
+    /// Ends the request in flight with this id.
+    pub(crate) fn remove(&mut self, id: RequestId) -> Option<T> {
+        let index = id.0 as u32;
+        let (tag, expected) = self.entries.get_mut(index as usize)?.pending.take()?;
+        self.followers -= usize::from(expected == Expected::Follow);
+        self.free.push(index);
+        Some(tag)
+    }
+}

@@ -1,0 +1,223 @@
+//! The tokens that clients have shown, and what each one uses of the gateway.
+//!
+//! Owned by the [`crate::app::App`]. Only the cluster knows tokens, so each request asks it.
+//! Guarantee: an answer counts only for those who came before the question was sent. So a
+//! revocation needs no cache to expire, and many requests at a time still share one question.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use loggos_client::{Client, ClientOptions, Quota, Secret, Token};
+use loggos_protocol::Meter;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::connecting::Clients;
+use crate::error::ApiError;
+use crate::limits::{ACCOUNTS_MAX, NEW_SECRETS_MAX};
+
+/// A secret that is not known is refused after so long. That slows guessing down.
+const REFUSAL_DELAY: Duration = Duration::from_millis(250);
+
+/// What a quota limits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Usage {
+    Requests,
+    WriteBytes,
+    ReadBytes,
+}
+
+/// When a question was sent, and its answer.
+type Checked = Option<(Instant, Result<(), ApiError>)>;
+
+/// A valid token, and what its holders use.
+#[derive(Debug)]
+pub(crate) struct Account {
+    pub(crate) token: Token,
+    secret: Secret,
+    /// Connections that show this token to the nodes, which then check it and count its quota.
+    clients: OnceLock<Clients>,
+    /// The last question that may be answered stale, and the last linearizable one.
+    checks: [tokio::sync::Mutex<Checked>; 2],
+    since: Instant,
+    /// One for each kind of [`Usage`].
+    meters: Mutex<[Meter; 3]>,
+    /// Each of its requests, and each of its sessions, holds a clone.
+    pub(crate) requests: Arc<()>,
+    pub(crate) followers: Arc<()>,
+}
+
+fn invalid_token() -> ApiError {
+    ApiError::unauthenticated("the token is not known, was revoked, or has expired")
+}
+
+impl Account {
+    fn new(token: Token, secret: Secret, default: Quota) -> Account {
+        let quota =
+            if token.name == Token::ROOT_NAME { token.quota } else { token.quota.or(default) };
+        let rates = [quota.requests_per_s, quota.write_bytes_per_s, quota.read_bytes_per_s];
+        Account {
+            token,
+            secret,
+            clients: OnceLock::new(),
+            checks: Default::default(),
+            since: Instant::now(),
+            meters: Mutex::new(rates.map(|per_s| Meter::new(per_s, 0))),
+            requests: Arc::default(),
+            followers: Arc::default(),
+        }
+    }
+
+    pub(crate) fn clients(&self, targets: &[String], options: &ClientOptions) -> &Clients {
+        let options = || ClientOptions { token: Some(self.secret.clone()), ..options.clone() };
+        self.clients.get_or_init(|| Clients::new(targets, options()))
+    }
+
+    /// Fails unless the token is valid now.
+    pub(crate) async fn check(
+        &self,
+        client: &Client,
+        is_linearizable: bool,
+    ) -> Result<(), ApiError> {
+        let came_at = Instant::now();
+        let mut last = self.checks[usize::from(is_linearizable)].lock().await;
+        if let Some((asked_at, result)) = &*last
+            && *asked_at > came_at
+        {
+            return result.clone();
+        }
+        let asked_at = Instant::now();
+        let result = match client.check_token(&self.secret, is_linearizable).await {
+            Ok(token) => token.map(drop).ok_or_else(invalid_token),
+            Err(error) => {
+                Err(ApiError::unavailable(format!("the token cannot be checked: {error}")))
+            }
+        };
+        *last = Some((asked_at, result.clone()));
+        result
+    }
+
+    /// Waits until the quota has paid for `amount`. Returns whether it had to.
+    pub(crate) async fn charge(&self, usage: Usage, amount: usize) -> bool {
+        let now_ns = self.since.elapsed().as_nanos() as u64;
+        let paid_at_ns = self.meters.lock().unwrap_or_else(PoisonError::into_inner)[usage as usize]
+            .charge(amount as u64, now_ns);
+        let Some(paid_at_ns) = paid_at_ns else { return false };
+        sleep_until(self.since + Duration::from_nanos(paid_at_ns)).await;
+        true
+    }
+}
+
+/// A place among the requests or the followers of a gateway.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    _permit: OwnedSemaphorePermit,
+    _holder: Option<Arc<()>>,
+}
+
+impl Admission {
+    /// None if there is no room. A `holder` gets no more than three for each place that stays free:
+    /// whatever some tokens hold, the next one finds room.
+    pub(crate) fn take(places: &Arc<Semaphore>, holder: Option<&Arc<()>>) -> Option<Admission> {
+        if holder.is_some_and(|held| Arc::strong_count(held) > 3 * places.available_permits()) {
+            return None;
+        }
+        Some(Admission {
+            _permit: places.clone().try_acquire_owned().ok()?,
+            _holder: holder.cloned(),
+        })
+    }
+}
+
+/// The accounts, each with the time of its last request.
+#[derive(Debug)]
+pub(crate) struct Accounts {
+    by_secret: Mutex<HashMap<Secret, (Arc<Account>, Instant)>>,
+    /// Strangers take no more of the connection to the cluster than this.
+    new_secrets: Semaphore,
+    /// For what a token has no limit of its own.
+    quota: Quota,
+}
+
+impl Accounts {
+    pub(crate) fn new(quota: Quota) -> Accounts {
+        Accounts {
+            by_secret: Mutex::default(),
+            new_secrets: Semaphore::new(NEW_SECRETS_MAX),
+            quota,
+        }
+    }
+
+    fn known(&self) -> MutexGuard<'_, HashMap<Secret, (Arc<Account>, Instant)>> {
+        self.by_secret.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The account of a secret that is valid now.
+    pub(crate) async fn find(
+        &self,
+        client: &Client,
+        secret: Secret,
+        is_linearizable: bool,
+    ) -> Result<Arc<Account>, ApiError> {
+        let known = self.known().get_mut(&secret).map(|(account, used_at)| {
+            *used_at = Instant::now();
+            account.clone()
+        });
+        let account = match known {
+            Some(account) => account,
+            None => self.add(self.ask(client, &secret).await?, secret),
+        };
+        let checked = account.check(client, is_linearizable).await;
+        if checked == Err(invalid_token()) {
+            self.known().remove(&account.secret);
+        }
+        checked.map(|()| account)
+    }
+
+    /// Asks twice: the node may learn of a new token during the delay.
+    async fn ask(&self, client: &Client, secret: &Secret) -> Result<Token, ApiError> {
+        let ask = async || {
+            let _turn = self.new_secrets.acquire().await;
+            let token = client.check_token(secret, false).await;
+            token.map_err(|error| {
+                ApiError::unavailable(format!("the token cannot be checked: {error}"))
+            })
+        };
+        if let Some(token) = ask().await? {
+            return Ok(token);
+        }
+        sleep(REFUSAL_DELAY).await;
+        ask().await?.ok_or_else(invalid_token)
+    }
+
+    fn add(&self, token: Token, secret: Secret) -> Arc<Account> {
+        let mut known = self.known();
+        if known.len() >= ACCOUNTS_MAX {
+            // Those in use go last: their places and their quota would be counted anew.
+            let all = known.values().map(|(of, used_at)| (Arc::strong_count(of) > 1, *used_at, of));
+            let oldest = all.min_by_key(|(is_used, used_at, _)| (*is_used, *used_at));
+            if let Some(oldest) = oldest.map(|(.., account)| account.secret.clone()) {
+                known.remove(&oldest);
+            }
+        }
+        let new = || (Arc::new(Account::new(token, secret.clone(), self.quota)), Instant::now());
+        known.entry(secret.clone()).or_insert_with(new).0.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn greedy_tokens_leave_room_for_the_next() {
+        let (places, holders) = (Arc::new(Semaphore::new(512)), [(); 4].map(Arc::new));
+        let take_all =
+            |holder| Vec::from_iter(std::iter::from_fn(|| Admission::take(&places, Some(holder))));
+        let taken = holders.each_ref().map(take_all);
+        assert_eq!(taken.each_ref().map(Vec::len), [384, 96, 24, 6]);
+        drop(taken);
+        assert_eq!(take_all(&holders[3]).len(), 384);
+    }
+}

@@ -1,0 +1,132 @@
+//! The caller of an S2 request, with its scope: what every handler asks before it acts.
+//!
+//! Guarantee: a handler gets the key of a stream only by naming an operation that is permitted on
+//! it. Operations that change names or settings are in the audit log before they begin.
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use s2_api::v1::access::Operation;
+use s2_api::v1::error::ErrorCode;
+use s2_common::record::CommandRecord;
+use s2_common::stream::StreamName;
+
+use super::catalog::stream_key;
+use super::error::{S2Error, S2Result};
+use super::extract::StreamPath;
+use super::record::Input;
+use super::scope::Scope;
+use crate::accounts::Usage;
+use crate::caller::Caller;
+
+#[derive(Clone, Debug)]
+pub(super) struct Grant {
+    pub caller: Caller,
+    pub scope: Scope,
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Grant {
+    type Rejection = S2Error;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> S2Result<Grant> {
+        let caller = Caller::from_request_parts(parts, state).await?;
+        caller.charge(Usage::Requests, 1).await;
+        Ok(Grant { scope: Scope::of_token(caller.token()), caller })
+    }
+}
+
+/// As S2 spells it: `create-stream`.
+fn name_of(operation: Operation) -> String {
+    serde_json::json!(operation).as_str().unwrap_or_default().to_owned()
+}
+
+impl Grant {
+    /// Fails unless the operation is permitted, and its subject `is_in_scope`.
+    pub(super) fn require(&self, operation: Operation, is_in_scope: bool) -> S2Result<()> {
+        if self.scope.has(operation) && is_in_scope {
+            return Ok(());
+        }
+        let why = format!("the token does not permit `{}` here", name_of(operation));
+        Err(S2Error::new(ErrorCode::PermissionDenied, why))
+    }
+
+    /// Writes the operation to the audit log, unless the token was revoked since the header
+    /// came: a client that holds back its body could else issue its own successor.
+    pub(super) async fn audit(&self, operation: Operation, subject: &str) -> S2Result<()> {
+        self.caller.check_again().await?;
+        Ok(self.caller.audit(&name_of(operation), subject).await?)
+    }
+
+    pub(super) fn basin(&self, operation: Operation, basin: &str) -> S2Result<()> {
+        self.require(operation, self.scope.basins.contains(basin))
+    }
+
+    /// As [`Grant::basin`], for a change.
+    pub(super) async fn change_basin(&self, operation: Operation, basin: &str) -> S2Result<()> {
+        self.basin(operation, basin)?;
+        self.audit(operation, basin).await
+    }
+
+    /// The key of the stream that the client means.
+    pub(super) fn stream(&self, operation: Operation, path: &StreamPath) -> S2Result<String> {
+        let name: StreamName = format!("{}{}", self.scope.stream_prefix, path.stream).parse()?;
+        self.basin(operation, &path.basin)?;
+        self.require(operation, self.scope.streams.contains(&name))?;
+        Ok(stream_key(&path.basin, &name))
+    }
+
+    /// As [`Grant::stream`], for a change.
+    pub(super) async fn change_stream(
+        &self,
+        operation: Operation,
+        path: &StreamPath,
+    ) -> S2Result<String> {
+        let key = self.stream(operation, path)?;
+        self.audit(operation, &key).await?;
+        Ok(key)
+    }
+
+    /// As [`Grant::stream`], for records of any kind: [`Grant::permit`] checks each.
+    pub(super) fn stream_to_write(&self, path: &StreamPath) -> S2Result<String> {
+        let commands = [Operation::Trim, Operation::Fence];
+        let command = commands.into_iter().find(|operation| self.scope.has(*operation));
+        self.stream(command.unwrap_or(Operation::Append), path)
+    }
+
+    /// Fails unless each record of the input is of a kind that is permitted.
+    pub(super) fn permit(&self, input: Input) -> S2Result<Input> {
+        if input.records.len() > input.commands.len() {
+            self.require(Operation::Append, true)?;
+        }
+        input
+            .commands
+            .iter()
+            .try_for_each(|(_, command)| self.require(operation_of(command), true))?;
+        Ok(input)
+    }
+
+    /// Waits for the quota, and audits the commands among the inputs: each kind once.
+    pub(super) async fn admit(&self, key: &str, inputs: &[Input]) -> S2Result<()> {
+        self.caller.charge(Usage::WriteBytes, inputs.iter().map(|input| input.bytes).sum()).await;
+        for operation in [Operation::Fence, Operation::Trim] {
+            let mut commands = inputs.iter().flat_map(|input| &input.commands);
+            if commands.any(|(_, command)| operation_of(command) as u32 == operation as u32) {
+                self.audit(operation, key).await?;
+            }
+        }
+        // The records may have come long after the header of their request.
+        Ok(self.caller.check_again().await?)
+    }
+
+    /// Waits for the quota. Then fails if the token was revoked before these bytes were read.
+    pub(super) async fn release(&self, bytes: usize) -> S2Result<()> {
+        self.caller.charge(Usage::ReadBytes, bytes).await;
+        Ok(self.caller.check_again().await?)
+    }
+}
+
+fn operation_of(command: &CommandRecord) -> Operation {
+    match command {
+        CommandRecord::Fence(_) => Operation::Fence,
+        CommandRecord::Trim(_) => Operation::Trim,
+    }
+}

@@ -1,0 +1,106 @@
+//! `/v1/access-tokens`: issues, lists and revokes tokens with S2's scopes.
+//!
+//! They are tokens of the cluster, which `loggos token` lists and revokes too; those that it has
+//! made are out of reach here. Guarantee: a token issues none that permits more, or lives longer.
+
+use axum::http::{StatusCode, Uri};
+use loggos_client::{Client, Token};
+use s2_api::data::Json;
+use s2_api::v1::access::{
+    AccessTokenInfo, IssueAccessTokenRequest, IssueAccessTokenResponse, ListAccessTokensRequest,
+    ListAccessTokensResponse, Operation, ResourceSet,
+};
+use s2_api::v1::error::ErrorCode;
+use s2_common::access::AccessTokenId;
+
+use super::error::{S2Error, S2Result};
+use super::extract::{JsonBody, Named, query};
+use super::grant::Grant;
+use super::scope::{Issued, Scope};
+use super::service::{date, page};
+use super::store::now_ms;
+
+/// A token that nobody would ask for would only seem to guard something.
+async fn client(grant: &Grant) -> S2Result<Client> {
+    if grant.caller.app.options.client.token.is_none() {
+        let why = "this gateway asks for no tokens: start it with one";
+        return Err(S2Error::new(ErrorCode::NotImplemented, why));
+    }
+    Ok(grant.caller.app.client().await?)
+}
+
+fn info(token: &Token) -> Option<AccessTokenInfo> {
+    let Issued { scope, auto_prefix_streams } = Issued::of(token)?;
+    let (id, expires_at) = (token.name.parse().ok()?, token.expires_ms.map(date));
+    Some(AccessTokenInfo { id, expires_at, auto_prefix_streams, scope })
+}
+
+/// The token that is asked for, if the caller may issue it.
+fn token_for(grant: &Grant, request: IssueAccessTokenRequest) -> S2Result<Token> {
+    let IssueAccessTokenRequest { id, expires_at, auto_prefix_streams, scope } = request;
+    grant.require(Operation::IssueAccessToken, grant.scope.tokens.contains(&id))?;
+    // Each operation once, and each group in full.
+    let scope = s2_common::access::AccessTokenScope::try_from(scope)?.into();
+    let issued = Issued { scope, auto_prefix_streams: auto_prefix_streams.unwrap_or(false) };
+    let (wanted, own) = (Scope::of_issued(&issued), grant.caller.token());
+    if issued.auto_prefix_streams && !matches!(issued.scope.streams, Some(ResourceSet::Prefix(_))) {
+        return Err(S2Error::invalid(
+            "Auto prefixing is only allowed for streams with prefix matching",
+        ));
+    }
+    if wanted.is_empty() {
+        return Err(S2Error::invalid("Access token permissions cannot be empty"));
+    }
+    let asked_ms = expires_at.map(|at| u64::try_from(at.unix_timestamp()).unwrap_or(0) * 1000);
+    if asked_ms.is_some_and(|asked_ms| asked_ms <= now_ms()) {
+        return Err(S2Error::invalid("expires_at has passed"));
+    }
+    let own_ms = own.and_then(|own| own.expires_ms);
+    if !grant.scope.includes(&wanted)
+        || asked_ms.zip(own_ms).is_some_and(|(asked, own)| asked > own)
+    {
+        let why = "a token cannot issue one that permits more, or lives longer";
+        return Err(S2Error::new(ErrorCode::PermissionDenied, why));
+    }
+    Ok(Token {
+        name: id.to_string(),
+        expires_ms: asked_ms.or(own_ms),
+        quota: own.map(|own| own.quota).unwrap_or_default(),
+        s2_scope: Some(serde_json::json!(issued).to_string()),
+        ..Token::default()
+    })
+}
+
+pub(super) async fn issue(
+    grant: Grant,
+    JsonBody(request): JsonBody<IssueAccessTokenRequest>,
+) -> S2Result<(StatusCode, Json<IssueAccessTokenResponse>)> {
+    let (client, token) = (client(&grant).await?, token_for(&grant, request)?);
+    grant.audit(Operation::IssueAccessToken, &token.name).await?;
+    let access_token = client.create_token(&token).await?.expose().to_owned();
+    Ok((StatusCode::CREATED, Json(IssueAccessTokenResponse { access_token })))
+}
+
+pub(super) async fn list(grant: Grant, uri: Uri) -> S2Result<Json<ListAccessTokensResponse>> {
+    let ListAccessTokensRequest { prefix, start_after, limit } = query(&uri)?;
+    grant.require(Operation::ListAccessTokens, true)?;
+    let (prefix, after) = (prefix.unwrap_or_default(), start_after.unwrap_or_default());
+    let tokens = client(&grant).await?.list_tokens().await?;
+    let listed = tokens.iter().filter(|Token { name, .. }| {
+        name.starts_with(&*prefix) && **name > *after && grant.scope.tokens.contains(name)
+    });
+    let (access_tokens, has_more) = page(listed.filter_map(info), limit);
+    Ok(Json(ListAccessTokensResponse { access_tokens, has_more }))
+}
+
+pub(super) async fn revoke(grant: Grant, Named(id): Named<AccessTokenId>) -> S2Result<StatusCode> {
+    grant.require(Operation::RevokeAccessToken, grant.scope.tokens.contains(&id))?;
+    let client = client(&grant).await?;
+    let is_it = |token: &Token| token.name == *id && token.s2_scope.is_some();
+    if !client.list_tokens().await?.iter().any(is_it) {
+        return Err(S2Error::new(ErrorCode::AccessTokenNotFound, "there is no such token"));
+    }
+    grant.audit(Operation::RevokeAccessToken, &id).await?;
+    client.revoke_token(&id).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,82 @@
+//! How much one token, or one address, may use; and the count of what it has used.
+//!
+//! Nodes and gateways count alike. Guarantee: over any span of time, what passes is at most the
+//! rate, one second's worth of it, and one request.
+
+use serde::Serialize;
+
+const NS_PER_S: u64 = 1_000_000_000;
+/// A client that was idle for so long may catch up at once.
+const BURST_NS: u64 = NS_PER_S;
+
+/// The limits of a client, at each group of each node. `None`: there is no such limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Quota {
+    /// Connections at a time.
+    pub connections: Option<u64>,
+    /// Requests of any kind, each second.
+    pub requests_per_s: Option<u64>,
+    /// Bytes that it sends, each second.
+    pub write_bytes_per_s: Option<u64>,
+    /// Bytes of records that it reads or follows, each second.
+    pub read_bytes_per_s: Option<u64>,
+}
+
+impl Quota {
+    pub(crate) fn limits(&self) -> [Option<u64>; 4] {
+        [self.connections, self.requests_per_s, self.write_bytes_per_s, self.read_bytes_per_s]
+    }
+
+    /// The same, with the limits of `default` where it has none.
+    pub fn or(self, default: Quota) -> Quota {
+        Quota {
+            connections: self.connections.or(default.connections),
+            requests_per_s: self.requests_per_s.or(default.requests_per_s),
+            write_bytes_per_s: self.write_bytes_per_s.or(default.write_bytes_per_s),
+            read_bytes_per_s: self.read_bytes_per_s.or(default.read_bytes_per_s),
+        }
+    }
+}
+
+/// A rate limit that is paid afterwards: a token bucket that may go into debt. Times are
+/// nanoseconds of any monotonic clock.
+#[derive(Clone, Copy, Debug)]
+pub struct Meter {
+    per_s: Option<u64>,
+    paid_at_ns: u64,
+}
+
+impl Meter {
+    /// It begins empty, so that a client gains nothing by connecting again.
+    pub fn new(per_s: Option<u64>, now_ns: u64) -> Meter {
+        Meter { per_s, paid_at_ns: now_ns }
+    }
+
+    /// Counts `amount`. Returns when the client may go on, if that is later than now.
+    #[inline]
+    pub fn charge(&mut self, amount: u64, now_ns: u64) -> Option<u64> {
+        let cost_ns = amount.saturating_mul(NS_PER_S).div_ceil(self.per_s?.max(1));
+        let from_ns = self.paid_at_ns.max(now_ns.saturating_sub(BURST_NS));
+        self.paid_at_ns = from_ns.saturating_add(cost_ns);
+        self.debt(now_ns)
+    }
+
+    /// When the client may go on, if that is later than now.
+    pub fn debt(&self, now_ns: u64) -> Option<u64> {
+        (self.paid_at_ns > now_ns).then_some(self.paid_at_ns)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_time_is_saved_for_one_second() {
+        let (mut meter, later) = (Meter::new(Some(10), 0), 60 * NS_PER_S);
+        assert_eq!(meter.charge(1, 0), Some(NS_PER_S / 10));
+        assert_eq!(meter.charge(10, later), None);
+        assert_eq!(meter.charge(30, later), Some(later + 3 * NS_PER_S));
+        assert_eq!(Meter::new(None, 0).charge(u64::MAX, 0), None);
+    }
+}

@@ -1,0 +1,406 @@
+//! Tokens: who may do what to which logs, for how long and how fast. And the requests that manage
+//! them.
+//!
+//! A [`Token`] is a part of the replicated state, beside the hash of its [`Secret`]. Guarantee: one
+//! that was decoded is valid, and has one encoding.
+//!
+//! ```text
+//! token    name text, actions u8, expiry in ms since 1970 u64 (0: never), quota 4 x u64 (0: none),
+//!          patterns of logs, patterns of basins (each: count u8, texts), S2's scope text
+//! request  kind u8, then: 1 token, secret text; 2 name text; 3 after text;
+//!          4 secret text, linearizable u8; 5 by text, action text, subject text
+//! ```
+
+use std::fmt;
+
+use serde::Serialize;
+
+use crate::error::WireError;
+use crate::fields::{FieldReader, FieldWriter};
+use crate::ids::GroupId;
+use crate::kind::FrameKind;
+use crate::quota::Quota;
+
+/// The most bytes of a text in a note for the audit log.
+const NOTE_BYTES_MAX: usize = 1024;
+
+/// The names of the logs behind the S2 API begin so.
+const S2_PREFIX: &str = "s2/";
+
+/// What a client shows to prove that it has a token. `Debug` does not print it.
+#[derive(Clone, Eq)]
+pub struct Secret(String);
+
+impl Secret {
+    /// The most bytes of a secret.
+    pub const BYTES_MAX: usize = 256;
+
+    /// The secret in `text`, without the white space around it. None unless that is 1 to
+    /// [`Secret::BYTES_MAX`] visible ASCII characters.
+    pub fn new(text: &str) -> Option<Secret> {
+        let text = text.trim();
+        let is_valid = (1..=Secret::BYTES_MAX).contains(&text.len())
+            && text.bytes().all(|byte| byte.is_ascii_graphic());
+        is_valid.then(|| Secret(text.to_owned()))
+    }
+
+    /// The secret that these random bytes make. Its prefix lets scanners find one that has leaked.
+    pub fn of_random(bytes: [u8; 32]) -> Secret {
+        Secret(bytes.iter().fold("loggos_".to_owned(), |text, byte| format!("{text}{byte:02x}")))
+    }
+
+    /// The text itself, to be sent or shown once.
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+
+    pub(crate) fn read(fields: &mut FieldReader<'_>) -> Result<Secret, WireError> {
+        Secret::new(fields.text()?).ok_or_else(|| fields.malformed("a secret is none"))
+    }
+}
+
+/// Takes the same time wherever two secrets of one length differ.
+impl PartialEq for Secret {
+    fn eq(&self, other: &Secret) -> bool {
+        let pairs = self.0.bytes().zip(other.0.bytes());
+        self.0.len() == other.0.len()
+            && pairs.fold(0, |differs, (a, b)| std::hint::black_box(differs | (a ^ b))) == 0
+    }
+}
+
+impl std::hash::Hash for Secret {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        self.0.hash(state);
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(…)")
+    }
+}
+
+/// What a token may permit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Action {
+    /// Append records, and raise fences.
+    Append,
+    /// Read and follow records.
+    Read,
+    /// Drop the records below a position.
+    Trim,
+    /// Create and delete logs, and set their retention.
+    Manage,
+    /// Everything, on every log: also members, tokens and the audit log.
+    Admin,
+}
+
+impl Action {
+    /// Every action, in the order of their bits.
+    pub const ALL: [Action; 5] =
+        [Action::Append, Action::Read, Action::Trim, Action::Manage, Action::Admin];
+
+    /// As flags and messages spell it.
+    pub fn name(self) -> &'static str {
+        ["append", "read", "trim", "manage", "admin"][self as usize]
+    }
+}
+
+/// What the holder of a secret may do. A pattern is a name, or a prefix with `*` behind it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Token {
+    /// Unique in the cluster. The audit log names it.
+    pub name: String,
+    /// In the order of [`Action::ALL`]. Without any, it sees the status and the metrics.
+    pub actions: Vec<Action>,
+    /// The patterns of the logs that the actions are permitted on.
+    pub logs: Vec<String>,
+    /// The patterns of the basins that they are permitted on, in the S2 API.
+    pub basins: Vec<String>,
+    /// It is refused from then on, in milliseconds since 1970.
+    pub expires_ms: Option<u64>,
+    /// How much its holders may use together.
+    pub quota: Quota,
+    /// The scope of a token that was issued by the S2 API, in JSON. Nodes only keep it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub s2_scope: Option<String>,
+}
+
+impl Token {
+    /// The most bytes that one takes.
+    pub const BYTES_MAX: usize = 2048;
+    /// The name under which the root token acts.
+    pub const ROOT_NAME: &str = "root";
+    /// The names of the audit logs begin so.
+    pub const AUDIT_PREFIX: &str = "loggos/audit/";
+    /// The feature level from which on a cluster keeps tokens.
+    pub const FEATURE_LEVEL: u16 = 1;
+
+    const NAME_BYTES_MAX: usize = 96;
+    const PATTERNS_MAX: usize = 32;
+
+    /// What the root token may do: everything.
+    pub fn root() -> Token {
+        Token {
+            name: Token::ROOT_NAME.to_owned(),
+            actions: vec![Action::Admin],
+            ..Token::default()
+        }
+    }
+
+    /// The name of the audit log of a group: the first one that belongs to that group.
+    pub fn audit_log(group: GroupId, group_count: u16) -> String {
+        let mut names = (0u32..).map(|number| format!("{}{number}", Token::AUDIT_PREFIX));
+        let name = names.find(|name| GroupId::of_log_name(name, group_count) == group);
+        name.expect("names spread over the groups")
+    }
+
+    /// Whether a pattern stands for this name.
+    pub fn matches(pattern: &str, name: &str) -> bool {
+        pattern.strip_suffix('*').map_or(pattern == name, |prefix| name.starts_with(prefix))
+    }
+
+    /// Whether it has this action, on whatever logs.
+    pub fn has(&self, action: Action) -> bool {
+        self.actions.iter().any(|own| *own == action || *own == Action::Admin)
+    }
+
+    /// Whether it may know of the log of this name: its settings and its tail.
+    ///
+    /// The logs behind the S2 API are reached by patterns that name them, and by a token for
+    /// backups, which only reads `*`. One wrong record in them would stop that API for everybody.
+    pub fn sees(&self, log: &str) -> bool {
+        let is_for_backups = |pattern: &str| pattern == "*" && self.actions == [Action::Read];
+        let reaches = |pattern: &String| {
+            Token::matches(pattern, log)
+                && (!log.starts_with(S2_PREFIX)
+                    || pattern.starts_with(S2_PREFIX)
+                    || is_for_backups(pattern))
+        };
+        self.has(Action::Admin)
+            || (self.logs.iter().any(reaches) && !log.starts_with(Token::AUDIT_PREFIX))
+    }
+
+    /// Whether it may do this to the log of this name.
+    pub fn permits(&self, action: Action, log: &str) -> bool {
+        self.has(action) && self.sees(log)
+    }
+
+    /// Whether it has expired at this time, in milliseconds since 1970.
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms)
+    }
+
+    /// Says why there can be no such token.
+    pub fn validate(&self) -> Result<(), &'static str> {
+        let is_pattern = |pattern: &String| {
+            let permitted = |c: u8| c.is_ascii_alphanumeric() || b".-_/".contains(&c);
+            !pattern.is_empty()
+                && pattern.strip_suffix('*').unwrap_or(pattern).bytes().all(permitted)
+        };
+        let name = &self.name;
+        if !(1..=Token::NAME_BYTES_MAX).contains(&name.len()) || name.contains(char::is_control) {
+            Err("a token's name has 1 to 96 bytes, and no control characters")
+        } else if name == Token::ROOT_NAME {
+            Err("the name `root` belongs to the root token")
+        } else if !self.actions.is_sorted_by(|a, b| a < b) {
+            Err("a token's actions stand in their order, each once")
+        } else if self.logs.len().max(self.basins.len()) > Token::PATTERNS_MAX {
+            Err("a token has at most 32 patterns of logs, and as many of basins")
+        } else if !self.logs.iter().chain(&self.basins).all(is_pattern) {
+            Err("a pattern is a name, or the beginning of names with `*` behind it")
+        } else if self.expires_ms == Some(0) || self.quota.limits().contains(&Some(0)) {
+            Err("a token's expiry and limits are above 0")
+        } else if self.s2_scope.as_deref() == Some("") || self.encode().len() > Token::BYTES_MAX {
+            Err("a token takes at most 2048 bytes")
+        } else {
+            Ok(())
+        }
+    }
+
+    /// As the bytes that members agree on.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.put_text(&self.name, Token::BYTES_MAX);
+        out.put_u8(self.actions.iter().fold(0, |bits, action| bits | 1 << *action as u8));
+        out.put_u64(self.expires_ms.unwrap_or(0));
+        self.quota.limits().into_iter().for_each(|limit| out.put_u64(limit.unwrap_or(0)));
+        for patterns in [&self.logs, &self.basins] {
+            out.put_u8(patterns.len() as u8);
+            patterns.iter().for_each(|pattern| out.put_text(pattern, Token::BYTES_MAX));
+        }
+        out.put_text(self.s2_scope.as_deref().unwrap_or_default(), Token::BYTES_MAX);
+        out
+    }
+
+    /// The token in `bytes`, all of them; none when they are no valid one.
+    pub fn decode(bytes: &[u8]) -> Option<Token> {
+        let fields = &mut FieldReader::new(FrameKind::Access, bytes);
+        Token::read(fields).ok().filter(|token| fields.end().is_ok() && token.validate().is_ok())
+    }
+
+    /// The tokens of a [`crate::Response::Tokens`]. The root token may be among them.
+    ///
+    /// # Errors
+    /// [`WireError::Malformed`] when the bytes are no such thing.
+    pub fn decode_all(bytes: &[u8]) -> Result<Vec<Token>, WireError> {
+        let (fields, mut tokens) = (&mut FieldReader::new(FrameKind::Tokens, bytes), Vec::new());
+        while fields.end().is_err() {
+            tokens.push(Token::read(fields)?);
+        }
+        Ok(tokens)
+    }
+
+    fn read(fields: &mut FieldReader<'_>) -> Result<Token, WireError> {
+        let (name, bits) = (fields.text()?.to_owned(), fields.u8()?);
+        if bits >> Action::ALL.len() != 0 {
+            return Err(fields.malformed("an unknown action"));
+        }
+        let actions = Action::ALL.into_iter().filter(|of| bits >> *of as u8 & 1 == 1).collect();
+        let mut limit = || fields.u64().map(|number| (number > 0).then_some(number));
+        let expires_ms = limit()?;
+        let quota = Quota {
+            connections: limit()?,
+            requests_per_s: limit()?,
+            write_bytes_per_s: limit()?,
+            read_bytes_per_s: limit()?,
+        };
+        let mut patterns = || -> Result<Vec<String>, WireError> {
+            (0..fields.u8()?).map(|_| fields.text().map(str::to_owned)).collect()
+        };
+        let (logs, basins) = (patterns()?, patterns()?);
+        let s2_scope = Some(fields.text()?.to_owned()).filter(|scope| !scope.is_empty());
+        Ok(Token { name, actions, logs, basins, expires_ms, quota, s2_scope })
+    }
+}
+
+/// What an administrator or a gateway asks about tokens. Each group keeps its own copy of them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AccessRequest {
+    /// From now on the secret stands for this token. Repeating it is safe.
+    Create(Token, Secret),
+    /// The token of this name is refused from now on.
+    Revoke(String),
+    /// Tell the next tokens with names above this one, by name.
+    List(String),
+    /// Tell the token of this secret, if it is valid.
+    Check {
+        /// What a client of the gateway has shown.
+        secret: Secret,
+        /// Whether the answer must know of every revocation that was acknowledged.
+        is_linearizable: bool,
+    },
+    /// Write to the audit log what a gateway is about to do for one of its clients.
+    Note {
+        /// The name of that client's token.
+        by: String,
+        /// What is done, such as `create-stream`.
+        action: String,
+        /// What it is done to.
+        subject: String,
+    },
+}
+
+impl AccessRequest {
+    /// As a request carries it.
+    pub fn encode(&self) -> Vec<u8> {
+        let texts = |kind, texts: &[&str]| {
+            let mut out = vec![kind];
+            texts.iter().for_each(|text| out.put_text(text, NOTE_BYTES_MAX));
+            out
+        };
+        match self {
+            AccessRequest::Create(token, secret) => {
+                let mut out = [&[1][..], &token.encode()].concat();
+                out.put_text(secret.expose(), Secret::BYTES_MAX);
+                out
+            }
+            AccessRequest::Revoke(name) => texts(2, &[name]),
+            AccessRequest::List(after) => texts(3, &[after]),
+            AccessRequest::Check { secret, is_linearizable } => {
+                [texts(4, &[secret.expose()]), vec![u8::from(*is_linearizable)]].concat()
+            }
+            AccessRequest::Note { by, action, subject } => texts(5, &[by, action, subject]),
+        }
+    }
+
+    /// The request in `bytes`, all of them. A new token is not validated.
+    ///
+    /// # Errors
+    /// [`WireError::Malformed`] when they are no such thing.
+    pub fn decode(bytes: &[u8]) -> Result<AccessRequest, WireError> {
+        let f = &mut FieldReader::new(FrameKind::Access, bytes);
+        let text = |f: &mut FieldReader<'_>| match f.text()? {
+            text if text.len() <= NOTE_BYTES_MAX => Ok(text.to_owned()),
+            _ => Err(f.malformed("a text is too long")),
+        };
+        let request = match f.u8()? {
+            1 => AccessRequest::Create(Token::read(f)?, Secret::read(f)?),
+            2 => AccessRequest::Revoke(text(f)?),
+            3 => AccessRequest::List(text(f)?),
+            4 => AccessRequest::Check { secret: Secret::read(f)?, is_linearizable: f.flag()? },
+            5 => AccessRequest::Note { by: text(f)?, action: text(f)?, subject: text(f)? },
+            _ => return Err(f.malformed("an unknown request about tokens")),
+        };
+        f.end().map(|()| request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token() -> Token {
+        Token {
+            name: "billing".to_owned(),
+            actions: vec![Action::Append, Action::Trim],
+            logs: vec!["orders".to_owned(), "eu/*".to_owned()],
+            expires_ms: Some(9),
+            quota: Quota { read_bytes_per_s: Some(5), ..Quota::default() },
+            ..Token::default()
+        }
+    }
+
+    #[test]
+    fn permits_its_actions_on_its_logs_only() {
+        let token = token();
+        assert!(token.permits(Action::Append, "orders") && token.permits(Action::Trim, "eu/a/b"));
+        assert!(!token.permits(Action::Read, "orders") && !token.permits(Action::Admin, "orders"));
+        for other in ["orders2", "order", "eu", "us/eu/a"] {
+            assert!(!token.permits(Action::Append, other), "{other}");
+        }
+        assert!(!token.has_expired(8) && token.has_expired(9));
+    }
+
+    #[test]
+    fn no_pattern_reaches_an_audit_log() {
+        let audit = Token::audit_log(GroupId(2), 5);
+        assert_eq!(GroupId::of_log_name(&audit, 5), GroupId(2));
+        let all = Token { logs: vec!["*".to_owned(), audit.clone()], ..token() };
+        assert!(all.sees("default") && !all.sees(&audit));
+        assert!(Token::root().permits(Action::Read, &audit));
+    }
+
+    #[test]
+    fn has_one_encoding() {
+        let bytes = token().encode();
+        assert_eq!(Token::decode(&bytes), Some(token()));
+        for bit in 0..bytes.len() * 8 {
+            let mut flipped = bytes.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(Token::decode(&flipped).is_none_or(|other| other.encode() == flipped));
+            assert_eq!(Token::decode(&bytes[..bit / 8]), None);
+        }
+    }
+
+    #[test]
+    fn secret_is_not_printed() {
+        let secret = Secret::of_random([0xab; 32]);
+        let request = AccessRequest::Create(token(), secret.clone());
+        assert_eq!(AccessRequest::decode(&request.encode()), Ok(request.clone()));
+        assert!(!format!("{request:?}").contains("abab"));
+        assert_ne!(secret, Secret::of_random([0xaa; 32]));
+        assert_eq!(Secret::new("a b"), None);
+    }
+}

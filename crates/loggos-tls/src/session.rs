@@ -1,0 +1,196 @@
+//! One encrypted connection over memory: bytes of the socket in, bytes for the socket out.
+//!
+//! Used where sockets are not `tokio`'s: in a node's ring, and in the load generator. The client
+//! names its group as the application protocol (`loggos/3`). So a node can migrate the connection
+//! to that group's thread before any key exists.
+
+use std::io::{self, BufRead, IoSlice, Write};
+
+use loggos_protocol::GroupId;
+use rustls::pki_types::ServerName;
+use rustls::server::{Accepted, AcceptedAlert, Acceptor};
+use rustls::{ClientConnection, CommonState, Connection};
+
+use crate::certificates::Certificates;
+use crate::error::failure;
+use crate::subject::Subject;
+use crate::verifier::Destination;
+
+const PROTOCOL_PREFIX: &str = "loggos/";
+/// The content type of the record with which every client begins.
+const HANDSHAKE_RECORD: u8 = 22;
+/// So many bytes are encrypted at a time: they are still in the cache when they are copied out.
+const ENCRYPT_BYTES_MAX: usize = 64 * 1024;
+
+/// Whether a connection that begins with this byte speaks TLS. Frames and HTTP begin with letters.
+pub fn is_handshake(first: u8) -> bool {
+    first == HANDSHAKE_RECORD
+}
+
+/// The group that an application protocol names.
+pub fn group_of_protocol(protocol: &[u8]) -> Option<GroupId> {
+    str::from_utf8(protocol).ok()?.strip_prefix(PROTOCOL_PREFIX)?.parse().ok().map(GroupId)
+}
+
+/// Gathers the first message of a client. That costs no cryptography.
+#[derive(Default)]
+pub struct ClientHelloReader(Acceptor);
+
+/// The first message of a client.
+pub struct ClientHello(Accepted);
+
+fn refuse((error, mut alert): (rustls::Error, AcceptedAlert), out: &mut Vec<u8>) -> io::Error {
+    alert.write_all(out).expect("memory takes any bytes");
+    failure(&error)
+}
+
+impl ClientHelloReader {
+    /// Takes bytes from the front of `input` until the message is whole. The rest is for the
+    /// [`Session`].
+    ///
+    /// # Errors
+    /// When it is none. `out` then has the alert to send.
+    pub fn read(
+        &mut self,
+        input: &mut &[u8],
+        out: &mut Vec<u8>,
+    ) -> io::Result<Option<ClientHello>> {
+        while !input.is_empty() {
+            self.0.read_tls(input)?;
+            if let Some(accepted) = self.0.accept().map_err(|error| refuse(error, out))? {
+                return Ok(Some(ClientHello(accepted)));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl ClientHello {
+    fn protocol(&self) -> Option<Vec<u8>> {
+        let mut offered = self.0.client_hello().alpn()?;
+        offered.find(|protocol| group_of_protocol(protocol).is_some()).map(<[u8]>::to_vec)
+    }
+
+    /// The group that the client means, if it tells.
+    pub fn group(&self) -> Option<GroupId> {
+        group_of_protocol(&self.protocol()?)
+    }
+
+    /// Goes on with the handshake. That costs a key exchange and a signature.
+    ///
+    /// # Errors
+    /// When the two sides have nothing in common. `out` then has the alert to send.
+    pub fn accept(self, certificates: &Certificates, out: &mut Vec<u8>) -> io::Result<Session> {
+        let config = certificates.server_config(self.protocol().into_iter().collect());
+        let config = config.ok_or_else(|| io::Error::other("TLS: this side has no certificate"))?;
+        let connection = self.0.into_connection(config).map_err(|error| refuse(error, out))?;
+        Ok(Session::new(connection.into()))
+    }
+}
+
+/// The keys and the state of one connection.
+#[derive(Debug)]
+pub struct Session(Box<Connection>);
+
+impl Session {
+    fn new(mut connection: Connection) -> Session {
+        // What it has encrypted is taken at once.
+        connection.set_buffer_limit(None);
+        Session(Box::new(connection))
+    }
+
+    /// The application protocol that names a group.
+    pub fn protocol_of(group: GroupId) -> Vec<u8> {
+        format!("{PROTOCOL_PREFIX}{group}").into_bytes()
+    }
+
+    /// The name in `host:port` that a certificate must have.
+    ///
+    /// # Errors
+    /// When it is neither a domain name nor an address.
+    pub fn host_of(target: &str) -> io::Result<ServerName<'static>> {
+        let host = target.rsplit_once(':').map_or(target, |(host, _)| host);
+        ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)
+    }
+
+    /// Whom the other side's certificate names, once the handshake is done.
+    pub fn peer_of(connection: &CommonState) -> Option<Subject> {
+        Subject::of(
+            connection.peer_certificates().filter(|_| !connection.is_handshaking())?.first()?,
+        )
+    }
+
+    /// Begins the handshake with a `group` of the node at `target` (`host:port`).
+    ///
+    /// # Errors
+    /// When `target` names no host.
+    pub fn dial(
+        certificates: &Certificates,
+        destination: Destination,
+        target: &str,
+        group: GroupId,
+    ) -> io::Result<Session> {
+        let config = certificates.client_config(destination, vec![Session::protocol_of(group)]);
+        let connection = ClientConnection::new(config, Session::host_of(target)?);
+        Ok(Session::new(connection.map_err(|error| failure(&error))?.into()))
+    }
+
+    /// Whether the handshake is still under way.
+    pub fn is_handshaking(&self) -> bool {
+        self.0.is_handshaking()
+    }
+
+    /// As [`Session::peer_of`], of this connection.
+    pub fn peer(&self) -> Option<Subject> {
+        Session::peer_of(&self.0)
+    }
+
+    /// Takes bytes of the socket, and adds what they carry to `plain`.
+    ///
+    /// # Errors
+    /// When the connection must end. [`Session::take_output`] may then have an alert.
+    pub fn decrypt(&mut self, mut input: &[u8], plain: &mut Vec<u8>) -> io::Result<()> {
+        while !input.is_empty() {
+            if self.0.read_tls(&mut input)? == 0 {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "TLS: bytes after the end"));
+            }
+            let state = self.0.process_new_packets().map_err(|error| failure(&error))?;
+            let end = plain.len() + state.plaintext_bytes_to_read();
+            let mut reader = self.0.reader();
+            while plain.len() < end {
+                let piece = reader.fill_buf()?;
+                plain.extend_from_slice(piece);
+                let size = piece.len();
+                reader.consume(size);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds `parts`, encrypted, to `out`. Small parts share a record.
+    pub fn encrypt<'a>(&mut self, parts: impl IntoIterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
+        let mut pieces = parts.into_iter().flat_map(|part| part.chunks(ENCRYPT_BYTES_MAX));
+        let mut gathered = [IoSlice::new(&[]); 16];
+        loop {
+            let (mut count, mut bytes) = (0, 0);
+            while count < gathered.len() && bytes < ENCRYPT_BYTES_MAX {
+                let Some(piece) = pieces.next() else { break };
+                (gathered[count], count, bytes) =
+                    (IoSlice::new(piece), count + 1, bytes + piece.len());
+            }
+            if count == 0 {
+                return;
+            }
+            let taken = self.0.writer().write_vectored(&gathered[..count]);
+            assert_eq!(taken.ok(), Some(bytes), "a buffer without a limit takes everything");
+            self.take_output(out);
+        }
+    }
+
+    /// Adds what is to be sent to `out`: messages of the handshake, and alerts.
+    pub fn take_output(&mut self, out: &mut Vec<u8>) {
+        while self.0.wants_write() {
+            self.0.write_tls(out).expect("memory takes any bytes");
+        }
+    }
+}
