@@ -20,7 +20,7 @@ const KILLS: usize = 5;
 const WINS: usize = 40;
 
 fn long_timeouts() -> ClientOptions {
-    ClientOptions { operation_timeout: TEST_TIMEOUT, ..ClientOptions::default() }
+    ClientOptions { operation_timeout: TEST_TIMEOUT, ..common::secure::options() }
 }
 
 /// What one client has done.

@@ -33,7 +33,8 @@ fn start_writer(name: usize, addresses: Vec<String>, stop: Arc<AtomicBool>) -> W
     let acknowledged_count = Arc::new(AtomicU64::new(0));
     let count = acknowledged_count.clone();
     let thread = std::thread::spawn(move || {
-        let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..ClientOptions::default() };
+        let options =
+            ClientOptions { operation_timeout: TEST_TIMEOUT, ..common::secure::options() };
         assert!(options.exactly_once, "appends are sent again until their outcome is known");
         let client = Client::connect(addresses, options).expect("the cluster answers");
         let mut written = Written::default();

@@ -64,7 +64,7 @@ fn a_log_each(client: &Client) -> Vec<(String, LogId)> {
 }
 
 fn read_log(address: &str, log: LogId) -> Vec<Vec<u8>> {
-    let options = ClientOptions { pin_to_targets: true, ..ClientOptions::default() };
+    let options = ClientOptions { pin_to_targets: true, ..common::secure::options() };
     let own = ReadOptions { level: ReadLevel::Local, ..ReadOptions::default() };
     let client = Client::connect([address.to_owned()], options).expect("the node answers");
     let client = client.of_log(log);
@@ -203,6 +203,8 @@ fn the_commands_find_every_log_and_tell_of_every_group() {
 
 #[test]
 fn unknown_groups_other_group_counts_and_damage_in_one_group_are_refused() {
+    // It shakes hands in plain text.
+    common::secure::choose(None);
     let mut cluster = Cluster::formatted_with(1, &FLAGS);
     cluster.start_node(0);
     let address = cluster.nodes[0].address.clone();
@@ -277,7 +279,7 @@ fn bench_spreads_its_load_over_the_groups() {
 fn client_finds_a_group_after_its_target_died() {
     let mut cluster = start();
     let target = cluster.nodes[0].address.clone();
-    let client = Client::connect([target], ClientOptions::default()).expect("it answers");
+    let client = Client::connect([target], common::secure::options()).expect("it answers");
     cluster.kill_node(0);
     assert_eq!(a_log_each(&client).len(), usize::from(GROUPS));
 }

@@ -23,7 +23,7 @@ const TRICKLE: Duration = Duration::from_millis(4);
 const PROGRESS_WITHIN: Duration = Duration::from_secs(5);
 
 fn client(cluster: &Cluster) -> Client {
-    let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..ClientOptions::default() };
+    let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..common::secure::options() };
     Client::connect(cluster.addresses(), options).expect("it answers")
 }
 

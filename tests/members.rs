@@ -170,6 +170,8 @@ fn small_accept_quorum_appends_with_two_of_five() {
 
 #[test]
 fn learner_comes_and_goes_over_http() {
+    // Its HTTP is plain text.
+    common::secure::choose(None);
     let (mut cluster, http) = (Cluster::formatted(1), free_address());
     cluster.start_node_with(0, &["--http", &http]);
     newcomer(&mut cluster);
@@ -227,7 +229,7 @@ fn change_and_kill(cluster: &mut Cluster, rng: &mut Rng, line: String) {
 fn every_member_is_exchanged_under_load_while_leaders_are_killed() {
     let rounds = std::env::var("LOGGOS_MEMBER_ROUNDS").map_or(1, |n| n.parse().expect("a number"));
     let (mut cluster, rng) = (Cluster::start(3), &mut Rng::new(std::process::id().into()));
-    let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..ClientOptions::default() };
+    let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..common::secure::options() };
     let client = Client::connect(cluster.addresses(), options).expect("the cluster answers");
     let (history, stop) = (Arc::new(History::default()), Arc::new(AtomicBool::new(false)));
     let start_writer = |name| writer(name, client.clone(), history.clone(), stop.clone());

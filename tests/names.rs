@@ -19,7 +19,7 @@ fn append(addresses: &[String], record: &str) {
     let options = ClientOptions {
         operation_timeout: Duration::from_secs(3),
         pin_to_targets: true,
-        ..ClientOptions::default()
+        ..common::secure::options()
     };
     wait_for("an append is acknowledged", || {
         addresses.iter().find_map(|address| {
@@ -33,7 +33,7 @@ fn status_at(address: &str) -> Option<loggos::wire::NodeStatus> {
     let options = ClientOptions {
         operation_timeout: Duration::from_secs(2),
         pin_to_targets: true,
-        ..ClientOptions::default()
+        ..common::secure::options()
     };
     let target = format!("{address}:{PORT}");
     Client::connect([target.clone()], options).ok()?.status_of(&target).ok()

@@ -35,7 +35,7 @@ fn a_leader_cut_off_from_the_others_serves_nothing_stale() {
     let options = ClientOptions {
         operation_timeout: TEST_TIMEOUT,
         stall_timeout: Duration::from_secs(1),
-        ..ClientOptions::default()
+        ..common::secure::options()
     };
     let mut threads = Vec::new();
     for name in 0..3 {
@@ -58,7 +58,7 @@ fn a_leader_cut_off_from_the_others_serves_nothing_stale() {
     let own_word = ClientOptions {
         operation_timeout: Duration::from_secs(2),
         pin_to_targets: true,
-        ..ClientOptions::default()
+        ..common::secure::options()
     };
     for node in &cluster.nodes {
         let client = Client::connect([node.address.clone()], own_word.clone());

@@ -26,7 +26,7 @@ fn long_timeouts(pin_to_targets: bool) -> ClientOptions {
         operation_timeout: TEST_TIMEOUT,
         stall_timeout: if pin_to_targets { TEST_TIMEOUT } else { Duration::from_secs(2) },
         pin_to_targets,
-        ..ClientOptions::default()
+        ..common::secure::options()
     }
 }
 
@@ -123,11 +123,12 @@ fn a_leader_paused_beyond_its_lease_serves_nothing_stale() {
 #[test]
 fn default_clients_leave_a_stopped_leader() {
     let cluster = Cluster::start(3);
-    let stall_timeout = ClientOptions::default().stall_timeout;
+    let stall_timeout = common::secure::options().stall_timeout;
     let mut worst = Duration::ZERO;
     for round in 0..ROUNDS {
         let leader = cluster.wait_for_leader();
-        let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..ClientOptions::default() };
+        let options =
+            ClientOptions { operation_timeout: TEST_TIMEOUT, ..common::secure::options() };
         let client = Client::connect(cluster.addresses(), options).expect("it answers");
         client.append(&[format!("before {round}")]).expect("the leader takes it");
         cluster.nodes[leader].stop();
@@ -161,5 +162,5 @@ fn status_passes_over_a_stopped_member() {
         assert_eq!(node["error"].is_null(), answers, "{node}");
     }
     println!("with a stopped member, status took {took:?}");
-    assert!(took < ClientOptions::default().connect_timeout, "{took:?}");
+    assert!(took < common::secure::options().connect_timeout, "{took:?}");
 }

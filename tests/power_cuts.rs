@@ -128,7 +128,7 @@ fn start_writer(
     std::thread::spawn(move || {
         // Far longer than any number of cuts without a success between them takes.
         let options =
-            ClientOptions { operation_timeout: TEST_TIMEOUT * 5, ..ClientOptions::default() };
+            ClientOptions { operation_timeout: TEST_TIMEOUT * 5, ..common::secure::options() };
         assert!(options.exactly_once, "appends are sent again until their outcome is known");
         let client = Client::connect(addresses, options).expect("the cluster answers");
         let mut number = 0;
@@ -347,7 +347,7 @@ fn long_timeouts() -> ClientOptions {
     ClientOptions {
         operation_timeout: TEST_TIMEOUT,
         stall_timeout: TEST_TIMEOUT / 2,
-        ..ClientOptions::default()
+        ..common::secure::options()
     }
 }
 

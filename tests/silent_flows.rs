@@ -30,7 +30,7 @@ struct Writer {
 impl Writer {
     fn start(cluster: &Cluster) -> Writer {
         let options =
-            ClientOptions { stall_timeout: Duration::from_secs(1), ..ClientOptions::default() };
+            ClientOptions { stall_timeout: Duration::from_secs(1), ..common::secure::options() };
         let client = Client::connect(cluster.addresses(), options).expect("the cluster answers");
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged = Arc::new(Mutex::new(Vec::new()));

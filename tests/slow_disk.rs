@@ -54,7 +54,7 @@ impl Loaded {
         let stopped = stop.clone();
         std::thread::spawn(move || {
             let options =
-                ClientOptions { operation_timeout: TEST_TIMEOUT, ..ClientOptions::default() };
+                ClientOptions { operation_timeout: TEST_TIMEOUT, ..common::secure::options() };
             let client = Client::connect(addresses, options).expect("the cluster answers");
             while !stopped.load(Ordering::Relaxed) {
                 let start = Instant::now();
@@ -168,7 +168,7 @@ fn read_of_a_slow_disk_is_answered_in_parts() {
     cluster.kill_node(0);
     cluster.start_node(0);
     cluster.wait_for_leader();
-    let options = ClientOptions::default();
+    let options = common::secure::options();
     let client = Client::connect(cluster.addresses(), options.clone()).expect("it answers");
     // The whole would take longer than any connection may be silent.
     disk.slow_down(10 * SLOWNESS);

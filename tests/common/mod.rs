@@ -12,6 +12,7 @@ pub(crate) mod loop_disk;
 pub(crate) mod netns;
 pub(crate) mod proxy;
 pub(crate) mod seccomp;
+pub(crate) mod secure;
 pub(crate) mod segments;
 
 use std::fs::File;
@@ -40,7 +41,9 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The binary under test.
 pub(crate) fn loggos() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_loggos"))
+    let mut command = Command::new(env!("CARGO_BIN_EXE_loggos"));
+    command.envs(secure::variables());
+    command
 }
 
 /// Runs the binary with `args` to its end.
@@ -198,7 +201,7 @@ fn quick() -> ClientOptions {
     ClientOptions {
         operation_timeout: Duration::from_secs(2),
         allow_blank: true,
-        ..ClientOptions::default()
+        ..secure::options()
     }
 }
 
@@ -288,6 +291,7 @@ impl Cluster {
             }
         };
         command.args(["init", "--target", targets, "--timeout", "10"]).stdin(Stdio::null());
+        command.envs(secure::variables());
         command.output().expect("the binary can be started")
     }
 
@@ -381,7 +385,7 @@ impl Cluster {
         let node = &mut self.nodes[index];
         assert!(node.child.is_none(), "node {} runs already", node.id);
         let stderr = File::options().create(true).append(true).open(&node.stderr);
-        command.arg("serve");
+        command.arg("serve").args(secure::node_flags(node.id));
         if let Some(io) = std::env::var_os(IO_VARIABLE) {
             command.arg("--io").arg(io);
         }
@@ -427,7 +431,7 @@ impl Cluster {
     }
 
     pub(crate) fn client(&self) -> Client {
-        Client::connect(self.addresses(), ClientOptions::default()).expect("the cluster answers")
+        Client::connect(self.addresses(), secure::options()).expect("the cluster answers")
     }
 
     /// Waits until all nodes have applied the same slots and give out the same next position;
@@ -523,7 +527,7 @@ pub(crate) fn check_cluster(cluster: &Cluster, history: &history::History) -> [u
 
 /// All records that one node holds, read from itself.
 pub(crate) fn read_all(address: &str) -> Vec<Vec<u8>> {
-    let options = ClientOptions { pin_to_targets: true, ..ClientOptions::default() };
+    let options = ClientOptions { pin_to_targets: true, ..secure::options() };
     let own = ReadOptions { level: ReadLevel::Local, ..ReadOptions::default() };
     let client = Client::connect([address.to_owned()], options).expect("the node answers");
     let mut records = Vec::new();

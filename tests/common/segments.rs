@@ -70,7 +70,7 @@ pub(crate) fn read_own(
     log: LogId,
     from: u64,
 ) -> Result<RecordBatch, ClientError> {
-    let options = ClientOptions { pin_to_targets: true, ..ClientOptions::default() };
+    let options = ClientOptions { pin_to_targets: true, ..super::secure::options() };
     let address = cluster.nodes[index].address.clone();
     let client = loggos_client::blocking::Client::connect([address], options).expect("it answers");
     let own = ReadOptions { level: ReadLevel::Local, ..ReadOptions::default() };
