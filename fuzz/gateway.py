@@ -98,7 +98,9 @@ def ask(method, path, body=None, headers={}):
     connection = http.client.HTTPConnection(*ADDRESS, timeout=60)
     try:
         connection.request(method, path, body,
-                           {"s2-basin": "of-fuzzing", "content-type": JSON, **headers})
+                           {"s2-basin": "of-fuzzing", "content-type": JSON,
+                            "authorization": f"Bearer {nodes.token}",
+                            **headers})
     except ConnectionError:
         pass  # It has refused before the end, and the answer is there.
     response = connection.getresponse()
@@ -129,6 +131,7 @@ def floods():
         print(f"{what}: {answer}; {memory_mb()} MB")
     resource.setrlimit(resource.RLIMIT_NOFILE, (11000, 11000))
     head = f"POST {LOG} HTTP/1.1\r\nhost: a\r\ncontent-type: {JSON}\r\n".encode()
+    head += f"authorization: Bearer {nodes.token}\r\n".encode()
     for what, count, sent in [("idle", 10000, b""), ("slow headers", 2000, head),
                               ("slow bodies", 400, head + b"content-length: 8000000\r\n\r\n{")]:
         sockets = []

@@ -33,15 +33,20 @@ class Cluster:
         addresses = free_addresses(7)
         self.native, self.http = addresses[:3], addresses[3:]
         self.targets = ",".join(self.native)
+        self.token = sp.check_output([loggos, "token", "generate"], text=True).strip()
+        self.token_file = data / "root.token"
+        self.token_file.touch(0o600)
+        self.token_file.write_text(self.token)
 
     def run(self, *args):
-        return sp.check_output([self.loggos, *map(str, args)], text=True)
+        return sp.check_output([self.loggos, *map(str, args)], text=True,
+                               env=dict(os.environ, LOGGOS_TOKEN=self.token))
 
     def start(self, node):
-        args = ["gateway", "--target", self.targets] if node == 0 else [
-            "serve", "--data", self.data / str(node), "--preallocate-bytes", "0"]
+        args = ["gateway", "--target", self.targets, "--token-file"] if node == 0 else [
+            "serve", "--data", self.data / str(node), "--preallocate-bytes", "0", "--root-token-file"]
         with open(WORK / f"{node}.log", "a") as log:
-            command = [self.loggos, *args, "--http", self.http[node]]
+            command = [self.loggos, *args, self.token_file, "--http", self.http[node]]
             self.processes[node] = sp.Popen(command, stderr=log)
 
     def kill(self, node):
@@ -53,7 +58,21 @@ class Cluster:
     def environment(self, node):
         """What points S2's SDKs at that gateway."""
         url = f"http://{self.http[node]}"
-        return dict(os.environ, S2_ACCOUNT_ENDPOINT=url, S2_BASIN_ENDPOINT=url, S2_ACCESS_TOKEN="-")
+        return dict(os.environ, S2_ACCOUNT_ENDPOINT=url, S2_BASIN_ENDPOINT=url,
+                    S2_ACCESS_TOKEN=self.issued)
+
+    def request(self, path, body=None):
+        headers = {"authorization": f"Bearer {self.token}", "content-type": "application/json"}
+        request = urllib.request.Request(f"http://{self.http[0]}{path}", body, headers)
+        return urllib.request.urlopen(request, timeout=60).read().decode()
+
+    def issue_token(self):
+        """The SDKs get one that S2's API has issued, with every permission."""
+        scope = {kind: {"prefix": ""} for kind in ("basins", "streams", "access_tokens")}
+        scope["op_groups"] = {group: {"read": True, "write": True}
+                              for group in ("account", "basin", "stream")}
+        body = json.dumps({"id": "conformance", "scope": scope}).encode()
+        self.issued = json.loads(self.request("/v1/access-tokens", body))["access_token"]
 
     @contextmanager
     def leader_killed_every(self, seconds):
@@ -90,6 +109,7 @@ def cluster(loggos):
             [made.start(node) for node in (0, *NODES)]
             made.run("init", "--target", made.targets, "--timeout", 60)
             [wait_until_ready(http) for http in made.http]
+            made.issue_token()
             yield made
             [made.kill(node) for node in list(made.processes)]
         finally:

@@ -3,8 +3,11 @@ import assert from "node:assert/strict";
 import { chromium } from "playwright-core";
 
 const [executablePath, url, nodeProcess] = process.argv.slice(2);
+const password = process.env.LOGGOS_TOKEN;
+const httpCredentials = { username: "", password };
 const post = async (path, body) => {
-  const how = { method: "POST", headers: { "content-type": "application/json" } };
+  const authorization = `Bearer ${password}`;
+  const how = { method: "POST", headers: { "content-type": "application/json", authorization } };
   assert((await fetch(`${url}/api/v1/${path}`, { ...how, body: JSON.stringify(body) })).ok);
 };
 await post("logs", { name: "a/eu" });
@@ -15,7 +18,8 @@ await post("logs/a%2Feu/records", { records });
 const browser = await chromium.launch({ executablePath });
 try {
   for (const [width, colorScheme] of [[1200, "light"], [360, "dark"]]) {
-    const page = await browser.newPage({ viewport: { width, height: 800 }, colorScheme });
+    const viewport = { width, height: 800 };
+    const page = await browser.newPage({ viewport, colorScheme, httpCredentials });
     const wrong = [];
     const shows = text => page.getByText(text).first().waitFor();
     const press = async (...keys) => { for (const key of keys) await page.keyboard.press(key); };
