@@ -4,7 +4,7 @@
 #   kubectl exec loggos-0 -- loggos init --target loggos-0.loggos:7400
 #
 # Changing `replicas` does not change the members, and a pod that has lost its volume is refused
-# until it joins as a new member: see docs/members.md. No port has a password.
+# until it joins as a new member: see docs/members.md. No port asks for TLS or a token: see docs/security.md.
 apiVersion: v1
 kind: Service
 metadata: { name: loggos }

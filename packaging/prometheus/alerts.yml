@@ -82,3 +82,10 @@ groups:
         annotations:
           summary: "A commit on node {{ $labels.node }} takes {{ $value | humanizeDuration }} on average"
           description: "`loggos status --stages` says whether the disk or the network takes the time."
+
+      - alert: LoggosCertificateExpires
+        expr: min by (node) (loggos_certificate_expiry_seconds) - time() < 21 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "A certificate of node {{ $labels.node }} expires in {{ $value | humanizeDuration }}"
+          description: "`loggos status` names the file. Replace it: the node needs no restart."
