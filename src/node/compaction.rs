@@ -311,6 +311,7 @@ impl Compaction {
                 let Some(layout) = &entry.layout else {
                     return self.end_early(now, round, "its layout is not known");
                 };
+                self.counters.slot_read_max = self.counters.slot_read_max.max(round.cursor().0);
                 round.collect(layout, entry.batch.value());
                 self.throttle(now, entry.batch.entry_size());
                 CompactionStep::Scanning(round)

@@ -78,6 +78,8 @@ pub(crate) struct CompactionCounters {
     pub records: u64,
     /// Bytes of their entries.
     pub bytes: u64,
+    /// The highest slot that a round has read.
+    pub slot_read_max: u64,
 }
 
 /// How often a limit was reached since the node started. Nothing decides by them.

@@ -47,8 +47,8 @@ pub(super) struct Settling {
     since: Time,
     /// The fewest slots that the slowest node has lacked so far.
     behind_min: u64,
-    /// The fewest bytes of log that the leaders have needed so far, while they had to compact.
-    needed_bytes_min: u64,
+    /// Of each group: the last slot when this phase began, and how far a compaction has read.
+    compacted: Vec<(Slot, Slot)>,
     /// The leader of each group, and since when these lead.
     leaders: Option<(Vec<NodeId>, Time)>,
     /// What was missing at the last check.
@@ -94,14 +94,13 @@ impl Settling {
             let rate = RATE_TRUE - bound + cluster.rng().below(2 * bound + 1);
             cluster.begin_lasting_fault(FaultTarget::Clock(node), rate);
         }
+        let compacted = cluster
+            .checkers()
+            .iter()
+            .map(|checker| (Slot(checker.slots() as u64), Slot::NONE))
+            .collect();
         let (since, behind_min) = (cluster.now(), u64::MAX);
-        Settling {
-            since,
-            behind_min,
-            needed_bytes_min: u64::MAX,
-            leaders: None,
-            missing: String::new(),
-        }
+        Settling { since, behind_min, compacted, leaders: None, missing: String::new() }
     }
 
     /// Returns whether the cluster is at rest. `pending`: what the operator still waits for.
@@ -145,11 +144,7 @@ impl Settling {
                 }
                 Err(missing) => self.missing = missing,
             }
-            // A compaction reads slot by slot too. It has its time as long as the log shrinks.
-            let needed_bytes = needed_bytes(cluster);
-            if needed_bytes < self.needed_bytes_min && check_space(cluster).is_err() {
-                (self.needed_bytes_min, self.since) = (needed_bytes, now);
-            }
+            self.note_compaction(cluster);
         }
         let bound = settling_bound(cluster.plan());
         if now.since(self.since) > bound {
@@ -157,6 +152,19 @@ impl Settling {
             return Err(Violation::new("rest", text + &cluster.describe_nodes()));
         }
         Ok(false)
+    }
+
+    /// A compaction reads slot by slot too, and with a tiny cache each may cost dozens of footers.
+    /// It has its time as long as it advances; but only over the old slots, so that this ends.
+    fn note_compaction(&mut self, cluster: &Cluster) {
+        for (_, process) in undamaged_running(cluster) {
+            for (group, (last, reached)) in process.groups().iter().zip(&mut self.compacted) {
+                let read = Slot(group.node().counters().compaction.slot_read_max).min(*last);
+                if read > *reached {
+                    (*reached, self.since) = (read, cluster.now());
+                }
+            }
+        }
     }
 }
 
@@ -254,14 +262,6 @@ fn check_space(cluster: &Cluster) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-/// The bytes of log that the leaders of all groups need.
-fn needed_bytes(cluster: &Cluster) -> u64 {
-    let groups =
-        undamaged_running(cluster).flat_map(|(_, of)| of.groups().iter().zip(cluster.checkers()));
-    let leaders = groups.filter(|(group, _)| group.node().role() == Role::Leader);
-    leaders.map(|(group, checker)| checker.needed_and_live_bytes(group.node()).0).sum()
 }
 
 /// How many slots the slowest node lacks.
