@@ -62,7 +62,7 @@ fn recovered_cluster_refuses_its_former_life_and_grows_again() {
     let options = ClientOptions {
         operation_timeout: Duration::from_secs(2),
         pin_to_targets: true,
-        ..Default::default()
+        ..common::secure::options()
     };
     let new = cluster.format_newcomer(format!("127.0.0.1:{}", free_ports(1)[0]));
     (1..3).for_each(|index| cluster.kill_node(index));

@@ -13,6 +13,8 @@ const SEGMENTS_LEFT_MAX: usize = 14;
 
 #[test]
 fn trimming_frees_disk_space() {
+    // The records of an audit log would keep their segments until a compaction moves them.
+    common::secure::choose(None);
     let segment_bytes = SEGMENT_BYTES.to_string();
     let flags = ["--segment-bytes", &segment_bytes];
     let mut cluster = Cluster::formatted_with(3, &flags);

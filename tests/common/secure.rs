@@ -12,7 +12,7 @@ use std::sync::{Arc, LazyLock};
 use loggos_client::{Certificates, ClientOptions, Secret, Tls, TlsFiles};
 
 /// They speak to sockets in plain text themselves, or start nodes in ways of their own.
-const ALWAYS_PLAIN: [&str; 15] = [
+const ALWAYS_PLAIN: [&str; 16] = [
     "admission",
     "bad_input",
     "bench",
@@ -25,6 +25,7 @@ const ALWAYS_PLAIN: [&str; 15] = [
     "s2",
     "security",
     "sessions",
+    "silent_flows",
     "stops",
     "upgrade",
     "without_io_uring",
