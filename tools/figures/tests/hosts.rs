@@ -139,6 +139,10 @@ impl Network {
     fn figures(&self, flags: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_figures"));
         command.args(["hosts", "--quick"]);
+        // Without it, the tool builds a release.
+        if let Some(loggos) = std::env::var_os("FIGURES_TEST_LOGGOS") {
+            command.arg("--loggos").arg(loggos);
+        }
         command.arg("--ssh-config").arg(self.path("ssh_config"));
         command.arg("--remote-data").arg(self.path("remote"));
         command.arg("--out").arg(self.path("results")).args(flags);
