@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Issued {
     pub scope: AccessTokenScope,
     pub auto_prefix_streams: bool,
+    /// What its expiry has beyond whole seconds: SDKs compare the time that they get back.
+    pub expiry_subsec_ns: u32,
 }
 
 impl Issued {
@@ -110,7 +112,7 @@ impl Scope {
         }
     }
 
-    pub(super) fn of_issued(Issued { scope, auto_prefix_streams }: &Issued) -> Scope {
+    pub(super) fn of_issued(Issued { scope, auto_prefix_streams, .. }: &Issued) -> Scope {
         use Operation::*;
         let group =
             |granted: Option<ReadWritePermissions>, read: &[Operation], write: &[Operation]| {
@@ -187,7 +189,7 @@ mod tests {
 
     fn issued(scope: Value) -> Scope {
         let scope = serde_json::from_value(scope).unwrap();
-        Scope::of_issued(&Issued { scope, auto_prefix_streams: false })
+        Scope::of_issued(&Issued { scope, auto_prefix_streams: false, expiry_subsec_ns: 0 })
     }
 
     #[test]

@@ -30,8 +30,10 @@ async fn client(grant: &Grant) -> S2Result<Client> {
 }
 
 fn info(token: &Token) -> Option<AccessTokenInfo> {
-    let Issued { scope, auto_prefix_streams } = Issued::of(token)?;
-    let (id, expires_at) = (token.name.parse().ok()?, token.expires_ms.map(date));
+    let Issued { scope, auto_prefix_streams, expiry_subsec_ns } = Issued::of(token)?;
+    let expires_at =
+        token.expires_ms.and_then(|ms| date(ms).replace_nanosecond(expiry_subsec_ns).ok());
+    let id = token.name.parse().ok()?;
     Some(AccessTokenInfo { id, expires_at, auto_prefix_streams, scope })
 }
 
@@ -41,7 +43,11 @@ fn token_for(grant: &Grant, request: IssueAccessTokenRequest) -> S2Result<Token>
     grant.require(Operation::IssueAccessToken, grant.scope.tokens.contains(&id))?;
     // Each operation once, and each group in full.
     let scope = s2_common::access::AccessTokenScope::try_from(scope)?.into();
-    let issued = Issued { scope, auto_prefix_streams: auto_prefix_streams.unwrap_or(false) };
+    let issued = Issued {
+        scope,
+        auto_prefix_streams: auto_prefix_streams.unwrap_or(false),
+        expiry_subsec_ns: expires_at.map_or(0, |at| at.nanosecond()),
+    };
     let (wanted, own) = (Scope::of_issued(&issued), grant.caller.token());
     if issued.auto_prefix_streams && !matches!(issued.scope.streams, Some(ResourceSet::Prefix(_))) {
         return Err(S2Error::invalid(
@@ -51,7 +57,8 @@ fn token_for(grant: &Grant, request: IssueAccessTokenRequest) -> S2Result<Token>
     if wanted.is_empty() {
         return Err(S2Error::invalid("Access token permissions cannot be empty"));
     }
-    let asked_ms = expires_at.map(|at| u64::try_from(at.unix_timestamp()).unwrap_or(0) * 1000);
+    let asked_ms =
+        expires_at.map(|at| u64::try_from(at.unix_timestamp_nanos() / 1_000_000).unwrap_or(0));
     if asked_ms.is_some_and(|asked_ms| asked_ms <= now_ms()) {
         return Err(S2Error::invalid("expires_at has passed"));
     }
