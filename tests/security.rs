@@ -82,7 +82,6 @@ fn a_token_holds_its_scope_until_it_is_revoked() {
     }
     for line in [
         &format!("{append} payroll"),
-        &format!("{append} default"),
         "read --log payroll",
         "read",
         "log create other",
@@ -94,6 +93,8 @@ fn a_token_holds_its_scope_until_it_is_revoked() {
     ] {
         fails(command(&cluster, Some(&shop), line), 3, "may not");
     }
+    // This log needs no look-up, so the append is refused in its slot.
+    fails(command(&cluster, Some(&shop), &format!("{append} default")), 3, "does not permit");
     let listed = succeeds(command(&cluster, Some(&shop), "log list"));
     assert!(listed.contains("shop/c") && !listed.contains("payroll"), "{listed}");
 
@@ -108,6 +109,9 @@ fn a_token_holds_its_scope_until_it_is_revoked() {
         matches!(denied, Err(ClientError::Server { code: ErrorCode::Denied, .. })),
         "{denied:?}"
     );
+    wait_for("every group serves", || {
+        command(&cluster, None, "log list").status.success().then_some(())
+    });
     let mut follower = loggos();
     follower
         .env_remove("LOGGOS_TOKEN_FILE")
