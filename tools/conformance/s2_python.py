@@ -1,5 +1,6 @@
 """S2's Python SDK against a gateway: append, read, tail, sessions, fence and trim."""
 import asyncio
+import os
 
 from s2_sdk import (S2, AppendInput, CommandRecord, Compression, Endpoints,
                     FencingTokenMismatchError, ReadLimit, ReadUnwrittenError, Record, SeqNum,
@@ -41,7 +42,8 @@ async def check(stream):
 
 async def main():
     for compression in Compression:
-        async with S2("-", endpoints=Endpoints.from_env(), compression=compression) as s2:
+        token, endpoints = os.environ["S2_ACCESS_TOKEN"], Endpoints.from_env()
+        async with S2(token, endpoints=endpoints, compression=compression) as s2:
             await s2.ensure_basin("from-python")
             basin, name = s2.basin("from-python"), f"jobs/{compression.name} é"
             await basin.create_stream(name)

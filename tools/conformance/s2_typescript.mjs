@@ -3,7 +3,10 @@ import assert from "node:assert/strict";
 import * as sdk from "@s2-dev/streamstore";
 
 const { AppendInput, AppendRecord } = sdk;
-const s2 = new sdk.S2(sdk.S2Environment.parse());
+// The SDK repeats an append that has waited for 5 s, also in its own queue. On a busy host the last
+// of 200 would be appended twice.
+const retry = { requestTimeoutMillis: 120_000 };
+const s2 = new sdk.S2({ ...sdk.S2Environment.parse(), retry });
 await s2.basins.create({ basin: "from-typescript" });
 const basin = s2.basin("from-typescript");
 const from = seqNum => ({ start: { from: { seqNum } } });
