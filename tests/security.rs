@@ -242,7 +242,7 @@ fn certificates_and_their_authority_are_replaced_under_load() {
         }
         let said = wait_for("the new one is in use", || warning(&cluster, id - 1));
         assert!(
-            said.contains(&format!("node-{id}.pem expires on 2")) && said.contains("in 8 days"),
+            said.contains(&format!("node-{id}.pem expires on 2")) && said.contains("replace it"),
             "{said}"
         );
     }
