@@ -5,6 +5,10 @@
 //! to records. Slots of the same size in bytes are filled with few large and with many small
 //! records; what the many cost more is the cost of a record. `cargo bench --bench allocations`
 //! prints the figures and fails when there is such a cost.
+//!
+//! The host's timing must not decide. It cuts the stream into chunks and the records into slots,
+//! and timers allocate as time passes. So the client sends whole windows, and each load counts
+//! with the least of several runs.
 
 #![allow(unsafe_code)]
 
@@ -88,9 +92,9 @@ fn main() {
     let (leader, mut client) = connect_to_leader(&addresses);
     client.run(Load { records: 20_000, inflight: 256, bytes: 256 });
     let load = |records, inflight, bytes| Load { records, inflight, bytes };
-    let lone = measure(leader, &mut client, load(5_000, 1, 256));
-    let few = measure(leader, &mut client, load(10_000, 32, 8192));
-    let many = measure(leader, &mut client, load(300_000, 1024, 256));
+    let lone = measure(leader, &mut client, load(1_000, 1, 256));
+    let few = measure(leader, &mut client, load(3_200, 32, 8192));
+    let many = measure(leader, &mut client, load(102_400, 1024, 256));
     println!("{NODES} replicas, allocations on the leader's thread:");
     [&lone, &few, &many].into_iter().for_each(Figures::print);
     let more_records = many.records_per_slot() - few.records_per_slot();
@@ -105,8 +109,11 @@ fn main() {
     assert!(lone.per_slot() < PER_LONE_SLOT_MAX, "a lone slot allocates next to nothing");
 }
 
-/// One in a hundred records: what the noise of slots that differ a little in size may add.
-const PER_RECORD_MAX: f64 = 0.01;
+/// Slots of unequal size have added up to 0.011. A box for each record adds 1, and an entry in a
+/// B-tree 0.09 at least.
+const PER_RECORD_MAX: f64 = 0.05;
+/// Of each load.
+const RUNS: usize = 3;
 /// The batch, its write, its messages and their bookkeeping.
 const PER_LONE_SLOT_MAX: f64 = 16.0;
 
@@ -146,13 +153,15 @@ impl Figures {
 }
 
 fn measure(leader: usize, client: &mut Client, load: Load) -> Figures {
-    client.run(Load { records: load.records / 4, ..load });
-    let slots = client.status().batching.slots;
-    let before = ALLOCATIONS[leader].load(Ordering::Relaxed);
-    client.run(load);
-    let allocations = ALLOCATIONS[leader].load(Ordering::Relaxed) - before;
-    let slots = client.status().batching.slots - slots;
-    Figures { load, slots, allocations }
+    let runs = (0..RUNS).map(|_| {
+        let slots = client.status().batching.slots;
+        let before = ALLOCATIONS[leader].load(Ordering::Relaxed);
+        client.run(load);
+        let allocations = ALLOCATIONS[leader].load(Ordering::Relaxed) - before;
+        let slots = client.status().batching.slots - slots;
+        Figures { load, slots, allocations }
+    });
+    runs.min_by_key(|run| run.allocations).expect("there are runs")
 }
 
 fn free_addresses() -> Vec<SocketAddr> {
@@ -253,23 +262,24 @@ impl Client {
         self.connection.receive(&self.received[..size], incoming).expect("the protocol is kept");
     }
 
-    /// Appends the records, so many at a time, and waits for all of them.
+    /// Appends the records, a window at a time: all of it is answered before the next is sent.
     fn run(&mut self, load: Load) {
         let Load { records, inflight, bytes } = load;
         let record = vec![7u8; bytes];
-        let (mut sent, mut done) = (0, 0);
+        let mut done = 0;
         while done < records {
-            while sent < records && sent - done < inflight as u64 {
-                let name = AppendConditions::default();
+            let end = records.min(done + inflight as u64);
+            for _ in done..end {
                 self.connection
-                    .append((), LogId(0), name, &[&record])
+                    .append((), LogId(0), AppendConditions::default(), &[&record])
                     .expect("it is within limits");
-                sent += 1;
             }
-            self.exchange(|response| match response {
-                Response::Appended { .. } => done += 1,
-                other => panic!("not appended: {other:?}"),
-            });
+            while done < end {
+                self.exchange(|response| match response {
+                    Response::Appended { .. } => done += 1,
+                    other => panic!("not appended: {other:?}"),
+                });
+            }
         }
     }
 
