@@ -10,12 +10,16 @@
 //! ([`round`]): read a few megabytes of records, sort them by log and position, propose them. A log
 //! that has begun to move goes on to its tail, so its records stay together.
 //!
+//! A pass ends sooner, at 1.44 times, where the oldest records are those of a log that is being
+//! trimmed. Such logs take up to 1.4 times their bytes with nothing dead between them. To copy them
+//! would add to the log what their trims are about to free, and so call for the next pass.
+//!
 //! A slot that no member can read stops the compaction, until an operator abandons it. Then a pass
 //! goes past that slot, and puts a marked record without a body at each lost position.
 //!
 //! Guarantee: one read or one proposal is under way at a time, at [`BYTES_PER_S`] unless the log
 //! nears twice its records' size. But for a new leader's first two, a pass copies each record once,
-//! after at least a quarter of the kept bytes was appended or trimmed.
+//! after at least a sixteenth of the kept bytes was appended or trimmed.
 
 mod round;
 
@@ -33,7 +37,7 @@ use crate::io::Io;
 use crate::log::{Log, NotStored};
 use crate::state_machine::{BatchBuilder, StateMachine};
 
-use round::{MovingLog, Round, ScanStep};
+use round::{Horizons, MovingLog, Round, ScanStep};
 
 /// How many bytes per second are read and proposed, together, while space is not short.
 const BYTES_PER_S: u64 = 64 * MIB as u64;
@@ -44,10 +48,11 @@ const SLACK_SEGMENTS_MIN: u64 = 4;
 /// The pause before a read is tried again for which the log had no room.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
-// How far the log is over the size of its records, in quarters of that and halves of the slack.
-const EXCESS_TO_END: u64 = 1;
-const EXCESS_TO_BEGIN: u64 = 2;
-const EXCESS_TO_HURRY: u64 = 3;
+// How far the log is over the size of its records, in sixteenths of that and eighths of the slack.
+const EXCESS_TO_END: u64 = 4;
+const EXCESS_TO_END_TRIMMED: u64 = 7;
+const EXCESS_TO_BEGIN: u64 = 8;
+const EXCESS_TO_HURRY: u64 = 12;
 
 #[derive(Debug, Default)]
 enum CompactionStep {
@@ -209,7 +214,7 @@ impl Compaction {
         let slack = if log.has_room() { self.slack_bytes } else { self.slack_bytes_min };
         let has_overhead = live_bytes >= self.overhead_live_bytes_min;
         let needed = live_bytes + if has_overhead { self.overhead_bytes } else { 0 };
-        let allowed = (needed / 4 + slack / 2).saturating_mul(excess).saturating_add(needed);
+        let allowed = ((needed / 4 + slack / 2).saturating_mul(excess) / 4).saturating_add(needed);
         log.last_slot_beyond(allowed).max(self.abandoned.last().copied().unwrap_or_default())
     }
 
@@ -241,8 +246,9 @@ impl Compaction {
     /// Begins the next round, and a pass if that is due; or ends the pass.
     fn begin_round(&mut self, now: Instant, machine: &StateMachine, log: &Log) -> CompactionStep {
         let (first, live_bytes) = (machine.first_needed_slot(), self.live_bytes);
-        let [to_end, to_begin, to_hurry] = [EXCESS_TO_END, EXCESS_TO_BEGIN, EXCESS_TO_HURRY]
-            .map(|excess| self.last_slot_over(excess, live_bytes, log).min(machine.applied()));
+        let [to_end, to_end_trimmed, to_begin, to_hurry] =
+            [EXCESS_TO_END, EXCESS_TO_END_TRIMMED, EXCESS_TO_BEGIN, EXCESS_TO_HURRY]
+                .map(|excess| self.last_slot_over(excess, live_bytes, log).min(machine.applied()));
         if !log.has_room_for_copies() || (self.pass.is_none() && to_begin < first) {
             return self.pause(now);
         }
@@ -251,7 +257,9 @@ impl Compaction {
             info!(%first, live_bytes, "compacting the log");
             Pass { last: machine.applied(), moving: BTreeMap::new(), live_bytes, written_bytes: 0 }
         });
-        if let Some(round) = Round::begin(machine, &pass.moving, to_end.min(pass.last)) {
+        let horizons =
+            Horizons { usual: to_end.min(pass.last), trimmed: to_end_trimmed.min(pass.last) };
+        if let Some(round) = Round::begin(machine, &pass.moving, horizons) {
             return CompactionStep::Scanning(round);
         }
         info!(%first, written_bytes = pass.written_bytes, "compacted the log");

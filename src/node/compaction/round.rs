@@ -130,6 +130,22 @@ impl Copies {
     }
 }
 
+/// The slots that a round is to free: those up to these.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Horizons {
+    pub(super) usual: Slot,
+    /// Not above the usual one. It takes its place where a trimmed log begins.
+    pub(super) trimmed: Slot,
+}
+
+/// Whether a log begins in `slot` that is trimmed up to records that have never moved. Its next
+/// trims will probably free the slot, and a copy of it would be trimmed as soon as it is written.
+fn begins_trimmed_log(logs: &Logs, slot: Slot) -> bool {
+    logs.beginning_in(slot).any(|(log, run)| {
+        run.is_original && run.first > Position(0) && logs.first(log) == Some(run.first)
+    })
+}
+
 /// The scan of a round, and what it has collected.
 #[derive(Debug)]
 pub(super) struct Round {
@@ -137,6 +153,8 @@ pub(super) struct Round {
     cursor: Slot,
     /// Logs that need a slot up to here join the round.
     horizon: Slot,
+    /// [`Horizons::trimmed`].
+    horizon_trimmed: Slot,
     logs: BTreeMap<LogId, Copies>,
     /// How many of them want more records.
     open: usize,
@@ -144,12 +162,12 @@ pub(super) struct Round {
 }
 
 impl Round {
-    /// A round for the logs that are `moving`, and for those that need a slot up to the `horizon`.
+    /// A round for the logs that are `moving`, and for those that need a slot up to the horizon.
     /// `None`: there is no such log.
     pub(super) fn begin(
         machine: &StateMachine,
         moving: &BTreeMap<LogId, MovingLog>,
-        horizon: Slot,
+        Horizons { usual, trimmed }: Horizons,
     ) -> Option<Round> {
         let resume = |(log, MovingLog { end, timestamp_ms }): (&LogId, &MovingLog)| {
             let run = machine.logs().rest_of_lap(*log).filter(|run| run.first < *end)?;
@@ -159,9 +177,11 @@ impl Round {
             ))
         };
         let logs: BTreeMap<LogId, Copies> = moving.iter().filter_map(resume).collect();
-        let oldest = Some(machine.first_needed_slot()).filter(|first| *first <= horizon);
+        let first = machine.first_needed_slot();
+        let horizon = if begins_trimmed_log(machine.logs(), first) { trimmed } else { usual };
+        let oldest = Some(first).filter(|first| *first <= horizon);
         let cursor = logs.values().map(|copies| copies.run.slot).chain(oldest).min()?;
-        Some(Round { cursor, horizon, open: logs.len(), logs, bytes: 0 })
+        Some(Round { cursor, horizon, horizon_trimmed: trimmed, open: logs.len(), logs, bytes: 0 })
     }
 
     /// The next slot to look at.
@@ -178,10 +198,7 @@ impl Round {
                 return ScanStep::Done;
             }
             if slot <= self.horizon {
-                for (log, run) in machine.logs().beginning_in(slot) {
-                    self.open += usize::from(!self.logs.contains_key(&log));
-                    self.logs.entry(log).or_insert_with(|| Copies::new(run, None));
-                }
+                self.join(machine.logs());
             }
             looks += 1;
             if self.open > 0 {
@@ -196,6 +213,21 @@ impl Round {
             self.pass_slot();
         }
         ScanStep::Continue
+    }
+
+    /// Adds the logs that begin at the cursor, which is not behind the horizon.
+    fn join(&mut self, logs: &Logs) {
+        if begins_trimmed_log(logs, self.cursor) {
+            // Never below the cursor: `pass_slot` must see it go by.
+            self.horizon = self.horizon_trimmed.max(self.cursor);
+            if self.cursor > self.horizon_trimmed {
+                return;
+            }
+        }
+        for (log, run) in logs.beginning_in(self.cursor) {
+            self.open += usize::from(!self.logs.contains_key(&log));
+            self.logs.entry(log).or_insert_with(|| Copies::new(run, None));
+        }
     }
 
     fn wanted<'a>(&'a self, layout: &'a SlotLayout) -> impl Iterator<Item = &'a Span> {
@@ -293,5 +325,59 @@ impl Round {
             }
             next.remove();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::{BlockPool, LogConfig};
+
+    const OLD: LogId = LogId(1);
+    const TRIMMED: LogId = LogId(0);
+
+    /// `OLD` begins in slot 2. `TRIMMED` has a record in each slot from 3 on, and begins in 4.
+    fn machine() -> StateMachine {
+        let mut machine = StateMachine::new();
+        apply(&mut machine, CommandKind::CreateLog, LogId(0), &LogConfig::named("old").encode());
+        for log in [OLD, TRIMMED, TRIMMED, TRIMMED] {
+            apply(&mut machine, CommandKind::Append, log, &[0; 4]);
+        }
+        apply(&mut machine, CommandKind::Trim, TRIMMED, &1_u64.to_le_bytes());
+        machine
+    }
+
+    fn apply(machine: &mut StateMachine, kind: CommandKind, log: LogId, block: &[u8]) {
+        let mut builder = BatchBuilder::new(BlockPool::new(0));
+        let records = u32::from(kind == CommandKind::Append);
+        builder.push(&Command { records, ..Command::new(kind, log, block) });
+        machine.apply(machine.applied().next(), builder.seal(0).value(), &mut Vec::new()).unwrap();
+    }
+
+    /// The logs that join a round whose usual horizon is behind both. `None`: none begins.
+    fn joined(machine: &StateMachine, trimmed: u64) -> Option<Vec<LogId>> {
+        let horizons = Horizons { usual: Slot(5), trimmed: Slot(trimmed) };
+        let mut round = Round::begin(machine, &BTreeMap::new(), horizons)?;
+        while round.cursor <= round.horizon {
+            round.join(machine.logs());
+            round.pass_slot();
+        }
+        Some(round.logs.into_keys().collect())
+    }
+
+    #[test]
+    fn trimmed_log_moves_only_within_its_own_horizon() {
+        let machine = machine();
+        assert_eq!(joined(&machine, 1), Some(vec![OLD]));
+        assert_eq!(joined(&machine, 3), Some(vec![OLD]));
+        assert_eq!(joined(&machine, 4), Some(vec![TRIMMED, OLD]));
+    }
+
+    #[test]
+    fn pass_ends_at_a_trimmed_log() {
+        let mut machine = machine();
+        apply(&mut machine, CommandKind::DeleteLog, OLD, &[]);
+        assert_eq!(joined(&machine, 3), None);
+        assert_eq!(joined(&machine, 4), Some(vec![TRIMMED]));
     }
 }
