@@ -196,13 +196,14 @@ def soak(seconds):
     for number in range(100):
         ask("log", "set", f"bench-{number:04}", "--retention-bytes", live // 100)
     for _ in range(12):
-        bench, sizes = load(seconds / 12, "--logs", 100, "--rate", rate), []
+        bench, sizes = load(seconds / 12, "--logs", 100, "--rate", rate, "--inflight", 1024), []
         while bench.poll() is None:
             sizes.append(disk_bytes())
             time.sleep(1)
         appends = report(bench)
         say("soak", per_s=appends["per_s"], failed=appends["failed"] + appends["unknown"],
-            p99_us=appends["latency_us"]["p99"], disk_max=max(sizes), rss=rss())
+            p99_us=appends["latency_us"]["p99"], disk_max=max(sizes), rss=rss(),
+            copied=max(s["compaction"]["written_bytes"] for s in status().values()))
     say("soaked", live=live, bound=2 * live + (1 << 30), intact=are_intact(),
         compaction=[s["compaction"] for s in status().values()])
 
