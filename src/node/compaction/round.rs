@@ -153,7 +153,7 @@ pub(super) struct Round {
     cursor: Slot,
     /// Logs that need a slot up to here join the round.
     horizon: Slot,
-    /// [`Horizons::trimmed`].
+    /// What the horizon falls to when the cursor meets a trimmed log.
     horizon_trimmed: Slot,
     logs: BTreeMap<LogId, Copies>,
     /// How many of them want more records.
