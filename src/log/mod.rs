@@ -65,6 +65,7 @@ mod types;
 mod writer;
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use tracing::{error, info, warn};
 
@@ -370,6 +371,12 @@ impl Log {
         if self.promises.is_moving_start() {
             self.promises.start(&mut self.shared, disk);
         }
+        self.shared.note_submitted(now);
+    }
+
+    /// For how long the disk has had work of this log, and has completed none of it.
+    pub fn disk_silence(&self, now: Instant) -> Duration {
+        self.shared.silent_since().map_or(Duration::ZERO, |since| now.since(since))
     }
 
     /// When a sync entry is due.

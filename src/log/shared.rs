@@ -3,7 +3,7 @@
 //!
 //! [`super::Log`] owns it and lends it to whichever part works. The parts do not know each other.
 
-use crate::base::{BlockBuf, GroupId, IdMap};
+use crate::base::{BlockBuf, GroupId, IdMap, Instant};
 use crate::io::{LogSync, Sync, Token};
 
 use super::format::{BlockLocation, join, segment_name};
@@ -63,6 +63,8 @@ pub(super) struct Shared {
     token_base: u64,
     next_token: u64,
     in_flight: IdMap<u64, Op>,
+    /// Since then operations are in flight, and none has completed.
+    silent_since: Option<Instant>,
 }
 
 impl Shared {
@@ -70,8 +72,8 @@ impl Shared {
     pub(super) fn new(folder: &str, options: LogOptions, index: Index, durable: u64) -> Shared {
         let token_base = TOKEN_TAG << 56 | u64::from(options.group.0) << TOKEN_COUNTER_BITS;
         let (next_token, in_flight) = (0, IdMap::default());
-        let folder = folder.to_owned();
-        Shared { folder, options, index, durable, token_base, next_token, in_flight }
+        let (folder, silent_since) = (folder.to_owned(), None);
+        Shared { folder, options, index, durable, token_base, next_token, in_flight, silent_since }
     }
 
     /// The path of a file in the log's folder, relative to the data directory.
@@ -108,7 +110,19 @@ impl Shared {
     /// # Panics
     /// When the token is not in flight.
     pub(super) fn finish(&mut self, token: Token) -> Op {
+        self.silent_since = None;
         self.in_flight.remove(&token.0).expect("only tokens in flight complete")
+    }
+
+    /// A turn has started its operations.
+    pub(super) fn note_submitted(&mut self, now: Instant) {
+        if !self.in_flight.is_empty() {
+            self.silent_since.get_or_insert(now);
+        }
+    }
+
+    pub(super) fn silent_since(&self) -> Option<Instant> {
+        self.silent_since
     }
 
     /// Whether this log has issued the token.

@@ -627,7 +627,10 @@ impl Node {
         let now = io.now();
         self.log_time.step(now);
         // A node that stays blank refuses every client, so it must leave the lead to another.
-        self.core.set_disk_full(now, self.is_disk_full() || self.founding.lacks_room());
+        let is_full = self.is_disk_full() || self.founding.lacks_room();
+        let is_silent = self.log.disk_silence(now) >= self.core.config().disk_stall_timeout;
+        self.core.set_disk_full(now, is_full);
+        self.core.set_disk_hung(is_full && is_silent);
         if self.core.next_deadline().is_some_and(|deadline| deadline <= now) {
             self.step(now, Input::Tick);
         }

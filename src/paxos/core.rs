@@ -89,6 +89,8 @@ pub struct Core<V: Value> {
     transfer_backoff: TransferBackoff,
     /// It is about to stop; see `transfer_policy`.
     is_retiring: bool,
+    /// See [`Core::set_disk_hung`].
+    is_disk_hung: bool,
     /// What was truncated at the end of its log and is not repaired yet.
     own_truncation: Option<OwnTruncation>,
     /// The role that the caller has been told.
@@ -128,6 +130,7 @@ impl<V: Value> Core<V> {
             read_index,
             transfer_backoff: TransferBackoff::new(view.member_count()),
             is_retiring: false,
+            is_disk_hung: false,
             own_truncation,
             reported_role: Role::Follower { leader: None },
             counters: CoreCounters::default(),
@@ -615,10 +618,16 @@ impl<V: Value> Core<V> {
         self.acceptor.set_disk_full(self.view.now(), is_full);
     }
 
-    /// Whether the disk does not complete writes that have space.
+    /// Notes whether a full disk has completed nothing for `disk_stall_timeout`. The core cannot
+    /// tell: it takes its pending values for waiting for space.
+    pub fn set_disk_hung(&mut self, is_hung: bool) {
+        self.is_disk_hung = is_hung;
+    }
+
+    /// Whether the disk does not complete writes that have space, or anything at all.
     fn is_disk_stalled(&self) -> bool {
         let timeout = self.view.config().disk_stall_timeout;
-        self.acceptor.persists().is_stalled(self.view.now(), timeout)
+        self.is_disk_hung || self.acceptor.persists().is_stalled(self.view.now(), timeout)
     }
 
     /// When a value that has been open since then may be proposed although the own log is busy: the

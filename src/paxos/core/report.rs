@@ -21,6 +21,7 @@ pub(super) fn hash<V: Value + Hash, H: Hasher>(core: &Core<V>, hasher: &mut H) {
         read_index: _,
         transfer_backoff: _,
         is_retiring: _,
+        is_disk_hung: _,
         own_truncation,
         reported_role: _,
         counters: _,

@@ -224,6 +224,10 @@ impl ScriptedCluster {
                 let core = state.core.as_mut().expect("the replica is up");
                 core.set_disk_full(state.clock, words[0] == "full");
             }
+            "hung" => {
+                let core = self.nodes[node(words[1])].core.as_mut().expect("the replica is up");
+                core.set_disk_hung(true);
+            }
             "retire" => {
                 let node = node(words[1]);
                 self.nodes[node].core.as_mut().expect("the replica is up").retire();
