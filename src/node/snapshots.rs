@@ -130,9 +130,8 @@ impl CompleteState {
             return true;
         };
         if self.ask_at <= now {
-            // Then another peer each time: one may not know it.
-            let first = source.filter(|_| self.asked.is_none());
-            self.asked = first.or_else(|| peers.connected_after(self.asked));
+            let known = self.known_to_answer(source).filter(|peer| peers.is_connected(*peer));
+            self.asked = known.or_else(|| peers.connected_after(self.asked));
             self.questions += 1;
             self.ask_at = now + answer_timeout;
             if let Some(peer) = self.asked {
@@ -140,6 +139,13 @@ impl CompleteState {
             }
         }
         false
+    }
+
+    /// Whom to ask next: the `source` of the state at first, then whoever has answered the last
+    /// question. Each peer that lacks the answer costs a timeout, and there may be a question for
+    /// each slot.
+    fn known_to_answer(&self, source: Option<NodeId>) -> Option<NodeId> {
+        self.asked.map_or(source, |asked| (self.questions == 0).then_some(asked))
     }
 
     /// Learns which of the `accepted` slots up to the state's hold the chosen value. They may be
@@ -563,6 +569,18 @@ mod tests {
         assert_eq!(state.confirm(&accepted), None);
         let confirmed: Vec<u64> = state.confirmed.keys().map(|slot| slot.0).collect();
         assert_eq!(confirmed, [1, 2, 4], "slot 3 has another value, and slot 9 is not covered");
+    }
+
+    /// Two of six peers had the slots, and each question went to the next one: 80 slots took more
+    /// than 25 s (simulator seed 8723).
+    #[test]
+    fn peer_that_answers_is_asked_again() {
+        let (mut state, source) = (complete(), Some(NodeId(2)));
+        assert_eq!(state.known_to_answer(source), source);
+        (state.asked, state.questions) = (Some(NodeId(3)), 1);
+        assert_eq!(state.known_to_answer(source), None, "it has not answered");
+        state.on_layouts(Instant(0), (Slot(1), Slot(4)), &[]);
+        assert_eq!(state.known_to_answer(source), Some(NodeId(3)));
     }
 
     /// The missing slots may come from a peer while the checkpoints are written.
