@@ -108,5 +108,12 @@ pub(crate) fn is_trimmed(file: &[u8]) -> bool {
     copies.any(|record| record.start != LogStart::FIRST)
 }
 
+/// Whether the log begins behind the segment with this path, according to its promise file.
+pub(crate) fn begins_behind(file: &[u8], path: &str) -> bool {
+    let mut copies = file.chunks(BLOCK_SIZE).filter_map(|copy| PromiseRecord::decode(copy).ok());
+    let number = path.rsplit('/').next().and_then(segment_number);
+    number.is_some_and(|number| copies.any(|record| record.start.segment > number))
+}
+
 /// The size of an entry's header.
 pub(crate) const HEADER_BYTES: usize = ENTRY_HEADER_SIZE;

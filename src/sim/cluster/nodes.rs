@@ -235,7 +235,9 @@ impl Cluster {
             if !health.corruption_flags_at_start()[group] {
                 continue;
             }
-            if let Some(damage) = health.segment_damage(group).filter(|_| self.plan.nodes == 1) {
+            if let Some(damage) =
+                health.segment_damage(started.disk(), group).filter(|_| self.plan.nodes == 1)
+            {
                 let text = format!("node {} had found damage, and opens over it", started.id());
                 return Err(Violation::new("corruption flag", format!("{text}: {damage}")));
             }
@@ -400,12 +402,12 @@ impl Cluster {
             observed.disk_health_mut().note_snapshot();
         }
         observed.set_durable_entry(group, progress.durable_entry);
-        let health = observed.disk_health_mut();
         if progress.has_damage {
-            health.forget_segment_damage(group);
+            observed.disk_health_mut().forget_segment_damage(group);
         }
+        let health = observed.disk_health();
         if progress.is_verified && health.is_damaged() {
-            if let Some(damage) = health.segment_damage(group) {
+            if let Some(damage) = health.segment_damage(observed.disk(), group) {
                 let text = format!("node {id} reports that all is verified, over {damage}");
                 return Err(Violation::new("scrub", text));
             }

@@ -15,7 +15,7 @@
 //!   and a start may refuse for good.
 
 use crate::base::GroupId;
-use crate::log::classify::{FileKind, file_kind, promise_in};
+use crate::log::classify::{FileKind, begins_behind, file_kind, promise_in};
 use crate::log::inspect::inspect;
 use crate::log::{Damage, DataDir};
 use crate::sim::disk::{Region, SimDisk, counts};
@@ -82,7 +82,7 @@ pub(crate) struct DiskHealth {
     faults_at_start: u64,
     errors_at_start: u64,
     fatal_at_start: u64,
-    segment_damage: Vec<Option<String>>,
+    segment_damage: Vec<Option<Damage>>,
     corruption_flags: Vec<bool>,
 }
 
@@ -187,9 +187,11 @@ impl DiskHealth {
     }
 
     /// What was damaged in this group's segments at the last start, unless the node has dealt with
-    /// it.
-    pub(crate) fn segment_damage(&self, group: usize) -> Option<&str> {
-        self.segment_damage[group].as_deref()
+    /// it. Nobody verifies a segment that the log has dropped since, as the `disk` shows.
+    pub(crate) fn segment_damage(&self, disk: &SimDisk, group: usize) -> Option<&Damage> {
+        self.segment_damage[group].as_ref().filter(|damage| {
+            promise_file(disk, group).is_none_or(|file| !begins_behind(&file, &damage.file))
+        })
     }
 
     /// The node has truncated or reported this group's damage, or runs on another disk.
@@ -216,19 +218,25 @@ pub(crate) fn corruption_flags(disk: &SimDisk, groups: usize) -> Vec<bool> {
     (0..groups).map(is_flagged).collect()
 }
 
-/// The first damage that an inspection finds in the segments of each group, if any.
-fn damage_in_segments(disk: &SimDisk, groups: usize) -> Vec<Option<String>> {
+/// What is durable of a group's promise file.
+fn promise_file(disk: &SimDisk, group: usize) -> Option<Vec<u8>> {
+    disk.durable_bytes(&file_of_group(disk, group, FileKind::Promise)?).ok()
+}
+
+/// The damage that an inspection finds in the newest damaged segment of each group, if any: the
+/// log drops that one last.
+fn damage_in_segments(disk: &SimDisk, groups: usize) -> Vec<Option<Damage>> {
     let mut scratch = disk.after_power_cut();
     // A disk that is no data directory any more has no segments.
     let Ok(report) = inspect(&mut scratch, &mut |_| {}) else { return vec![None; groups] };
     let of_group = |group: usize| {
         // The promise file says where the log begins. Without it trimmed segments look missing,
         // though after a kill the start may find a copy that is whole and not yet durable.
-        promise_in(&disk.durable_bytes(&file_of_group(disk, group, FileKind::Promise)?).ok()?)?;
+        promise_in(&promise_file(disk, group)?)?;
         let folder = DataDir::group_folder(GroupId(group as u16));
         let in_segment =
             |damage: &&Damage| damage.file.starts_with(&folder) && damage.file.contains("segment-");
-        report.damage.iter().find(in_segment).map(Damage::to_string)
+        report.damage.iter().filter(in_segment).max_by_key(|damage| &damage.file).cloned()
     };
     (0..groups).map(of_group).collect()
 }
