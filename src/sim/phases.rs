@@ -15,6 +15,7 @@ use std::time::Duration;
 use super::checks::Violation;
 use super::cluster::{Cluster, Phase, SimEvent};
 use super::fault_class::Fault;
+use super::node::SimNode;
 use super::plan::Plan;
 use crate::base::MemberChange;
 use liveness::Liveness;
@@ -94,6 +95,12 @@ impl Phases {
         cluster.after(CHECK_INTERVAL, SimEvent::Phase);
         Ok(())
     }
+}
+
+/// How many segments the running ones of these nodes have neither read at their start nor verified.
+fn unverified_segments<'a>(nodes: impl Iterator<Item = &'a SimNode>) -> u64 {
+    let groups = nodes.filter_map(SimNode::process).flat_map(|process| process.groups());
+    groups.map(|group| group.node().log_stats().unverified_segments).sum()
 }
 
 /// How long a healed quorum may take to make progress.

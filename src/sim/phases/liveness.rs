@@ -3,13 +3,14 @@
 //!
 //! Property: within [`liveness_bound`] of the healing every client gets its checklist done, and
 //! every healed node applies everything that was chosen by then and has answered every read. Then
-//! the quorum loses power at once, and all of it holds once more; and each node verifies what its
-//! start has not read. Nodes without a vote are healed too, though the quorum does not need them,
-//! and each that runs regains its vote.
+//! the quorum loses power at once, and all of it holds once more. Each node then verifies what its
+//! start has not read, which takes as long as its log is: there the bound holds for each segment.
+//! Nodes without a vote are healed too, though the quorum does not need them, and each that runs
+//! regains its vote.
 
 use std::time::Duration;
 
-use super::{CLIENT_TIMEOUT, liveness_bound};
+use super::{CLIENT_TIMEOUT, liveness_bound, unverified_segments};
 use crate::base::{Instant, Slot};
 use crate::sim::checks::{Checker, Violation};
 use crate::sim::client::checklist::Demand;
@@ -18,7 +19,7 @@ use crate::sim::coverage::Check;
 use crate::sim::fault_class::Fault;
 use crate::sim::faults::wrong_disks;
 use crate::sim::host::HostId;
-use crate::sim::node::{DownReason, GroupServer};
+use crate::sim::node::DownReason;
 use crate::sim::plan::Workload;
 use crate::sim::time::Time;
 
@@ -44,6 +45,8 @@ pub(super) struct Liveness {
     target: Option<Vec<Slot>>,
     /// The power cut was made.
     has_restarted: bool,
+    /// The fewest segments that the quorum has had left to verify, and since when.
+    unverified: (u64, Time),
     progress_after: Option<Duration>,
 }
 
@@ -72,8 +75,8 @@ impl Liveness {
         }
         begin_checklists(cluster, &healed)?;
         let (since, target) = (cluster.now(), None);
-        let (has_restarted, progress_after) = (false, None);
-        Ok(Liveness { quorum, voteless, since, target, has_restarted, progress_after })
+        let (has_restarted, unverified, progress_after) = (false, (u64::MAX, since), None);
+        Ok(Liveness { quorum, voteless, since, target, has_restarted, unverified, progress_after })
     }
 
     /// How long it took until all checklists were done.
@@ -109,9 +112,7 @@ impl Liveness {
             return if is_late { Err(self.no_progress(cluster)) } else { Ok(false) };
         }
         if self.has_restarted {
-            cluster.hit(Check::LivenessReached);
-            cluster.check_stored(&self.quorum)?;
-            return Ok(true);
+            return self.check_verification(cluster);
         }
         (self.has_restarted, self.target, self.since) = (true, None, cluster.now());
         for node in &self.quorum {
@@ -121,8 +122,25 @@ impl Liveness {
         Ok(false)
     }
 
-    /// Whether a node runs, has applied these slots, holds every kept record, has answered every
-    /// read, and after the power cut has verified its log.
+    /// Whether the quorum has verified its logs, and with that the phase is done.
+    fn check_verification(&mut self, cluster: &mut Cluster) -> Result<bool, Violation> {
+        let left = unverified_segments(self.quorum.iter().map(|node| cluster.node(*node)));
+        if left == 0 {
+            cluster.hit(Check::LivenessReached);
+            cluster.check_stored(&self.quorum)?;
+            return Ok(true);
+        }
+        if left < self.unverified.0 {
+            self.unverified = (left, cluster.now());
+        }
+        if cluster.now().since(self.unverified.1) > liveness_bound(cluster.plan()) {
+            return Err(Violation::new("liveness", format!("{left} segments stay unverified")));
+        }
+        Ok(false)
+    }
+
+    /// Whether a node runs, has applied these slots, holds every kept record, and has answered
+    /// every read.
     fn has_caught_up(&self, cluster: &Cluster, node: usize, target: &[Slot]) -> bool {
         let Some(process) = cluster.node(node).process() else { return false };
         process.groups().iter().zip(target).all(|(group, target)| {
@@ -130,7 +148,6 @@ impl Liveness {
             node.watermarks().applied >= *target
                 && node.missing_slots() == 0
                 && node.reads_waiting() == 0
-                && (!self.has_restarted || is_verified(group))
         })
     }
 
@@ -147,11 +164,6 @@ impl Liveness {
         }
         Violation::new("liveness", text + &cluster.describe_nodes())
     }
-}
-
-/// Whether the group has verified the segments that its start did not read.
-pub(super) fn is_verified(group: &GroupServer) -> bool {
-    group.node().log_stats().unverified_segments == 0
 }
 
 /// Draws the quorum that is healed, and the other nodes that must regain their votes.

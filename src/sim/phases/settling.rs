@@ -19,8 +19,7 @@
 
 use std::time::Duration;
 
-use super::liveness::is_verified;
-use super::liveness_bound;
+use super::{liveness_bound, unverified_segments};
 use crate::base::limits::BLOCK_SIZE;
 use crate::base::{MemberChange, NodeId, Slot};
 use crate::paxos::Role;
@@ -113,8 +112,9 @@ impl Settling {
         pending: Option<&MemberChange>,
     ) -> Result<bool, Violation> {
         let now = cluster.now();
-        // With tiny limits, a node that lacks much fetches it slot by slot from a slow disk.
-        let behind = slots_behind(cluster);
+        // With tiny limits, a node that lacks much fetches it slot by slot from a slow disk; and a
+        // long log takes long to verify.
+        let behind = slots_behind(cluster) + unverified_segments(undamaged(cluster));
         if behind < self.behind_min {
             (self.behind_min, self.since) = (behind, now);
         }
@@ -183,8 +183,8 @@ fn undamaged_running(cluster: &Cluster) -> impl Iterator<Item = (&SimNode, &Proc
 fn find_leaders(cluster: &Cluster) -> Result<Vec<NodeId>, String> {
     for node in undamaged(cluster) {
         let is_ready = |process: &Process| {
-            let mut groups = process.groups().iter();
-            groups.all(|group| !group.node().has_lost_vote() && is_verified(group))
+            let mut groups = process.groups().iter().map(|group| group.node());
+            groups.all(|node| !node.has_lost_vote() && node.log_stats().unverified_segments == 0)
         };
         if !node.process().is_some_and(is_ready) {
             return Err(format!("node {} is down, has no vote, or verifies", node.id()));
