@@ -291,6 +291,7 @@ impl SimNode {
     /// # Errors
     /// When the process must end.
     pub(super) fn turn(&mut self, now: Time) -> Result<(), NodeFailure> {
+        let _span = tracing::info_span!("node", id = self.id().0).entered();
         let process = self.process.as_mut().expect("only a running node takes turns");
         process.turn(now, &self.clock, self.turns.scheduled() as usize, &mut self.events)
     }

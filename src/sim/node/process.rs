@@ -108,6 +108,7 @@ impl Process {
         self.io.begin_turn(now, clock.read(now));
         let count = self.groups.len();
         for group in (0..count).map(|step| (first + step) % count) {
+            let _span = tracing::info_span!("group", id = group).entered();
             self.io.group = GroupId(group as u16);
             let served = &mut self.groups[group];
             if served.has_left() {
