@@ -119,6 +119,7 @@ fn append_and_read(http: &[String]) {
     let entries = get(&http[0], "/api/v1/log/entries?start_index=1&end_index=1&log=orders/eu").ok();
     assert_eq!((&entries["entries"][0]["index"], &entries["next_index"]), (&json!(1), &json!(2)));
     assert_eq!(entries["entries"].as_array().map(Vec::len), Some(1));
+    assert!(entries["entries"][0]["term"].as_u64() >= Some(1));
 
     // A read that waits is answered by an append elsewhere.
     let (address, path) = (http[2].clone(), format!("{records}?from=3&wait_ms=60000"));

@@ -339,6 +339,8 @@ pub(crate) struct EntriesQuery {
 }
 
 /// A range of a log, both ends included, in the words of other replicated logs: index, command.
+/// A record keeps no ballot, since each new leader may choose it again in a higher one. So `term`
+/// is the round of the present leader.
 pub(crate) async fn entries(
     caller: Caller,
     InQuery(query): InQuery<EntriesQuery>,
@@ -356,22 +358,26 @@ pub(crate) async fn entries(
     let options = ReadOptions { records_max: wanted, ..ReadOptions::default() };
     let from = start_index.map_or(Start::Oldest, |index| Start::Position(Position(index)));
     let now = Instant::now();
-    let batch =
-        caller.with_log(name, |log| read_until(&caller.app, log, from, options, now)).await?;
+    let app = &caller.app;
+    let read = |log: Client| async move {
+        let batch = read_until(app, log.clone(), from, options, now).await?;
+        Ok::<_, ClientError>((batch, log.status().await?.ballot.round))
+    };
+    let (batch, term) = caller.with_log(name, read).await?;
     let in_range = |record: &Record| end_index.is_none_or(|end| record.position.0 <= end);
     let entries: Vec<Value> =
-        batch.iter().take_while(in_range).map(|record| entry(&record)).collect();
+        batch.iter().take_while(in_range).map(|record| entry(&record, term)).collect();
     let next = batch.first().0 + entries.len() as u64;
     Ok(Json(json!({ "entries": entries, "next_index": next })))
 }
 
-fn entry(record: &Record) -> Value {
+fn entry(record: &Record, term: u64) -> Value {
     let (index, at) = (record.position.0, record.timestamp_ms);
     match std::str::from_utf8(&record.bytes) {
-        Ok(text) => json!({ "index": index, "timestamp": at, "command": text }),
+        Ok(text) => json!({ "index": index, "term": term, "timestamp": at, "command": text }),
         Err(_) => {
             let command = STANDARD.encode(&record.bytes);
-            json!({ "index": index, "timestamp": at, "command_base64": command })
+            json!({ "index": index, "term": term, "timestamp": at, "command_base64": command })
         }
     }
 }
