@@ -11,7 +11,7 @@
 //! that has begun to move goes on to its tail, so its records stay together.
 //!
 //! A pass ends sooner, at 1.44 times, where the oldest records are those of a log that is being
-//! trimmed. Such logs take up to 1.4 times their bytes with nothing dead between them. To copy them
+//! trimmed. Such logs take more than their bytes with nothing dead between them. To copy them
 //! would add to the log what their trims are about to free, and so call for the next pass.
 //!
 //! A slot that no member can read stops the compaction, until an operator abandons it. Then a pass
