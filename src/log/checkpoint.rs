@@ -45,9 +45,9 @@ pub(super) const CHECKPOINT_FILES: [&str; 2] = ["checkpoint-0", "checkpoint-1"];
 /// The name of the one that is being written.
 pub(super) const CHECKPOINT_TEMPORARY: &str = "checkpoint.tmp";
 
-/// The largest state that is kept, in bytes. The largest possible one (64 Ki logs with the longest
-/// names, 64 Ki sessions with all their results) takes three quarters of it.
-pub(crate) const CHECKPOINT_STATE_BYTES_MAX: usize = 128 * MIB;
+/// The largest state that is kept, in bytes. The largest possible one (1 Mi logs with the longest
+/// names, 64 Ki sessions with all their results) takes less than three quarters of it.
+pub(crate) const CHECKPOINT_STATE_BYTES_MAX: usize = 1024 * MIB;
 /// The largest index of the segments in memory, in bytes.
 const INDEX_BYTES_MAX: usize = 256 * MIB;
 /// How much is written at once.

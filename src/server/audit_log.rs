@@ -138,7 +138,7 @@ impl AuditLog {
     ) -> Result<bool, RequestError> {
         let AuditEntry { action, subject, detail, frees_space } = entry;
         let Some(log) = self.find(node.logs()) else {
-            if node.logs().is_full() {
+            if !node.has_room_for_log() {
                 warn!(by, %from, action, subject, "there is no room for the audit log");
                 return Ok(false);
             }

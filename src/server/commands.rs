@@ -69,7 +69,10 @@ pub(super) fn outcome_response(
         | CommandOutcome::Founded => Ok(Response::Done { request }),
         CommandOutcome::Rejected(refusal) => Err(append_error(refusal, numbers)),
         CommandOutcome::SessionRefused => limit("the table of sessions is full"),
-        CommandOutcome::LogRefused => limit("there are as many logs as a group holds"),
+        CommandOutcome::LogRefused => limit(
+            "there are as many logs as a group holds: 65,536, or 1,048,576 after \
+             `loggos cluster upgrade --finalize`",
+        ),
         CommandOutcome::Token(TokenOutcome::TooMany) => limit("there are as many tokens as may be"),
         CommandOutcome::Token(TokenOutcome::Unknown) => Err(RequestError::no_such_token()),
         CommandOutcome::Token(TokenOutcome::Exists) => {

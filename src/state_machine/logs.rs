@@ -20,7 +20,9 @@ use crate::base::{
 };
 
 /// The most logs of a group.
-pub(crate) const LOGS_MAX: usize = 64 * 1024;
+pub(crate) const LOGS_MAX: usize = 1024 * 1024;
+/// The same at feature level 0: version 0.2 refuses more, and every replica must decide alike.
+const LOGS_MAX_AT_LEVEL_0: usize = 64 * 1024;
 /// The largest size of a log in a snapshot, without its name.
 const ENCODED_LOG_SIZE_MAX: usize = 38 + Retention::ENCODED_SIZE + kept_records::ENCODED_SIZE_MAX;
 
@@ -205,17 +207,22 @@ impl Logs {
         self.settings.len()
     }
 
-    /// Whether no further log can be created.
-    pub fn is_full(&self) -> bool {
-        self.count() >= self.count_max || self.last.0 >= LogId::WITHIN_GROUP_MAX
+    /// Whether no further log can be created at this feature level.
+    pub(super) fn is_full(&self, feature_level: u16) -> bool {
+        let of_level = if feature_level == 0 { LOGS_MAX_AT_LEVEL_0 } else { LOGS_MAX };
+        self.count() >= self.count_max.min(of_level) || self.last.0 >= LogId::WITHIN_GROUP_MAX
     }
 
     /// Creates a log, or finds the one of that name. `None`: there are too many.
-    pub(super) fn create(&mut self, config: LogConfig) -> Option<(LogId, bool)> {
+    pub(super) fn create(
+        &mut self,
+        config: LogConfig,
+        feature_level: u16,
+    ) -> Option<(LogId, bool)> {
         if let Some(id) = self.by_name.get(&config.name) {
             return Some((*id, false));
         }
-        if self.is_full() {
+        if self.is_full(feature_level) {
             return None;
         }
         self.last = LogId(self.last.0 + 1);
@@ -520,10 +527,10 @@ mod tests {
     #[test]
     fn log_numbers_are_not_reused() {
         let mut logs = Logs::default();
-        assert_eq!(logs.create(LogConfig::named("a")), Some((LogId(1), true)));
-        assert_eq!(logs.create(LogConfig::named("a")), Some((LogId(1), false)));
+        assert_eq!(logs.create(LogConfig::named("a"), 0), Some((LogId(1), true)));
+        assert_eq!(logs.create(LogConfig::named("a"), 0), Some((LogId(1), false)));
         assert!(logs.delete(LogId(1)) && !logs.delete(LogId(1)) && !logs.delete(LogId(0)));
-        assert_eq!(logs.create(LogConfig::named("a")), Some((LogId(2), true)));
+        assert_eq!(logs.create(LogConfig::named("a"), 0), Some((LogId(2), true)));
         assert_eq!(logs.find("a").map(|(id, _)| id), Some(LogId(2)));
         assert_eq!((logs.count(), logs.by_name_after("a").count()), (2, 1));
     }

@@ -86,6 +86,15 @@ impl StateMachine {
         self.configuration.as_ref().map_or(Epoch(0), |configuration| configuration.epoch)
     }
 
+    fn feature_level(&self) -> u16 {
+        self.configuration.as_ref().map_or(0, |configuration| configuration.feature_level)
+    }
+
+    /// Whether a further log can be created.
+    pub fn has_room_for_log(&self) -> bool {
+        !self.logs.is_full(self.feature_level())
+    }
+
     /// The logs of the group.
     pub fn logs(&self) -> &Logs {
         &self.logs
@@ -300,8 +309,8 @@ impl StateMachine {
                 CommandOutcome::SessionClosed
             }
             CommandKind::CreateLog => {
-                let made =
-                    LogConfig::decode(command.block).and_then(|config| self.logs.create(config));
+                let made = LogConfig::decode(command.block)
+                    .and_then(|config| self.logs.create(config, self.feature_level()));
                 made.map_or(CommandOutcome::LogRefused, |(log, created)| {
                     CommandOutcome::LogCreated { log, created }
                 })

@@ -10,8 +10,9 @@ use super::{
 use crate::base::records::push_record;
 use crate::base::rng::Rng;
 use crate::base::{
-    AppendConditions, Batch, BlockPool, Checksum, FenceToken, LogConfig, LogId, Position,
-    Retention, Sequence, SessionConfig, SessionId, SlotLayout,
+    AppendConditions, Batch, BlockPool, Checksum, Configuration, Epoch, FenceToken, Incarnation,
+    LogConfig, LogId, Member, NodeId, Position, Retention, Sequence, SessionConfig, SessionId,
+    SlotLayout,
 };
 
 /// A batch of a few commands of every kind, most of which have an effect.
@@ -297,4 +298,30 @@ fn large_state_round_trip() {
     let bytes = machine.encode();
     assert_eq!(machine.logs().count(), 4097);
     assert_eq!(StateMachine::decode(&bytes).map(|machine| machine.encode()), Ok(bytes));
+}
+
+/// A replica of version 0.2 refuses the 65,537th log, so all do until the level rises.
+#[test]
+fn more_logs_come_with_the_feature_level() {
+    let mut machine = StateMachine::new();
+    let apply = |machine: &mut StateMachine, kind, blocks: &[Vec<u8>]| {
+        let (mut builder, mut outcomes) = (BatchBuilder::new(BlockPool::new(0)), Vec::new());
+        blocks.iter().for_each(|block| builder.push(&Command::new(kind, LogId(0), block)));
+        machine.apply(machine.applied().next(), builder.seal(0).value(), &mut outcomes).unwrap();
+        outcomes.pop().unwrap()
+    };
+    let configs: Vec<_> =
+        (1..=65_536).map(|number| LogConfig::named(&number.to_string()).encode()).collect();
+    let outcomes =
+        configs.chunks(256).map(|some| apply(&mut machine, CommandKind::CreateLog, some));
+    assert_eq!(outcomes.last(), Some(CommandOutcome::LogRefused));
+    assert_eq!((machine.logs().count(), machine.has_room_for_log()), (65_536, false));
+
+    let (node, incarnation, address) = (NodeId(1), Incarnation(1), "a:1".to_owned());
+    let members = vec![Member { node, incarnation, votes: true, is_witness: false, address }];
+    let raised = Configuration { epoch: Epoch(1), feature_level: 1, members, ..Default::default() };
+    apply(&mut machine, CommandKind::Configure, &[raised.encode()]);
+    let created = apply(&mut machine, CommandKind::CreateLog, &configs[65_535..]);
+    assert_eq!(created, CommandOutcome::LogCreated { log: LogId(65_536), created: true });
+    assert_eq!(StateMachine::decode(&machine.encode()).unwrap().logs(), machine.logs());
 }

@@ -261,6 +261,11 @@ impl Node {
         self.applier.machine().logs()
     }
 
+    /// Whether a further log can be created, as of the last applied slot.
+    pub(crate) fn has_room_for_log(&self) -> bool {
+        self.applier.machine().has_room_for_log()
+    }
+
     /// The tokens, as of the last applied slot.
     pub(crate) fn tokens(&self) -> &Tokens {
         self.applier.machine().tokens()
