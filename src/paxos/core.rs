@@ -89,7 +89,7 @@ pub struct Core<V: Value> {
     transfer_backoff: TransferBackoff,
     /// It is about to stop; see `transfer_policy`.
     is_retiring: bool,
-    /// See [`Core::set_disk_hung`].
+    /// Its disk is full, and completes nothing.
     is_disk_hung: bool,
     /// What was truncated at the end of its log and is not repaired yet.
     own_truncation: Option<OwnTruncation>,
