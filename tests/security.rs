@@ -264,6 +264,8 @@ fn tls_and_tokens_are_turned_on_without_a_pause() {
     let folder = scratch_dir();
     let keys = Keys::make(folder.path().join("keys"), "test", 3);
     let mut cluster = Cluster::start(3);
+    // A process that does not answer yet may have no handler for the signal.
+    cluster.wait_until_equal();
     let (history, mut client) = (Arc::new(History::default()), cluster.client());
     let root = format!("--root-token-file={}", keys.file("root.token"));
     for (name, flag) in
