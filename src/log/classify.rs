@@ -96,23 +96,24 @@ pub(crate) fn footer_bytes(last_block: &[u8]) -> usize {
     stated_size(last_block).unwrap_or(0)
 }
 
+fn intact_copies(promise_file: &[u8]) -> impl Iterator<Item = PromiseRecord> {
+    promise_file.chunks(BLOCK_SIZE).filter_map(|copy| PromiseRecord::decode(copy).ok())
+}
+
 /// The promise in a promise file: the higher one of its intact copies.
 pub(crate) fn promise_in(file: &[u8]) -> Option<Ballot> {
-    let copies = file.chunks(BLOCK_SIZE).filter_map(|copy| PromiseRecord::decode(copy).ok());
-    copies.map(|record| record.ballot).max()
+    intact_copies(file).map(|record| record.ballot).max()
 }
 
 /// Whether segments were removed from the beginning of the log, according to its promise file.
 pub(crate) fn is_trimmed(file: &[u8]) -> bool {
-    let mut copies = file.chunks(BLOCK_SIZE).filter_map(|copy| PromiseRecord::decode(copy).ok());
-    copies.any(|record| record.start != LogStart::FIRST)
+    intact_copies(file).any(|record| record.start != LogStart::FIRST)
 }
 
 /// Whether the log begins behind the segment with this path, according to its promise file.
 pub(crate) fn begins_behind(file: &[u8], path: &str) -> bool {
-    let mut copies = file.chunks(BLOCK_SIZE).filter_map(|copy| PromiseRecord::decode(copy).ok());
     let number = path.rsplit('/').next().and_then(segment_number);
-    number.is_some_and(|number| copies.any(|record| record.start.segment > number))
+    number.is_some_and(|number| intact_copies(file).any(|record| record.start.segment > number))
 }
 
 /// The size of an entry's header.
