@@ -10,9 +10,10 @@
 //! ([`round`]): read a few megabytes of records, sort them by log and position, propose them. A log
 //! that has begun to move goes on to its tail, so its records stay together.
 //!
-//! A pass ends sooner, at 1.44 times, where the oldest records are those of a log that is being
-//! trimmed. Such logs take more than their bytes with nothing dead between them. To copy them
-//! would add to the log what their trims are about to free, and so call for the next pass.
+//! Logs that are being trimmed take more than their bytes with nothing dead between them. To copy
+//! them would add to the log what their trims are about to free, and so call for the next pass. So
+//! a pass ends at 1.44 times where it meets one, and only notes in which slot it begins. Its
+//! records move where the log is over 1.75 times, and only those that are in the way.
 //!
 //! A slot that no member can read stops the compaction, until an operator abandons it. Then a pass
 //! goes past that slot, and puts a marked record without a body at each lost position.
@@ -37,7 +38,7 @@ use crate::io::Io;
 use crate::log::{Log, NotStored};
 use crate::state_machine::{BatchBuilder, StateMachine};
 
-use round::{Horizons, MovingLog, Round, ScanStep};
+use round::{Horizons, MovingLog, Round, ScanStep, first_unscanned};
 
 /// How many bytes per second are read and proposed, together, while space is not short.
 const BYTES_PER_S: u64 = 64 * MIB as u64;
@@ -93,6 +94,8 @@ pub(super) struct Compaction {
     builder: BatchBuilder,
     step: CompactionStep,
     pass: Option<Pass>,
+    /// The present pass, or the last one, has dealt with the logs that begin below this slot.
+    scanned: Slot,
     /// Nothing is done before then, nor before this slot is applied.
     resume_at: Instant,
     proposed: Slot,
@@ -124,6 +127,7 @@ impl Compaction {
             builder: BatchBuilder::new(options.pool.clone()),
             step: CompactionStep::Idle,
             pass: None,
+            scanned: Slot::NONE,
             resume_at: Instant::default(),
             proposed: Slot::NONE,
             live_bytes: 0,
@@ -150,13 +154,14 @@ impl Compaction {
     pub(super) fn stop(&mut self) {
         self.counters.interrupted += u64::from(self.pass.take().is_some());
         (self.step, self.proposed) = (CompactionStep::Idle, Slot::NONE);
-        self.has_passed = false;
+        (self.has_passed, self.scanned) = (false, Slot::NONE);
         self.abandoned.clear();
     }
 
     /// The records of this slot may be replaced, if it still cannot be read when its turn comes.
     pub(super) fn abandon(&mut self, slot: Slot) {
         if self.abandoned.insert(slot) {
+            self.scanned = Slot::NONE;
             warn!(%slot, "an operator gives up the records of a lost slot");
         }
     }
@@ -246,20 +251,26 @@ impl Compaction {
     /// Begins the next round, and a pass if that is due; or ends the pass.
     fn begin_round(&mut self, now: Instant, machine: &StateMachine, log: &Log) -> CompactionStep {
         let (first, live_bytes) = (machine.first_needed_slot(), self.live_bytes);
-        let [to_end, to_end_trimmed, to_begin, to_hurry] =
-            [EXCESS_TO_END, EXCESS_TO_END_TRIMMED, EXCESS_TO_BEGIN, EXCESS_TO_HURRY]
-                .map(|excess| self.last_slot_over(excess, live_bytes, log).min(machine.applied()));
-        if !log.has_room_for_copies() || (self.pass.is_none() && to_begin < first) {
+        let over = |excess| self.last_slot_over(excess, live_bytes, log).min(machine.applied());
+        let [usual, trimmed, to_begin, to_hurry] =
+            [EXCESS_TO_END, EXCESS_TO_END_TRIMMED, EXCESS_TO_BEGIN, EXCESS_TO_HURRY].map(over);
+        // A sixth more of the records, and the same slack.
+        let copy_trimmed =
+            self.last_slot_over(EXCESS_TO_BEGIN, live_bytes * 7 / 6, log).min(trimmed);
+        let is_due = first_unscanned(machine, self.scanned) <= to_begin || first <= copy_trimmed;
+        if !log.has_room_for_copies() || (self.pass.is_none() && !is_due) {
             return self.pause(now);
         }
         self.is_urgent = first <= to_hurry;
         let pass = self.pass.get_or_insert_with(|| {
             info!(%first, live_bytes, "compacting the log");
+            self.scanned = Slot::NONE;
             Pass { last: machine.applied(), moving: BTreeMap::new(), live_bytes, written_bytes: 0 }
         });
-        let horizons =
-            Horizons { usual: to_end.min(pass.last), trimmed: to_end_trimmed.min(pass.last) };
-        if let Some(round) = Round::begin(machine, &pass.moving, horizons) {
+        let [usual, trimmed, copy_trimmed] =
+            [usual, trimmed, copy_trimmed].map(|horizon| horizon.min(pass.last));
+        let horizons = Horizons { usual, trimmed, copy_trimmed };
+        if let Some(round) = Round::begin(machine, &pass.moving, horizons, self.scanned) {
             return CompactionStep::Scanning(round);
         }
         info!(%first, written_bytes = pass.written_bytes, "compacted the log");
@@ -338,6 +349,7 @@ impl Compaction {
     }
 
     fn end_scan(&mut self, mut round: Round) -> CompactionStep {
+        self.scanned = round.scanned();
         self.pass.as_mut().expect("a round belongs to a pass").moving = round.end_scan();
         CompactionStep::Proposing(round)
     }

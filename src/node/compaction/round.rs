@@ -53,6 +53,8 @@ pub(super) struct MovingLog {
 struct Copies {
     /// What is to move. Its beginning advances as commands are made.
     run: KeptRun,
+    /// Whether it moves only as far as it must ([`is_trimmed`]).
+    is_trimmed: bool,
     /// The record that is wanted next.
     next: Position,
     /// The timestamp of the last record that this round or an earlier one has found.
@@ -67,9 +69,10 @@ struct Copies {
 }
 
 impl Copies {
-    fn new(run: KeptRun, last_ms: Option<u64>) -> Copies {
+    fn new(logs: &Logs, log: LogId, run: KeptRun, last_ms: Option<u64>) -> Copies {
+        let is_trimmed = is_trimmed(logs, log, run);
         let (next, block, arrivals) = (run.first, Vec::new(), VecDeque::new());
-        Copies { run, next, last_ms, rest_from: None, block, taken_bytes: 0, arrivals }
+        Copies { run, is_trimmed, next, last_ms, rest_from: None, block, taken_bytes: 0, arrivals }
     }
 
     fn wants(&self, span: &Span) -> bool {
@@ -136,14 +139,24 @@ pub(super) struct Horizons {
     pub(super) usual: Slot,
     /// Not above the usual one. It takes its place where a trimmed log begins.
     pub(super) trimmed: Slot,
+    /// Not above either. Records of trimmed logs in later slots stay where they are.
+    pub(super) copy_trimmed: Slot,
 }
 
-/// Whether a log begins in `slot` that is trimmed up to records that have never moved. Its next
-/// trims will probably free the slot, and a copy of it would be trimmed as soon as it is written.
+/// Whether `run` has never moved, and is of a log that has been trimmed. Its next trims will
+/// probably free the slots, and a copy would be trimmed as soon as it is written.
+fn is_trimmed(logs: &Logs, log: LogId, run: KeptRun) -> bool {
+    run.is_original && logs.first(log) > Some(Position(0))
+}
+
 fn begins_trimmed_log(logs: &Logs, slot: Slot) -> bool {
-    logs.beginning_in(slot).any(|(log, run)| {
-        run.is_original && run.first > Position(0) && logs.first(log) == Some(run.first)
-    })
+    logs.beginning_in(slot).any(|(log, run)| is_trimmed(logs, log, run))
+}
+
+/// The first needed slot; or `scanned`, if a scan up to there has left a trimmed log in that slot.
+pub(super) fn first_unscanned(machine: &StateMachine, scanned: Slot) -> Slot {
+    let first = machine.first_needed_slot();
+    if begins_trimmed_log(machine.logs(), first) { first.max(scanned) } else { first }
 }
 
 /// The scan of a round, and what it has collected.
@@ -155,6 +168,8 @@ pub(super) struct Round {
     horizon: Slot,
     /// What the horizon falls to when the cursor meets a trimmed log.
     horizon_trimmed: Slot,
+    /// Records of trimmed logs are copied up to here.
+    copy_trimmed: Slot,
     logs: BTreeMap<LogId, Copies>,
     /// How many of them want more records.
     open: usize,
@@ -163,25 +178,31 @@ pub(super) struct Round {
 
 impl Round {
     /// A round for the logs that are `moving`, and for those that need a slot up to the horizon.
-    /// `None`: there is no such log.
+    /// `None`: there is no such log. `scanned`: [`Round::scanned`] of the pass's last round.
     pub(super) fn begin(
         machine: &StateMachine,
         moving: &BTreeMap<LogId, MovingLog>,
-        Horizons { usual, trimmed }: Horizons,
+        Horizons { usual, trimmed, copy_trimmed }: Horizons,
+        scanned: Slot,
     ) -> Option<Round> {
         let resume = |(log, MovingLog { end, timestamp_ms }): (&LogId, &MovingLog)| {
             let run = machine.logs().rest_of_lap(*log).filter(|run| run.first < *end)?;
-            Some((
-                *log,
-                Copies::new(KeptRun { end: run.end.min(*end), ..run }, Some(*timestamp_ms)),
-            ))
+            let run = KeptRun { end: run.end.min(*end), ..run };
+            Some((*log, Copies::new(machine.logs(), *log, run, Some(*timestamp_ms))))
         };
         let logs: BTreeMap<LogId, Copies> = moving.iter().filter_map(resume).collect();
         let first = machine.first_needed_slot();
         let horizon = if begins_trimmed_log(machine.logs(), first) { trimmed } else { usual };
-        let oldest = Some(first).filter(|first| *first <= horizon);
+        let oldest = if first <= copy_trimmed { first } else { first_unscanned(machine, scanned) };
+        let oldest = Some(oldest).filter(|oldest| *oldest <= horizon);
         let cursor = logs.values().map(|copies| copies.run.slot).chain(oldest).min()?;
-        Some(Round { cursor, horizon, horizon_trimmed: trimmed, open: logs.len(), logs, bytes: 0 })
+        let (horizon_trimmed, open) = (trimmed, logs.len());
+        Some(Round { cursor, horizon, horizon_trimmed, copy_trimmed, open, logs, bytes: 0 })
+    }
+
+    /// Every log that begins below this slot has joined this round, or an earlier one.
+    pub(super) fn scanned(&self) -> Slot {
+        self.cursor.min(self.horizon.next())
     }
 
     /// The next slot to look at.
@@ -226,7 +247,7 @@ impl Round {
         }
         for (log, run) in logs.beginning_in(self.cursor) {
             self.open += usize::from(!self.logs.contains_key(&log));
-            self.logs.entry(log).or_insert_with(|| Copies::new(run, None));
+            self.logs.entry(log).or_insert_with(|| Copies::new(logs, log, run, None));
         }
     }
 
@@ -273,6 +294,10 @@ impl Round {
 
     fn add(&mut self, stored: StoredRecords<'_>) {
         let copies = self.logs.get_mut(&stored.log).expect("only wanted logs are visited");
+        if copies.is_trimmed && self.cursor > self.copy_trimmed {
+            self.open -= usize::from(copies.rest_from.replace(self.cursor).is_none());
+            return;
+        }
         self.bytes += copies.add(stored);
         if copies.next == copies.run.end && copies.rest_from.is_none() {
             // Behind copies comes another run, which may begin in an earlier slot.
@@ -288,7 +313,9 @@ impl Round {
         }
         // The state knows only roughly where a trimmed log begins. One that turns out to begin
         // behind the horizon need not move: it is enough to say so.
-        let need_not_move = |of: &&mut Copies| of.last_ms.is_none() && of.run.slot <= self.horizon;
+        let need_not_move = |of: &&mut Copies| {
+            of.last_ms.is_none() && of.rest_from.is_none() && of.run.slot <= self.horizon
+        };
         for copies in self.logs.values_mut().filter(need_not_move) {
             copies.rest_from = Some(self.cursor);
             self.open -= 1;
@@ -354,10 +381,14 @@ mod tests {
         machine.apply(machine.applied().next(), builder.seal(0).value(), &mut Vec::new()).unwrap();
     }
 
+    fn begin(machine: &StateMachine, horizons: [u64; 3], scanned: Slot) -> Option<Round> {
+        let [usual, trimmed, copy_trimmed] = horizons.map(Slot);
+        Round::begin(machine, &BTreeMap::new(), Horizons { usual, trimmed, copy_trimmed }, scanned)
+    }
+
     /// The logs that join a round whose usual horizon is behind both. `None`: none begins.
     fn joined(machine: &StateMachine, trimmed: u64) -> Option<Vec<LogId>> {
-        let horizons = Horizons { usual: Slot(5), trimmed: Slot(trimmed) };
-        let mut round = Round::begin(machine, &BTreeMap::new(), horizons)?;
+        let mut round = begin(machine, [5, trimmed, 0], Slot::NONE)?;
         while round.cursor <= round.horizon {
             round.join(machine.logs());
             round.pass_slot();
@@ -371,6 +402,26 @@ mod tests {
         assert_eq!(joined(&machine, 1), Some(vec![OLD]));
         assert_eq!(joined(&machine, 3), Some(vec![OLD]));
         assert_eq!(joined(&machine, 4), Some(vec![TRIMMED, OLD]));
+    }
+
+    #[test]
+    fn trimmed_log_is_copied_only_as_far_as_it_is_in_the_way() {
+        let mut machine = machine();
+        apply(&mut machine, CommandKind::DeleteLog, OLD, &[]);
+        for (copy_trimmed, copied) in [(3, 0), (4, 1), (5, 2)] {
+            let mut round = begin(&machine, [5, 5, copy_trimmed], Slot::NONE).unwrap();
+            round.join(machine.logs());
+            for first in [1, 2].map(Position) {
+                let (log, block) = (TRIMMED, &[0; 4]);
+                if round.open > 0 {
+                    round.add(StoredRecords { log, first, records: 1, timestamp_ms: 0, block });
+                }
+                round.pass_slot();
+            }
+            assert_eq!((round.open, round.logs[&TRIMMED].next), (0, Position(1 + copied)));
+            let again = begin(&machine, [5, 5, copy_trimmed], round.scanned());
+            assert_eq!(again.is_some(), copied > 0, "what is left alone does not prolong the pass");
+        }
     }
 
     #[test]
