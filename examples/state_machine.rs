@@ -1,71 +1,52 @@
-//! A replicated state machine with its own snapshot: a map of keys that every replica builds from
-//! the log alone.
+//! A replicated state machine of one's own, with snapshots in its log and effects that happen once.
 //!
-//! `cargo run --example state_machine -- 127.0.0.1:7101`, with any member of a running cluster. The
-//! second run goes on from the snapshot of the first.
+//! `cargo run --example state_machine -- 127.0.0.1:7101`, with any member of a running cluster.
 
-use std::collections::BTreeMap;
-use std::error::Error;
-use std::fs;
-use std::path::Path;
+use bytes::Bytes;
+use loggos_client::{Client, ClientOptions, LogConfig, ReadLevel, Record, Replica, StateMachine};
 
-use loggos_client::blocking::Client;
-use loggos_client::{ClientOptions, LogConfig, Position, ReadLevel, Record};
-
-/// What every replica has after the same records.
-#[derive(Debug, Default)]
-struct Map {
-    /// The first record that is not applied.
-    next: Position,
-    values: BTreeMap<String, String>,
+/// Sells numbered seats.
+#[derive(Default)]
+struct Theatre {
+    sold: u64,
 }
 
-impl Map {
-    /// A record is a command, `KEY=VALUE`. Nothing but the record decides what it does: no clock,
-    /// no chance.
-    fn apply(&mut self, record: &Record) {
-        let text = String::from_utf8_lossy(&record.bytes);
-        if let Some((key, value)) = text.split_once('=') {
-            self.values.insert(key.to_owned(), value.to_owned());
-        }
-        self.next = Position(record.position.0 + 1);
+impl StateMachine for Theatre {
+    type Output = u64;
+
+    /// A command is the name of a guest, who is to get a mail.
+    fn apply(&mut self, command: &Record, effects: &mut Vec<Bytes>) -> u64 {
+        self.sold += 1;
+        let guest = String::from_utf8_lossy(&command.bytes);
+        effects.push(format!("{guest}, your seat is number {}", self.sold).into());
+        self.sold
     }
 
-    /// The position and the state go to the disk together, so that no record is applied twice.
-    fn save(&self, path: &Path) -> Result<(), Box<dyn Error>> {
-        let pairs = self.values.iter().map(|(key, value)| format!("{key}={value}\n"));
-        let unfinished = path.with_extension("new");
-        fs::write(&unfinished, format!("{}\n{}", self.next, pairs.collect::<String>()))?;
-        Ok(fs::rename(unfinished, path)?)
+    fn snapshot(&self) -> Vec<u8> {
+        self.sold.to_le_bytes().to_vec()
     }
 
-    fn load(path: &Path) -> Result<Map, Box<dyn Error>> {
-        let Ok(text) = fs::read_to_string(path) else { return Ok(Map::default()) };
-        let (next, pairs) = text.split_once('\n').ok_or("a snapshot begins with a position")?;
-        let pair = |line: &str| line.split_once('=').map(|(k, v)| (k.to_owned(), v.to_owned()));
-        Ok(Map { next: Position(next.parse()?), values: pairs.lines().filter_map(pair).collect() })
+    fn restore(snapshot: &[u8]) -> Option<Theatre> {
+        Some(Theatre { sold: u64::from_le_bytes(snapshot.try_into().ok()?) })
     }
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let client = Client::connect(std::env::args().skip(1), ClientOptions::default())?;
-    let log = client.of_log(client.create_log(&LogConfig::named("map"))?);
-    let snapshot = std::env::temp_dir().join("loggos-example-map");
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let client = Client::connect(std::env::args().skip(1), ClientOptions::default()).await?;
+    let orders = client.of_log(client.create_log(&LogConfig::named("theatre/orders")).await?);
+    let mails = client.of_log(client.create_log(&LogConfig::named("theatre/mails")).await?);
+    let replica = || Replica::<Theatre>::new(orders.clone(), Some(mails.clone()));
 
-    let mut map = Map::load(&snapshot)?;
-    println!("{} keys in the snapshot, which is of position {}", map.values.len(), map.next);
-    let run = map.next;
-    log.append(&[
-        format!("last-start={run}"),
-        "colour=blue".to_owned(),
-        "colour=green".to_owned(),
-    ])?;
+    let (mut one, mut other) = (replica(), replica());
+    println!("Ada has seat {}", one.submit("Ada").await?);
+    println!("Leslie has seat {}", other.submit("Leslie").await?);
+    // The orders so far are trimmed, and a snapshot takes their place.
+    other.compact().await?;
+    println!("Barbara has seat {}", one.submit("Barbara").await?);
 
-    let tail = log.tail(ReadLevel::ReadIndex)?;
-    let mut follower = log.follow(map.next);
-    while map.next < tail {
-        map.apply(&follower.next()?);
-    }
-    println!("after position {}: colour={}", map.next, map.values["colour"]);
-    map.save(&snapshot)
+    let sold = replica().sync().await?.sold;
+    let sent = mails.tail(ReadLevel::ReadIndex).await?;
+    println!("a new replica knows of {sold} seats, and there are {sent} mails");
+    Ok(())
 }

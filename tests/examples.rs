@@ -12,13 +12,15 @@ use std::process::{Command, Stdio};
 use common::Cluster;
 
 /// Each program, with something that it must say.
-const EXAMPLES: [(&str, &str); 6] = [
+const EXAMPLES: [(&str, &str); 8] = [
     ("append_and_read", "second"),
     ("conditional_append", "incremented 20 times"),
     ("fencing", "the old primary is shut out by token 2"),
     ("follow", "event 19"),
+    ("lock", "two visits are 1 apart"),
     ("own_runtime", "appended at position"),
-    ("state_machine", "colour=green"),
+    ("registry", "1 of 2 workers are left"),
+    ("state_machine", "knows of 3 seats, and there are 3 mails"),
 ];
 
 #[test]

@@ -156,6 +156,8 @@ impl NullState {
             | Request::SetRetention { request, .. }
             | Request::Abandon { request, .. }
             | Request::Access { request, .. }
+            | Request::ChangeKeys { request, .. }
+            | Request::QueryKeys { request, .. }
             | Request::Restore { request, .. }
             | Request::ChangeMembers { request, .. }
             | Request::Follow { request, .. } => {

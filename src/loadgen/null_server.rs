@@ -225,6 +225,8 @@ fn answer(request: &Request<'_>, behaviour: &Behaviour) -> Response<'static> {
         | Request::SetRetention { request, .. }
         | Request::Abandon { request, .. }
         | Request::Access { request, .. }
+        | Request::ChangeKeys { request, .. }
+        | Request::QueryKeys { request, .. }
         | Request::Restore { request, .. }
         | Request::ChangeMembers { request, .. }
         | Request::Follow { request, .. }

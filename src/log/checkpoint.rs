@@ -45,9 +45,11 @@ pub(super) const CHECKPOINT_FILES: [&str; 2] = ["checkpoint-0", "checkpoint-1"];
 /// The name of the one that is being written.
 pub(super) const CHECKPOINT_TEMPORARY: &str = "checkpoint.tmp";
 
-/// The largest state that is kept, in bytes. The largest possible one (1 Mi logs with the longest
-/// names, 64 Ki sessions with all their results) takes less than three quarters of it.
-pub(crate) const CHECKPOINT_STATE_BYTES_MAX: usize = 1024 * MIB;
+/// The largest state that is kept, in bytes: that of the key spaces, and a GiB. The rest (1 Mi logs
+/// with the longest names, 64 Ki sessions with all their results) takes three quarters of that.
+pub(crate) const CHECKPOINT_STATE_BYTES_MAX: usize = 3328 * MIB;
+/// So much of a written checkpoint's memory is freed in one turn. A GiB at once takes 0.1 s.
+const FREED_BYTES_MAX: usize = 4 * MIB;
 /// The largest index of the segments in memory, in bytes.
 const INDEX_BYTES_MAX: usize = 256 * MIB;
 /// How much is written at once.
@@ -386,6 +388,8 @@ pub(super) struct Checkpointer {
     log_bytes: u64,
     /// The state was too large for the last one.
     is_too_large: bool,
+    /// What is left of the memory of the last checkpoint.
+    spent: Vec<u8>,
     current: Option<CheckpointWrite>,
     in_flight: bool,
     pause_until: Option<Instant>,
@@ -553,6 +557,8 @@ impl Checkpointer {
 
     /// Starts the next step, if it is time.
     pub(super) fn advance<D: Disk>(&mut self, now: Instant, shared: &mut Shared, disk: &mut D) {
+        self.spent.truncate(self.spent.len().saturating_sub(FREED_BYTES_MAX));
+        self.spent.shrink_to_fit();
         if self.in_flight || self.pause_until.is_some_and(|until| until > now) {
             return;
         }
@@ -675,6 +681,7 @@ impl Checkpointer {
                 if current.copies_left > 0 {
                     current.begin_copy();
                 } else {
+                    self.spent = std::mem::take(&mut current.body);
                     let ended = self.current.take();
                     return Ok(ended.filter(|ended| ended.is_snapshot).map(|_| slot));
                 }

@@ -1,9 +1,11 @@
 //! Group commit on the leader: the open batch, and the requests that wait for each proposed slot.
 //!
-//! Owned by the node. Every handle pushed here comes back in exactly one [`Reply::Command`]: when
+//! Owned by the node. Every handle pushed here comes back in exactly one [`Reply`]: when
 //! its slot is applied, or when this replica stops leading.
 
 use std::collections::VecDeque;
+
+use bytes::Bytes;
 
 use super::{CommandFailure, Reply, RequestHandle};
 use crate::base::{Batch, BlockPool, Instant, Slot};
@@ -98,11 +100,11 @@ impl AppendBatcher {
         self.builder.seal_at(log_time_ms, timestamp_ms)
     }
 
-    /// `slot` is applied: replies to the requests in it.
+    /// `slot` is applied: replies to the requests in it. `of_keys`: what key spaces have replied.
     pub(super) fn on_applied(
         &mut self,
         slot: Slot,
-        outcomes: &[CommandOutcome],
+        (outcomes, of_keys): (&[CommandOutcome], &[Bytes]),
         replies: &mut Vec<Reply>,
     ) {
         let Some(oldest) = self.proposed.front() else {
@@ -118,9 +120,15 @@ impl AppendBatcher {
             outcomes.len(),
             "a leader's own value is applied as it was built"
         );
+        let mut of_keys = of_keys.iter().cloned();
         let asked = |(handle, _): &(RequestHandle, _)| *handle != RequestHandle::NOBODY;
         for (handle, outcome) in handles.drain(..).zip(outcomes).filter(asked) {
-            replies.push(Reply::Command { handle, result: Ok(*outcome) });
+            replies.push(match outcome {
+                CommandOutcome::KeysChanged(_) => {
+                    Reply::Keys { handle, reply: of_keys.next().expect("each change has one") }
+                }
+                outcome => Reply::Command { handle, result: Ok(*outcome) },
+            });
         }
         if self.spare_lists.len() < SPARE_LISTS_MAX {
             self.spare_lists.push(handles);

@@ -13,7 +13,10 @@
 use super::applier::Applier;
 use super::options::NodeOptions;
 use crate::base::{NodeId, Slot};
-use crate::log::Log;
+use crate::log::{CHECKPOINT_STATE_BYTES_MAX, Log};
+use crate::state_machine::KEYS_BYTES_MAX;
+
+const _: () = assert!(KEYS_BYTES_MAX + (1 << 30) <= CHECKPOINT_STATE_BYTES_MAX as u64);
 
 /// The length of a window in log time. A checkpoint is begun in the first half of a window, so that
 /// it is encoded before the window of the next replica begins.

@@ -44,6 +44,11 @@ impl LogTime {
         self.time.as_millis() as u64
     }
 
+    /// When the log time will be `time_ms`, or the last step if that is past.
+    pub(super) fn instant_of(&self, time_ms: u64) -> Instant {
+        self.stepped_at + Duration::from_millis(time_ms).saturating_sub(self.time)
+    }
+
     /// When the next step is due, so that no time is left out.
     pub(super) fn next_step(&self) -> Instant {
         self.stepped_at + self.step_max / 2

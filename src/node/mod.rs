@@ -42,6 +42,7 @@ mod send_queue;
 mod snapshots;
 mod stage_latency;
 mod startup;
+mod ticker;
 mod transfers;
 
 pub(crate) use audit::RecoveredState;

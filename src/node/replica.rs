@@ -37,17 +37,20 @@ use super::retention::RetentionSchedule;
 use super::snapshots::{OwnState, Snapshots};
 use super::stage_latency::{CommitStage, StageLatencies};
 use super::startup::{Opened, configure, core_state, identify, open_log};
+use super::ticker::Ticker;
 use super::transfers::Transfers;
-use super::{CommandFailure, NodeCounters, NodeFailure, NodeOptions, Reply, seam};
+use super::{CommandFailure, NodeCounters, NodeFailure, NodeOptions, Reply, RequestHandle, seam};
 use crate::base::rng::Rng;
-use crate::base::{Ballot, Batch, Checksum, Epoch, Instant, NodeId, Slot};
+use crate::base::{Ballot, Batch, Checksum, Epoch, Instant, LogId, NodeId, Slot};
 use crate::io::{CloseReason, ConnId, DiskEvent, Io, LookupId, Net, SendPart};
 use crate::log::{COMMAND_BYTES_MIN, Entry, Log, LogError, LogEvent, layout_bytes_max};
 use crate::paxos::{
     Core, Effect, Effects, Input, Membership, Message, Outgoing, PersistId, Role, SnapshotMessage,
     Value, Write,
 };
-use crate::state_machine::{COMMAND_HEADER_SIZE, SlotStateHash, configuration_of, stated_counts};
+use crate::state_machine::{
+    COMMAND_HEADER_SIZE, Command, CommandKind, SlotStateHash, configuration_of, stated_counts,
+};
 use crate::wire::{FrameDecoder, Standing};
 
 pub(crate) use clients::Watermarks;
@@ -97,6 +100,7 @@ pub struct Node {
     /// Advances while this replica leads.
     log_time: LogTime,
     retention: RetentionSchedule,
+    ticker: Ticker,
     compaction: Compaction,
     /// This host's time of day at the beginning of the turn.
     time_of_day_ms: u64,
@@ -160,6 +164,7 @@ impl Node {
             counters: NodeCounters::default(),
             log_time: LogTime::begin(io.now(), 0, election_timeout),
             retention: RetentionSchedule::default(),
+            ticker: Ticker::default(),
             compaction: Compaction::new(&options),
             time_of_day_ms: io.time_of_day_ms(),
             checkpoints: CheckpointSchedule::new(&options, checkpoint),
@@ -484,7 +489,8 @@ impl Node {
             }
         }
         self.log.set_layout(slot, layout);
-        self.appends.on_applied(slot, self.applier.outcomes(), &mut self.replies);
+        let outcomes = (self.applier.outcomes(), self.applier.machine().keys().replies());
+        self.appends.on_applied(slot, outcomes, &mut self.replies);
         if self.epoch() > epoch {
             self.on_configured();
         }
@@ -509,6 +515,7 @@ impl Node {
         if leads && !led {
             let step_max = self.options.paxos.election_timeout;
             self.log_time = LogTime::begin(now, self.applier.machine().time_ms(), step_max);
+            self.ticker = Ticker::default();
         }
         if led && role == Role::Candidate {
             // All that it has proposed is applied. The open batch waits for the next epoch.
@@ -589,6 +596,20 @@ impl Node {
         self.counters.retention_trims += trims as u64;
     }
 
+    /// Not on a full disk: no lease can be renewed then, so none ends.
+    fn may_tick(&self) -> bool {
+        self.may_propose() && self.log.has_room() && self.appends.has_room()
+    }
+
+    /// Tells the key spaces how much time has passed, if they wait for that.
+    fn tick(&mut self, now: Instant) {
+        if let Some(tick) = self.ticker.due(self.log_time.ms(), self.applier.machine().keys()) {
+            let block = tick.encode();
+            let tick = Command::new(CommandKind::Tick, LogId(0), &block);
+            self.appends.push(now, RequestHandle::NOBODY, &tick);
+        }
+    }
+
     /// Takes a step of the compaction. It comes after the clients' batch of the turn.
     fn compact<I: Io>(&mut self, io: &mut I) {
         let (slot, stored) = (self.core.next_slot(), (&mut self.log, &mut self.log_reader));
@@ -649,6 +670,9 @@ impl Node {
         if self.retention.is_due(now) && self.may_propose() && self.log.has_reserve() {
             self.trim_expired(now);
         }
+        if self.may_tick() {
+            self.tick(now);
+        }
         let may_propose = !self.appends.is_empty() && self.may_propose();
         if may_propose
             && (self.log.is_free_for(self.appends.open_bytes()) || self.open_deadline() <= now)
@@ -678,10 +702,12 @@ impl Node {
         let open = (!self.appends.is_empty() && self.may_propose()).then(|| self.open_deadline());
         let log_time = (self.role == Role::Leader).then(|| self.log_time.next_step());
         let compaction = self.compaction.next_deadline(self.applier.machine().applied());
+        let tick = self.ticker.due_at_ms(self.applier.machine().keys()).filter(|_| self.may_tick());
         let deadlines = [
             open,
             compaction.filter(|_| self.may_propose()),
             log_time,
+            tick.map(|due_at_ms| self.log_time.instant_of(due_at_ms)),
             self.core.next_deadline(),
             self.log.next_deadline(),
             self.peers.next_deadline(),

@@ -2,6 +2,8 @@
 //!
 //! Guarantee: every [`RequestHandle`] that the node accepts comes back in exactly one [`Reply`].
 
+use bytes::Bytes;
+
 use super::changes::ChangeRefusal;
 use crate::base::{ClusterId, NodeId};
 use crate::io::ConnId;
@@ -26,6 +28,8 @@ impl RequestHandle {
 pub(crate) enum Reply {
     /// A command was applied, or this replica cannot tell its outcome.
     Command { handle: RequestHandle, result: Result<CommandOutcome, CommandFailure> },
+    /// A key space has replied to a change, with these bytes.
+    Keys { handle: RequestHandle, reply: Bytes },
     /// The read index of a linearizable read is settled.
     ReadIndex {
         handle: RequestHandle,

@@ -125,6 +125,8 @@ pub(super) fn check_request(
         Request::ListLogs { logs_max: u32::MAX, .. } => {
             (token.permits(Action::Read, "*"), "read every log")
         }
+        // `keys.rs` checks them, where it has the name of the key space.
+        Request::ChangeKeys { .. } | Request::QueryKeys { .. } => return Ok(()),
         Request::Tail { .. }
         | Request::ListLogs { .. }
         | Request::Status { .. }

@@ -449,16 +449,20 @@ impl Clients {
         if let Response::Failed { error, .. } = response {
             self.failures[*error as usize] += 1;
         }
-        if let Some(Client { encoder, queue, principal, is_metered, .. }) =
-            self.conns.get_mut(&conn)
-        {
+        if let Response::Records { block, .. } = response {
+            self.charge_read(conn, block.len());
+        }
+        if let Some(Client { encoder, queue, .. }) = self.conns.get_mut(&conn) {
             queue.encode(|out| encode_response(response, group, encoder, out));
-            if let (true, Some(principal), Response::Records { block, .. }) =
-                (*is_metered, *principal, response)
-            {
-                self.accounts.charge(principal, Usage::Records(block.len()));
-            }
             self.mark_dirty(conn);
+        }
+    }
+
+    /// Counts bytes of records or keys that a client is sent.
+    pub(super) fn charge_read(&mut self, conn: ConnId, bytes: usize) {
+        let metered = self.conns.get(&conn).filter(|client| client.is_metered);
+        if let Some(principal) = metered.and_then(|client| client.principal) {
+            self.accounts.charge(principal, Usage::Records(bytes));
         }
     }
 

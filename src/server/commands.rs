@@ -65,9 +65,11 @@ pub(super) fn outcome_response(
         | CommandOutcome::Relocated { .. }
         | CommandOutcome::Configured(_)
         | CommandOutcome::Started(_)
+        | CommandOutcome::Ticked(_)
         | CommandOutcome::Token(TokenOutcome::Done)
         | CommandOutcome::Founded => Ok(Response::Done { request }),
         CommandOutcome::Rejected(refusal) => Err(append_error(refusal, numbers)),
+        CommandOutcome::KeysChanged(_) => unreachable!("its reply comes with its bytes"),
         CommandOutcome::SessionRefused => limit("the table of sessions is full"),
         CommandOutcome::LogRefused => limit(
             "there are as many logs as a group holds: 65,536, or 1,048,576 after \
@@ -109,6 +111,9 @@ fn append_error(refusal: AppendRejection, numbers: LogNumbers) -> RequestError {
         }
         AppendRejection::Forgotten => {
             (ErrorCode::Forgotten, 0, "the client has had the result before".into())
+        }
+        AppendRejection::Busy => {
+            (ErrorCode::Overloaded, 0, "the key spaces have no room for it at the moment".into())
         }
         AppendRejection::WindowFull => {
             let text = "the session's window is full of unanswered appends";

@@ -21,6 +21,8 @@ pub(crate) struct ServerLimits {
     pub(crate) read_bytes_max: usize,
     /// A client is not read from while more than this many bytes of replies wait for it.
     pub(crate) client_queue_bytes_max: usize,
+    /// Keys are changed from this feature level on. Simulated clusters stay at level 0.
+    pub(crate) keys_feature_level: u16,
 }
 
 impl Default for ServerLimits {
@@ -31,6 +33,7 @@ impl Default for ServerLimits {
             disk_reads_max: 128,
             read_bytes_max: MIB,
             client_queue_bytes_max: 4 * MIB,
+            keys_feature_level: loggos_protocol::kv::FEATURE_LEVEL,
         }
     }
 }

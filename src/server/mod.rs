@@ -14,6 +14,7 @@ mod backups;
 mod clients;
 mod commands;
 mod error;
+mod keys;
 mod limits;
 mod log_numbers;
 mod long_polls;

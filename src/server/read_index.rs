@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use loggos_protocol::kv::QueryRequest;
+
 use super::record_read::RecordRead;
 use crate::base::{AccessRequest, Epoch, LogId, MemberChange};
 use crate::io::ConnId;
@@ -23,6 +25,8 @@ pub(super) enum AwaitingReadIndex {
     ListLogs { conn: ConnId, request: RequestId, after: String, logs_max: u32 },
     /// A list of tokens, or the check of a secret.
     Tokens { conn: ConnId, request: RequestId, asked: AccessRequest },
+    /// A query of a key space.
+    Keys { conn: ConnId, request: RequestId, query: Box<QueryRequest> },
     /// A change of the members, which must start from the newest ones.
     Change { conn: ConnId, request: RequestId, change: MemberChange, if_epoch: Option<Epoch> },
 }
@@ -36,6 +40,7 @@ impl AwaitingReadIndex {
             | AwaitingReadIndex::Change { conn, request, .. }
             | AwaitingReadIndex::FindLog { conn, request, .. }
             | AwaitingReadIndex::Tokens { conn, request, .. }
+            | AwaitingReadIndex::Keys { conn, request, .. }
             | AwaitingReadIndex::ListLogs { conn, request, .. } => (*conn, *request),
         }
     }

@@ -15,6 +15,7 @@ use super::accounts::Principal;
 use super::authorizer::Authorizer;
 use super::backups::Listing;
 use super::clients::Clients;
+use super::keys::{KeyService, Replica};
 use super::log_numbers::LogNumbers;
 use super::read_index::ReadIndexWaits;
 use super::reads::{Backend, ReadService};
@@ -35,6 +36,7 @@ pub struct Server {
     clients: Clients,
     authorizer: Authorizer,
     reads: ReadService,
+    keys: KeyService,
     read_index: ReadIndexWaits,
     listing: Listing,
     shutdown: Shutdown,
@@ -99,6 +101,7 @@ impl Server {
             node,
             numbers,
             reads: ReadService::default(),
+            keys: KeyService::default(),
             read_index: ReadIndexWaits::default(),
             listing: Listing::default(),
             shutdown: Shutdown::default(),
@@ -194,6 +197,7 @@ impl Server {
         let deadlines = [
             self.node.next_deadline(),
             self.reads.next_deadline(),
+            self.keys.next_deadline(),
             self.clients.next_deadline(),
             self.shutdown.deadline(),
         ];
@@ -298,6 +302,12 @@ impl Server {
         (reads, Backend { io, node, clients })
     }
 
+    /// The queries of keys, and what they are answered with.
+    fn keys(&mut self) -> (&mut KeyService, Replica<'_>) {
+        let Server { node, clients, keys, limits, .. } = self;
+        (keys, Replica { node, clients, limits })
+    }
+
     /// Advances the founding of the cluster, before anything is sent.
     fn settle_founding<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
         let was_blank = self.node.is_blank();
@@ -342,6 +352,8 @@ impl Server {
         self.replies = replies;
         let (reads, mut at) = self.reads(io);
         reads.serve_changed_logs(&mut at);
+        let (keys, mut at) = self.keys();
+        keys.serve_changes(&mut at, io.now());
         for conn in self.clients.flush(io) {
             self.reads.drop_conn(conn);
         }

@@ -32,6 +32,9 @@
 //! still accept and store such a value: the state machine does not know it, but the protocol does
 //! not care.
 
+use loggos_protocol::kv::ChangeRequest;
+
+use super::kv::Tick;
 use super::relocation::Relocation;
 use super::tokens::StoredToken;
 use crate::base::limits::{
@@ -98,10 +101,14 @@ pub enum CommandKind {
     CreateToken = 12,
     /// Revokes the token whose name its block holds. From feature level 1 on.
     RevokeToken = 13,
+    /// Changes a key space; the block holds a [`ChangeRequest`]. From feature level 1 on.
+    ChangeKeys = 14,
+    /// Lets time pass for the leases of key spaces (`kv/clock.rs`). From feature level 1 on.
+    Tick = 15,
 }
 
 impl CommandKind {
-    const ALL: [CommandKind; 13] = [
+    const ALL: [CommandKind; 15] = [
         CommandKind::Append,
         CommandKind::OpenSession,
         CommandKind::CloseSession,
@@ -115,6 +122,8 @@ impl CommandKind {
         CommandKind::StartAt,
         CommandKind::CreateToken,
         CommandKind::RevokeToken,
+        CommandKind::ChangeKeys,
+        CommandKind::Tick,
     ];
 
     fn has_records(self) -> bool {
@@ -169,6 +178,8 @@ impl<'a> Command<'a> {
             | CommandKind::Found
             | CommandKind::Configure
             | CommandKind::CreateToken
+            | CommandKind::ChangeKeys
+            | CommandKind::Tick
             | CommandKind::RevokeToken => Command { log: LogId(0), ..bare },
             CommandKind::CloseSession => {
                 let conditions = AppendConditions { session: conditions.session, ..none };
@@ -194,6 +205,9 @@ impl<'a> Command<'a> {
             CommandKind::Relocate => self.relocation().is_some(),
             CommandKind::CreateToken => StoredToken::decode(self.block).is_some(),
             CommandKind::RevokeToken => str::from_utf8(self.block).is_ok(),
+            // What cannot be decoded in this format is rejected, alike by every version.
+            CommandKind::ChangeKeys => self.block.first() == Some(&ChangeRequest::FORMAT),
+            CommandKind::Tick => Tick::decode(self.block).is_some(),
             _ => true,
         };
         block_is_known && (self.kind == CommandKind::Append || *self == self.canonical())

@@ -3,13 +3,14 @@
 //! `node/` takes checkpoints that way: tens of thousands of logs and sessions at once would stop a
 //! group's thread for longer than a commit takes. Before each slot, the logs and sessions that it
 //! may change are encoded out of turn and put aside. So nothing is copied that does not change, and
-//! nothing is paid between checkpoints.
+//! nothing is paid between checkpoints. The key spaces are encoded from a clone.
 //!
 //! Guarantee: the bytes are the same however they were sliced, and whatever was applied meanwhile.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::batch::{BatchView, CommandKind};
+use super::kv::KeysEncoding;
 use super::snapshot::Encoder;
 use super::state::StateMachine;
 use crate::base::{LogId, SessionConfig, SessionId};
@@ -64,6 +65,7 @@ pub struct StateEncoding {
     out: Encoder,
     logs: Table<LogId>,
     sessions: Table<SessionId>,
+    keys: Option<KeysEncoding>,
 }
 
 impl StateEncoding {
@@ -72,11 +74,14 @@ impl StateEncoding {
         let (logs, sessions) = (machine.logs(), machine.session_table());
         let mut out = machine.encode_head();
         // Memory that is not used costs nothing, and growing would copy everything at once.
-        out.reserve(logs.encoded_bytes_max() + sessions.encoded_bytes());
+        let keys = Some(machine.keys()).filter(|keys| keys.is_used());
+        let keys_bytes = keys.map_or(0, |keys| keys.encoded_bytes_max());
+        out.reserve(logs.encoded_bytes_max() + sessions.encoded_bytes() + keys_bytes);
         StateEncoding {
             out,
             logs: Table::new(|head| logs.encode_head(head)),
             sessions: Table::new(|head| sessions.encode_head(head)),
+            keys: keys.map(|keys| keys.begin_encoding()),
         }
     }
 
@@ -109,7 +114,8 @@ impl StateEncoding {
         let (logs, sessions, out) = (machine.logs(), machine.session_table(), &mut self.out);
         let until = out.bytes().len().saturating_add(bytes);
         let is_done = self.logs.advance(out, until, |log, out| logs.encode(log, out))
-            && self.sessions.advance(out, until, |id, out| sessions.encode(id, out));
+            && self.sessions.advance(out, until, |id, out| sessions.encode(id, out))
+            && self.keys.as_mut().is_none_or(|keys| out.put_with(|out| keys.advance(out, until)));
         is_done.then(|| std::mem::take(out).end())
     }
 }

@@ -8,6 +8,7 @@ mod batch;
 mod encoding;
 mod hash;
 mod kept_records;
+mod kv;
 mod logs;
 mod outcome;
 mod relocation;
@@ -25,6 +26,9 @@ pub(crate) use batch::{
 };
 pub use encoding::StateEncoding;
 pub(crate) use hash::{STATE_HASH_INTERVAL, STATE_HASHES_MAX, SlotStateHash};
+pub(crate) use kv::{
+    ENCODED_BYTES_MAX as KEYS_BYTES_MAX, KeySpaces, Tick, permits, permits_change,
+};
 pub(crate) use logs::{LOGS_MAX, LogState, Logs};
 pub(crate) use outcome::{AppendRejection, CommandOutcome, PositionRange};
 pub(crate) use relocation::{KeptRun, Relocation};

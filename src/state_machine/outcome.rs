@@ -1,7 +1,7 @@
 //! What a command came to: the answer to whoever sent it, the same on every replica.
 
 use super::tokens::TokenOutcome;
-use crate::base::{Epoch, FenceToken, LogId, Position, Sequence, SessionId};
+use crate::base::{Checksum, Epoch, FenceToken, LogId, Position, Sequence, SessionId};
 
 /// The positions of an append's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +47,8 @@ pub enum AppendRejection {
     Denied,
     /// The command's token was revoked, or has expired.
     Unauthenticated,
+    /// The key spaces have no room for the work or the reply of a change at the moment.
+    Busy,
 }
 
 /// The result of an append.
@@ -88,6 +90,10 @@ pub enum CommandOutcome {
     RetentionSet,
     /// A token was to be created or revoked.
     Token(TokenOutcome),
+    /// A key space has replied, with bytes of this checksum.
+    KeysChanged(Checksum),
+    /// Whether time has passed for the key spaces.
+    Ticked(bool),
     /// Copies of kept records were proposed.
     Relocated {
         /// Whether they take the place of the older ones.
@@ -126,6 +132,8 @@ impl CommandOutcome {
             CommandOutcome::Trimmed { first } => other(8, first.0),
             CommandOutcome::RetentionSet => other(9, 0),
             CommandOutcome::Token(outcome) => other(13, outcome as u64),
+            CommandOutcome::KeysChanged(reply) => other(14, u64::from(reply.0)),
+            CommandOutcome::Ticked(counts) => other(15, u64::from(counts)),
             CommandOutcome::Relocated { is_taken } => other(10, u64::from(is_taken)),
         }
     }
@@ -145,5 +153,6 @@ pub(super) fn numbers_of(result: &AppendResult) -> (u32, u32, u64) {
         Err(AppendRejection::WindowFull) => (8, 0, 0),
         Err(AppendRejection::Denied) => (9, 0, 0),
         Err(AppendRejection::Unauthenticated) => (10, 0, 0),
+        Err(AppendRejection::Busy) => (11, 0, 0),
     }
 }

@@ -7,7 +7,7 @@
 //!   4  u16 version, u16 size of the configuration (0 in epoch 0), the configuration
 //!      u64 applied slot, u64 records, u64 log time in ms, u64 last timestamp
 //!      hash:     u64, u32 hashes, each u64 slot, u64 hash
-//!      tokens:   in version 5 only: u64 last number, u32 how many, by name: u64 number, u16
+//!      tokens:   from version 5 on: u64 last number, u32 how many, by name: u64 number, u16
 //!                size, the hash of the secret, the token
 //!      logs:     u32 last number, u32 how many, by number:
 //!                u32 number, u32 largest record, u64 tail, u64 fence, u64 last timestamp, u32
@@ -18,19 +18,20 @@
 //!                u64 number, u32 timeout in ms, u32 window, u64 owner if bit 31 of that is set,
 //!                u128 nonce, u64 log time of its last command, u64 its last sequence, u32
 //!                remembered results, each u32 kind, u32, u64
+//!      keys:     in version 6: the key spaces (`kv.rs`)
 //!      u32 checksum of everything before
 //! ```
 //!
 //! Guarantee: any bytes are rejected, or become a state that a state machine can have. No more
 //! memory is allocated than the bytes justify.
 
+use loggos_protocol::kv::Reader;
+
 use crate::base::limits::KIB;
 use crate::base::{Checksum, Configuration, RunningChecksum};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
-const VERSION: u16 = 5;
-/// Written until the first token is created, so that an upgrade can be taken back.
-const VERSION_WITHOUT_TOKENS: u16 = 4;
+const VERSION: u16 = Parts::Keys as u16;
 /// The oldest version that is still read. No log of it was relocated; the rest is the same.
 const VERSION_OLDEST: u16 = 3;
 const CHECKSUM_SIZE: usize = 4;
@@ -42,6 +43,25 @@ const FOLD_BYTES: usize = 64 * KIB;
 /// No state machine counts so far, and one that continues from there cannot overflow in centuries
 /// of appends.
 pub(super) const COUNTER_MAX: u64 = 1 << 62;
+
+/// What a state has besides logs and sessions, and so its version. Each has all that is before it.
+/// The lowest one that will do is written, so that an upgrade can be taken back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Parts {
+    Logs = 4,
+    Tokens = 5,
+    Keys = 6,
+}
+
+impl Parts {
+    pub(super) fn of(has_tokens: bool, has_keys: bool) -> Parts {
+        match (has_tokens, has_keys) {
+            (_, true) => Parts::Keys,
+            (true, false) => Parts::Tokens,
+            (false, false) => Parts::Logs,
+        }
+    }
+}
 
 /// Why bytes are not a valid state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -80,10 +100,10 @@ pub(super) struct Encoder {
 
 impl Encoder {
     /// Begins with magic, version and configuration.
-    pub(super) fn begin(configuration: Option<&Configuration>, has_tokens: bool) -> Encoder {
+    pub(super) fn begin(configuration: Option<&Configuration>, parts: Parts) -> Encoder {
         let mut encoder = Encoder::default();
         encoder.put_u32(MAGIC);
-        encoder.put_u16(if has_tokens { VERSION } else { VERSION_WITHOUT_TOKENS });
+        encoder.put_u16(parts as u16);
         let configuration = configuration.map(Configuration::encode).unwrap_or_default();
         encoder.put_u16(configuration.len() as u16);
         encoder.put_bytes(&configuration);
@@ -132,6 +152,13 @@ impl Encoder {
         }
     }
 
+    /// Has `put` add bytes to the end.
+    pub(super) fn put_with<T>(&mut self, put: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        let result = put(&mut self.out);
+        self.fold();
+        result
+    }
+
     fn fold(&mut self) {
         self.checksum.update(&self.out[self.folded..]);
         self.folded = self.out.len();
@@ -148,7 +175,7 @@ impl Encoder {
 /// Decodes a state: what is left of it.
 pub(super) struct Decoder<'a> {
     rest: &'a [u8],
-    has_tokens: bool,
+    parts: Parts,
 }
 
 impl<'a> Decoder<'a> {
@@ -158,7 +185,7 @@ impl<'a> Decoder<'a> {
     ) -> Result<(Decoder<'a>, Option<Configuration>), DecodeError> {
         let end = bytes.len().checked_sub(CHECKSUM_SIZE).ok_or(DecodeError::Size)?;
         let (content, checksum) = bytes.split_at(end);
-        let mut head = Decoder { rest: content, has_tokens: false };
+        let mut head = Decoder { rest: content, parts: Parts::Logs };
         if head.u32()? != MAGIC {
             return Err(DecodeError::Magic);
         }
@@ -167,7 +194,9 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Checksum);
         }
         match version {
-            VERSION_OLDEST..=VERSION => head.has_tokens = version > VERSION_WITHOUT_TOKENS,
+            VERSION_OLDEST..=VERSION => {
+                head.parts = Parts::of(version == Parts::Tokens as u16, version == VERSION);
+            }
             version if version > VERSION => return Err(DecodeError::Newer(version)),
             version => return Err(DecodeError::Version(version)),
         }
@@ -178,8 +207,16 @@ impl<'a> Decoder<'a> {
         Ok((head, configuration))
     }
 
-    pub(super) fn has_tokens(&self) -> bool {
-        self.has_tokens
+    pub(super) fn parts(&self) -> Parts {
+        self.parts
+    }
+
+    /// Has `decode` take a part that is in the encoding of key spaces.
+    pub(super) fn take_with<T>(&mut self, decode: fn(&mut Reader<'_>) -> Option<T>) -> Option<T> {
+        let mut from = Reader::new(self.rest);
+        let decoded = decode(&mut from);
+        self.rest = from.rest();
+        decoded
     }
 
     pub(super) fn bytes(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {

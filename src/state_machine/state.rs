@@ -1,4 +1,4 @@
-//! The state that chosen slots build up: logs, sessions, tokens, and the last applied slot.
+//! The state that chosen slots build up: logs, sessions, tokens, keys, and the last applied slot.
 //!
 //! `node/` calls it for every chosen slot, in slot order, while it serves and when it replays its
 //! log at start. The outcome of a command depends only on the slots before it. Conditions, fences
@@ -8,10 +8,11 @@ use std::collections::VecDeque;
 
 use super::batch::{BatchError, BatchView, Command, CommandKind, configuration_of};
 use super::hash::{SlotStateHash, StateHash};
+use super::kv::{KeySpaces, Tick};
 use super::logs::Logs;
 use super::outcome::{AppendRejection, CommandOutcome};
 use super::sessions::{DuplicateCheck, SessionCounters, SessionLimits, Sessions};
-use super::snapshot::{DecodeError, Decoder, Encoder};
+use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
 use super::tokens::{StoredToken, Tokens};
 use crate::base::{
     Action, Checksum, Configuration, Epoch, FEATURE_LEVEL_MAX, LogConfig, LogId, Position,
@@ -32,6 +33,7 @@ pub struct StateMachine {
     logs: Logs,
     sessions: Sessions,
     tokens: Tokens,
+    keys: KeySpaces,
 }
 
 impl StateMachine {
@@ -105,6 +107,11 @@ impl StateMachine {
         &self.tokens
     }
 
+    /// The key spaces of the group.
+    pub(crate) fn keys(&self) -> &KeySpaces {
+        &self.keys
+    }
+
     /// Adds the last applied slot to the hash of the state: the checksum of its value, and its
     /// outcomes. The hash is kept at each multiple of `interval`, which is the same on every
     /// replica. Returns the hash, if it was kept.
@@ -162,13 +169,14 @@ impl StateMachine {
 
     /// Encodes what stands before the logs and the sessions (`encoding.rs`).
     pub(super) fn encode_head(&self) -> Encoder {
-        let mut out = Encoder::begin(self.configuration.as_ref(), self.tokens.is_used());
+        let parts = Parts::of(self.tokens.is_used(), self.keys.is_used());
+        let mut out = Encoder::begin(self.configuration.as_ref(), parts);
         out.put_u64(self.applied.0);
         out.put_u64(self.records);
         out.put_u64(self.time_ms);
         out.put_u64(self.timestamp_ms);
         self.hash.encode(&mut out);
-        if self.tokens.is_used() {
+        if parts >= Parts::Tokens {
             self.tokens.encode(&mut out);
         }
         out
@@ -187,9 +195,15 @@ impl StateMachine {
         let (records, time_ms) = (from.counter("its records")?, from.counter("its log time")?);
         let timestamp_ms = from.counter("its timestamp")?;
         let hash = StateHash::decode(&mut from, applied)?;
-        let tokens = if from.has_tokens() { Tokens::decode(&mut from)? } else { Tokens::default() };
+        let has_tokens = from.parts() >= Parts::Tokens;
+        let tokens = if has_tokens { Tokens::decode(&mut from)? } else { Tokens::default() };
         let logs = Logs::decode(&mut from, applied)?;
         let sessions = Sessions::decode(&mut from)?;
+        let keys = match from.parts() {
+            Parts::Keys => from.take_with(KeySpaces::decode),
+            _ => Some(KeySpaces::default()),
+        };
+        let keys = keys.ok_or(DecodeError::Wrong("its key spaces are cut off, or out of order"))?;
         from.end()?;
         Ok(StateMachine {
             applied,
@@ -201,6 +215,7 @@ impl StateMachine {
             logs,
             sessions,
             tokens,
+            keys,
         })
     }
 
@@ -236,6 +251,7 @@ impl StateMachine {
         self.time_ms = self.time_ms.max(batch.log_time_ms());
         self.timestamp_ms = self.timestamp_ms.max(batch.timestamp_ms());
         self.sessions.sweep(self.time_ms);
+        self.keys.begin_slot();
         let mut layout = SlotLayout::default();
         for (index, command) in batch.commands().enumerate() {
             let (outcome, is_new) = self.apply_command(&command);
@@ -274,6 +290,8 @@ impl StateMachine {
             CommandKind::DeleteLog | CommandKind::SetRetention => on_log(Action::Manage),
             CommandKind::CreateLog => LogConfig::decode(command.block)
                 .is_some_and(|config| token.permits(Action::Manage, &config.name)),
+            // The name of its key space is in its block.
+            CommandKind::ChangeKeys => true,
             _ => token.has(Action::Admin),
         };
         if is_permitted { Ok(()) } else { Err(AppendRejection::Denied) }
@@ -333,6 +351,16 @@ impl StateMachine {
             CommandKind::StartAt => {
                 let first = u64::from_le_bytes(command.block.try_into().expect("parsed"));
                 CommandOutcome::Started(self.logs.start_at(command.log, Position(first)))
+            }
+            CommandKind::ChangeKeys => {
+                let token = (command.token, self.tokens.valid(command.token, self.timestamp_ms));
+                match self.keys.apply(self.applied, command.block, token) {
+                    Ok(reply) => CommandOutcome::KeysChanged(Checksum::of(reply)),
+                    Err(rejection) => CommandOutcome::Rejected(rejection),
+                }
+            }
+            CommandKind::Tick => {
+                CommandOutcome::Ticked(self.keys.tick(Tick::decode(command.block).expect("parsed")))
             }
             CommandKind::Found => CommandOutcome::Founded,
             CommandKind::Relocate => {

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use super::snapshot::{DecodeError, Decoder, Encoder};
+use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
 use crate::base::{IdMap, Token, TokenId};
 
 /// The most tokens of a cluster.
@@ -135,7 +135,8 @@ impl Tokens {
         let wrong = DecodeError::Wrong("its tokens cannot be read, or are out of order");
         let last = TokenId(from.counter("its last token's number")?);
         let (mut tokens, count) = (Tokens { last, ..Tokens::default() }, from.u32()? as usize);
-        if count > TOKENS_MAX || !tokens.is_used() {
+        // A state with keys has the table also while that is empty.
+        if count > TOKENS_MAX || (!tokens.is_used() && from.parts() == Parts::Tokens) {
             return Err(wrong);
         }
         for _ in 0..count {

@@ -26,6 +26,7 @@ use crate::link::{Backoff, Link};
 use crate::new_record::AsRecord;
 use crate::options::{AppendOptions, ClientOptions, ReadOptions};
 use crate::records::RecordBatch;
+use crate::sequences::Shared;
 use crate::session::{NoAnswer, Operation, Reply, Session};
 use crate::transport::Destination;
 
@@ -54,6 +55,7 @@ struct Inner {
     /// How many groups the cluster has, as the node reached first has said.
     group_count: OnceLock<u16>,
     seeds: AtomicU64,
+    keys: Shared,
 }
 
 /// What leads to one group: a connection, and a session for its appends.
@@ -141,6 +143,7 @@ impl Client {
             groups: (0..GROUPS_MAX).map(|_| OnceLock::new()).collect(),
             group_count: OnceLock::new(),
             seeds: AtomicU64::new((nonce as u64).rotate_left(32)),
+            keys: Shared::new(nonce),
         };
         let client = Client { inner: Arc::new(inner), log: LogId(0) };
         client.group_count().await?;
@@ -222,6 +225,11 @@ impl Client {
     /// A client of the group that the log of this name is in.
     async fn of_name(&self, name: &str) -> Result<Client, ClientError> {
         Ok(self.of_group(GroupId::of_log_name(name, self.group_count().await?)))
+    }
+
+    /// Its options, and what its key spaces share.
+    pub(crate) fn for_keys(&self) -> (&ClientOptions, &Shared) {
+        (&self.inner.options, &self.inner.keys)
     }
 
     fn deadline(&self) -> Instant {
@@ -673,7 +681,8 @@ impl Client {
             // The last try had no effect. One before it may have had, and nobody says otherwise.
             (Err(Failure::NoEffect(_)), Some(why)) => Err(Failure::Unknown(why)),
             (Ok((Reply::Failed { code, .. }, _)), Some(why))
-                if may_retry(operation, code) || code == ErrorCode::Unauthenticated =>
+                if may_retry(operation, code)
+                    || matches!(code, ErrorCode::Unauthenticated | ErrorCode::DiskFull) =>
             {
                 Err(Failure::Unknown(why))
             }

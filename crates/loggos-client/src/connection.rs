@@ -551,6 +551,27 @@ impl<T> ClientConnection<T> {
         self.submit(tag, expected, |request| Request::Access { request, asked })
     }
 
+    /// Submits an encoded query of keys at a `level`, or without one the block of a change.
+    /// [`Response::Keys`] answers it.
+    ///
+    /// # Errors
+    /// [`SubmitError`]; nothing was submitted then.
+    pub fn keys(
+        &mut self,
+        tag: T,
+        level: Option<ReadLevel>,
+        block: &[u8],
+    ) -> Result<RequestId, (T, SubmitError)> {
+        let (size, limit) = (block.len(), self.limits().append_bytes_max as usize);
+        if size > limit {
+            return Err((tag, SubmitError::TooLarge { what: "a request in bytes", size, limit }));
+        }
+        self.submit(tag, Expected::Keys, |request| match level {
+            Some(level) => Request::QueryKeys { request, level, query: block },
+            None => Request::ChangeKeys { request, block },
+        })
+    }
+
     /// Submits a [`Request::Restore`]; [`Response::Done`] answers it.
     ///
     /// # Errors
@@ -714,6 +735,7 @@ fn answer<T>(
         | (Response::Trimmed { .. }, Expected::Trimmed)
         | (Response::LogsReply { .. }, Expected::Logs)
         | (Response::Tokens { .. }, Expected::Tokens)
+        | (Response::Keys { .. }, Expected::Keys)
         | (Response::Done { .. }, Expected::Done | Expected::Follow)
         | (Response::LeadershipTransferred { .. }, Expected::Lead)
         | (Response::Founded { .. }, Expected::Init) => {}

@@ -17,6 +17,7 @@ pub(crate) enum Expected {
     Trimmed,
     Logs,
     Tokens,
+    Keys,
     Done,
     /// Any number of records, then the end.
     Follow,

@@ -7,6 +7,9 @@
 //! - `Client`: async, on `tokio` (feature `tokio`, on by default). Cheap to clone; concurrent calls
 //!   share one connection.
 //! - `blocking::Client`: the same calls for threads (feature `blocking`, on by default).
+//! - `kv::KeySpace`: keys, transactions, leases and watches, with etcd's model; and `recipes` on
+//!   them: locks, elections, barriers, counters and a service registry.
+//! - `Replica`: a `StateMachine` of your own over a log, with snapshots and effects.
 //! - `Tls`: the transport for a cluster that has certificates (feature `tls`).
 //! - [`ClientConnection`] and [`AppendQueue`]: the protocol without sockets, clock or runtime, for
 //!   a runtime of your own. They are there without any feature.
@@ -56,6 +59,8 @@ mod follower;
 #[cfg(feature = "tokio")]
 mod handshake;
 #[cfg(feature = "tokio")]
+pub mod kv;
+#[cfg(feature = "tokio")]
 mod link;
 #[cfg(feature = "tokio")]
 mod operator;
@@ -66,14 +71,19 @@ mod probe;
 #[cfg(feature = "tokio")]
 mod quorum_status;
 #[cfg(feature = "tokio")]
+pub mod recipes;
+#[cfg(feature = "tokio")]
 mod records;
+#[cfg(feature = "tokio")]
+mod replica;
+#[cfg(feature = "tokio")]
+mod sequences;
 #[cfg(feature = "tokio")]
 mod session;
 #[cfg(all(test, feature = "tokio"))]
 mod tests;
 #[cfg(feature = "tls")]
 mod tls;
-#[cfg(feature = "tokio")]
 #[cfg(feature = "tokio")]
 mod transport;
 
@@ -109,6 +119,8 @@ pub use options::{AppendOptions, ClientOptions, ReadOptions};
 pub use quorum_status::{QuorumState, QuorumStatus};
 #[cfg(feature = "tokio")]
 pub use records::{Record, RecordBatch};
+#[cfg(feature = "tokio")]
+pub use replica::{Replica, ReplicaError, StateMachine};
 #[cfg(feature = "tls")]
 pub use tls::Tls;
 #[cfg(feature = "tokio")]

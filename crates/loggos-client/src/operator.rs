@@ -301,9 +301,7 @@ impl Client {
             let client = self.of_group(GroupId(group));
             let created = match client.ask_done(&create).await {
                 Err(ClientError::Server { code: ErrorCode::Unsupported, .. }) => {
-                    let steps = [MemberChange::RaiseFeatureLevel(Token::FEATURE_LEVEL)];
-                    let options = ChangeOptions { if_epoch: None, wait: UPGRADE_TIME_MAX };
-                    match self.change_members(&steps, options, |_, _| {}).await {
+                    match self.raise_feature_level(Token::FEATURE_LEVEL).await {
                         Ok(()) => client.ask_done(&create).await,
                         failed => failed,
                     }
@@ -313,6 +311,12 @@ impl Client {
             created.map_err(|error| after_effect(group, error))?;
         }
         Ok(secret)
+    }
+
+    /// For the first use of a feature. Every member must answer, and know the level.
+    pub(crate) async fn raise_feature_level(&self, level: u16) -> Result<(), ClientError> {
+        let options = ChangeOptions { if_epoch: None, wait: UPGRADE_TIME_MAX };
+        self.change_members(&[MemberChange::RaiseFeatureLevel(level)], options, |_, _| {}).await
     }
 
     /// Revokes a token. Once this has returned, none of its commands takes effect, and no record

@@ -18,6 +18,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use loggos_protocol::kv::{self, Encoded};
 use loggos_protocol::{
     AccessRequest, AppendConditions, ClusterId, Epoch, ErrorCode, FenceToken, LogConfig, LogId,
     LogStatus, MemberChange, NodeId, NodeStatus, Position, ReadLevel, RequestId, Response,
@@ -59,6 +60,8 @@ pub(crate) enum Operation {
     Abandon(u64),
     Access(AccessRequest),
     Restore(Bytes),
+    /// A query at this level, or a change.
+    Keys(Option<ReadLevel>, Bytes),
     ChangeMembers(MemberChange, Option<Epoch>),
     SetRetention {
         log: LogId,
@@ -115,6 +118,7 @@ impl Operation {
                 | Operation::Trim { .. }
                 | Operation::Abandon(_)
                 | Operation::Restore(_)
+                | Operation::Keys(None, _)
                 | Operation::ChangeMembers(..)
                 | Operation::Lead { .. }
                 | Operation::Access(AccessRequest::Create(..) | AccessRequest::Revoke(_))
@@ -140,6 +144,11 @@ pub(crate) enum Reply {
     Trimmed(Position),
     Logs(Vec<LogStatus>),
     Tokens(Vec<Token>),
+    Keys {
+        term: u64,
+        leader: Option<NodeId>,
+        reply: Box<kv::Reply>,
+    },
     Done,
     LeadershipTransferred(NodeId),
     Founded(ClusterId),
@@ -572,6 +581,7 @@ impl Task {
                 connection.change_members(reply, &change, if_epoch)
             }
             Operation::Restore(values) => connection.restore(reply, &values),
+            Operation::Keys(level, block) => connection.keys(reply, level, &block),
             Operation::Access(asked) => connection.access(reply, &asked),
             Operation::Abandon(slot) => connection.abandon(reply, slot),
             Operation::Init { wait_ms } => connection.init(reply, wait_ms),
@@ -608,7 +618,10 @@ fn has_position(incoming: &Incoming<'_, ReplyTo>) -> bool {
     };
     matches!(
         response,
-        Response::Appended { .. } | Response::Records { .. } | Response::TailReply { .. }
+        Response::Appended { .. }
+            | Response::Records { .. }
+            | Response::TailReply { .. }
+            | Response::Keys { .. }
     )
 }
 
@@ -640,6 +653,10 @@ fn answer_of(response: &Response<'_>) -> Reply {
         Response::Tokens { tokens, .. } => match Token::decode_all(tokens) {
             Ok(tokens) => Reply::Tokens(tokens),
             Err(error) => Reply::Bad(format!("the list of tokens: {error}")),
+        },
+        Response::Keys { term, leader, reply, .. } => match kv::Reply::decode(reply) {
+            Some(reply) => Reply::Keys { term, leader, reply: Box::new(reply) },
+            None => Reply::Bad("the reply of a key space cannot be decoded".to_owned()),
         },
         Response::Done { .. } => Reply::Done,
         Response::Failed { error: ErrorCode::ChangePending, detail, text, .. } => {

@@ -19,7 +19,7 @@ use crate::limits::{ADDRESS_BYTES_MAX, MEMBERS_MAX};
 use crate::status::MemberRole;
 
 /// The highest feature level that this version knows. It also works at every lower one, and a
-/// cluster is founded at level 0. Level 1 has tokens, and more logs.
+/// cluster is founded at level 0. Level 1 has tokens, keys, and more logs.
 pub const FEATURE_LEVEL_MAX: u16 = 1;
 
 /// So many removed nodes are listed. Then every free id below the list counts as removed too.

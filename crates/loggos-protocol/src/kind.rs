@@ -153,6 +153,8 @@ kinds! {
     Trimmed = 91,
     /// The frame of a [`crate::Response::Tokens`].
     Tokens = 92,
+    /// The frame of a [`crate::Response::Keys`].
+    Keys = 93,
     /// The frame of a [`crate::Request::SetRetention`].
     SetRetention = 96,
     /// The frame of a [`crate::Request::Abandon`].
@@ -163,6 +165,10 @@ kinds! {
     Restore = 99,
     /// The frame of a [`crate::Request::Access`].
     Access = 100,
+    /// The frame of a [`crate::Request::ChangeKeys`].
+    ChangeKeys = 101,
+    /// The frame of a [`crate::Request::QueryKeys`].
+    QueryKeys = 102,
 }
 
 impl FrameKind {

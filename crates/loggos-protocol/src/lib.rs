@@ -41,6 +41,7 @@ mod frame;
 mod handshake;
 mod ids;
 mod kind;
+pub mod kv;
 mod limits;
 mod messages;
 mod quota;

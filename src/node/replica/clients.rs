@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use loggos_protocol::kv;
+
 use super::Node;
 use crate::base::{
     Ballot, Batch, Extent, FEATURE_LEVEL_MAX, Founding, GroupId, Instant, LogId, Member, NodeId,
@@ -17,7 +19,7 @@ use crate::node::{
     AppliedSlot, CommitStage, NodeCounters, RecoveredState, Rejection, Reply, RequestHandle,
 };
 use crate::paxos::{CoreCounters, Granted, Input, Role, TransferStage, Truncation};
-use crate::state_machine::{Command, CommandKind, Logs, SlotStateHash, Tokens};
+use crate::state_machine::{Command, CommandKind, KeySpaces, Logs, SlotStateHash, Tokens};
 use crate::wire::status::{
     BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, LeaseStatus, LostRecords,
     MemberRole, MemberStatus, RoleStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus,
@@ -269,6 +271,21 @@ impl Node {
     /// The tokens, as of the last applied slot.
     pub(crate) fn tokens(&self) -> &Tokens {
         self.applier.machine().tokens()
+    }
+
+    /// The key spaces, as of the last applied slot.
+    pub(crate) fn keys(&self) -> &KeySpaces {
+        self.applier.machine().keys()
+    }
+
+    /// Answers a valid query, as of the last applied slot.
+    pub(crate) fn query_keys(&self, space: &str, query: &kv::Query) -> kv::Reply {
+        self.keys().query(self.applier.machine().applied(), space, query)
+    }
+
+    /// The round of the promised ballot, and the leader that this replica knows.
+    pub(crate) fn term_and_leader(&self) -> (u64, Option<NodeId>) {
+        (self.core.promised().round, self.core.leader())
     }
 
     /// The feature level that is in force.

@@ -18,6 +18,7 @@ use crate::server::commands::{
     change_response, check_append, failure_error, invalid_argument, outcome_response,
 };
 use crate::server::error::RequestError;
+use crate::server::keys::{check_change, check_query, respond};
 use crate::server::log_numbers::NO_LOG;
 use crate::server::read_index::AwaitingReadIndex;
 use crate::server::record_read::RecordRead;
@@ -87,6 +88,17 @@ impl Server {
             }
             Request::Access { asked, .. } => {
                 self.on_access(io, caller, AccessRequest::decode(asked)?)
+            }
+            Request::QueryKeys { request, level, query } => {
+                let token = self.authorizer.token_of(&self.node, principal);
+                match token.and_then(|token| check_query(&self.node, token, query)).map(Box::new) {
+                    Ok(query) => self.await_read_index(
+                        io,
+                        level,
+                        AwaitingReadIndex::Keys { conn, request, query },
+                    ),
+                    Err(error) => self.clients.fail(conn, id, error),
+                }
             }
             Request::Init { wait_ms, .. } => {
                 let wait = Duration::from_millis(u64::from(wait_ms)).min(INIT_WAIT_MAX);
@@ -204,6 +216,15 @@ impl Server {
                 check_append(&append, self.node.append_bytes_max())?;
                 self.node.submit(now, handle, &append)
             }
+            Request::ChangeKeys { block, .. } => {
+                let scope = self.authorizer.token_of(&self.node, principal)?;
+                check_change(&self.node, &self.limits, scope, block)?;
+                self.node.submit(
+                    now,
+                    handle,
+                    &command(token, CommandKind::ChangeKeys, LogId(0), block),
+                )
+            }
             Request::OpenSession { config, .. } => {
                 config.validate().map_err(invalid_argument)?;
                 let open = config.encode();
@@ -320,6 +341,10 @@ impl Server {
             AwaitingReadIndex::Tokens { asked, .. } => {
                 let tokens = &self.authorizer.read(&self.node, &asked);
                 self.clients.respond(conn, &Response::Tokens { request, tokens });
+            }
+            AwaitingReadIndex::Keys { query, .. } => {
+                let (keys, mut at) = self.keys();
+                keys.serve(&mut at, io.now(), (conn, request), *query);
             }
             AwaitingReadIndex::Read(read, wait) => {
                 let (reads, mut at) = self.reads(io);
@@ -473,6 +498,10 @@ impl Server {
             }
             Reply::ReadIndex { handle, confirmed } => {
                 return self.on_read_index(io, handle, confirmed);
+            }
+            Reply::Keys { handle, reply } => {
+                let asker = (handle.conn, RequestId(handle.request));
+                return respond(&self.node, &mut self.clients, asker, &reply);
             }
             Reply::Command { handle, result } => {
                 let request = RequestId(handle.request);

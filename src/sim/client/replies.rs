@@ -656,6 +656,7 @@ impl Reply {
             Response::StatusReply { .. }
             | Response::Done { .. }
             | Response::Founded { .. }
+            | Response::Keys { .. }
             | Response::Tokens { .. } => Reply::Other,
             Response::Failed { error, leader, detail, .. } => {
                 Reply::Failed(*error, *leader, *detail)

@@ -245,7 +245,7 @@ impl Drive<'_> {
                 Response::LogsReply { .. } => kind == Kind::Logs,
                 Response::Done { .. } => matches!(kind, Kind::Done | Kind::Follow),
                 Response::LeadershipTransferred { .. } => kind == Kind::Lead,
-                Response::Founded { .. } | Response::Tokens { .. } => false,
+                Response::Founded { .. } | Response::Tokens { .. } | Response::Keys { .. } => false,
                 Response::Failed { .. } => true,
             };
             assert!(fits, "a request of kind {kind:?} is answered by {response:?}");

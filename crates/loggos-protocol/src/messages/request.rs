@@ -87,6 +87,22 @@ pub enum Request<'a> {
         /// An encoded [`crate::AccessRequest`]. It may hold a secret.
         asked: &'a [u8],
     },
+    /// Change a key space, through the log.
+    ChangeKeys {
+        /// Comes back with the response.
+        request: RequestId,
+        /// The block of a [`crate::kv::ChangeRequest`].
+        block: &'a [u8],
+    },
+    /// Read a key space, or wait for its events.
+    QueryKeys {
+        /// Comes back with the response.
+        request: RequestId,
+        /// How fresh the answer must be.
+        level: ReadLevel,
+        /// What is asked: an encoded [`crate::kv::QueryRequest`].
+        query: &'a [u8],
+    },
     /// Transfer the leadership to a member.
     TransferLeadership {
         /// Comes back with the response.
@@ -217,6 +233,8 @@ impl Request<'_> {
             | Request::Abandon { request, .. }
             | Request::Restore { request, .. }
             | Request::Access { request, .. }
+            | Request::ChangeKeys { request, .. }
+            | Request::QueryKeys { request, .. }
             | Request::ChangeMembers { request, .. }
             | Request::Init { request, .. }
             | Request::Status { request }
@@ -248,6 +266,8 @@ impl Request<'_> {
             | Request::Abandon { .. }
             | Request::Restore { .. }
             | Request::Access { .. }
+            | Request::ChangeKeys { .. }
+            | Request::QueryKeys { .. }
             | Request::ChangeMembers { .. }
             | Request::Init { .. }
             | Request::Status { .. }
@@ -288,6 +308,7 @@ pub fn encode_request(
     }
     let start = FrameEncoder::begin(out);
     out.put_u64(request.id().0);
+    let mut payload: &[u8] = &[];
     let kind = match *request {
         Request::Append { .. } => unreachable!("encoded above"),
         Request::Read { request: _, log, from, records_max, bytes_max, level, wait_ms } => {
@@ -315,9 +336,17 @@ pub fn encode_request(
             FrameKind::ChangeMembers
         }
         Request::Restore { request: _, values } => {
-            let meta = start..out.len();
-            out.extend_from_slice(values);
-            return encoder.finish(FrameKind::Restore, group, meta, PayloadStamp::of(values), out);
+            payload = values;
+            FrameKind::Restore
+        }
+        Request::ChangeKeys { request: _, block } => {
+            payload = block;
+            FrameKind::ChangeKeys
+        }
+        Request::QueryKeys { request: _, level, query } => {
+            out.put_u8(level as u8);
+            payload = query;
+            FrameKind::QueryKeys
         }
         Request::Access { request: _, asked } => {
             out.put_bytes(asked);
@@ -391,7 +420,8 @@ pub fn encode_request(
         Request::Unfollow { request: _ } => FrameKind::Unfollow,
     };
     let meta_end = out.len();
-    encoder.finish(kind, group, start..meta_end, PayloadStamp::NONE, out);
+    encoder.finish(kind, group, start..meta_end, PayloadStamp::of(payload), out);
+    out.extend_from_slice(payload);
 }
 
 /// [`Request::Append`] without its block.
@@ -477,6 +507,10 @@ pub fn decode_request<'f, B: PayloadBuffer>(
             Request::ChangeMembers { request, if_epoch, change: fields.bytes()? }
         }
         FrameKind::Restore => Request::Restore { request, values: frame.payload() },
+        FrameKind::ChangeKeys => Request::ChangeKeys { request, block: frame.payload() },
+        FrameKind::QueryKeys => {
+            Request::QueryKeys { request, level: level(&mut fields)?, query: frame.payload() }
+        }
         FrameKind::Access => Request::Access { request, asked: fields.bytes()? },
         FrameKind::Abandon => Request::Abandon { request, slot: fields.u64()? },
         FrameKind::Init => Request::Init { request, wait_ms: fields.u32()? },
@@ -526,7 +560,11 @@ pub fn decode_request<'f, B: PayloadBuffer>(
         _ => Request::Status { request },
     };
     fields.end()?;
-    if !matches!(kind, FrameKind::Append | FrameKind::Restore) && !frame.payload().is_empty() {
+    let carries_payload = matches!(
+        kind,
+        FrameKind::Append | FrameKind::Restore | FrameKind::ChangeKeys | FrameKind::QueryKeys
+    );
+    if !carries_payload && !frame.payload().is_empty() {
         return Err(fields.malformed("it carries a payload"));
     }
     Ok(decoded)

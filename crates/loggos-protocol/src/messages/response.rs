@@ -102,6 +102,17 @@ pub enum Response<'a> {
         /// One after the other, for [`crate::Token::decode_all`].
         tokens: &'a [u8],
     },
+    /// What a key space replies.
+    Keys {
+        /// The request that this answers.
+        request: RequestId,
+        /// The round of the highest ballot that the node has promised.
+        term: u64,
+        /// The leader, if the node knows one.
+        leader: Option<NodeId>,
+        /// What it says: an encoded [`crate::kv::Reply`].
+        reply: &'a [u8],
+    },
     /// It is done; or, for a follower, at its end.
     Done {
         /// The request that this answers.
@@ -137,6 +148,7 @@ impl Response<'_> {
             | Response::Trimmed { request, .. }
             | Response::LogsReply { request, .. }
             | Response::Tokens { request, .. }
+            | Response::Keys { request, .. }
             | Response::Done { request }
             | Response::Failed { request, .. } => request,
         }
@@ -200,6 +212,11 @@ pub fn encode_response(
         }
         Response::LogsReply { request: _, json } => (FrameKind::LogsReply, json),
         Response::Tokens { request: _, tokens } => (FrameKind::Tokens, tokens),
+        Response::Keys { request: _, term, leader, reply } => {
+            out.put_u64(term);
+            out.put_u16(leader.unwrap_or_default().0);
+            (FrameKind::Keys, reply)
+        }
         Response::Done { request: _ } => (FrameKind::Done, &[]),
         Response::Failed { request: _, error, leader, detail, text } => {
             out.put_u16(error.number());
@@ -297,6 +314,10 @@ pub fn decode_response<'f, B: PayloadBuffer>(
         FrameKind::Trimmed => Response::Trimmed { request, first: Position(fields.u64()?) },
         FrameKind::LogsReply => Response::LogsReply { request, json: frame.payload() },
         FrameKind::Tokens => Response::Tokens { request, tokens: frame.payload() },
+        FrameKind::Keys => {
+            let (term, leader) = (fields.u64()?, fields.node_option()?);
+            Response::Keys { request, term, leader, reply: frame.payload() }
+        }
         FrameKind::Done => Response::Done { request },
         _ => {
             let error = ErrorCode::from_number(fields.u16()?)
@@ -308,7 +329,11 @@ pub fn decode_response<'f, B: PayloadBuffer>(
     fields.end()?;
     let carries_payload = matches!(
         kind,
-        FrameKind::Records | FrameKind::StatusReply | FrameKind::LogsReply | FrameKind::Tokens
+        FrameKind::Records
+            | FrameKind::StatusReply
+            | FrameKind::LogsReply
+            | FrameKind::Tokens
+            | FrameKind::Keys
     );
     if !carries_payload && !frame.payload().is_empty() {
         return Err(fields.malformed("it carries a payload"));

@@ -1,0 +1,255 @@
+//! The calls of one key space.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use loggos_protocol::kv::{
+    ChangeRequest, Encoded, FEATURE_LEVEL, Query, QueryRequest, check_space_name,
+};
+
+use super::{
+    Change, Delete, Header, KeyRange, KeyValue, KvError, LeaseId, LeaseStatus, Once, OpResult,
+    Outcome, Put, Range, RangeResult, Rejection, Replied, Revision, Settings, SortBy, SpaceStatus,
+    Txn, TxnResult,
+};
+use crate::client::bad_answer;
+use crate::session::{Operation, Reply};
+use crate::{Client, ClientError, ErrorCode, GroupId, ReadLevel, SubmitError};
+
+/// The result that an outcome holds, which must be of this shape.
+macro_rules! unpack {
+    ($replied:expr, $shape:pat => $value:expr) => {
+        match $replied {
+            Replied { header, value: $shape } => Ok(Replied { header, value: $value }),
+            Replied { value, .. } => Err(KvError::Client($crate::ClientError::BadAnswer {
+                target: "the key space".to_owned(),
+                why: format!("{value:?}"),
+            })),
+        }
+    };
+}
+
+pub(super) use unpack;
+
+/// A client of one key space. It is cheap to clone, and calls run concurrently, in no set order.
+///
+/// Every call is tried again for as long as the client's `operation_timeout`, and fails with a
+/// [`KvError`]. The first change of any key raises the cluster's feature level to 1.
+#[derive(Clone, Debug)]
+pub struct KeySpace {
+    client: Client,
+    name: Arc<str>,
+    level: ReadLevel,
+}
+
+impl KeySpace {
+    /// The key space of this name, which is empty until its first change.
+    ///
+    /// # Errors
+    /// [`ClientError::Options`] for a name that none can have.
+    pub async fn open(client: &Client, name: &str) -> Result<KeySpace, ClientError> {
+        check_space_name(name).map_err(ClientError::Options)?;
+        let client = client.of_group(GroupId::of_log_name(name, client.group_count().await?));
+        Ok(KeySpace { client, name: name.into(), level: ReadLevel::ReadIndex })
+    }
+
+    /// The same key space, which is read at this level. [`ReadLevel::Local`] is what etcd calls
+    /// serializable.
+    pub fn with_level(&self, level: ReadLevel) -> KeySpace {
+        KeySpace { level, ..self.clone() }
+    }
+
+    /// How fresh its reads are.
+    pub fn level(&self) -> ReadLevel {
+        self.level
+    }
+
+    /// A client of the group that it is in.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    // ---- keys -------------------------------------------------------------------------------
+
+    /// The newest version of a key, if that exists.
+    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<KeyValue>, KvError> {
+        Ok(self.range(Range::new(KeyRange::key(key))).await?.value.kvs.pop())
+    }
+
+    /// Sets a key to a value, and returns the revision of that.
+    pub async fn put(
+        &self,
+        key: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+    ) -> Result<Revision, KvError> {
+        Ok(self.txn(Txn::of(Put::new(key, value))).await?.header.revision)
+    }
+
+    /// Deletes keys, 65,536 at most, and returns how many there were.
+    pub async fn delete(&self, keys: KeyRange) -> Result<u64, KvError> {
+        let done = self.txn(Txn::of(Delete::new(keys))).await?;
+        let counts = done.value.results.iter().map(|result| match result {
+            OpResult::Delete(count, _) => *count,
+            _ => 0,
+        });
+        Ok(counts.sum())
+    }
+
+    /// Reads a range of any size, at one revision. A large one comes in pages, and fails if that
+    /// revision is compacted between them.
+    pub async fn range(&self, range: Range) -> Result<Replied<RangeResult>, KvError> {
+        // Pages are sorted together, for which their values may be needed.
+        let keys_only = range.keys_only && range.sort_by != SortBy::Value;
+        let mut rest = Range { keys_only, ..range.clone() };
+        let Replied { header, value: (mut all, mut next) } = self.page(rest.clone()).await?;
+        if rest.revision == Revision::NONE {
+            rest.revision = header.revision;
+        }
+        while let Some(start) = next {
+            rest.keys.start = start;
+            rest.count_only |= all.has_more && range.is_in_key_order();
+            let found;
+            (found, next) = self.page(rest.clone()).await?.value;
+            all.kvs.extend(found.kvs);
+            all.count += found.count;
+            all.has_more |= found.has_more;
+            if range.limit > 0 {
+                rest.finish(&mut all);
+            }
+        }
+        range.finish(&mut all);
+        Ok(Replied { header, value: all })
+    }
+
+    /// Reads as much of a range as fits one reply. Returns also the key at which the rest begins.
+    pub async fn page(
+        &self,
+        range: Range,
+    ) -> Result<Replied<(RangeResult, Option<Bytes>)>, KvError> {
+        let replied = self.query(Query::Range(range)).await?;
+        unpack!(replied, Outcome::Range(found, next) => (found, next))
+    }
+
+    /// Runs a transaction. One that cannot write is read at this key space's level.
+    pub async fn txn(&self, txn: Txn) -> Result<Replied<TxnResult>, KvError> {
+        let replied = if txn.writes() {
+            self.change(Change::Txn(txn)).await?
+        } else {
+            self.query(Query::Txn(txn)).await?
+        };
+        unpack!(replied, Outcome::Txn(result) => result)
+    }
+
+    // ---- leases -----------------------------------------------------------------------------
+
+    /// Grants a lease for `ttl`, rounded up to seconds; under a new number if `id` is none.
+    /// [`Lease`](crate::recipes::Lease) also keeps it alive.
+    pub async fn grant(&self, id: LeaseId, ttl: Duration) -> Result<Replied<LeaseStatus>, KvError> {
+        let ttl_s = ttl.as_secs().saturating_add(u64::from(ttl.subsec_nanos() > 0));
+        unpack!(self.change(Change::Grant(id, ttl_s)).await?, Outcome::Lease(lease) => lease)
+    }
+
+    /// Renews a lease: it lasts at least its time to live from the moment of this call.
+    pub async fn keep_alive(&self, id: LeaseId) -> Result<Replied<LeaseStatus>, KvError> {
+        unpack!(self.change_as(None, Change::KeepAlive(id)).await?, Outcome::Lease(lease) => lease)
+    }
+
+    /// Ends a lease, and deletes its keys in one revision.
+    pub async fn revoke(&self, id: LeaseId) -> Result<Header, KvError> {
+        Ok(self.change(Change::Revoke(id)).await?.header)
+    }
+
+    /// How a lease is, with its keys if those are wanted.
+    pub async fn lease(
+        &self,
+        id: LeaseId,
+        with_keys: bool,
+    ) -> Result<Replied<LeaseStatus>, KvError> {
+        unpack!(self.query(Query::Lease(id, with_keys)).await?, Outcome::Lease(lease) => lease)
+    }
+
+    /// The numbers of all leases.
+    pub async fn leases(&self) -> Result<Replied<Vec<LeaseId>>, KvError> {
+        unpack!(self.query(Query::Leases).await?, Outcome::Leases(ids) => ids)
+    }
+
+    // ---- the key space as a whole -----------------------------------------------------------
+
+    /// Its sizes, its settings and its alarm.
+    pub async fn status(&self) -> Result<Replied<SpaceStatus>, KvError> {
+        unpack!(self.query(Query::Status).await?, Outcome::Status(status) => status)
+    }
+
+    /// Drops the history below `revision`.
+    pub async fn compact(&self, revision: Revision) -> Result<Header, KvError> {
+        Ok(self.change(Change::Compact(revision)).await?.header)
+    }
+
+    /// Sets its quota, and how much history it keeps.
+    pub async fn configure(&self, settings: Settings) -> Result<Header, KvError> {
+        Ok(self.change(Change::Configure(settings)).await?.header)
+    }
+
+    /// Makes any change, once.
+    pub async fn change(&self, change: Change) -> Result<Replied<Outcome>, KvError> {
+        let (options, shared) = self.client.for_keys();
+        let (once, _open) = shared.begin(options.operation_timeout);
+        self.change_as(Some(once), change).await
+    }
+
+    /// Makes a change under the caller's own name and number. Without those it is made as often as
+    /// it had to be sent.
+    pub async fn change_as(
+        &self,
+        once: Option<Once>,
+        change: Change,
+    ) -> Result<Replied<Outcome>, KvError> {
+        let request = ChangeRequest { space: self.name.as_ref().to_owned(), once, change };
+        request.validate()?;
+        let operation = Operation::Keys(None, request.to_block().into());
+        match self.ask(&operation).await {
+            Err(KvError::Client(ClientError::Server { code: ErrorCode::Unsupported, text })) => {
+                // On the heap: each call would be as large as this rare branch.
+                Box::pin(self.upgrade(&text)).await?;
+                self.ask(&operation).await
+            }
+            replied => replied,
+        }
+    }
+
+    /// Raises the feature level. `why`: what the cluster has said of it.
+    async fn upgrade(&self, why: &str) -> Result<(), ClientError> {
+        let _turn = self.client.for_keys().1.upgrade.lock().await;
+        if self.client.status().await?.feature_level >= FEATURE_LEVEL {
+            return Ok(());
+        }
+        // Whatever became of that, the change itself has had no effect.
+        self.client.raise_feature_level(FEATURE_LEVEL).await.map_err(|error| ClientError::Server {
+            code: ErrorCode::Unsupported,
+            text: format!("{why} ({error})"),
+        })
+    }
+
+    pub(super) async fn query(&self, query: Query) -> Result<Replied<Outcome>, KvError> {
+        let request = QueryRequest { space: self.name.as_ref().to_owned(), query };
+        request.validate()?;
+        let mut encoded = Vec::with_capacity(128);
+        request.put(&mut encoded);
+        self.ask(&Operation::Keys(Some(self.level), encoded.into())).await
+    }
+
+    async fn ask(&self, operation: &Operation) -> Result<Replied<Outcome>, KvError> {
+        match self.client.ask(operation).await? {
+            (Reply::Keys { term, leader, reply }, _) => {
+                let header = Header { revision: reply.revision, slot: reply.slot, term, leader };
+                match reply.outcome {
+                    Outcome::Rejected(rejection) => Err(rejection.into()),
+                    value => Ok(Replied { header, value }),
+                }
+            }
+            (Reply::Invalid(SubmitError::TooLarge { .. }), _) => Err(Rejection::TooLarge.into()),
+            (other, target) => Err(bad_answer(target, &other).into()),
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Coordination on a [`KeySpace`]: what ZooKeeper's recipes and Consul's sessions are used for.
+//!
+//! Each recipe is a few keys, transactions and watches, and says what it guarantees. Locks and
+//! elections have the keys of etcd's, so `etcdctl lock` and a [`Lock`] exclude each other. Calls
+//! that wait go on through failovers; all need a key space whose reads are linearizable.
+
+mod barrier;
+mod counter;
+mod election;
+mod lease;
+mod lock;
+mod registry;
+
+use std::time::Duration;
+
+pub use barrier::Barrier;
+pub use counter::Counter;
+pub use election::{Election, Observer};
+pub use lease::Lease;
+pub use lock::Lock;
+pub use registry::{Instance, Registry};
+
+use crate::kv::{KeyRange, KeySpace, KvError, Rejection, Revision};
+
+/// Between two tries, beside those of the client.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Makes a call that may be repeated until the cluster has answered it.
+async fn persist<T, F>(call: impl Fn() -> F) -> Result<T, KvError>
+where
+    F: Future<Output = Result<T, KvError>>,
+{
+    loop {
+        match call().await {
+            Err(error) if error.is_transient() => tokio::time::sleep(RETRY_PAUSE).await,
+            answered => return answered,
+        }
+    }
+}
+
+/// Waits until one of the keys may have changed after this revision.
+async fn wait_for_change(space: &KeySpace, keys: KeyRange, after: Revision) -> Result<(), KvError> {
+    let mut watch = space.watch(keys, after.next());
+    loop {
+        match watch.next().await {
+            Ok(_) | Err(KvError::Rejected(Rejection::Compacted(_))) => return Ok(()),
+            Err(error) if error.is_transient() => tokio::time::sleep(RETRY_PAUSE).await,
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// The prefix of the keys that belong to a name.
+fn folder_of(name: &[u8]) -> bytes::Bytes {
+    [name, b"/"].concat().into()
+}

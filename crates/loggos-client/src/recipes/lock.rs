@@ -1,0 +1,146 @@
+//! A fair lock with a fencing token.
+//!
+//! Each contender puts the key `NAME/LEASE`, and the oldest key holds the lock. A waiter watches
+//! only the key before its own, so a release wakes one. Source: Hunt et al., *ZooKeeper*, section
+//! 2.4; for the token, Burrows, *The Chubby lock service*, section 2.4.
+
+use bytes::Bytes;
+
+use super::{folder_of, persist, wait_for_change};
+use crate::FenceToken;
+use crate::kv::{
+    Compare, Delete, Field, Header, KeyRange, KeySpace, KvError, LeaseId, Put, Range, Rejection,
+    Revision, SortBy, Txn,
+};
+
+/// A lock that is held, until it is released or dropped, or its lease ends.
+///
+/// Guarantee: holders follow each other in the order in which they asked, and each has a higher
+/// [token](Lock::token) than all before it. A holder that was paused may not know that it has lost
+/// the lock. So what the lock protects must check the token, or [`Lock::is_held`].
+#[derive(Debug)]
+pub struct Lock {
+    space: KeySpace,
+    key: Bytes,
+    /// When the key was created.
+    created: Revision,
+    releases_on_drop: bool,
+}
+
+impl Lock {
+    /// Waits for the lock. A call that is dropped while it waits leaves the queue; one that is
+    /// dropped earlier may keep a place until its lease ends. A lease stands in a queue once: calls
+    /// with the same one share their place, and the lock.
+    ///
+    /// # Errors
+    /// [`Rejection::LeaseNotFound`] when the lease has ended before it was its turn.
+    pub async fn acquire(
+        space: &KeySpace,
+        name: impl AsRef<[u8]>,
+        lease: LeaseId,
+    ) -> Result<Lock, KvError> {
+        Lock::acquire_with(space, name.as_ref(), lease, Bytes::new()).await
+    }
+
+    pub(super) async fn acquire_with(
+        space: &KeySpace,
+        name: &[u8],
+        lease: LeaseId,
+        value: Bytes,
+    ) -> Result<Lock, KvError> {
+        if lease == LeaseId::NONE {
+            return Err(Rejection::LeaseNotFound.into());
+        }
+        let folder = folder_of(name);
+        let key = Bytes::from([&folder, format!("{:x}", lease.0).as_bytes()].concat());
+        let put = Put::new(key.clone(), value).with_lease(lease);
+        let own = Range::new(KeyRange::key(key.clone()));
+        let enter = Txn { success: vec![put.into(), own.into()], ..Txn::default() };
+        let entered = persist(|| space.txn(enter.clone())).await?.value;
+        let created = entered.first_key().ok_or(Rejection::KeyNotFound)?.create_revision;
+        let lock = Lock { space: space.clone(), key, created, releases_on_drop: true };
+        let before = Range {
+            create_revision_max: Revision(lock.created.0 - 1),
+            sort_by: SortBy::CreateRevision,
+            is_descending: true,
+            keys_only: true,
+            limit: 1,
+            ..Range::new(KeyRange::prefix(folder))
+        };
+        let look = Txn::when(lock.is_held(), before);
+        loop {
+            let found = persist(|| space.txn(look.clone())).await?;
+            if !found.value.succeeded {
+                return Err(Rejection::LeaseNotFound.into());
+            }
+            let Some(before) = found.value.first_key() else { return Ok(lock) };
+            wait_for_change(space, KeyRange::key(before.key.clone()), found.header.revision)
+                .await?;
+        }
+    }
+
+    /// A lock that was [kept](Lock::keep), by its key and the revision that has created that.
+    /// Dropping this one does not release it.
+    pub fn adopt(space: &KeySpace, key: Bytes, created: Revision) -> Lock {
+        Lock { space: space.clone(), key, created, releases_on_drop: false }
+    }
+
+    /// Leaves the lock held when this is dropped. Returns its key, and when that was created.
+    pub fn keep(mut self) -> (Bytes, Revision) {
+        self.releases_on_drop = false;
+        (self.key.clone(), self.created)
+    }
+
+    /// The fencing token, as [`AppendOptions::fence`](crate::AppendOptions::fence) takes it.
+    pub fn token(&self) -> FenceToken {
+        FenceToken(self.created.0)
+    }
+
+    /// The condition under which a transaction takes effect only while this lock is held.
+    pub fn is_held(&self) -> Compare {
+        Compare::equal(self.key.clone(), Field::CreateRevision(self.created))
+    }
+
+    /// Waits until the lock is seen to be gone. [`super::Lease::lost`] also tells when the cluster
+    /// cannot be reached.
+    pub async fn lost(&self) -> Result<(), KvError> {
+        let look = Txn { compares: vec![self.is_held()], ..Txn::default() };
+        loop {
+            let found = persist(|| self.space.txn(look.clone())).await?;
+            if !found.value.succeeded {
+                return Ok(());
+            }
+            let key = KeyRange::key(self.key.clone());
+            wait_for_change(&self.space, key, found.header.revision).await?;
+        }
+    }
+
+    /// Sets the value that the observers of an election see. `None`: the lock is not held.
+    pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<Option<Header>, KvError> {
+        let put = Put { lease: None, ..Put::new(self.key.clone(), value) };
+        let done = self.space.txn(Txn::when(self.is_held(), put)).await?;
+        Ok(done.value.succeeded.then_some(done.header))
+    }
+
+    /// Releases the lock, if it is still held.
+    pub async fn release(mut self) -> Result<Header, KvError> {
+        let released = self.space.txn(self.deletion()).await?;
+        self.releases_on_drop = false;
+        Ok(released.header)
+    }
+
+    fn deletion(&self) -> Txn {
+        Txn::when(self.is_held(), Delete::new(KeyRange::key(self.key.clone())))
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        if let (true, Ok(runtime)) = (self.releases_on_drop, tokio::runtime::Handle::try_current())
+        {
+            let (space, deletion) = (self.space.clone(), self.deletion());
+            // If that fails, the key goes with its lease.
+            runtime.spawn(async move { persist(|| space.txn(deletion.clone())).await });
+        }
+    }
+}

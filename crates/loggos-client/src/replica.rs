@@ -1,0 +1,224 @@
+//! State machines of one's own: any number of processes keep the same state from one log.
+//!
+//! Snapshots are records of that log, which is then trimmed up to what they cover. So a replica
+//! needs no disk. Effects go to a second log, the n-th one to position n, on the condition that
+//! this is its tail. Source: Schneider, *Implementing fault-tolerant services using the state
+//! machine approach*; Balakrishnan et al., *Tango*, section 3.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::{
+    AppendError, AppendOptions, Client, ClientError, NewRecord, Position, ReadLevel, ReadOptions,
+    Record,
+};
+
+/// Marks a part of a snapshot: `COVERED EFFECTS PARTS`, and from the second part on the position of
+/// the first.
+const SNAPSHOT_HEADER: &str = "loggos-snapshot";
+/// A snapshot is cut into records of this size.
+const PART_BYTES: usize = 512 * 1024;
+
+/// A deterministic state machine: what it does depends on nothing but its commands. It reads no
+/// clock, draws no random number, and does no I/O.
+pub trait StateMachine: Default {
+    /// What a command returns to the replica that has submitted it.
+    type Output;
+
+    /// Applies the next command. What the world is to learn of it goes to the end of `effects`.
+    fn apply(&mut self, command: &Record, effects: &mut Vec<Bytes>) -> Self::Output;
+
+    /// The whole state, for [`StateMachine::restore`].
+    fn snapshot(&self) -> Vec<u8>;
+
+    /// The state that a snapshot holds; `None` if that cannot be read.
+    fn restore(snapshot: &[u8]) -> Option<Self>;
+}
+
+/// Why a replica cannot go on.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReplicaError {
+    /// A read or a trim has failed. The call may be repeated.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// An append of an effect or a snapshot has failed, and the call may be repeated; or that of a
+    /// command.
+    #[error(transparent)]
+    Append(#[from] AppendError),
+    /// The log was trimmed by somebody else, or its snapshot cannot be restored.
+    #[error("the log begins at {0}, and has no usable snapshot of what was before")]
+    NoSnapshot(Position),
+    /// The log of effects is not the one that they were written to so far.
+    #[error("the log of effects ends at {0}, before effects that were written")]
+    EffectsLost(Position),
+    /// The command has taken effect, and a snapshot has covered it before this replica saw it.
+    #[error("the command at {0} was applied, and its output is not known")]
+    OutputLost(Position),
+}
+
+/// A snapshot of which some parts were found.
+#[derive(Debug)]
+struct Snapshot {
+    /// It is the state before this position, after so many effects.
+    covered: Position,
+    effects: u64,
+    parts_left: u64,
+    bytes: Vec<u8>,
+}
+
+/// A [`StateMachine`] that follows a log.
+///
+/// Guarantee: all replicas go through the same states, and each effect is in the log of effects
+/// exactly once, in order, however many replicas run and wherever they die. Nobody else may trim
+/// the log, or append to that of the effects.
+#[derive(Debug)]
+pub struct Replica<M> {
+    commands: Client,
+    effects: Option<Client>,
+    machine: M,
+    /// The first record that is not applied.
+    next: Position,
+    /// How many effects are known to be in their log, and those that follow them.
+    written: u64,
+    unwritten: Vec<Bytes>,
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// A replica of the log of `commands` that has applied nothing yet. Without a log for
+    /// `effects`, those are dropped.
+    pub fn new(commands: Client, effects: Option<Client>) -> Replica<M> {
+        let (machine, next) = (M::default(), Position(0));
+        Replica { commands, effects, machine, next, written: 0, unwritten: Vec::new() }
+    }
+
+    /// The state after what has been applied.
+    pub fn state(&self) -> &M {
+        &self.machine
+    }
+
+    /// Applies all that was appended before this call: a linearizable read.
+    pub async fn sync(&mut self) -> Result<&M, ReplicaError> {
+        let tail = self.commands.tail(ReadLevel::ReadIndex).await?;
+        self.apply_until(tail).await?;
+        Ok(&self.machine)
+    }
+
+    /// Appends a command, applies everything up to it, and returns its output.
+    pub async fn submit(&mut self, command: impl Into<Bytes>) -> Result<M::Output, ReplicaError> {
+        let position = self.commands.append(&[NewRecord::new(command)]).await?.first;
+        self.apply_until(position.plus(1)).await?.ok_or(ReplicaError::OutputLost(position))
+    }
+
+    /// Appends a snapshot of the present state, and trims the log up to what that covers. Any
+    /// replica may do so at any time.
+    pub async fn compact(&mut self) -> Result<(), ReplicaError> {
+        // Once a command is trimmed, nobody can make its effects again.
+        self.write_effects().await?;
+        let state = Bytes::from(self.machine.snapshot());
+        let parts = state.len().div_ceil(PART_BYTES).max(1);
+        let mut label = format!("{} {} {parts}", self.next, self.written);
+        for part in 0..parts {
+            let bytes = state.slice(part * PART_BYTES..state.len().min((part + 1) * PART_BYTES));
+            let record = NewRecord::new(bytes).with_header(SNAPSHOT_HEADER, &label);
+            let position = self.commands.append(&[record]).await?.first;
+            if part == 0 {
+                label = format!("{label} {position}");
+            }
+        }
+        self.commands.trim(self.next, None).await?;
+        Ok(())
+    }
+
+    /// Returns the output of the record before `end`, if this call has applied that.
+    async fn apply_until(&mut self, end: Position) -> Result<Option<M::Output>, ReplicaError> {
+        let mut output = None;
+        while self.next < end {
+            match self.commands.read(self.next, ReadOptions::default()).await {
+                Ok(batch) => {
+                    for record in batch.iter().take_while(|record| record.position < end) {
+                        let is_command = record.headers.get(SNAPSHOT_HEADER).is_none();
+                        output =
+                            is_command.then(|| self.machine.apply(&record, &mut self.unwritten));
+                        self.next = record.position.plus(1);
+                    }
+                    self.write_effects().await?;
+                }
+                Err(ClientError::Trimmed { first }) => {
+                    output = None;
+                    self.restore(first).await?;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        self.write_effects().await?;
+        Ok(output)
+    }
+
+    async fn write_effects(&mut self) -> Result<(), ReplicaError> {
+        while let Some(effect) = self.unwritten.first() {
+            let options = AppendOptions { if_tail: Some(Position(self.written)), fence: None };
+            let appended = match &self.effects {
+                Some(log) => {
+                    log.append_if(options, &[NewRecord::new(effect.clone())]).await.map(|_| 1)
+                }
+                None => Ok(self.unwritten.len() as u64),
+            };
+            let done = match appended {
+                // Another replica was faster.
+                Err(AppendError::TailMoved { tail }) => {
+                    tail.0.checked_sub(self.written).ok_or(ReplicaError::EffectsLost(tail))?
+                }
+                appended => appended?,
+            };
+            self.written +=
+                self.unwritten.drain(..self.unwritten.len().min(done as usize)).len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Goes on from the first whole snapshot that covers all before `first`.
+    async fn restore(&mut self, mut first: Position) -> Result<(), ReplicaError> {
+        let (mut at, mut found) = (first, BTreeMap::new());
+        loop {
+            let batch = match self.commands.read(at, ReadOptions::default()).await {
+                Err(ClientError::Trimmed { first: later }) => {
+                    (first, at) = (later, later);
+                    continue;
+                }
+                batch => Some(batch?).filter(|batch| !batch.is_empty()),
+            };
+            for record in batch.ok_or(ReplicaError::NoSnapshot(first))?.iter() {
+                at = record.position.plus(1);
+                if let Some(whole) = add_part(&mut found, &record).filter(|of| of.covered >= first)
+                {
+                    self.machine =
+                        M::restore(&whole.bytes).ok_or(ReplicaError::NoSnapshot(first))?;
+                    (self.next, self.written) = (whole.covered, whole.effects);
+                    self.unwritten.clear();
+                    return Ok(());
+                }
+            }
+        }
+    }
+}
+
+/// Adds a record to its snapshot, if it is a part of one. Returns the snapshot once it is whole.
+fn add_part(found: &mut BTreeMap<u64, Snapshot>, record: &Record) -> Option<Snapshot> {
+    let label = str::from_utf8(record.headers.get(SNAPSHOT_HEADER)?).ok()?;
+    let numbers = label.split(' ').map(str::parse).collect::<Result<Vec<u64>, _>>().ok()?;
+    let id = match numbers[..] {
+        [covered, effects, parts_left @ 1..=u64::MAX] => {
+            let begun =
+                Snapshot { covered: Position(covered), effects, parts_left, bytes: Vec::new() };
+            found.insert(record.position.0, begun);
+            record.position.0
+        }
+        [_, _, _, first_part] => first_part,
+        _ => return None,
+    };
+    let snapshot = found.get_mut(&id)?;
+    snapshot.bytes.extend_from_slice(&record.bytes);
+    snapshot.parts_left -= 1;
+    if snapshot.parts_left == 0 { found.remove(&id) } else { None }
+}

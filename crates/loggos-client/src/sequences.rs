@@ -1,0 +1,86 @@
+//! The numbers of a client's changes, by which each takes effect once.
+//!
+//! Owned by the client, for all of its key spaces. Guarantee: no number is used twice, and the
+//! cluster is never told to forget one whose call is still going on.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use loggos_protocol::kv::Once;
+
+/// Replies are kept for so much longer than a call may take. A request that is older when it
+/// arrives may take effect a second time.
+const KEEP_MARGIN_S: u64 = 300;
+
+#[derive(Debug, Default)]
+struct Window {
+    /// All calls with lower numbers have ended.
+    first: u64,
+    /// From that one on: whether the call has ended.
+    ended: VecDeque<bool>,
+}
+
+/// What all key spaces of one client share.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    name: Bytes,
+    window: Mutex<Window>,
+    /// Held by the one call that raises the feature level.
+    pub(crate) upgrade: tokio::sync::Mutex<()>,
+}
+
+/// A change whose call is going on.
+pub(crate) struct OpenChange<'a> {
+    shared: &'a Shared,
+    sequence: u64,
+}
+
+impl Shared {
+    pub(crate) fn new(nonce: u128) -> Shared {
+        let name = Bytes::copy_from_slice(&nonce.to_le_bytes());
+        Shared { name, window: Mutex::default(), upgrade: tokio::sync::Mutex::default() }
+    }
+
+    fn window(&self) -> MutexGuard<'_, Window> {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Numbers a change whose call takes `timeout` at most.
+    pub(crate) fn begin(&self, timeout: Duration) -> (Once, OpenChange<'_>) {
+        let mut window = self.window();
+        let (sequence_min, sequence) = (window.first, window.first + window.ended.len() as u64);
+        window.ended.push_back(false);
+        let keep_s = timeout.as_secs().saturating_add(KEEP_MARGIN_S).min(Once::KEEP_S_MAX);
+        let once = Once { client: self.name.clone(), sequence, sequence_min, keep_s };
+        (once, OpenChange { shared: self, sequence })
+    }
+}
+
+impl Drop for OpenChange<'_> {
+    fn drop(&mut self) {
+        let mut window = self.shared.window();
+        let at = (self.sequence - window.first) as usize;
+        window.ended[at] = true;
+        while window.ended.front() == Some(&true) {
+            window.ended.pop_front();
+            window.first += 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_open_call_holds_the_later_replies() {
+        let shared = Shared::new(7);
+        let next = || shared.begin(Duration::ZERO).0;
+        let oldest = shared.begin(Duration::ZERO);
+        assert_eq!([next(), next()].map(|of| (of.sequence, of.sequence_min)), [(1, 0), (2, 0)]);
+        drop(oldest);
+        assert_eq!([next(), next()].map(|of| (of.sequence, of.sequence_min)), [(3, 3), (4, 4)]);
+    }
+}

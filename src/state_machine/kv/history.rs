@@ -1,0 +1,270 @@
+//! The versions of a key space's keys: by key for reads, and in the order of writing for watches.
+//!
+//! Owned by a [`super::space::Space`]. A compaction only moves a bound; [`History::sweep`] frees
+//! what is below it, a few versions at a time. Guarantee: every revision from that bound on reads
+//! as it did when it was the newest, and all of its changes are there.
+
+use std::cmp::Ordering;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use imbl::{OrdMap, Vector};
+use loggos_protocol::kv::{Encoded, KeyRange, KeyValue, LeaseId, Reader, Rejection, Revision};
+
+use super::{Rows, counter, pop_first, row_of};
+
+#[derive(Debug, PartialEq)]
+struct Version {
+    /// How many versions of any key were written before it.
+    number: u64,
+    kv: KeyValue,
+}
+
+/// A list of versions, the oldest first.
+type Versions = Vector<Arc<Version>>;
+
+/// How many of the versions were written before `revision`.
+fn count_before(versions: &Versions, revision: Revision) -> usize {
+    let is_before = |version: &Arc<Version>| version.kv.mod_revision < revision;
+    if versions.back().is_none_or(is_before) {
+        return versions.len();
+    }
+    let side = |of: &Arc<Version>| if is_before(of) { Ordering::Less } else { Ordering::Greater };
+    versions.binary_search_by(side).unwrap_or_else(|count| count)
+}
+
+/// The key as of `revision`, if it existed.
+fn as_of(versions: &Versions, revision: Revision) -> Option<&KeyValue> {
+    let at = count_before(versions, revision.next()).checked_sub(1)?;
+    Some(&versions[at].kv).filter(|kv| !kv.is_tombstone())
+}
+
+/// All versions that are kept.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct History {
+    revision: Revision,
+    compacted: Revision,
+    /// No list is empty.
+    keys: OrdMap<Bytes, Versions>,
+    /// The versions that were not swept, without a gap in their numbers.
+    changes: Versions,
+    /// The number of the next version.
+    written: u64,
+    /// How many keys exist at the newest revision.
+    live_keys: u64,
+    bytes: u64,
+}
+
+impl Default for History {
+    fn default() -> History {
+        History {
+            revision: Revision(1),
+            compacted: Revision::NONE,
+            keys: OrdMap::new(),
+            changes: Vector::new(),
+            written: 0,
+            live_keys: 0,
+            bytes: 0,
+        }
+    }
+}
+
+impl History {
+    pub(super) fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    pub(super) fn compacted(&self) -> Revision {
+        self.compacted
+    }
+
+    pub(super) fn live_keys(&self) -> u64 {
+        self.live_keys
+    }
+
+    /// The size of all versions that are kept.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The revision that a read of `asked` sees.
+    pub(super) fn readable(&self, asked: Revision) -> Result<Revision, Rejection> {
+        match asked {
+            Revision::NONE => Ok(self.revision),
+            _ if asked > self.revision => Err(Rejection::FutureRevision),
+            _ if asked < self.compacted => Err(Rejection::Compacted(self.compacted)),
+            _ => Ok(asked),
+        }
+    }
+
+    /// The newest version of a key, which may be a tombstone.
+    pub(super) fn newest(&self, key: &[u8]) -> Option<&KeyValue> {
+        Some(&self.keys.get(key)?.back()?.kv)
+    }
+
+    /// The key as of `revision`, if it existed.
+    pub(super) fn get(&self, key: &[u8], revision: Revision) -> Option<&KeyValue> {
+        as_of(self.keys.get(key)?, revision)
+    }
+
+    /// The keys of a range that have any version, each as of `revision` if it existed.
+    pub(super) fn range<'a>(
+        &'a self,
+        keys: &'a KeyRange,
+        revision: Revision,
+    ) -> impl Iterator<Item = (&'a Bytes, Option<&'a KeyValue>)> {
+        let bounds = (Bound::Included(&keys.start[..]), keys.end_bound());
+        let one = keys.end.is_empty().then(|| self.keys.get_key_value(&keys.start[..]));
+        let many = one.is_none().then(|| self.keys.range::<_, [u8]>(bounds));
+        let found = one.flatten().into_iter().chain(many.into_iter().flatten());
+        found.map(move |(key, versions)| (key, as_of(versions, revision)))
+    }
+
+    /// The versions that were written from `revision` on, but for the first `skip`.
+    pub(super) fn changes_from(
+        &self,
+        revision: Revision,
+        skip: u64,
+    ) -> Result<impl Iterator<Item = &KeyValue>, Rejection> {
+        if revision < self.compacted {
+            return Err(Rejection::Compacted(self.compacted));
+        }
+        let first = count_before(&self.changes, revision).saturating_add(skip as usize);
+        Ok((first..self.changes.len()).map(|at| &self.changes[at].kv))
+    }
+
+    /// Adds a version of the newest revision, or of the next one.
+    pub(super) fn push(&mut self, mut kv: KeyValue) {
+        assert!(
+            kv.mod_revision == self.revision || kv.mod_revision == self.revision.next(),
+            "revisions have no gaps"
+        );
+        self.revision = kv.mod_revision;
+        self.bytes += kv.size() as u64;
+        self.live_keys += u64::from(!kv.is_tombstone());
+        let number = self.written;
+        self.written += 1;
+        if let Some(versions) = self.keys.get_mut(&kv.key[..]) {
+            let last = &versions.back().expect("no list is empty").kv;
+            self.live_keys -= u64::from(!last.is_tombstone());
+            // All versions share the memory of one key.
+            kv.key = last.key.clone();
+            let version = Arc::new(Version { number, kv });
+            versions.push_back(version.clone());
+            self.changes.push_back(version);
+        } else {
+            let version = Arc::new(Version { number, kv });
+            self.keys.insert(version.kv.key.clone(), Vector::unit(version.clone()));
+            self.changes.push_back(version);
+        }
+    }
+
+    /// Nothing below `revision` can be read from now on.
+    pub(super) fn compact(&mut self, revision: Revision) {
+        assert!(revision <= self.revision, "the newest revision stays");
+        self.compacted = self.compacted.max(revision);
+    }
+
+    /// Whether [`History::sweep`] has work.
+    pub(super) fn has_garbage(&self) -> bool {
+        self.changes.front().is_some_and(|oldest| oldest.kv.mod_revision < self.compacted)
+    }
+
+    /// Frees what nobody can read, and counts the versions that it looks at down from `budget`.
+    pub(super) fn sweep(&mut self, budget: &mut usize) {
+        while *budget > 0 && self.has_garbage() {
+            *budget -= 1;
+            let swept = self.changes.pop_front().expect("it is the garbage");
+            let first_kept = swept.number + u64::from(swept.kv.is_tombstone());
+            let versions = self.keys.get_mut(&swept.kv.key[..]).expect("each change has its key");
+            while let Some(oldest) = versions.front().filter(|of| of.number < first_kept) {
+                self.bytes -= oldest.kv.size() as u64;
+                versions.pop_front();
+            }
+            if versions.is_empty() {
+                self.keys.remove(&swept.kv.key[..]);
+            }
+        }
+    }
+
+    // ---- checkpoints ------------------------------------------------------------------------
+
+    /// The counters, and then each key with its versions.
+    pub(super) fn rows(&self) -> [Rows; 2] {
+        let mut head = Vec::new();
+        let (changes, keys) = (self.changes.len() as u64, self.keys.len() as u64);
+        let counters = [self.revision.0, self.compacted.0, self.written, changes, keys];
+        counters.iter().for_each(|number| number.put(&mut head));
+        let (mut keys, mut versions) = (self.keys.clone(), Versions::new());
+        let rows = move |out: &mut Vec<u8>| {
+            if let Some(version) = versions.pop_front() {
+                let Version { number, kv } = &*version;
+                let numbers = [*number, kv.create_revision.0, kv.mod_revision.0, kv.version];
+                numbers.iter().for_each(|number| number.put(out));
+                kv.lease.put(out);
+                kv.value.put(out);
+                return true;
+            }
+            let Some((key, next)) = pop_first(&mut keys) else { return false };
+            key.put(out);
+            (next.len() as u64).put(out);
+            versions = next;
+            true
+        };
+        [row_of(head), Box::new(rows)]
+    }
+
+    /// Decodes those rows, and shows `on_live` each key that exists, which may refuse it.
+    pub(super) fn decode(
+        from: &mut Reader<'_>,
+        mut on_live: impl FnMut(&KeyValue) -> Option<()>,
+    ) -> Option<History> {
+        let (revision, compacted) = (Revision(counter(from)?), Revision(counter(from)?));
+        let (written, count) = (counter(from)?, counter(from)?);
+        let first = written.checked_sub(count).filter(|_| count <= from.rest().len() as u64)?;
+        let mut history = History { revision, compacted, written, ..History::default() };
+        let mut changes = vec![None; count as usize];
+        for _ in 0..counter(from)? {
+            let key = Bytes::take(from)?;
+            let versions = decode_versions(from, &key)?;
+            for version in &versions {
+                history.bytes += version.kv.size() as u64;
+                if let Some(at) = version.number.checked_sub(first) {
+                    let place = changes.get_mut(at as usize)?;
+                    place.replace(version.clone()).is_none().then_some(())?;
+                }
+            }
+            let newest = versions.back().filter(|of| of.kv.mod_revision <= revision)?;
+            if !newest.kv.is_tombstone() {
+                history.live_keys += 1;
+                on_live(&newest.kv)?;
+            }
+            history.keys.insert(key, versions).is_none().then_some(())?;
+        }
+        let revisions = changes.iter().flatten().map(|version| version.kv.mod_revision);
+        let is_in_order = revisions.is_sorted() && compacted <= revision && revision.0 > 0;
+        history.changes = changes.into_iter().collect::<Option<_>>()?;
+        is_in_order.then_some(history)
+    }
+}
+
+fn decode_versions(from: &mut Reader<'_>, key: &Bytes) -> Option<Versions> {
+    let mut versions = Versions::new();
+    for _ in 0..counter(from)? {
+        let number = counter(from)?;
+        let kv = KeyValue {
+            key: key.clone(),
+            create_revision: Revision(counter(from)?),
+            mod_revision: Revision(counter(from)?),
+            version: counter(from)?,
+            lease: LeaseId::take(from)?,
+            value: Bytes::take(from)?,
+        };
+        let follows =
+            |of: &Arc<Version>| of.number < number && of.kv.mod_revision < kv.mod_revision;
+        versions.back().is_none_or(follows).then_some(())?;
+        versions.push_back(Arc::new(Version { number, kv }));
+    }
+    Some(versions)
+}

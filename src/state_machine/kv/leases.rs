@@ -1,0 +1,164 @@
+//! The leases of a key space: when each one ends, and which keys end with it.
+//!
+//! Owned by a [`super::space::Space`]. A renewal goes through the log like any change, so a new
+//! leader knows every deadline, and neither shortens nor prolongs one.
+
+use bytes::Bytes;
+use imbl::{OrdMap, OrdSet};
+use loggos_protocol::kv::{
+    Encoded, KeyValue, LeaseId, LeaseStatus, Reader, Rejection, TTL_S_MAX, TXN_KEYS_MAX,
+};
+
+use super::clock::LeaseClock;
+use super::{Rows, counter, pop_first, row_of};
+
+/// The most leases of a key space: their numbers fit one reply.
+const LEASES_MAX: usize = 128 * 1024;
+/// What a lease counts for in a quota, in bytes.
+pub(super) const LEASE_BYTES: u64 = 256;
+/// Numbers are given out from here on, far from those that people choose.
+const GIVEN_FIRST: u64 = 1 << 48;
+
+#[derive(Clone, Debug, PartialEq)]
+struct Lease {
+    ttl_s: u64,
+    deadline_ms: u64,
+    keys: OrdSet<Bytes>,
+}
+
+/// The leases that have not ended.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Leases {
+    by_id: OrdMap<LeaseId, Lease>,
+    by_deadline: OrdSet<(u64, LeaseId)>,
+    /// How many numbers were given out, or passed over.
+    given: u64,
+}
+
+impl Leases {
+    pub(super) fn count(&self) -> u64 {
+        self.by_id.len() as u64
+    }
+
+    pub(super) fn ids(&self) -> Vec<LeaseId> {
+        self.by_id.keys().copied().collect()
+    }
+
+    fn get(&self, id: LeaseId) -> Result<&Lease, Rejection> {
+        self.by_id.get(&id).ok_or(Rejection::LeaseNotFound)
+    }
+
+    /// The lease without its keys, and those.
+    pub(super) fn status(
+        &self,
+        id: LeaseId,
+        clock: LeaseClock,
+    ) -> Result<(LeaseStatus, &OrdSet<Bytes>), Rejection> {
+        let Lease { ttl_s, deadline_ms, keys } = self.get(id)?;
+        let remaining_ms = deadline_ms.saturating_sub(clock.lease_ms()).min(ttl_s * 1000);
+        Ok((LeaseStatus { id, ttl_s: *ttl_s, remaining_ms, keys: Vec::new() }, keys))
+    }
+
+    /// Adds a lease, under a new number if `wanted` is none.
+    pub(super) fn grant(
+        &mut self,
+        wanted: LeaseId,
+        ttl_s: u64,
+        clock: LeaseClock,
+    ) -> Result<LeaseId, Rejection> {
+        if self.by_id.contains_key(&wanted) {
+            return Err(Rejection::LeaseExists);
+        }
+        if self.by_id.len() >= LEASES_MAX {
+            return Err(Rejection::NoSpace);
+        }
+        let mut id = wanted;
+        while id == LeaseId::NONE || self.by_id.contains_key(&id) {
+            id = LeaseId(GIVEN_FIRST + self.given);
+            self.given += 1;
+        }
+        self.insert(id, ttl_s, clock.lease_deadline_ms(ttl_s));
+        Ok(id)
+    }
+
+    fn insert(&mut self, id: LeaseId, ttl_s: u64, deadline_ms: u64) {
+        self.by_id.insert(id, Lease { ttl_s, deadline_ms, keys: OrdSet::new() });
+        self.by_deadline.insert((deadline_ms, id));
+    }
+
+    pub(super) fn renew(&mut self, id: LeaseId, clock: LeaseClock) -> Result<(), Rejection> {
+        let lease = self.by_id.get_mut(&id).ok_or(Rejection::LeaseNotFound)?;
+        self.by_deadline.remove(&(lease.deadline_ms, id));
+        lease.deadline_ms = clock.lease_deadline_ms(lease.ttl_s);
+        self.by_deadline.insert((lease.deadline_ms, id));
+        Ok(())
+    }
+
+    /// The lease that has been over for longest, if any is.
+    pub(super) fn expired(&self, clock: LeaseClock) -> Option<LeaseId> {
+        let (deadline_ms, id) = self.by_deadline.get_min()?;
+        (*deadline_ms < clock.lease_ms()).then_some(*id)
+    }
+
+    /// Removes a lease, and returns its keys.
+    pub(super) fn remove(&mut self, id: LeaseId) -> Result<OrdSet<Bytes>, Rejection> {
+        let lease = self.by_id.remove(&id).ok_or(Rejection::LeaseNotFound)?;
+        self.by_deadline.remove(&(lease.deadline_ms, id));
+        Ok(lease.keys)
+    }
+
+    /// Moves a key from one lease to another; either may be none. An error changes nothing.
+    pub(super) fn move_key(
+        &mut self,
+        key: &Bytes,
+        from: LeaseId,
+        to: LeaseId,
+    ) -> Result<(), Rejection> {
+        if from == to {
+            return Ok(());
+        }
+        if to != LeaseId::NONE {
+            let keys = &mut self.by_id.get_mut(&to).ok_or(Rejection::LeaseNotFound)?.keys;
+            if keys.len() >= TXN_KEYS_MAX {
+                return Err(Rejection::TooManyKeys);
+            }
+            keys.insert(key.clone());
+        }
+        if from != LeaseId::NONE {
+            self.by_id.get_mut(&from).expect("a key ends with its lease").keys.remove(key);
+        }
+        Ok(())
+    }
+
+    // ---- checkpoints ------------------------------------------------------------------------
+
+    /// The counters, and then each lease. Its keys name it themselves.
+    pub(super) fn rows(&self) -> [Rows; 2] {
+        let mut head = Vec::new();
+        [self.given, self.count()].iter().for_each(|number| number.put(&mut head));
+        let mut leases = self.by_id.clone();
+        let rows = move |out: &mut Vec<u8>| {
+            let Some((id, lease)) = pop_first(&mut leases) else { return false };
+            [id.0, lease.ttl_s, lease.deadline_ms].iter().for_each(|number| number.put(out));
+            true
+        };
+        [row_of(head), Box::new(rows)]
+    }
+
+    /// Decodes those rows. [`Leases::restore_key`] follows for each key.
+    pub(super) fn decode(from: &mut Reader<'_>) -> Option<Leases> {
+        let mut leases = Leases { given: counter(from)?, ..Leases::default() };
+        let mut last = LeaseId::NONE;
+        for _ in 0..counter(from).filter(|count| *count <= LEASES_MAX as u64)? {
+            last = LeaseId::take(from).filter(|id| *id > last)?;
+            let ttl_s = u64::take(from).filter(|ttl_s| *ttl_s <= TTL_S_MAX)?;
+            leases.insert(last, ttl_s, counter(from)?);
+        }
+        Some(leases)
+    }
+
+    /// `None`: its lease is not there, or is full.
+    pub(super) fn restore_key(&mut self, kv: &KeyValue) -> Option<()> {
+        self.move_key(&kv.key, LeaseId::NONE, kv.lease).ok()
+    }
+}
