@@ -341,6 +341,25 @@ mutants! {
     WitnessDropsEarly = 5 "witness-drops-early",
     /// The feature level rises while a member does not know it.
     FeatureLevelRaisedEarly = 5 "feature-level-raised-early",
+    // ---- key spaces ----
+    /// The keys of a lease that ends are deleted in the revision that is there already.
+    RevisionReused = 11 "revision-reused",
+    /// A watch from below a compaction goes on with what is left.
+    WatchSkipsCompaction = 11 "watch-skips-compaction",
+    /// A query that has waited goes on behind the revision that has woken it.
+    WokenWatchSkips = 11 "woken-watch-skips",
+    /// Each tick counts in full, whatever log time it tells of.
+    LeaseEndsWithoutLogTime = 11 "lease-ends-without-log-time",
+    /// The leader tells of the time since its first tick, again and again.
+    TickCountsTimeAgain = 11 "tick-counts-time-again",
+    /// A compare sees the keys as its leader may have when it proposed it: a revision earlier.
+    CompareCheckedAtProposal = 11 "compare-checked-at-proposal",
+    /// What a transaction has written before it is rejected stays.
+    RejectedTxnKept = 11 "rejected-txn-kept",
+    /// A change that is sent again is made again.
+    KeyChangeRepeated = 11 "key-change-repeated",
+    /// A linearizable query is answered without its read index.
+    KeysReadStale = 11 "keys-read-stale",
 }
 
 impl Mutant {
@@ -418,7 +437,7 @@ mod tests {
     fn names_and_families_name_every_mutant_once() {
         for (index, mutant) in Mutant::ALL.iter().enumerate() {
             assert_eq!(Mutant::of_name(mutant.name()), Some(*mutant));
-            assert!((1..=10).contains(&mutant.family()));
+            assert!((1..=11).contains(&mutant.family()));
             assert!(!Mutant::ALL[..index].contains(mutant));
         }
         assert_eq!(Mutant::of_name("none"), None);

@@ -12,6 +12,7 @@ mod elections;
 mod epochs;
 mod freshness;
 pub(super) mod inspected;
+mod keys;
 mod leases;
 mod linearizability;
 mod promises;
@@ -25,6 +26,7 @@ mod values;
 mod watermarks;
 
 pub(super) use epochs::Epochs;
+pub(super) use keys::{FENCED_KEY, LOCK};
 pub(super) use leases::Leases;
 pub(super) use replies::is_decided_by_slots;
 
@@ -81,6 +83,8 @@ pub(super) struct Checker {
     promises: promises::Promises,
     watermarks: watermarks::Watermarks,
     durability: durability::Durability,
+    /// When each slot was first applied.
+    applied_at: Vec<Time>,
     /// The value of a newer version, which no replica may apply.
     unknown_value: Option<Checksum>,
 }
@@ -101,6 +105,7 @@ impl Checker {
             promises: promises::Promises::new(nodes, plan.founders()),
             watermarks: watermarks::Watermarks::new(nodes),
             durability: durability::Durability::default(),
+            applied_at: Vec::new(),
             unknown_value: None,
         }
     }
@@ -218,6 +223,7 @@ impl Checker {
                 let refused = steps.iter().filter(|step| !step.adds).count();
                 coverage.add(Branch::RelocationRefused, refused as u64);
             }
+            self.applied_at.push(now);
             self.catalog.chosen(now, &steps);
             self.replies.chosen(now, &steps);
             self.values.chosen(applied, &steps, &self.history)?;
@@ -389,6 +395,8 @@ impl Checker {
         self.promises.check_rounds(history, coverage)?;
         trims::check(history, unreliable_clocks, coverage)?;
         self.catalog.check(history, unreliable_clocks, coverage)?;
+        let (model, calls, applied_at) = (self.model.keys(), &history.key_calls, &self.applied_at);
+        keys::KeyHistory { model, calls, applied_at, unreliable_clocks }.check(coverage)?;
         freshness::check(history, unreliable_clocks, coverage)
     }
 

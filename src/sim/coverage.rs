@@ -187,6 +187,12 @@ named! {
     /// A check that had something to check.
     Check {
         LibraryCall = "call of the client library answered in time",
+        KeyChangeChecked = "change of keys compared with the model",
+        KeyReadChecked = "range of keys compared with the model",
+        KeyEventChecked = "event of a watch compared with the model",
+        WatchCompacted = "watch told of a compaction",
+        LeaseExpiryChecked = "lease of keys ran out, and not early",
+        LockHolderChecked = "write under a lock taken from its holder",
         AppendAcked = "append acknowledged",
         AppendUnknown = "append with unknown outcome",
         AppendFailed = "append certainly without effect",

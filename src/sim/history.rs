@@ -5,6 +5,9 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
+use loggos_client::kv::{
+    self, Change, KeyRange, KvError, Range, RangeResult, Rejection, Replied, Revision,
+};
 use serde_json::{Value, json};
 
 use super::model::Decision;
@@ -16,6 +19,35 @@ use crate::wire::ReadLevel;
 /// A log, the position of the first record of a read, and when its records arrived: how many, and
 /// the time of day in milliseconds.
 pub(crate) type ReadTimestamps = (LogId, Position, Vec<(u32, u64)>);
+
+/// What a client has asked of a key space, and was told.
+#[derive(Clone, Debug)]
+pub(crate) enum KeyExchange {
+    Change(Change, Result<Replied<kv::Outcome>, KvError>),
+    /// A range, and whether it was read linearizably.
+    Read(Range, bool, Replied<RangeResult>),
+    /// A page of a watch that had come up to this revision.
+    Events(KeyRange, Revision, Result<Replied<Vec<kv::Event>>, Rejection>),
+}
+
+/// One call, with the times of its begin and its end.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyCall {
+    pub invoked: Time,
+    pub returned: Time,
+    pub exchange: KeyExchange,
+}
+
+impl KeyCall {
+    /// The slot at which it has taken its place in the order of all calls, if it has one.
+    pub(crate) fn slot(&self) -> Option<u64> {
+        match &self.exchange {
+            KeyExchange::Change(_, Ok(Replied { header, .. }))
+            | KeyExchange::Read(_, true, Replied { header, .. }) => Some(header.slot),
+            _ => None,
+        }
+    }
+}
 
 /// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,6 +169,8 @@ pub(crate) struct History {
     pub operations: Vec<Operation>,
     /// Acknowledged trims: when, and the first position that was kept.
     pub trims: Vec<(Time, LogId, Position)>,
+    /// The calls of clients that use keys.
+    pub key_calls: Vec<KeyCall>,
     /// What followers of the library were told of trims: the first position that is kept. The
     /// checker has not looked at it yet.
     pub told_trims: Vec<(LogId, Position)>,

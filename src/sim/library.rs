@@ -5,6 +5,7 @@
 //! on, it advances to the next event or timer. Its timers have a resolution of a millisecond, so a
 //! task learns of an event up to that much later. The same seed gives the same run.
 
+mod keys;
 mod network;
 mod workload;
 
@@ -54,6 +55,7 @@ struct ClientSetup {
     follows: bool,
     /// The checklist includes a follower. Not where nodes accept few of them.
     must_follow: bool,
+    uses_keys: bool,
     /// The runtime's time at the begin of the run.
     began: Option<Instant>,
     exactly_once: bool,
@@ -137,8 +139,15 @@ impl LibraryClients {
     /// Spawns the tasks of all clients. The run begins at `began`, in the runtime's time.
     pub(super) fn spawn(&self, began: Instant) {
         for client in &self.clients {
-            let setup = ClientSetup { began: Some(began), ..client.setup.clone() };
-            tokio::spawn(workload::run(setup, client.reports.clone()));
+            let mut setup = ClientSetup { began: Some(began), ..client.setup.clone() };
+            let reports = client.reports.clone();
+            tokio::spawn(async move {
+                let client = workload::connect(&mut setup, &reports).await;
+                if setup.uses_keys {
+                    keys::start(&client, &setup, &reports).await;
+                }
+                workload::run(client, setup, reports).await;
+            });
         }
     }
 
@@ -182,6 +191,7 @@ impl LibraryClients {
                     outcome.write(now, &mut ended.kind, &mut ended.outcome);
                     coverage.hit(Check::LibraryCall);
                 }
+                Report::Keys(call) => history.key_calls.push(*call),
                 Report::Trimmed { log, first } => history.told_trims.push((log, first)),
                 Report::Complaint(text) => {
                     return Err(Violation::new("library", format!("client {id}: {text}")));
@@ -243,6 +253,8 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
         follows,
         must_follow: follows && takes_all && !may_lag,
         fenced: workload.fenced_log && !is_default && log == workload.logs,
+        // All clients of a run do, or none.
+        uses_keys: Rng::new(Stream::Library.seed(plan.seed, 9)).below(3) > 0,
         began: None,
         log: (!is_default).then(|| log_name(log, group, plan.groups as u16)),
         exactly_once: workload.session_timeout.is_some(),

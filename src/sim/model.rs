@@ -20,10 +20,12 @@
 
 pub(super) mod batch;
 mod copies;
+mod keys;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 
+pub(super) use keys::KeysModel;
 pub(super) use snapshot::check_configuration;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -154,6 +156,7 @@ pub(super) struct Model {
     copies: BTreeMap<LogId, Copies>,
     /// Every first position that a trim has given to a log.
     firsts: BTreeSet<(LogId, Position)>,
+    keys: KeysModel,
 }
 
 /// A digest of some numbers.
@@ -227,7 +230,7 @@ impl Model {
     }
 
     fn carry_out<'a>(&mut self, command: Command<'a>) -> Result<Step<'a>, String> {
-        let mut adds = false;
+        let (slot, mut adds) = (Slot(self.states.len() as u64 + 1), false);
         let decided = match &command {
             Command::Append(append) => {
                 let (decided, is_new) = self.append(append);
@@ -257,6 +260,14 @@ impl Model {
                 Decision::Done
             }
             Command::DeleteLog(_) => refused(ErrorCode::NoSuchLog, 0),
+            Command::ChangeKeys(request) => {
+                self.keys.apply(slot, request);
+                Decision::Done
+            }
+            Command::Tick(after, elapsed_ms) => {
+                self.keys.tick(slot, *after, *elapsed_ms);
+                Decision::Done
+            }
             Command::Members => Decision::Done,
             Command::Trim { log, fence, before } => self.trim(*log, *fence, *before),
             Command::Relocate(copies) => {
@@ -265,6 +276,10 @@ impl Model {
             }
         };
         Ok(Step { command, decided, adds })
+    }
+
+    pub(super) fn keys(&self) -> &KeysModel {
+        &self.keys
     }
 
     // ---- logs -------------------------------------------------------------------------------
@@ -447,6 +462,7 @@ impl Model {
         let index = (slot.0 as usize).checked_sub(1).ok_or("it is of no slot")?;
         let expected = self.states.get(index).ok_or("it is of a slot that nobody has applied")?;
         if found.digest == *expected {
+            self.keys.check_state(slot, state)?;
             return found.logs.iter().try_for_each(|log| self.check_kept(log));
         }
         let mut text = format!("it holds {found:?}");

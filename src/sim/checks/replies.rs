@@ -45,6 +45,8 @@ impl Replies {
                 Command::Trim { log, before, .. } => Request::Trim(*log, *before),
                 Command::SetRetention { log, .. } => Request::SetRetention(*log),
                 Command::Members | Command::Relocate(_) => continue,
+                // Their replies have a check of their own.
+                Command::ChangeKeys(_) | Command::Tick(..) => continue,
             };
             self.decided.entry(request).or_default().push((now, step.decided));
         }

@@ -18,7 +18,7 @@ use crate::base::rng::Rng;
 use crate::base::{LogConfig, LogId, Position};
 use crate::sim::client::checklist::{Checklist, Demand, POLL_WAIT_MS, log_of_checklist};
 use crate::sim::client::{EASE_PAUSE_MAX, fence_at};
-use crate::sim::history::{Kind, Outcome};
+use crate::sim::history::{KeyCall, Kind, Outcome};
 use crate::sim::record::{Record, ValueId};
 use crate::sim::time::Time;
 use crate::wire::ErrorCode;
@@ -51,6 +51,8 @@ pub(super) enum Report {
         log: LogId,
         first: Position,
     },
+    /// A call of a key space has ended.
+    Keys(Box<KeyCall>),
     /// Something that no correct library does.
     Complaint(String),
 }
@@ -111,7 +113,7 @@ impl Reports {
         std::mem::take(&mut self.list.lock().expect("one thread").1)
     }
 
-    fn push(&self, report: Report) {
+    pub(super) fn push(&self, report: Report) {
         self.list.lock().expect("one thread").1.push(report);
         self.wake.notify_one();
     }
@@ -223,8 +225,8 @@ struct Log {
     tail_seen: AtomicU64,
 }
 
-/// Connects, creates the log and runs the workers.
-pub(super) async fn run(mut setup: ClientSetup, reports: Arc<Reports>) {
+/// Tries until a node answers.
+pub(super) async fn connect(setup: &mut ClientSetup, reports: &Reports) -> Client {
     let client = loop {
         match setup.connect().await {
             Ok(client) => break client,
@@ -236,6 +238,11 @@ pub(super) async fn run(mut setup: ClientSetup, reports: Arc<Reports>) {
         setup.targets.rotate_left(1);
     };
     reports.connected.store(true, Ordering::Relaxed);
+    client
+}
+
+/// Creates the log and runs the workers.
+pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports>) {
     let log = loop {
         let Some(name) = &setup.log else { break LogId::of_group(setup.group, LogId(0)) };
         match client.create_log(&LogConfig::named(name)).await {

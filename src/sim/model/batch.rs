@@ -6,6 +6,8 @@
 //! conditions that the flags announce (u64 tail, u64 fence), and the records, padded to 8 bytes. A
 //! record: u32 length, the envelope if bit 31 of the length is set, the body.
 
+use loggos_protocol::kv::ChangeRequest;
+
 use crate::base::records::{HeaderList, RecordParts};
 use crate::base::{FenceToken, LogId, Position, Sequence, SessionId, Slot};
 
@@ -49,6 +51,9 @@ pub(crate) enum Command<'a> {
         before: Position,
     },
     Relocate(Relocate<'a>),
+    ChangeKeys(Box<ChangeRequest>),
+    /// How many ticks it follows, and how many milliseconds have passed.
+    Tick(u64, u64),
 }
 
 /// Copies of kept records.
@@ -206,6 +211,11 @@ fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
         8 => Command::SetRetention { log, retention: read_retention(&mut block)? },
         7 => Command::Trim { log, fence, before: Position(block.number(8)?) },
         9 => Command::Relocate(read_relocate(log, &mut block)?),
+        14 => {
+            let request = ChangeRequest::from_block(std::mem::take(&mut block.0));
+            Command::ChangeKeys(Box::new(request.ok_or("a change of keys is malformed")?))
+        }
+        15 => Command::Tick(block.number(8)?, block.number(8)?),
         other => return Err(format!("command kind {other}")),
     };
     if block.0.is_empty() {

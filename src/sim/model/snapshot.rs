@@ -45,9 +45,10 @@ pub(super) struct FoundLog {
 
 pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     let bytes = &mut Bytes(state);
-    if bytes.take(4)? != b"LgM1" || bytes.number(2)? != 4 {
-        return Err("it does not start as a state does".to_owned());
-    }
+    let has_keys = match (bytes.take(4)?, bytes.number(2)?) {
+        (b"LgM1", version @ (4 | 6)) => version == 6,
+        _ => return Err("it does not start as a state does".to_owned()),
+    };
     let size = bytes.number(2)?;
     bytes.take(size as usize)?;
     let applied = Slot(bytes.number(8)?);
@@ -55,6 +56,8 @@ pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     bytes.take(8)?;
     let hashes = bytes.number(4)? as usize;
     bytes.take(hashes * 16)?;
+    // The table of tokens, which is empty.
+    bytes.take(if has_keys { 12 } else { 0 })?;
     let mut parts = 0;
     let last_log = bytes.number(4)?;
     let mut logs = Vec::new();
@@ -71,7 +74,8 @@ pub(super) fn read(state: &[u8]) -> Result<Found, String> {
         sessions.push((id, session));
     }
     bytes.take(4)?;
-    if !bytes.0.is_empty() {
+    // The key spaces are compared by what they answer.
+    if !bytes.0.is_empty() && !has_keys {
         return Err(format!("{} bytes stand behind it", bytes.0.len()));
     }
     let digest = parts ^ digest(&[records, time_ms, timestamp_ms, last_log, last_session]);
