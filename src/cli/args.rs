@@ -6,6 +6,7 @@
 mod backup;
 mod bench;
 mod client;
+mod keys;
 mod member;
 mod node;
 mod security;
@@ -19,6 +20,7 @@ pub(super) use client::{
     LogCommand, LogNameArgs, ReadArgs, StatusArgs, TailArgs, TargetArgs, TransferLeaderArgs,
     TrimArgs,
 };
+pub(super) use keys::{ElectArgs, KvCommand, LockArgs, SpaceArgs};
 pub(super) use member::{ChangeArgs, ClusterCommand, MemberCommand, RecoverArgs};
 use member::{ClusterArgs, MemberArgs};
 pub(super) use node::{DoctorArgs, FormatArgs, InspectArgs, ServeArgs};
@@ -76,7 +78,7 @@ pub(super) enum Command {
     Init(InitArgs),
     /// Runs a node of a cluster
     Serve(Box<ServeArgs>),
-    /// Serves HTTP for a cluster: a JSON API, the S2 API, metrics and a status page
+    /// Serves HTTP for a cluster: a JSON API, the APIs of S2 and etcd, metrics and a status page
     Gateway(GatewayArgs),
     /// Appends standard input, a record a line, and prints the positions
     Append(AppendArgs),
@@ -88,6 +90,13 @@ pub(super) enum Command {
     Log(LogArgs),
     /// Drops the records of a log below a position
     Trim(TrimArgs),
+    /// Reads, changes and watches keys
+    #[command(subcommand, after_help = keys::KV_EXAMPLES)]
+    Kv(KvCommand),
+    /// Runs a command while it holds a lock
+    Lock(LockArgs),
+    /// Campaigns in an election, or shows who leads it
+    Elect(ElectArgs),
     /// Shows the members of a cluster and how they are
     Status(StatusArgs),
     /// Transfers the leadership to a node

@@ -1,5 +1,5 @@
-//! HTTP for the cluster: `loggos gateway`, and `serve --http`, which embeds the same gateway in the
-//! node's process.
+//! HTTP for the cluster: `loggos gateway`, and `serve --http` or `--etcd`, which embed the same
+//! gateways in the node's process.
 //!
 //! The gateway has threads of its own and speaks to the node as every client does.
 
@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use loggos_client::ClientOptions;
-use loggos_gateway::{Gateway, GatewayOptions, HttpsOptions};
+use loggos_gateway::{Api, Gateway, GatewayOptions, HttpsOptions};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tracing::info;
@@ -15,7 +15,7 @@ use tracing::info;
 use super::args::GatewayArgs;
 use super::error::CliError;
 use super::listen::ListenAddress;
-use super::members::HostPort;
+use super::options::GatewayAddresses;
 use super::security::{NodeSecurity, check_exposure};
 use super::targets::look_up;
 use crate::log::Identity;
@@ -48,7 +48,8 @@ pub(super) fn run(args: &GatewayArgs) -> Result<(), CliError> {
         token: args.credentials.token()?,
     };
     let has = (serves_https && is_required, credentials.token.is_some());
-    check_exposure(exposed(&args.http)?, has, args.require_auth)?;
+    let addresses = GatewayAddresses::new(args.http.clone(), args.etcd.clone());
+    check_exposure(exposed(&addresses)?, has, args.require_auth)?;
     look_up(&args.target, LOOK_UP_MAX)?;
     let options = GatewayOptions {
         targets: args.target.iter().map(ToString::to_string).collect(),
@@ -56,7 +57,7 @@ pub(super) fn run(args: &GatewayArgs) -> Result<(), CliError> {
         https,
         ..GatewayOptions::default()
     };
-    let gateway = start(listen(&args.http)?, options)?;
+    let gateways = start(listen(&addresses)?, &options)?;
     for signal in signals.forever() {
         if signal != SIGHUP {
             info!(signal, "asked to stop");
@@ -64,8 +65,8 @@ pub(super) fn run(args: &GatewayArgs) -> Result<(), CliError> {
         }
         reloader.iter().for_each(Reloader::reload);
     }
-    gateway.stop_handle().stop();
-    gateway.wait();
+    gateways.iter().for_each(|gateway| gateway.stop_handle().stop());
+    gateways.into_iter().for_each(Gateway::wait);
     Ok(())
 }
 
@@ -73,34 +74,43 @@ fn client_options(credentials: &Credentials) -> ClientOptions {
     ClientOptions { cluster: credentials.cluster.clone(), ..credentials.client_options() }
 }
 
-/// The address, if other hosts reach it.
+/// An address, if other hosts reach it.
 ///
 /// # Errors
 /// Exit 2 when it cannot be resolved.
-pub(super) fn exposed(http: &HostPort) -> Result<Option<String>, CliError> {
-    let addresses = http.resolve_all().map_err(CliError::usage)?;
-    Ok(addresses.iter().any(|address| !address.ip().is_loopback()).then(|| http.to_string()))
+pub(super) fn exposed(gateways: &GatewayAddresses) -> Result<Option<String>, CliError> {
+    for (_, at) in &gateways.0 {
+        let addresses = at.resolve_all().map_err(CliError::usage)?;
+        if addresses.iter().any(|address| !address.ip().is_loopback()) {
+            return Ok(Some(at.to_string()));
+        }
+    }
+    Ok(None)
 }
 
-/// Takes the address, before anything else is started that would have to end for want of it.
+/// Takes the addresses, before anything else is started that would have to end for want of it.
 ///
 /// # Errors
 /// Exit 2 when the address cannot be used.
-pub(super) fn listen(http: &HostPort) -> Result<TcpListener, CliError> {
-    let addresses = http.resolve_all().map_err(CliError::usage)?;
-    TcpListener::bind(&addresses[..]).map_err(|error| {
-        CliError::usage(format!("cannot serve HTTP on {http}: {error}; give another --http"))
-    })
+pub(super) fn listen(gateways: &GatewayAddresses) -> Result<Vec<(Api, TcpListener)>, CliError> {
+    let mut listeners = Vec::new();
+    for (api, at) in &gateways.0 {
+        let flag = if *api == Api::Etcd { "--etcd" } else { "--http" };
+        let bound = TcpListener::bind(&at.resolve_all().map_err(CliError::usage)?[..]);
+        let cannot = |error| format!("cannot serve HTTP on {at}: {error}; give another {flag}");
+        listeners.push((*api, bound.map_err(cannot).map_err(CliError::usage)?));
+    }
+    Ok(listeners)
 }
 
-/// Starts the gateway of a node that listens at `node` for its clients.
+/// Starts the gateways of a node that listens at `node` for its clients.
 pub(super) fn start_beside_node(
-    listener: TcpListener,
+    listeners: Vec<(Api, TcpListener)>,
     node: &ListenAddress,
     identity: &Identity,
     security: &NodeSecurity,
     connections_max: usize,
-) -> Result<Gateway, CliError> {
+) -> Result<Vec<Gateway>, CliError> {
     let own = node.reached_at();
     let others = identity.members.iter().filter(|member| member.node != identity.node);
     let targets = std::iter::once(own.clone()).chain(others.map(|member| member.address.clone()));
@@ -110,9 +120,10 @@ pub(super) fn start_beside_node(
         https: security.https(),
         quota: security.access().quota,
         own_node: Some(own),
-        connections_max,
+        connections_max: (connections_max / listeners.len().max(1)).max(1),
+        ..GatewayOptions::default()
     };
-    start(listener, options)
+    start(listeners, &options)
 }
 
 /// How many clients the gateway of a node takes, in a process that may open so many files.
@@ -121,10 +132,19 @@ pub(super) fn connections_within(files: u64) -> usize {
     share.clamp(1, loggos_gateway::CONNECTIONS_MAX)
 }
 
-fn start(listener: TcpListener, options: GatewayOptions) -> Result<Gateway, CliError> {
-    let gateway = Gateway::start(listener, options);
-    let gateway = gateway
-        .map_err(|error| CliError::failed(format!("cannot start the HTTP gateway: {error}")))?;
-    info!(http = %gateway.address(), "serving HTTP");
-    Ok(gateway)
+fn start(
+    listeners: Vec<(Api, TcpListener)>,
+    options: &GatewayOptions,
+) -> Result<Vec<Gateway>, CliError> {
+    let start = |(api, listener)| {
+        let gateway = Gateway::start(listener, GatewayOptions { api, ..options.clone() });
+        let gateway = gateway
+            .map_err(|error| CliError::failed(format!("cannot start the HTTP gateway: {error}")))?;
+        match api {
+            Api::Http => info!(http = %gateway.address(), "serving HTTP"),
+            Api::Etcd => info!(etcd = %gateway.address(), "serving the API of etcd"),
+        }
+        Ok(gateway)
+    };
+    listeners.into_iter().map(start).collect()
 }

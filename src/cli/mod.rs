@@ -21,7 +21,9 @@ mod gateway;
 mod generate;
 mod init;
 mod inspect;
+mod keys;
 mod listen;
+mod locks;
 mod logs;
 pub(crate) mod members;
 mod membership;
@@ -86,9 +88,9 @@ fn run_command_line() -> ExitCode {
     exit_code(init_logging(default).and_then(|()| run(cli.command, &settings.listing)))
 }
 
-fn exit_code(result: Result<(), CliError>) -> ExitCode {
+fn exit_code(result: Result<ExitCode, CliError>) -> ExitCode {
     match result {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(code) => code,
         Err(CliError { exit, message }) => {
             if !message.is_empty() {
                 note!("loggos: {message}");
@@ -132,8 +134,11 @@ fn init_logging(default: &str) -> Result<(), CliError> {
     subscriber.with_target(false).try_init().map_err(CliError::failed)
 }
 
-fn run(command: Command, settings: &str) -> Result<(), CliError> {
-    match command {
+fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
+    let done = match command {
+        Command::Lock(args) => return locks::lock(&args),
+        Command::Elect(args) => locks::elect(&args),
+        Command::Kv(command) => keys::run(&command),
         Command::Bench(args) => bench::run(&args),
         Command::Format(args) => format::run(args),
         Command::Member(args) => membership::run(&args.command),
@@ -161,7 +166,8 @@ fn run(command: Command, settings: &str) -> Result<(), CliError> {
         Command::Doctor(args) => doctor::run(&args),
         Command::Sim(args) => sim::run(&args),
         Command::Generate(what) => generate::run(&what),
-    }
+    };
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 fn run_serve(args: ServeArgs, settings: &str) -> Result<(), CliError> {

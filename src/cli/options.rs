@@ -8,6 +8,8 @@ use std::time::Duration;
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 
+use loggos_gateway::Api;
+
 use super::backend::IoFlag;
 use super::members::{HostPort, MemberList};
 use crate::base::NodeId;
@@ -63,8 +65,8 @@ pub(crate) struct ServeOptions {
     pub data: PathBuf,
     /// Where to listen; none: the node's own member address.
     pub listen: Option<HostPort>,
-    /// Where to serve HTTP; none: not at all.
-    pub http: Option<HostPort>,
+    /// Where to serve HTTP, and etcd's clients.
+    pub gateways: GatewayAddresses,
     /// How the node asks to be added to its cluster; none: it does not.
     pub join: Option<JoinOptions>,
     /// The backend for disk and network; none: io_uring where it works.
@@ -201,6 +203,17 @@ impl FormatOptions {
     }
 }
 
+/// Which gateways a process runs, and where.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct GatewayAddresses(pub Vec<(Api, HostPort)>);
+
+impl GatewayAddresses {
+    pub(crate) fn new(http: Option<HostPort>, etcd: Option<HostPort>) -> GatewayAddresses {
+        let given = [(Api::Http, http), (Api::Etcd, etcd)].into_iter();
+        GatewayAddresses(given.filter_map(|(api, address)| Some((api, address?))).collect())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -250,7 +263,7 @@ mod tests {
         let options = |election_ms, heartbeat_ms| ServeOptions {
             data: "/data".into(),
             listen: None,
-            http: None,
+            gateways: GatewayAddresses::default(),
             join: None,
             io: None,
             log_sync: LogSync::Dsync,

@@ -76,7 +76,7 @@ fn exposed(
     options: &ServeOptions,
     listen: &listen::ListenAddress,
 ) -> Result<Option<String>, CliError> {
-    let http = options.http.as_ref().map(gateway::exposed).transpose()?.flatten();
+    let http = gateway::exposed(&options.gateways)?;
     Ok((!listen.is_loopback()).then(|| listen.to_string()).or(http))
 }
 
@@ -113,7 +113,7 @@ pub(super) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
     let security = NodeSecurity::load(security, &identity, exposed(options, &listen)?)?;
     let reloader = security.reloader().cloned();
     reloader.iter().for_each(|reloader| resources::watch_certificates(reloader.certificates()));
-    let http = options.http.as_ref().map(gateway::listen).transpose()?;
+    let http = gateway::listen(&options.gateways)?;
     let io = backend::choose(options.io, |why| warn!("{why}"));
 
     let group_count = identity.group_count;
@@ -121,11 +121,9 @@ pub(super) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
     let preallocate_bytes = options.preallocate_bytes.unwrap_or(preallocate_bytes_default);
     let options = options.clone();
     let (connections_max, http_connections_max) =
-        permit_connections(usize::from(group_count), identity.members.len(), http.is_some())?;
-    let start_beside = |listener| {
-        gateway::start_beside_node(listener, &listen, &identity, &security, http_connections_max)
-    };
-    let gateway = http.map(start_beside).transpose()?;
+        permit_connections(usize::from(group_count), identity.members.len(), !http.is_empty())?;
+    let gateways =
+        gateway::start_beside_node(http, &listen, &identity, &security, http_connections_max)?;
     if let Some(join) = options.join {
         membership::join_in_background(
             &identity,
@@ -159,11 +157,11 @@ pub(super) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
             .spawn(move || run(&shared, group, endpoint, &progress))
             .map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))?;
     }
-    let stop_gateway = gateway.as_ref().map(Gateway::stop_handle);
-    let watch = || watch_signals(progress.clone(), stop_gateway, reloader);
+    let stop_gateways = gateways.iter().map(Gateway::stop_handle).collect();
+    let watch = || watch_signals(progress.clone(), stop_gateways, reloader);
     supervise(&reports, usize::from(group_count), STOP_MAX, watch)?;
-    // It was asked to end together with the groups, and answers what it has taken.
-    gateway.into_iter().for_each(Gateway::wait);
+    // They were asked to end together with the groups, and answer what they have taken.
+    gateways.into_iter().for_each(Gateway::wait);
     Ok(())
 }
 
@@ -390,7 +388,7 @@ fn hung(running: &[Running]) -> CliError {
 
 fn watch_signals(
     progress: mpsc::Sender<Progress>,
-    gateway: Option<StopHandle>,
+    gateways: Vec<StopHandle>,
     reloader: Option<Reloader>,
 ) -> Result<(), CliError> {
     let cannot = |error| CliError::failed(format!("cannot watch for signals: {error}"));
@@ -409,7 +407,7 @@ fn watch_signals(
                     continue;
                 }
                 info!(signal, "asked to stop");
-                gateway.iter().for_each(StopHandle::stop);
+                gateways.iter().for_each(StopHandle::stop);
                 if progress.send(Progress::StopAsked).is_err() {
                     return; // the process is ending
                 }

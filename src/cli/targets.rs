@@ -6,11 +6,12 @@
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use super::args::{LogNameArgs, TargetArgs};
+use super::args::{LogNameArgs, SpaceArgs, TargetArgs};
 use super::error::CliError;
 use super::members::HostPort;
 use crate::base::{DEFAULT_LOG_NAME, LogId};
 use loggos_client::blocking::Client;
+use loggos_client::kv::KeySpace;
 use loggos_client::{ClientError, ClientOptions, LogStatus, ReadLevel};
 
 /// Connects to the cluster that the flags name.
@@ -37,12 +38,34 @@ fn connect_with(
     args: &TargetArgs,
     adjust: impl FnOnce(ClientOptions) -> ClientOptions,
 ) -> Result<Client, CliError> {
-    let options = adjust(args.credentials.load()?.client_options());
-    look_up(&args.target, args.timeout)?;
     let targets = args.target.iter().map(ToString::to_string);
-    let operation_timeout = args.timeout;
-    let options = ClientOptions { operation_timeout, ..options };
-    Client::connect(targets, options).map_err(|error| unreachable_targets(args, &error))
+    Client::connect(targets, adjust(options_of(args)?))
+        .map_err(|error| unreachable_targets(args, &error))
+}
+
+/// What the flags say of the client, if the targets have addresses.
+fn options_of(args: &TargetArgs) -> Result<ClientOptions, CliError> {
+    let options = args.credentials.load()?.client_options();
+    look_up(&args.target, args.timeout)?;
+    Ok(ClientOptions { operation_timeout: args.timeout, ..options })
+}
+
+/// Runs `work` with the key space that the flags name, on an event loop that also renews leases.
+///
+/// # Errors
+/// As [`connect`], and those of `work`.
+pub(super) fn with_key_space<T>(
+    args: &SpaceArgs,
+    work: impl AsyncFnOnce(KeySpace) -> Result<T, CliError>,
+) -> Result<T, CliError> {
+    let options = options_of(&args.target)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| CliError::failed(format!("no event loop: {error}")))?.block_on(async {
+        let targets = args.target.target.iter().map(ToString::to_string);
+        let client = loggos_client::Client::connect(targets, options).await;
+        let client = client.map_err(|error| unreachable_targets(&args.target, &error))?;
+        work(KeySpace::open(&client, &args.space).await.map_err(CliError::usage)?).await
+    })
 }
 
 fn unreachable_targets(args: &TargetArgs, error: &ClientError) -> CliError {

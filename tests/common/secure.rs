@@ -12,7 +12,7 @@ use std::sync::{Arc, LazyLock};
 use loggos_client::{Certificates, ClientOptions, Secret, Tls, TlsFiles};
 
 /// They speak to sockets in plain text themselves, or start nodes in ways of their own.
-const ALWAYS_PLAIN: [&str; 16] = [
+const ALWAYS_PLAIN: [&str; 17] = [
     "admission",
     "bad_input",
     "bench",
@@ -20,6 +20,7 @@ const ALWAYS_PLAIN: [&str; 16] = [
     "forged",
     "http",
     "identity",
+    "keys",
     "logging",
     "outputs",
     "s2",

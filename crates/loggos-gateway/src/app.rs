@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use loggos_client::{Client, ClientOptions, ClusterStatus, LogId};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OnceCell, Semaphore, watch};
 use tokio::time::Instant;
 
 use crate::accounts::{Account, Accounts, Admission};
@@ -44,6 +44,7 @@ pub(crate) struct App {
     observer: Connecting,
     log_numbers: Mutex<HashMap<String, LogId>>,
     status: tokio::sync::Mutex<KnownStatus>,
+    cluster_id: OnceCell<u64>,
     request_permits: Arc<Semaphore>,
     follower_permits: Arc<Semaphore>,
     body_permits: Semaphore,
@@ -53,8 +54,9 @@ impl App {
     /// Must be called on the gateway's runtime.
     pub(crate) fn new(mut options: GatewayOptions, stop: watch::Receiver<bool>) -> App {
         options.client.operation_timeout = OPERATION_TIME_MAX;
+        let factor = options.api.factor();
         // Each of them may wait for new records.
-        options.client.inflight_max = FOLLOWERS_MAX + REQUESTS_MAX;
+        options.client.inflight_max = factor * (FOLLOWERS_MAX + REQUESTS_MAX);
         let observer = ClientOptions { allow_blank: true, ..options.client.clone() };
         App {
             accounts: Accounts::new(options.quota),
@@ -65,8 +67,9 @@ impl App {
             stop,
             log_numbers: Mutex::default(),
             status: tokio::sync::Mutex::default(),
-            request_permits: Arc::new(Semaphore::new(REQUESTS_MAX)),
-            follower_permits: Arc::new(Semaphore::new(FOLLOWERS_MAX)),
+            cluster_id: OnceCell::new(),
+            request_permits: Arc::new(Semaphore::new(factor * REQUESTS_MAX)),
+            follower_permits: Arc::new(Semaphore::new(factor * FOLLOWERS_MAX)),
             body_permits: Semaphore::new(BODIES_BYTES_MAX),
         }
     }
@@ -100,6 +103,15 @@ impl App {
         Ok(status)
     }
 
+    /// A number that tells this cluster from others, as etcd has one.
+    pub(crate) async fn cluster_id(&self) -> Result<u64, ApiError> {
+        let ask = async || {
+            let id = self.client().await?.status().await?.cluster_id.unwrap_or_default();
+            Ok(u64::from(crc32fast::hash(id.as_bytes())))
+        };
+        self.cluster_id.get_or_try_init(ask).await.copied()
+    }
+
     fn log_numbers(&self) -> MutexGuard<'_, HashMap<String, LogId>> {
         self.log_numbers.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -126,7 +138,8 @@ impl App {
     pub(crate) fn admit_request(&self, account: Option<&Account>) -> Result<Admission, ApiError> {
         let place = Admission::take(&self.request_permits, account.map(|of| &of.requests));
         place.ok_or_else(|| {
-            ApiError::overloaded(format!("up to {REQUESTS_MAX} requests are going on"))
+            let limit = self.options.api.factor() * REQUESTS_MAX;
+            ApiError::overloaded(format!("up to {limit} requests are going on"))
         })
     }
 
@@ -134,7 +147,8 @@ impl App {
     pub(crate) fn admit_follower(&self, account: Option<&Account>) -> Result<Admission, ApiError> {
         let place = Admission::take(&self.follower_permits, account.map(|of| &of.followers));
         place.ok_or_else(|| {
-            ApiError::overloaded(format!("up to {FOLLOWERS_MAX} followers are there"))
+            let limit = self.options.api.factor() * FOLLOWERS_MAX;
+            ApiError::overloaded(format!("up to {limit} followers are there"))
         })
     }
 

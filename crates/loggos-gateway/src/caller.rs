@@ -28,7 +28,7 @@ pub(crate) struct Caller {
 }
 
 /// The token of `Bearer`, or the password of `Basic`, which is what browsers send.
-fn secret_of(headers: &HeaderMap) -> Option<Secret> {
+pub(crate) fn secret_of(headers: &HeaderMap) -> Option<Secret> {
     let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     if scheme.eq_ignore_ascii_case("basic") {
         let pair = STANDARD.decode(value.trim()).ok()?;
@@ -44,10 +44,19 @@ impl Caller {
         headers: &HeaderMap,
         is_linearizable: bool,
     ) -> Result<Caller, ApiError> {
+        Caller::of_secret(app, secret_of(headers), is_linearizable).await
+    }
+
+    /// The same, where the secret has come in another way.
+    pub(crate) async fn of_secret(
+        app: &Arc<App>,
+        secret: Option<Secret>,
+        is_linearizable: bool,
+    ) -> Result<Caller, ApiError> {
         let mut caller = Caller { app: app.clone(), account: None, is_linearizable };
         let Some(own) = &app.options.client.token else { return Ok(caller) };
         let none = || ApiError::unauthenticated("send a token: `Authorization: Bearer …`");
-        let secret = secret_of(headers).ok_or_else(none)?;
+        let secret = secret.ok_or_else(none)?;
         if secret != *own {
             let client = app.client().await?;
             caller.account = Some(app.accounts.find(&client, secret, is_linearizable).await?);

@@ -109,9 +109,18 @@ async fn change(
     steps: &[MemberChange],
     if_epoch: Option<u32>,
 ) -> Result<Json<ClusterStatus>, ApiError> {
-    let options = ChangeOptions { if_epoch: if_epoch.map(Epoch), wait: CHANGE_TIME_MAX };
-    client.change_members(steps, options, |_, _| {}).await?;
+    change_members(&client, steps, if_epoch).await?;
     Ok(Json(client.cluster_status().await?))
+}
+
+/// Takes these steps, for as long as a request may wait.
+pub(crate) async fn change_members(
+    client: &Client,
+    steps: &[MemberChange],
+    if_epoch: Option<u32>,
+) -> Result<(), ApiError> {
+    let options = ChangeOptions { if_epoch: if_epoch.map(Epoch), wait: CHANGE_TIME_MAX };
+    Ok(client.change_members(steps, options, |_, _| {}).await?)
 }
 
 /// The gateway runs. Says nothing of the cluster: restarting the gateway would not help that.

@@ -6,6 +6,7 @@
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use loggos_client::kv::{KvError, Rejection, Revision};
 use loggos_client::{AppendError, ClientError, ErrorCode, RefuseReason, SubmitError};
 use serde_json::{Map, Value};
 
@@ -75,7 +76,19 @@ impl ApiError {
         ApiError::new(StatusCode::CONFLICT, FENCED, message).with("fence", fence)
     }
 
-    fn outcome_unknown(why: &str) -> ApiError {
+    pub(crate) fn compacted(first: u64) -> ApiError {
+        let message = Rejection::Compacted(Revision(first)).to_string();
+        ApiError::new(StatusCode::GONE, "compacted", message).with("first", first)
+    }
+
+    /// `mod_revision`: that of the key, or 0 if it does not exist.
+    pub(crate) fn compare_failed(mod_revision: u64) -> ApiError {
+        let message = "the key is not as the condition wants it";
+        ApiError::new(StatusCode::PRECONDITION_FAILED, "compare_failed", message)
+            .with("mod_revision", mod_revision)
+    }
+
+    pub(crate) fn outcome_unknown(why: &str) -> ApiError {
         let message = format!("it may have taken effect, or may yet: {why}");
         ApiError::new(StatusCode::GATEWAY_TIMEOUT, "outcome_unknown", message)
     }
@@ -171,6 +184,26 @@ impl From<AppendError> for ApiError {
             AppendError::Unavailable(why) => ApiError::unavailable(why.to_string()),
             AppendError::OutcomeUnknown { why } => ApiError::outcome_unknown(&why),
         }
+    }
+}
+
+impl From<KvError> for ApiError {
+    fn from(error: KvError) -> ApiError {
+        let rejection = match error {
+            KvError::Client(error) => return error.into(),
+            KvError::Rejected(rejection) => rejection,
+        };
+        let (status, code) = match rejection {
+            Rejection::Compacted(first) => return ApiError::compacted(first.0),
+            Rejection::TooLarge | Rejection::TooManyKeys => {
+                (StatusCode::PAYLOAD_TOO_LARGE, "too_large")
+            }
+            Rejection::NoSpace => (StatusCode::INSUFFICIENT_STORAGE, "no_space"),
+            Rejection::Forgotten => (StatusCode::CONFLICT, "sequence_forgotten"),
+            Rejection::SequenceReused => (StatusCode::CONFLICT, "sequence_reused"),
+            _ => (StatusCode::BAD_REQUEST, "bad_request"),
+        };
+        ApiError::new(status, code, rejection.to_string())
     }
 }
 

@@ -60,7 +60,7 @@ impl<'de> Deserialize<'de> for From {
 }
 
 /// The position behind the last event that the client has seen.
-fn resumed_from(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
+pub(crate) fn resumed_from(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
     let Some(id) = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty()) else { return Ok(None) };
     let position = id.to_str().ok().and_then(|id| id.parse::<u64>().ok()?.checked_add(1));
     position.map(Some).ok_or_else(|| ApiError::bad_request("last-event-id is no position"))

@@ -1,5 +1,6 @@
-//! HTTP for [Loggos](https://docs.rs/loggos), a replicated log: a JSON API, the API of S2, metrics
-//! for Prometheus and a status page, so that curl, any language and a browser can use a cluster.
+//! HTTP for [Loggos](https://docs.rs/loggos), a replicated log: a JSON API, the APIs of S2 and of
+//! etcd, metrics for Prometheus and a status page, so that curl, any language and a browser can use
+//! a cluster.
 //!
 //! A [`Gateway`] has threads of its own and talks to the cluster by the client library alone. So
 //! `loggos serve --http` embeds one, and `loggos gateway` runs any number of them elsewhere; they
@@ -16,7 +17,9 @@ mod caller;
 mod cluster;
 mod connecting;
 mod connection;
+mod consensus;
 mod error;
+mod etcd;
 mod follow;
 mod https;
 mod limits;
@@ -32,6 +35,8 @@ mod routes;
 mod s2;
 mod server;
 
+pub use consensus::key_json;
+pub use etcd::SnapshotLine;
 pub use limits::CONNECTIONS_MAX;
-pub use options::{GatewayOptions, HttpsOptions};
+pub use options::{Api, GatewayOptions, HttpsOptions};
 pub use server::{Gateway, StopHandle};

@@ -11,6 +11,9 @@ pub(crate) const REQUESTS_MAX: usize = 512;
 /// Followers and S2's sessions at a time. Each may hold a push of the node and two
 /// pieces of text for a reader that is slow: 4 MiB where records have 1 MiB.
 pub(crate) const FOLLOWERS_MAX: usize = 512;
+/// For etcd's clients the limits on requests, followers and the streams of a connection are so many
+/// times as high: each watch counts as a follower, and a client has one connection.
+pub(crate) const ETCD_FACTOR: usize = 8;
 /// Tokens that have connections of their own to the cluster, and a count of their quota.
 pub(crate) const ACCOUNTS_MAX: usize = 128;
 /// Questions to the cluster at a time about secrets that were not seen before.
@@ -27,6 +30,8 @@ pub(crate) const HEADER_BYTES_MAX: usize = 16 * 1024;
 pub(crate) const HEADER_LINES_MAX: usize = 64;
 /// The body of an append in JSON: the largest append in base64, or as text that is mostly escaped.
 pub(crate) const APPEND_JSON_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// A request of etcd: the largest value, in base64.
+pub(crate) const ETCD_BYTES_MAX: usize = 3 * 512 * 1024;
 /// The body of any other request in JSON.
 pub(crate) const JSON_BYTES_MAX: usize = 64 * 1024;
 /// What is still read, and dropped, of a body that is too large.

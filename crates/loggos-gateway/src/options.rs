@@ -3,11 +3,29 @@
 use loggos_client::{ClientOptions, Quota};
 use loggos_tls::Certificates;
 
-use crate::limits::CONNECTIONS_MAX;
+use crate::limits::{CONNECTIONS_MAX, ETCD_FACTOR};
+
+/// What a gateway speaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Api {
+    /// The JSON API, S2, metrics and the status page.
+    Http,
+    /// etcd v3, by gRPC and as JSON.
+    Etcd,
+}
+
+impl Api {
+    /// By how much its limits are higher.
+    pub(crate) fn factor(self) -> usize {
+        if self == Api::Etcd { ETCD_FACTOR } else { 1 }
+    }
+}
 
 /// Which cluster a gateway serves, and to whom.
 #[derive(Clone, Debug)]
 pub struct GatewayOptions {
+    /// What it speaks on its port.
+    pub api: Api,
     /// Nodes of the cluster, `host:port`; one that answers is enough.
     pub targets: Vec<String>,
     /// How the nodes are dialled: the cluster's name, the transport and the token. With a token,
@@ -38,6 +56,7 @@ pub struct HttpsOptions {
 impl Default for GatewayOptions {
     fn default() -> Self {
         GatewayOptions {
+            api: Api::Http,
             targets: Vec::new(),
             client: ClientOptions::default(),
             own_node: None,

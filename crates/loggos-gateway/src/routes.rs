@@ -15,7 +15,7 @@ use crate::body::Permit;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::request::check_origin;
-use crate::{cluster, follow, logs, metrics, openapi, page, records, s2};
+use crate::{cluster, consensus, follow, logs, metrics, openapi, page, records, s2};
 
 /// What watches the process must learn of an overload, and not be stopped by it.
 const ALWAYS_ADMITTED: &str = "/metrics";
@@ -37,6 +37,12 @@ pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Arc<App>>)> {
         ("/api/v1/cluster/events", get(cluster::events)),
         ("/api/v1/cluster/add-node", post(cluster::add_node)),
         ("/api/v1/cluster/remove-node", post(cluster::remove_node)),
+        ("/api/v1/consensus/propose", post(consensus::propose)),
+        ("/api/v1/consensus/compare-and-set", post(consensus::compare_and_set)),
+        ("/api/v1/consensus/delete", post(consensus::delete)),
+        ("/api/v1/consensus/query", get(consensus::query)),
+        ("/api/v1/consensus/range", get(consensus::range)),
+        ("/api/v1/consensus/watch", get(consensus::watch)),
         ("/api/v1/log/entries", get(records::entries)),
         ("/api/v1/logs", get(logs::list).post(logs::create)),
         ("/api/v1/logs/{name}", get(logs::show).patch(logs::change).delete(logs::delete)),

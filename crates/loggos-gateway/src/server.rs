@@ -22,13 +22,13 @@ use crate::activity::Activity;
 use crate::app::{App, stopped};
 use crate::connection::Watched;
 use crate::error::ApiError;
-use crate::https;
 use crate::limits::{
     CHUNK_BYTES, H2_STREAMS_MAX, H2_WINDOW_BYTES, HEADER_BYTES_MAX, HEADER_LINES_MAX,
     HEADER_TIME_MAX, WRITE_STALL_MAX,
 };
-use crate::options::GatewayOptions;
+use crate::options::{Api, GatewayOptions};
 use crate::routes::router;
+use crate::{etcd, https};
 
 /// Threads of a gateway, whatever the host has: the node's own need the cores.
 const THREADS: usize = 2;
@@ -111,7 +111,10 @@ async fn serve(
 ) {
     let mut open = OpenConnections { taken: Vec::new(), count: options.connections_max };
     let app = Arc::new(App::new(options, stopping.clone()));
-    let router = router(app.clone());
+    let router = match app.options.api {
+        Api::Http => router(app.clone()),
+        Api::Etcd => etcd::router(app.clone()),
+    };
     let connections = GracefulShutdown::new();
     loop {
         let accepted = tokio::select! {
@@ -185,7 +188,7 @@ fn refuse(stream: TcpStream) {
 }
 
 /// HTTP/1.1, or HTTP/2 for clients that begin with it.
-fn protocols() -> auto::Builder<TokioExecutor> {
+fn protocols(api: Api) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -197,7 +200,7 @@ fn protocols() -> auto::Builder<TokioExecutor> {
         .http2()
         .timer(TokioTimer::new())
         .max_header_list_size(HEADER_BYTES_MAX as u32)
-        .max_concurrent_streams(H2_STREAMS_MAX)
+        .max_concurrent_streams(H2_STREAMS_MAX * api.factor() as u32)
         .initial_connection_window_size(H2_WINDOW_BYTES)
         .max_frame_size(CHUNK_BYTES as u32)
         .max_send_buf_size(CHUNK_BYTES)
@@ -231,7 +234,9 @@ fn serve_connection(
             router.call(request).map_ok(|response| open.respond(response))
         });
         let socket = TokioIo::new(Watched::new(socket));
-        watcher.watch(protocols().serve_connection(socket, service).into_owned()).await
+        watcher
+            .watch(protocols(app.options.api).serve_connection(socket, service).into_owned())
+            .await
     };
     let task = tokio::spawn(async move {
         let ended = tokio::select! {

@@ -9,6 +9,7 @@ use clap::Args;
 use super::super::backend::IoFlag;
 use super::super::error::CliError;
 use super::super::members::{HostPort, MemberList};
+use super::super::options::GatewayAddresses;
 use super::super::options::{
     FormatOptions, JoinOptions, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
     ServeOptions,
@@ -130,6 +131,10 @@ pub(crate) struct ServeArgs {
     /// TLS and tokens as the node does [default: no HTTP]
     #[arg(long, value_name = "HOST:PORT")]
     pub http: Option<HostPort>,
+    /// Serve the API of etcd v3 here, by gRPC and as JSON; with TLS and tokens as the node
+    /// [default: none]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub etcd: Option<HostPort>,
     /// How to work with disk and network [default: uring, or posix where the host forbids io_uring]
     #[arg(long, value_enum)]
     pub io: Option<IoFlag>,
@@ -224,7 +229,7 @@ impl ServeArgs {
         let options = ServeOptions {
             data: self.data,
             listen: self.listen,
-            http: self.http,
+            gateways: GatewayAddresses::new(self.http, self.etcd),
             join: self
                 .join_as
                 .map(|role| JoinOptions { role, replaces: self.replaces.map(NodeId) }),

@@ -99,8 +99,11 @@ pub(crate) struct GatewayArgs {
     #[arg(long, value_name = "HOST:PORT,…", required = true, value_delimiter = ',')]
     pub target: Vec<HostPort>,
     /// Where to listen for HTTP/1.1 and HTTP/2
+    #[arg(long, value_name = "HOST:PORT", required_unless_present = "etcd")]
+    pub http: Option<HostPort>,
+    /// Where to listen for clients of etcd v3, by gRPC and as JSON
     #[arg(long, value_name = "HOST:PORT")]
-    pub http: HostPort,
+    pub etcd: Option<HostPort>,
     /// The cluster's name; nodes of another one are refused [default: any]
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,

@@ -1,0 +1,360 @@
+//! Keys over HTTP: `/api/v1/consensus/…`.
+//!
+//! Guarantee: a change with a `client_id` and a `sequence` takes effect once, through whichever
+//! gateway and however often it is sent, and gets the same `index` and `revision` each time.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use loggos_client::kv::{
+    Change, Compare, DEFAULT_SPACE, Delete, Event, Field, Header, KeyRange, KeySpace, KeyValue,
+    KvError, Once, OpResult, Outcome, Put, Range, Replied, Revision, Txn, TxnResult, Watch,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use crate::app::stopped;
+use crate::body::{EVENT_STREAM, session_response};
+use crate::caller::Caller;
+use crate::error::ApiError;
+use crate::follow::resumed_from;
+use crate::limits::{APPEND_JSON_BYTES_MAX, HEARTBEAT_INTERVAL};
+use crate::request::{InQuery, Level, parse_json, read_body};
+
+/// The replies to so many sequence numbers of a client are kept, up to its highest one.
+const SEQUENCES_KEPT: u64 = 1024;
+/// They are kept for so long after its last change, in seconds.
+const KEEP_S: u64 = 3600;
+/// Keys on one page of a range, unless it asks for another number.
+const RANGE_KEYS_DEFAULT: u64 = 1000;
+/// Between two attempts of a watch to go on, beside those of the client library.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+async fn open(caller: &Caller, space: Option<&str>) -> Result<KeySpace, ApiError> {
+    Ok(KeySpace::open(&caller.client().await?, space.unwrap_or(DEFAULT_SPACE)).await?)
+}
+
+// ---- answers ------------------------------------------------------------------------------------
+
+/// What every answer has, and `more`.
+fn answer(header: Header, mut more: Value) -> Json<Value> {
+    more["status"] = "ok".into();
+    more["index"] = header.slot.into();
+    more["term"] = header.term.into();
+    more["leader"] = header.leader.map(|leader| leader.0).into();
+    more["revision"] = header.revision.0.into();
+    Json(more)
+}
+
+/// Bytes under `name` where they are text, else under `name_base64`.
+fn put_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
+    match str::from_utf8(bytes) {
+        Ok(text) => object[name] = text.into(),
+        Err(_) => object[format!("{name}_base64")] = STANDARD.encode(bytes).into(),
+    }
+}
+
+/// A version of a key, as the API and `loggos kv --json` print it.
+pub fn key_json(kv: &KeyValue) -> Value {
+    let mut object = json!({"mod_revision": kv.mod_revision.0});
+    put_bytes(&mut object, "key", &kv.key);
+    if kv.is_tombstone() {
+        object["deleted"] = true.into();
+        return object;
+    }
+    put_bytes(&mut object, "value", &kv.value);
+    object["create_revision"] = kv.create_revision.0.into();
+    object["version"] = kv.version.into();
+    if kv.lease.0 != 0 {
+        object["lease"] = kv.lease.0.into();
+    }
+    object
+}
+
+// ---- changes ------------------------------------------------------------------------------------
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SpaceQuery {
+    space: Option<String>,
+}
+
+/// The body of any change. Each path refuses the fields that it has no use for.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ChangeBody {
+    key: Option<String>,
+    prefix: Option<String>,
+    value: Option<String>,
+    value_base64: Option<String>,
+    if_revision: Option<u64>,
+    if_value: Option<String>,
+    client_id: Option<String>,
+    sequence: Option<u64>,
+}
+
+impl ChangeBody {
+    async fn read(
+        caller: &Caller,
+        headers: &HeaderMap,
+        body: Body,
+    ) -> Result<ChangeBody, ApiError> {
+        let mut permit = caller.app.admit_body();
+        parse_json(
+            &read_body(headers, body, APPEND_JSON_BYTES_MAX, |bytes| permit.grow(bytes)).await?,
+        )
+    }
+
+    fn put(&mut self) -> Result<Txn, ApiError> {
+        let value = match (self.value.take(), self.value_base64.take()) {
+            (Some(text), None) => text.into_bytes(),
+            (None, Some(digits)) => STANDARD
+                .decode(digits)
+                .map_err(|error| ApiError::bad_request(format!("value_base64: {error}")))?,
+            _ => return Err(ApiError::bad_request("give `value`, or `value_base64`")),
+        };
+        match (&self.key, &self.prefix) {
+            (Some(key), None) => Ok(Txn::of(Put::new(key.clone(), value))),
+            _ => Err(ApiError::bad_request("give `key`, and no `prefix`")),
+        }
+    }
+
+    /// Makes the change, on the conditions of the body.
+    async fn apply(self, space: KeySpace, mut txn: Txn) -> Result<Replied<TxnResult>, ApiError> {
+        let revision = self.if_revision.map(|at| Field::ModRevision(Revision(at)));
+        let fields = revision.into_iter().chain(self.if_value.map(|of| Field::Value(of.into())));
+        let key = Bytes::from(self.key.unwrap_or_default());
+        txn.compares.extend(fields.map(|field| Compare::equal(key.clone(), field)));
+        if !txn.compares.is_empty() {
+            txn = txn.or_else(Range { keys_only: true, ..Range::new(KeyRange::key(key)) });
+        }
+        let done = match (self.client_id, self.sequence) {
+            (None, None) => space.change(Change::Txn(txn)).await?,
+            (Some(client), Some(sequence)) if client.len() <= 128 => {
+                let sequence_min = sequence.saturating_sub(SEQUENCES_KEPT - 1);
+                let once = Once { client: client.into(), sequence, sequence_min, keep_s: KEEP_S };
+                space.change_as(Some(once), Change::Txn(txn)).await?
+            }
+            _ => {
+                return Err(ApiError::bad_request(
+                    "give `client_id`, of 128 bytes at most, and `sequence`; or neither",
+                ));
+            }
+        };
+        match done.value {
+            Outcome::Txn(value) if value.succeeded => Ok(Replied { header: done.header, value }),
+            Outcome::Txn(value) => {
+                Err(ApiError::compare_failed(value.first_key().map_or(0, |kv| kv.mod_revision.0)))
+            }
+            other => Err(ApiError::outcome_unknown(&format!("{other:?}"))),
+        }
+    }
+}
+
+/// Sets a key to a value.
+pub(crate) async fn propose(
+    caller: Caller,
+    InQuery(query): InQuery<SpaceQuery>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<Value>, ApiError> {
+    put(&caller, query, ChangeBody::read(&caller, &headers, body).await?).await
+}
+
+/// The same, which must have a condition.
+pub(crate) async fn compare_and_set(
+    caller: Caller,
+    InQuery(query): InQuery<SpaceQuery>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<Value>, ApiError> {
+    let body = ChangeBody::read(&caller, &headers, body).await?;
+    if body.if_revision.is_none() && body.if_value.is_none() {
+        return Err(ApiError::bad_request("give `if_revision`, or `if_value`"));
+    }
+    put(&caller, query, body).await
+}
+
+async fn put(
+    caller: &Caller,
+    query: SpaceQuery,
+    mut body: ChangeBody,
+) -> Result<Json<Value>, ApiError> {
+    let txn = body.put()?;
+    let done = body.apply(open(caller, query.space.as_deref()).await?, txn).await?;
+    Ok(answer(done.header, json!({})))
+}
+
+fn keys_of(key: Option<String>, prefix: Option<String>) -> Result<KeyRange, ApiError> {
+    match (key, prefix) {
+        (Some(key), None) => Ok(KeyRange::key(key)),
+        (None, Some(prefix)) => Ok(KeyRange::prefix(prefix)),
+        _ => Err(ApiError::bad_request("give `key`, or `prefix`")),
+    }
+}
+
+/// Deletes a key, or all with a prefix.
+pub(crate) async fn delete(
+    caller: Caller,
+    InQuery(query): InQuery<SpaceQuery>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<Value>, ApiError> {
+    let body = ChangeBody::read(&caller, &headers, body).await?;
+    if body.value.is_some() || body.value_base64.is_some() {
+        return Err(ApiError::bad_request("a deletion has no value; `if_value` is a condition"));
+    }
+    let txn = Txn::of(Delete::new(keys_of(body.key.clone(), body.prefix.clone())?));
+    let done = body.apply(open(&caller, query.space.as_deref()).await?, txn).await?;
+    let deleted = if let [OpResult::Delete(count, _)] = done.value.results[..] { count } else { 0 };
+    Ok(answer(done.header, json!({"deleted": deleted})))
+}
+
+// ---- reads --------------------------------------------------------------------------------------
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct KeyQuery {
+    space: Option<String>,
+    key: String,
+    #[serde(default)]
+    revision: u64,
+    #[serde(default)]
+    level: Level,
+}
+
+/// Reads one version of a key.
+pub(crate) async fn query(
+    caller: Caller,
+    InQuery(query): InQuery<KeyQuery>,
+) -> Result<Json<Value>, ApiError> {
+    let space = open(&caller, query.space.as_deref()).await?.with_level(query.level.into());
+    let range =
+        Range { revision: Revision(query.revision), ..Range::new(KeyRange::key(query.key)) };
+    let found = space.range(range).await?;
+    let none = || ApiError::new(StatusCode::NOT_FOUND, "no_such_key", "the key does not exist");
+    Ok(answer(found.header, key_json(found.value.kvs.first().ok_or_else(none)?)))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RangeQuery {
+    space: Option<String>,
+    #[serde(default)]
+    prefix: String,
+    from: Option<String>,
+    to: Option<String>,
+    limit: Option<u64>,
+    #[serde(default)]
+    revision: u64,
+    #[serde(default)]
+    level: Level,
+}
+
+/// Reads one page of the keys of a range.
+pub(crate) async fn range(
+    caller: Caller,
+    InQuery(query): InQuery<RangeQuery>,
+) -> Result<Json<Value>, ApiError> {
+    let space = open(&caller, query.space.as_deref()).await?.with_level(query.level.into());
+    let mut keys = KeyRange::prefix(query.prefix);
+    if let Some(to) =
+        query.to.filter(|to| keys.contains(to.as_bytes()) || to.as_bytes() < &keys.start[..])
+    {
+        // An end that is empty, or one zero byte, would mean something else.
+        if to.as_bytes() <= &b"\0"[..] {
+            return Err(ApiError::bad_request("`to` is before every key"));
+        }
+        keys.end = to.into();
+    }
+    keys.start = keys.start.max(query.from.unwrap_or_default().into());
+    // One key more tells where the next page begins.
+    let limit = query.limit.unwrap_or(RANGE_KEYS_DEFAULT);
+    let range = Range {
+        revision: Revision(query.revision),
+        limit: limit.saturating_add(1),
+        ..Range::new(keys)
+    };
+    let Replied { header, value: (mut found, next) } = space.page(range).await?;
+    let next = if found.kvs.len() as u64 > limit { found.kvs.pop().map(|kv| kv.key) } else { next };
+    let mut page = json!({"keys": found.kvs.iter().map(key_json).collect::<Vec<_>>()});
+    next.iter().for_each(|next| put_bytes(&mut page, "next", next));
+    Ok(answer(header, page))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct WatchQuery {
+    space: Option<String>,
+    key: Option<String>,
+    prefix: Option<String>,
+    from: Option<u64>,
+}
+
+/// Streams the changes of keys as Server-Sent Events: one for each revision, which is its id.
+pub(crate) async fn watch(
+    caller: Caller,
+    InQuery(query): InQuery<WatchQuery>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let (permit, keys) = (caller.admit_follower()?, keys_of(query.key, query.prefix)?);
+    let name = query.space.as_deref().unwrap_or(DEFAULT_SPACE);
+    let space = KeySpace::open(&caller.followers().await?, name).await?;
+    let Replied { header, value: status } = space.status().await?;
+    let from = resumed_from(&headers)?.or(query.from).map_or(header.revision.next(), Revision);
+    if from < status.compacted {
+        return Err(ApiError::compacted(status.compacted.0));
+    }
+    let (pieces, response) = session_response(EVENT_STREAM, permit);
+    let mut stop = caller.app.stop.clone();
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = feed(space.watch(keys, from), &pieces) => {}
+            () = pieces.closed() => {}
+            () = stopped(&mut stop) => {}
+        }
+    });
+    Ok(response)
+}
+
+/// Ends when the client has gone, or with an event that says why the watch cannot go on.
+async fn feed(
+    mut watch: Watch,
+    pieces: &mpsc::Sender<Bytes>,
+) -> Result<(), mpsc::error::SendError<Bytes>> {
+    pieces.send(": watching\n\n".into()).await?;
+    let mut sent_at = Instant::now();
+    loop {
+        let text = match watch.progress().await.map(|replied| replied.value) {
+            Ok(events) if !events.is_empty() => render(&events),
+            Ok(_) if sent_at.elapsed() < HEARTBEAT_INTERVAL => continue,
+            Ok(_) => ": heartbeat\n\n".to_owned(),
+            Err(error) if KvError::is_transient(&error) => {
+                sleep(RETRY_PAUSE).await;
+                ": no node answers, trying again\n\n".to_owned()
+            }
+            Err(error) => {
+                let error = ApiError::from(error).to_json();
+                return pieces.send(format!("event: error\ndata: {error}\n\n").into()).await;
+            }
+        };
+        pieces.send(text.into()).await?;
+        sent_at = Instant::now();
+    }
+}
+
+fn render(events: &[Event]) -> String {
+    let event = |events: &[Event]| {
+        let changes: Value = events.iter().map(|event| key_json(&event.kv)).collect();
+        format!("id: {}\ndata: {changes}\n\n", events[0].kv.mod_revision)
+    };
+    events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision).map(event).collect()
+}

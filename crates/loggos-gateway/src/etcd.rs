@@ -1,0 +1,114 @@
+//! The API of etcd v3 on a key space, by gRPC and as JSON, so that its clients work unchanged.
+//!
+//! Each method is written once, from a request message to a response or a stream of them.
+//! [`call`] finds out how a request is encoded, and who sends it. `docs/etcd.md` says what differs.
+
+mod call;
+mod cluster;
+mod error;
+mod kv;
+mod leases;
+mod maintenance;
+mod message;
+mod messages;
+mod recipes;
+mod watch;
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use serde_json::json;
+use tonic::Status;
+
+pub use maintenance::SnapshotLine;
+
+use crate::app::App;
+use call::{Call, Format};
+
+/// The version of etcd whose behaviour is offered. Clients choose paths and features by it.
+const VERSION: &str = "3.5.21";
+
+/// Each method: its name in gRPC, its paths for JSON, its shape, and what serves it.
+macro_rules! methods {
+    ($($name:literal [$($path:literal),*] $shape:ident $serve:path;)*) => {
+        /// The method of a path, by its name in gRPC.
+        fn method_of(path: &str) -> Option<(&'static str, Format)> {
+            let versions = ["/v3/", "/v3beta/", "/v3alpha/"];
+            let json = versions.iter().find_map(|version| path.strip_prefix(version));
+            match (path, json) {
+                $(($name, _) => Some(($name, Format::Grpc)),
+                  (_, Some($($path)|*)) => Some(($name, Format::Json)),)*
+                _ => None,
+            }
+        }
+
+        async fn dispatch(name: &str, call: Call) -> Result<Response, Status> {
+            match name {
+                $($name => Box::pin(call.$shape($serve)).await,)*
+                _ => unreachable!("`method_of` has given the name"),
+            }
+        }
+    };
+}
+
+methods! {
+    "/etcdserverpb.KV/Range" ["kv/range"] unary kv::range;
+    "/etcdserverpb.KV/Put" ["kv/put"] unary kv::put;
+    "/etcdserverpb.KV/DeleteRange" ["kv/deleterange"] unary kv::delete_range;
+    "/etcdserverpb.KV/Txn" ["kv/txn"] unary kv::txn;
+    "/etcdserverpb.KV/Compact" ["kv/compaction"] unary kv::compact;
+    "/etcdserverpb.Watch/Watch" ["watch"] stream watch::watch;
+    "/etcdserverpb.Lease/LeaseGrant" ["lease/grant"] unary leases::grant;
+    "/etcdserverpb.Lease/LeaseRevoke" ["lease/revoke", "kv/lease/revoke"] unary leases::revoke;
+    "/etcdserverpb.Lease/LeaseKeepAlive" ["lease/keepalive"] stream leases::keep_alive;
+    "/etcdserverpb.Lease/LeaseTimeToLive" ["lease/timetolive", "kv/lease/timetolive"]
+        unary leases::time_to_live;
+    "/etcdserverpb.Lease/LeaseLeases" ["lease/leases", "kv/lease/leases"] unary leases::list;
+    "/etcdserverpb.Cluster/MemberList" ["cluster/member/list"] unary cluster::list;
+    "/etcdserverpb.Cluster/MemberAdd" ["cluster/member/add"] unary cluster::add;
+    "/etcdserverpb.Cluster/MemberRemove" ["cluster/member/remove"] unary cluster::remove;
+    "/etcdserverpb.Cluster/MemberUpdate" ["cluster/member/update"] unary cluster::update;
+    "/etcdserverpb.Cluster/MemberPromote" ["cluster/member/promote"] unary cluster::promote;
+    "/etcdserverpb.Maintenance/MoveLeader" ["maintenance/transfer-leadership"]
+        unary cluster::move_leader;
+    "/etcdserverpb.Maintenance/Status" ["maintenance/status"] unary maintenance::status;
+    "/etcdserverpb.Maintenance/Alarm" ["maintenance/alarm"] unary maintenance::alarm;
+    "/etcdserverpb.Maintenance/Defragment" ["maintenance/defragment"] unary maintenance::defragment;
+    "/etcdserverpb.Maintenance/Hash" ["maintenance/hash"] unary maintenance::hash;
+    "/etcdserverpb.Maintenance/HashKV" ["maintenance/hashkv"] unary maintenance::hash;
+    "/etcdserverpb.Maintenance/Snapshot" ["maintenance/snapshot"] stream maintenance::snapshot;
+    "/etcdserverpb.Auth/Authenticate" ["auth/authenticate"] open cluster::authenticate;
+    "/etcdserverpb.Auth/AuthStatus" ["auth/status"] unary cluster::auth_status;
+    "/v3lockpb.Lock/Lock" ["lock/lock"] waiting recipes::lock;
+    "/v3lockpb.Lock/Unlock" ["lock/unlock"] unary recipes::unlock;
+    "/v3electionpb.Election/Campaign" ["election/campaign"] waiting recipes::campaign;
+    "/v3electionpb.Election/Proclaim" ["election/proclaim"] unary recipes::proclaim;
+    "/v3electionpb.Election/Leader" ["election/leader"] unary recipes::leader;
+    "/v3electionpb.Election/Observe" ["election/observe"] stream recipes::observe;
+    "/v3electionpb.Election/Resign" ["election/resign"] unary recipes::resign;
+}
+
+pub(crate) fn router(app: Arc<App>) -> Router {
+    let version = async || Json(json!({"etcdserver": VERSION, "etcdcluster": "3.5.0"}));
+    let health =
+        async |app| crate::cluster::ready(app).await.map(|_| Json(json!({"health": "true"})));
+    Router::new()
+        .route("/version", get(version))
+        .route("/health", get(health))
+        .fallback(post(serve))
+        .with_state(app)
+}
+
+async fn serve(State(app): State<Arc<App>>, request: Request) -> Response {
+    let Some((name, format)) = method_of(request.uri().path()) else {
+        let is_json = request.uri().path().starts_with("/v3/");
+        let why = format!("Loggos does not have {}", request.uri().path());
+        return (if is_json { Format::Json } else { Format::Grpc })
+            .error(Status::unimplemented(why));
+    };
+    let served = dispatch(name, Call::new(app, format, request)).await;
+    served.unwrap_or_else(|status| format.error(status))
+}

@@ -1,0 +1,125 @@
+//! etcd's service `Cluster`, and as much of `Auth` as it takes to show a token.
+//!
+//! A member's number is that of its node, and its peer URL the node's address. Any gateway serves
+//! for any member, so each has the client URL under which this one was reached.
+
+use std::sync::Arc;
+
+use loggos_client::{MemberChange, MemberRole, NodeId, Secret};
+use tonic::Status;
+
+use super::call::Context;
+use super::error::EtcdError;
+use super::messages::{
+    AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty, HeaderOnly, Member,
+    MemberAddRequest, MemberAddResponse, MemberListResponse, MemberRequest, MoveLeaderRequest,
+};
+use crate::app::App;
+use crate::caller::Caller;
+use crate::cluster::change_members;
+
+pub(super) async fn list(at: Context, _: Empty) -> Result<MemberListResponse, EtcdError> {
+    let header = at.header(at.space.status().await?.header);
+    let scheme = if at.caller.app.options.https.is_some() { "https" } else { "http" };
+    let members = at.space.client().status().await?.members.into_iter().map(|member| Member {
+        id: member.id.into(),
+        name: format!("node-{}", member.id),
+        peer_urls: vec![format!("{scheme}://{}", member.address)],
+        client_urls: at.authority.iter().map(|own| format!("{scheme}://{own}")).collect(),
+        is_learner: member.role == MemberRole::Learner,
+    });
+    Ok(MemberListResponse { header, members: members.collect() })
+}
+
+fn address_of(urls: &[String]) -> Result<&str, EtcdError> {
+    let [url] = urls else { return Err(EtcdError::invalid("a member has one peer URL")) };
+    Ok(url.split_once("://").map_or(&**url, |(_, address)| address))
+}
+
+/// The node of a member.
+async fn node_of(at: &Context, id: u64) -> Result<NodeId, EtcdError> {
+    let members = at.space.client().status().await?.members;
+    let found = members.iter().find(|member| u64::from(member.id) == id);
+    Ok(NodeId(found.ok_or_else(|| Status::not_found("etcdserver: member not found"))?.id))
+}
+
+async fn change(at: Context, steps: &[MemberChange]) -> Result<MemberListResponse, EtcdError> {
+    change_members(at.space.client(), steps, None).await?;
+    list(at, Empty {}).await
+}
+
+/// The new node must run already, formatted with `--join`.
+pub(super) async fn add(
+    at: Context,
+    request: MemberAddRequest,
+) -> Result<MemberAddResponse, EtcdError> {
+    at.caller.require_admin()?;
+    let (client, address) = (at.space.client(), address_of(&request.peer_urls)?);
+    let node = NodeId(client.status_of(address).await?.node);
+    let role = if request.is_learner { MemberRole::Learner } else { MemberRole::Voter };
+    let steps = MemberChange::steps_to_add(client.identify(node, address, role).await?);
+    let MemberListResponse { header, members } = change(at, &steps).await?;
+    let member = members.iter().find(|member| member.id == u64::from(node.0)).cloned();
+    Ok(MemberAddResponse { header, member, members })
+}
+
+pub(super) async fn remove(
+    at: Context,
+    request: MemberRequest,
+) -> Result<MemberListResponse, EtcdError> {
+    let steps = MemberChange::steps_to_remove(node_of(&at, request.id).await?);
+    change(at, &steps).await
+}
+
+pub(super) async fn update(
+    at: Context,
+    request: MemberRequest,
+) -> Result<MemberListResponse, EtcdError> {
+    let (node, address) = (node_of(&at, request.id).await?, address_of(&request.peer_urls)?);
+    change(at, &[MemberChange::SetAddress(node, address.to_owned())]).await
+}
+
+pub(super) async fn promote(
+    at: Context,
+    request: MemberRequest,
+) -> Result<MemberListResponse, EtcdError> {
+    let promote = Some(node_of(&at, request.id).await?);
+    change(at, &[MemberChange::SetVotes { promote, demote: None }]).await
+}
+
+pub(super) async fn move_leader(
+    at: Context,
+    request: MoveLeaderRequest,
+) -> Result<HeaderOnly, EtcdError> {
+    let to = node_of(&at, request.target_id).await?;
+    // etcd sends no header where there is nothing to do.
+    if at.space.status().await?.header.leader == Some(to) {
+        return Ok(HeaderOnly::default());
+    }
+    at.space.client().transfer_leadership(to).await?;
+    Ok(HeaderOnly { header: at.header(at.space.status().await?.header) })
+}
+
+/// The password is the secret of a token, whatever the name is, and comes back as etcd's token.
+pub(super) async fn authenticate(
+    app: Arc<App>,
+    request: AuthenticateRequest,
+) -> Result<AuthenticateResponse, EtcdError> {
+    if app.options.client.token.is_none() {
+        return Err(Status::failed_precondition("etcdserver: authentication is not enabled").into());
+    }
+    match Caller::of_secret(&app, Secret::new(&request.password), false).await {
+        Ok(_) => {
+            Ok(AuthenticateResponse { header: Some(Default::default()), token: request.password })
+        }
+        Err(error) if error.status.is_client_error() => Err(EtcdError::invalid(
+            "etcdserver: authentication failed, invalid user ID or password",
+        )),
+        Err(error) => Err(error.into()),
+    }
+}
+
+pub(super) async fn auth_status(at: Context, _: Empty) -> Result<AuthStatusResponse, EtcdError> {
+    let enabled = at.caller.app.options.client.token.is_some();
+    Ok(AuthStatusResponse { header: at.header(at.space.status().await?.header), enabled })
+}

@@ -1,0 +1,192 @@
+//! etcd's service `KV`: ranges, puts, deletions, transactions and compactions.
+
+use loggos_client::ReadLevel;
+use loggos_client::kv::{
+    self, Delete, Field, KeyRange, KeySpace, LeaseId, Op, OpResult, Put, Range, RangeResult,
+    Relation, Replied, Revision, SortBy, Txn, TxnResult,
+};
+
+use super::call::Context;
+use super::error::EtcdError;
+use super::messages::{
+    Compare, DeleteRangeRequest, DeleteRangeResponse, Header, HeaderOnly, KeyValue, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp, RevisionRequest, TxnRequest,
+    TxnResponse,
+};
+
+pub(super) async fn range(at: Context, request: RangeRequest) -> Result<RangeResponse, EtcdError> {
+    let space = reading(&at, request.serializable);
+    let Replied { header, value } = space.range(range_of(request)?).await?;
+    Ok(range_response(value, at.header(header)))
+}
+
+pub(super) async fn put(at: Context, request: PutRequest) -> Result<PutResponse, EtcdError> {
+    Ok(single(&at, put_of(request)?.into()).await?.response_put.unwrap_or_default())
+}
+
+pub(super) async fn delete_range(
+    at: Context,
+    request: DeleteRangeRequest,
+) -> Result<DeleteRangeResponse, EtcdError> {
+    Ok(single(&at, delete_of(request).into()).await?.response_delete_range.unwrap_or_default())
+}
+
+pub(super) async fn txn(at: Context, request: TxnRequest) -> Result<TxnResponse, EtcdError> {
+    let ops = || request.success.iter().chain(&request.failure);
+    let is_serializable =
+        |op: &RequestOp| op.request_range.as_ref().is_some_and(|of| of.serializable);
+    let space = reading(&at, ops().next().is_some() && ops().all(is_serializable));
+    let Replied { header, value } = space.txn(txn_of(request)?).await?;
+    Ok(txn_response(value, &at.header(header)))
+}
+
+pub(super) async fn compact(
+    at: Context,
+    request: RevisionRequest,
+) -> Result<HeaderOnly, EtcdError> {
+    Ok(HeaderOnly { header: at.header(at.space.compact(revision_of(request.revision)).await?) })
+}
+
+fn reading(at: &Context, is_serializable: bool) -> KeySpace {
+    at.space.with_level(if is_serializable { ReadLevel::Local } else { ReadLevel::ReadIndex })
+}
+
+async fn single(at: &Context, op: Op) -> Result<ResponseOp, EtcdError> {
+    let Replied { header, value } = at.space.txn(Txn::of(op)).await?;
+    Ok(txn_response(value, &at.header(header)).responses.pop().unwrap_or_default())
+}
+
+// ---- requests -----------------------------------------------------------------------------------
+
+/// A negative revision stands for none.
+pub(super) fn revision_of(number: i64) -> Revision {
+    Revision(number.max(0) as u64)
+}
+
+pub(super) fn keys_of(key: Vec<u8>, range_end: Vec<u8>) -> KeyRange {
+    KeyRange { start: key.into(), end: range_end.into() }
+}
+
+fn range_of(request: RangeRequest) -> Result<Range, EtcdError> {
+    use SortBy::{CreateRevision, Key, ModRevision, Value, Version};
+    let targets = [Key, Version, CreateRevision, ModRevision, Value];
+    let sort_by =
+        targets.get(request.sort_target as usize).filter(|_| (0..=2).contains(&request.sort_order));
+    Ok(Range {
+        keys: keys_of(request.key, request.range_end),
+        revision: revision_of(request.revision),
+        limit: request.limit.max(0) as u64,
+        sort_by: *sort_by.ok_or_else(|| EtcdError::invalid("etcdserver: invalid sort option"))?,
+        is_descending: request.sort_order == 2,
+        keys_only: request.keys_only,
+        count_only: request.count_only,
+        mod_revision_min: revision_of(request.min_mod_revision),
+        mod_revision_max: revision_of(request.max_mod_revision),
+        create_revision_min: revision_of(request.min_create_revision),
+        create_revision_max: revision_of(request.max_create_revision),
+    })
+}
+
+fn put_of(request: PutRequest) -> Result<Put, EtcdError> {
+    let PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease } = request;
+    if ignore_value && !value.is_empty() {
+        return Err(EtcdError::invalid("etcdserver: value is provided"));
+    }
+    if ignore_lease && lease != 0 {
+        return Err(EtcdError::invalid("etcdserver: lease is provided"));
+    }
+    Ok(Put {
+        key: key.into(),
+        value: (!ignore_value).then(|| value.into()),
+        lease: (!ignore_lease).then_some(LeaseId(lease as u64)),
+        returns_previous: prev_kv,
+    })
+}
+
+fn delete_of(request: DeleteRangeRequest) -> Delete {
+    Delete { keys: keys_of(request.key, request.range_end), returns_previous: request.prev_kv }
+}
+
+fn compare_of(of: Compare) -> Result<kv::Compare, EtcdError> {
+    use Relation::{Equal, Greater, Less, NotEqual};
+    let unknown = || EtcdError::invalid("a compare has an unknown target or result");
+    let relation = *[Equal, Greater, Less, NotEqual].get(of.result as usize).ok_or_else(unknown)?;
+    let (number, field): (i64, fn(u64) -> Field) = match of.target {
+        0 => (of.version, Field::Version),
+        1 => (of.create_revision, |number| Field::CreateRevision(Revision(number))),
+        2 => (of.mod_revision, |number| Field::ModRevision(Revision(number))),
+        3 | 4 => {
+            let lease = Field::Lease(LeaseId(of.lease as u64));
+            let field = if of.target == 3 { Field::Value(of.value.into()) } else { lease };
+            return Ok(kv::Compare { keys: keys_of(of.key, of.range_end), relation, field });
+        }
+        _ => return Err(unknown()),
+    };
+    // Every key's number is above a negative one, and below the largest.
+    let (relation, number) = match (u64::try_from(number), relation) {
+        (Ok(number), _) => (relation, number),
+        (Err(_), Greater | NotEqual) => (Less, u64::MAX),
+        (Err(_), Less | Equal) => (Greater, u64::MAX),
+    };
+    Ok(kv::Compare { keys: keys_of(of.key, of.range_end), relation, field: field(number) })
+}
+
+fn op_of(op: RequestOp) -> Result<Op, EtcdError> {
+    match (op.request_range, op.request_put, op.request_delete_range, op.request_txn) {
+        (Some(range), None, None, None) => range_of(range).map(Op::Range),
+        (None, Some(put), None, None) => put_of(put).map(Op::Put),
+        (None, None, Some(delete), None) => Ok(Op::Delete(delete_of(delete))),
+        (None, None, None, Some(txn)) => txn_of(txn).map(Op::Txn),
+        _ => Err(EtcdError::invalid("an operation is one range, put, deletion or transaction")),
+    }
+}
+
+fn txn_of(request: TxnRequest) -> Result<Txn, EtcdError> {
+    let ops = |ops: Vec<RequestOp>| ops.into_iter().map(op_of).collect::<Result<_, _>>();
+    let compares = request.compare.into_iter().map(compare_of).collect::<Result<_, _>>()?;
+    Ok(Txn { compares, success: ops(request.success)?, failure: ops(request.failure)? })
+}
+
+// ---- responses ----------------------------------------------------------------------------------
+
+impl From<kv::KeyValue> for KeyValue {
+    fn from(kv: kv::KeyValue) -> KeyValue {
+        KeyValue {
+            key: kv.key.into(),
+            create_revision: kv.create_revision.0 as i64,
+            mod_revision: kv.mod_revision.0 as i64,
+            version: kv.version as i64,
+            value: kv.value.into(),
+            lease: kv.lease.0 as i64,
+        }
+    }
+}
+
+fn range_response(found: RangeResult, header: Option<Header>) -> RangeResponse {
+    let kvs = found.kvs.into_iter().map(KeyValue::from).collect();
+    RangeResponse { header, kvs, more: found.has_more, count: found.count as i64 }
+}
+
+fn txn_response(result: TxnResult, header: &Option<Header>) -> TxnResponse {
+    let response = |result| {
+        let mut op = ResponseOp::default();
+        match result {
+            OpResult::Range(found) => {
+                op.response_range = Some(range_response(found, header.clone()))
+            }
+            OpResult::Put(previous) => {
+                let prev_kv = previous.map(KeyValue::from);
+                op.response_put = Some(PutResponse { header: header.clone(), prev_kv });
+            }
+            OpResult::Delete(count, previous) => {
+                let (header, deleted) = (header.clone(), count as i64);
+                let prev_kvs = previous.into_iter().map(KeyValue::from).collect();
+                op.response_delete_range = Some(DeleteRangeResponse { header, deleted, prev_kvs });
+            }
+            OpResult::Txn(nested) => op.response_txn = Some(txn_response(nested, header)),
+        }
+        op
+    };
+    let responses = result.results.into_iter().map(response).collect();
+    TxnResponse { header: header.clone(), succeeded: result.succeeded, responses }
+}

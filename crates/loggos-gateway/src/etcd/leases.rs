@@ -1,0 +1,78 @@
+//! etcd's service `Lease`. A lease that has ended is no error where its time is asked for.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt};
+use loggos_client::kv::{KvError, LeaseId, LeaseStatus, Rejection, Replied};
+
+use super::call::{Context, Messages};
+use super::error::EtcdError;
+use super::messages::{
+    Header, HeaderOnly, Lease, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+
+pub(super) async fn grant(
+    at: Context,
+    request: LeaseGrantRequest,
+) -> Result<LeaseResponse, EtcdError> {
+    let ttl = Duration::from_secs(request.ttl.max(1) as u64);
+    let Replied { header, value } = at.space.grant(LeaseId(request.id as u64), ttl).await?;
+    Ok(LeaseResponse { header: at.header(header), id: value.id.0 as i64, ttl: value.ttl_s as i64 })
+}
+
+pub(super) async fn revoke(at: Context, lease: Lease) -> Result<HeaderOnly, EtcdError> {
+    Ok(HeaderOnly { header: at.header(at.space.revoke(LeaseId(lease.id as u64)).await?) })
+}
+
+/// The header of a reply, and its lease unless there is none.
+async fn unless_ended(
+    at: &Context,
+    replied: Result<Replied<LeaseStatus>, KvError>,
+) -> Result<(Option<Header>, Option<LeaseStatus>), EtcdError> {
+    match replied {
+        Ok(Replied { header, value }) => Ok((at.header(header), Some(value))),
+        Err(KvError::Rejected(Rejection::LeaseNotFound)) => {
+            Ok((at.header(at.space.status().await?.header), None))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+pub(super) fn keep_alive(at: Context, requests: Messages<Lease>) -> Messages<LeaseResponse> {
+    /// A client sends the renewals of all its leases on one stream.
+    const RENEWALS_MAX: usize = 64;
+    let renew = move |Lease { id }| {
+        let at = at.clone();
+        async move {
+            let renewed = at.space.keep_alive(LeaseId(id as u64)).await;
+            let (header, lease) = unless_ended(&at, renewed).await?;
+            Ok(LeaseResponse { header, id, ttl: lease.map_or(0, |lease| lease.ttl_s as i64) })
+        }
+    };
+    requests.map_ok(renew).try_buffered(RENEWALS_MAX).boxed()
+}
+
+pub(super) async fn time_to_live(
+    at: Context,
+    LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, EtcdError> {
+    let (header, lease) = unless_ended(&at, at.space.lease(LeaseId(id as u64), keys).await).await?;
+    let mut response = LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() };
+    if let Some(lease) = lease {
+        // As in etcd, a second that has begun does not count.
+        response.ttl = (lease.remaining_ms.saturating_sub(1) / 1000) as i64;
+        response.granted_ttl = lease.ttl_s as i64;
+        response.keys = lease.keys.into_iter().map(Vec::from).collect();
+    }
+    Ok(response)
+}
+
+pub(super) async fn list(
+    at: Context,
+    _: super::messages::Empty,
+) -> Result<LeaseLeasesResponse, EtcdError> {
+    let Replied { header, value } = at.space.leases().await?;
+    let leases = value.into_iter().map(|id| Lease { id: id.0 as i64 }).collect();
+    Ok(LeaseLeasesResponse { header: at.header(header), leases })
+}

@@ -1,0 +1,170 @@
+//! What makes a struct a message of etcd: `prost` encodes it for gRPC, and [`Json`] as etcd's JSON
+//! gateway does.
+//!
+//! That is the JSON mapping of proto3: bytes in base64, 64-bit numbers as text, enums by name, and
+//! no field that has its default. A request may spell a name in camel case, and give any number
+//! either way. Unlike the API of `docs/http.md`, this one passes over fields that it does not know.
+
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use serde_json::Value;
+
+/// The names of an enum's values, by number; none for a field of another type.
+type Names = &'static [&'static str];
+
+/// A message, or a field of one, as JSON.
+pub(super) trait Json: Sized {
+    /// `None`: it has its default, and is left out.
+    fn to_json(&self, names: Names) -> Option<Value>;
+
+    /// `None`: it is of another type.
+    fn from_json(value: &Value, names: Names) -> Option<Self>;
+}
+
+/// A request or a response of any method.
+pub(super) trait Message: prost::Message + Json + Default + Send + 'static {}
+
+/// Whether a key of JSON is this field's name, in snake case or camel case.
+pub(super) fn is_named(key: &str, name: &str) -> bool {
+    let letters =
+        |text| str::bytes(text).filter(|byte| *byte != b'_').map(|of| of.to_ascii_lowercase());
+    letters(key).eq(letters(name))
+}
+
+fn number<T: std::str::FromStr>(value: &Value) -> Option<T> {
+    match value {
+        Value::String(text) => text.parse().ok(),
+        Value::Number(number) => number.to_string().parse().ok(),
+        _ => None,
+    }
+}
+
+macro_rules! scalars {
+    ($($type:ty: |$own:ident| $to:expr, |$value:ident| $from:expr;)*) => {$(
+        impl Json for $type {
+            fn to_json(&self, _: Names) -> Option<Value> {
+                let $own = self;
+                (*self != <$type>::default()).then(|| $to.into())
+            }
+
+            fn from_json($value: &Value, _: Names) -> Option<$type> {
+                $from
+            }
+        }
+    )*};
+}
+
+scalars! {
+    bool: |own| *own, |value| value.as_bool();
+    u32: |own| *own, |value| number(value);
+    i64: |own| own.to_string(), |value| number(value);
+    u64: |own| own.to_string(), |value| number(value);
+    String: |own| own.as_str(), |value| value.as_str().map(str::to_owned);
+    Vec<u8>: |own| STANDARD.encode(own), |value| {
+        let digits = value.as_str()?;
+        STANDARD.decode(digits).or_else(|_| URL_SAFE.decode(digits)).ok()
+    };
+}
+
+/// The value of an enum.
+impl Json for i32 {
+    fn to_json(&self, names: Names) -> Option<Value> {
+        (*self != 0)
+            .then(|| names.get(*self as usize).map_or((*self).into(), |name| (*name).into()))
+    }
+
+    fn from_json(value: &Value, names: Names) -> Option<i32> {
+        let named = names.iter().position(|name| value.as_str() == Some(name));
+        named.map(|at| at as i32).or_else(|| number(value))
+    }
+}
+
+impl<T: Json> Json for Option<T> {
+    fn to_json(&self, names: Names) -> Option<Value> {
+        self.as_ref()?.to_json(names)
+    }
+
+    fn from_json(value: &Value, names: Names) -> Option<Option<T>> {
+        T::from_json(value, names).map(Some)
+    }
+}
+
+impl<T: Json> Json for Vec<T> {
+    fn to_json(&self, names: Names) -> Option<Value> {
+        (!self.is_empty()).then(|| self.iter().filter_map(|item| item.to_json(names)).collect())
+    }
+
+    fn from_json(value: &Value, names: Names) -> Option<Vec<T>> {
+        value.as_array()?.iter().map(|item| T::from_json(item, names)).collect()
+    }
+}
+
+/// Declares messages. A field is `NUMBER name as "its name in JSON": Type = (what prost is told)
+/// [the names of an enum's values]`.
+macro_rules! messages {
+    ($($name:ident {
+        $($tag:tt $field:ident $(as $json:literal)?: $type:ty = ($($kind:tt)*)
+            $([$($value:literal),*])?),* $(,)?
+    })*) => {$(
+        #[derive(Clone, PartialEq, prost::Message)]
+        pub(super) struct $name {
+            $(#[prost($($kind)*, tag = $tag)] pub $field: $type,)*
+        }
+
+        impl Message for $name {}
+
+        #[allow(unused_mut, unused_variables, reason = "some messages have no field")]
+        impl Json for $name {
+            fn to_json(&self, _: &[&str]) -> Option<Value> {
+                let mut fields = Map::new();
+                $(if let Some(value) = self.$field.to_json(&[$($($value),*)?]) {
+                    fields.insert([$($json,)? stringify!($field)][0].to_owned(), value);
+                })*
+                Some(fields.into())
+            }
+
+            fn from_json(value: &Value, _: &[&str]) -> Option<$name> {
+                let mut message = $name::default();
+                for (key, value) in value.as_object()?.iter().filter(|(_, of)| !of.is_null()) {
+                    $(if is_named(key, stringify!($field)) {
+                        message.$field = Json::from_json(value, &[$($($value),*)?])?;
+                    })*
+                }
+                Some(message)
+            }
+        }
+    )*};
+}
+
+pub(super) use messages;
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::etcd::messages::{Compare, Event, KeyValue, LeaseGrantRequest};
+
+    #[test]
+    fn requests_may_spell_names_and_numbers_either_way() {
+        let spellings = [
+            json!({"key": "YQ==", "target": "MOD", "mod_revision": "7", "other": 1}),
+            json!({"key": "YQ==", "target": 2, "modRevision": 7, "value": null}),
+        ];
+        let expected =
+            Compare { key: b"a".into(), target: 2, mod_revision: 7, ..Compare::default() };
+        for spelling in spellings {
+            assert_eq!(Compare::from_json(&spelling, &[]), Some(expected.clone()));
+        }
+        let grant = LeaseGrantRequest::from_json(&json!({"TTL": 5, "ID": "-1"}), &[]);
+        assert_eq!(grant, Some(LeaseGrantRequest { ttl: 5, id: -1 }));
+        assert_eq!(Compare::from_json(&json!({"target": "SIZE"}), &[]), None);
+    }
+
+    #[test]
+    fn responses_leave_defaults_out() {
+        let kv = Some(KeyValue { key: b"a".into(), mod_revision: 3, ..KeyValue::default() });
+        let expected = json!({"type": "DELETE", "kv": {"key": "YQ==", "mod_revision": "3"}});
+        assert_eq!(Event { kind: 1, kv, prev_kv: None }.to_json(&[]), Some(expected));
+    }
+}
