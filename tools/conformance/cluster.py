@@ -1,11 +1,34 @@
 """Three nodes on this host, and HTTP for them: what the checks of other people's clients run on."""
-import json, os, socket, subprocess as sp, tempfile, threading, time, urllib.request
+import json, os, shutil, socket, subprocess as sp, sys, tempfile, threading, time, urllib.request
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 WORK = ROOT / "target" / "conformance"
 NODES = (1, 2, 3)
+
+
+def run(*command, **how):
+    sp.run(command, check=True, **{"cwd": WORK, **how})
+
+
+def crate(name, version):
+    """A copy of a crate's source, in which its tests can be built."""
+    copy = WORK / f"{name}-{version}"
+    if not copy.exists():
+        run("cargo", "info", f"{name}@{version}", stdout=sp.DEVNULL)
+        home = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo"))
+        shutil.copytree(next(home.glob(f"registry/src/*/{copy.name}")), copy)
+        with open(copy / "Cargo.toml", "a") as manifest:
+            manifest.write("\n[workspace]\n")
+    return copy
+
+
+def python_with(*packages):
+    """A Python that has these packages."""
+    run(sys.executable, "-m", "venv", "python")
+    run("python/bin/pip", "install", "-q", "--disable-pip-version-check", *packages)
+    return WORK / "python/bin/python"
 
 
 def free_addresses(count):
@@ -26,12 +49,13 @@ def wait_until_ready(http):
 
 
 class Cluster:
-    """`http[0]` is a gateway of its own, and `http[n]` that of node n. So is `processes`."""
+    """`http[0]` is a gateway of its own, and `http[n]` that of node n. So are `etcd` and `processes`."""
 
-    def __init__(self, loggos, data):
+    def __init__(self, loggos, data, has_tokens, etcd):
         self.loggos, self.data, self.processes = loggos, data, {}
-        addresses = free_addresses(7)
-        self.native, self.http = addresses[:3], addresses[3:]
+        addresses = free_addresses(11)
+        self.native, self.http, self.etcd = addresses[:3], addresses[3:7], addresses[7:]
+        self.etcd[0], self.has_tokens = etcd or self.etcd[0], has_tokens
         self.targets = ",".join(self.native)
         self.token = sp.check_output([loggos, "token", "generate"], text=True).strip()
         self.token_file = data / "root.token"
@@ -39,14 +63,16 @@ class Cluster:
         self.token_file.write_text(self.token)
 
     def run(self, *args):
-        return sp.check_output([self.loggos, *map(str, args)], text=True,
-                               env=dict(os.environ, LOGGOS_TOKEN=self.token))
+        token = {"LOGGOS_TOKEN": self.token} if self.has_tokens else {}
+        return sp.check_output([self.loggos, *map(str, args)], text=True, env={**os.environ, **token})
 
     def start(self, node):
-        args = ["gateway", "--target", self.targets, "--token-file"] if node == 0 else [
-            "serve", "--data", self.data / str(node), "--preallocate-bytes", "0", "--root-token-file"]
+        args = ["gateway", "--target", self.targets] if node == 0 else [
+            "serve", "--data", self.data / str(node), "--preallocate-bytes", "0"]
+        if self.has_tokens:
+            args += ["--root-token-file" if node else "--token-file", self.token_file]
         with open(WORK / f"{node}.log", "a") as log:
-            command = [self.loggos, *args, self.token_file, "--http", self.http[node]]
+            command = [self.loggos, *args, "--http", self.http[node], "--etcd", self.etcd[node]]
             self.processes[node] = sp.Popen(command, stderr=log)
 
     def kill(self, node):
@@ -97,10 +123,11 @@ class Cluster:
 
 
 @contextmanager
-def cluster(loggos):
+def cluster(loggos, has_tokens=True, etcd=None):
+    """`etcd`: where the gateway of its own must serve etcd's clients."""
     WORK.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=WORK) as data:
-        made = Cluster(loggos, Path(data))
+        made = Cluster(loggos, Path(data), has_tokens, etcd)
         try:
             members = ",".join(f"{node}={at}" for node, at in zip(NODES, made.native))
             for node in NODES:
@@ -109,7 +136,8 @@ def cluster(loggos):
             [made.start(node) for node in (0, *NODES)]
             made.run("init", "--target", made.targets, "--timeout", 60)
             [wait_until_ready(http) for http in made.http]
-            made.issue_token()
+            if has_tokens:
+                made.issue_token()
             yield made
             [made.kill(node) for node in list(made.processes)]
         finally:
