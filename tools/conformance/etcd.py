@@ -126,7 +126,7 @@ def patroni(nodes):
     with ExitStack() as stack:
         # PostgreSQL does not run as root, and its user may not see this repository.
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        run(python_with(), "-m", "pip", "--python", "/usr/bin/python3", "install", "-q", "--target",
+        run(python_with("pip"), "-m", "pip", "--python", "/usr/bin/python3", "install", "-q", "--target",
             home / "packages", f"patroni[etcd3,psycopg2-binary]=={PATRONI}")
         shutil.chown(home, "postgres")
         addresses, servers = free_addresses(6), {}
