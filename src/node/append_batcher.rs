@@ -56,8 +56,13 @@ impl AppendBatcher {
 
     /// Whether the open batch takes an append of any permitted size.
     pub(super) fn has_room(&self) -> bool {
-        self.builder.size() + command_size_max(self.append_bytes_max) <= self.value_bytes_max
-            && self.builder.fits(self.append_bytes_max)
+        self.fits(self.append_bytes_max)
+    }
+
+    /// Whether the open batch takes a command with a block of this size.
+    pub(super) fn fits(&self, block_bytes: usize) -> bool {
+        self.builder.size() + command_size_max(block_bytes) <= self.value_bytes_max
+            && self.builder.fits(block_bytes)
     }
 
     /// Whether the open batch is empty.

@@ -49,7 +49,7 @@ use crate::paxos::{
     Value, Write,
 };
 use crate::state_machine::{
-    COMMAND_HEADER_SIZE, Command, CommandKind, SlotStateHash, configuration_of, stated_counts,
+    COMMAND_HEADER_SIZE, Command, CommandKind, SlotStateHash, Tick, configuration_of, stated_counts,
 };
 use crate::wire::{FrameDecoder, Standing};
 
@@ -577,6 +577,8 @@ impl Node {
     fn propose(&mut self, now: Instant) {
         let slot = self.core.next_slot();
         self.log_time.step(now);
+        // Under full load no turn may end with room for a proposal, and leases must end even so.
+        self.tick(now);
         let opened_at = self.appends.open_since();
         let timestamp_ms =
             self.peers.clocks().timestamp_ms(now, self.time_of_day_ms, self.clock_quorum());
@@ -598,12 +600,14 @@ impl Node {
 
     /// Not on a full disk: no lease can be renewed then, so none ends.
     fn may_tick(&self) -> bool {
-        self.may_propose() && self.log.has_room() && self.appends.has_room()
+        self.may_propose() && self.log.has_room() && self.appends.fits(size_of::<Tick>())
     }
 
     /// Tells the key spaces how much time has passed, if they wait for that.
     fn tick(&mut self, now: Instant) {
-        if let Some(tick) = self.ticker.due(self.log_time.ms(), self.applier.machine().keys()) {
+        if self.may_tick()
+            && let Some(tick) = self.ticker.due(self.log_time.ms(), self.applier.machine().keys())
+        {
             let block = tick.encode();
             let tick = Command::new(CommandKind::Tick, LogId(0), &block);
             self.appends.push(now, RequestHandle::NOBODY, &tick);
@@ -670,9 +674,7 @@ impl Node {
         if self.retention.is_due(now) && self.may_propose() && self.log.has_reserve() {
             self.trim_expired(now);
         }
-        if self.may_tick() {
-            self.tick(now);
-        }
+        self.tick(now);
         let may_propose = !self.appends.is_empty() && self.may_propose();
         if may_propose
             && (self.log.is_free_for(self.appends.open_bytes()) || self.open_deadline() <= now)

@@ -5,7 +5,7 @@
 //! on. So no replica keeps anything of it that a failover could lose. Guarantee: every query that
 //! waits ends in one reply, and no more wait than the limit permits.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use loggos_protocol::kv::{
@@ -26,6 +26,9 @@ use crate::wire::{ErrorCode, RequestId, Response};
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// A larger reply is not queued for a client that does not take its replies.
 const SMALL_REPLY_BYTES: usize = 4096;
+
+/// In one turn, queries that have waited look at about so many changes: a few milliseconds.
+const CHANGES_PER_TURN_MAX: usize = 64 * 1024;
 
 /// A connection, and the number of its request.
 type Asker = (ConnId, RequestId);
@@ -108,13 +111,16 @@ impl Replica<'_> {
         respond(self.node, self.clients, asker, &encoded);
     }
 
-    /// Answers a query that has waited. Nothing up to `seen` was for it.
-    fn send_events(&mut self, space: &str, seen: Revision, poll: Poll) {
-        let Poll { asker, mut wanted, .. } = poll;
-        if wanted.from <= seen {
-            (wanted.from, wanted.skip) = (seen.next(), 0);
-        }
-        self.send(asker, &self.node.query_keys(space, &Query::Events(wanted)));
+    /// Answers a query that has waited. A client that does not take its replies gets no event, and
+    /// asks again.
+    fn send_events(&mut self, space: &str, Poll { asker, wanted, .. }: Poll) {
+        let reply = if self.clients.takes_replies(asker.0, self.limits) {
+            self.node.query_keys(space, &Query::Events(wanted))
+        } else {
+            let page = EventPage { events: Vec::new(), next: wanted.from, skip: wanted.skip };
+            Reply { outcome: Outcome::Events(page), ..self.node.query_keys(space, &Query::Status) }
+        };
+        self.send(asker, &reply);
     }
 }
 
@@ -123,6 +129,25 @@ struct Poll {
     asker: Asker,
     wanted: EventQuery,
     deadline: Instant,
+}
+
+/// A query that has waited, and is answered next.
+#[derive(Debug)]
+struct Woken {
+    space: String,
+    poll: Poll,
+    /// About how many changes it has to look at.
+    changes: usize,
+}
+
+impl Woken {
+    /// Nothing up to the revision `seen` was for it.
+    fn new(space: &str, mut poll: Poll, seen: Revision, changes: usize) -> Woken {
+        if poll.wanted.from <= seen {
+            (poll.wanted.from, poll.wanted.skip) = (seen.next(), 0);
+        }
+        Woken { space: space.to_owned(), poll, changes }
+    }
 }
 
 /// The queries that wait in one key space.
@@ -139,6 +164,7 @@ struct Polls {
 pub(super) struct KeyService {
     spaces: BTreeMap<String, Polls>,
     by_deadline: BTreeSet<(Instant, u64, String)>,
+    woken: VecDeque<Woken>,
     last: u64,
 }
 
@@ -146,6 +172,21 @@ impl KeyService {
     /// When the first query has waited for long enough.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.by_deadline.first().map(|(deadline, ..)| *deadline)
+    }
+
+    /// Whether answers are left for the next turn.
+    pub(super) fn has_work(&self) -> bool {
+        !self.woken.is_empty()
+    }
+
+    /// The connection has ended.
+    pub(super) fn drop_conn(&mut self, conn: ConnId) {
+        for (space, polls) in &mut self.spaces {
+            polls.waiting.retain(|number, poll| {
+                poll.asker.0 != conn
+                    || !self.by_deadline.remove(&(poll.deadline, *number, space.clone()))
+            });
+        }
     }
 
     /// Answers a query whose read index is confirmed, or lets it wait for an event.
@@ -164,7 +205,7 @@ impl KeyService {
         if !events.is_empty() || *next <= reply.revision || wanted.wait_ms == 0 {
             return at.send(asker, &reply);
         }
-        if self.by_deadline.len() >= at.limits.waiting_reads_max {
+        if self.by_deadline.len() + self.woken.len() >= at.limits.waiting_reads_max {
             let error = RequestError::new(ErrorCode::Overloaded, "too many watches wait");
             return at.clients.fail(asker.0, asker.1, error);
         }
@@ -186,6 +227,7 @@ impl KeyService {
                 continue;
             }
             let changed = keys.changed_keys(space, seen);
+            let changes = changed.as_ref().map_or(CHANGES_PER_TURN_MAX / 4, Vec::len);
             let is_ready = |poll: &Poll| {
                 let Some(changed) = &changed else { return true };
                 let first = changed.partition_point(|key| **key < poll.wanted.keys.start[..]);
@@ -195,15 +237,22 @@ impl KeyService {
             for number in ready.map(|(number, _)| *number).collect::<Vec<_>>() {
                 let poll = polls.waiting.remove(&number).expect("it was just found");
                 self.by_deadline.remove(&(poll.deadline, number, space.clone()));
-                at.send_events(space, seen, poll);
+                self.woken.push_back(Woken::new(space, poll, seen, changes));
             }
         }
         while self.next_deadline().is_some_and(|deadline| deadline <= now) {
             let (_, number, space) = self.by_deadline.pop_first().expect("it has a deadline");
             let polls = self.spaces.get_mut(&space).expect("each deadline has its query");
             let poll = polls.waiting.remove(&number).expect("each deadline has its query");
-            at.send_events(&space, polls.seen, poll);
+            self.woken.push_back(Woken::new(&space, poll, polls.seen, 0));
         }
         self.spaces.retain(|_, polls| !polls.waiting.is_empty());
+        let mut budget = CHANGES_PER_TURN_MAX;
+        while budget > 0
+            && let Some(Woken { space, poll, changes }) = self.woken.pop_front()
+        {
+            budget = budget.saturating_sub(changes);
+            at.send_events(&space, poll);
+        }
     }
 }

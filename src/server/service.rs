@@ -188,6 +188,7 @@ impl Server {
     /// How long the loop may sleep.
     pub(crate) fn wait(&self, now: Instant) -> Wait {
         if self.needs_turn
+            || self.keys.has_work()
             || self.node.is_checkpoint_due()
             || self.shutdown.is_stage_done(now, &self.node)
             || self.backpressured.iter().any(|conn| self.may_read(*conn))
@@ -272,7 +273,7 @@ impl Server {
             Event::Closed { conn, reason } => {
                 if self.clients.on_closed(io.now(), conn, &reason) {
                     debug!(?conn, %reason, "a client has disconnected");
-                    self.reads.drop_conn(conn);
+                    self.drop_reads(conn);
                 } else {
                     self.node.on_closed(io.now(), conn, &reason);
                 }
@@ -292,8 +293,14 @@ impl Server {
     /// To be called before anything is served, if slots may have been applied since the last call.
     fn close_invalid<I: Io>(&mut self, io: &mut I) {
         for conn in self.authorizer.close_invalid(io, &self.node, &mut self.clients) {
-            self.reads.drop_conn(conn);
+            self.drop_reads(conn);
         }
+    }
+
+    /// The connection has ended: nothing waits for it any more.
+    fn drop_reads(&mut self, conn: ConnId) {
+        self.reads.drop_conn(conn);
+        self.keys.drop_conn(conn);
     }
 
     /// The reads, and what they are served with.
@@ -355,7 +362,7 @@ impl Server {
         let (keys, mut at) = self.keys();
         keys.serve_changes(&mut at, io.now());
         for conn in self.clients.flush(io) {
-            self.reads.drop_conn(conn);
+            self.drop_reads(conn);
         }
     }
 }

@@ -33,10 +33,12 @@ use txn::Budget;
 
 /// The most key spaces of a group.
 const SPACES_MAX: usize = 1024;
-/// The most bytes of replies that a group remembers.
+/// The most bytes of replies that a group remembers. One key space may use half of that.
 const REPLY_BYTES_MAX: u64 = 128 << 20;
 /// Once the changes of a slot have looked at so many keys, its others are refused, and sent again.
 const SLOT_KEYS_MAX: usize = 2 * TXN_KEYS_MAX;
+/// So are they once its replies have so many bytes: a request of 50 bytes can ask for 2 MB.
+const SLOT_REPLY_BYTES_MAX: usize = 16 << 20;
 /// A tick ends no further lease, client or old version after so many keys: a few milliseconds.
 const TICK_KEYS_MAX: usize = 2048;
 
@@ -73,6 +75,7 @@ pub(crate) struct KeySpaces {
     has_backlog: bool,
     /// How many keys the changes of the present slot have looked at.
     slot_keys: usize,
+    slot_reply_bytes: usize,
     /// The replies to the changes of the present slot, in order.
     replies: Vec<Bytes>,
 }
@@ -111,7 +114,7 @@ impl KeySpaces {
 
     /// To be called before the commands of each slot.
     pub(super) fn begin_slot(&mut self) {
-        self.slot_keys = 0;
+        (self.slot_keys, self.slot_reply_bytes) = (0, 0);
         self.replies.clear();
     }
 
@@ -130,9 +133,12 @@ impl KeySpaces {
         block: &[u8],
         (owner, token): (TokenId, Option<&Token>),
     ) -> Result<&Bytes, AppendRejection> {
+        if self.slot_keys >= SLOT_KEYS_MAX || self.slot_reply_bytes >= SLOT_REPLY_BYTES_MAX {
+            return Err(AppendRejection::Busy);
+        }
         let request = ChangeRequest::from_block(block).filter(|of| of.validate().is_ok());
         let refuse = |why| reply(slot, Revision::NONE, Err(why)).encode().into();
-        let encoded = match request {
+        let encoded: Bytes = match request {
             None => refuse(Rejection::Malformed),
             Some(request) if token.is_some_and(|token| !permits_change(token, &request)) => {
                 return Err(AppendRejection::Denied);
@@ -140,6 +146,7 @@ impl KeySpaces {
             Some(request) if !self.create(&request.space) => refuse(Rejection::NoSpace),
             Some(request) => self.change(slot, owner, &request).ok_or(AppendRejection::Busy)?,
         };
+        self.slot_reply_bytes += encoded.len();
         self.replies.push(encoded);
         Ok(self.replies.last().expect("it was just added"))
     }
@@ -155,24 +162,23 @@ impl KeySpaces {
         true
     }
 
-    /// `None`: there is no room for it at the moment.
+    /// `None`: there is no room for its reply at the moment.
     fn change(&mut self, slot: Slot, owner: TokenId, request: &ChangeRequest) -> Option<Bytes> {
         let space = self.spaces.get_mut(&request.space).expect("the caller has created it");
         let (before, clock) = (space.usage(), self.clock);
         let room = Allowance { bytes: GROUP_BYTES_MAX.saturating_sub(self.usage.bytes), clock };
         let mut change = |space: &mut Space| {
-            (self.slot_keys < SLOT_KEYS_MAX).then(|| {
-                let mut budget = Budget::of_txn();
-                let outcome = space.change(&request.change, room, &mut budget);
-                self.slot_keys += TXN_KEYS_MAX - budget.keys();
-                Bytes::from(reply(slot, space.revision(), outcome).encode())
-            })
+            let mut budget = Budget::of_txn();
+            let outcome = space.change(&request.change, room, &mut budget);
+            self.slot_keys += TXN_KEYS_MAX - budget.keys();
+            Bytes::from(reply(slot, space.revision(), outcome).encode())
         };
-        let has_room = self.usage.reply_bytes < REPLY_BYTES_MAX;
+        let has_room =
+            self.usage.reply_bytes < REPLY_BYTES_MAX && before.reply_bytes < REPLY_BYTES_MAX / 2;
         let encoded = match &request.once {
-            None => change(space),
+            None => Some(change(space)),
             Some(once) => match space.replies().look_up(owner, once, &request.change, has_room) {
-                Lookup::New(new) => change(space).inspect(|encoded| {
+                Lookup::New(new) => Some(change(space)).inspect(|encoded| {
                     space.replies().remember(new, encoded.clone(), clock);
                 }),
                 Lookup::Repeated(encoded) => Some(encoded),
@@ -211,10 +217,11 @@ impl KeySpaces {
             return false;
         }
         self.has_backlog = false;
-        let mut keys = TICK_KEYS_MAX;
+        // Leases have a budget of their own: the garbage of one key space delays none of another.
+        let (mut of_leases, mut of_garbage) = (TICK_KEYS_MAX, TICK_KEYS_MAX);
         for space in self.spaces.values_mut() {
             let before = space.usage();
-            space.sweep(self.clock, &mut keys);
+            space.sweep(self.clock, &mut of_leases, &mut of_garbage);
             self.usage.replace(before, space.usage());
             self.has_backlog |= space.has_backlog(self.clock);
         }

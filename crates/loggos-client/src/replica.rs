@@ -52,9 +52,13 @@ pub enum ReplicaError {
     /// The log of effects is not the one that they were written to so far.
     #[error("the log of effects ends at {0}, before effects that were written")]
     EffectsLost(Position),
-    /// The command has taken effect, and a snapshot has covered it before this replica saw it.
-    #[error("the command at {0} was applied, and its output is not known")]
-    OutputLost(Position),
+    /// The command is in the log, and must not be submitted again. A snapshot has covered it before
+    /// this replica saw it, or the replica has failed on its way there.
+    #[error("the command is at {0}, and its output is not known: {1}")]
+    OutputLost(Position, String),
+    /// A replica that drops effects was to compact: they may not have been written by another.
+    #[error("only a replica that writes the effects may compact")]
+    EffectsDropped,
 }
 
 /// A snapshot of which some parts were found.
@@ -107,14 +111,19 @@ impl<M: StateMachine> Replica<M> {
     /// Appends a command, applies everything up to it, and returns its output.
     pub async fn submit(&mut self, command: impl Into<Bytes>) -> Result<M::Output, ReplicaError> {
         let position = self.commands.append(&[NewRecord::new(command)]).await?.first;
-        self.apply_until(position.plus(1)).await?.ok_or(ReplicaError::OutputLost(position))
+        let output = self.apply_until(position.plus(1)).await.map_err(|error| error.to_string());
+        let output = output.and_then(|of| of.ok_or_else(|| "a snapshot covers it".to_owned()));
+        output.map_err(|why| ReplicaError::OutputLost(position, why))
     }
 
     /// Appends a snapshot of the present state, and trims the log up to what that covers. Any
-    /// replica may do so at any time.
+    /// replica that drops no effect may do so, at any time.
     pub async fn compact(&mut self) -> Result<(), ReplicaError> {
         // Once a command is trimmed, nobody can make its effects again.
         self.write_effects().await?;
+        if self.effects.is_none() && self.written > 0 {
+            return Err(ReplicaError::EffectsDropped);
+        }
         let state = Bytes::from(self.machine.snapshot());
         let parts = state.len().div_ceil(PART_BYTES).max(1);
         let mut label = format!("{} {} {parts}", self.next, self.written);

@@ -3,6 +3,7 @@
 //! Guarantee: a change with a `client_id` and a `sequence` takes effect once, through whichever
 //! gateway and however often it is sent, and gets the same `index` and `revision` each time.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use axum::Json;
@@ -30,9 +31,9 @@ use crate::limits::{APPEND_JSON_BYTES_MAX, HEARTBEAT_INTERVAL};
 use crate::request::{InQuery, Level, parse_json, read_body};
 
 /// The replies to so many sequence numbers of a client are kept, up to its highest one.
-const SEQUENCES_KEPT: u64 = 1024;
+const SEQUENCES_KEPT: u64 = 128;
 /// They are kept for so long after its last change, in seconds.
-const KEEP_S: u64 = 3600;
+const KEEP_S: u64 = Once::KEEP_S_MAX;
 /// Keys on one page of a range, unless it asks for another number.
 const RANGE_KEYS_DEFAULT: u64 = 1000;
 /// Between two attempts of a watch to go on, beside those of the client library.
@@ -40,6 +41,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 async fn open(caller: &Caller, space: Option<&str>) -> Result<KeySpace, ApiError> {
     Ok(KeySpace::open(&caller.client().await?, space.unwrap_or(DEFAULT_SPACE)).await?)
+}
+
+/// The bytes that a request gives as text under `name`, or as `digits` under `name_base64`.
+fn bytes_of(
+    name: &str,
+    text: Option<String>,
+    digits: Option<String>,
+) -> Result<Option<Bytes>, ApiError> {
+    match (text, digits.map(|digits| STANDARD.decode(digits))) {
+        (text, None) => Ok(text.map(Bytes::from)),
+        (None, Some(Ok(bytes))) => Ok(Some(bytes.into())),
+        _ => Err(ApiError::bad_request(format!("give `{name}`, or base64 in `{name}_base64`"))),
+    }
 }
 
 // ---- answers ------------------------------------------------------------------------------------
@@ -114,13 +128,9 @@ impl ChangeBody {
     }
 
     fn put(&mut self) -> Result<Txn, ApiError> {
-        let value = match (self.value.take(), self.value_base64.take()) {
-            (Some(text), None) => text.into_bytes(),
-            (None, Some(digits)) => STANDARD
-                .decode(digits)
-                .map_err(|error| ApiError::bad_request(format!("value_base64: {error}")))?,
-            _ => return Err(ApiError::bad_request("give `value`, or `value_base64`")),
-        };
+        let value = bytes_of("value", self.value.take(), self.value_base64.take())?;
+        let value =
+            value.ok_or_else(|| ApiError::bad_request("give `value`, or `value_base64`"))?;
         match (&self.key, &self.prefix) {
             (Some(key), None) => Ok(Txn::of(Put::new(key.clone(), value))),
             _ => Err(ApiError::bad_request("give `key`, and no `prefix`")),
@@ -252,7 +262,8 @@ pub(crate) struct RangeQuery {
     prefix: String,
     from: Option<String>,
     to: Option<String>,
-    limit: Option<u64>,
+    from_base64: Option<String>,
+    limit: Option<NonZeroU64>,
     #[serde(default)]
     revision: u64,
     #[serde(default)]
@@ -275,9 +286,10 @@ pub(crate) async fn range(
         }
         keys.end = to.into();
     }
-    keys.start = keys.start.max(query.from.unwrap_or_default().into());
+    keys.start =
+        keys.start.max(bytes_of("from", query.from, query.from_base64)?.unwrap_or_default());
     // One key more tells where the next page begins.
-    let limit = query.limit.unwrap_or(RANGE_KEYS_DEFAULT);
+    let limit = query.limit.map_or(RANGE_KEYS_DEFAULT, u64::from);
     let range = Range {
         revision: Revision(query.revision),
         limit: limit.saturating_add(1),
@@ -317,7 +329,7 @@ pub(crate) async fn watch(
     let mut stop = caller.app.stop.clone();
     tokio::spawn(async move {
         tokio::select! {
-            _ = feed(space.watch(keys, from), &pieces) => {}
+            _ = feed(space.watch(keys, from), from, &pieces) => {}
             () = pieces.closed() => {}
             () = stopped(&mut stop) => {}
         }
@@ -328,9 +340,11 @@ pub(crate) async fn watch(
 /// Ends when the client has gone, or with an event that says why the watch cannot go on.
 async fn feed(
     mut watch: Watch,
+    from: Revision,
     pieces: &mpsc::Sender<Bytes>,
 ) -> Result<(), mpsc::error::SendError<Bytes>> {
-    pieces.send(": watching\n\n".into()).await?;
+    // With an id: a client that connects again before its first event goes on from here.
+    pieces.send(format!(": watching\nid: {}\n\n", from.0.saturating_sub(1)).into()).await?;
     let mut sent_at = Instant::now();
     loop {
         let text = match watch.progress().await.map(|replied| replied.value) {

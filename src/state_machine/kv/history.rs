@@ -45,14 +45,15 @@ fn as_of(versions: &Versions, revision: Revision) -> Option<&KeyValue> {
 pub(super) struct History {
     revision: Revision,
     compacted: Revision,
-    /// No list is empty.
-    keys: OrdMap<Bytes, Versions>,
+    /// The keys that exist at the newest revision. No list is empty.
+    live: OrdMap<Bytes, Versions>,
+    /// Those whose last version is a tombstone. Apart from the others, since each use of a lock
+    /// leaves one, and most reads would have to pass over all of them.
+    deleted: OrdMap<Bytes, Versions>,
     /// The versions that were not swept, without a gap in their numbers.
     changes: Versions,
     /// The number of the next version.
     written: u64,
-    /// How many keys exist at the newest revision.
-    live_keys: u64,
     bytes: u64,
 }
 
@@ -61,10 +62,10 @@ impl Default for History {
         History {
             revision: Revision(1),
             compacted: Revision::NONE,
-            keys: OrdMap::new(),
+            live: OrdMap::new(),
+            deleted: OrdMap::new(),
             changes: Vector::new(),
             written: 0,
-            live_keys: 0,
             bytes: 0,
         }
     }
@@ -80,7 +81,7 @@ impl History {
     }
 
     pub(super) fn live_keys(&self) -> u64 {
-        self.live_keys
+        self.live.len() as u64
     }
 
     /// The size of all versions that are kept.
@@ -98,27 +99,40 @@ impl History {
         }
     }
 
+    fn versions(&self, key: &[u8]) -> Option<&Versions> {
+        self.live.get(key).or_else(|| self.deleted.get(key))
+    }
+
     /// The newest version of a key, which may be a tombstone.
     pub(super) fn newest(&self, key: &[u8]) -> Option<&KeyValue> {
-        Some(&self.keys.get(key)?.back()?.kv)
+        Some(&self.versions(key)?.back()?.kv)
     }
 
     /// The key as of `revision`, if it existed.
     pub(super) fn get(&self, key: &[u8], revision: Revision) -> Option<&KeyValue> {
-        as_of(self.keys.get(key)?, revision)
+        as_of(self.versions(key)?, revision)
     }
 
-    /// The keys of a range that have any version, each as of `revision` if it existed.
+    /// The keys of a range that may have existed at `revision`, each as it was then if it did.
     pub(super) fn range<'a>(
         &'a self,
         keys: &'a KeyRange,
         revision: Revision,
     ) -> impl Iterator<Item = (&'a Bytes, Option<&'a KeyValue>)> {
-        let bounds = (Bound::Included(&keys.start[..]), keys.end_bound());
-        let one = keys.end.is_empty().then(|| self.keys.get_key_value(&keys.start[..]));
-        let many = one.is_none().then(|| self.keys.range::<_, [u8]>(bounds));
-        let found = one.flatten().into_iter().chain(many.into_iter().flatten());
-        found.map(move |(key, versions)| (key, as_of(versions, revision)))
+        let within = |map: &'a OrdMap<Bytes, Versions>| {
+            let bounds = (Bound::Included(&keys.start[..]), keys.end_bound());
+            let one = keys.end.is_empty().then(|| map.get_key_value(&keys.start[..]));
+            let many = one.is_none().then(|| map.range::<_, [u8]>(bounds));
+            one.flatten().into_iter().chain(many.into_iter().flatten())
+        };
+        let deleted = (revision < self.revision).then(|| within(&self.deleted));
+        let mut live = within(&self.live).peekable();
+        let mut deleted = deleted.into_iter().flatten().peekable();
+        std::iter::from_fn(move || {
+            let comes_first = |of: &(&Bytes, _)| live.peek().is_none_or(|next| of.0 < next.0);
+            let (key, versions) = deleted.next_if(comes_first).or_else(|| live.next())?;
+            Some((key, as_of(versions, revision)))
+        })
     }
 
     /// The versions that were written from `revision` on, but for the first `skip`.
@@ -142,22 +156,28 @@ impl History {
         );
         self.revision = kv.mod_revision;
         self.bytes += kv.size() as u64;
-        self.live_keys += u64::from(!kv.is_tombstone());
-        let number = self.written;
+        let (key, number) = (kv.key.clone(), self.written);
         self.written += 1;
-        if let Some(versions) = self.keys.get_mut(&kv.key[..]) {
-            let last = &versions.back().expect("no list is empty").kv;
-            self.live_keys -= u64::from(!last.is_tombstone());
+        let (to, from) = if kv.is_tombstone() {
+            (&mut self.deleted, &mut self.live)
+        } else {
+            (&mut self.live, &mut self.deleted)
+        };
+        let mut add = |versions: &mut Versions| {
             // All versions share the memory of one key.
-            kv.key = last.key.clone();
-            let version = Arc::new(Version { number, kv });
+            let key = versions.back().map_or_else(|| key.clone(), |last| last.kv.key.clone());
+            let version =
+                Arc::new(Version { number, kv: KeyValue { key, ..std::mem::take(&mut kv) } });
             versions.push_back(version.clone());
             self.changes.push_back(version);
-        } else {
-            let version = Arc::new(Version { number, kv });
-            self.keys.insert(version.kv.key.clone(), Vector::unit(version.clone()));
-            self.changes.push_back(version);
+        };
+        if let Some(versions) = to.get_mut(&key[..]) {
+            return add(versions);
         }
+        let (key, mut versions) =
+            from.remove_with_key(&key[..]).unwrap_or_else(|| (key.clone(), Versions::new()));
+        add(&mut versions);
+        to.insert(key, versions);
     }
 
     /// Nothing below `revision` can be read from now on.
@@ -177,26 +197,29 @@ impl History {
             *budget -= 1;
             let swept = self.changes.pop_front().expect("it is the garbage");
             let first_kept = swept.number + u64::from(swept.kv.is_tombstone());
-            let versions = self.keys.get_mut(&swept.kv.key[..]).expect("each change has its key");
+            let key = &swept.kv.key[..];
+            let versions = self.live.get_mut(key).or_else(|| self.deleted.get_mut(key));
+            let versions = versions.expect("each change has its key");
             while let Some(oldest) = versions.front().filter(|of| of.number < first_kept) {
                 self.bytes -= oldest.kv.size() as u64;
                 versions.pop_front();
             }
             if versions.is_empty() {
-                self.keys.remove(&swept.kv.key[..]);
+                self.deleted.remove(key);
             }
         }
     }
 
     // ---- checkpoints ------------------------------------------------------------------------
 
-    /// The counters, and then each key with its versions.
+    /// The counters, and then each key with its versions: first those that exist.
     pub(super) fn rows(&self) -> [Rows; 2] {
         let mut head = Vec::new();
-        let (changes, keys) = (self.changes.len() as u64, self.keys.len() as u64);
+        let (changes, keys) =
+            (self.changes.len() as u64, (self.live.len() + self.deleted.len()) as u64);
         let counters = [self.revision.0, self.compacted.0, self.written, changes, keys];
         counters.iter().for_each(|number| number.put(&mut head));
-        let (mut keys, mut versions) = (self.keys.clone(), Versions::new());
+        let (mut maps, mut versions) = ([self.live.clone(), self.deleted.clone()], Versions::new());
         let rows = move |out: &mut Vec<u8>| {
             if let Some(version) = versions.pop_front() {
                 let Version { number, kv } = &*version;
@@ -206,7 +229,7 @@ impl History {
                 kv.value.put(out);
                 return true;
             }
-            let Some((key, next)) = pop_first(&mut keys) else { return false };
+            let Some((key, next)) = maps.iter_mut().find_map(pop_first) else { return false };
             key.put(out);
             (next.len() as u64).put(out);
             versions = next;
@@ -236,11 +259,13 @@ impl History {
                 }
             }
             let newest = versions.back().filter(|of| of.kv.mod_revision <= revision)?;
-            if !newest.kv.is_tombstone() {
-                history.live_keys += 1;
+            history.versions(&key).is_none().then_some(())?;
+            if newest.kv.is_tombstone() {
+                history.deleted.insert(key, versions);
+            } else {
                 on_live(&newest.kv)?;
+                history.live.insert(key, versions);
             }
-            history.keys.insert(key, versions).is_none().then_some(())?;
         }
         let revisions = changes.iter().flatten().map(|version| version.kv.mod_revision);
         let is_in_order = revisions.is_sorted() && compacted <= revision && revision.0 > 0;

@@ -126,14 +126,14 @@ impl Space {
             || self.history.has_garbage()
     }
 
-    /// Removes what has ended, and counts the keys of that down from `budget`.
-    pub(super) fn sweep(&mut self, clock: LeaseClock, budget: &mut usize) {
+    /// Removes what has ended, and counts the keys of that down from the two budgets.
+    pub(super) fn sweep(&mut self, clock: LeaseClock, of_leases: &mut usize, budget: &mut usize) {
         let bytes = self.usage().bytes;
-        while *budget > 0
+        while *of_leases > 0
             && let Some(id) = self.leases.expired(clock)
         {
             let keys = self.end_lease(id).expect("each deadline has its lease");
-            *budget = budget.saturating_sub(1 + keys);
+            *of_leases = of_leases.saturating_sub(1 + keys);
         }
         self.limit_history();
         self.replies.sweep(clock, budget);

@@ -129,6 +129,8 @@ fn a_client_with_many_replies_waits_for_its_oldest_change() {
     (1..=5).for_each(|sequence| drop(keys.send(once(sequence, 0), read()).unwrap()));
     assert_eq!(keys.send(once(6, 0), put("")), Err(AppendRejection::Busy));
     assert!(keys.send(once(0, 0), put("")).is_ok() && keys.send(once(6, 6), put("")).is_ok());
+    keys.0.begin_slot();
+    assert_eq!((0..100).filter(|_| keys.send(None, read()).is_ok()).count(), 17, "in one slot");
 }
 
 #[test]
@@ -157,6 +159,8 @@ fn no_request_does_unbounded_work() {
         deleted.extend(page.events.into_iter().map(|event| event.previous.unwrap().key));
         (wanted.from, wanted.skip, pages) = (page.next, page.skip, pages + 1);
     }
+    let all = Range::new(KeyRange::prefix(""));
+    assert!(matches!(keys.op(all), Outcome::Txn(_)), "tombstones are not in its way");
     assert!(pages > 1 && deleted.len() == TXN_KEYS_MAX && deleted.is_sorted_by(|a, b| a < b));
 }
 

@@ -4,6 +4,8 @@
 //! only the key before its own, so a release wakes one. Source: Hunt et al., *ZooKeeper*, section
 //! 2.4; for the token, Burrows, *The Chubby lock service*, section 2.4.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use bytes::Bytes;
 
 use super::{folder_of, persist, wait_for_change};
@@ -24,7 +26,8 @@ pub struct Lock {
     key: Bytes,
     /// When the key was created.
     created: Revision,
-    releases_on_drop: bool,
+    /// The revision of its last put; 0 if a drop does not release it.
+    written: AtomicU64,
 }
 
 impl Lock {
@@ -56,9 +59,10 @@ impl Lock {
         let put = Put::new(key.clone(), value).with_lease(lease);
         let own = Range::new(KeyRange::key(key.clone()));
         let enter = Txn { success: vec![put.into(), own.into()], ..Txn::default() };
-        let entered = persist(|| space.txn(enter.clone())).await?.value;
-        let created = entered.first_key().ok_or(Rejection::KeyNotFound)?.create_revision;
-        let lock = Lock { space: space.clone(), key, created, releases_on_drop: true };
+        let entered = persist(|| space.txn(enter.clone())).await?;
+        let created = entered.value.first_key().ok_or(Rejection::KeyNotFound)?.create_revision;
+        let lock =
+            Lock { space: space.clone(), key, created, written: entered.header.revision.0.into() };
         let before = Range {
             create_revision_max: Revision(lock.created.0 - 1),
             sort_by: SortBy::CreateRevision,
@@ -82,12 +86,12 @@ impl Lock {
     /// A lock that was [kept](Lock::keep), by its key and the revision that has created that.
     /// Dropping this one does not release it.
     pub fn adopt(space: &KeySpace, key: Bytes, created: Revision) -> Lock {
-        Lock { space: space.clone(), key, created, releases_on_drop: false }
+        Lock { space: space.clone(), key, created, written: AtomicU64::new(0) }
     }
 
     /// Leaves the lock held when this is dropped. Returns its key, and when that was created.
     pub fn keep(mut self) -> (Bytes, Revision) {
-        self.releases_on_drop = false;
+        *self.written.get_mut() = 0;
         (self.key.clone(), self.created)
     }
 
@@ -119,26 +123,33 @@ impl Lock {
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<Option<Header>, KvError> {
         let put = Put { lease: None, ..Put::new(self.key.clone(), value) };
         let done = self.space.txn(Txn::when(self.is_held(), put)).await?;
+        if done.value.succeeded && self.written.load(Ordering::Relaxed) > 0 {
+            self.written.fetch_max(done.header.revision.0, Ordering::Relaxed);
+        }
         Ok(done.value.succeeded.then_some(done.header))
     }
 
     /// Releases the lock, if it is still held.
     pub async fn release(mut self) -> Result<Header, KvError> {
-        let released = self.space.txn(self.deletion()).await?;
-        self.releases_on_drop = false;
+        let released = self.space.txn(self.deletion(self.is_held())).await?;
+        *self.written.get_mut() = 0;
         Ok(released.header)
     }
 
-    fn deletion(&self) -> Txn {
-        Txn::when(self.is_held(), Delete::new(KeyRange::key(self.key.clone())))
+    fn deletion(&self, compare: Compare) -> Txn {
+        Txn::when(compare, Delete::new(KeyRange::key(self.key.clone())))
     }
 }
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        if let (true, Ok(runtime)) = (self.releases_on_drop, tokio::runtime::Handle::try_current())
+        let written = Revision(*self.written.get_mut());
+        if written > Revision::NONE
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let (space, deletion) = (self.space.clone(), self.deletion());
+            // The same lease may have the lock again before this is applied, under the same key.
+            let is_unchanged = Compare::equal(self.key.clone(), Field::ModRevision(written));
+            let (space, deletion) = (self.space.clone(), self.deletion(is_unchanged));
             // If that fails, the key goes with its lease.
             runtime.spawn(async move { persist(|| space.txn(deletion.clone())).await });
         }

@@ -267,7 +267,8 @@ impl Call {
         mut self,
         method: fn(Context, Messages<Q>) -> Messages<R>,
     ) -> Result<Response, Status> {
-        let ((context, place), format) = (self.admit(true).await?, self.format);
+        let ((context, place), format) =
+            (self.admit(true).await.map_err(EtcdError::of_stream)?, self.format);
         let mut stop = self.app.stop.clone();
         let requests = match format {
             Format::Grpc => {
@@ -294,7 +295,10 @@ impl Call {
             let stopped = Status::unavailable("etcdserver: server stopped");
             std::future::ready(is_stopping.borrow().then_some(Err(stopped.into())))
         });
-        let encoded = responses.map_ok(move |response| format.encode(&response)).chain(end);
+        let encoded = responses
+            .map_ok(move |response| format.encode(&response))
+            .map_err(EtcdError::of_stream)
+            .chain(end);
         Ok(format.respond_stream(encoded.boxed(), place))
     }
 }

@@ -15,6 +15,14 @@ const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 pub(super) struct EtcdError(pub(super) Status);
 
 impl EtcdError {
+    /// As the end of a stream. After an overload, too, the client is to begin another one.
+    pub(super) fn of_stream(self) -> EtcdError {
+        match self.0.code() {
+            Code::ResourceExhausted => EtcdError(Status::unavailable(self.0.message())),
+            _ => self,
+        }
+    }
+
     pub(super) fn invalid(why: &str) -> EtcdError {
         EtcdError(Status::invalid_argument(why))
     }
@@ -81,7 +89,8 @@ impl From<ApiError> for EtcdError {
             StatusCode::INSUFFICIENT_STORAGE => (Code::ResourceExhausted, NO_SPACE),
             // The only error after which a change may have taken effect.
             StatusCode::GATEWAY_TIMEOUT => (Code::Unavailable, "etcdserver: request timed out"),
-            StatusCode::SERVICE_UNAVAILABLE => (Code::Unavailable, "etcdserver: no leader"),
+            // Not in etcd's words for a lost leader: at those its client ends all watches.
+            StatusCode::SERVICE_UNAVAILABLE => (Code::Unavailable, &*error.message),
             StatusCode::NOT_IMPLEMENTED => (Code::FailedPrecondition, &*error.message),
             status if status.is_client_error() => (Code::InvalidArgument, &*error.message),
             _ => (Code::Internal, &*error.message),

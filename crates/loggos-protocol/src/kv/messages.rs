@@ -55,13 +55,13 @@ pub struct Once {
     pub sequence: u64,
     /// The client sends no lower number again: those replies are forgotten.
     pub sequence_min: u64,
-    /// The replies are kept for so many seconds after the client's last change: a day at most.
+    /// The replies are kept for so many seconds after the client's last change: an hour at most.
     pub keep_s: u64,
 }
 
 impl Once {
     /// The longest that replies are kept, in seconds.
-    pub const KEEP_S_MAX: u64 = 24 * 3600;
+    pub const KEEP_S_MAX: u64 = 3600;
 
     fn is_valid(&self) -> bool {
         self.client.len() <= 128 && self.keep_s <= Once::KEEP_S_MAX
