@@ -56,6 +56,9 @@ const INDEX_BYTES_MAX: usize = 256 * MIB;
 const CHUNK_BYTES: usize = 256 * KIB;
 /// The pause after a chunk: 64 MB/s in the background.
 const CHUNK_PAUSE: Duration = Duration::from_millis(4);
+/// So much log is worth a checkpoint of up to half that size. Twenty times a GiB of keys would take
+/// a start minutes to replay, and twice that would lie dead on the disk.
+const COST_BYTES_MAX: u64 = 1024 * MIB as u64;
 /// A checkpoint is overdue when the log has grown by this many times what makes one due.
 const OVERDUE_FACTOR: u64 = 2;
 /// A clean stop takes a checkpoint when the log has grown by this much: replaying that takes longer
@@ -469,6 +472,12 @@ impl Checkpointer {
             && self.has_grown_by(STOP_GROWTH_BYTES_MIN, log_bytes, applied)
     }
 
+    /// How many bytes of log are worth one checkpoint.
+    pub(super) fn cost_bytes(&self, options: &LogOptions) -> u64 {
+        let most = COST_BYTES_MAX.max(2 * self.bytes);
+        self.bytes.saturating_mul(options.checkpoint_factor).min(most)
+    }
+
     fn has_grown_by_times(
         &self,
         times: u64,
@@ -477,7 +486,7 @@ impl Checkpointer {
         options: &LogOptions,
     ) -> bool {
         let Some(bytes_min) = options.checkpoint_bytes_min else { return false };
-        let growth = bytes_min.max(self.bytes.saturating_mul(options.checkpoint_factor));
+        let growth = bytes_min.max(self.cost_bytes(options));
         self.has_grown_by(growth.saturating_mul(times), log_bytes, applied)
     }
 

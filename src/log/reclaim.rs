@@ -267,7 +267,7 @@ impl Reclaimer {
             shared,
         ));
         let freed_bytes = freed.saturating_mul(shared.options.segment_bytes);
-        let cost_bytes = checkpointer.bytes().saturating_mul(shared.options.checkpoint_factor);
+        let cost_bytes = checkpointer.cost_bytes(&shared.options);
         let may_hold_peers = shared.options.has_peers && segment > LogStart::FIRST.segment;
         let is_late = may_hold_peers && self.is_coverage_late(now, covered, cost_bytes);
         self.wants_checkpoint = is_late || (freed_bytes > 0 && freed_bytes >= cost_bytes);
