@@ -31,6 +31,7 @@ fn decided_by(outcome: CommandOutcome) -> Decision {
             refused(ErrorCode::LimitReached, 0)
         }
         CommandOutcome::NoLogDeleted(_) => refused(ErrorCode::NoSuchLog, 0),
+        CommandOutcome::KeysChanged(_) | CommandOutcome::Ticked(_) => Decision::Done,
         CommandOutcome::Rejected(refusal) => match refusal {
             AppendRejection::NoSuchLog(_) => refused(ErrorCode::NoSuchLog, 0),
             AppendRejection::TailMoved { tail } => refused(ErrorCode::TailMoved, tail.0),
@@ -44,6 +45,7 @@ fn decided_by(outcome: CommandOutcome) -> Decision {
             AppendRejection::Unauthenticated => refused(ErrorCode::Unauthenticated, 0),
             AppendRejection::Forgotten => refused(ErrorCode::Forgotten, 0),
             AppendRejection::WindowFull => refused(ErrorCode::LimitReached, 0),
+            AppendRejection::Busy => refused(ErrorCode::Overloaded, 0),
         },
     }
 }
