@@ -46,8 +46,9 @@ struct Call {
 
 async fn use_keys(space: KeySpace, worker: u64, goes_on: Arc<AtomicBool>) -> Vec<Call> {
     let mut calls = Vec::new();
-    for number in (0..).take_while(|_| goes_on.load(Ordering::Relaxed)) {
-        let (key, is_put) = (Bytes::from(format!("k{}", number % 3)), (number + worker) % 2 == 0);
+    for number in (0_u64..).take_while(|_| goes_on.load(Ordering::Relaxed)) {
+        let (key, is_put) =
+            (Bytes::from(format!("k{}", number % 3)), (number + worker).is_multiple_of(2));
         let (value, invoked) = (Bytes::from(format!("{worker}-{number}")), Instant::now());
         let found = if is_put {
             Some((space.put(key.clone(), value.clone()).await.unwrap(), value))

@@ -189,7 +189,17 @@ mod tests {
         let mut sample = Mutant::ALL.to_vec();
         sample.retain(|mutant| left_to_test(*mutant).is_none());
         draw(&mut sample, SAMPLE, u64::from_str_radix(commit, 16).unwrap());
-        for hunt in hunt_all(&sample, 1, BUDGET, SAMPLE, &Limits::default(), &|_| {}) {
+        assert_caught(&sample);
+    }
+
+    /// The first seeds that use keys find most of them.
+    #[test]
+    fn mutants_of_key_spaces_are_caught() {
+        assert_caught(&Vec::from_iter(Mutant::ALL.iter().copied().filter(|of| of.family() == 11)));
+    }
+
+    fn assert_caught(mutants: &[Mutant]) {
+        for hunt in hunt_all(mutants, 1, BUDGET, SAMPLE, &Limits::default(), &|_| {}) {
             println!("{}: {} seeds", hunt.mutant.name(), hunt.seeds);
             assert!(hunt.caught.is_some() && hunt.decisions > 0, "{hunt:?}");
         }
