@@ -186,6 +186,13 @@ impl History {
         self.compacted = self.compacted.max(revision);
     }
 
+    /// Compacts to a new revision that has no change. A compaction keeps what its own revision has
+    /// deleted, for watches; and in a full key space no put could make a later one.
+    pub(super) fn compact_all(&mut self) {
+        self.revision = self.revision.next();
+        self.compacted = self.revision;
+    }
+
     /// Whether [`History::sweep`] has work.
     pub(super) fn has_garbage(&self) -> bool {
         self.changes.front().is_some_and(|oldest| oldest.kv.mod_revision < self.compacted)

@@ -19,6 +19,9 @@ use super::{Rows, Usage, row_of};
 /// a history of a fixed length needs no ticks.
 const SWEPT_PER_CHANGE: usize = 2;
 
+/// A key space with less room than this may refuse a put.
+const FULL_BYTES: u64 = 1 << 20;
+
 /// What the group lets a change use.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Allowance {
@@ -87,6 +90,9 @@ impl Space {
             }
             Change::Compact(revision) if revision <= history.compacted() => {
                 return Err(Rejection::Compacted(history.compacted()));
+            }
+            Change::Compact(revision) if revision == history.revision() && free < FULL_BYTES => {
+                history.compact_all();
             }
             Change::Compact(revision) => history.compact(history.readable(revision)?),
             Change::Grant(..) if free < LEASE_BYTES => return Err(Rejection::NoSpace),

@@ -70,7 +70,6 @@ fn a_full_key_space_heals_by_deletion_and_compaction() {
     assert_eq!(keys.change(Change::Grant(LeaseId::NONE, 5)), full);
     keys.op(Delete::new(KeyRange::prefix("")));
     assert_eq!(keys.change(put("")), full, "the history counts");
-    // The changes of the revision itself stay, for watches.
     keys.change(Change::Compact(keys.0.revision("s")));
     while keys.0.tick_interval_ms() == Some(0) {
         keys.tick(0);
