@@ -60,5 +60,5 @@ pub(crate) use replica::Watermarks;
 pub(crate) use requests::{CommandFailure, InitFailure, Rejection, Reply, RequestHandle};
 #[cfg(feature = "mutants")]
 pub(crate) use seam::{Decorators, decorate};
-pub(crate) use send_queue::SendQueue;
+pub(crate) use send_queue::{SPARE_BUFFER_BYTES_MAX, SendQueue};
 pub(crate) use stage_latency::CommitStage;

@@ -14,7 +14,7 @@ use crate::io::{ConnId, Net, SendPart};
 /// Buffers kept for reuse by each connection.
 const SPARE_BUFFERS_MAX: usize = 4;
 /// A buffer that has grown beyond this is not kept.
-const SPARE_BUFFER_BYTES_MAX: usize = 256 * KIB;
+pub(crate) const SPARE_BUFFER_BYTES_MAX: usize = 256 * KIB;
 /// Encoded bytes are gathered in one buffer up to about this size. Then the next one starts, so
 /// that a long queue is not copied when it grows.
 const BUFFER_BYTES_TARGET: usize = 64 * KIB;
@@ -51,6 +51,12 @@ impl SendQueue {
     /// Bytes of memory that the queue keeps alive: a small value takes a whole block.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.queued_bytes() + self.padding_bytes + self.in_flight_padding_bytes
+    }
+
+    /// The next bytes are encoded into this `buffer`, which is empty.
+    pub(crate) fn begin_buffer(&mut self, buffer: Vec<u8>) {
+        assert!(buffer.is_empty(), "nothing is sent that was not encoded");
+        self.queue.push_back(SendPart::Bytes(buffer));
     }
 
     /// Lets `encode` write to the end of the queue.
@@ -115,7 +121,7 @@ impl SendQueue {
         for part in parts.drain(..) {
             if let SendPart::Bytes(mut bytes) = part
                 && self.spare_buffers.len() < SPARE_BUFFERS_MAX
-                && bytes.capacity() <= SPARE_BUFFER_BYTES_MAX
+                && (1..=SPARE_BUFFER_BYTES_MAX).contains(&bytes.capacity())
             {
                 bytes.clear();
                 self.spare_buffers.push(bytes);

@@ -15,10 +15,11 @@ use super::admission::{Admission, ConnectionLimits, LogRateLimiter};
 use super::audit_log::AuditEntry;
 use super::error::{RequestError, refusal};
 use super::log_numbers::LogNumbers;
+use super::reply_buffers::ReplyBuffers;
 use super::{HANDSHAKE_TIMEOUT, ServerLimits};
 use crate::base::{Ballot, GroupId, IdMap, Instant, LogId, Quota};
 use crate::io::{CloseReason, ConnId, Io, MIGRATION_BYTES_MAX, Net, SendPart};
-use crate::node::SendQueue;
+use crate::node::{SPARE_BUFFER_BYTES_MAX, SendQueue};
 use crate::wire::client::encode_response;
 use crate::wire::hello::encode_hello_reply;
 use crate::wire::status::SecurityStatus;
@@ -123,6 +124,7 @@ pub(super) struct Clients {
     failures: [u64; ErrorCode::ALL.len()],
     /// Connections with replies to flush.
     dirty: Vec<ConnId>,
+    buffers: ReplyBuffers,
     /// The most bytes that have waited for a client while its input was decoded.
     bytes_at_request_max: usize,
 }
@@ -135,6 +137,7 @@ impl Clients {
             conns: IdMap::default(),
             admission: Admission::default(),
             accounts: Accounts::default(),
+            buffers: ReplyBuffers::default(),
             delayed: VecDeque::new(),
             authentication_failures: 0,
             tls_failures: 0,
@@ -449,13 +452,23 @@ impl Clients {
         if let Response::Failed { error, .. } = response {
             self.failures[*error as usize] += 1;
         }
+        let mut is_large = false;
         if let Response::Records { block, .. } = response {
             self.charge_read(conn, block.len());
+            is_large = block.len() > SPARE_BUFFER_BYTES_MAX;
         }
         if let Some(Client { encoder, queue, .. }) = self.conns.get_mut(&conn) {
+            if is_large {
+                queue.begin_buffer(self.buffers.take());
+            }
             queue.encode(|out| encode_response(response, group, encoder, out));
             self.mark_dirty(conn);
         }
+    }
+
+    /// The memory of large replies, also for the reads that collect them.
+    pub(super) fn buffers(&mut self) -> &mut ReplyBuffers {
+        &mut self.buffers
     }
 
     /// Counts bytes of records or keys that a client is sent.
@@ -486,9 +499,14 @@ impl Clients {
     pub(super) fn on_sent(
         &mut self,
         conn: ConnId,
-        parts: Vec<SendPart>,
+        mut parts: Vec<SendPart>,
     ) -> Result<(), Vec<SendPart>> {
         let Some(client) = self.conns.get_mut(&conn) else { return Err(parts) };
+        for part in &mut parts {
+            if let SendPart::Bytes(bytes) = part {
+                self.buffers.reclaim(bytes);
+            }
+        }
         client.queue.on_sent(parts);
         self.mark_dirty(conn);
         Ok(())

@@ -21,6 +21,7 @@ mod long_polls;
 mod read_index;
 mod reads;
 mod record_read;
+mod reply_buffers;
 mod service;
 mod shutdown;
 

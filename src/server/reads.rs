@@ -172,6 +172,7 @@ impl ReadService {
 
     fn start_disk_read<I: Io>(&mut self, at: &mut Backend<'_, I>, mut read: RecordRead) {
         read.deadline.get_or_insert(at.io.now() + COLLECT_TIME_MAX);
+        read.reuse_memory(at.clients.buffers());
         self.disk_reads_started += 1;
         let handle = RequestHandle { conn: read.conn, request: self.disk_reads_started };
         match at.node.read_position(at.io, handle, read.log, read.next()) {
@@ -239,6 +240,7 @@ impl ReadService {
             ReadPurpose::Request => self.reply(at, &read),
             ReadPurpose::Follower => self.on_follower_read(at, &read),
         }
+        read.release_memory(at.clients.buffers());
     }
 
     fn fail<I: Io>(&mut self, at: &mut Backend<'_, I>, read: &RecordRead, error: RequestError) {

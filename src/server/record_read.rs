@@ -3,6 +3,7 @@
 //! Driven by [`super::reads`]. A read collects records until it reaches one of its limits or the
 //! tail. It may take the first slots from the log's files and the rest from the cache.
 
+use super::reply_buffers::ReplyBuffers;
 use crate::base::records::Records;
 use crate::base::{Instant, LogId, Position, SlotLayout};
 use crate::io::ConnId;
@@ -68,6 +69,18 @@ impl RecordRead {
     /// The same read, for a follower.
     pub(super) fn for_follower(self) -> RecordRead {
         RecordRead { purpose: ReadPurpose::Follower, ..self }
+    }
+
+    /// Collects into memory that an earlier reply has used, unless it has begun.
+    pub(super) fn reuse_memory(&mut self, buffers: &mut ReplyBuffers) {
+        if self.block.capacity() == 0 {
+            self.block = buffers.take();
+        }
+    }
+
+    /// The read has been answered.
+    pub(super) fn release_memory(mut self, buffers: &mut ReplyBuffers) {
+        buffers.reclaim(&mut self.block);
     }
 
     /// The next position to collect.
