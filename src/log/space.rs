@@ -5,7 +5,7 @@
 //! both checkpoints cover it (`reclaim.rs`).
 
 use super::footer::FOOTER_BYTES_MAX;
-use super::{ConfirmedSlots, Log};
+use super::{ConfirmedSlots, Log, LogOptions};
 use crate::base::Slot;
 
 impl Log {
@@ -127,12 +127,12 @@ impl Log {
     pub(crate) fn last_slot_beyond(&self, bytes: u64) -> Slot {
         // A segment also ends when its footer is full, early if its slots have many logs.
         // The rest of it takes space all the same.
-        let options = &self.shared.options;
-        let unused_max = (options.entry_bytes_max + FOOTER_BYTES_MAX) as u64;
-        let sealed_min = options.segment_bytes.saturating_sub(unused_max);
+        let LogOptions { segment_bytes, entry_bytes_max, .. } = self.shared.options;
+        let unused_max = (entry_bytes_max + FOOTER_BYTES_MAX) as u64;
         let mut taken = 0;
         let beyond = self.shared.index.segments().iter().rev().skip_while(|segment| {
-            taken += if segment.sealed { segment.tail.max(sealed_min) } else { segment.tail };
+            let has_ended_early = segment.sealed && segment.tail + unused_max < segment_bytes;
+            taken += if has_ended_early { segment_bytes } else { segment.tail };
             taken <= bytes
         });
         beyond.map(|segment| segment.slot_max).max().unwrap_or_default()

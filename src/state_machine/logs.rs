@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::batch::COMMAND_HEADER_SIZE;
 use super::kept_records::{self, IndexPoint, KeptRecords};
 use super::outcome::{AppendRejection, AppendResult, PositionRange};
 use super::relocation::{KeptRun, Relocation};
@@ -13,7 +12,7 @@ use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder};
 use crate::base::limits::{
     APPEND_BYTES_MAX, LOG_NAME_BYTES_MAX, LOGS_PER_BATCH_MAX, RECORD_BYTES_MAX,
 };
-use crate::base::records::{FramedRecord, Records};
+use crate::base::records::{FramedRecord, Records, Timestamps};
 use crate::base::{
     AppendConditions, DEFAULT_LOG_NAME, FenceToken, IdMap, LogConfig, LogId, LogMap, Position,
     Retention, Slot, SlotLayout, Span,
@@ -359,7 +358,7 @@ impl Logs {
         self.tails.sorted().map(|(log, _)| log).collect()
     }
 
-    /// About how many bytes the kept records of a log take in batches, with a command for each.
+    /// About how many bytes the kept records of a log take as copies, with a timestamp for each.
     pub(crate) fn live_bytes(&self, log: LogId) -> u64 {
         let (Some(state), [point, later @ ..]) = (self.get(log), self.kept.points(log)) else {
             return 0;
@@ -369,8 +368,8 @@ impl Logs {
         let (end, bytes) = to_next.unwrap_or((state.tail, state.bytes));
         let trimmed = u128::from(bytes) * u128::from(state.first.0 - point.first.0)
             / u128::from(end.0 - point.first.0);
-        let commands = (state.tail.0 - state.first.0).saturating_mul(COMMAND_HEADER_SIZE as u64);
-        (state.bytes - trimmed as u64).saturating_add(commands)
+        let times = (state.tail.0 - state.first.0).saturating_mul(Timestamps::RUN_SIZE as u64);
+        (state.bytes - trimmed as u64).saturating_add(times)
     }
 
     /// Changes how much of a log is kept.
