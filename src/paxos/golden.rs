@@ -116,6 +116,7 @@ mod tests {
         stalled_disk,
         catch_up,
         far_behind,
+        dropped_slots,
         restarts,
         three_leaders,
         late_answers,

@@ -72,6 +72,11 @@ impl Progress {
         (self.inflight_bytes, self.inflight_slots) = (0, 0);
     }
 
+    /// The peer has no room.
+    fn block(&mut self) {
+        (self.is_blocked, self.inflight_slots_max) = (true, Some(1));
+    }
+
     /// One of the slots that were sent needs no answer any more.
     fn answered(&mut self, size: usize) {
         self.inflight_bytes -= size;
@@ -205,17 +210,28 @@ impl<V: Value> Replication<V> {
     // ---- what peers answer ----
 
     /// The peer has accepted the slot.
+    ///
+    /// That tells of its room also if the slot is not kept any more. Under load every answer of a
+    /// peer that is behind is so late: it is sent the oldest slot, which the next commit drops.
+    /// Were those ignored, its stream would rest, and it would stay that far behind for ever.
     pub(super) fn note_accepted(&mut self, peer: usize, slot: Slot, view: &GroupView) {
-        let Some(index) = slot.0.checked_sub(self.first.0) else { return };
-        let Some(proposal) = self.proposals.get_mut(index as usize) else { return };
+        let index = slot.0.checked_sub(self.first.0);
+        let proposal = index.and_then(|index| self.proposals.get_mut(index as usize));
         let progress = &mut self.progress[peer];
-        progress.is_blocked = false;
-        if proposal.votes.add(peer) && slot > progress.acked && slot < progress.next {
-            progress.answered(proposal.value.size());
-            let slots_max = view.config().window_slots_max;
-            let more = progress.inflight_slots_max.map(|count| count + 1);
-            progress.inflight_slots_max = more.filter(|count| *count <= slots_max);
+        if proposal.is_none() && slot >= progress.stream_first {
+            return;
         }
+        progress.is_blocked = false;
+        if let Some(proposal) = proposal {
+            if !proposal.votes.add(peer) || slot <= progress.acked || slot >= progress.next {
+                return;
+            }
+            progress.answered(proposal.value.size());
+        } else {
+            progress.is_probing = false;
+        }
+        let more = progress.inflight_slots_max.map(|count| count + 1);
+        progress.inflight_slots_max = more.filter(|count| *count <= view.config().window_slots_max);
     }
 
     /// The peer has no room and has dropped what it was sent for this slot. The stream goes back to
@@ -224,6 +240,9 @@ impl<V: Value> Replication<V> {
     pub(super) fn note_rejected(&mut self, peer: usize, slot: Slot) {
         let waits = |slot| self.get(slot).filter(|proposal| !proposal.votes.has(peer));
         let progress = &self.progress[peer];
+        if slot < progress.stream_first {
+            return self.progress[peer].block();
+        }
         if slot <= progress.acked || slot >= progress.next || waits(slot).is_none() {
             return;
         }
@@ -234,8 +253,7 @@ impl<V: Value> Replication<V> {
         progress.inflight_slots -= slots;
         progress.inflight_bytes -= bytes;
         progress.next = slot;
-        progress.is_blocked = true;
-        progress.inflight_slots_max = Some(1);
+        progress.block();
     }
 
     /// The peer knows every slot up to here to be chosen, and so does this replica: they need no
