@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use common::segments::{flip, read_own, segment_numbers, segment_path};
+use common::segments::{entry_offsets, flip, read_own, segment_numbers, segment_path};
 use common::{Cluster, wait_for};
 use loggos::base::rng::Rng;
 use loggos_client::blocking::Client;
@@ -46,8 +46,7 @@ fn flip_somewhere(data: &Path, rng: &mut Rng) {
     let number = numbers[rng.below(numbers.len() as u64) as usize];
     let bytes = std::fs::read(segment_path(data, number)).expect("it is listed");
     let anywhere = rng.below(bytes.len() as u64);
-    let is_header = |offset: &u64| bytes[*offset as usize..].starts_with(b"LgE1");
-    let header = (0..anywhere / 4096).rev().map(|block| block * 4096).find(is_header);
+    let header = entry_offsets(&bytes[..anywhere as usize]).pop();
     let offset = match rng.below(8) {
         0 => rng.below(4096),
         1 => SEGMENT_BYTES - 1 - rng.below(4096),

@@ -194,7 +194,7 @@ fn write_damage(groups: &[GroupStatus], text: &mut String) {
             continue;
         }
         text.push_str(&format!(
-            "\n{node}: found {found} damaged entries since it started; {repaired_slots} slots \
+            "\n{node}: found {found} damaged places since it started; {repaired_slots} slots \
              were repaired from its peers, {unrepaired_slots} wait for that; look at its disk\n"
         ));
     }

@@ -114,6 +114,14 @@ impl CheckpointHeader {
 
     /// Decodes the first block of a file of `length` bytes.
     fn decode(block: &[u8], length: u64) -> Result<CheckpointHeader, String> {
+        let header = CheckpointHeader::decode_block(block)?;
+        match header.file_bytes() {
+            bytes if bytes == length => Ok(header),
+            bytes => Err(format!("the checkpoint needs {bytes} bytes, but the file has {length}")),
+        }
+    }
+
+    pub(super) fn decode_block(block: &[u8]) -> Result<CheckpointHeader, String> {
         let (owner, bytes) = CHECKPOINT_BLOCK.decode(block)?;
         let header = CheckpointHeader {
             owner,
@@ -134,13 +142,10 @@ impl CheckpointHeader {
         {
             return Err("the checkpoint's header has impossible sizes".into());
         }
-        match header.file_bytes() {
-            bytes if bytes == length => Ok(header),
-            bytes => Err(format!("the checkpoint needs {bytes} bytes, but the file has {length}")),
-        }
+        Ok(header)
     }
 
-    fn body_bytes(&self) -> usize {
+    pub(super) fn body_bytes(&self) -> usize {
         (self.state_bytes + self.index_bytes) as usize
     }
 
@@ -383,6 +388,8 @@ pub(super) struct Checkpointer {
     number: u64,
     /// The two files, by the parity of the number, as far as they are known to be intact.
     intact: [Option<Coverage>; 2],
+    /// Those that were found damaged while the log ran, until they are replaced.
+    damaged: [bool; 2],
     /// The slot of the last one that exists or was begun.
     slot: Slot,
     /// The size of the last one's file.
@@ -417,6 +424,22 @@ impl Checkpointer {
     pub(super) fn coverage(&self) -> Option<Coverage> {
         let [first, second] = self.intact;
         Some(first?.common(second?))
+    }
+
+    /// Whether this file should exist, and is not known to be damaged.
+    pub(super) fn is_expected(&self, index: usize) -> bool {
+        let exists = self.number > 1 || (self.number, index) == (1, 1);
+        exists && !self.damaged[index]
+    }
+
+    /// This file is damaged: no segment goes until a new checkpoint has replaced it.
+    pub(super) fn note_damaged(&mut self, index: usize) {
+        (self.intact[index], self.damaged[index]) = (None, true);
+    }
+
+    /// Whether a damaged file waits to be replaced.
+    pub(super) fn has_damage(&self) -> bool {
+        self.damaged.contains(&true)
     }
 
     /// The size of the last checkpoint's file.
@@ -683,6 +706,7 @@ impl Checkpointer {
                 let CheckpointHeader { number, slot, .. } = current.header;
                 (self.number, self.bytes) = (number, current.header.file_bytes());
                 self.intact[(number % 2) as usize] = Some(current.header.coverage());
+                self.damaged[(number % 2) as usize] = false;
                 self.written += 1;
                 self.retry.succeeded(&doing);
                 info!(number, %slot, bytes = self.bytes, "checkpoint");

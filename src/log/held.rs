@@ -1,18 +1,36 @@
-//! Which applied slots the log holds, and how it gets those that it lacks: the part of [`Log`] that
-//! `node/snapshots.rs` and `node/backfill.rs` use.
+//! Which applied slots the log holds, and how it gets those that it lacks or finds damaged: the
+//! part of [`Log`] that `node/snapshots.rs`, `node/backfill.rs` and the scrubs use.
+//!
+//! | damaged | repair |
+//! |---|---|
+//! | an entry | its slot comes from a peer, and is appended again |
+//! | an index footer | so do all slots of its segment; then lookups pass the segment over |
+//! | a segment's header, a copy of the promise, a checkpoint | written again, from memory |
 //!
 //! Guarantee: a slot that a snapshot covers, or whose entry is damaged, counts as missing until its
-//! value is appended again with the layout that it had.
+//! value is appended again with the layout that it had. No repair removes or overwrites an entry.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use tracing::{error, warn};
+
+use super::copy_scrub::StoredCopy;
+use super::error::{LogFailure, ReadError};
 use super::index::Lookup;
-use super::types::{AppendId, Entry, LayoutLookup};
-use super::{ConfirmedSlots, Log, slot_layouts};
-use crate::base::{Slot, SlotLayout};
+use super::reads::{FailedRead, NotStored, ReadTarget};
+use super::repair::REPAIR_HANDLE;
+use super::scrub::{Finding, ScrubError};
+use super::segment::FooterState;
+use super::shared::Shared;
+use super::types::{AppendId, Entry, LayoutLookup, LogEvent};
+use super::{ConfirmedSlots, Log, corruption_flag, slot_layouts};
+use crate::base::{Instant, Slot, SlotLayout};
+use crate::io::{Disk, DiskEvent};
 
 impl Log {
+    // ---- held and missing slots -------------------------------------------------------------
+
     /// The snapshot of this slot is durable, and the caller has its state: the slots up to there
     /// count as applied. The log lacks those that were not, but for the `confirmed` ones.
     ///
@@ -104,5 +122,176 @@ impl Log {
         let index = &mut self.shared.index;
         index.push_late(entry.slot, entry.ballot, value_size, reserved, layout);
         Ok(self.writer.append(entry, location))
+    }
+
+    // ---- findings ---------------------------------------------------------------------------
+
+    /// Takes a completion of the scrub of segments.
+    ///
+    /// # Errors
+    /// A segment cannot be read, and no peer can help.
+    pub(super) fn on_scrub_step<D: Disk>(
+        &mut self,
+        now: Instant,
+        event: DiskEvent,
+        disk: &mut D,
+        out: &mut Vec<LogEvent>,
+    ) -> Result<(), LogFailure> {
+        let may_repair = self.shared.options.has_peers;
+        let (shared, reader) = (&mut self.shared, &mut self.reader);
+        let scrubbed = self.scrubber.on_completion(now, event, may_repair, shared, reader, disk);
+        for finding in self.scrubber.take_findings() {
+            match finding {
+                Finding::Entry { slot, damage } => {
+                    warn!(%damage, "found a damaged entry");
+                    self.repairs.note_damaged(slot);
+                }
+                Finding::Footer { segment, slots } => self.repair_footer(segment, slots),
+            }
+        }
+        scrubbed.or_else(|error| self.on_scrub_error(error, disk, out))
+    }
+
+    /// Takes a completion of the scrub of the promise and the checkpoints.
+    pub(super) fn on_copy_step<D: Disk>(&mut self, event: DiskEvent, disk: &mut D) {
+        let Some((copy, why)) = self.copy_scrubber.on_completion(event, &self.promises, disk)
+        else {
+            return;
+        };
+        let file = self.shared.path(copy.file());
+        warn!(file, why, "one of two copies is damaged, and is written again");
+        self.repairs.note_damaged_copy();
+        match copy {
+            StoredCopy::Promise(index) => self.promises.note_damaged(index),
+            StoredCopy::Checkpoint(index) => self.checkpointer.note_damaged(index),
+        }
+    }
+
+    /// The log ends. Writes the corruption flag first, so that the next start verifies everything.
+    /// That blocks, so nothing more is done over the damage.
+    fn on_scrub_error<D: Disk>(
+        &mut self,
+        error: ScrubError,
+        disk: &mut D,
+        out: &mut Vec<LogEvent>,
+    ) -> Result<(), LogFailure> {
+        let what = match &error {
+            ScrubError::Damaged(damage) => damage.to_string(),
+            ScrubError::Unreadable(failure) => failure.what.clone(),
+        };
+        let Shared { folder, options, durable, .. } = &self.shared;
+        if let Err(error) = corruption_flag::write(disk, folder, options, &what, *durable) {
+            error!(
+                folder,
+                %error,
+                "cannot write the corruption flag: start the node with --verify-at-start, or it \
+                 serves over the damage until the scrub finds it again"
+            );
+        }
+        match error {
+            ScrubError::Damaged(damage) => {
+                self.failure = Some(LogFailure { what: format!("damaged: {damage}") });
+                out.push(LogEvent::Damaged(damage));
+                Ok(())
+            }
+            ScrubError::Unreadable(failure) => Err(failure),
+        }
+    }
+
+    // ---- repairs ----------------------------------------------------------------------------
+
+    /// To be called in each turn.
+    pub(super) fn advance_repairs<D: Disk>(&mut self, disk: &mut D) {
+        while let Some(number) = self.repairs.next_copied_segment() {
+            self.shared.index.supersede(number);
+        }
+        self.read_damaged(disk);
+    }
+
+    /// The footer of this segment is damaged, and its entries have these `slots`. Without the
+    /// footer nothing says where their records are, so all of them come from peers once more.
+    fn repair_footer(&mut self, number: u64, mut slots: Vec<Slot>) {
+        let (index, trimmed) = (&self.shared.index, self.promises.log_start().trimmed);
+        if self.repairs.is_copying(number) || index.segment(number).is_some_and(|s| s.superseded) {
+            return;
+        }
+        let needs_footer = |slot: Slot| index.dense(slot).is_none();
+        slots.retain(|slot| trimmed < *slot && *slot <= index.applied() && needs_footer(*slot));
+        let (segment, count) = (self.shared.segment_path(number), slots.len());
+        warn!(segment, slots = count, "asking peers for the slots of a damaged index footer");
+        slots.iter().for_each(|slot| _ = self.missing.insert(*slot));
+        self.repairs.note_damaged_footer(number, slots);
+    }
+
+    /// A read has tried to load this footer. If it has failed, the scrub finds out why.
+    pub(super) fn on_footer_read(&mut self, number: u64) {
+        let has_failed = self.reader.footers().peek(number).is_none();
+        if has_failed && self.shared.options.has_peers && !self.repairs.is_copying(number) {
+            self.scrubber.verify_soon(number);
+        }
+    }
+
+    /// Reads the next slot of which the scrub has found a damaged entry.
+    fn read_damaged<D: Disk>(&mut self, disk: &mut D) {
+        // A slot that the replay has not reached is learnt again first.
+        let applied = self.shared.index.applied();
+        let Some(slot) = self.repairs.next_unread().filter(|slot| *slot <= applied) else { return };
+        let target = ReadTarget::Slot(slot);
+        match self.reader.start(REPAIR_HANDLE, target, &mut self.shared, disk) {
+            Ok(()) => self.repairs.begin_reading(true),
+            Err(NotStored::Missing) => self.repairs.begin_reading(false),
+            // The next turn tries again.
+            Err(NotStored::Busy | NotStored::NotDurable) => {}
+        }
+    }
+
+    /// Whether the scrub goes on. It waits for repairs if there are many.
+    pub(super) fn may_scrub(&self) -> bool {
+        !self.shared.options.has_peers || self.repairs.has_room()
+    }
+
+    /// The read of such a slot has ended, if its result is in `out`. Nobody else wants that.
+    pub(super) fn end_reading_damaged(&mut self, out: &mut Vec<LogEvent>) {
+        let is_own =
+            |event: &LogEvent| matches!(event, LogEvent::Read { handle: REPAIR_HANDLE, .. });
+        let Some(at) = out.iter().position(is_own) else { return };
+        let LogEvent::Read { result, .. } = out.remove(at) else { return };
+        let (slot, was_lost) = self.repairs.end_reading(result.is_err());
+        match result {
+            Ok(_) if was_lost => _ = self.missing.remove(slot),
+            Ok(_) => {}
+            Err(error) => {
+                if self.missing.insert(slot) {
+                    let folder = &self.shared.folder;
+                    warn!(%slot, %error, folder, "asking peers for a damaged slot");
+                }
+                // The read has brought the segment's index into memory.
+                if was_lost && let LayoutLookup::Known(_, layout) = self.indexed_layout(slot) {
+                    self.repairs.note_unavailable(slot, layout);
+                }
+            }
+        }
+    }
+
+    /// No peer has the applied slot that the log lacks.
+    pub fn note_unavailable(&mut self, slot: Slot) {
+        self.repairs.read_again(slot);
+    }
+
+    /// An applied slot cannot be read. If its entry is damaged, peers have it, unless there are
+    /// none. Then, or if the next start may need this entry to go on, that verifies everything.
+    pub(super) fn on_failed_read<D: Disk>(&mut self, failed: FailedRead, disk: &mut D) {
+        let FailedRead { segment, slot, error } = failed;
+        let found = self.shared.index.segment(segment);
+        let is_indexed = found.is_some_and(|found| found.footer == FooterState::Written);
+        let has_peers = self.shared.options.has_peers;
+        if has_peers && self.repairs.has_room() {
+            self.repairs.note_damaged(Some(slot));
+        }
+        if !(is_indexed && has_peers)
+            && let ReadError::Damaged(damage) = error
+        {
+            self.corruption_flag.start(&damage, &mut self.shared, disk);
+        }
     }
 }

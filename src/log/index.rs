@@ -394,7 +394,7 @@ impl Index {
         }
         let candidates = self.segments.iter().rev().filter(|segment| {
             segment.number <= upto
-                && segment.footer == FooterState::Written
+                && segment.is_found_by_footer()
                 && segment.slots.is_some_and(|(low, high)| low <= slot && slot <= high)
         });
         for segment in candidates {
@@ -428,7 +428,7 @@ impl Index {
         }
         let candidates = self.segments.iter().rev().filter(|segment| {
             segment.number <= upto
-                && segment.footer == FooterState::Written
+                && segment.is_found_by_footer()
                 && segment.positions.may_contain(log, position)
         });
         for segment in candidates {
@@ -537,6 +537,14 @@ impl Index {
         let left = first.map_or(self.applied, |(slot, _)| Slot(slot.0 - 1));
         self.positions.forget_through(left.min(self.applied));
         LoadedFooter::new(entries)
+    }
+
+    /// Newer entries hold what is needed of this segment, whose footer is damaged: lookups pass it
+    /// over. They would fail there also for what older segments hold.
+    pub(super) fn supersede(&mut self, number: u64) {
+        if let Some(segment) = self.segment_mut(number) {
+            segment.superseded = true;
+        }
     }
 
     /// Fills the active segment, which is empty, from its footer on disk (recovery). `applied`: the

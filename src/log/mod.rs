@@ -25,6 +25,7 @@ mod block_header;
 mod checkpoint;
 mod checkpoint_index;
 pub(crate) mod classify;
+mod copy_scrub;
 mod corruption_flag;
 mod create;
 mod described_file;
@@ -67,7 +68,7 @@ mod writer;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tracing::{error, info, warn};
+use tracing::info;
 
 pub(crate) use crate::io::LogSync;
 pub(crate) use checkpoint::CHECKPOINT_STATE_BYTES_MAX;
@@ -98,16 +99,16 @@ use crate::base::{Ballot, Extent, Instant, LogId, Position, Slot, SlotLayout};
 use crate::io::{Disk, DiskEvent, FileId, Storage, Token};
 
 use checkpoint::Checkpointer;
+use copy_scrub::CopyScrubber;
 use corruption_flag::CorruptionFlagWriter;
 use missing::MissingSlots;
 use preallocate::{LogActivity, SegmentAllocator};
 use promise::PromiseWriter;
-use reads::{FailedRead, ReadTarget, Reader};
+use reads::{ReadTarget, Reader};
 use reclaim::{Reclaimer, SegmentUsers};
 use recovery::Opened;
-use repair::{REPAIR_HANDLE, Repairs};
-use scrub::{DamagedEntry, ScrubError, Scrubber};
-use segment::FooterState;
+use repair::Repairs;
+use scrub::Scrubber;
 use shared::{Op, Shared};
 use writer::{Writer, finish_footer, start_footers};
 
@@ -123,6 +124,7 @@ pub struct Log {
     reader: Reader,
     checkpointer: Checkpointer,
     scrubber: Scrubber,
+    copy_scrubber: CopyScrubber,
     corruption_flag: CorruptionFlagWriter,
     reclaimer: Reclaimer,
     missing: MissingSlots,
@@ -191,6 +193,7 @@ impl Log {
             allocator: opened.allocator,
             checkpointer: opened.checkpointer,
             scrubber: opened.scrubber,
+            copy_scrubber: CopyScrubber::default(),
             corruption_flag: CorruptionFlagWriter::default(),
             reclaimer: opened.reclaimer,
             missing: opened.missing,
@@ -359,8 +362,10 @@ impl Log {
         if self.may_scrub() {
             self.scrubber.advance(now, &mut self.shared, disk);
         }
+        let owners = (&self.promises, &self.checkpointer);
+        self.copy_scrubber.advance(now, owners, &mut self.shared, disk);
         self.reader.reopen(now, &mut self.shared, disk);
-        self.read_damaged(disk);
+        self.advance_repairs(disk);
         let users = SegmentUsers {
             promises: &mut self.promises,
             checkpointer: &self.checkpointer,
@@ -408,6 +413,7 @@ impl Log {
             self.sync_entry_deadline(),
             self.checkpointer.deadline(),
             self.scrubber.deadline().filter(|_| self.may_scrub()),
+            self.copy_scrubber.deadline(),
             self.reclaimer.deadline(),
         ];
         deadlines.into_iter().flatten().min()
@@ -484,22 +490,15 @@ impl Log {
             }
             Op::Reclaim => self.reclaimer.on_step(now, event, shared)?,
             Op::CorruptionFlag => self.corruption_flag.on_step(event, shared, disk)?,
-            Op::Scrub => {
-                let may_repair = shared.options.has_peers;
-                let scrubbed =
-                    self.scrubber.on_completion(now, event, may_repair, shared, reader, disk);
-                for DamagedEntry { slot, damage } in self.scrubber.take_damaged() {
-                    warn!(%damage, "found a damaged entry");
-                    self.repairs.note_damaged(slot);
-                }
-                if let Err(error) = scrubbed {
-                    return self.on_scrub_error(error, disk, out);
-                }
-            }
+            Op::Scrub => self.on_scrub_step(now, event, disk, out)?,
+            Op::ScrubCopy => self.on_copy_step(event, disk),
             Op::OpenFile(_) | Op::LoadFooter(_) | Op::ReadEntry(_) | Op::ReadChunk(_) => {
                 let failed = reader.on_completion(now, op, event, shared, disk, out);
                 failed.into_iter().for_each(|failed| self.on_failed_read(failed, disk));
                 self.end_reading_damaged(out);
+                if let Op::LoadFooter(segment) = op {
+                    self.on_footer_read(segment);
+                }
             }
         }
         Ok(())
@@ -514,103 +513,6 @@ impl Log {
         }
         self.writer.start(&mut self.shared, disk);
         self.allocator.open_next(now, &mut self.shared, disk);
-    }
-
-    /// The log ends. Writes the corruption flag first, so that the next start verifies everything.
-    /// That blocks, so nothing more is done over the damage.
-    fn on_scrub_error<D: Disk>(
-        &mut self,
-        error: ScrubError,
-        disk: &mut D,
-        out: &mut Vec<LogEvent>,
-    ) -> Result<(), LogFailure> {
-        let what = match &error {
-            ScrubError::Damaged(damage) => damage.to_string(),
-            ScrubError::Unreadable(failure) => failure.what.clone(),
-        };
-        let Shared { folder, options, durable, .. } = &self.shared;
-        if let Err(error) = corruption_flag::write(disk, folder, options, &what, *durable) {
-            error!(
-                folder,
-                %error,
-                "cannot write the corruption flag: start the node with --verify-at-start, or it \
-                 serves over the damage until the scrub finds it again"
-            );
-        }
-        match error {
-            ScrubError::Damaged(damage) => {
-                self.failure = Some(LogFailure { what: format!("damaged: {damage}") });
-                out.push(LogEvent::Damaged(damage));
-                Ok(())
-            }
-            ScrubError::Unreadable(failure) => Err(failure),
-        }
-    }
-
-    // ---- repairs ----------------------------------------------------------------------------
-
-    /// Reads the next slot of which the scrub has found a damaged entry.
-    fn read_damaged<D: Disk>(&mut self, disk: &mut D) {
-        // A slot that the replay has not reached is learnt again first.
-        let applied = self.shared.index.applied();
-        let Some(slot) = self.repairs.next_unread().filter(|slot| *slot <= applied) else { return };
-        let target = ReadTarget::Slot(slot);
-        match self.reader.start(REPAIR_HANDLE, target, &mut self.shared, disk) {
-            Ok(()) => self.repairs.begin_reading(true),
-            Err(NotStored::Missing) => self.repairs.begin_reading(false),
-            // The next turn tries again.
-            Err(NotStored::Busy | NotStored::NotDurable) => {}
-        }
-    }
-
-    /// Whether the scrub goes on. It waits for repairs if there are many.
-    fn may_scrub(&self) -> bool {
-        !self.shared.options.has_peers || self.repairs.has_room()
-    }
-
-    /// The read of such a slot has ended, if its result is in `out`. Nobody else wants that.
-    fn end_reading_damaged(&mut self, out: &mut Vec<LogEvent>) {
-        let is_own =
-            |event: &LogEvent| matches!(event, LogEvent::Read { handle: REPAIR_HANDLE, .. });
-        let Some(at) = out.iter().position(is_own) else { return };
-        let LogEvent::Read { result, .. } = out.remove(at) else { return };
-        let (slot, was_lost) = self.repairs.end_reading(result.is_err());
-        match result {
-            Ok(_) if was_lost => _ = self.missing.remove(slot),
-            Ok(_) => {}
-            Err(error) => {
-                if self.missing.insert(slot) {
-                    let folder = &self.shared.folder;
-                    warn!(%slot, %error, folder, "asking peers for a damaged slot");
-                }
-                // The read has brought the segment's index into memory.
-                if was_lost && let LayoutLookup::Known(_, layout) = self.indexed_layout(slot) {
-                    self.repairs.note_unavailable(slot, layout);
-                }
-            }
-        }
-    }
-
-    /// No peer has the applied slot that the log lacks.
-    pub fn note_unavailable(&mut self, slot: Slot) {
-        self.repairs.read_again(slot);
-    }
-
-    /// An applied slot cannot be read. If its entry is damaged, peers have it, unless there are
-    /// none. Then, or if the next start may need this entry to go on, that verifies everything.
-    fn on_failed_read<D: Disk>(&mut self, failed: FailedRead, disk: &mut D) {
-        let FailedRead { segment, slot, error } = failed;
-        let found = self.shared.index.segment(segment);
-        let is_indexed = found.is_some_and(|found| found.footer == FooterState::Written);
-        let has_peers = self.shared.options.has_peers;
-        if has_peers && self.repairs.has_room() {
-            self.repairs.note_damaged(Some(slot));
-        }
-        if !(is_indexed && has_peers)
-            && let ReadError::Damaged(damage) = error
-        {
-            self.corruption_flag.start(&damage, &mut self.shared, disk);
-        }
     }
 
     // ---- applied slots and reads ------------------------------------------------------------
@@ -718,6 +620,8 @@ impl Log {
             unverified_segments: self.scrubber.unverified(),
             verified_segments: self.scrubber.verified(),
             damaged_entries: self.repairs.found(),
+            damaged_footers: self.repairs.found_footers(),
+            damaged_copies: self.repairs.found_copies(),
             unrepaired_slots: self.repairs.waiting(),
             repaired_slots: self.repairs.repaired(),
             footers_evicted: self.reader.footers().evicted_count(),

@@ -158,8 +158,8 @@ pub struct LogOptions {
     pub reads: ReadLimits,
     /// The mean rate at which the scrub reads: this log's share of [`SCRUB_BYTES_PER_S`].
     pub scrub_bytes_per_s: u64,
-    /// Within this time each full segment is verified again, over and over. `None`: only those that
-    /// the start has not read, and once.
+    /// Within this time the full segments, the promise and the checkpoints are verified again, over
+    /// and over. `None`: only the segments that the start has not read, and once.
     pub scrub_interval: Option<Duration>,
     /// Peers hold what this log may lose. A start that finds damage at the log's end then truncates
     /// it and reports it ([`super::LogRecovered::truncation`]); without peers it refuses to open
@@ -227,6 +227,11 @@ impl LogOptions {
             Some((_, rule)) => Err(LogError::Options(rule)),
             None => Ok(()),
         }
+    }
+
+    /// How long a scrub pauses for a read of so many `bytes`.
+    pub(super) fn scrub_pause(&self, bytes: usize) -> Duration {
+        Duration::from_nanos(bytes as u64 * 1_000_000_000 / self.scrub_bytes_per_s)
     }
 
     pub(super) fn location(&self, segment: u64, generation: u32) -> BlockLocation {

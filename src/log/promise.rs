@@ -279,7 +279,11 @@ pub(super) struct PromiseWriter {
     queued: Option<(Ballot, u64)>,
     /// With the highest ballot of the entries that are to be removed.
     queued_start: Option<(LogStart, Ballot)>,
+    /// A copy that was found damaged, and is not being written yet.
+    damaged: Option<usize>,
     writing: Option<PromiseStage>,
+    /// The copy that gets the present record first.
+    first_copy: usize,
     /// The last promise in the record.
     written_id: u64,
     durable_count: u64,
@@ -296,7 +300,9 @@ impl PromiseWriter {
             next_id: 1,
             queued: None,
             queued_start: None,
+            damaged: None,
             writing: None,
+            first_copy: 0,
             written_id: 0,
             durable_count: 0,
             start: record.start,
@@ -322,12 +328,23 @@ impl PromiseWriter {
         self.queued_start.is_some() || self.record.start != self.start
     }
 
+    /// What both copies must hold, unless they are being written.
+    pub(super) fn at_rest(&self) -> Option<PromiseRecord> {
+        (self.writing.is_none() && self.damaged.is_none()).then_some(self.record)
+    }
+
+    /// This copy is damaged: both are written again, and this one first. Crash example for the
+    /// order: the write of the good copy is torn, and none is left.
+    pub(super) fn note_damaged(&mut self, copy: usize) {
+        self.damaged = Some(copy);
+    }
+
     /// How many promises have become durable since the log was opened.
     pub(super) fn durable_count(&self) -> u64 {
         self.durable_count
     }
 
-    /// How many promises and starts of the log the file has recorded durably since it was
+    /// How many promises, starts of the log and repairs the file has recorded durably since it was
     /// formatted, and how often damage was truncated. Each truncation has raised the file's
     /// sequence as well, and is not among the former.
     pub(super) fn totals(&self) -> (u64, u32) {
@@ -350,7 +367,8 @@ impl PromiseWriter {
 
     /// Starts to write what is queued, if nothing is being written.
     pub(super) fn start<D: Disk>(&mut self, shared: &mut Shared, disk: &mut D) {
-        if self.writing.is_some() || (self.queued.is_none() && self.queued_start.is_none()) {
+        let is_due = self.queued.is_some() || self.queued_start.is_some() || self.damaged.is_some();
+        if self.writing.is_some() || !is_due {
             return;
         }
         self.record.sequence += 1;
@@ -362,7 +380,8 @@ impl PromiseWriter {
             self.record.start = start;
             self.record.ballot = self.record.ballot.max(ballot_min);
         }
-        self.write_copy(0, shared, disk);
+        self.first_copy = self.damaged.take().unwrap_or(0);
+        self.write_copy(self.first_copy, shared, disk);
     }
 
     fn write_copy<D: Disk>(&mut self, copy: usize, shared: &mut Shared, disk: &mut D) {
@@ -404,8 +423,8 @@ impl PromiseWriter {
             }
             PromiseStage::Flushing(copy) => copy,
         };
-        if copy + 1 < COPIES {
-            self.write_copy(copy + 1, shared, disk);
+        if copy == self.first_copy {
+            self.write_copy((copy + 1) % COPIES, shared, disk);
             return Ok(None);
         }
         self.writing = None;

@@ -8,6 +8,9 @@
 //! peer with its layout (`node/backfill.rs`), and appends it at the tail. Lookups find the newest
 //! entry first.
 //!
+//! A damaged index footer loses every slot of its segment in this way. The footer stays as it is,
+//! and the next start makes a new one.
+//!
 //! Guarantee: nothing here changes what the log promises. Until the copy is durable, reads of the
 //! slot fail, and clients ask another node. A crash at any moment leaves the damaged entry, which
 //! the next scrub finds again, and perhaps a copy of it. A checkpoint that covers the slot spares
@@ -40,7 +43,11 @@ pub(super) struct Repairs {
     lost: BTreeSet<Slot>,
     /// Those of them that no peer has sent, with the positions of their records.
     unavailable: BTreeMap<Slot, Rc<SlotLayout>>,
+    /// By segment with a damaged footer: its slots that have no copy yet.
+    copying: BTreeMap<u64, BTreeSet<Slot>>,
     found: u64,
+    found_footers: u64,
+    found_copies: u64,
     repaired: u64,
 }
 
@@ -61,6 +68,30 @@ impl Repairs {
         }
         self.found += 1;
         self.unread.extend(slot);
+    }
+
+    /// The footer of a segment is damaged, so these slots wait for a copy.
+    pub(super) fn note_damaged_footer(&mut self, segment: u64, slots: Vec<Slot>) {
+        self.found_footers += 1;
+        self.lost.extend(&slots);
+        self.copying.insert(segment, slots.into_iter().collect());
+    }
+
+    /// Whether slots of this segment wait for a copy because of its footer.
+    pub(super) fn is_copying(&self, segment: u64) -> bool {
+        self.copying.contains_key(&segment)
+    }
+
+    /// A segment with a damaged footer of which no slot waits any more.
+    pub(super) fn next_copied_segment(&mut self) -> Option<u64> {
+        let (&segment, _) = self.copying.iter().find(|(_, slots)| slots.is_empty())?;
+        self.copying.remove(&segment);
+        Some(segment)
+    }
+
+    /// A checkpoint or a copy of the promise is damaged. Its owner repairs it.
+    pub(super) fn note_damaged_copy(&mut self) {
+        self.found_copies += 1;
     }
 
     /// No peer has the slot. Perhaps the log can read it by now.
@@ -86,6 +117,8 @@ impl Repairs {
         let slot = self.reading.take().expect("the log reads one slot at a time");
         let was_lost = if is_lost { !self.lost.insert(slot) } else { self.lost.remove(&slot) };
         self.unavailable.retain(|other, _| is_lost || *other != slot);
+        // The read may have found it by that very footer, so lookups must go on using it.
+        self.copying.retain(|_, slots| is_lost || !slots.contains(&slot));
         (slot, was_lost)
     }
 
@@ -101,6 +134,7 @@ impl Repairs {
     /// A copy of the slot is in the log.
     pub(super) fn note_appended(&mut self, slot: Slot) {
         self.unavailable.remove(&slot);
+        self.copying.values_mut().for_each(|slots| _ = slots.remove(&slot));
         self.repaired += u64::from(self.lost.remove(&slot));
     }
 
@@ -109,6 +143,7 @@ impl Repairs {
         if self.lost.first().is_some_and(|slot| *slot < keep_from) {
             self.lost = self.lost.split_off(&keep_from);
             self.unavailable = self.unavailable.split_off(&keep_from);
+            self.copying.values_mut().for_each(|slots| *slots = slots.split_off(&keep_from));
         }
     }
 
@@ -125,6 +160,16 @@ impl Repairs {
     /// How many damaged entries were found.
     pub(super) fn found(&self) -> u64 {
         self.found
+    }
+
+    /// How many damaged index footers were found.
+    pub(super) fn found_footers(&self) -> u64 {
+        self.found_footers
+    }
+
+    /// How many damaged checkpoints and copies of the promise were found.
+    pub(super) fn found_copies(&self) -> u64 {
+        self.found_copies
     }
 
     /// How many slots wait for a copy, or for a look at whether they need one.

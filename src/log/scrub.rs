@@ -7,10 +7,10 @@
 //! A damaged entry is never served meanwhile, because every read verifies what it reads.
 //!
 //! If the node has peers, the scrub goes on behind a damaged entry, whose size the footer says, and
-//! the slot is repaired (`repair.rs`). A segment's header says nothing that is not in memory, and
-//! is written again. Otherwise the process ends as a start that reads everything would have;
-//! [`super::Log`] first writes a corruption flag (`corruption_flag.rs`), so that the next start
-//! remembers the damage.
+//! the slot is repaired (`repair.rs`). So are all slots of a segment whose footer is damaged. A
+//! segment's header says nothing that is not in memory, and is written again. Otherwise the process
+//! ends as a start that reads everything would have; [`super::Log`] first writes a corruption flag
+//! (`corruption_flag.rs`), so that the next start remembers the damage.
 //!
 //! The newest segments come first: readers and peers most likely ask for them.
 //!
@@ -18,7 +18,7 @@
 //! after it comes a pause as long as its bytes take at this log's share of what all logs of the
 //! process may read.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -36,13 +36,10 @@ use super::index_entry::{EntryState, IndexEntry};
 use super::reads::Reader;
 use super::resource_retry::ResourceRetry;
 use super::scan::{Chain, SegmentStart, UNREADABLE_RETRIES, check_start};
-use super::segment::FooterState;
 use super::shared::{Op, Shared};
 
 /// How much is read at once; at least one whole entry.
-const CHUNK_BYTES: usize = 128 * KIB;
-
-const NANOS_PER_S: u64 = 1_000_000_000;
+pub(super) const CHUNK_BYTES: usize = 128 * KIB;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ScrubStage {
@@ -63,9 +60,10 @@ struct SegmentScrub {
     is_unread: bool,
     stage: ScrubStage,
     file: Option<FileId>,
-    /// The footer's rows. `None` when the footer was damaged since the start; the next start
-    /// rebuilds it.
+    /// The footer's rows. `None` when the footer was damaged since the start.
     rows: Option<Vec<IndexEntry>>,
+    /// Then: the slots of the entries so far.
+    slots: Vec<Slot>,
     /// How often the read of the footer was repeated.
     footer_retries: u32,
     chain: Chain,
@@ -95,6 +93,7 @@ impl SegmentScrub {
             stage: ScrubStage::Open,
             file: None,
             rows: None,
+            slots: Vec::new(),
             footer_retries: 0,
             chain,
             offset: 0,
@@ -106,11 +105,12 @@ impl SegmentScrub {
     }
 }
 
-/// A damaged entry that peers can make good, or a segment's header that is written again.
-pub(super) struct DamagedEntry {
-    /// The slot that it holds, if it holds one.
-    pub slot: Option<Slot>,
-    pub damage: Damage,
+/// Damage behind which the log goes on, since the node has peers.
+pub(super) enum Finding {
+    /// An entry, with the slot that it holds, if any; or a segment's header that is written again.
+    Entry { slot: Option<Slot>, damage: Damage },
+    /// The footer of a segment whose entries are intact, and have these slots.
+    Footer { segment: u64, slots: Vec<Slot> },
 }
 
 /// Why the scrub, and the log with it, ends.
@@ -126,13 +126,15 @@ pub(super) enum ScrubError {
 pub(super) struct Scrubber {
     /// The segments that the start has not read, by number; the last one comes next.
     queue: VecDeque<u64>,
+    /// The segments whose footer a read could not load. They come before all others.
+    suspects: BTreeSet<u64>,
     /// The segment of the present round that was verified last.
     round_last: u64,
     /// When the next one comes.
     round_at: Option<Instant>,
     current: Option<SegmentScrub>,
     /// What was found since the caller asked last.
-    damaged: Vec<DamagedEntry>,
+    findings: Vec<Finding>,
     in_flight: bool,
     pause_until: Option<Instant>,
     retry: ResourceRetry,
@@ -163,12 +165,18 @@ impl Scrubber {
     /// Forgets a segment that is about to be removed. Returns `false` while it is being verified.
     pub(super) fn forget(&mut self, number: u64) -> bool {
         self.queue.retain(|queued| *queued != number);
+        self.suspects.remove(&number);
         self.current.as_ref().is_none_or(|current| current.number != number)
     }
 
-    /// The damaged entries that were found since the last call.
-    pub(super) fn take_damaged(&mut self) -> Vec<DamagedEntry> {
-        std::mem::take(&mut self.damaged)
+    /// Verifies this full segment next.
+    pub(super) fn verify_soon(&mut self, number: u64) {
+        self.suspects.insert(number);
+    }
+
+    /// What was found since the last call.
+    pub(super) fn take_findings(&mut self) -> Vec<Finding> {
+        std::mem::take(&mut self.findings)
     }
 
     /// How many segments are verified.
@@ -182,7 +190,8 @@ impl Scrubber {
 
     /// When the pause ends.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let is_at_work = self.current.is_some() || !self.queue.is_empty();
+        let is_at_work =
+            self.current.is_some() || !self.queue.is_empty() || !self.suspects.is_empty();
         // The pause after the last read holds the next round up, too. Were it left out, the node
         // would take turn after turn until it is over.
         let round_at = self.round_at.map(|at| self.pause_until.map_or(at, |pause| pause.max(at)));
@@ -201,7 +210,7 @@ impl Scrubber {
         self.round_at = Some(now + (interval / count.max(1)).min(ROUND_PAUSE_MAX));
         let full = || {
             let segments = shared.index.segments().iter();
-            segments.filter(|segment| segment.footer == FooterState::Written)
+            segments.filter(|segment| segment.is_found_by_footer())
         };
         let next =
             full().find(|segment| segment.number > self.round_last).or_else(|| full().next());
@@ -217,7 +226,8 @@ impl Scrubber {
         }
         self.pause_until = None;
         if self.current.is_none() {
-            let unread = self.queue.pop_back().map(|number| (number, true));
+            let suspect = self.suspects.pop_first().map(|number| (number, false));
+            let unread = suspect.or_else(|| self.queue.pop_back().map(|number| (number, true)));
             let next = unread.or_else(|| Some((self.next_of_round(now, shared)?, false)));
             let Some(next) = next else { return };
             self.current = Some(SegmentScrub::new(next, shared));
@@ -251,7 +261,7 @@ impl Scrubber {
     }
 
     /// Takes the completion of a read, or of opening a segment. With `may_repair`, peers can make
-    /// damaged entries good: see [`Scrubber::take_damaged`].
+    /// damaged entries good: see [`Scrubber::take_findings`].
     ///
     /// # Errors
     /// The log must end. The segment's file is closed, since the process may have no other one
@@ -301,17 +311,16 @@ impl Scrubber {
             self.current = Some(current);
             return Ok(());
         }
-        let nanos = current.requested as u64 * NANOS_PER_S / shared.options.scrub_bytes_per_s;
-        self.pause_until = Some(now + Duration::from_nanos(nanos));
+        self.pause_until = Some(now + shared.options.scrub_pause(current.requested));
         let length = (done as usize).min(current.requested);
         let bytes = event.buffer.as_ref().map_or(&[][..], |buffer| &buffer[..length]);
         let progress = match (current.stage, unread) {
             (ScrubStage::Entries, None) => {
-                let damaged = may_repair.then_some(&mut self.damaged);
+                let damaged = may_repair.then_some(&mut self.findings);
                 current.check_entries(bytes, damaged, shared)
             }
             (ScrubStage::Entries, Some(why)) => {
-                current.pass_over_unread(why, &mut self.damaged, shared)
+                current.pass_over_unread(why, &mut self.findings, shared)
             }
             // Without the footer no damaged entry can be passed, and the node would stop at one.
             (_, Some(_)) if current.footer_retries < UNREADABLE_RETRIES => {
@@ -328,6 +337,11 @@ impl Scrubber {
             Progress::Verified => {
                 disk.close(current.file.expect("the first step opens it"));
                 self.verified += 1;
+                self.suspects.remove(&current.number);
+                if may_repair && current.rows.is_none() {
+                    let SegmentScrub { number: segment, slots, .. } = current;
+                    self.findings.push(Finding::Footer { segment, slots });
+                }
                 if self.queue.is_empty() && current.is_unread {
                     let segments = self.verified;
                     info!(segments, "verified all segments that the start had not read");
@@ -365,7 +379,7 @@ impl SegmentScrub {
     ///
     /// # Errors
     /// Its size is not known, since the footer is damaged too: returns `why`.
-    fn pass_over(&mut self, why: String, shared: &Shared) -> Result<DamagedEntry, String> {
+    fn pass_over(&mut self, why: String, shared: &Shared) -> Result<Finding, String> {
         let Some(row) = self.next_row(shared) else { return Err(why) };
         let slot = (row.state == EntryState::Applied).then_some(row.slot);
         let size = entry_size(row.value_size as usize) as u64;
@@ -373,14 +387,14 @@ impl SegmentScrub {
         self.offset += size;
         self.chain.sequence += 1;
         (self.is_linked, self.is_careful, self.needed) = (false, false, BLOCK_SIZE);
-        Ok(DamagedEntry { slot, damage })
+        Ok(Finding::Entry { slot, damage })
     }
 
     /// The segment's header is damaged: it is written again.
-    fn rewrite_header(&mut self, why: String, shared: &Shared) -> DamagedEntry {
+    fn rewrite_header(&mut self, why: String, shared: &Shared) -> Finding {
         (self.stage, self.is_careful, self.needed) = (ScrubStage::RewriteHeader, false, BLOCK_SIZE);
         let damage = Damage::new(&shared.segment_path(self.number), 0, None, why);
-        DamagedEntry { slot: None, damage }
+        Finding::Entry { slot: None, damage }
     }
 
     /// The segment's header, as it was but for the durable watermark.
@@ -404,7 +418,7 @@ impl SegmentScrub {
     fn pass_over_unread(
         &mut self,
         why: String,
-        damaged: &mut Vec<DamagedEntry>,
+        damaged: &mut Vec<Finding>,
         shared: &Shared,
     ) -> Progress {
         let row = self.next_row(shared).filter(|_| self.offset > 0);
@@ -449,7 +463,7 @@ impl SegmentScrub {
     fn check_entries(
         &mut self,
         bytes: &[u8],
-        mut repairable: Option<&mut Vec<DamagedEntry>>,
+        mut repairable: Option<&mut Vec<Finding>>,
         shared: &Shared,
     ) -> Progress {
         let segment = shared.index.segment(self.number).expect("the index names it");
@@ -494,7 +508,8 @@ impl SegmentScrub {
             }
             let row = self.next_row(shared);
             match check_entry(rest, &location, self.offset, (&self.chain, self.is_linked), row) {
-                Ok(CheckedEntry::Whole { size, chain }) => {
+                Ok(CheckedEntry::Whole { size, slot, chain }) => {
+                    self.slots.extend(slot.filter(|_| self.rows.is_none()));
                     rest = &rest[size..];
                     self.offset += size as u64;
                     (self.chain, self.is_linked, self.is_careful) = (chain, true, false);
@@ -528,6 +543,8 @@ impl SegmentScrub {
 enum CheckedEntry {
     Whole {
         size: usize,
+        /// `None` for a sync entry.
+        slot: Option<Slot>,
         /// Where the chain stands behind it.
         chain: Chain,
     },
@@ -561,5 +578,5 @@ fn check_entry(
     }
     header.check_value(bytes).map_err(|why| (slot, why))?;
     let chain = Chain { sequence: chain.sequence + 1, previous: checksum, chosen: chain.chosen };
-    Ok(CheckedEntry::Whole { size, chain })
+    Ok(CheckedEntry::Whole { size, slot, chain })
 }

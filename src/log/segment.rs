@@ -96,6 +96,8 @@ pub(super) struct Segment {
     /// that the footer lists, and every entry that replaced one of this segment.
     pub settled_at: u64,
     pub footer: FooterState,
+    /// Its footer is damaged, and newer entries hold every slot of it that is needed.
+    pub superseded: bool,
     /// Its footer waits for missing slots, as of this version of them; 0: it does not.
     pub awaits: Cell<u64>,
     /// The size of the footer, once its write has started.
@@ -180,6 +182,7 @@ impl Segment {
             pending: 0,
             settled_at: 0,
             footer: FooterState::Missing,
+            superseded: false,
             awaits: Cell::new(0),
             footer_bytes: 0,
             last: Checksum(0),
@@ -198,6 +201,11 @@ impl Segment {
         self.slots = summary.slots;
         self.slot_max = summary.slot_max;
         self.positions = summary.positions;
+    }
+
+    /// Whether lookups use its footer on disk.
+    pub(super) fn is_found_by_footer(&self) -> bool {
+        self.footer == FooterState::Written && !self.superseded
     }
 
     /// The offset of the footer in the file.

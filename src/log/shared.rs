@@ -47,6 +47,8 @@ pub(super) enum Op {
     Checkpoint,
     /// A step of the scrub.
     Scrub,
+    /// A step of verifying a copy of the promise, or a checkpoint.
+    ScrubCopy,
     /// A step of writing the corruption flag.
     CorruptionFlag,
     /// A step of removing segments.

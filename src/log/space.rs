@@ -33,9 +33,10 @@ impl Log {
             && self.checkpointer.may_free_space(&self.shared.options)
     }
 
-    /// Whether a start would apply a slot whose entry is damaged, and a checkpoint spares it that.
+    /// Whether a checkpoint is damaged; or a start would apply a slot whose entry is damaged, and a
+    /// checkpoint spares it that.
     pub fn checkpoint_covers_damage(&self) -> bool {
-        self.repairs.last_lost() > self.covered()
+        (self.checkpointer.has_damage() || self.repairs.last_lost() > self.covered())
             && self.checkpointer.may_free_space(&self.shared.options)
     }
 

@@ -177,6 +177,10 @@ pub struct LogStats {
     pub verified_segments: u64,
     /// Damaged entries that were found.
     pub damaged_entries: u64,
+    /// Damaged index footers that were found while the log ran.
+    pub damaged_footers: u64,
+    /// The same of checkpoints and copies of the promise.
+    pub damaged_copies: u64,
     /// Slots that wait for a copy from a peer, because their entry is damaged.
     pub unrepaired_slots: u64,
     /// Slots that got such a copy.

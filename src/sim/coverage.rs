@@ -48,6 +48,8 @@ named! {
         SegmentScrubbed = "segment verified after the start",
         ScrubFoundDamage = "damage found by the scrub: node stopped",
         DamagedEntryFound = "damaged entry found while the node ran",
+        DamagedFooterFound = "damaged index footer found while the node ran",
+        DamagedCopyFound = "damaged checkpoint or promise found while the node ran",
         DamagedSlotRepaired = "damaged slot repaired from a peer",
         CorruptionFlagWritten = "corruption flag written for the next start",
         StartedFlagged = "node started with a corruption flag",

@@ -34,12 +34,22 @@ pub(crate) fn segment_path(data: &Path, number: u64) -> PathBuf {
     data.join(format!("group-0000/segment-{number:016x}.log"))
 }
 
-/// Flips a bit in a segment of a node that does not run.
+/// The offsets of the entries' headers in the `bytes` of a segment.
+pub(crate) fn entry_offsets(bytes: &[u8]) -> Vec<u64> {
+    let blocks = (0..).step_by(4096).zip(bytes.chunks(4096));
+    blocks.filter(|(_, block)| block.starts_with(b"LgE1")).map(|(offset, _)| offset).collect()
+}
+
+/// Flips a bit in a segment.
 pub(crate) fn flip(data: &Path, segment: u64, offset: u64) {
-    let file = OpenOptions::new().read(true).write(true).open(segment_path(data, segment));
+    flip_file(&segment_path(data, segment), offset);
+}
+
+pub(crate) fn flip_file(path: &Path, offset: u64) {
+    let file = OpenOptions::new().read(true).write(true).open(path);
     let file = file.expect("the node was formatted");
     let mut byte = [0];
-    file.read_exact_at(&mut byte, offset).expect("the segment is whole");
+    file.read_exact_at(&mut byte, offset).expect("the file is whole");
     file.write_all_at(&[byte[0] ^ 4], offset).expect("it can be written");
     file.sync_all().expect("it can be flushed");
 }

@@ -174,7 +174,7 @@ pub struct CompactionStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DamageStatus {
-    /// Damaged entries that were found since the start.
+    /// Damaged entries, indexes, checkpoints and copies of the promise, found since the start.
     pub found: u64,
     /// Slots that wait for a copy from a peer. The node cannot serve their records until then.
     pub unrepaired_slots: u64,

@@ -101,9 +101,18 @@ impl FormatArgs {
 const BUSY_POLL_US_DEFAULT: u32 = UringOptions::BUSY_POLL_DEFAULT.as_micros() as u32;
 /// Polling longer than this is spinning.
 const BUSY_POLL_US_MAX: i64 = 10_000;
-const SCRUB_DAYS_DEFAULT: u32 = 30;
+const SCRUB_DAYS_DEFAULT: f64 = 30.0;
 /// Ten years: longer ones mean never, which 0 says.
-const SCRUB_DAYS_MAX: i64 = 3650;
+const SCRUB_DAYS_MAX: f64 = 3650.0;
+/// About a second: with shorter rounds an idle node would never rest.
+const SCRUB_DAYS_MIN: f64 = 0.00001;
+
+fn scrub_days(text: &str) -> Result<f64, String> {
+    match text.parse() {
+        Ok(days) if days == 0.0 || (SCRUB_DAYS_MIN..=SCRUB_DAYS_MAX).contains(&days) => Ok(days),
+        _ => Err(format!("give {SCRUB_DAYS_MIN} to {SCRUB_DAYS_MAX} days, or 0")),
+    }
+}
 
 const SERVE_EXAMPLES: &str = "Examples:
   loggos serve --data /var/lib/loggos
@@ -170,11 +179,11 @@ pub(crate) struct ServeArgs {
     /// background afterwards
     #[arg(long)]
     pub verify_at_start: bool,
-    /// Verify each full segment of the log again within so many days, over and over, in the
-    /// background; 0: only what the start has not read, once
+    /// Verify the full segments, the checkpoints and the promise within so many days (0.5: twice a
+    /// day), over and over, in the background; 0: only what the start has not read, once
     #[arg(long, value_name = "DAYS", default_value_t = SCRUB_DAYS_DEFAULT,
-          value_parser = clap::value_parser!(u32).range(..=SCRUB_DAYS_MAX))]
-    pub scrub_days: u32,
+          value_parser = scrub_days)]
+    pub scrub_days: f64,
     /// While a group's log is written, read its old records at this rate: for clients, for members
     /// that catch up, and for the compaction. Each may always read three times what is appended
     #[arg(long, value_name = "BYTES", default_value_t = crate::log::SCAN_BYTES_PER_S_DEFAULT,
@@ -240,8 +249,8 @@ impl ServeArgs {
             clock_drift_ppm: self.clock_drift_ppm,
             priority: self.priority,
             verify_at_start: self.verify_at_start,
-            scrub_interval: (self.scrub_days > 0)
-                .then(|| Duration::from_secs(u64::from(self.scrub_days) * 24 * 3600)),
+            scrub_interval: (self.scrub_days > 0.0)
+                .then(|| Duration::from_secs(24 * 3600).mul_f64(self.scrub_days)),
             preallocate_bytes: self.preallocate_bytes,
             scan_bytes_per_s: self.scan_bytes_per_s,
             held_bytes: self.held_bytes,

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use super::fixture::{Fixture, Step, options};
-use super::reading::assert_positions;
+use super::fixture::{Fixture, Step, folder, options};
+use super::reading::{assert_positions, read_slot};
+use crate::base::Slot;
 use crate::base::rng::Rng;
 use crate::log::{LogError, LogOptions};
-use crate::sim::disk::{OpFault, OpKind};
+use crate::sim::disk::{OpFault, OpKind, Region};
 
 use Step::*;
 
@@ -149,4 +150,114 @@ fn verifying_start_leaves_damage_to_the_scrub() {
         }
     }
     assert!(opened > 10, "{opened}");
+}
+
+const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
+
+/// As [`filled`], and running, with a scrub that goes round.
+fn running(seed: u64) -> Fixture {
+    let mut fixture = filled(seed);
+    fixture.options.scrub_interval = Some(SCRUB_INTERVAL);
+    fixture.reopen().unwrap();
+    scrub(&mut fixture);
+    fixture
+}
+
+fn flip_footer(fixture: &mut Fixture, segment: u64) {
+    fixture.disk.flip_at(&Fixture::segment(segment), fixture.options.segment_bytes - 20, 0);
+}
+
+fn assert_slots(fixture: &mut Fixture) {
+    fixture.play(&[Drain, Idle(5)], u32::MAX);
+    for slot in (1..=fixture.model.applied.0).map(Slot) {
+        assert_eq!(read_slot(fixture, slot).map(|entry| entry.slot), Ok(slot));
+    }
+}
+
+#[test]
+fn damaged_footer_is_repaired_while_the_log_runs() {
+    for seed in 0..20 {
+        let mut fixture = running(seed);
+        flip_footer(&mut fixture, 1 + seed % 2);
+        fixture.idle(SCRUB_INTERVAL * 3, u32::MAX);
+        let waiting = fixture.log().stats().unrepaired_slots;
+        assert!(waiting > 1, "seed {seed}");
+        assert_eq!(fixture.fetch_missing(), waiting);
+        fixture.play(&[Append(50), Drain, Apply(1)], u32::MAX);
+        fixture.idle(SCRUB_INTERVAL * 3, u32::MAX);
+        assert_positions(&mut fixture);
+        let stats = fixture.log().stats();
+        assert_eq!((stats.damaged_footers, stats.unrepaired_slots), (1, 0), "seed {seed}");
+        fixture.power_loss(&mut Rng::new(seed));
+        fixture.reopen().unwrap();
+        assert_eq!(fixture.fetch_missing(), 0, "seed {seed}");
+        assert_positions(&mut fixture);
+    }
+}
+
+/// A later segment holds a copy of slot 1, so a lookup of any older slot meets its footer.
+#[test]
+fn damaged_footer_hides_no_older_segment() {
+    let mut fixture = filled(1);
+    fixture.disk.flip_at(&Fixture::segment(1), 4096 + 40, 0);
+    fixture.options.scrub_interval = Some(SCRUB_INTERVAL);
+    fixture.options.reads.footers_cached_max = 1;
+    fixture.reopen().unwrap();
+    scrub(&mut fixture);
+    assert_eq!(fixture.fetch_missing(), 1);
+    let with_copy = fixture.log().stats().indexed_segments + 1;
+    for _ in 0..8 {
+        fixture.play(&[Append(15_000), Drain, Apply(1), Idle(5)], u32::MAX);
+    }
+    flip_footer(&mut fixture, with_copy);
+    fixture.idle(SCRUB_INTERVAL * 3, u32::MAX);
+    assert!(fixture.fetch_missing() > 1);
+    assert_slots(&mut fixture);
+}
+
+#[test]
+fn read_that_meets_a_damaged_footer_begins_its_repair() {
+    let mut fixture = filled(1);
+    fixture.options.reads.footers_cached_max = 1;
+    fixture.reopen().unwrap();
+    scrub(&mut fixture);
+    read_slot(&mut fixture, Slot(8)).unwrap();
+    flip_footer(&mut fixture, 1);
+    read_slot(&mut fixture, Slot(2)).unwrap_err();
+    fixture.idle(Duration::from_millis(50), u32::MAX);
+    assert!(fixture.fetch_missing() > 1, "not only the slot that was read");
+    assert_slots(&mut fixture);
+}
+
+#[test]
+fn damaged_copies_are_written_again_while_the_log_runs() {
+    for seed in 0..40 {
+        let (mut fixture, rng) = (running(seed), &mut Rng::new(seed));
+        let checkpoint = format!("{}/checkpoint-{}", folder(), rng.below(2));
+        match seed % 5 {
+            0 => drop(fixture.disk.make_unreadable(Region::Promise, rng).unwrap()),
+            1 => drop(fixture.disk.flip_bit(Region::Promise, rng).unwrap()),
+            2 => drop(fixture.disk.make_unreadable(Region::Checkpoint, rng).unwrap()),
+            3 => assert!(fixture.disk.lose_checkpoint(rng)),
+            // In the header, or at the beginning of the body.
+            _ => fixture.disk.flip_at(&checkpoint, rng.below(2) * 4096 + rng.below(8), 0),
+        }
+        fixture.idle(SCRUB_INTERVAL * 4, u32::MAX);
+        assert_eq!(fixture.log().stats().damaged_copies, 1, "seed {seed}");
+        fixture.power_loss(rng);
+        assert_eq!(fixture.inspect().damage, [], "seed {seed}");
+    }
+}
+
+/// Were the good copy written first, a power loss could tear it.
+#[test]
+fn damaged_promise_is_repaired_before_the_good_copy_is_touched() {
+    for seed in 0..120 {
+        let mut fixture = running(seed);
+        fixture.disk.flip_at(&format!("{}/vote", folder()), seed % 2 * 4096 + 30, 0);
+        fixture.log().promises.note_damaged(seed as usize % 2);
+        fixture.idle(SCRUB_INTERVAL, fixture.events + seed as u32 % 3);
+        fixture.power_loss(&mut Rng::new(seed));
+        fixture.reopen().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    }
 }

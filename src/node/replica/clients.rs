@@ -596,7 +596,8 @@ impl Node {
     }
 
     fn damage_status(&self) -> DamageStatus {
-        let LogStats { damaged_entries, unrepaired_slots, repaired_slots, .. } = self.log.stats();
+        let stats @ LogStats { unrepaired_slots, repaired_slots, .. } = self.log.stats();
+        let found = stats.damaged_entries + stats.damaged_footers + stats.damaged_copies;
         let mut lost = Vec::new();
         for (slot, layout) in self.log.unavailable().range(self.first_needed_slot()..) {
             if lost.len() >= LOST_LISTED_MAX {
@@ -608,7 +609,7 @@ impl Node {
                 Some(LostRecords { slot: slot.0, log: log.config.name.clone(), first, last })
             }));
         }
-        DamageStatus { found: damaged_entries, unrepaired_slots, repaired_slots, lost }
+        DamageStatus { found, unrepaired_slots, repaired_slots, lost }
     }
 
     fn snapshot_status(&self) -> Option<SnapshotStatus> {

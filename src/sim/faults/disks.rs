@@ -275,9 +275,10 @@ fn strike_checkpoint(
             cluster.node_mut(node).note_damage(&[]);
         }
         // The node stops at once: it takes its checkpoints for intact, and might drop segments that
-        // only they cover.
+        // only they cover. Where it has dropped some already, a scrub gets the time of a round.
+        let delay = cluster.plan().log.scrub_interval.filter(|_| is_needed).unwrap_or_default();
         let stop = FaultStep::StopNode { node, power_lost: rng.below(2) == 0, span };
-        cluster.after(Duration::ZERO, SimEvent::FaultStep(stop));
+        cluster.after(delay, SimEvent::FaultStep(stop));
     }
     has_struck
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::base::{BlockPool, GroupId, Slot};
 use crate::io::{Event, Io, Wait};
+use crate::log::LogStats;
 use crate::node::{Node, NodeFailure};
 use crate::paxos::Role;
 use crate::server::{Gauges, Server, StopStage, Turn};
@@ -229,11 +230,7 @@ pub(crate) struct GroupServer {
     sent_timeout_now: bool,
     // As last observed:
     role: Role,
-    segments: u64,
-    checkpoints: u64,
-    verified: u64,
-    damaged: u64,
-    repaired: u64,
+    log_stats: LogStats,
     compared: Slot,
     sessions: SessionsStatus,
 }
@@ -249,11 +246,7 @@ impl GroupServer {
             led_at_stop: None,
             sent_timeout_now: false,
             role: node.role(),
-            segments: node.log_stats().segments,
-            checkpoints: 0,
-            verified: 0,
-            damaged: 0,
-            repaired: 0,
+            log_stats: LogStats { segments: node.log_stats().segments, ..LogStats::default() },
             compared: Slot::NONE,
             sessions: SessionsStatus::default(),
             server,
@@ -335,8 +328,8 @@ impl GroupServer {
             self.backpressured_at = Some(now);
         }
         let stats = self.node().log_stats();
-        let scrubbed = stats.verified_segments - self.verified;
-        let damaged = stats.damaged_entries - self.damaged;
+        let last = std::mem::replace(&mut self.log_stats, stats);
+        let scrubbed = stats.verified_segments - last.verified_segments;
         for (branch, count) in [
             (Branch::SessionFound, sessions.found - before.found),
             (Branch::SessionRefused, sessions.refused - before.refused),
@@ -346,17 +339,16 @@ impl GroupServer {
             (Branch::SessionForgotten, sessions.forgotten - before.forgotten),
             (Branch::BackPressure, u64::from(gauges.backpressured_clients > 0)),
             (Branch::ReadFromDisk, u64::from(gauges.disk_reads > 0)),
-            (Branch::SegmentRolled, stats.segments.saturating_sub(self.segments)),
-            (Branch::CheckpointWritten, stats.checkpoints - self.checkpoints),
+            (Branch::SegmentRolled, stats.segments.saturating_sub(last.segments)),
+            (Branch::CheckpointWritten, stats.checkpoints - last.checkpoints),
             (Branch::SegmentScrubbed, scrubbed),
-            (Branch::DamagedEntryFound, damaged),
-            (Branch::DamagedSlotRepaired, stats.repaired_slots - self.repaired),
+            (Branch::DamagedEntryFound, stats.damaged_entries - last.damaged_entries),
+            (Branch::DamagedFooterFound, stats.damaged_footers - last.damaged_footers),
+            (Branch::DamagedCopyFound, stats.damaged_copies - last.damaged_copies),
+            (Branch::DamagedSlotRepaired, stats.repaired_slots - last.repaired_slots),
         ] {
             coverage.add(branch, count);
         }
-        (self.segments, self.checkpoints) = (stats.segments, stats.checkpoints);
-        self.verified = stats.verified_segments;
-        (self.damaged, self.repaired) = (stats.damaged_entries, stats.repaired_slots);
         let is_verified = stats.unverified_segments == 0;
         let has_damage = stats.damaged_entries > 0;
         LogProgress { durable_entry: stats.durable_entry, scrubbed, is_verified, has_damage }

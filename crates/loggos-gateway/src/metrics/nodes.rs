@@ -71,7 +71,7 @@ const GAUGES: &[(&str, &str, OfGroup)] = &[
 /// Of each group of each node, since the node started.
 const COUNTERS: &[(&str, &str, OfGroup)] = &[
     ("records", "Records in the slots that were chosen", |s| Some(s.batching.records as f64)),
-    ("damaged_entries", "Damaged entries found in the log", |s| Some(s.damage.found as f64)),
+    ("damaged_entries", "Damaged places found in the log", |s| Some(s.damage.found as f64)),
     ("repaired_slots", "Damaged slots that got a copy from a peer", |s| {
         Some(s.damage.repaired_slots as f64)
     }),
