@@ -2,7 +2,8 @@
 """Measures the life of a log on three local replicas: measure.py LOGGOS FOLDER PART [NUMBER]
 
 space GB   one old record in each of 1,000 logs while so many GB pass through another log
-scan GB    cold scans of a log of that size, and a restart with it
+scan GB    cold scans of a log of that size, and restarts; nine times as much was written before
+beside GB  commits beside four scans of such a log, and beside a follower that catches up
 away S     a follower is away for so many seconds under load; then for a snapshot of 5 GB
 soak S     half the knee on 100 logs with a retention, beside old records
 """
@@ -12,6 +13,7 @@ from pathlib import Path
 
 LOGGOS, FOLDER, PART, NUMBER = *sys.argv[1:4], int(sys.argv[4])
 LARGE = ["--record-bytes", 65536, "--inflight", 8]
+BATCHES = ["--record-bytes", 256, "--records-per-append", 64, "--inflight", 16]
 children, nodes = [], {}
 
 
@@ -33,6 +35,13 @@ def start(node, *flags):
     log = open(data / f"{node}.log", "a")
     nodes[node] = spawn("serve", "--data", data / str(node), "--preallocate-bytes", 0, *flags,
                         stderr=log)
+
+
+def start_serving(node):
+    start(node)
+    while socket.socket().connect_ex(("127.0.0.1", PORTS[node])):
+        time.sleep(0.005)
+    run("tail", "--level", "local", "--target", ADDRESSES[node])
 
 
 def kill(node):
@@ -60,6 +69,16 @@ def report(bench):
 
 def disk_bytes():
     return max(s["log_bytes"] for s in status().values() if s)
+
+
+def file_bytes():
+    """The most that the files of a node take, with its checkpoints and the tables of recycling."""
+    du = sp.run(["du", "-sB1", *(data / str(node) for node in nodes)], capture_output=True, text=True)
+    return max(int(line.split()[0]) for line in du.stdout.splitlines())
+
+
+def kept_bytes():
+    return sum(json.loads(line)["bytes"] for line in ask("log", "list", "--json").splitlines())
 
 
 def rss():
@@ -118,40 +137,83 @@ def space(gb):
     say("large appends", three_writers=[floor, three_writers()], bytes_per_s=rates)
 
 
-def scans(count, tail, node):
-    """Starts readers, each for a part of the log."""
-    return [spawn("read", "--target", ADDRESSES[node], "--level", "local", "--from",
-                  tail * n // count, "--to", tail * (n + 1) // count, stdout=sp.DEVNULL)
-            for n in range(count)]
+def scans(count, positions, node):
+    """Starts readers, each for a part of the positions."""
+    at = lambda part: positions.start + len(positions) * part // count
+    return [spawn("read", "--target", ADDRESSES[node], "--level", "local", "--from", at(part),
+                  "--to", at(part + 1), stdout=sp.DEVNULL) for part in range(count)]
+
+
+def read_bandwidth(node):
+    """Bytes per second at which one thread reads the node's segments, 1 MiB at a time."""
+    block, began, size = mmap.mmap(-1, 1 << 20), time.time(), 0
+    for segment in sorted((data / str(node)).glob("*/segment-*.log"))[:-4]:
+        file = os.open(segment, os.O_RDONLY | os.O_DIRECT)
+        while done := os.readv(file, [block]):
+            size += done
+        os.close(file)
+    return size / (time.time() - began)
 
 
 def scan(gb):
-    fill(gb, "--record-bytes", 256, "--records-per-append", 64, "--inflight", 16)
-    tail, node = int(ask("tail")), followers()[0]
-    block, began = mmap.mmap(-1, 1 << 20), time.time()
-    segments = sorted((data / str(node)).glob("*/segment-*.log"))[:-4][::4]
-    for segment in segments:
-        file = os.open(segment, os.O_RDONLY | os.O_DIRECT)
-        while os.readv(file, [block]):
-            pass
-        os.close(file)
-    disk = (len(segments) << 26) / (time.time() - began)
-    for count in 1, 4:
+    ask("log", "set", "default", "--retention-bytes", 1 << 30)
+    passed = 10 * sum(fill(9 * gb, *LARGE))
+    ask("log", "set", "default", "--retention-bytes", "none")
+    ask("trim", "--before", first := int(ask("tail")))
+    fill(gb, *BATCHES)
+    positions, node = range(first, int(ask("tail"))), followers()[0]
+    say("kept", bytes=len(positions) * 256, passed_before=passed, disk=disk_bytes())
+    disk = read_bandwidth(node)
+    for count in 1, 4, 1, 4:
         began = time.time()
-        assert all(reader.wait() == 0 for reader in scans(count, tail, node))
-        rate = tail * 256 / (time.time() - began)
-        say("scan", clients=count, bytes=tail * 256, bytes_per_s=rate, over_disk=rate / disk)
-    alone = report(load(3, "--rate", 20000))["latency_us"]
-    readers = scans(4, tail, node)
-    say("commits", alone=alone, beside_scans=report(load(3, "--rate", 20000))["latency_us"])
-    [reader.kill() for reader in readers]
-    kill(node)
-    began = time.time()
-    start(node)
-    while socket.socket().connect_ex(("127.0.0.1", PORTS[node])):
-        time.sleep(0.005)
-    run("tail", "--level", "local", "--target", ADDRESSES[node])
-    say("restart", seconds=time.time() - began)
+        assert all(reader.wait() == 0 for reader in scans(count, positions, node))
+        rate = len(positions) * 256 / (time.time() - began)
+        say("scan", clients=count, bytes_per_s=rate, over_disk=rate / disk)
+    say("disk", bytes_per_s=[disk, read_bandwidth(node)])
+    for _ in range(3):
+        kill(node)
+        began = time.time()
+        start_serving(node)
+        say("restart", seconds=time.time() - began)
+
+
+def write_like_a_follower(seconds):
+    """Another program writes 128 MiB/s to the same disk, durably: the rate of a catching up."""
+    block, began = mmap.mmap(-1, 1 << 20), time.time()
+    block.write(os.urandom(1 << 20))
+    file = os.open(data / "floor", os.O_CREAT | os.O_WRONLY | os.O_DIRECT | os.O_DSYNC)
+    os.posix_fallocate(file, 0, seconds << 27)
+    for at in range(seconds * 128):
+        os.pwrite(file, block, at << 20)
+        time.sleep(max(0, began + at / 128 - time.time()))
+    os.close(file)
+
+
+def beside(gb):
+    fill(gb, *BATCHES)
+    positions, (node, other) = range(int(ask("tail"))), followers()
+
+    def measure(what, rate, readers=0):
+        readers = scans(readers, positions, node)
+        latency = report(load(5, "--rate", rate))["latency_us"]
+        tails = [s["tail"] for s in status().values()]
+        say(what, rate=rate, latency_us=latency, records_behind=max(tails) - min(tails),
+            scans_left=sum(reader.poll() is None for reader in readers))
+        [reader.kill() for reader in readers]
+    for rate in 500, 20000:
+        measure("alone", rate)
+        measure("beside scans", rate, 4)
+        kill(other)
+        fill(1.2, *LARGE)
+        start_serving(other)
+        measure("beside scans and a catching up", rate, 4)
+        while len({s["tail"] for s in status().values()}) > 1:
+            time.sleep(0.5)
+        measure("alone", rate)
+        with ThreadPoolExecutor(1) as pool:
+            writer = pool.submit(write_like_a_follower, 5)
+            measure("beside another program", rate)
+            writer.result()
 
 
 def come_back(what, node, *flags, lose_other=False):
@@ -198,13 +260,14 @@ def soak(seconds):
     for _ in range(12):
         bench, sizes = load(seconds / 12, "--logs", 100, "--rate", rate, "--inflight", 1024), []
         while bench.poll() is None:
-            sizes.append(disk_bytes())
-            time.sleep(1)
-        appends = report(bench)
+            sizes.append((file_bytes(), kept_bytes()))
+            time.sleep(2)
+        appends, (files, kept) = report(bench), zip(*sizes)
         say("soak", per_s=appends["per_s"], failed=appends["failed"] + appends["unknown"],
-            p99_us=appends["latency_us"]["p99"], disk_max=max(sizes), rss=rss(),
+            latency_us=appends["latency_us"], files_max=max(files), kept=[min(kept), max(kept)],
+            over_bound_max=max(f / (2 * k + (1 << 30)) for f, k in sizes), rss=rss(),
             copied=max(s["compaction"]["written_bytes"] for s in status().values()))
-    say("soaked", live=live, bound=2 * live + (1 << 30), intact=are_intact(),
+    say("soaked", retention=live, intact=are_intact(),
         compaction=[s["compaction"] for s in status().values()])
 
 
@@ -221,6 +284,6 @@ with tempfile.TemporaryDirectory(dir=FOLDER) as folder:
                 "--members", members)
             start(node)
         ask("init")
-        {"space": space, "scan": scan, "away": away, "soak": soak}[PART](NUMBER)
+        {part.__name__: part for part in (space, scan, beside, away, soak)}[PART](NUMBER)
     finally:
         [(child.kill(), child.wait()) for child in children]
