@@ -10,11 +10,12 @@ use common::history::History;
 use common::http::send;
 use common::segments::{append, check_records, segments};
 use common::{
-    Cluster, TEST_TIMEOUT, check_cluster, free_ports, linearizable_readers, run, wait_for, writer,
+    Cluster, NodeProcess, TEST_TIMEOUT, check_cluster, free_ports, linearizable_readers, read_log,
+    run, wait_for, writer,
 };
 use loggos::base::rng::Rng;
 use loggos_client::blocking::Client;
-use loggos_client::{ClientOptions, Position};
+use loggos_client::{ClientOptions, LogConfig, Position};
 use serde_json::{Value, json};
 
 const SMALL_SEGMENTS: [&str; 2] = ["--segment-bytes", "4194304"];
@@ -58,18 +59,19 @@ fn roles(cluster: &Cluster, line: &str) -> String {
     members.map(short).collect::<Vec<_>>().join(" ")
 }
 
+fn wait_until_newcomers_need_a_snapshot(cluster: &Cluster) {
+    wait_for("every member has dropped its first slots", || {
+        let mut statuses = cluster.nodes.iter().map(NodeProcess::status);
+        statuses.all(|status| status.is_some_and(|of| of.trimmed > 0)).then_some(())
+    });
+}
+
 #[test]
 fn dead_member_is_replaced_in_every_group() {
     let mut cluster = started(3, &[SMALL_SEGMENTS, ["--groups", "2"]].concat());
     append(&cluster, 0..60);
     cluster.client().trim(Position(50), None).expect("it leads");
-    wait_for("the first slots are gone, so a newcomer needs a snapshot", || {
-        cluster
-            .nodes
-            .iter()
-            .all(|node| node.status().is_some_and(|of| of.trimmed > 0))
-            .then_some(())
-    });
+    wait_until_newcomers_need_a_snapshot(&cluster);
     cluster.kill_node(2);
     let replace = format!("member replace 3 --with {}", newcomer(&mut cluster));
     assert_eq!(roles(&cluster, &replace), "1v 2v 4v");
@@ -253,4 +255,53 @@ fn every_member_is_exchanged_under_load_while_leaders_are_killed() {
     let slowest = writers.into_iter().map(|writer| writer.join().expect("it appends")).max();
     println!("the slowest append took {slowest:?}");
     check_cluster(&cluster, &history);
+}
+
+/// The new members get the kept records after their snapshots, so no checkpoint lists those at
+/// first. Each round replaces every member under load, and then kills them all.
+fn replace_all_and_crash(members: usize, rounds: u32) {
+    let mut cluster = started(members, &SMALL_SEGMENTS);
+    append(&cluster, 0..20);
+    cluster.client().trim(Position(20), None).expect("it leads");
+    wait_until_newcomers_need_a_snapshot(&cluster);
+    let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..common::secure::options() };
+    let client = Client::connect(cluster.addresses(), options).expect("the cluster answers");
+    let log = client.create_log(&LogConfig::named("kept")).expect("it leads");
+    let history = Arc::new(History::default());
+    for round in 0..rounds {
+        let (client, stop) = (client.of_log(log), Arc::new(AtomicBool::new(false)));
+        let record = format!("before round {round}").into_bytes();
+        assert!(history.append(record, |record| client.append(&[record])));
+        let load = writer(round as usize, client, history.clone(), stop.clone());
+        for _ in 0..members {
+            let (oldest, new) = (cluster.nodes[0].id, newcomer(&mut cluster));
+            roles(&cluster, &format!("member replace {oldest} --with {new}"));
+            assert_eq!(cluster.nodes[0].wait().code(), EXIT_REMOVED);
+            std::fs::remove_dir_all(cluster.nodes.remove(0).data).expect("it has stopped");
+        }
+        assert!(cluster.nodes.iter().all(|node| node.log().contains("a snapshot is installed")));
+        (0..members).for_each(|index| cluster.kill_node(index));
+        (0..members).for_each(|index| cluster.start_node(index));
+        stop.store(true, Ordering::Relaxed);
+        load.join().expect("no append fails");
+        cluster.client().append(&["everything before this is chosen"]).expect("a quorum runs");
+        cluster.wait_until_equal();
+        for node in &cluster.nodes {
+            let found = history.check(&read_log(&node.address, log));
+            found.unwrap_or_else(|why| panic!("round {round}, node {}: {why}", node.id));
+        }
+    }
+    println!("{} appends acknowledged in {rounds} rounds", history.appends().0);
+}
+
+/// `LOGGOS_REPLACE_ROUNDS=50` is the long run.
+#[test]
+fn records_survive_a_crash_after_every_member_was_replaced() {
+    let rounds = std::env::var("LOGGOS_REPLACE_ROUNDS").map_or(1, |n| n.parse().expect("a number"));
+    replace_all_and_crash(3, rounds);
+}
+
+#[test]
+fn records_survive_a_crash_after_a_lone_member_was_replaced() {
+    replace_all_and_crash(1, 1);
 }

@@ -337,6 +337,9 @@ mutants! {
     ChangeDoneAtOnce = 5 "change-done-at-once",
     /// A member reports to hold an epoch of which its disk knows nothing.
     HeldBeforeDurable = 5 "held-before-durable",
+    /// A member reports to hold the slots that it has fetched after a snapshot, although only its
+    /// memory knows where their records are.
+    FetchedSlotsUnrecorded = 5 "fetched-slots-unrecorded",
     /// A witness drops what it has applied, whatever the voters hold.
     WitnessDropsEarly = 5 "witness-drops-early",
     /// The feature level rises while a member does not know it.

@@ -180,6 +180,7 @@ fn write_snapshots(groups: &[GroupStatus], text: &mut String) {
         let SnapshotStatus { state_bytes, received_bytes, missing_slots } = snapshot;
         text.push_str(&format!("\n{node}: receives a snapshot, "));
         text.push_str(&match state_bytes {
+            0 if missing_slots == 0 => "and writes the checkpoints that complete it\n".to_owned(),
             0 => format!("and lacks the old records of {missing_slots} slots\n"),
             _ => format!("{received_bytes} of {state_bytes} bytes of the state so far\n"),
         });

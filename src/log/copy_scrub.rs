@@ -10,7 +10,8 @@
 
 use std::time::Duration;
 
-use super::checkpoint::{CHECKPOINT_FILES, CheckpointHeader, Checkpointer};
+use super::checkpoint::{CHECKPOINT_FILES, CheckpointHeader};
+use super::checkpointer::Checkpointer;
 use super::promise::{PROMISE_FILE, PromiseRecord, PromiseWriter};
 use super::scrub::CHUNK_BYTES;
 use super::shared::{Op, Shared};

@@ -8,7 +8,8 @@
 //! | a segment's header, a copy of the promise, a checkpoint | written again, from memory |
 //!
 //! Guarantee: a slot that a snapshot covers, or whose entry is damaged, counts as missing until its
-//! value is appended again with the layout that it had. No repair removes or overwrites an entry.
+//! value is appended again with the layout that it had, and then as unrecorded until a restart
+//! would find it (`unrecorded.rs`). No repair removes or overwrites an entry.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -24,8 +25,8 @@ use super::scrub::{Finding, ScrubError};
 use super::segment::FooterState;
 use super::shared::Shared;
 use super::types::{AppendId, Entry, LayoutLookup, LogEvent};
-use super::{ConfirmedSlots, Log, corruption_flag, slot_layouts};
-use crate::base::{Instant, Slot, SlotLayout};
+use super::{ConfirmedSlots, LateSlots, Log, corruption_flag, slot_layouts};
+use crate::base::{Ballot, Instant, Slot, SlotLayout};
 use crate::io::{Disk, DiskEvent};
 
 impl Log {
@@ -101,6 +102,36 @@ impl Log {
         self.missing.count_from(slot)
     }
 
+    /// The slots that the log holds, and that a restart might not find until both checkpoints
+    /// have been written again.
+    pub(crate) fn unrecorded(&self) -> LateSlots {
+        self.checkpointer.unrecorded.count()
+    }
+
+    /// Takes back the missing slots whose entries were written after the checkpoint. To be called
+    /// once, right after [`Log::open_from`]. Returns how many there are.
+    ///
+    /// `chosen` gives the layout of a slot, and a ballot from which on every accepted value is the
+    /// chosen one.
+    pub(crate) fn locate_missing(
+        &mut self,
+        chosen: impl Fn(Slot) -> Option<(Ballot, Rc<SlotLayout>)>,
+    ) -> u64 {
+        let mut located = 0;
+        // The newest first: an older entry of the same slot may be damaged.
+        for entry in std::mem::take(&mut self.unlocated).into_iter().rev() {
+            if let Some((ballot, layout)) = chosen(entry.slot)
+                && (entry.is_chosen || entry.ballot >= ballot)
+                && self.missing.has(entry.slot)
+                && self.shared.index.locate(entry, layout)
+            {
+                self.missing.remove(entry.slot);
+                located += 1;
+            }
+        }
+        located
+    }
+
     /// Appends the chosen value of a slot that the log lacks ([`Log::missing_from`]), with the
     /// layout that other replicas have recorded for it.
     ///
@@ -117,6 +148,11 @@ impl Log {
             return Err(format!("an entry of {size} bytes for slot {} is not wanted", entry.slot));
         }
         let location = self.next_location(size, reserved);
+        if self.repairs.is_lost(entry.slot) {
+            self.checkpointer.unrecorded.note_repaired();
+        } else {
+            self.checkpointer.unrecorded.note_fetched();
+        }
         self.repairs.note_appended(entry.slot);
         let value_size = entry.batch.value_size() as u32;
         let index = &mut self.shared.index;

@@ -18,7 +18,7 @@ use super::format::GENERATION_FIRST;
 use super::index_entry::{EntryState, IndexEntry};
 use super::missing::MissingSlots;
 use super::segment::{FooterState, Segment, SegmentSummary, include_slot};
-use super::slot_layouts::ConfirmedSlots;
+use super::slot_layouts::{ConfirmedSlots, fits};
 use super::types::PositionLookup;
 
 /// An entry in memory: its segment, and its index there.
@@ -26,6 +26,17 @@ use super::types::PositionLookup;
 struct EntryRef {
     segment: u64,
     at: u32,
+}
+
+/// An entry that a start has found for a slot that its checkpoint covers, and that neither the
+/// checkpoint nor a footer lists.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UnlocatedEntry {
+    place: EntryRef,
+    pub slot: Slot,
+    pub ballot: Ballot,
+    /// The slot was chosen before this entry was written, so the entry has the chosen value.
+    pub is_chosen: bool,
 }
 
 /// An entry and its segment, for a read.
@@ -216,6 +227,30 @@ impl Index {
         let row = active.entries.last_mut().expect("added above");
         row.apply(layout);
         active.positions.add(row);
+    }
+
+    /// The entry that [`Index::push_covered`] has just added without a layout. `chosen`: the
+    /// watermark in its header.
+    pub(super) fn last_unlocated(&self, chosen: Slot) -> UnlocatedEntry {
+        let active = self.active();
+        let &IndexEntry { slot, ballot, .. } = active.entries.last().expect("it was just added");
+        let place = EntryRef { segment: active.number, at: active.count - 1 };
+        UnlocatedEntry { place, slot, ballot, is_chosen: slot <= chosen }
+    }
+
+    /// The entry holds the chosen value of its slot, which has this layout. Returns whether the
+    /// layout fits the entry.
+    pub(super) fn locate(&mut self, entry: UnlocatedEntry, layout: Rc<SlotLayout>) -> bool {
+        let segment = self.segment_mut(entry.place.segment).expect("the start has found it");
+        let row = &mut segment.entries[entry.place.at as usize];
+        if fits(&layout, row.layout_bytes_max).is_err() {
+            return false;
+        }
+        row.apply(layout.clone());
+        segment.positions.add(row);
+        self.latest.insert(entry.slot, entry.place);
+        self.add_late(entry.slot, &layout);
+        true
     }
 
     fn add_entry(

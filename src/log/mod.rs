@@ -24,6 +24,7 @@
 mod block_header;
 mod checkpoint;
 mod checkpoint_index;
+mod checkpointer;
 pub(crate) mod classify;
 mod copy_scrub;
 mod corruption_flag;
@@ -63,6 +64,7 @@ mod space;
 mod tests;
 mod truncation;
 mod types;
+mod unrecorded;
 mod writer;
 
 use std::rc::Rc;
@@ -93,14 +95,16 @@ pub(crate) use types::{
     AppendId, LayoutLookup, LogRecovered, LogStats, PromiseId, ReadEntry, ReadHandle,
 };
 pub use types::{Entry, LogEvent, PositionLookup};
+pub(crate) use unrecorded::LateSlots;
 
 use crate::base::limits::{BLOCK_SIZE, KIB};
 use crate::base::{Ballot, Extent, Instant, LogId, Position, Slot, SlotLayout};
 use crate::io::{Disk, DiskEvent, FileId, Storage, Token};
 
-use checkpoint::Checkpointer;
+use checkpointer::Checkpointer;
 use copy_scrub::CopyScrubber;
 use corruption_flag::CorruptionFlagWriter;
+use index::UnlocatedEntry;
 use missing::MissingSlots;
 use preallocate::{LogActivity, SegmentAllocator};
 use promise::PromiseWriter;
@@ -128,6 +132,8 @@ pub struct Log {
     corruption_flag: CorruptionFlagWriter,
     reclaimer: Reclaimer,
     missing: MissingSlots,
+    /// The entries of missing slots that the start has found, for [`Log::locate_missing`].
+    unlocated: Vec<UnlocatedEntry>,
     repairs: Repairs,
     /// The chosen slots up to here are to be replayed.
     replay_through: Slot,
@@ -197,6 +203,7 @@ impl Log {
             corruption_flag: CorruptionFlagWriter::default(),
             reclaimer: opened.reclaimer,
             missing: opened.missing,
+            unlocated: opened.unlocated,
             repairs: opened.repairs,
             replay_through: opened.replay_through,
             replayed_bytes: 0,
@@ -523,6 +530,10 @@ impl Log {
     /// When the slot is not the next one or was never appended, or the layout is invalid or needs
     /// more bytes than the entry's `layout_bytes_max`.
     pub fn set_layout(&mut self, slot: Slot, layout: Rc<SlotLayout>) {
+        if self.checkpointer.covers(slot) {
+            // The slot has come from a peer while a snapshot that covers it was being written.
+            self.checkpointer.unrecorded.note_fetched();
+        }
         self.shared.index.set_layout(slot, layout);
     }
 

@@ -37,7 +37,8 @@ use tracing::info;
 use crate::base::{Instant, Slot};
 use crate::io::{Disk, DiskEvent};
 
-use super::checkpoint::{Checkpointer, Coverage};
+use super::checkpoint::Coverage;
+use super::checkpointer::Checkpointer;
 use super::error::LogFailure;
 #[cfg(doc)]
 use super::options::LogOptions;

@@ -49,7 +49,8 @@ use crate::base::{Ballot, Batch, Slot};
 use crate::io::{FileId, FileOptions, Storage};
 
 use super::block_header::Owner;
-use super::checkpoint::{CHECKPOINT_TEMPORARY, Checkpointer};
+use super::checkpoint::CHECKPOINT_TEMPORARY;
+use super::checkpointer::Checkpointer;
 use super::corruption_flag::{self, CORRUPTION_FLAG_FILE, CorruptionFlag};
 use super::create::{create_segment, write_zeros};
 use super::error::{Damage, LogError};
@@ -58,7 +59,7 @@ use super::format::{
     BlockLocation, EntryHeader, EntryKind, GENERATION_FIRST, check_numbers, is_segment_temporary,
     join, segment_name, segment_numbers, segment_temporary,
 };
-use super::index::Index;
+use super::index::{Index, UnlocatedEntry};
 use super::index_entry::IndexEntry;
 use super::missing::MissingSlots;
 use super::old_sectors::OldSectors;
@@ -98,6 +99,7 @@ pub(super) struct Opened {
     pub scrubber: Scrubber,
     pub reclaimer: Reclaimer,
     pub missing: MissingSlots,
+    pub unlocated: Vec<UnlocatedEntry>,
     pub repairs: Repairs,
     /// The chosen slots up to here are to be replayed.
     pub replay_through: Slot,
@@ -216,7 +218,8 @@ pub(super) fn open<S: Storage>(
         checkpoints_passed_over: passed_over,
         ..LogStats::default()
     };
-    let index = recovery.build_index(restored)?;
+    let (index, mut unlocated) = recovery.build_index(restored)?;
+    unlocated.retain(|entry| missing.has(entry.slot));
     let accepted = recovery.read_accepted(&index, chosen)?;
     let active = index.active().number;
     let spares = recovery.open_spares(active)?;
@@ -244,6 +247,7 @@ pub(super) fn open<S: Storage>(
         scrubber: Scrubber::new(unread),
         reclaimer: Reclaimer::new(segment_numbers(&names), start),
         missing,
+        unlocated,
         repairs: recovery.repairs,
         replay_through: chosen,
         is_flagged: flag.is_some(),
@@ -682,7 +686,10 @@ impl<S: Storage> Recovery<'_, S> {
     }
 
     /// Builds the index, and closes the files of segments that it does not need open.
-    fn build_index(&mut self, restored: Option<RestoredCheckpoint>) -> Result<Index, LogError> {
+    fn build_index(
+        &mut self,
+        restored: Option<RestoredCheckpoint>,
+    ) -> Result<(Index, Vec<UnlocatedEntry>), LogError> {
         let generation = self.found.first().map_or(GENERATION_FIRST, |found| found.generation);
         let first = Segment::new(self.start.segment, generation, self.start.sequence);
         let mut index = Index::new(self.options.segment_bytes, first, self.start.previous);
@@ -708,12 +715,12 @@ impl<S: Storage> Recovery<'_, S> {
             }
             index.active_mut().last = found.last;
         }
-        builder.finish(&mut index);
+        let unlocated = builder.finish(&mut index);
         if index.active().count == 0 && index.active().file.is_none() && !self.files.is_empty() {
             index.active_mut().file = Some(self.file(self.start.segment)?);
         }
         assert_eq!(index.next_sequence(), self.chain.sequence, "the index agrees with the scan");
-        Ok(index)
+        Ok((index, unlocated))
     }
 
     /// Reads the accepted values above the chosen ones.

@@ -40,6 +40,12 @@ impl Log {
             && self.checkpointer.may_free_space(&self.shared.options)
     }
 
+    /// Whether a checkpoint would record slots that a restart might not find otherwise. It is
+    /// written even if the options ask for no checkpoints.
+    pub(crate) fn checkpoint_records_slots(&self) -> bool {
+        self.failure.is_none() && !self.unrecorded().is_empty() && self.checkpointer.may_begin()
+    }
+
     /// Whether a checkpoint must not be postponed any longer: a start would have too much to
     /// replay.
     pub fn checkpoint_overdue(&self) -> bool {

@@ -79,6 +79,11 @@ impl Backfill {
         self.fetched
     }
 
+    /// Whether slots have been asked for, or are being written.
+    pub(super) fn is_busy(&self) -> bool {
+        self.asked.is_some() || self.unwritten.is_some()
+    }
+
     /// Asks for the next slots if it is time. In the present state no slot before `keep_from` has a
     /// record that is kept.
     pub(super) fn advance(

@@ -58,14 +58,18 @@ impl CheckpointSchedule {
         self.last = slot;
     }
 
-    /// Whether it is time for a checkpoint, or for the next slice of one.
-    pub(super) fn is_due(&self, log: &Log, applier: &Applier) -> bool {
+    /// Whether it is time for a checkpoint, or for the next slice of one. Slots that have arrived
+    /// late wait for theirs while the node `is_fetching` more of them.
+    pub(super) fn is_due(&self, log: &Log, applier: &Applier, is_fetching: bool) -> bool {
+        let records_slots = !is_fetching && log.checkpoint_records_slots();
         let is_own_time = || is_own_window(applier.machine().time_ms(), self.member, self.members);
         // Log time, and with it the windows, stands still while nothing is appended.
-        let holds_up_nobody =
-            || (log.checkpoint_frees_space() || log.checkpoint_covers_damage()) && log.is_free();
+        let holds_up_nobody = || {
+            (records_slots || log.checkpoint_frees_space() || log.checkpoint_covers_damage())
+                && log.is_free()
+        };
         applier.is_encoding()
-            || (log.checkpoint_due()
+            || ((records_slots || log.checkpoint_due())
                 && (log.checkpoint_overdue() || is_own_time() || holds_up_nobody()))
     }
 

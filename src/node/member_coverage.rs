@@ -12,8 +12,8 @@
 use crate::base::{Epoch, Incarnation, NodeId, Slot};
 
 /// What a member reports of its disk; see [`crate::wire::Alive`].
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Holdings {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Holdings {
     pub covered: Slot,
     pub held: Epoch,
 }

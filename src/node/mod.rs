@@ -53,6 +53,7 @@ pub(crate) use error::NodeFailure;
 pub use identity::NodeIdentity;
 pub(crate) use limits::NodeCounters;
 pub(crate) use limits::NodeLimits;
+pub(crate) use member_coverage::Holdings;
 pub(crate) use options::COMPACTION_SLACK_BYTES;
 pub use options::NodeOptions;
 pub use replica::Node;

@@ -27,7 +27,6 @@ use super::compaction::Compaction;
 use super::founding::{ClusterFounding, FOUNDING_SLOT, may_accept};
 use super::log_reader::{LogReader, StreamKind};
 use super::log_time::LogTime;
-use super::member_coverage::Holdings;
 use super::member_file::MemberFile;
 use super::peer_events::PeerEvent;
 use super::peers::Peers;
@@ -665,8 +664,7 @@ impl Node {
         }
         self.remove_abandoned(now);
         self.write_members(io)?;
-        let holdings = Holdings { covered: self.log.covered(), held: self.held_epoch() };
-        self.peers.advance(self.log.extent(self.initial_extent().life), holdings);
+        self.peers.advance(self.log.extent(self.initial_extent().life), self.holdings());
         let keep_from = self.snapshots.keep_from(self.keep_from());
         self.log.set_needs(keep_from, self.covered_elsewhere());
         self.advance_snapshots(now);
@@ -734,7 +732,9 @@ impl Node {
 
     /// Whether the next turn works on a checkpoint, and so must not wait for an event.
     pub(crate) fn is_checkpoint_due(&self) -> bool {
-        !self.founding.is_unwritten() && self.checkpoints.is_due(&self.log, &self.applier)
+        let is_fetching = self.snapshots.is_fetching();
+        !self.founding.is_unwritten()
+            && self.checkpoints.is_due(&self.log, &self.applier, is_fetching)
     }
 
     /// The node is asked to stop. Returns whether to wait for [`Node::is_writing_checkpoint`].

@@ -466,6 +466,11 @@ impl Snapshots {
         };
     }
 
+    /// Whether missing slots have been asked for, or are being written.
+    pub(super) fn is_fetching(&self) -> bool {
+        self.backfill.is_busy()
+    }
+
     /// Whether a complete state waits: then [`Snapshots::advance`] must know what is accepted.
     pub(super) fn has_state(&self) -> bool {
         matches!(self.stage, Stage::Received { .. })

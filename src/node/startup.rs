@@ -34,6 +34,11 @@ pub(super) fn open_log<I: Io>(io: &mut I, options: &NodeOptions) -> Result<Opene
     let mut restore = |slot: Slot, state: &[u8]| applier.restore(slot, state);
     let (mut log, mut recovered) =
         Log::open_from(io, &options.folder(), options.log.clone(), &mut restore)?;
+    let chosen = |slot| applier.layouts().get(slot).map(|of| (of.ballot, of.layout.clone()));
+    let located = log.locate_missing(chosen);
+    if located > 0 {
+        info!(slots = located, "found the slots that were fetched after the last checkpoint");
+    }
     applier.audit_checkpoint();
     let checkpoint = applier.machine().applied();
     let (mut founding, mut newer) = (None, None);

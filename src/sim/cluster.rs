@@ -8,6 +8,7 @@
 mod active_faults;
 mod clients;
 pub(super) mod event;
+mod holdings;
 mod nodes;
 mod refusals;
 mod votes;

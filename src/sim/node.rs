@@ -20,7 +20,7 @@ use crate::base::rng::Rng;
 use crate::base::{GroupId, Instant, NodeId, Slot};
 use crate::io::{Event, Net};
 use crate::log::DataDir;
-use crate::node::NodeFailure;
+use crate::node::{Node, NodeFailure};
 
 use super::checks::Violation;
 use super::clock::{Assumed, NodeClock};
@@ -268,6 +268,16 @@ impl SimNode {
                 Err(reason)
             }
         }
+    }
+
+    /// Opens a group on a copy of what a power cut right now would leave of the disk.
+    ///
+    /// # Errors
+    /// Why the start is refused.
+    pub(super) fn open_copy(&self, plan: &Plan, group: GroupId) -> Result<Node, NodeFailure> {
+        let _span = tracing::info_span!("copy", node = self.id.0).entered();
+        let mut io = SimIo::new(self.disk().after_power_cut(), Port::new(self.host), Instant(0));
+        startup::open_unaudited(&mut io, plan, group)
     }
 
     /// Ends the process, with or without a loss of power. Returns whether there was one.

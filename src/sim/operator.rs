@@ -4,6 +4,9 @@
 //! It asks every node that believes to lead, so changes compete. With one group it leaves
 //! some half done, and begins others. It rests while only a quorum is healed.
 //!
+//! In plans with the focus `replacement` it waits until the log has lost its first slots, replaces
+//! each founder in turn, and then cuts the power of all nodes.
+//!
 //! Properties, beside those of `checks/epochs.rs`: the last change ends once all nodes are healed;
 //! and only a node that was removed stops as removed.
 
@@ -15,8 +18,9 @@ use super::cluster::{Cluster, FaultStep, Phase, SimEvent, pairs};
 use super::coverage::Branch;
 use super::fault_class::Fault;
 use super::host::{HostId, address_of, name_of};
-use super::node::DownReason;
+use super::node::{DownReason, Process, SimNode};
 use super::plan::{Plan, Stream};
+use super::time::Time;
 use crate::base::rng::Rng;
 use crate::base::{Configuration, Member, MemberChange, NodeId};
 use crate::log::DataDir;
@@ -35,12 +39,14 @@ pub(super) struct Operator {
     spares: Vec<Member>,
     /// What is left of the present change: each step for each group.
     steps: VecDeque<(MemberChange, usize)>,
+    /// How many founders it has begun to replace; `None` once the power has been cut.
+    replaced: Option<usize>,
 }
 
 impl Operator {
     pub(super) fn new(plan: &Plan) -> Operator {
         let rng = Rng::new(Stream::Members.seed(plan.seed, 2));
-        Operator { rng, spares: Vec::new(), steps: VecDeque::new() }
+        Operator { rng, spares: Vec::new(), steps: VecDeque::new(), replaced: Some(0) }
     }
 
     /// The step that is not done yet, if there is one.
@@ -91,15 +97,43 @@ impl Operator {
     /// Draws another change, if the last one has ended or is left.
     fn choose(&mut self, cluster: &mut Cluster) {
         let (groups, is_careful) = (cluster.plan().groups, cluster.plan().keeps_three_voters());
+        let replaces = cluster.plan().environment.replaces_founders;
         if !self.steps.is_empty() {
-            if groups > 1 || is_careful || self.rng.below(ABANDON_ONE_IN) > 0 {
+            if groups > 1 || is_careful || replaces || self.rng.below(ABANDON_ONE_IN) > 0 {
                 return;
             }
             cluster.hit(Branch::ChangeAbandoned);
         }
-        let steps = self.draw(&cluster.checkers()[0].epochs().newest().configuration, is_careful);
+        let steps = if replaces {
+            self.replace_next_founder(cluster)
+        } else {
+            self.draw(&cluster.checkers()[0].epochs().newest().configuration, is_careful)
+        };
         let in_groups = |step: MemberChange| (0..groups).map(move |group| (step.clone(), group));
         self.steps = steps.into_iter().flat_map(in_groups).collect();
+    }
+
+    /// The steps that replace the next founder. After the last one, all nodes lose power.
+    fn replace_next_founder(&mut self, cluster: &mut Cluster) -> Vec<MemberChange> {
+        let Some(replaced) = self.replaced else { return Vec::new() };
+        let mut groups =
+            cluster.nodes().iter().filter_map(SimNode::process).flat_map(Process::groups);
+        let has_trimmed = groups.any(|group| group.node().log_stats().removed_segments > 0);
+        let is_late = cluster.now().since(Time::default()) > cluster.plan().safety / 2;
+        if replaced == 0 && !has_trimmed && !is_late {
+            return Vec::new();
+        }
+        if let Some(new) = self.spares.get(replaced) {
+            self.replaced = Some(replaced + 1);
+            return MemberChange::steps_to_replace(cluster.node(replaced).id(), new.clone());
+        }
+        self.replaced = None;
+        cluster.hit(Branch::FoundersReplaced);
+        for node in 0..cluster.plan().nodes {
+            let span = self.rng.between(Duration::ZERO, cluster.plan().core.election_timeout);
+            cluster.stop_node(node, true, span);
+        }
+        Vec::new()
     }
 
     /// A `careful` change leaves three voters at least, no witness, and majorities.

@@ -210,6 +210,9 @@ impl Plan {
         if !self.faults.has(Fault::MembersChanged) {
             return self.nodes;
         }
+        if self.environment.replaces_founders {
+            return self.nodes.div_ceil(2);
+        }
         let drawn = pick(&mut Rng::new(Stream::Members.seed(self.seed, 1)), &[1, 2, 3, 3, 3, 4, 5]);
         self.nodes.min(if self.keeps_three_voters() { drawn.max(3) } else { drawn })
     }

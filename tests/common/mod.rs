@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use loggos::base::{GroupId, Position};
+use loggos::base::{GroupId, LogId, Position};
 use loggos::wire::NodeStatus;
 use loggos::wire::status::RoleStatus;
 use loggos_client::blocking::Client;
@@ -527,9 +527,15 @@ pub(crate) fn check_cluster(cluster: &Cluster, history: &history::History) -> [u
 
 /// All records that one node holds, read from itself.
 pub(crate) fn read_all(address: &str) -> Vec<Vec<u8>> {
+    read_log(address, LogId(0))
+}
+
+/// As [`read_all`], of this log.
+pub(crate) fn read_log(address: &str, log: LogId) -> Vec<Vec<u8>> {
     let options = ClientOptions { pin_to_targets: true, ..secure::options() };
     let own = ReadOptions { level: ReadLevel::Local, ..ReadOptions::default() };
     let client = Client::connect([address.to_owned()], options).expect("the node answers");
+    let client = client.of_log(log);
     let mut records = Vec::new();
     loop {
         let from = Position(records.len() as u64);

@@ -16,7 +16,7 @@ use crate::log::checkpoint::{
 use crate::log::checkpoint_index::CheckpointIndexSegment;
 use crate::log::error::{Damage, LogError, RestoreError};
 use crate::log::format::join;
-use crate::log::index::Index;
+use crate::log::index::{Index, UnlocatedEntry};
 use crate::log::missing::MissingSlots;
 use crate::log::options::LogOptions;
 use crate::log::promise::LogStart;
@@ -344,6 +344,7 @@ pub(in crate::log) struct IndexBuilder {
     snapshot: Slot,
     covered: Vec<CheckpointIndexSegment>,
     layouts: Vec<(Slot, Rc<SlotLayout>)>,
+    unlocated: Vec<UnlocatedEntry>,
 }
 
 impl IndexBuilder {
@@ -352,7 +353,7 @@ impl IndexBuilder {
         let (through, snapshot) =
             header.map_or((Slot::NONE, Slot::NONE), |header| (header.slot, header.snapshot));
         let covered = checkpoint.map_or(Vec::new(), |restored| restored.body.index);
-        IndexBuilder { through, snapshot, covered, layouts: Vec::new() }
+        IndexBuilder { through, snapshot, covered, layouts: Vec::new(), unlocated: Vec::new() }
     }
 
     /// Adds the entries of a segment.
@@ -367,18 +368,20 @@ impl IndexBuilder {
                 continue;
             }
             let layout = rows.next_if(|row| row.at == at).map(|row| row.layout);
-            if let Some(layout) = &layout {
-                self.layouts.push((slot, layout.clone()));
+            index.push_covered(slot, entry.ballot, entry.value_size, reserved, layout.clone());
+            match layout {
+                Some(layout) => self.layouts.push((slot, layout)),
+                None => self.unlocated.push(index.last_unlocated(entry.chosen)),
             }
-            index.push_covered(slot, entry.ballot, entry.value_size, reserved, layout);
         }
         assert!(rows.next().is_none(), "the rows were checked against the entries");
     }
 
-    /// Every segment is in the index.
-    pub(super) fn finish(mut self, index: &mut Index) {
+    /// Every segment is in the index. Returns the covered entries that have no layout.
+    pub(super) fn finish(mut self, index: &mut Index) -> Vec<UnlocatedEntry> {
         self.layouts.sort_by_key(|(slot, _)| *slot);
         self.layouts.dedup_by_key(|(slot, _)| *slot);
         index.cover(self.through, self.snapshot, self.layouts);
+        self.unlocated
     }
 }

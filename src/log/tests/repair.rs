@@ -62,6 +62,7 @@ fn damaged_entries_are_repaired() {
         assert!(stats.damaged_entries <= 1 && stats.unverified_segments == 0, "{flipped:?}");
         let fetched = fixture.fetch_missing();
         assert_eq!(fixture.log().stats().repaired_slots, fetched);
+        assert_eq!(fixture.log().unrecorded().repaired, fetched);
         repaired += fetched;
         fixture.play(&[Append(50), Drain, Apply(1)], u32::MAX);
         assert_positions(&mut fixture);

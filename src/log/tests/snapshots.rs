@@ -9,8 +9,8 @@ use super::fixture::{Fixture, Step, folder, options};
 use super::reading::read_slot;
 use super::toy_machine::apply_toy;
 use crate::base::rng::Rng;
-use crate::base::{Slot, SlotLayout};
-use crate::log::{ConfirmedSlots, Log, LogRecovered};
+use crate::base::{Ballot, Slot, SlotLayout};
+use crate::log::{ConfirmedSlots, LateSlots, Log, LogRecovered};
 
 use Step::*;
 
@@ -138,5 +138,56 @@ fn covered_slots_are_found_after_crashes() {
             }
         }
         assert_eq!(fixture.log().trimmed(), Slot(KEEP_FROM.0 - 1));
+    }
+}
+
+/// A log that has installed the snapshot, and has fetched slot 20 durably.
+fn with_fetched_slot() -> (Fixture, Vec<u8>, SlotLayout) {
+    let mut fixture = lagging(1);
+    assert!(fixture.log().write_snapshot(SNAPSHOT, vec![7; 100], &ConfirmedSlots::new()));
+    fixture.play(&[Drain], u32::MAX);
+    fixture.log().skip_through(SNAPSHOT, &ConfirmedSlots::new());
+    (fixture.model.applied, fixture.model.keep_from) = (SNAPSHOT, KEEP_FROM);
+    let value = vec![1; 500];
+    let layout = apply_toy(&value, &mut BTreeMap::new());
+    fixture.append_missing(KEEP_FROM, &value, &layout);
+    fixture.play(&[Drain], u32::MAX);
+    (fixture, value, layout)
+}
+
+#[test]
+fn fetched_slot_is_unrecorded_until_both_checkpoints_list_it() {
+    let (mut fixture, ..) = with_fetched_slot();
+    for _ in 0..2 {
+        assert_eq!(fixture.log().unrecorded(), LateSlots { fetched: 1, repaired: 0 });
+        assert!(fixture.log().checkpoint_records_slots());
+        fixture.log().begin_checkpoint(SNAPSHOT);
+        fixture.log().write_checkpoint(vec![7; 100]);
+        fixture.play(&[Drain], u32::MAX);
+    }
+    assert!(fixture.log().unrecorded().is_empty() && !fixture.log().checkpoint_records_slots());
+    fixture.power_loss(&mut Rng::new(1));
+    assert!(!reopen(&mut fixture).0.lacks(KEEP_FROM));
+}
+
+/// Slot 20 was fetched as chosen. Slot 30 was only accepted, so its ballot must prove its value.
+#[test]
+fn start_takes_back_only_entries_that_are_proven_to_be_chosen() {
+    let highest = Ballot { round: u64::MAX, ..Ballot::NONE };
+    for (chosen_at, is_proven) in [(highest, false), (Ballot::NONE, true)] {
+        let (mut fixture, value, layout) = with_fetched_slot();
+        fixture.power_loss(&mut Rng::new(1));
+        let (mut log, ..) = reopen(&mut fixture);
+        assert!(log.lacks(KEEP_FROM) && log.lacks(Slot(30)));
+        let located = log.locate_missing(|slot| match slot {
+            KEEP_FROM => Some((chosen_at, Rc::new(layout.clone()))),
+            Slot(30) => Some((chosen_at, Rc::default())),
+            _ => None,
+        });
+        assert_eq!((located, log.lacks(Slot(30))), (1 + u64::from(is_proven), !is_proven));
+        assert!(log.lacks(Slot(4)), "nothing says where its records are");
+        fixture.adopt(log);
+        let read = read_slot(&mut fixture, KEEP_FROM).expect("it is in the log");
+        assert_eq!((read.batch.value(), read.layout.as_deref()), (&value[..], Some(&layout)));
     }
 }

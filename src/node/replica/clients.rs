@@ -515,6 +515,11 @@ impl Node {
         self.log.missing_count_from(self.fetch_from())
     }
 
+    /// The first applied slot from `slot` on that the log lacks.
+    pub(crate) fn first_missing_from(&self, slot: Slot) -> Option<Slot> {
+        self.log.missing_from(slot).map(|(first, _)| first)
+    }
+
     /// The slot of the snapshot that is being received, how many bytes of its state have come, and
     /// how many it has.
     pub(crate) fn snapshot_progress(&self) -> Option<(Slot, u64, u64)> {
@@ -609,16 +614,16 @@ impl Node {
                 Some(LostRecords { slot: slot.0, log: log.config.name.clone(), first, last })
             }));
         }
+        let unrepaired_slots = unrepaired_slots + self.log.unrecorded().repaired;
         DamageStatus { found, unrepaired_slots, repaired_slots, lost }
     }
 
     fn snapshot_status(&self) -> Option<SnapshotStatus> {
         let progress = self.snapshot_progress();
         // Damaged slots are missing too.
-        let missing_slots =
-            self.missing_slots().saturating_sub(self.damage_status().unrepaired_slots);
+        let missing_slots = self.missing_slots().saturating_sub(self.log.stats().unrepaired_slots);
         let (_, received_bytes, state_bytes) = progress.unwrap_or_default();
-        let is_needed = progress.is_some() || missing_slots > 0;
+        let is_needed = progress.is_some() || missing_slots + self.log.unrecorded().fetched > 0;
         is_needed.then_some(SnapshotStatus { state_bytes, received_bytes, missing_slots })
     }
 

@@ -17,7 +17,7 @@ use crate::io::Io;
 use crate::log::{DataDir, IdentityError};
 use crate::node::changes::{ChangeStep, MemberProgress, next_step};
 use crate::node::founding::{FOUNDING_SLOT, value_of};
-use crate::node::{NodeFailure, Rejection, RequestHandle};
+use crate::node::{Holdings, NodeFailure, Rejection, RequestHandle};
 use crate::paxos::{Input, Role};
 use crate::state_machine::CommandKind;
 use crate::wire::{Hello, HelloRole};
@@ -207,8 +207,19 @@ impl Node {
 
     /// As [`crate::wire::Alive::held`] has it.
     pub(super) fn held_epoch(&self) -> Epoch {
-        let is_whole = || self.missing_slots() == 0 && !self.has_lost_vote();
+        let is_whole = || self.holds_all_records() && !self.has_lost_vote();
         Some(self.durable_epoch).filter(|epoch| epoch.0 > 0 && is_whole()).unwrap_or_default()
+    }
+
+    /// Whether the log has every applied slot that this node keeps, and a restart would find the
+    /// ones that arrived late.
+    pub(crate) fn holds_all_records(&self) -> bool {
+        self.missing_slots() == 0 && self.log.unrecorded().is_empty()
+    }
+
+    /// What this node reports of its disk to the other members.
+    pub(crate) fn holdings(&self) -> Holdings {
+        Holdings { covered: self.log.covered(), held: self.held_epoch() }
     }
 
     /// Another configuration is in force.
@@ -306,7 +317,7 @@ impl Node {
     ///
     /// But it does before it gets its vote. It may replace the witness that holds the second copy
     /// of what an absent voter has missed: in seed 3306 those records were left on one disk.
-    pub(super) fn fetch_from(&self) -> Slot {
+    pub(crate) fn fetch_from(&self) -> Slot {
         let votes = || self.options.identity.own_member().is_some_and(|member| member.votes);
         let waits = self.held_by_voters() == Some(Slot::NONE) && votes();
         if waits { Slot::MAX } else { self.keep_from() }

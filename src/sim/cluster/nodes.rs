@@ -16,7 +16,7 @@ use crate::sim::time::Time;
 use crate::sim::trace::digest;
 
 use super::event::{FaultStep, FaultTarget, SimEvent};
-use super::{Cluster, votes};
+use super::{Cluster, holdings, votes};
 
 /// The time from an event's arrival to the turn that handles it, which is the time to wake a
 /// thread.
@@ -413,6 +413,7 @@ impl Cluster {
             }
             coverage.add(Check::ScrubChecked, u64::from(progress.scrubbed > 0));
         }
+        holdings::check(observed, group, &self.plan, coverage)?;
         let nodes = &self.nodes;
         votes::check_witness(nodes, node, group, checker)?;
         let clock = |id: NodeId| nodes[usize::from(id.0) - 1].clock_time(now);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::base::{BlockPool, GroupId, Slot};
 use crate::io::{Event, Io, Wait};
 use crate::log::LogStats;
-use crate::node::{Node, NodeFailure};
+use crate::node::{Holdings, Node, NodeFailure};
 use crate::paxos::Role;
 use crate::server::{Gauges, Server, StopStage, Turn};
 use crate::sim::clock::NodeClock;
@@ -233,6 +233,8 @@ pub(crate) struct GroupServer {
     log_stats: LogStats,
     compared: Slot,
     sessions: SessionsStatus,
+    /// What it reports of its disk, and whether it holds all its records.
+    report: (Holdings, bool),
 }
 
 impl GroupServer {
@@ -249,6 +251,7 @@ impl GroupServer {
             log_stats: LogStats { segments: node.log_stats().segments, ..LogStats::default() },
             compared: Slot::NONE,
             sessions: SessionsStatus::default(),
+            report: (node.holdings(), node.holds_all_records()),
             server,
         }
     }
@@ -303,6 +306,12 @@ impl GroupServer {
             self.compared = applied;
         }
         is_due
+    }
+
+    /// Whether what it reports of its disk has changed since the last call.
+    pub(crate) fn observe_report(&mut self) -> bool {
+        let report = (self.node().holdings(), self.node().holds_all_records());
+        std::mem::replace(&mut self.report, report) != report
     }
 
     /// The roles before and after a change since the last call.

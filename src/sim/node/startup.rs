@@ -73,6 +73,17 @@ pub(super) fn open(
     groups.map(open).collect()
 }
 
+/// Opens one group for a check, which looks at nothing but the result.
+pub(super) fn open_unaudited(
+    io: &mut SimIo,
+    plan: &Plan,
+    group: GroupId,
+) -> Result<Node, NodeFailure> {
+    let identity = DataDir::open(io).map_err(NodeFailure::Founding)?;
+    io.group = group;
+    Node::open(io, NodeOptions { audit: false, ..options(plan, identity, group, 0) })
+}
+
 fn options(plan: &Plan, disk: DiskIdentity, group: GroupId, life: u64) -> NodeOptions {
     let (id, segment_bytes) = (disk.node, disk.segment_bytes);
     let pool = BlockPool::new(POOL_IDLE_BYTES_MAX);

@@ -286,9 +286,9 @@ fn check_equal(cluster: &Cluster) -> Result<(), String> {
         for (node, process) in undamaged_running(cluster) {
             let server = process.group(group).node();
             let state = (server.watermarks().applied, server.state_hash());
-            if server.missing_slots() > 0 {
-                let count = server.missing_slots();
-                return Err(format!("node {} lacks {count} slots of group {group}", node.id()));
+            if !server.holds_all_records() {
+                let text = format!("node {} lacks {} slots", node.id(), server.missing_slots());
+                return Err(format!("{text} of group {group}, or has not recorded late ones"));
             }
             if state.0 < chosen || *first.get_or_insert(state) != state {
                 let text = format!("node {} has {state:?} in group {group}", node.id());

@@ -83,6 +83,8 @@ const ENDLESS_OPERATIONS: u64 = 100_000;
 const QUEUED_SLOTS: u32 = 32;
 /// The members change in one plan of so many.
 const MEMBERS_ONE_IN: u64 = 8;
+/// Every founder is replaced in one of so many of the other plans.
+const REPLACEMENT_ONE_IN: u64 = 16;
 
 const MANY_LOGS: usize = 40;
 /// With light traffic, the longest pause between two appends, as a multiple of the time after which
@@ -107,6 +109,8 @@ pub(crate) struct Environment {
     pub start_max: Duration,
     /// The least draws of a disk that may be corrupted, as long as those stay a minority.
     pub corruptible_min: u64,
+    /// Half of the nodes found the cluster, and the operator replaces them with the others.
+    pub replaces_founders: bool,
 }
 
 /// The limits of each node: the defaults, or some of them tiny. Those of the core are in
@@ -136,6 +140,7 @@ impl Default for Environment {
             turn_max: Duration::ZERO,
             start_max: Duration::ZERO,
             corruptible_min: 0,
+            replaces_founders: false,
         }
     }
 }
@@ -201,8 +206,10 @@ pub(super) fn classes() -> impl Iterator<Item = Fault> {
 /// [`CLASSES`] get a focus.
 pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
     let rng = &mut Stream::Environment.rng(plan.seed);
-    let changes_members = Stream::Members.rng(plan.seed).below(MEMBERS_ONE_IN) == 0;
-    let given = limits.focus.or(changes_members.then_some(Focus::Members));
+    let members = &mut Stream::Members.rng(plan.seed);
+    let changes = (members.below(MEMBERS_ONE_IN) == 0).then_some(Focus::Members);
+    let replaces = (members.below(REPLACEMENT_ONE_IN) == 0).then_some(Focus::Replacement);
+    let given = limits.focus.or(changes).or(replaces);
     if rng.below(2) > 0 && given.is_none() {
         return add_classes(plan, draw_classes(rng), limits);
     }

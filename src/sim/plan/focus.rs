@@ -23,8 +23,9 @@ const OPERATIONS_MAX: u64 = 10_000;
 named! {
     /// What a plan is about.
     Focus {
-        // The first one is drawn apart from the others, and more often.
+        // The first two are drawn apart from the others, and more often.
         Members = "members",
+        Replacement = "replacement",
         WrongDisks = "wrong-disks",
         OldCopies = "old-copies",
         LostVotes = "lost-votes",
@@ -54,7 +55,7 @@ impl Focus {
         use Focus::*;
         let twice = [Transfers, ReadErrors];
         let thrice = [RuinedDisks, LyingDisks, Recoveries, Stops, WrongDisks, Scans];
-        pick(rng, &[&Focus::ALL[1..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
+        pick(rng, &[&Focus::ALL[2..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
     }
 
     /// Draws one of those whose events are the rarest, or none.
@@ -72,6 +73,7 @@ impl Focus {
                 &[FormattedAgain, MajorityFormattedAgain, DisksSwapped, ForeignDisk]
             }
             Focus::Members => &[MembersChanged],
+            Focus::Replacement => &[MembersChanged, LogTrimmed],
             Focus::OldCopies => &[DiskOldCopy],
             Focus::LostVotes => &[PowerCutAllBitRot],
             Focus::Transfers => &[TransferStruck, TransferDelayed],
@@ -123,15 +125,12 @@ impl Focus {
         let (timeout, clients) = (plan.core.election_timeout, plan.clients);
         match self {
             Focus::WrongDisks => (plan.named, plan.strike_every) = (false, timeout * 2),
-            Focus::Members => {
-                // A client of the library that rests may know no member that is left.
-                (plan.nodes, plan.library_clients) = (pick(rng, &[4, 5, 6, 7]), 0);
-                (plan.safety, plan.groups) = (SAFETY / 2, plan.groups.min(2));
-                // A lone voter chooses without a round trip: one slot for each never catches up.
-                plan.core.fetch_slots_max = plan.core.fetch_slots_max.max(16);
-                // Nodes that are no members would not stop at it.
-                plan.faults = plan.faults.without(Fault::NewerCommand);
-                plan.drawn = plan.drawn.without(Fault::NewerCommand);
+            Focus::Members => shape_changes(plan, pick(rng, &[4, 5, 6, 7])),
+            Focus::Replacement => {
+                shape_changes(plan, pick(rng, &[2, 4, 6, 6]));
+                // Segments are removed early, so that the new members need snapshots.
+                shape_small_segments(plan);
+                (plan.strike_every, plan.environment.replaces_founders) = (timeout * 2, true);
             }
             Focus::OldCopies => plan.nodes = 5,
             Focus::Recoveries => (plan.nodes, plan.groups) = (5, 1),
@@ -241,6 +240,18 @@ fn shape_quick_cluster(plan: &mut Plan, rng: &mut Rng) {
         timeout: timeout * 4,
         ..plan.workload.clone()
     };
+}
+
+/// The members change among so many nodes.
+fn shape_changes(plan: &mut Plan, nodes: usize) {
+    // A client of the library that rests may know no member that is left.
+    (plan.nodes, plan.library_clients) = (nodes, 0);
+    (plan.safety, plan.groups) = (SAFETY / 2, plan.groups.min(2));
+    // A lone voter chooses without a round trip: one slot for each never catches up.
+    plan.core.fetch_slots_max = plan.core.fetch_slots_max.max(16);
+    // Nodes that are no members would not stop at it.
+    plan.faults = plan.faults.without(Fault::NewerCommand);
+    plan.drawn = plan.drawn.without(Fault::NewerCommand);
 }
 
 /// A light load soon fills segments, and has checkpoints written.

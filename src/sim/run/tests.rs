@@ -102,6 +102,16 @@ fn sparse_logs_are_compacted() {
     assert!(coverage.get(Branch::SegmentRemoved) > 5, "{coverage:?}");
 }
 
+/// The new members fetch the kept records after their snapshots, and are the only ones left.
+#[test]
+fn replaced_founders_leave_every_record_behind() {
+    let limits = Limits { focus: Some(Focus::Replacement), ..Limits::default() };
+    let mut coverage = Coverage::default();
+    (0..6).for_each(|seed| coverage.merge(&clean(run(seed, &limits)).coverage));
+    assert!(coverage.get(Branch::FoundersReplaced) > 3, "{coverage:?}");
+    assert!(coverage.get(Check::FetchedSlotsChecked) > 3, "{coverage:?}");
+}
+
 /// Nodes come back after the others have dropped what they missed, and get snapshots, while all of
 /// them crash at any moment.
 #[test]
