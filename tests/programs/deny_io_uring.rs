@@ -4,7 +4,7 @@
 //! Used by `.ci/run` and `tools/test-without-io-uring`. It becomes the command, so that signals and
 //! the exit code are the command's own.
 
-#[path = "../common/seccomp.rs"]
+#[path = "../it/harness/seccomp.rs"]
 mod seccomp;
 
 use std::os::unix::process::CommandExt;

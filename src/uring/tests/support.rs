@@ -25,10 +25,12 @@ pub(crate) fn disk_dir() -> TempDir {
 }
 
 /// Something where a ring can be made. Nothing where the host forbids io_uring: says why, and the
-/// test that asks is passed over. A ring that fails for any other reason fails the test.
+/// test that asks is passed over, except in CI. A ring that fails for any other reason fails the
+/// test.
 pub(crate) fn ring_or_skip() -> Option<()> {
     match try_ring() {
         Err(error) if error.is_unsupported() => {
+            assert!(!std::env::var("CI").is_ok_and(|ci| ci == "true"), "CI needs it: {error}");
             println!("skipped: {error}");
             None
         }

@@ -114,7 +114,7 @@ fn circles_are_found() {
 
 #[test]
 fn misplaced_modules_are_found() {
-    let good = ["src/a/mod.rs", "src/a/b.rs", "src/a/b/c.rs", "tests/common/mod.rs"];
+    let good = ["src/a/mod.rs", "src/a/b.rs", "src/a/b/c.rs", "tests/it/harness.rs"];
     assert_eq!(found("modules", &good.map(|path| (path, ""))), [""; 0]);
     let bad = ["src/a/b/mod.rs", "src/c.rs", "src/c/d.rs"];
     let wanted = ["src/a/b/mod.rs:0: move it to src/a/b.rs", "src/c.rs:0: move it to src/c/mod.rs"];

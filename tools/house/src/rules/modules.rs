@@ -6,14 +6,11 @@
 use crate::Finding;
 use crate::source::Tree;
 
-/// Cargo would take `tests/common.rs` for a test of its own.
-const SHARED_BY_TESTS: &str = "tests/common/mod.rs";
-
 /// Where the code of `path` belongs, if not there.
 fn wanted(tree: &Tree, path: &str) -> Option<String> {
     if let Some(folder) = path.strip_suffix("/mod.rs") {
         let is_top = folder.rsplit('/').nth(1) == Some("src");
-        return (!is_top && path != SHARED_BY_TESTS).then(|| format!("{folder}.rs"));
+        return (!is_top).then(|| format!("{folder}.rs"));
     }
     let module = path.strip_prefix("src/")?.strip_suffix(".rs")?;
     let is_folder = !module.contains('/') && tree.has(&format!("src/{module}"));

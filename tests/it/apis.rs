@@ -1,0 +1,7 @@
+//! The APIs that other programs use: HTTP, S2, key spaces, and the Rust libraries.
+
+mod examples;
+mod http;
+mod keys;
+mod public_paths;
+mod s2;

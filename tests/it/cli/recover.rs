@@ -1,0 +1,98 @@
+//! A quorum is lost for good, and `loggos recover` lets the survivors go on.
+
+use std::time::Duration;
+
+use loggos_client::blocking::Client;
+use loggos_client::{ClientOptions, ReadLevel};
+use serde_json::Value;
+
+use crate::harness;
+use crate::harness::segments::{append, check_records};
+use crate::harness::{Cluster, free_ports, run, wait_for};
+
+/// The report, or the message of a refusal.
+fn recover(cluster: &Cluster, index: usize, flags: &str) -> Result<Value, String> {
+    let data = cluster.nodes[index].data.to_str().expect("a plain path");
+    let args = ["recover", "--json", "--data", data].into_iter().chain(flags.split(' '));
+    let output = run(&args.collect::<Vec<_>>());
+    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(said.contains("MAY BE LOST"), output.status.success(), "{said}");
+    serde_json::from_slice(&output.stdout).map_err(|_| said)
+}
+
+fn member_ids(cluster: &Cluster, index: usize, group: u16) -> Option<Vec<u16>> {
+    Some(cluster.nodes[index].status_of_group(group)?.members.iter().map(|of| of.id).collect())
+}
+
+#[test]
+fn two_survivors_of_five_keep_what_either_has() {
+    let mut cluster = Cluster::formatted_with(5, &["--groups", "2"]);
+    (0..5).for_each(|index| cluster.start_node(index));
+    append(&cluster, 0..3);
+    // Node 2 is needed for these, and node 1 misses them.
+    [0, 4].into_iter().for_each(|index| cluster.kill_node(index));
+    append(&cluster, 3..8);
+    let flags = "--abandon-members 3,4,5 --survivors 1,2";
+    assert!(recover(&cluster, 1, flags).is_err(), "it runs");
+    (1..4).for_each(|index| cluster.kill_node(index));
+
+    let unnamed = recover(&cluster, 0, "--abandon-members 3,4,5").expect_err("one is left out");
+    assert!(unnamed.contains("node 2 is a member too"), "{unnamed}");
+    let first = recover(&cluster, 0, flags).expect("it fits");
+    assert_eq!(recover(&cluster, 0, flags).as_ref(), Ok(&first), "it can be repeated");
+    let id = first["cluster_id"].as_str().expect("an id");
+    let second = recover(&cluster, 1, &format!("{flags} --cluster-id {id}")).expect("it fits");
+    assert!(first["logs"][0]["tail"].as_u64() < second["logs"][0]["tail"].as_u64());
+
+    (0..2).for_each(|index| cluster.start_node(index));
+    append(&cluster, 8..9);
+    check_records(&cluster, 0, 0..8);
+    for group in 0..2 {
+        wait_for("the survivors are the members", || {
+            (member_ids(&cluster, 0, group)? == [1, 2]).then_some(())
+        });
+    }
+}
+
+#[test]
+fn recovered_cluster_refuses_its_former_life_and_grows_again() {
+    let mut cluster = Cluster::start(3);
+    append(&cluster, 0..3);
+    cluster.wait_until_equal();
+    let options = ClientOptions {
+        operation_timeout: Duration::from_secs(2),
+        pin_to_targets: true,
+        ..harness::secure::options()
+    };
+    let new = cluster.format_newcomer(format!("127.0.0.1:{}", free_ports(1)[0]));
+    (1..3).for_each(|index| cluster.kill_node(index));
+    wait_for("nobody leads", || cluster.nodes[0].status()?.leader.is_none().then_some(()));
+    let former = Client::connect([cluster.nodes[0].address.clone()], options).expect("it runs");
+    former.tail(ReadLevel::Local).expect("it needs no leader");
+    cluster.kill_node(0);
+    let early = recover(&cluster, new, "--abandon-members 1,2,3").expect_err("it was never added");
+    assert!(early.contains("has not finished joining"), "{early}");
+    std::fs::remove_dir_all(&cluster.nodes.remove(new).data).expect("it is ours");
+    recover(&cluster, 0, "--abandon-members 2,3").expect("it fits");
+    cluster.start_node(0);
+    wait_for("it is alone", || (member_ids(&cluster, 0, 0)? == [1]).then_some(()));
+    append(&cluster, 3..4);
+
+    let refusal = former.tail(ReadLevel::Local).expect_err("its positions may be void");
+    assert!(refusal.to_string().contains("positions may have gone back"), "{refusal}");
+    cluster.start_node(1);
+    wait_for("the abandoned one is refused", || {
+        cluster.nodes[1].status()?.members[0].refused.clone()
+    });
+    cluster.kill_node(1);
+
+    let new = cluster.format_newcomer(format!("127.0.0.1:{}", free_ports(1)[0]));
+    cluster.start_node_with(new, &["--join-as", "voter"]);
+    wait_for("it has joined", || cluster.nodes[new].log().contains("is a member").then_some(()));
+    for index in [0, new] {
+        cluster.kill_node(index);
+        cluster.start_node(index);
+    }
+    append(&cluster, 4..5);
+    check_records(&cluster, new, 0..4);
+}

@@ -1,0 +1,16 @@
+//! Clusters in ordinary operation: members, leaders, sessions, and the life of the log.
+
+mod admission;
+mod compaction;
+mod conditions;
+mod groups;
+mod identity;
+mod leadership;
+mod life;
+mod members;
+mod security;
+mod sessions;
+mod snapshots;
+mod space;
+mod trims;
+mod upgrade;

@@ -1,0 +1,75 @@
+//! Two versions in one cluster. `tools/upgrade/run` builds the old one, and runs this.
+
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::harness;
+use crate::harness::history::History;
+use crate::harness::{Cluster, check_cluster, linearizable_readers, run, wait_for, writer};
+
+#[derive(Clone, Copy)]
+enum Version {
+    Old,
+    New,
+}
+use Version::{New, Old};
+
+fn restart(cluster: &mut Cluster, index: usize, version: Version) {
+    if cluster.nodes[index].is_running() {
+        cluster.nodes[index].terminate();
+        assert!(cluster.nodes[index].wait().success());
+    }
+    let program = match version {
+        Old => Command::new(std::env::var_os("LOGGOS_OLD").expect("it names a program")),
+        New => harness::loggos(),
+    };
+    cluster.spawn(index, program, &[]);
+}
+
+/// Restarts a node with a version, and lets it lead for some appends.
+fn roll(cluster: &mut Cluster, index: usize, version: Version) {
+    restart(cluster, index, version);
+    let node = &cluster.nodes[index];
+    let transfer = ["transfer-leader", "--to", &node.id.to_string(), "--target", &node.address];
+    wait_for("it leads", || run(&transfer).status.success().then_some(()));
+    let before = wait_for("it answers", || node.status()).tail;
+    wait_for("it appends", || (node.status()?.tail > before + 100).then_some(()));
+}
+
+#[test]
+#[ignore = "needs the old program that tools/upgrade/run builds"]
+fn upgrade_is_taken_back_and_then_finalized_under_load() {
+    let mut cluster = Cluster::blank(3);
+    (0..3).for_each(|index| restart(&mut cluster, index, Old));
+    cluster.found();
+    let (client, targets) = (cluster.client(), cluster.targets());
+    let (history, stop) = (Arc::new(History::default()), Arc::new(AtomicBool::new(false)));
+    let writers = [0, 1].map(|name| writer(name, client.clone(), history.clone(), stop.clone()));
+    let readers = linearizable_readers(&client, &history, &stop);
+    let finalize = || run(&["cluster", "upgrade", "--finalize", "--target", &targets]);
+    let create_token = || run(&["token", "create", "first", "--target", &targets]);
+
+    for version in [New, Old] {
+        (0..3).for_each(|index| roll(&mut cluster, index, version));
+    }
+    (0..2).for_each(|index| roll(&mut cluster, index, New));
+    let early = finalize();
+    assert!(String::from_utf8_lossy(&early.stderr).contains("upgrade it first"), "{early:?}");
+    assert!(!create_token().status.success(), "the old version would not know the command");
+    roll(&mut cluster, 2, New);
+    wait_for("the upgrade is finalized", || finalize().status.success().then_some(()));
+    let created = create_token();
+    assert!(created.status.success(), "{created:?}");
+    wait_for("the new command is applied", || {
+        (cluster.nodes[0].status()?.security.tokens == 1).then_some(())
+    });
+
+    restart(&mut cluster, 0, Old);
+    assert_eq!(cluster.nodes[0].wait().code(), Some(10), "it needs a newer version");
+    roll(&mut cluster, 0, New);
+    stop.store(true, Ordering::Relaxed);
+    readers.into_iter().for_each(|reader| reader.join().expect("it reads"));
+    writers.into_iter().for_each(|writer| _ = writer.join().expect("it appends"));
+    check_cluster(&cluster, &history);
+}

@@ -1,0 +1,16 @@
+//! Clusters whose processes, disks or networks fail.
+
+mod crashes;
+mod forged;
+mod full_disks;
+mod lagging;
+mod names;
+mod partitions;
+mod pauses;
+mod power_cuts;
+mod repair;
+mod scrub;
+mod silent_flows;
+mod slow_disk;
+mod stops;
+mod test_disk;

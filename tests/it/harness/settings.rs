@@ -1,0 +1,35 @@
+//! What the environment asks of the tests.
+
+use std::io::Write;
+use std::str::FromStr;
+
+/// The number in an environment variable, if it is set.
+pub(crate) fn number<T: FromStr>(variable: &str) -> Option<T> {
+    let text = std::env::var(variable).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, not {text:?}")))
+}
+
+/// How many rounds, kills or seconds a long test takes: the number in its own `variable`, or else
+/// the `default` times `LOGGOS_TEST_SCALE`.
+pub(crate) fn scaled<T: TryFrom<u64>>(variable: &str, default: u64) -> T {
+    let count = number(variable).unwrap_or(default * number("LOGGOS_TEST_SCALE").unwrap_or(1));
+    T::try_from(count).unwrap_or_else(|_| panic!("{variable} is too large: {count}"))
+}
+
+/// Reports that the test cannot run on this host. In CI that is a failure.
+pub(crate) fn skip(why: &str) {
+    assert!(!std::env::var("CI").is_ok_and(|ci| ci == "true"), "CI must run every test: {why}");
+    // Written directly, because the test runner hides what a passing test prints.
+    let text = format!("\nskipped: {}: {why}\n", test_name().unwrap_or_default());
+    std::io::stderr().write_all(text.as_bytes()).expect("standard error can be written");
+}
+
+/// The full name of the test, on the thread that the test runner has started for it.
+pub(super) fn test_name() -> Option<String> {
+    std::thread::current().name().filter(|name| name.contains("::")).map(str::to_owned)
+}
+
+/// The module of that test: `members` for `cluster::members::…`.
+pub(super) fn test_module() -> Option<String> {
+    test_name()?.split("::").nth(1).map(str::to_owned)
+}
