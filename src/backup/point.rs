@@ -10,13 +10,13 @@
 //! against another one, leaves only objects that no point names.
 
 use bytes::Bytes;
+use loggos_base::Checksum;
+use loggos_client::LogStatus;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::error::BackupError;
 use super::store::{Existing, Store};
-use crate::base::Checksum;
-use loggos_client::LogStatus;
 
 pub(super) const FORMAT: u32 = 1;
 const LATEST: &str = "latest";

@@ -7,21 +7,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes};
+use loggos_base::limits::{APPEND_BYTES_MAX, RESTORE_VALUES_MAX};
+use loggos_base::records::{Records, push_record_parts};
+use loggos_base::{
+    AppendConditions, BlockPool, FenceToken, GroupId, LogConfig, LogId, Position, Retention,
+};
+use loggos_client::blocking::Client;
+use loggos_client::{AsRecord, LogStatus, ReadLevel};
+use loggos_state::{BATCH_HEADER_SIZE, BatchBuilder, Command, CommandKind, command_size_max};
 
 use super::error::BackupError;
 use super::point::{Object, Point};
 use super::runs::{Run, RunSource, merge};
 use super::store::Store;
-use crate::base::limits::{APPEND_BYTES_MAX, RESTORE_VALUES_MAX};
-use crate::base::records::{Records, push_record_parts};
-use crate::base::{
-    AppendConditions, BlockPool, FenceToken, GroupId, LogConfig, LogId, Position, Retention,
-};
-use crate::state_machine::{
-    BATCH_HEADER_SIZE, BatchBuilder, Command, CommandKind, command_size_max,
-};
-use loggos_client::blocking::Client;
-use loggos_client::{AsRecord, LogStatus, ReadLevel};
 
 /// What is to be restored.
 pub(crate) struct RestorePlan<'a> {

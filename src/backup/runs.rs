@@ -10,10 +10,10 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes};
+use loggos_base::records::check_record_block;
 use loggos_protocol::split_record;
 
 use super::error::BackupError;
-use crate::base::records::check_record_block;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Run {

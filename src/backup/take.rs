@@ -6,15 +6,16 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::UNIX_EPOCH;
 
+use loggos_base::limits::{APPEND_RECORDS_MAX, KIB, MIB};
+use loggos_base::records::push_record_parts;
+use loggos_base::{Checksum, GroupId, LogId, Position};
+use loggos_client::blocking::Client;
+use loggos_client::{AsRecord, ClientError, ErrorCode, LogStatus, ReadOptions, Record};
+
 use super::error::BackupError;
 use super::point::{FORMAT, Object, Point, load_points};
 use super::runs::{Run, RunSource, merge};
 use super::store::{Existing, Store};
-use crate::base::limits::{APPEND_RECORDS_MAX, KIB, MIB};
-use crate::base::records::push_record_parts;
-use crate::base::{Checksum, GroupId, LogId, Position};
-use loggos_client::blocking::Client;
-use loggos_client::{AsRecord, ClientError, ErrorCode, LogStatus, ReadOptions, Record};
 
 /// An object ends once it has so many bytes.
 const OBJECT_BYTES: usize = 4 * MIB;

@@ -7,14 +7,15 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use loggos_base::GroupId;
+use loggos_client::blocking::Client;
+use loggos_client::{GroupStatus, NodeStatus};
+use loggos_node::wire::status::LostRecords;
+
 use super::args::AbandonArgs;
 use super::error::CliError;
 use super::output::Output;
 use super::targets::connect;
-use crate::base::GroupId;
-use crate::wire::status::LostRecords;
-use loggos_client::blocking::Client;
-use loggos_client::{GroupStatus, NodeStatus};
 
 /// Between two questions how far the leader is.
 const ASK_INTERVAL: Duration = Duration::from_millis(100);

@@ -7,17 +7,17 @@
 use std::io::{BufRead, BufReader, Read};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
+use loggos_base::limits::{APPEND_BYTES_MAX, APPEND_RECORDS_MAX, RECORD_BYTES_MAX};
+use loggos_base::records::RECORD_PREFIX_SIZE;
+use loggos_base::{FenceToken, LogId, Position};
+use loggos_client::blocking::Client;
+use loggos_client::{AppendError, AppendOptions, Appended, AsRecord, NewRecord};
 use serde_json::json;
 
 use super::args::{AppendArgs, FILE_BYTES_MAX};
 use super::error::{CliError, Exit};
 use super::output::Output;
 use super::targets::{connect, select_log};
-use crate::base::limits::{APPEND_BYTES_MAX, APPEND_RECORDS_MAX, RECORD_BYTES_MAX};
-use crate::base::records::RECORD_PREFIX_SIZE;
-use crate::base::{FenceToken, LogId, Position};
-use loggos_client::blocking::Client;
-use loggos_client::{AppendError, AppendOptions, Appended, AsRecord, NewRecord};
 
 /// Lines read ahead of the append in flight.
 const LINES_QUEUED_MAX: usize = 4 * APPEND_RECORDS_MAX;

@@ -10,6 +10,7 @@ mod keys;
 mod member;
 mod node;
 mod security;
+#[cfg(feature = "sim")]
 mod sim;
 mod time_of_day;
 
@@ -27,6 +28,7 @@ pub(super) use node::{DoctorArgs, FormatArgs, InspectArgs, ServeArgs};
 pub(super) use security::{
     AuditArgs, CertCommand, CreateTokenArgs, GatewayArgs, IssueArgs, NodeSecurityArgs, TokenCommand,
 };
+#[cfg(feature = "sim")]
 pub(super) use sim::SimArgs;
 use time_of_day::TimeOfDay;
 pub(super) use time_of_day::now_ms;
@@ -125,6 +127,7 @@ pub(super) enum Command {
     /// Shows what this host offers, what it costs, and what to change
     Doctor(DoctorArgs),
     /// Runs simulated clusters with every fault, from seeds, and checks what must hold
+    #[cfg(feature = "sim")]
     Sim(SimArgs),
     /// Makes completions for a shell, or man pages
     #[command(subcommand)]

@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-
-use super::error::CliError;
-use crate::io::Io;
-use crate::posix::{Posix, PosixOptions};
-use crate::uring::baseline::{self, BaselineError, HardwareBaseline};
-use crate::uring::{
+use loggos_io::Io;
+use loggos_node::wire::status::IoBackend;
+use loggos_sys::posix::{Posix, PosixOptions};
+use loggos_sys::uring::baseline::{self, BaselineError, HardwareBaseline};
+use loggos_sys::uring::{
     DirLock, DrainStatus, MigrationEndpoint, Resolver, Uring, UringError, UringOptions, Waker,
     try_ring,
 };
-use crate::wire::status::IoBackend;
+
+use super::error::CliError;
 
 /// What it costs to do without io_uring.
 pub(crate) const POSIX_COST: &str = "a commit takes longer and throughput is lower";

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use loggos_base::LogId;
+use loggos_client::LogStatus;
 use serde::Serialize;
 use serde_json::json;
 
@@ -16,8 +18,6 @@ use super::targets::connect;
 use crate::backup::{
     BackupError, Point, RestorePlan, RestoreTarget, Store, load_points, take_point,
 };
-use crate::base::LogId;
-use loggos_client::LogStatus;
 
 /// Between two lines that say how far it is.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

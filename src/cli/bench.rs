@@ -23,27 +23,27 @@ use super::error::{CliError, Exit};
 use super::options::preallocate_bytes_default;
 use super::output::Output;
 use super::targets::look_up;
-use crate::base::{Action, GroupId, Secret, Token};
-use crate::loadgen::agents::{self, AgentError};
-use crate::loadgen::bench::{self, RunError};
-use crate::loadgen::histogram::write_interval_log;
-use crate::loadgen::http::{self, Protocol};
-use crate::loadgen::local::{LEADER_TIMEOUT, LocalCluster, LocalError, LocalOptions};
-use crate::loadgen::logs::LogsError;
-use crate::loadgen::null::{self, NullProcess};
-use crate::loadgen::report::{
+use loggos_base::{Action, GroupId, Secret, Token};
+use loggos_client::blocking::Client;
+use loggos_client::{ChangeOptions, ClientOptions, MemberChange};
+use loggos_loadgen::agents::{self, AgentError};
+use loggos_loadgen::bench::{self, RunError};
+use loggos_loadgen::histogram::write_interval_log;
+use loggos_loadgen::http::{self, Protocol};
+use loggos_loadgen::local::{LEADER_TIMEOUT, LocalCluster, LocalError, LocalOptions};
+use loggos_loadgen::logs::LogsError;
+use loggos_loadgen::null::{self, NullProcess};
+use loggos_loadgen::report::{
     BaselineReport, BatchingReport, ClusterReport, DURABILITY_FSYNC, DURABILITY_NULL,
     DURABILITY_UNKNOWN, HostReport, Report, ResourcesReport, WorkloadReport, bytes, count,
 };
-use crate::loadgen::run::{RunOptions, RunResult};
-use crate::loadgen::worker_pool::WorkerPoolError;
-use crate::loadgen::workload::Workload;
-use crate::tls::Credentials;
-use crate::uring::baseline::HardwareBaseline;
-use crate::uring::host::{filesystem_of, probe, require_real_disk};
-use crate::wire::status::{IoBackend, StageStatus};
-use loggos_client::blocking::Client;
-use loggos_client::{ChangeOptions, ClientOptions, MemberChange};
+use loggos_loadgen::run::{RunOptions, RunResult};
+use loggos_loadgen::worker_pool::WorkerPoolError;
+use loggos_loadgen::workload::Workload;
+use loggos_node::wire::status::{IoBackend, StageStatus};
+use loggos_security::Credentials;
+use loggos_sys::uring::baseline::HardwareBaseline;
+use loggos_sys::uring::host::{filesystem_of, probe, require_real_disk};
 use watch::Watch;
 
 /// How long a question for a node's counters may take.

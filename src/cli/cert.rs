@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use loggos_base::NodeId;
+use loggos_security::{Authority, Issued, KeyKind, Validity};
 use loggos_tls::{Certificates, Role, TlsFiles};
 
 use super::args::{CertCommand, IssueArgs, now_ms};
 use super::error::CliError;
 use super::options::{OptionsError, is_plain_name};
 use super::output::Output;
-use crate::base::NodeId;
-use crate::tls::{Authority, Issued, KeyKind, Validity};
 
 /// X.509 has four digits for the year: this is the beginning of 9000.
 const VALID_FROM_MS_MAX: u64 = 221_845_392_000_000;

@@ -3,6 +3,11 @@
 use std::fmt::Write;
 use std::time::Duration;
 
+use loggos_base::limits::BLOCK_SIZE;
+use loggos_loadgen::report::bytes;
+use loggos_node::wire::status::IoBackend;
+use loggos_sys::uring::baseline::HardwareBaseline;
+use loggos_sys::uring::host::{Filesystem, HostReport, probe};
 use serde::Serialize;
 
 use super::args::DoctorArgs;
@@ -10,11 +15,6 @@ use super::backend::{self, POSIX_COST};
 use super::error::CliError;
 use super::output::Output;
 use super::serve::files_wanted;
-use crate::base::limits::BLOCK_SIZE;
-use crate::loadgen::report::bytes;
-use crate::uring::baseline::HardwareBaseline;
-use crate::uring::host::{Filesystem, HostReport, probe};
-use crate::wire::status::IoBackend;
 
 /// How long each part of the baseline is measured on a quiet machine.
 pub(super) const BASELINE_TIME: Duration = Duration::from_secs(1);

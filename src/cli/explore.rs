@@ -4,13 +4,13 @@
 use std::time::Instant;
 
 use indicatif::ProgressBar;
+use loggos_sim::explore::{Bounds, Report, explore};
 use serde_json::json;
 
 use super::args::SimArgs;
 use super::error::{CliError, Exit};
 use super::output::Output;
 use super::stderr::progress_target;
-use crate::sim::explore::{Bounds, Report, explore};
 
 /// Explores the small worlds that the flags choose.
 pub(super) fn run(args: &SimArgs) -> Result<(), CliError> {

@@ -5,19 +5,20 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use loggos_base::memory::BUFFER_BYTES_MAX;
+use loggos_base::{ClusterId, Founding, Incarnation, NodeId};
+use loggos_client::{ClientOptions, ReadLevel};
+use loggos_log::{DataDir, FormatRequest, Member};
+use loggos_node::wire::NodeStatus;
+use loggos_sys::uring::host::require_real_disk;
+use loggos_sys::uring::{DirectStorage, lock_data_dir, random_u128};
+
 use super::args::{FormatArgs, TargetArgs};
 use super::error::CliError;
 use super::members::{self, HostPort, MemberList};
 use super::options::FormatOptions;
 use super::output::Output;
 use super::targets::connect;
-use crate::base::memory::BUFFER_BYTES_MAX;
-use crate::base::{ClusterId, Founding, Incarnation, NodeId};
-use crate::log::{DataDir, FormatRequest, Member};
-use crate::uring::host::require_real_disk;
-use crate::uring::{DirectStorage, lock_data_dir, random_u128};
-use crate::wire::NodeStatus;
-use loggos_client::{ClientOptions, ReadLevel};
 
 /// Makes the folder and those above it that are missing, durably.
 ///

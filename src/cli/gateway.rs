@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use loggos_client::ClientOptions;
 use loggos_gateway::{Api, Gateway, GatewayOptions, HttpsOptions};
+use loggos_log::Identity;
+use loggos_security::{Credentials, Reloader};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tracing::info;
@@ -18,8 +20,6 @@ use super::listen::ListenAddress;
 use super::options::GatewayAddresses;
 use super::security::{NodeSecurity, check_exposure};
 use super::targets::look_up;
-use crate::log::Identity;
-use crate::tls::{Credentials, Reloader};
 
 /// How long the names of the targets may take to be looked up, before the gateway starts without.
 const LOOK_UP_MAX: Duration = Duration::from_secs(5);

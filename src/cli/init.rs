@@ -1,12 +1,12 @@
 //! `loggos init`: founds a cluster, once, when all of its members run.
 
+use loggos_client::{ClientError, ErrorCode};
 use serde_json::json;
 
 use super::args::InitArgs;
 use super::error::CliError;
 use super::output::Output;
 use super::targets::connect_to_blank;
-use loggos_client::{ClientError, ErrorCode};
 
 /// Runs the command: the first target that answers founds the cluster. Repeating it is safe, so the
 /// next one is asked only when nothing answered at the one before.

@@ -40,20 +40,20 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
+use loggos_base::records::{RecordParts, Records};
+use loggos_base::{LogId, Position, SlotLayout};
+use loggos_log::Damage;
+use loggos_log::inspect::{
+    GroupReport, InspectReport, InspectedSlot, NotRead, SegmentReport, inspect,
+};
+use loggos_state::{BatchView, StateMachine};
+use loggos_sys::uring::{DirectStorage, lock_data_dir_to_read};
 use serde::Serialize;
 
 use super::args::InspectArgs;
 use super::error::{CliError, Exit};
 use super::output::Output;
 use super::printed::{PrintedHeader, PrintedValue, printed_headers};
-use crate::base::records::{RecordParts, Records};
-use crate::base::{LogId, Position, SlotLayout};
-use crate::log::Damage;
-use crate::log::inspect::{
-    GroupReport, InspectReport, InspectedSlot, NotRead, SegmentReport, inspect,
-};
-use crate::state_machine::{BatchView, StateMachine};
-use crate::uring::{DirectStorage, lock_data_dir_to_read};
 
 /// Lines about single logs per segment, at most; JSON tells of all.
 const LOGS_SHOWN_MAX: usize = 16;
@@ -64,7 +64,7 @@ struct Printed<'a> {
     directory: String,
     /// Nothing is damaged, and everything was read.
     sound: bool,
-    identity: &'a Option<crate::log::inspect::IdentityReport>,
+    identity: &'a Option<loggos_log::inspect::IdentityReport>,
     groups: Vec<PrintedGroup<'a>>,
     damage: &'a [Damage],
     not_read: &'a [NotRead],
@@ -337,9 +337,9 @@ fn write_text(out: &mut String, printed: &Printed<'_>) -> std::fmt::Result {
 }
 
 fn write_group(out: &mut String, group: &PrintedGroup<'_>) -> std::fmt::Result {
-    use crate::loadgen::report::bytes;
+    use loggos_loadgen::report::bytes;
     let log = group.log;
-    let ballot = |ballot: Option<crate::log::inspect::BallotReport>| {
+    let ballot = |ballot: Option<loggos_log::inspect::BallotReport>| {
         ballot.map_or("-".to_owned(), |b| format!("{}.{}", b.round, b.node))
     };
     writeln!(out, "\ngroup {}", log.group)?;
@@ -417,12 +417,12 @@ fn write_logs(out: &mut String, segment: &SegmentReport) -> std::fmt::Result {
 
 #[cfg(test)]
 mod tests {
+    use loggos_base::records::push_record;
+    use loggos_base::{AppendConditions, Ballot, Batch, BlockPool, GroupId, NodeId, Slot};
+    use loggos_log::inspect::LogReport;
+    use loggos_state::{BatchBuilder, Command};
+
     use super::*;
-    use crate::base::Slot;
-    use crate::base::records::push_record;
-    use crate::base::{AppendConditions, Ballot, Batch, BlockPool, GroupId, NodeId};
-    use crate::log::inspect::LogReport;
-    use crate::state_machine::{BatchBuilder, Command};
 
     fn batch(records: &[&[u8]]) -> Batch {
         let mut builder = BatchBuilder::new(BlockPool::new(0));

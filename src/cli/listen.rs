@@ -11,12 +11,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use loggos_io::Net;
+use loggos_log::Identity;
 use tracing::warn;
 
 use super::error::CliError;
 use super::members::HostPort;
-use crate::io::Net;
-use crate::log::Identity;
 
 /// How long an address in use is tried before it is refused.
 const IN_USE_MAX: Duration = Duration::from_secs(5);
@@ -196,8 +196,9 @@ fn listen<N: Net>(
 mod tests {
     use std::sync::atomic::{AtomicU16, Ordering};
 
+    use loggos_sys::posix::{Posix, PosixOptions};
+
     use super::*;
-    use crate::posix::{Posix, PosixOptions};
 
     fn net() -> Posix {
         Posix::new(None, PosixOptions::default()).expect("it works everywhere")

@@ -1,5 +1,9 @@
 //! `loggos log` and `loggos trim`: the logs of a cluster.
 
+use loggos_base::{FenceToken, LogId, Position};
+use loggos_client::blocking::Client;
+use loggos_client::{ClientError, LogConfig, LogStatus, ReadLevel, ReadOptions, Retention};
+use loggos_loadgen::report::bytes;
 use serde_json::{Value, json};
 
 use super::append::describe;
@@ -7,10 +11,6 @@ use super::args::{FenceArgs, LogArgs, LogCommand, TrimArgs};
 use super::error::CliError;
 use super::output::Output;
 use super::targets::{connect, connect_to_stay, find_log, select_log};
-use crate::base::{FenceToken, LogId, Position};
-use crate::loadgen::report::bytes;
-use loggos_client::blocking::Client;
-use loggos_client::{ClientError, LogConfig, LogStatus, ReadLevel, ReadOptions, Retention};
 
 /// Trims a log, and prints from which position on it is kept.
 pub(super) fn trim(args: &TrimArgs) -> Result<(), CliError> {

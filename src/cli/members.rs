@@ -7,8 +7,8 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::str::FromStr;
 
-use crate::base::NodeId;
-use crate::base::limits::MEMBERS_MAX;
+use loggos_base::NodeId;
+use loggos_base::limits::MEMBERS_MAX;
 
 /// Why an address or a member list cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

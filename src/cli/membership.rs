@@ -7,6 +7,11 @@ use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use loggos_base::{Epoch, GroupId, Member, MemberChange, NodeId};
+use loggos_client::blocking::Client;
+use loggos_client::{ChangeOptions, ClientError, ClientOptions, ClusterStatus, GroupStatus};
+use loggos_log::Identity;
+use loggos_node::wire::status::{MemberRole, MemberStatus};
 use serde::Serialize;
 use tracing::{error, info, warn};
 
@@ -17,11 +22,6 @@ use super::options::JoinOptions;
 use super::output::Output;
 use super::status::write_rows;
 use super::targets::connect;
-use crate::base::{Epoch, GroupId, Member, MemberChange, NodeId};
-use crate::log::Identity;
-use crate::wire::status::{MemberRole, MemberStatus};
-use loggos_client::blocking::Client;
-use loggos_client::{ChangeOptions, ClientError, ClientOptions, ClusterStatus, GroupStatus};
 
 /// Between two lines that say what a change waits for.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

@@ -15,6 +15,7 @@ mod bench;
 mod cert;
 mod doctor;
 pub(crate) mod error;
+#[cfg(feature = "sim")]
 mod explore;
 mod format;
 mod gateway;
@@ -24,6 +25,7 @@ mod inspect;
 mod keys;
 mod listen;
 mod locks;
+mod logging;
 mod logs;
 pub(crate) mod members;
 mod membership;
@@ -36,6 +38,7 @@ mod resources;
 mod security;
 mod serve;
 mod settings;
+#[cfg(feature = "sim")]
 mod sim;
 mod status;
 mod targets;
@@ -51,13 +54,9 @@ use clap::Parser;
 use clap::error::ErrorKind;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use signal_hook::consts::SIGHUP;
-use tracing_subscriber::EnvFilter;
 
 use args::{Cli, Command, ServeArgs};
 use error::{CliError, Exit};
-
-/// The environment variable that says what to log.
-const LOG_VARIABLE: &str = "LOGGOS_LOG";
 
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {
@@ -82,10 +81,11 @@ fn run_command_line() -> ExitCode {
     let default = match cli.command {
         Command::Serve(_) | Command::Gateway(_) => "info",
         // What simulated nodes warn of is what they are put through.
+        #[cfg(feature = "sim")]
         Command::Sim(_) => "off",
         _ => "warn",
     };
-    exit_code(init_logging(default).and_then(|()| run(cli.command, &settings.listing)))
+    exit_code(logging::init(default).and_then(|()| run(cli.command, &settings.listing)))
 }
 
 fn exit_code(result: Result<ExitCode, CliError>) -> ExitCode {
@@ -121,19 +121,6 @@ fn refuse(error: &clap::Error) -> ExitCode {
     }
 }
 
-fn init_logging(default: &str) -> Result<(), CliError> {
-    let text = std::env::var(LOG_VARIABLE).unwrap_or_else(|_| default.to_owned());
-    let filter = EnvFilter::try_new(&text).map_err(|error| {
-        CliError::usage(format!("{LOG_VARIABLE}={text} is no filter: {error}; try `info`"))
-    })?;
-    let subscriber = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(stderr::LogWriter)
-        .with_timer(sim::LogTime);
-    let subscriber = subscriber.with_ansi(io::stderr().is_terminal());
-    subscriber.with_target(false).try_init().map_err(CliError::failed)
-}
-
 fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
     let done = match command {
         Command::Lock(args) => return locks::lock(&args),
@@ -164,6 +151,7 @@ fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
         Command::TransferLeader(args) => transfer_leader::run(&args),
         Command::Inspect(args) => inspect::run(&args),
         Command::Doctor(args) => doctor::run(&args),
+        #[cfg(feature = "sim")]
         Command::Sim(args) => sim::run(&args),
         Command::Generate(what) => generate::run(&what),
     };

@@ -7,25 +7,28 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-
+use loggos_base::NodeId;
+use loggos_base::limits::{BLOCK_SIZE, GROUPS_MAX, MIB};
+use loggos_base::memory::BUFFER_BYTES_MAX;
 use loggos_gateway::Api;
+use loggos_io::LogSync;
+use loggos_log::{PREALLOCATE_BYTES_DEFAULT, segment_bytes_min};
+use loggos_node::wire::status::MemberRole;
 
 use super::backend::IoFlag;
 use super::members::{HostPort, MemberList};
-use crate::base::NodeId;
-use crate::base::limits::{BLOCK_SIZE, GROUPS_MAX, MIB};
-use crate::base::memory::BUFFER_BYTES_MAX;
-use crate::io::LogSync;
-use crate::log::{PREALLOCATE_BYTES_DEFAULT, segment_bytes_min};
-use crate::wire::status::MemberRole;
 
-impl ValueEnum for LogSync {
-    fn value_variants<'a>() -> &'a [LogSync] {
-        &[LogSync::Dsync, LogSync::WriteThenFsync]
+/// The values of `--log-sync`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LogSyncFlag(pub LogSync);
+
+impl ValueEnum for LogSyncFlag {
+    fn value_variants<'a>() -> &'a [LogSyncFlag] {
+        &[LogSyncFlag(LogSync::Dsync), LogSyncFlag(LogSync::WriteThenFsync)]
     }
 
     fn to_possible_value(&self) -> Option<PossibleValue> {
-        Some(match self {
+        Some(match self.0 {
             LogSync::Dsync => PossibleValue::new("dsync").help("One O_DIRECT write with RWF_DSYNC"),
             LogSync::WriteThenFsync => {
                 PossibleValue::new("write-then-fsync").help("An O_DIRECT write, then an fsync")
@@ -100,7 +103,7 @@ pub(crate) struct ServeOptions {
     pub busy_poll: Duration,
     /// The bug that is planted in every group's thread.
     #[cfg(feature = "mutants")]
-    pub mutant: Option<crate::base::mutants::Mutant>,
+    pub mutant: Option<loggos_mutants::Mutant>,
 }
 
 /// What a node asks to become.

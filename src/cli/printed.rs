@@ -2,9 +2,8 @@
 
 use std::fmt::{self, Write};
 
-use serde::Serialize;
-
 use loggos_client::HeaderList;
+use serde::Serialize;
 
 /// Bytes: as text where they are UTF-8, else in hexadecimal digits.
 #[derive(Debug, PartialEq, Eq, Serialize)]

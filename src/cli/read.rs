@@ -2,6 +2,12 @@
 
 use std::time::Duration;
 
+use loggos_base::Position;
+use loggos_base::limits::{APPEND_RECORDS_MAX, MIB};
+use loggos_client::{
+    AsRecord, ClientError, ErrorCode, LogStatus, ReadOptions, Record, RecordBatch, RecordParts,
+};
+use loggos_loadgen::workload::ReadLevel;
 use serde::Serialize;
 use serde_json::json;
 
@@ -10,12 +16,6 @@ use super::error::CliError;
 use super::output::Output;
 use super::printed::{PrintedHeader, PrintedValue, printed_headers};
 use super::targets::{connect_to_stay, missing_log, select_log};
-use crate::base::Position;
-use crate::base::limits::{APPEND_RECORDS_MAX, MIB};
-use crate::loadgen::workload::ReadLevel;
-use loggos_client::{
-    AsRecord, ClientError, ErrorCode, LogStatus, ReadOptions, Record, RecordBatch, RecordParts,
-};
 
 /// How long a node may hold an answer while nothing is appended.
 const FOLLOW_WAIT: Duration = Duration::from_secs(1);

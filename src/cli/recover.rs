@@ -9,6 +9,12 @@
 
 use std::path::Path;
 
+use loggos_base::{Abandonment, BlockPool, ClusterId, Founding, GroupId, LogId, NodeId};
+use loggos_io::Clock;
+use loggos_log::{DataDir, Identity};
+use loggos_node::node::{Node, NodeOptions};
+use loggos_sys::posix::{Posix, PosixOptions};
+use loggos_sys::uring::{DirLock, lock_data_dir, random_u128};
 use serde::Serialize;
 use serde_json::json;
 
@@ -17,12 +23,6 @@ use super::error::CliError;
 use super::output::Output;
 use super::serve::{describe, identity_exit};
 use super::status::write_rows;
-use crate::base::{Abandonment, BlockPool, ClusterId, Founding, GroupId, LogId, NodeId};
-use crate::io::Clock;
-use crate::log::{DataDir, Identity};
-use crate::node::{Node, NodeOptions};
-use crate::posix::{Posix, PosixOptions};
-use crate::uring::{DirLock, lock_data_dir, random_u128};
 
 const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps what is below its highest \
                        tail above, and what a survivor has accepted beyond. Positions from there \

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use loggos_loadgen::local::rss_bytes_max;
+use loggos_node::wire::status::ResourceStatus;
+use loggos_security::certificate_status;
 use loggos_tls::Certificates;
 
 use super::backend::Backend;
-use crate::loadgen::local::rss_bytes_max;
-use crate::tls::certificate_status;
-use crate::wire::status::ResourceStatus;
 
 const DISK_INTERVAL: Duration = Duration::from_secs(5);
 

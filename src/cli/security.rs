@@ -7,16 +7,16 @@ use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use loggos_base::{GroupId, Secret};
 use loggos_gateway::HttpsOptions;
+use loggos_log::Identity;
+use loggos_node::server::{AccessOptions, hash_secret};
+use loggos_security::{Credentials, Reloader, TlsMode, TlsOptions};
 use loggos_tls::{Certificates, Destination, TlsFiles};
 use tracing::warn;
 
 use super::args::{CredentialArgs, NodeSecurityArgs};
 use super::error::CliError;
-use crate::base::{GroupId, Secret};
-use crate::log::Identity;
-use crate::server::{AccessOptions, hash_secret};
-use crate::tls::{Credentials, Reloader, TlsMode, TlsOptions};
 
 const TOKEN_FILE_BYTES_MAX: u64 = 4096;
 /// A root token is chosen by the operator. Only a fast hash and a short delay guard it.

@@ -9,7 +9,24 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use loggos_base::limits::MIB;
+use loggos_base::{BlockPool, ClusterId, Founding, GroupId};
 use loggos_gateway::{Gateway, StopHandle};
+use loggos_io::Clock;
+use loggos_log::{
+    DataDir, Identity as DiskIdentity, IdentityError, LogError, RECYCLE_BYTES_MAX,
+    SCRUB_BYTES_PER_S,
+};
+use loggos_node::node::{Node, NodeFailure, NodeOptions};
+use loggos_node::server::{CONNECTIONS_MAX, ConnectionLimits, Server, run as run_server};
+use loggos_node::wire::status::IoBackend;
+use loggos_security::{Reloader, Secured, TlsLayer};
+use loggos_sys::posix::Posix;
+use loggos_sys::uring::host::require_real_disk;
+use loggos_sys::uring::{
+    DirLock, DirectStorage, DrainStatus, FILES_MAX, MigrationEndpoint, Resolver, Uring, Waker,
+    lock_data_dir, migration_endpoints, random_u128,
+};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -23,23 +40,6 @@ use super::options::{ServeOptions, preallocate_bytes_default};
 use super::output::Output;
 use super::security::NodeSecurity;
 use super::{gateway, listen, membership, resources};
-use crate::base::limits::MIB;
-use crate::base::{BlockPool, ClusterId, Founding, GroupId};
-use crate::io::Clock;
-use crate::log::{
-    DataDir, Identity as DiskIdentity, IdentityError, LogError, RECYCLE_BYTES_MAX,
-    SCRUB_BYTES_PER_S,
-};
-use crate::node::{Node, NodeFailure, NodeOptions};
-use crate::posix::Posix;
-use crate::server::{CONNECTIONS_MAX, ConnectionLimits, Server, run as run_server};
-use crate::tls::{Reloader, Secured, TlsLayer};
-use crate::uring::host::require_real_disk;
-use crate::uring::{
-    DirLock, DirectStorage, DrainStatus, FILES_MAX, MigrationEndpoint, Resolver, Uring, Waker,
-    lock_data_dir, migration_endpoints, random_u128,
-};
-use crate::wire::status::IoBackend;
 
 /// Returned buffers kept for reuse, in bytes, by all groups together.
 const POOL_IDLE_BYTES_MAX: usize = 32 * MIB;
@@ -425,7 +425,7 @@ fn run_group<B: Backend>(
     progress: &mpsc::Sender<Progress>,
 ) {
     #[cfg(feature = "mutants")]
-    crate::base::mutants::plant(shared.options.mutant);
+    loggos_mutants::plant(shared.options.mutant);
     let serve = AssertUnwindSafe(|| serve_group::<B>(shared, group, endpoint, progress));
     let result = catch_unwind(serve).unwrap_or_else(|_| {
         let text = format!("the thread of group {group} panicked: see above");
@@ -647,7 +647,7 @@ mod tests {
     }
 
     fn backend() -> Posix {
-        let options = crate::posix::PosixOptions::default();
+        let options = loggos_sys::posix::PosixOptions::default();
         Posix::new(None, options).expect("it works everywhere")
     }
 

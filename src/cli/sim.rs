@@ -2,7 +2,7 @@
 //! violation with everything that is needed to replay it.
 
 use std::collections::BTreeSet;
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 use std::fs::File;
 use std::io::BufWriter;
 use std::path::Path;
@@ -11,17 +11,14 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::time::{FormatTime, SystemTime as SystemTimer};
 
 use super::args::SimArgs;
 use super::error::{CliError, Exit};
 use super::output::Output;
-use crate::sim::coverage::Counter;
-use crate::sim::fault_class::{Fault, FaultSet};
-use crate::sim::spread::Spread;
-use crate::sim::time;
-use crate::sim::{Finding, Focus, Limits, Report, Summary, run_seeds};
+use loggos_sim::coverage::Counter;
+use loggos_sim::fault_class::{Fault, FaultSet};
+use loggos_sim::spread::Spread;
+use loggos_sim::{Finding, Focus, Limits, Report, Summary, run_seeds};
 
 mod datacentres;
 mod hunt;
@@ -142,7 +139,7 @@ fn focus_of(name: &str) -> Result<Focus, CliError> {
 fn report_panics() {
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        match crate::sim::run::running() {
+        match loggos_sim::run::running() {
             Some(seed) if cfg!(panic = "abort") => {
                 note!("loggos: seed {seed} panics: {info}\nreplay: loggos sim --seed {seed}");
                 super::stderr::flush();
@@ -250,18 +247,6 @@ fn json_of_spread(spread: &Spread) -> Value {
         "max_s": max_s, "max_seed": max_seed })
 }
 
-/// The time of a log line: the world's where one runs on this thread, or else the host's.
-pub(super) struct LogTime;
-
-impl FormatTime for LogTime {
-    fn format_time(&self, w: &mut Writer<'_>) -> fmt::Result {
-        match time::of_thread() {
-            Some(now) => write!(w, "{now}"),
-            None => SystemTimer.format_time(w),
-        }
-    }
-}
-
 /// Tells everything about a violation.
 fn fail(report: &Report, args: &SimArgs, limits: &Limits) -> CliError {
     let Some(Finding { violation, last, history }) = &report.violation else {
@@ -290,7 +275,7 @@ fn fail(report: &Report, args: &SimArgs, limits: &Limits) -> CliError {
     CliError::new(Exit::Found, format!("seed {seed} at {}: {violation}", report.virtual_time))
 }
 
-fn write_history(history: &crate::sim::history::History, path: &Path) -> std::io::Result<()> {
+fn write_history(history: &loggos_sim::history::History, path: &Path) -> std::io::Result<()> {
     let mut file = BufWriter::new(File::create(path)?);
     history.write(&mut file)?;
     std::io::Write::flush(&mut file)

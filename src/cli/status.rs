@@ -3,18 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
+use loggos_client::{
+    ClusterStatus, GroupStatus, MemberReport, NodeStatus, QuorumState, QuorumStatus,
+};
+use loggos_node::wire::status::{
+    DamageStatus, IoBackend, MemberRole, RoleStatus, SnapshotStatus, SpaceHeldStatus,
+};
+
 use super::abandon::{command_for, describe, lost_records};
 use super::args::StatusArgs;
 use super::backend::POSIX_COST;
 use super::error::CliError;
 use super::output::Output;
 use super::targets::connect_to_blank;
-use crate::wire::status::{
-    DamageStatus, IoBackend, MemberRole, RoleStatus, SnapshotStatus, SpaceHeldStatus,
-};
-use loggos_client::{
-    ClusterStatus, GroupStatus, MemberReport, NodeStatus, QuorumState, QuorumStatus,
-};
 
 /// Asks every member and prints how the cluster is.
 pub(super) fn run(args: &StatusArgs) -> Result<(), CliError> {
@@ -362,9 +363,10 @@ fn role_of(status: &NodeStatus) -> String {
 
 #[cfg(test)]
 mod tests {
+    use loggos_base::NodeId;
+    use loggos_node::wire::status::{BallotStatus, MemberStatus, ResourceStatus, RoleStatus};
+
     use super::*;
-    use crate::base::NodeId;
-    use crate::wire::status::{BallotStatus, MemberStatus, ResourceStatus, RoleStatus};
 
     fn status(node: u16, chosen: u64, leader: Option<u16>) -> NodeStatus {
         NodeStatus {

@@ -6,13 +6,14 @@
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use super::args::{LogNameArgs, SpaceArgs, TargetArgs};
-use super::error::CliError;
-use super::members::HostPort;
-use crate::base::{DEFAULT_LOG_NAME, LogId};
+use loggos_base::{DEFAULT_LOG_NAME, LogId};
 use loggos_client::blocking::Client;
 use loggos_client::kv::KeySpace;
 use loggos_client::{ClientError, ClientOptions, LogStatus, ReadLevel};
+
+use super::args::{LogNameArgs, SpaceArgs, TargetArgs};
+use super::error::CliError;
+use super::members::HostPort;
 
 /// Connects to the cluster that the flags name.
 ///

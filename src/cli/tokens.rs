@@ -2,8 +2,10 @@
 
 use std::collections::VecDeque;
 
+use loggos_base::{Action, GroupId, LogId, Position, Token};
 use loggos_client::blocking::Client;
 use loggos_client::{ClientError, ReadLevel, ReadOptions};
+use loggos_security::random_secret;
 use serde_json::{Value, json};
 
 use super::args::{AuditArgs, CreateTokenArgs, TokenCommand, now_ms};
@@ -12,8 +14,6 @@ use super::logs::utc;
 use super::output::Output;
 use super::status::write_rows;
 use super::targets::connect;
-use crate::base::{Action, GroupId, LogId, Position, Token};
-use crate::tls::random_secret;
 
 /// Creates, lists or revokes tokens.
 pub(super) fn run(command: &TokenCommand) -> Result<(), CliError> {

@@ -2,16 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use loggos_base::{GroupId, NodeId};
+use loggos_client::blocking::Client;
+use loggos_node::wire::NodeStatus;
+use loggos_node::wire::status::RoleStatus;
 use serde_json::json;
 
 use super::args::TransferLeaderArgs;
 use super::error::CliError;
 use super::output::Output;
 use super::targets::connect;
-use crate::base::{GroupId, NodeId};
-use crate::wire::NodeStatus;
-use crate::wire::status::RoleStatus;
-use loggos_client::blocking::Client;
 
 /// Between two questions whether the node leads by now.
 const ASK_INTERVAL: Duration = Duration::from_millis(2);

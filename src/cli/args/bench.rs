@@ -4,14 +4,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use loggos_base::limits::{GROUPS_MAX, MEMBERS_MAX};
+use loggos_loadgen::http::{Protocol, STAMP_BYTES};
+use loggos_loadgen::workload::{Pacing, ReadFrom, ReadLevel, Workload};
 
 use super::super::backend::IoFlag;
 use super::super::error::CliError;
 use super::super::members::HostPort;
 use super::{PREALLOCATE_BYTES_MAX, positive, seconds};
-use crate::base::limits::{GROUPS_MAX, MEMBERS_MAX};
-use crate::loadgen::http::{Protocol, STAMP_BYTES};
-use crate::loadgen::workload::{Pacing, ReadFrom, ReadLevel, Workload};
 
 /// The most runs of one sweep.
 const SWEEP_RUNS_MAX: usize = 256;

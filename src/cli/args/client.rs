@@ -5,15 +5,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use loggos_base::limits::RECORD_BYTES_MAX;
+use loggos_base::records::KEY_HEADER;
+use loggos_base::{DEFAULT_LOG_NAME, Position};
+use loggos_client::{Headers, NewRecord, Retention};
+use loggos_loadgen::workload::ReadLevel;
 
 use super::super::error::CliError;
 use super::super::members::HostPort;
 use super::{TIME_UNITS, TimeOfDay, seconds};
-use crate::base::limits::RECORD_BYTES_MAX;
-use crate::base::records::KEY_HEADER;
-use crate::base::{DEFAULT_LOG_NAME, Position};
-use crate::loadgen::workload::ReadLevel;
-use loggos_client::{Headers, NewRecord, Retention};
 
 /// Where a cluster is.
 #[derive(Clone, Debug, Args)]

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use loggos_client::kv::{DEFAULT_SPACE, KeyRange};
+use loggos_loadgen::workload::ReadLevel;
 
 use super::client::{Limit, TargetArgs, count, size};
 use super::seconds;
-use crate::loadgen::workload::ReadLevel;
 
 pub(super) const KV_EXAMPLES: &str = "Examples:
   loggos kv put config/colour blue --target 127.0.0.1:7400

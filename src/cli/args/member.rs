@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use loggos_base::ClusterId;
+use loggos_node::wire::status::MemberRole;
 
 use super::super::members::{Member, MemberList};
 use super::{TargetArgs, seconds};
-use crate::base::ClusterId;
-use crate::wire::status::MemberRole;
 
 const MEMBER_EXAMPLES: &str = "Example, to replace the dead node 3 by a new host:
   on the new host:  loggos format --data DIR --join 10.0.0.1:7400 --address 10.0.0.4:7400

@@ -5,24 +5,24 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use loggos_base::NodeId;
+use loggos_base::limits::GROUPS_MAX;
+use loggos_io::LogSync;
+#[cfg(feature = "mutants")]
+use loggos_mutants::Mutant;
+use loggos_node::node::COMPACTION_SLACK_BYTES;
+use loggos_node::wire::status::MemberRole;
+use loggos_sys::uring::UringOptions;
 
 use super::super::backend::IoFlag;
 use super::super::error::CliError;
 use super::super::members::{HostPort, MemberList};
-use super::super::options::GatewayAddresses;
 use super::super::options::{
-    FormatOptions, JoinOptions, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
-    ServeOptions,
+    FormatOptions, GatewayAddresses, JoinOptions, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX,
+    SEGMENT_BYTES_MIN, ServeOptions,
 };
 use super::{PREALLOCATE_BYTES_MAX, milliseconds};
-use crate::base::NodeId;
-use crate::base::limits::GROUPS_MAX;
-#[cfg(feature = "mutants")]
-use crate::base::mutants::Mutant;
-use crate::io::LogSync;
-use crate::node::COMPACTION_SLACK_BYTES;
-use crate::uring::UringOptions;
-use crate::wire::status::MemberRole;
+use crate::cli::options::LogSyncFlag;
 
 const FORMAT_EXAMPLES: &str = "Example, for the first of three nodes:
   loggos format --data /var/lib/loggos --cluster orders --node 1 \\
@@ -148,8 +148,8 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_enum)]
     pub io: Option<IoFlag>,
     /// How a batch becomes durable: one write with RWF_DSYNC, or a write and then an fsync
-    #[arg(long, value_enum, default_value_t = LogSync::Dsync)]
-    pub log_sync: LogSync,
+    #[arg(long, value_enum, default_value_t = LogSyncFlag(LogSync::Dsync))]
+    pub log_sync: LogSyncFlag,
     /// An election starts this many ms, to twice as many, after a leader was last heard
     #[arg(long, value_name = "MS", default_value = "400", value_parser = milliseconds)]
     pub election_timeout: Duration,
@@ -186,7 +186,7 @@ pub(crate) struct ServeArgs {
     pub scrub_days: f64,
     /// While a group's log is written, read its old records at this rate: for clients, for members
     /// that catch up, and for the compaction. Each may always read three times what is appended
-    #[arg(long, value_name = "BYTES", default_value_t = crate::log::SCAN_BYTES_PER_S_DEFAULT,
+    #[arg(long, value_name = "BYTES", default_value_t = loggos_log::SCAN_BYTES_PER_S_DEFAULT,
           value_parser = clap::value_parser!(u64).range(1..))]
     pub scan_bytes_per_s: u64,
     /// While nothing is appended, fill so many bytes of log with zeros ahead, of all groups
@@ -243,7 +243,7 @@ impl ServeArgs {
                 .join_as
                 .map(|role| JoinOptions { role, replaces: self.replaces.map(NodeId) }),
             io: self.io,
-            log_sync: self.log_sync,
+            log_sync: self.log_sync.0,
             election_timeout: self.election_timeout,
             heartbeat_interval: self.heartbeat_interval,
             clock_drift_ppm: self.clock_drift_ppm,

@@ -4,15 +4,15 @@
 //! Called by `loggos bench`. The search itself is `loadgen::ramp`. Without `--rate` it begins at a
 //! fraction of what a closed loop of the same depth reaches.
 
+use loggos_loadgen::ramp::{Found, Limit, Ramp, UNSENT_PART_MAX};
+use loggos_loadgen::report::{
+    ClusterReport, HostReport, OperationsReport, PACE_KEPT_MIN, Report, WorkloadReport, count,
+};
+use loggos_loadgen::workload::{Pacing, RATE_PER_S_MAX, Workload};
 use serde::Serialize;
 
 use super::super::error::CliError;
 use super::Bench;
-use crate::loadgen::ramp::{Found, Limit, Ramp, UNSENT_PART_MAX};
-use crate::loadgen::report::{
-    ClusterReport, HostReport, OperationsReport, PACE_KEPT_MIN, Report, WorkloadReport, count,
-};
-use crate::loadgen::workload::{Pacing, RATE_PER_S_MAX, Workload};
 
 /// The first rate over what a closed loop reaches.
 const START_PART: f64 = 0.125;

@@ -5,14 +5,14 @@
 use std::net::TcpListener;
 use std::sync::atomic::AtomicBool;
 
+use loggos_loadgen::null::NullServer;
+use loggos_loadgen::null::process::LISTENING;
+use loggos_loadgen::{agents, scratch};
+
 use super::super::args::{AgentArgs, JanitorArgs, ListenArgs};
-use super::super::backend;
 use super::super::error::CliError;
-use super::super::follow_parent;
 use super::super::output::Output;
-use crate::loadgen::null::NullServer;
-use crate::loadgen::null::process::LISTENING;
-use crate::loadgen::{agents, scratch};
+use super::super::{backend, follow_parent};
 
 /// Runs a null server until the process is ended.
 pub(super) fn null(args: &ListenArgs) -> Result<(), CliError> {

@@ -3,10 +3,11 @@
 //! Called by `loggos bench`. Each report is printed as soon as its run is over, so that what was
 //! measured is not lost when a later run fails.
 
+use loggos_loadgen::report::{Report, count};
+use loggos_loadgen::workload::Workload;
+
 use super::super::error::CliError;
 use super::Bench;
-use crate::loadgen::report::{Report, count};
-use crate::loadgen::workload::Workload;
 
 /// Measures each of `workloads` in turn.
 pub(super) fn run(bench: &Bench<'_>, workloads: &[Workload]) -> Result<(), CliError> {
@@ -45,8 +46,8 @@ pub(super) fn run(bench: &Bench<'_>, workloads: &[Workload]) -> Result<(), CliEr
 
 fn describe(workload: &Workload) -> String {
     let rate = match workload.pacing {
-        crate::loadgen::workload::Pacing::Closed => "closed loop".to_owned(),
-        crate::loadgen::workload::Pacing::Open { rate_per_s } => {
+        loggos_loadgen::workload::Pacing::Closed => "closed loop".to_owned(),
+        loggos_loadgen::workload::Pacing::Open { rate_per_s } => {
             format!("{} records/s", count(rate_per_s))
         }
     };

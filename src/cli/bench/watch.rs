@@ -7,17 +7,17 @@
 use std::io::IsTerminal;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use loggos_base::GroupId;
+use loggos_client::NodeStatus;
+use loggos_client::blocking::Client;
+use loggos_loadgen::local::{LocalCluster, Usage};
+use loggos_loadgen::report::{BatchingReport, count};
+use loggos_loadgen::run::{Live, Observer};
+use loggos_loadgen::workload::Workload;
+use loggos_node::wire::status::BatchingStatus;
 
 use super::super::stderr::progress_target;
 use super::steal::StealTime;
-use crate::base::GroupId;
-use crate::loadgen::local::{LocalCluster, Usage};
-use crate::loadgen::report::{BatchingReport, count};
-use crate::loadgen::run::{Live, Observer};
-use crate::loadgen::workload::Workload;
-use crate::wire::status::BatchingStatus;
-use loggos_client::NodeStatus;
-use loggos_client::blocking::Client;
 
 /// The cluster's counters at one end of the measured phase.
 pub(super) struct Counters {
@@ -184,8 +184,9 @@ fn live_line(live: &Live, has_reads: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use loggos_client::NodeStatus;
+
+    use super::*;
 
     fn counters(node: u16, process_id: u32, slots: u64, cpu_s: f64) -> Counters {
         let mut status = NodeStatus { node, ..NodeStatus::default() };

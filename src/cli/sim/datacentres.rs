@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use loggos_sim::datacentres::{self, Distances, ROUND_TRIP_MS_MAX, SITES};
 use serde_json::json;
 
 use crate::cli::args::SimArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
-use crate::sim::datacentres::{self, Distances, ROUND_TRIP_MS_MAX, SITES};
 
 const HEADER: &str = "leader  client  to leader ms  to quorum ms  expected ms  measured ms\n";
 

@@ -1,9 +1,10 @@
 //! `loggos sim --mutants`: hunts each mutant with seed after seed, and says which survive.
 
+use loggos_mutants::Mutant;
+use loggos_sim::Limits;
+
 use super::super::args::SimArgs;
 use super::super::error::CliError;
-use crate::base::mutants::Mutant;
-use crate::sim::Limits;
 
 const NOT_PLANTED: &str = "no bugs are planted in this build: run `tools/hunt-mutants`";
 
@@ -31,11 +32,11 @@ pub(super) fn hunt_mutants(_: &SimArgs, _: &Limits) -> Result<(), CliError> {
 #[cfg(feature = "mutants")]
 pub(super) fn hunt_mutants(args: &SimArgs, limits: &Limits) -> Result<(), CliError> {
     use indicatif::ProgressBar;
+    use loggos_sim::hunt::{Detection, draw, hunt_all};
     use serde_json::json;
 
     use super::super::error::Exit;
     use super::super::output::Output;
-    use crate::sim::hunt::{Detection, draw, hunt_all};
 
     let mut mutants = if args.mutant.is_empty() { hunted() } else { mutants_of(args)? };
     if let Some(count) = args.sample {
@@ -83,7 +84,7 @@ pub(super) fn hunt_mutants(args: &SimArgs, limits: &Limits) -> Result<(), CliErr
 /// All but those that are left to tests, which are named.
 #[cfg(feature = "mutants")]
 fn hunted() -> Vec<Mutant> {
-    let is_hunted = |mutant: &Mutant| match crate::sim::hunt::left_to_test(*mutant) {
+    let is_hunted = |mutant: &Mutant| match loggos_sim::hunt::left_to_test(*mutant) {
         None => true,
         Some(test) => {
             let name = mutant.name();
@@ -95,8 +96,8 @@ fn hunted() -> Vec<Mutant> {
 }
 
 #[cfg(feature = "mutants")]
-fn line(hunt: &crate::sim::hunt::Hunt) -> String {
-    use crate::sim::hunt::Detection;
+fn line(hunt: &loggos_sim::hunt::Hunt) -> String {
+    use loggos_sim::hunt::Detection;
 
     let name = hunt.mutant.name();
     let short = |text: &str| text.chars().take(90).collect::<String>().replace('\n', " ");

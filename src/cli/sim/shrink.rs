@@ -5,14 +5,14 @@
 
 use std::process::{Command, Stdio};
 
+use loggos_sim::Limits;
+use loggos_sim::shrink::shrink;
 use serde_json::Value;
 
 use super::super::args::SimArgs;
 use super::super::error::{CliError, Exit};
 use super::super::output::Output;
 use super::flags_of;
-use crate::sim::Limits;
-use crate::sim::shrink::shrink;
 
 /// How a panic is called that left no report.
 const PANIC: &str = "panic";
@@ -94,8 +94,9 @@ fn words(flags: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use loggos_sim::fault_class::{Fault, FaultSet};
+
     use super::*;
-    use crate::sim::fault_class::{Fault, FaultSet};
 
     #[test]
     fn flags_are_parted_into_the_words_that_a_shell_makes() {

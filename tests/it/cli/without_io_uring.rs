@@ -1,7 +1,7 @@
 //! Hosts that forbid io_uring: the same commands work there, on plain system calls, and say so.
 //!
-//! A seccomp filter on the test's thread denies the calls (`harness/seccomp.rs`). Every process that
-//! the thread starts inherits it.
+//! A seccomp filter on the test's thread denies the calls (`harness/seccomp.rs`). Every process
+//! that the thread starts inherits it.
 
 use std::process::Output;
 

@@ -1,6 +1,6 @@
 //! Mutants in the code itself: edits that put known mistakes into a copy of the repository.
 //!
-//! The mistakes that no decorator can make (`src/sim/mutants/`) change a line that decides. They
+//! The mistakes that no decorator can make (`sim/mutants/`) change a line that decides. They
 //! stand in `tools/mutants/*.edits`, so that the code is free of them. `house plant FOLDER` writes
 //! a copy with all of them; built with the feature `mutants`, it makes the mistake that it is told
 //! to make. `tools/hunt-mutants` does both. Guarantee: an edit whose lines are not found in exactly

@@ -16,7 +16,7 @@ use crate::Rule;
 pub(crate) const ALL: &[Rule] = &[
     Rule {
         name: "arrows",
-        asks: "A folder of src/ imports only what its row in rules/arrows.rs permits",
+        asks: "Folders and crates import only what rules/arrows.rs permits",
         check: arrows::check,
     },
     Rule {

@@ -135,10 +135,10 @@ fn empty_comments_are_found() {
 #[test]
 fn broken_links_are_found() {
     let other = ("docs/other.md", "# A title, with `code`\n## Twice\n## Twice\n");
-    let code = ("src/base/ids.rs", "");
+    let code = ("crates/loggos-base/src/ids.rs", "");
     let sound = "[a](other.md) [b](other.md#a-title-with-code) [c](other.md#twice-1) [d](#here)\n\
                  # Here\n[web](https://example.org/gone) `[no](a.md)`\n\
-                 `base/ids.rs` [f](../src/base)\n\
+                 `base/ids.rs` [f](../crates)\n\
                  ```\n[no](b.md)\n```\n";
     assert_eq!(found("links", &[other, code, ("docs/page.md", sound)]), [""; 0]);
     for planted in ["gone.md", "other.md#gone", "#gone", "other.md#twice-2", "../../out.md"] {
@@ -153,27 +153,25 @@ fn broken_links_are_found() {
 
 #[test]
 fn arrows_against_the_map_are_found() {
-    let good = (
-        "src/log/a.rs",
-        "use crate::{base::X, io::Y};\n#[cfg(test)]\nmod tests {\n use crate::sim::Z;\n}\n",
-    );
-    assert_eq!(found("arrows", &[good]), [""; 0]);
-    let wanted = ["src/log/a.rs:2: imports paxos", "src/paxos/b.rs:0: holds std::fs"];
-    let bad = [
-        ("src/log/a.rs", "use crate::base::X;\nuse crate::paxos::Y;\n"),
-        ("src/paxos/b.rs", "use std::fs;\n"),
+    let node = "crates/loggos-node/src/node/a.rs";
+    let good = [
+        (node, "use crate::wire::Y;\n#[cfg(test)]\nmod tests {\n use crate::server::Z;\n}\n"),
+        ("crates/loggos-paxos/src/batch_value.rs", "use loggos_state::X;\n"),
+        ("crates/loggos-loadgen/Cargo.toml", "tokio.workspace = true\n"),
     ];
-    assert_eq!(found("arrows", &bad), wanted);
-    assert_eq!(found("arrows", &[("src/new/c.rs", "")]), ["src/new/c.rs:0: src/new has no row"]);
-    let crates = [
-        ("crates/loggos-gateway/src/a.rs", "use loggos_client::X;\nuse loggos::base::Y;\n"),
-        ("src/server/d.rs", "use loggos_gateway::Z;\n"),
+    assert_eq!(found("arrows", &good), [""; 0]);
+    let bad = [
+        (node, "use crate::wire::X;\nuse crate::{node::Z, server::Y};\n"),
+        ("crates/loggos-paxos/src/b.rs", "use std::fs;\nuse loggos_state::X;\n"),
+        ("crates/loggos-log/Cargo.toml", "[dependencies]\ntokio.workspace = true\n"),
     ];
     let wanted = [
-        "src/server/d.rs:0: imports loggos_gateway",
-        "crates/loggos-gateway/src/a.rs:0: imports loggos",
+        "crates/loggos-node/src/node/a.rs:2: imports server",
+        "crates/loggos-paxos/src/b.rs:0: holds std::fs",
+        "crates/loggos-paxos/src/b.rs:0: holds loggos_state",
+        "crates/loggos-log/Cargo.toml:2: depends on tokio",
     ];
-    assert_eq!(found("arrows", &crates), wanted);
+    assert_eq!(found("arrows", &bad), wanted);
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! What the product's `src/uring/sync.rs` offers, in types whose every access loom sees.
+//! What the product's `crates/loggos-sys/src/uring/sync.rs` offers, in types whose every access
+//! loom sees.
 
 use loom::cell::UnsafeCell;
 

@@ -1,66 +1,27 @@
-//! Which folder of `src/`, and which crate, may import which: the arrows of `docs/architecture.md`.
+//! The rules on imports that Cargo cannot check: between the folders of one crate, which
+//! dependencies the lower crates may have, and the purity of the protocol core.
 
 use crate::Finding;
 use crate::source::{Code, Tree};
 
-/// Folder → what it may import besides itself.
-/// `client` is the crate `loggos-client`, `gateway` the crate `loggos-gateway`.
-const ARROWS: &[(&str, &[&str])] = &[
-    ("base", &[]),
-    ("paxos", &["base"]),
-    ("io", &["base"]),
-    ("state_machine", &["base"]),
-    ("wire", &["base", "paxos"]),
-    ("log", &["base", "io"]),
-    ("uring", &["base", "io"]),
-    ("posix", &["base", "io", "uring"]),
-    ("tls", &["base", "io", "wire", "client"]),
-    ("node", &["base", "paxos", "log", "wire", "state_machine", "io"]),
-    ("server", &["base", "node", "wire", "io", "log", "state_machine"]),
-    ("backup", &["base", "client", "state_machine"]),
-    ("loadgen", &["base", "client", "wire", "tls"]),
-    (
-        "sim",
-        &["base", "io", "log", "node", "server", "client", "wire", "state_machine", "paxos", "tls"],
-    ),
-    (
-        "cli",
-        &[
-            "base",
-            "io",
-            "log",
-            "state_machine",
-            "node",
-            "server",
-            "uring",
-            "posix",
-            "wire",
-            "client",
-            "gateway",
-            "backup",
-            "loadgen",
-            "tls",
-            "sim",
-        ],
-    ),
+/// The folders of crates that have several, each with the sibling folders that it must not import.
+const FORBIDDEN: &[(&str, &[&str])] = &[
+    ("crates/loggos-node/src/wire/", &["node", "server"]),
+    ("crates/loggos-node/src/node/", &["server"]),
+    ("crates/loggos-sys/src/uring/", &["posix"]),
+    ("src/backup/", &["cli"]),
 ];
 
-/// The crates that others embed → what each may import of the others.
-const CRATES: &[(&str, &[&str])] = &[
-    ("loggos-protocol", &[]),
-    ("loggos-tls", &["loggos_protocol"]),
-    ("loggos-client", &["loggos_protocol", "loggos_tls"]),
-    ("loggos-gateway", &["loggos_client", "loggos_protocol", "loggos_tls"]),
-];
+/// The crates on the path of an append, and what none of them may depend on.
+const LOWER_CRATES: [&str; 6] = ["base", "io", "log", "node", "paxos", "state"];
+const TOO_HEAVY: [&str; 6] = ["tokio", "hyper", "rustls", "clap", "loggos-client", "loggos-tls"];
 
-/// What the protocol core must not hold: it gets the time, and does nothing itself.
+const CORE: &str = "crates/loggos-paxos/src/";
+/// What the protocol core must not contain: it is given the time, and does nothing itself.
 const IMPURE: [&str; 6] =
     ["std::thread", "std::net", "std::fs", "std::time::Instant", "SystemTime", "async "];
-
-/// The folder of `src/` that a file is in.
-fn folder(path: &str) -> Option<&str> {
-    Some(path.strip_prefix("src/")?.split_once('/')?.0)
-}
+/// The only file of the core that knows what a value contains.
+const BATCH_VALUE: &str = "crates/loggos-paxos/src/batch_value.rs";
 
 /// The folders that a file names: `crate::folder`, also within `use crate::{a::…, b::…}`.
 fn imports(code: &str) -> Vec<(usize, &str)> {
@@ -80,46 +41,33 @@ fn imports(code: &str) -> Vec<(usize, &str)> {
     found
 }
 
-fn check_file(file: &Code<'_>, folder: &str) -> Vec<Finding> {
-    let Some((_, allowed)) = ARROWS.iter().find(|(name, _)| *name == folder) else {
-        return vec![Finding::new(file.path, 0, format!("src/{folder} has no row"))];
-    };
-    let is_folder =
-        |name: &str| name == "client" || ARROWS.iter().any(|(folder, _)| *folder == name);
-    let wrong = imports(&file.code)
-        .into_iter()
-        .filter(|(_, import)| is_folder(import) && *import != folder && !allowed.contains(import));
-    let embeds = ["client", "gateway"]
-        .into_iter()
-        .filter(|name| file.code.contains(&format!("loggos_{name}::")) && !allowed.contains(name));
-    let embeds = embeds.map(|name| Finding::new(file.path, 0, format!("imports loggos_{name}")));
+fn check_file(file: &Code<'_>) -> Vec<Finding> {
+    let row = FORBIDDEN.iter().find(|(folder, _)| file.path.starts_with(folder));
+    let is_forbidden = |name: &str| row.is_some_and(|(_, forbidden)| forbidden.contains(&name));
+    let wrong = imports(&file.code).into_iter().filter(|(_, name)| is_forbidden(name));
     let mut found: Vec<Finding> = wrong
-        .map(|(line, import)| Finding::new(file.path, line, format!("imports {import}")))
+        .map(|(line, name)| Finding::new(file.path, line, format!("imports {name}")))
         .collect();
-    found.extend(embeds);
-    if folder == "paxos" {
-        let held = IMPURE.into_iter().filter(|impure| file.code.contains(impure));
-        found.extend(held.map(|impure| Finding::new(file.path, 0, format!("holds {impure}"))));
+    if file.path.starts_with(CORE) {
+        let state = (file.path != BATCH_VALUE).then_some("loggos_state");
+        let held = IMPURE.into_iter().chain(state).filter(|word| file.code.contains(word));
+        found.extend(held.map(|word| Finding::new(file.path, 0, format!("holds {word}"))));
     }
     found
 }
 
-/// What a file of one of [`CRATES`] imports of the others, and may not.
-fn check_crate(file: &Code<'_>) -> Vec<Finding> {
-    let name = file.path.strip_prefix("crates/").and_then(|path| path.split('/').next());
-    let Some((own, allowed)) = CRATES.iter().find(|(known, _)| Some(*known) == name) else {
-        return Vec::new();
-    };
-    let others = CRATES.iter().filter(|(other, _)| other != own).map(|(other, _)| *other);
-    let others = others.map(|other| other.replace('-', "_")).chain(["loggos".to_owned()]);
-    let wrong = others.filter(|other| {
-        !allowed.contains(&other.as_str()) && file.code.contains(&format!("{other}::"))
+fn check_manifest(tree: &Tree, name: &str) -> Vec<Finding> {
+    let path = format!("crates/loggos-{name}/Cargo.toml");
+    let lines = tree.texts.get(&path).into_iter().flat_map(|text| text.lines()).zip(1..);
+    let heavy = lines.filter_map(|(line, number)| {
+        let heavy = TOO_HEAVY.iter().find(|heavy| line.starts_with(*heavy))?;
+        Some(Finding::new(&path, number, format!("depends on {heavy}")))
     });
-    wrong.map(|other| Finding::new(file.path, 0, format!("imports {other}"))).collect()
+    heavy.collect()
 }
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
-    let files = tree.product();
-    let in_folders = files.iter().filter_map(|file| Some(check_file(file, folder(file.path)?)));
-    in_folders.chain(files.iter().map(check_crate)).flatten().collect()
+    let mut found: Vec<Finding> = tree.product().iter().flat_map(check_file).collect();
+    found.extend(LOWER_CRATES.iter().flat_map(|name| check_manifest(tree, name)));
+    found
 }

@@ -79,11 +79,21 @@ fn leads_somewhere(tree: &Tree, page: &str, target: &str) -> bool {
 }
 
 /// Whether `name`, which stands in quotes in a document, is a file of the code that is not there.
-/// Names begin at the repository, or at `src/`.
+/// Names begin at the repository, at a `src/`, or with the short name of a crate: `log/lib.rs` is
+/// in `crates/loggos-log/src/`.
 fn is_missing(tree: &Tree, name: &str) -> bool {
     let is_file = name.ends_with(".rs") && name.contains('/');
     let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "/_.-".contains(c));
-    is_file && is_plain && !tree.has(name) && !tree.has(&format!("src/{name}"))
+    let in_crate =
+        name.split_once('/').map(|(short, rest)| format!("crates/loggos-{short}/src/{rest}"));
+    let below_src = format!("/src/{name}");
+    let is_meant = |path: &String| {
+        path == name
+            || *path == below_src[1..]
+            || path.ends_with(&below_src)
+            || Some(path) == in_crate.as_ref()
+    };
+    is_file && is_plain && !tree.sizes.keys().any(is_meant)
 }
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {

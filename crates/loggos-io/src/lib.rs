@@ -1,0 +1,126 @@
+//! The I/O interface: everything that `log/`, `node/` and `server/` may use of disk, network and
+//! clock.
+//!
+//! Completion-based, not async: submit an operation with a token and the memory that it works on,
+//! then collect [`Event`]s once per turn and step. `uring/` implements it on io_uring, `posix/`
+//! on plain system calls, `sim/` in one deterministic thread. All are static generics, so that the
+//! same code runs on each.
+//!
+//! `conformance/` has tests of what the traits promise, for any implementation.
+//!
+//! A turn: [`Io::turn`] submits everything that was requested since the last turn in one system
+//! call, waits if told to, and returns what has completed.
+//!
+//! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
+
+#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
+#![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
+
+mod delegate;
+mod disk;
+mod net;
+
+use std::time::Duration;
+
+pub use disk::{Disk, DiskEvent, FileId, FileOptions, Storage, Sync, Token, WritePart};
+pub use disk::{DiskError, LogSync, check_name, check_rename, is_full, is_out_of_files};
+/// For the expansion of [`delegate_storage!`].
+#[doc(hidden)]
+pub use loggos_base::BlockBuf;
+pub use net::{Channel, Net};
+pub use net::{CloseReason, ConnId, LookupId, MIGRATION_BYTES_MAX, SendPart, Source};
+
+use loggos_base::Instant;
+
+/// The node's clock: monotonic, and running while the host is suspended.
+pub trait Clock {
+    /// The time at the beginning of the current turn, read after everything that the turn returns
+    /// had happened: leases depend on that. Cheap: it does not change within a turn.
+    fn now(&self) -> Instant;
+
+    /// The present time. For measurements only: nothing is decided by it.
+    fn measure(&self) -> Instant;
+
+    /// The host's time of day, in milliseconds since 1970. It may jump, in either direction. For
+    /// the timestamps of records, and for how long they are kept.
+    fn time_of_day_ms(&self) -> u64;
+}
+
+/// How long [`Io::turn`] may sleep if nothing has completed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wait {
+    /// Not at all: there is other work to do.
+    No,
+    /// Until something completes or this much time has passed.
+    AtMost(Duration),
+}
+
+/// Something that has happened; returned by [`Io::turn`].
+#[derive(Debug)]
+pub enum Event<C> {
+    /// A disk operation has completed.
+    Disk(DiskEvent),
+    /// A peer or client has connected to the listening socket.
+    Accepted {
+        /// The new connection; it receives already.
+        conn: ConnId,
+        /// The address of the other side.
+        from: std::net::SocketAddr,
+    },
+    /// Another thread of the process has accepted a connection and migrated it to this one
+    /// ([`Net::migrate`]).
+    Migrated {
+        /// The new connection; it receives already.
+        conn: ConnId,
+        /// The address of the other side.
+        from: std::net::SocketAddr,
+        /// Everything that was received on it before.
+        received: Vec<u8>,
+    },
+    /// A connection requested with [`Net::connect`] is open; it receives already.
+    Connected {
+        /// The id that `connect` has returned.
+        conn: ConnId,
+    },
+    /// Bytes have arrived, in order. Dropping the chunk returns its memory to the kernel.
+    Received {
+        /// The connection on which they arrived.
+        conn: ConnId,
+        /// The bytes; never empty.
+        chunk: C,
+    },
+    /// The one send in flight on `conn` has completed, whole.
+    Sent {
+        /// The connection, free for the next send.
+        conn: ConnId,
+        /// The parts that were sent, for reuse.
+        parts: Vec<SendPart>,
+    },
+    /// The connection has ended, or could not be opened. The last event of `conn`. There is none
+    /// for a connection that this side has closed with [`Net::close`].
+    Closed {
+        /// The connection; its id is never reused.
+        conn: ConnId,
+        /// Why it has ended.
+        reason: CloseReason,
+    },
+    /// A look-up requested with [`Net::look_up`] has completed.
+    LookedUp {
+        /// The id that `look_up` has returned.
+        lookup: LookupId,
+        /// The addresses, at least one, in the order in which to try them; or why there is none.
+        addresses: std::io::Result<Vec<std::net::SocketAddr>>,
+    },
+    /// Another thread has woken the loop, for a shutdown.
+    Woken,
+}
+
+/// Disk, network and clock of one thread, with one wait for all of them.
+pub trait Io: Disk + Net + Clock {
+    /// Submits what is pending, waits as told, advances the clock, and appends what has completed
+    /// to `events`, in the order of completion.
+    ///
+    /// # Errors
+    /// Only when the ring itself fails, which is fatal for the process.
+    fn turn(&mut self, wait: Wait, events: &mut Vec<Event<Self::Chunk>>) -> std::io::Result<()>;
+}

@@ -1,0 +1,76 @@
+//! The followers of a load over HTTP: how long a record takes to come as a Server-Sent Event.
+//!
+//! A follower looks for the times that records carry, and parses nothing else. One whose stream
+//! ends does not connect again: it counts as late.
+
+use std::sync::{Arc, Mutex};
+
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use super::api::{STAMP_BYTES, STAMP_MARK};
+use crate::clock::Nanos;
+use crate::follow::{Tally, report};
+use crate::report::FollowReport;
+use crate::stats::Phases;
+use crate::worker::DRAIN_TIMEOUT;
+use crate::workload::Workload;
+
+pub(super) struct Followers {
+    tally: Arc<Mutex<Tally>>,
+    /// How many records each has got.
+    received: Vec<watch::Receiver<u64>>,
+}
+
+impl Followers {
+    /// They end with the runtime.
+    pub(super) fn start(
+        runtime: &Runtime,
+        streams: Vec<Incoming>,
+        workload: &Workload,
+        phases: Phases,
+    ) -> Followers {
+        let (tally, bytes) = (Arc::new(Mutex::new(Tally::default())), workload.record_bytes);
+        let start = |mut events: Incoming| {
+            let ((count, received), tally, mut text) = (watch::channel(0), tally.clone(), vec![]);
+            runtime.spawn(async move {
+                while let Some(Ok(frame)) = events.frame().await {
+                    text.extend_from_slice(&frame.into_data().unwrap_or_default());
+                    let (now, stamps) = (Nanos::now(), take_stamps(&mut text));
+                    let mut tally = tally.lock().expect("no follower panics with it");
+                    stamps.iter().for_each(|at| tally.add_record(Some(*at), bytes, &phases, now));
+                    count.send_modify(|count| *count += stamps.len() as u64);
+                }
+            });
+            received
+        };
+        Followers { received: streams.into_iter().map(start).collect(), tally }
+    }
+
+    /// Waits until each has as many records as `appended` gives for its index.
+    pub(super) async fn finish(
+        self,
+        workload: &Workload,
+        appended: impl Fn(usize) -> u64,
+    ) -> Option<FollowReport> {
+        let (deadline, mut late) = (Instant::now() + DRAIN_TIMEOUT, 0);
+        for (index, mut received) in self.received.into_iter().enumerate() {
+            let all = received.wait_for(|count| *count >= appended(index));
+            late += usize::from(!matches!(timeout_at(deadline, all).await, Ok(Ok(_))));
+        }
+        let tally = self.tally.lock().expect("no follower panics with it");
+        (workload.follow > 0).then(|| report(workload, &tally, late))
+    }
+}
+
+/// Leaves the end of `text`, where a stamp may have begun.
+fn take_stamps(text: &mut Vec<u8>) -> Vec<Nanos> {
+    let parse = |stamp: &[u8]| u64::from_str_radix(str::from_utf8(&stamp[1..]).ok()?, 16).ok();
+    let marked = text.windows(STAMP_BYTES).filter(|stamp| stamp[0] == STAMP_MARK);
+    let stamps = marked.filter_map(parse).map(Nanos).collect();
+    text.drain(..text.len().saturating_sub(STAMP_BYTES - 1));
+    stamps
+}

@@ -1,0 +1,113 @@
+//! The logs that a load goes to: made before it, and spread over the cluster's groups.
+//!
+//! Called once for each run, by `bench` or by the coordinator of `agents`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use loggos_base::{GroupId, LogConfig, LogId, Position};
+use loggos_client::blocking::Client;
+use loggos_client::{ClientError, ReadLevel};
+
+use super::run::{RunOptions, ThreadError};
+
+/// Threads that create logs, so that these share the cluster's durable writes.
+const CREATORS: usize = 32;
+
+/// Why a load has no logs to go to.
+#[derive(Debug, thiserror::Error)]
+pub enum LogsError {
+    /// The logs could not be made, or their ends not be learned.
+    #[error("the logs of the load: {0}")]
+    Client(#[from] ClientError),
+    /// Each connection goes to one group, so some groups would have none.
+    #[error("{connections} connections do not reach the {groups} groups of the logs: give more")]
+    Connections {
+        /// Connections of the load.
+        connections: usize,
+        /// Groups that its logs are in.
+        groups: usize,
+    },
+    /// A thread that creates logs has failed.
+    #[error(transparent)]
+    Thread(#[from] ThreadError),
+}
+
+/// Makes the logs of the load, or finds those of an earlier run; each has a connection to its
+/// group.
+///
+/// # Errors
+/// [`LogsError`]; logs that were made stay.
+pub(super) fn create_logs(options: &RunOptions) -> Result<Arc<[LogId]>, LogsError> {
+    let logs = make_logs(options)?;
+    check_reach(&logs, options.workload.connections)?;
+    Ok(logs)
+}
+
+/// Where each of `logs` ends.
+///
+/// # Errors
+/// [`LogsError::Client`] when the cluster does not say.
+pub(super) fn tails(options: &RunOptions, logs: &[LogId]) -> Result<Vec<Position>, LogsError> {
+    let client = Client::connect(options.addresses.clone(), options.credentials.client_options())?;
+    let tail = |log: &LogId| Ok(client.of_log(*log).tail(ReadLevel::ReadIndex)?);
+    logs.iter().map(tail).collect()
+}
+
+/// Whether as many connections reach all groups of `logs`.
+fn check_reach(logs: &[LogId], connections: usize) -> Result<(), LogsError> {
+    let groups = logs.iter().map(|log| log.group()).collect::<BTreeSet<GroupId>>().len();
+    if connections < groups { Err(LogsError::Connections { connections, groups }) } else { Ok(()) }
+}
+
+fn make_logs(options: &RunOptions) -> Result<Arc<[LogId]>, LogsError> {
+    let count = options.workload.logs;
+    if count == 1 {
+        return Ok(Arc::new([LogId(0)]));
+    }
+    let client = Client::connect(options.addresses.clone(), options.credentials.client_options())?;
+    let group_count = client.group_count()?;
+    let create = |creator: usize| -> Result<Vec<(usize, LogId)>, ClientError> {
+        let mine = (creator..count).step_by(CREATORS);
+        mine.map(|index| {
+            Ok((index, client.create_log(&LogConfig::named(&log_name(index, group_count)))?))
+        })
+        .collect()
+    };
+    let mut logs = vec![LogId(0); count];
+    std::thread::scope(|scope| {
+        let creators: Vec<_> =
+            (0..CREATORS).map(|creator| scope.spawn(move || create(creator))).collect();
+        for creator in creators {
+            for (index, log) in creator.join().map_err(|_| ThreadError::Panicked)?? {
+                logs[index] = log;
+            }
+        }
+        Ok(logs.into())
+    })
+}
+
+/// The name of the load's log `index`: of several groups each has its share of them.
+fn log_name(index: usize, group_count: u16) -> String {
+    let name = format!("bench-{index:04}");
+    let wanted = GroupId((index % usize::from(group_count)) as u16);
+    let is_there = |name: &String| GroupId::of_log_name(name, group_count) == wanted;
+    let more = (0u32..).map(|more| format!("{name}-{more}"));
+    let mut names = std::iter::once(name.clone()).chain(more);
+    names.find(is_there).expect("names spread over the groups")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_that_do_not_reach_every_group_are_refused() {
+        let logs = [(0, 1), (2, 1), (2, 2)];
+        let logs = logs.map(|(group, within)| LogId::of_group(GroupId(group), LogId(within)));
+        assert!(check_reach(&logs, 2).is_ok());
+        let refused = check_reach(&logs, 1);
+        let expected = matches!(refused, Err(LogsError::Connections { connections: 1, groups: 2 }));
+        assert!(expected, "{refused:?}");
+    }
+}

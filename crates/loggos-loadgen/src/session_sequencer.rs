@@ -1,0 +1,194 @@
+//! A connection's session (`bench --sessions`): which number its next append carries, and when a
+//! new session is needed.
+//!
+//! Used by `link`. A session takes its numbers without a gap, and an append that ends any other way
+//! than with a position leaves one. The load generator never sends a number twice, so it leaves
+//! the whole session then: what is in flight in it comes back as out of order, without effect, and
+//! goes into the new session with numbers of its own. Allocates nothing.
+
+use loggos_base::limits::SESSION_WINDOW_MAX;
+use loggos_base::{AppendConditions, Sequence, SessionConfig, SessionId};
+
+use super::clock::Nanos;
+use super::workload::Workload;
+
+/// How long a session lives without an append, in milliseconds: much longer than any pause of a
+/// load, and short enough that those left behind do not fill a cluster's table.
+const TIMEOUT_MS: u32 = 60_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// The load uses none.
+    Off,
+    Wanted,
+    Opening {
+        since: Nanos,
+    },
+    Open(SessionId),
+}
+
+/// See the head of this file.
+#[derive(Clone, Debug)]
+pub(crate) struct SessionSequencer {
+    state: State,
+    /// The number of the next append.
+    next: Sequence,
+    /// The most appends in flight, and so unanswered.
+    inflight: u64,
+    window: u32,
+    /// The session that was left last, and not yet closed.
+    left: Option<SessionId>,
+}
+
+impl SessionSequencer {
+    /// For one connection of `workload`.
+    pub(crate) fn new(workload: &Workload) -> SessionSequencer {
+        let window = (2 * workload.inflight).min(SESSION_WINDOW_MAX);
+        // The server keeps what is unanswered, and the window has room for one more.
+        let inflight = workload.inflight.min(window - 1).max(1);
+        SessionSequencer {
+            state: if workload.sessions { State::Wanted } else { State::Off },
+            next: Sequence(1),
+            inflight: inflight as u64,
+            window: window as u32,
+            left: None,
+        }
+    }
+
+    /// Whether an append may be sent.
+    pub(crate) fn is_ready(&self) -> bool {
+        matches!(self.state, State::Off | State::Open(_))
+    }
+
+    /// Whether a session is to be opened now.
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.state == State::Wanted
+    }
+
+    /// When the session was asked for that has not come yet.
+    pub(crate) fn opening_since(&self) -> Option<Nanos> {
+        match self.state {
+            State::Opening { since } => Some(since),
+            _ => None,
+        }
+    }
+
+    /// What to ask for.
+    pub(crate) fn session_config(&self) -> SessionConfig {
+        // A link that asks again after it lost an answer asks for another session: it leaves the
+        // one before to its time-out, which a bench of some minutes does not see.
+        SessionConfig { timeout_ms: TIMEOUT_MS, window: self.window, nonce: 0 }
+    }
+
+    /// The session that was left, to be closed; told once.
+    pub(crate) fn take_left(&mut self) -> Option<SessionId> {
+        self.left.take()
+    }
+
+    /// A session has been asked for.
+    pub(crate) fn asked(&mut self, now: Nanos) {
+        self.state = State::Opening { since: now };
+    }
+
+    /// The session is open: appends may be numbered.
+    pub(crate) fn opened(&mut self, session: SessionId) {
+        self.state = State::Open(session);
+        self.next = Sequence(1);
+    }
+
+    /// It will not come.
+    pub(crate) fn refused(&mut self) {
+        self.state = State::Wanted;
+    }
+
+    /// The conditions of the next append.
+    ///
+    /// # Panics
+    /// When no append may be sent.
+    pub(crate) fn next_conditions(&mut self) -> AppendConditions {
+        let session = match self.state {
+            State::Off => return AppendConditions::default(),
+            State::Open(session) => session,
+            _ => panic!("an append is sent where a session is open"),
+        };
+        let sequence = self.next;
+        self.next = sequence.next();
+        let unanswered = (sequence.0 - 1).min(self.inflight) as u16;
+        AppendConditions { session, sequence, unanswered, ..AppendConditions::default() }
+    }
+
+    /// An append of `session` has ended without a position: its number is missing there.
+    pub(crate) fn has_gap(&mut self, session: SessionId) {
+        if self.state == State::Open(session) {
+            self.leave();
+        }
+    }
+
+    /// The connection is another one: the session may have a gap, or it never came.
+    pub(crate) fn reconnected(&mut self) {
+        if self.state != State::Off {
+            self.leave();
+        }
+    }
+
+    fn leave(&mut self) {
+        if let State::Open(session) = self.state {
+            self.left = Some(session);
+        }
+        self.state = State::Wanted;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sequencer(inflight: usize) -> SessionSequencer {
+        SessionSequencer::new(&Workload { sessions: true, inflight, ..Workload::default() })
+    }
+
+    #[test]
+    fn numbers_go_on_until_there_is_a_gap_and_then_start_anew() {
+        let mut sequencer = sequencer(2);
+        assert!(sequencer.is_wanted() && !sequencer.is_ready());
+        assert_eq!(sequencer.session_config().window, 4);
+        sequencer.asked(Nanos(5));
+        assert_eq!(sequencer.opening_since(), Some(Nanos(5)));
+        sequencer.opened(SessionId(7));
+        let sent: Vec<(u64, u16)> = (0..4)
+            .map(|_| sequencer.next_conditions())
+            .map(|conditions| (conditions.sequence.0, conditions.unanswered))
+            .collect();
+        assert_eq!(sent, [(1, 0), (2, 1), (3, 2), (4, 2)]);
+        sequencer.has_gap(SessionId(6));
+        assert!(sequencer.is_ready(), "that was another session");
+        sequencer.has_gap(SessionId(7));
+        assert!(sequencer.is_wanted());
+        assert_eq!((sequencer.take_left(), sequencer.take_left()), (Some(SessionId(7)), None));
+        sequencer.opened(SessionId(8));
+        assert_eq!(sequencer.next_conditions().sequence, Sequence(1));
+        sequencer.reconnected();
+        assert!(sequencer.is_wanted());
+    }
+
+    #[test]
+    fn servers_grant_the_session_config() {
+        for inflight in [1, 2, SESSION_WINDOW_MAX, 64 * 1024] {
+            let mut sequencer = sequencer(inflight);
+            let config = sequencer.session_config();
+            assert_eq!(config.validate(), Ok(()));
+            sequencer.opened(SessionId(1));
+            sequencer.next = Sequence(1 << 20);
+            assert!(u32::from(sequencer.next_conditions().unanswered) < config.window);
+        }
+    }
+
+    #[test]
+    fn without_sessions_appends_carry_none() {
+        let mut sequencer = SessionSequencer::new(&Workload::default());
+        sequencer.reconnected();
+        sequencer.has_gap(SessionId::NONE);
+        assert!(sequencer.is_ready());
+        assert_eq!(sequencer.next_conditions(), AppendConditions::default());
+    }
+}

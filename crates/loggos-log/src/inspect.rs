@@ -1,0 +1,141 @@
+//! `loggos inspect` without the output: reads the directory of a stopped node, verifies everything
+//! in it, and reports what it contains and what is damaged.
+//!
+//! `cli/` calls it, and the simulator, which compares the report with what the node says at start.
+//! Guarantees: nothing is changed, and no file is even opened for writing; damage is reported
+//! whenever [`super::Log::open`] would refuse the log as damaged; what the system does not let it
+//! read is reported as such; and one file is open at a time, however many there are. Unlike the
+//! start it continues behind damage, so that it lists all of it.
+
+mod footers;
+mod group;
+mod report;
+mod slots;
+
+#[cfg(test)]
+pub(crate) use report::FooterReport;
+pub use report::LogReport;
+pub use report::{
+    BallotReport, GroupReport, IdentityReport, InspectReport, NotRead, SegmentReport,
+};
+
+use loggos_base::memory::BUFFER_BYTES_MAX;
+use loggos_base::{Ballot, BlockPool, GroupId, Slot, SlotLayout};
+use loggos_io::Storage;
+
+use super::error::Damage;
+use super::identity::{DataDir, Identity, IdentityError};
+use group::{Expected, GroupInspection, Inspected};
+
+/// The file of the identity, for messages.
+const IDENTITY_FILE: &str = "identity.toml";
+/// Memory kept for reuse from segment to segment.
+const POOL_IDLE_BYTES: usize = 2 * BUFFER_BYTES_MAX;
+const GROUP_PREFIX: &str = "group-";
+
+/// The value of a slot, for the visitor: the chosen slots in order, then those that are accepted
+/// and not known to be chosen.
+#[derive(Clone, Copy, Debug)]
+pub struct InspectedSlot<'a> {
+    /// The group that the slot belongs to.
+    pub group: GroupId,
+    /// The number of the slot.
+    pub slot: Slot,
+    /// The ballot of its entry.
+    pub ballot: Ballot,
+    /// Whether it is known to be chosen.
+    pub chosen: bool,
+    /// The segment of its entry.
+    pub segment: u64,
+    /// The offset of the entry's header in the segment's file.
+    pub offset: u64,
+    /// The verified value; empty for a no-op.
+    pub value: &'a [u8],
+    /// The slot's layout, if an index footer contains it.
+    pub layout: Option<&'a SlotLayout>,
+}
+
+/// Called for each slot.
+pub(crate) type InspectVisitor<'a> = dyn FnMut(&InspectedSlot<'_>) + 'a;
+
+/// Inspects the directory behind `storage`, which no process may be using.
+///
+/// # Errors
+/// It is no data directory (never formatted, or of another version), or cannot be listed. Damage
+/// and unreadable files are in the report.
+pub fn inspect<S: Storage>(
+    storage: &mut S,
+    visitor: &mut InspectVisitor<'_>,
+) -> Result<InspectReport, IdentityError> {
+    let folders = group_folders(storage)?;
+    let mut report = InspectReport::default();
+    let identity = match DataDir::read(storage) {
+        Ok((identity, bad_copies)) => {
+            for copy in bad_copies {
+                match copy.why {
+                    IdentityError::Io { what, source } => {
+                        let what = format!("reading {what}");
+                        report.not_read.push(NotRead { what, why: source.to_string() });
+                    }
+                    _ => {
+                        let damage = Damage::new(copy.name, 0, None, copy.reason());
+                        report.mended_at_start.push(damage);
+                    }
+                }
+            }
+            Some(identity)
+        }
+        Err(IdentityError::Unformatted) if !folders.is_empty() => {
+            let why = "it is missing, but there are logs beside it".to_owned();
+            report.damage.push(Damage::new(IDENTITY_FILE, 0, None, why));
+            None
+        }
+        Err(
+            error @ (IdentityError::Unformatted
+            | IdentityError::OlderVersion { .. }
+            | IdentityError::OtherVersion { .. }),
+        ) => {
+            return Err(error);
+        }
+        Err(IdentityError::Io { what, source }) => {
+            let what = format!("reading {IDENTITY_FILE}: {what}");
+            report.not_read.push(NotRead { what, why: source.to_string() });
+            None
+        }
+        Err(error) => {
+            report.damage.push(Damage::new(IDENTITY_FILE, 0, None, error.to_string()));
+            None
+        }
+    };
+    report.identity = identity.as_ref().map(IdentityReport::from);
+    let pool = BlockPool::new(POOL_IDLE_BYTES);
+    for (group, folder) in wanted_groups(&folders, identity.as_ref()) {
+        let expected = Expected::of(identity.as_ref(), group);
+        let mut inspection = GroupInspection::new(storage, &pool, &folder, expected, visitor);
+        inspection.run();
+        let Inspected { group, damage, not_read, mended } = inspection.finish();
+        report.groups.push(group);
+        report.damage.extend(damage);
+        report.not_read.extend(not_read);
+        report.mended_at_start.extend(mended);
+    }
+    Ok(report)
+}
+
+/// The groups' folders that exist, by number.
+fn group_folders<S: Storage>(storage: &mut S) -> Result<Vec<GroupId>, IdentityError> {
+    let listing = |source| IdentityError::Io { what: "listing the directory".into(), source };
+    let names = storage.list("").map_err(listing)?;
+    let number = |name: &String| name.strip_prefix(GROUP_PREFIX)?.parse().ok().map(GroupId);
+    let folders = names.iter().filter_map(number);
+    Ok(folders.filter(|group| names.contains(&DataDir::group_folder(*group))).collect())
+}
+
+/// The groups to inspect: those of the identity, or the existing ones when there is none.
+fn wanted_groups(existing: &[GroupId], identity: Option<&Identity>) -> Vec<(GroupId, String)> {
+    let groups: Vec<GroupId> = match identity {
+        Some(identity) => (0..identity.group_count).map(GroupId).collect(),
+        None => existing.to_vec(),
+    };
+    groups.into_iter().map(|group| (group, DataDir::group_folder(group))).collect()
+}

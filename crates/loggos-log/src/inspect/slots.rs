@@ -1,0 +1,160 @@
+//! The slots that an inspection finds: hands each value to the visitor once it is known to be the
+//! slot's last one. Used by [`super::group`].
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use loggos_base::{Ballot, GroupId, Slot, SlotLayout};
+
+use super::{InspectVisitor, InspectedSlot};
+use crate::error::Damage;
+use crate::format::{EntryHeader, EntryKind};
+use crate::scan::FoundFooter;
+
+/// The latest value of a slot that is not known to be chosen yet.
+struct AcceptedEntry {
+    ballot: Ballot,
+    segment: u64,
+    offset: u64,
+    value: Vec<u8>,
+}
+
+/// The entry that holds the value of an applied slot, according to a footer.
+struct HoldingEntry {
+    segment: u64,
+    offset: u64,
+    layout: Rc<SlotLayout>,
+}
+
+/// The slots of the entries scanned so far. Separate from the files, so that the scan can borrow
+/// it.
+pub(super) struct InspectedSlots<'a> {
+    visitor: &'a mut InspectVisitor<'a>,
+    group: GroupId,
+    folder: String,
+    accepted: BTreeMap<Slot, AcceptedEntry>,
+    /// According to the footers so far, by slot, as far as they have not been visited.
+    holding: BTreeMap<Slot, HoldingEntry>,
+    /// The chosen slots up to here have been visited.
+    pub settled: Slot,
+    /// Slots up to here are covered by a snapshot that the log has received. They may be missing,
+    /// or stand behind later ones; and an entry has the chosen value only if a footer says so.
+    /// Example: slot 7 was accepted, another value was chosen, and the node was away. It receives a
+    /// snapshot and then the chosen value, which stands in the same segment as the first one.
+    pub snapshot: Slot,
+    pub missing: Option<Damage>,
+    pub superseded: u64,
+}
+
+impl<'a> InspectedSlots<'a> {
+    pub(super) fn new(
+        visitor: &'a mut InspectVisitor<'a>,
+        group: GroupId,
+        folder: &str,
+    ) -> InspectedSlots<'a> {
+        InspectedSlots {
+            visitor,
+            group,
+            folder: folder.to_owned(),
+            accepted: BTreeMap::new(),
+            holding: BTreeMap::new(),
+            settled: Slot::NONE,
+            snapshot: Slot::NONE,
+            missing: None,
+            superseded: 0,
+        }
+    }
+}
+
+impl InspectedSlots<'_> {
+    pub(super) fn add(&mut self, header: &EntryHeader, value: &[u8]) {
+        self.settle(header.chosen);
+        if header.kind == EntryKind::Sync {
+            return;
+        }
+        let entry = AcceptedEntry {
+            ballot: header.ballot,
+            segment: header.location.segment,
+            offset: header.offset,
+            value: value.to_vec(),
+        };
+        if header.slot <= self.settled {
+            // It comes late, or it is not needed any more.
+            if header.slot <= self.snapshot && self.holds(header.slot, &entry) {
+                self.visit(header.slot, &entry, true);
+            } else {
+                self.superseded += 1;
+            }
+            return;
+        }
+        if self.accepted.insert(header.slot, entry).is_some() {
+            self.superseded += 1;
+        }
+    }
+
+    /// Whether a footer says that this very entry holds the slot.
+    fn holds(&self, slot: Slot, entry: &AcceptedEntry) -> bool {
+        let holding = self.holding.get(&slot);
+        holding.is_some_and(|held| (held.segment, held.offset) == (entry.segment, entry.offset))
+    }
+
+    /// Visits the slots up to `chosen`.
+    pub(super) fn settle(&mut self, chosen: Slot) {
+        while self.settled < chosen {
+            let Some(next) = self.accepted.first_entry().filter(|e| *e.key() <= chosen) else {
+                self.note_missing(chosen.next(), chosen);
+                self.settled = chosen;
+                return;
+            };
+            let (slot, entry) = next.remove_entry();
+            self.note_missing(slot, chosen);
+            self.settled = slot;
+            let is_chosen = slot > self.snapshot || self.holds(slot, &entry);
+            self.visit(slot, &entry, is_chosen);
+        }
+    }
+
+    /// No entry was found for the slots between the last one and `found`.
+    fn note_missing(&mut self, found: Slot, chosen: Slot) {
+        let slot = self.settled.max(self.snapshot).next();
+        if slot >= found {
+            return;
+        }
+        let why = format!("the slot is missing, though everything up to {chosen} is chosen");
+        let folder = &self.folder;
+        self.missing.get_or_insert_with(|| Damage::new(folder, 0, Some(slot), why));
+    }
+
+    /// Adds a segment's footer, before the entries of the segment.
+    pub(super) fn add_footer(&mut self, footer: &FoundFooter) {
+        self.holding = self.holding.split_off(&self.settled.next());
+        if let FoundFooter::Valid(trailer, entries) = footer {
+            let (settled, snapshot) = (self.settled, self.snapshot);
+            let above = entries.iter().filter(|e| e.slot > settled || e.slot <= snapshot);
+            self.holding.extend(above.filter_map(|entry| {
+                let (segment, offset) = (trailer.location.segment, u64::from(entry.offset));
+                Some((entry.slot, HoldingEntry { segment, offset, layout: entry.layout()? }))
+            }));
+        }
+    }
+
+    fn visit(&mut self, slot: Slot, entry: &AcceptedEntry, chosen: bool) {
+        let held = if chosen { self.holding.remove(&slot) } else { None };
+        (self.visitor)(&InspectedSlot {
+            group: self.group,
+            slot,
+            ballot: entry.ballot,
+            chosen,
+            segment: entry.segment,
+            offset: entry.offset,
+            value: &entry.value,
+            layout: held.as_ref().map(|held| &*held.layout),
+        });
+    }
+
+    pub(super) fn finish(&mut self) {
+        for (slot, entry) in std::mem::take(&mut self.accepted) {
+            self.visit(slot, &entry, false);
+        }
+    }
+}

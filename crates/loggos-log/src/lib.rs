@@ -1,0 +1,655 @@
+//! The durable segmented log of one group.
+//!
+//! `node/` is the caller. It hands in accepted entries and promises in the order of the core's
+//! effects, calls [`Log::submit`] at the end of each turn, and passes the disk's completions to
+//! [`Log::on_disk_event`]. The log guarantees:
+//!
+//! - [`LogEvent::Durable`] is reported only for a contiguous prefix of the entries, and only once
+//!   every byte of it survives a power loss.
+//! - After any crash, [`Log::open`] finds every entry and every promise that was reported durable,
+//!   or refuses with the exact place of the damage. It truncates only what was never durable.
+//! - After a failed or short write nothing is reported durable any more ([`LogFailure`]).
+//!
+//! A group's folder contains the promise file (`vote`), two checkpoints (`checkpoint-0` and
+//! `checkpoint-1`, so that a start need not apply every slot), the corruption flag (`damaged`) and
+//! the record of a truncation (`cut`) if there is one, and segments of fixed size (`segment-<16 hex
+//! digits>.log`). A segment has one header block, entries (header, value, zeros up to the block),
+//! zeros, and at the end an index footer, once everything in the segment is applied. The first
+//! segments are removed or recycled when nobody needs them any more ([`reclaim`]).
+//! `docs/formats.md` has the formats.
+//!
+//! [`Log`] only coordinates. Each part has a file of its own and does not know the others: they
+//! share the index, the options and the durable watermark ([`shared`]).
+//!
+//! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
+
+#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
+#![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
+
+// For the edits that `tools/hunt-mutants` plants.
+#[cfg(feature = "mutants")]
+#[allow(unused_imports, reason = "only a planted copy uses the macro")]
+#[macro_use]
+extern crate loggos_mutants;
+
+mod block_header;
+mod checkpoint;
+mod checkpoint_index;
+mod checkpointer;
+pub mod classify;
+mod copy_scrub;
+mod corruption_flag;
+mod create;
+mod described_file;
+mod error;
+mod fields;
+mod footer;
+mod footer_cache;
+mod format;
+mod held;
+mod identity;
+mod index;
+mod index_entry;
+pub mod inspect;
+mod missing;
+mod old_sectors;
+mod options;
+mod preallocate;
+mod promise;
+mod read_ahead;
+mod reads;
+mod reclaim;
+mod recovery;
+mod recycle;
+mod repair;
+mod replay;
+mod resource_retry;
+mod scan;
+mod scan_throttle;
+mod scrub;
+mod segment;
+mod shared;
+mod slot_layouts;
+mod space;
+#[cfg(test)]
+mod tests;
+mod truncation;
+mod types;
+mod unrecorded;
+mod writer;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use tracing::info;
+
+pub use checkpoint::CHECKPOINT_STATE_BYTES_MAX;
+pub use error::{Damage, LogError, LogFailure, ReadError, RestoreError};
+pub use identity::{DataDir, FormatRequest, Identity, IdentityError, Member, Reachability};
+pub use loggos_io::LogSync;
+pub use options::LogOptions;
+pub use options::{
+    FILL_WRITE_BYTES_MAX, PREALLOCATE_BYTES_DEFAULT, RECYCLE_BYTES_MAX, ReadLimits,
+    SCAN_BYTES_PER_S_DEFAULT, SCRUB_BYTES_PER_S, SECOND_WRITE_BYTES_MIN, segment_bytes_min,
+};
+pub use reads::NotStored;
+pub(crate) use recovery::RestoreState;
+pub(crate) use replay::ReplayVisitor;
+pub use resource_retry::RESOURCE_RETRY_INTERVAL;
+pub use shared::group_of_token;
+pub use slot_layouts::layout_bytes_max;
+pub(crate) use slot_layouts::layout_bytes_worst;
+pub use slot_layouts::{COMMAND_BYTES_MIN, ConfirmedSlots, decode_layout, encode_layout};
+pub use truncation::{TruncationKind, TruncationRecord};
+pub use types::{AppendId, LayoutLookup, LogRecovered, LogStats, PromiseId, ReadEntry, ReadHandle};
+pub use types::{Entry, LogEvent, PositionLookup};
+pub(crate) use unrecorded::LateSlots;
+
+use loggos_base::limits::{BLOCK_SIZE, KIB};
+use loggos_base::{Ballot, Extent, Instant, LogId, Position, Slot, SlotLayout};
+use loggos_io::{Disk, DiskEvent, FileId, Storage, Token};
+
+use checkpointer::Checkpointer;
+use copy_scrub::CopyScrubber;
+use corruption_flag::CorruptionFlagWriter;
+use index::UnlocatedEntry;
+use missing::MissingSlots;
+use preallocate::{LogActivity, SegmentAllocator};
+use promise::PromiseWriter;
+use reads::{ReadTarget, Reader};
+use reclaim::{Reclaimer, SegmentUsers};
+use recovery::Opened;
+use repair::Repairs;
+use scrub::Scrubber;
+use shared::{Op, Shared};
+use writer::{Writer, finish_footer, start_footers};
+
+/// On a full disk, commands that free space are taken while an entry of this size fits.
+pub const RESERVED_ENTRY_BYTES: usize = 16 * KIB;
+
+/// The log of one group. The module has its guarantees.
+pub struct Log {
+    shared: Shared,
+    writer: Writer,
+    promises: PromiseWriter,
+    allocator: SegmentAllocator,
+    reader: Reader,
+    checkpointer: Checkpointer,
+    scrubber: Scrubber,
+    copy_scrubber: CopyScrubber,
+    corruption_flag: CorruptionFlagWriter,
+    reclaimer: Reclaimer,
+    missing: MissingSlots,
+    /// The entries of missing slots that the start has found, for [`Log::locate_missing`].
+    unlocated: Vec<UnlocatedEntry>,
+    repairs: Repairs,
+    /// The chosen slots up to here are to be replayed.
+    replay_through: Slot,
+    /// Bytes of the entries that were replayed.
+    replayed_bytes: u64,
+    /// There is a corruption flag, to be removed when the replay has found no damage either.
+    is_flagged: bool,
+    /// Set once a write or flush has failed, or the scrub has found damage.
+    failure: Option<LogFailure>,
+    /// What the start has counted.
+    start_stats: LogStats,
+}
+
+impl Log {
+    /// Creates the folder of a new log, with a promise file that promises nothing, and so many
+    /// `segments`. The folder must be empty.
+    pub fn format<S: Storage>(
+        storage: &mut S,
+        folder: &str,
+        options: &LogOptions,
+        segments: u64,
+    ) -> Result<(), LogError> {
+        create::create_log(storage, folder, options, segments)
+    }
+
+    /// Opens the log of a formatted folder as [`Log::open_from`] does, without a checkpoint.
+    ///
+    /// # Errors
+    /// As [`Log::open_from`].
+    pub fn open<S: Storage>(
+        storage: &mut S,
+        folder: &str,
+        options: LogOptions,
+    ) -> Result<(Log, LogRecovered), LogError> {
+        recovery::open(storage, folder, options, None).map(Log::started)
+    }
+
+    /// Opens the log of a formatted folder: makes the files' content durable, verifies every entry
+    /// that no index footer confirms, truncates a torn tail, reads the promise, and hands the
+    /// newest checkpoint to `restore`. [`Log::replay`] follows.
+    ///
+    /// The other entries are verified while the log runs ([`LogEvent::Damaged`]). If there is a
+    /// corruption flag, everything is verified here.
+    ///
+    /// # Errors
+    /// [`LogError::Corrupt`] when durable entries are damaged, unless they are at the end of the
+    /// log, above its checkpoints, and the node has peers. Nothing has been changed then.
+    pub fn open_from<S: Storage>(
+        storage: &mut S,
+        folder: &str,
+        options: LogOptions,
+        restore: &mut RestoreState<'_>,
+    ) -> Result<(Log, LogRecovered), LogError> {
+        recovery::open(storage, folder, options, Some(restore)).map(Log::started)
+    }
+
+    fn started((opened, recovered): (Opened, LogRecovered)) -> (Log, LogRecovered) {
+        let log = Log {
+            reader: Reader::new(opened.shared.options.reads),
+            shared: opened.shared,
+            writer: opened.writer,
+            promises: opened.promises,
+            allocator: opened.allocator,
+            checkpointer: opened.checkpointer,
+            scrubber: opened.scrubber,
+            copy_scrubber: CopyScrubber::default(),
+            corruption_flag: CorruptionFlagWriter::default(),
+            reclaimer: opened.reclaimer,
+            missing: opened.missing,
+            unlocated: opened.unlocated,
+            repairs: opened.repairs,
+            replay_through: opened.replay_through,
+            replayed_bytes: 0,
+            is_flagged: opened.is_flagged,
+            failure: None,
+            start_stats: opened.stats,
+        };
+        (log, recovered)
+    }
+
+    /// Hands the batch of every chosen slot to `visitor`, from the one after the checkpoint (or 1)
+    /// to the chosen watermark. The visitor applies the slot and returns its layout. To be called
+    /// once, between [`Log::open`] and the first append. A corruption flag is removed at the end:
+    /// everything is intact.
+    ///
+    /// # Errors
+    /// [`LogError::Corrupt`] when something is damaged, or a layout is not the recorded one;
+    /// [`LogError::Refused`] when the visitor refuses a batch, or its layout needs more bytes than
+    /// are reserved for it.
+    pub fn replay<S: Storage>(
+        &mut self,
+        storage: &mut S,
+        visitor: &mut ReplayVisitor<'_>,
+    ) -> Result<(), LogError> {
+        let (shared, footers) = (&mut self.shared, self.reader.footers_mut());
+        self.replayed_bytes +=
+            replay::replay(storage, shared, footers, self.replay_through, visitor)?;
+        if self.is_flagged {
+            let folder = &self.shared.folder;
+            corruption_flag::remove(storage, folder)?;
+            self.is_flagged = false;
+            info!(folder, "every entry is intact; the corruption flag is removed");
+        }
+        Ok(())
+    }
+
+    /// The replay has ended at the `damage` of the next slot, and the node has peers: it goes on as
+    /// if its log had been cut there, without a vote, and learns the rest again. Returns the record
+    /// of that, which is durable.
+    ///
+    /// No entry is removed: others may have lost theirs too. What is appended for those slots has
+    /// the chosen value again, because the node's promise is not below the ballot of any entry.
+    ///
+    /// # Errors
+    /// The record cannot be written.
+    pub fn end_replay_at<S: Storage>(
+        &mut self,
+        storage: &mut S,
+        damage: &Damage,
+    ) -> Result<TruncationRecord, LogError> {
+        let record = TruncationRecord { kind: TruncationKind::Damaged, what: damage.to_string() };
+        truncation::write(storage, &self.shared.folder, &self.shared.options, &record)?;
+        Ok(record)
+    }
+
+    /// Removes the record of what was truncated, durably. Blocks: it happens once after a crash.
+    ///
+    /// # Errors
+    /// The record may still exist: fatal for the process, and the next start finds out.
+    pub fn clear_truncation<S: Storage>(&mut self, storage: &mut S) -> Result<(), LogError> {
+        truncation::remove(storage, &self.shared.folder)
+    }
+
+    // ---- appends and promises ---------------------------------------------------------------
+
+    /// Gives the entry its location in the log and queues it. Does no I/O: see [`Log::submit`].
+    ///
+    /// # Panics
+    /// When the slot is 0, the entry is over `entry_bytes_max`, or its layout over what an entry of
+    /// that size can need ([`layout_bytes_worst`]).
+    pub fn append(&mut self, entry: Entry<'_>) -> AppendId {
+        let entry_bytes_max = self.shared.options.entry_bytes_max;
+        let (size, reserved) = (entry.batch.entry_size(), entry.layout_bytes_max);
+        let reserved_max = layout_bytes_worst(entry_bytes_max);
+        assert!(entry.slot > Slot::NONE, "slots start at 1");
+        assert!(reserved <= reserved_max, "a layout of {reserved} bytes is within its limit");
+        assert!(size <= entry_bytes_max, "an entry of {size} bytes fits a segment");
+        let slot_max = self.shared.index.slot_max();
+        assert!(entry.chosen <= slot_max, "the log contains what is chosen");
+        let location = self.next_location(size, reserved);
+        let value_size = entry.batch.value_size() as u32;
+        self.shared.index.push(entry.slot, entry.ballot, value_size, reserved);
+        self.writer.append(entry, location)
+    }
+
+    /// The location (segment and offset) of the next entry of `size` bytes. Begins the next segment
+    /// if the active one is full.
+    fn next_location(&mut self, size: usize, layout_bytes_max: u32) -> (u64, u64) {
+        let index = &mut self.shared.index;
+        if !index.active_fits(size, layout_bytes_max) {
+            let number = index.begin_next();
+            index.active_mut().file = self.allocator.take(number);
+        }
+        let active = index.active();
+        (active.number, active.tail)
+    }
+
+    /// Queues a promise. It becomes durable in both copies of the promise file.
+    ///
+    /// # Panics
+    /// When the ballot is below an earlier one: a promise never goes down.
+    pub fn promise(&mut self, ballot: Ballot) -> PromiseId {
+        self.promises.queue(ballot)
+    }
+
+    /// Whether the write of a batch would start in this turn if it were appended now.
+    pub fn is_free(&self) -> bool {
+        self.is_free_for(0)
+    }
+
+    /// As [`Log::is_free`], for a value of so many `bytes`. A large one, or one as large as what is
+    /// in flight, may start beside that.
+    pub fn is_free_for(&self, bytes: usize) -> bool {
+        self.failure.is_none() && self.writer.is_free_for(bytes)
+    }
+
+    /// Whether the largest entry would fit. False when the disk is full and only the last
+    /// preallocated segment is left; true again when a segment could be created.
+    ///
+    /// That segment is the reserve: for what is under way, and for the commands that give space
+    /// back ([`Log::has_reserve`]).
+    pub fn has_room(&self) -> bool {
+        let entry_bytes_max = self.shared.options.entry_bytes_max;
+        let (index, last) = (&self.shared.index, self.allocator.last_segment());
+        let spares = last.saturating_sub(index.active().number);
+        let fits = || index.active_fits(entry_bytes_max, layout_bytes_worst(entry_bytes_max));
+        !self.allocator.is_full() || spares > 1 || (spares == 1 && fits())
+    }
+
+    /// Whether a small entry would fit, also when the disk is full.
+    pub fn has_reserve(&self) -> bool {
+        let size = RESERVED_ENTRY_BYTES.min(self.shared.options.entry_bytes_max);
+        !self.allocator.is_full() || self.fits_segments(size, layout_bytes_worst(size))
+    }
+
+    /// Whether an entry of this size fits the segments that exist.
+    fn fits_segments(&self, size: usize, layout_bytes_max: u32) -> bool {
+        let (active, last) = (self.shared.index.active().number, self.allocator.last_segment());
+        last > active || (last == active && self.shared.index.active_fits(size, layout_bytes_max))
+    }
+
+    // ---- turns ------------------------------------------------------------------------------
+
+    /// Starts what can be started. To be called at the end of each turn.
+    pub fn submit<D: Disk>(&mut self, now: Instant, disk: &mut D) {
+        if self.failure.is_some() {
+            return;
+        }
+        self.promises.start(&mut self.shared, disk);
+        self.append_sync_entry(now);
+        self.writer.start(&mut self.shared, disk);
+        let activity = LogActivity {
+            appended_bytes: self.writer.appended_bytes(),
+            is_writing: !self.writer.is_idle(),
+            write_bytes_mean: self.writer.write_bytes_mean(),
+            checkpoint_bytes: self.checkpointer.bytes(),
+            has_damage: self.repairs.found() > 0,
+        };
+        self.allocator.advance(now, activity, self.reclaimer.dead_mut(), &mut self.shared, disk);
+        let keep_from = self.reclaimer.keep_from();
+        start_footers(&self.missing, keep_from, &mut self.shared, disk);
+        self.checkpointer.advance(now, &mut self.shared, disk);
+        if self.may_scrub() {
+            self.scrubber.advance(now, &mut self.shared, disk);
+        }
+        let owners = (&self.promises, &self.checkpointer);
+        self.copy_scrubber.advance(now, owners, &mut self.shared, disk);
+        self.reader.reopen(now, &mut self.shared, disk);
+        self.advance_repairs(disk);
+        let users = SegmentUsers {
+            promises: &mut self.promises,
+            checkpointer: &self.checkpointer,
+            scrubber: &mut self.scrubber,
+            reader: &mut self.reader,
+        };
+        self.reclaimer.advance(now, activity.appended_bytes, users, &mut self.shared, disk);
+        if self.promises.is_moving_start() {
+            self.promises.start(&mut self.shared, disk);
+        }
+        self.shared.note_submitted(now);
+    }
+
+    /// For how long the disk has had work of this log, and has completed none of it.
+    pub fn disk_silence(&self, now: Instant) -> Duration {
+        self.shared.silent_since().map_or(Duration::ZERO, |since| now.since(since))
+    }
+
+    /// When a sync entry is due.
+    fn sync_entry_deadline(&self) -> Option<Instant> {
+        let after = self.shared.options.sync_entry_after?;
+        let since = self.writer.unattested_since()?;
+        self.fits_segments(BLOCK_SIZE, 0).then_some(since + after)
+    }
+
+    /// Appends a sync entry if it is due.
+    fn append_sync_entry(&mut self, now: Instant) {
+        self.writer.note_first_turn(now);
+        if self.sync_entry_deadline().is_none_or(|due| due > now) {
+            return;
+        }
+        let location = self.next_location(BLOCK_SIZE, 0);
+        self.shared.index.push(Slot::NONE, Ballot::NONE, 0, 0);
+        self.writer.append_sync_entry(self.shared.index.applied(), location);
+    }
+
+    /// When [`Log::submit`] is to be called although nothing completes.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        if self.failure.is_some() {
+            return None;
+        }
+        let deadlines = [
+            self.allocator.deadline(),
+            self.reader.deadline(),
+            self.sync_entry_deadline(),
+            self.checkpointer.deadline(),
+            self.scrubber.deadline().filter(|_| self.may_scrub()),
+            self.copy_scrubber.deadline(),
+            self.reclaimer.deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Whether the completion belongs to [`Log::on_disk_event`] of this log.
+    pub fn owns(&self, token: Token) -> bool {
+        self.shared.owns(token)
+    }
+
+    /// Takes a completion, and adds what the log reports to `out`.
+    ///
+    /// # Errors
+    /// A write or flush has failed or was short: fatal for the process. Every later call fails too,
+    /// and nothing is reported durable any more.
+    pub fn on_disk_event<D: Disk>(
+        &mut self,
+        now: Instant,
+        disk: &mut D,
+        event: DiskEvent,
+        out: &mut Vec<LogEvent>,
+    ) -> Result<(), LogFailure> {
+        let op = self.shared.finish(event.token);
+        if let Some(failure) = &self.failure {
+            return Err(failure.clone());
+        }
+        let result = self.on_completion(now, disk, op, event, out);
+        if let Err(failure) = &result {
+            self.failure = Some(failure.clone());
+        }
+        result
+    }
+
+    fn on_completion<D: Disk>(
+        &mut self,
+        now: Instant,
+        disk: &mut D,
+        op: Op,
+        event: DiskEvent,
+        out: &mut Vec<LogEvent>,
+    ) -> Result<(), LogFailure> {
+        let (shared, reader) = (&mut self.shared, &mut self.reader);
+        match op {
+            Op::Write(number) => {
+                let durable = self.writer.on_completion(now, number, event, shared, disk)?;
+                out.extend(durable.map(LogEvent::Durable));
+            }
+            Op::Promise => {
+                let durable = self.promises.on_completion(event, shared, disk)?;
+                out.extend(durable.map(LogEvent::PromiseDurable));
+            }
+            Op::Preallocate => {
+                let ready = self.allocator.on_step(now, event, shared, reader, disk)?;
+                self.use_segment(now, ready, disk);
+            }
+            Op::Recycle(offset) => {
+                self.allocator.on_recycling(now, (offset, event), &shared.options, disk)?;
+            }
+            Op::OpenSpare => {
+                let ready = self.allocator.on_open(now, event, shared, reader, disk)?;
+                self.use_segment(now, ready, disk);
+            }
+            Op::Footer(segment) => {
+                let footer = finish_footer(segment, event, shared)?;
+                reader.keep_footer(segment, footer, shared, disk);
+                self.reclaimer.note_progress();
+            }
+            Op::Checkpoint => {
+                let snapshot = self.checkpointer.on_step(now, event, shared, reader, disk)?;
+                out.extend(snapshot.map(LogEvent::SnapshotDurable));
+                if !self.checkpointer.is_writing() {
+                    self.reclaimer.note_progress();
+                }
+            }
+            Op::Reclaim => self.reclaimer.on_step(now, event, shared)?,
+            Op::CorruptionFlag => self.corruption_flag.on_step(event, shared, disk)?,
+            Op::Scrub => self.on_scrub_step(now, event, disk, out)?,
+            Op::ScrubCopy => self.on_copy_step(event, disk),
+            Op::OpenFile(_) | Op::LoadFooter(_) | Op::ReadEntry(_) | Op::ReadChunk(_) => {
+                let failed = reader.on_completion(now, op, event, shared, disk, out);
+                failed.into_iter().for_each(|failed| self.on_failed_read(failed, disk));
+                self.end_reading_damaged(out);
+                if let Op::LoadFooter(segment) = op {
+                    self.on_footer_read(segment);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A preallocated segment is open. Entries may have waited for it.
+    fn use_segment<D: Disk>(&mut self, now: Instant, ready: Option<(u64, FileId)>, disk: &mut D) {
+        let Some((number, file)) = ready else { return };
+        match self.shared.index.segment_mut(number) {
+            Some(segment) => segment.file = Some(file),
+            None => self.allocator.keep(number, file),
+        }
+        self.writer.start(&mut self.shared, disk);
+        self.allocator.open_next(now, &mut self.shared, disk);
+    }
+
+    // ---- applied slots and reads ------------------------------------------------------------
+
+    /// Records the layout of an applied slot. To be called in slot order, once for each slot.
+    ///
+    /// # Panics
+    /// When the slot is not the next one or was never appended, or the layout is invalid or needs
+    /// more bytes than the entry's `layout_bytes_max`.
+    pub fn set_layout(&mut self, slot: Slot, layout: Rc<SlotLayout>) {
+        if self.checkpointer.covers(slot) {
+            // The slot has come from a peer while a snapshot that covers it was being written.
+            self.checkpointer.unrecorded.note_fetched();
+        }
+        self.shared.index.set_layout(slot, layout);
+    }
+
+    /// The slot that contains the record at `position` of `log`, as far as it is known in memory.
+    pub fn slot_at(&self, log: LogId, position: Position) -> PositionLookup {
+        self.shared.index.slot_at(log, position, self.reader.footers())
+    }
+
+    /// Reads the value of a durable slot. Ends in [`LogEvent::Read`].
+    ///
+    /// # Errors
+    /// The slot is not in the log or not durable yet, or too many reads are in flight.
+    pub fn read_slot<D: Disk>(
+        &mut self,
+        disk: &mut D,
+        handle: ReadHandle,
+        slot: Slot,
+    ) -> Result<(), NotStored> {
+        self.reader.start(handle, ReadTarget::Slot(slot), &mut self.shared, disk)
+    }
+
+    /// Reads the slot that contains the record at `position` of `log`. Ends in [`LogEvent::Read`].
+    ///
+    /// # Errors
+    /// The position is not applied, its slot is not durable yet here, or too many reads are in
+    /// flight.
+    pub fn read_position<D: Disk>(
+        &mut self,
+        disk: &mut D,
+        handle: ReadHandle,
+        log: LogId,
+        position: Position,
+    ) -> Result<(), NotStored> {
+        let target = ReadTarget::Position(log, position);
+        self.reader.start(handle, target, &mut self.shared, disk)
+    }
+
+    /// Adds the reads to `out` that end without the disk, because their entries were read ahead.
+    /// To be called in each turn.
+    pub fn poll_reads<D: Disk>(&mut self, now: Instant, disk: &mut D, out: &mut Vec<LogEvent>) {
+        self.reader.poll(now, self.writer.appended_bytes(), &mut self.shared, disk, out);
+    }
+
+    // ---- status -----------------------------------------------------------------------------
+
+    /// How far the directory has come, as far as its disk has acknowledged it.
+    pub fn extent(&self, life: u64) -> Extent {
+        let (promises, losses) = self.promises.totals();
+        Extent { life, losses, promises, entries: self.shared.durable }
+    }
+
+    /// The highest slot whose entry is durable.
+    pub fn durable_slot(&self) -> Slot {
+        self.writer.counters().slot_max
+    }
+
+    /// Counters since the log was opened, and gauges. It looks at every segment.
+    pub fn stats(&self) -> LogStats {
+        let (index, last_segment) = (&self.shared.index, self.allocator.last_segment());
+        let spare_segments = last_segment.saturating_sub(index.active().number);
+        let others = [
+            self.reader.retry(),
+            self.checkpointer.retry(),
+            self.scrubber.retry(),
+            self.reclaimer.retry(),
+        ];
+        let retries = self.allocator.retries().into_iter().chain(others);
+        let waits = retries.map(|retry| retry.counts());
+        let (resource_waits, resource_waits_over) =
+            waits.fold((0, 0), |(waits, over), counts| (waits + counts.0, over + counts.1));
+        let written = self.writer.counters();
+        LogStats {
+            durable_writes: written.writes,
+            bytes_written: written.bytes,
+            entries: written.entries,
+            sync_entries: written.sync_entries,
+            second_writes: written.second_writes,
+            durable_slot: written.slot_max,
+            queued_entries: self.writer.queued_count() as u64,
+            durable_entry: self.shared.durable,
+            promises: self.promises.durable_count(),
+            segments: index.segments().len() as u64 + spare_segments,
+            spare_segments,
+            unfilled_bytes: self.allocator.unfilled_bytes(),
+            disk_full: self.allocator.full_count(),
+            indexed_segments: index.indexed_count(),
+            entries_in_memory: index.dense_count(),
+            checkpoints: self.checkpointer.written(),
+            removed_segments: self.reclaimer.removed(),
+            dead_segments: self.reclaimer.dead_count(),
+            recycled_segments: self.allocator.recycled(),
+            needless_segments: self.reclaimer.needless(),
+            held_segments: self.reclaimer.held(),
+            checkpoint_bytes: self.checkpointer.bytes(),
+            unverified_segments: self.scrubber.unverified(),
+            verified_segments: self.scrubber.verified(),
+            damaged_entries: self.repairs.found(),
+            damaged_footers: self.repairs.found_footers(),
+            damaged_copies: self.repairs.found_copies(),
+            unrepaired_slots: self.repairs.waiting(),
+            repaired_slots: self.repairs.repaired(),
+            footers_evicted: self.reader.footers().evicted_count(),
+            files_evicted: self.reader.closed_count(),
+            reads_refused: self.reader.rejected_count(),
+            chunks_read_ahead: self.reader.chunk_count(),
+            resource_waits,
+            resource_waits_over,
+            ..self.start_stats
+        }
+    }
+}

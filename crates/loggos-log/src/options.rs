@@ -1,0 +1,241 @@
+//! The parameters of a log, and its fixed limits.
+//!
+//! The caller of [`super::Log::open`] fills in [`LogOptions`]; every part of the log reads them.
+//! Each default says what was measured for it.
+
+use std::time::Duration;
+
+use loggos_base::limits::{BLOCK_SIZE, KIB, MIB};
+use loggos_base::memory::BUFFER_BYTES_MAX;
+use loggos_base::{BlockPool, GroupId, Incarnation, IncarnationTag, NodeId};
+use loggos_io::LogSync;
+
+use super::error::LogError;
+use super::footer::{FOOTER_BYTES_MAX, footer_size};
+use super::format::BlockLocation;
+use super::slot_layouts::{LAYOUT_BYTES_MAX, layout_bytes_worst};
+
+/// The default size of a segment.
+pub(crate) const SEGMENT_BYTES_DEFAULT: u64 = 64 * MIB as u64;
+/// The largest segment: offsets within a segment fit 32 bits.
+pub(crate) const SEGMENT_BYTES_MAX: u64 = 2048 * MIB as u64;
+/// The most segments that a group preallocates. Every start opens each of them and reads some of
+/// its blocks, as evidence that the log ends where it seems to end.
+pub(super) const PREALLOCATED_SEGMENTS_MAX: u64 = 128;
+
+/// The most writes that are started and not yet acknowledged. A write that has completed before an
+/// older one is counted too, so at most one whole write can stand behind a torn one.
+pub(crate) const WRITES_UNACKNOWLEDGED_MAX: usize = 2;
+/// The default of [`LogOptions::second_write_bytes_min`].
+pub const SECOND_WRITE_BYTES_MIN: usize = 256 * KIB;
+/// Beside a write with up to this many bytes of values, a second write starts as soon as as many
+/// bytes are queued.
+///
+/// Clients that wait for replies fall into two halves: the appends of one half are in flight while
+/// those of the other are queued, so that every append pays for two flushes. The disk can flush for
+/// both at once, and small writes take hardly longer that way. The second write must be as large as
+/// the first: a single append that arrives while a hundred are in flight would otherwise take the
+/// disk from the ninety-nine that follow. Measured with one replica and 16 appends in flight: p50
+/// falls from 260 us to 196 us.
+pub(crate) const SECOND_WRITE_EQUAL_BYTES_MAX: usize = 64 * KIB;
+/// One vectored write gathers entries up to this size.
+pub(crate) const WRITE_BYTES_MAX: usize = 4 * MIB;
+/// The default of [`LogOptions::fill_write_bytes_max`]. Measured with three writers on one disk, in
+/// MB/s of entries, filled first and reserved only: 64 KiB 691 and 553, 256 KiB 1,152 and 1,305, 1
+/// MiB 1,333 and 1,784.
+pub const FILL_WRITE_BYTES_MAX: usize = 192 * KIB;
+
+/// The default of what all logs of a process preallocate together while they are idle: enough for
+/// some seconds of small records at full speed.
+pub const PREALLOCATE_BYTES_DEFAULT: u64 = 1024 * MIB as u64;
+/// The default of [`LogOptions::preallocate_pause`]: 32 MB/s in the background.
+pub(super) const PREALLOCATE_PAUSE: Duration = Duration::from_millis(2);
+
+/// Files that are kept for speed alone leave this many segments' space on the disk, for checkpoints
+/// and other programs. (On ext4 a reservation that fails for lack of space keeps what it got.)
+pub(super) const FREE_SEGMENTS_MIN: u64 = 16;
+/// How many bytes of dead segments all logs of a process keep together: what a compaction frees at
+/// once.
+pub const RECYCLE_BYTES_MAX: u64 = 768 * MIB as u64;
+
+/// The default of [`ReadLimits::scan_bytes_per_s`].
+pub const SCAN_BYTES_PER_S_DEFAULT: u64 = 128 * MIB as u64;
+
+/// How many bytes per second the scrubs of all logs of a process read together.
+pub const SCRUB_BYTES_PER_S: u64 = 32 * MIB as u64;
+
+/// The default of [`LogOptions::checkpoint_bytes_min`].
+pub(crate) const CHECKPOINT_BYTES_MIN: u64 = 256 * MIB as u64;
+/// The default of [`LogOptions::checkpoint_factor`]: checkpoints then cost at most a twentieth of
+/// what the log costs.
+pub(crate) const CHECKPOINT_FACTOR: u64 = 20;
+
+const _: () = {
+    // The largest entry with the largest layout fits an empty segment, and its footer a buffer.
+    assert!(segment_bytes_min(BUFFER_BYTES_MAX) <= SEGMENT_BYTES_DEFAULT);
+    assert!(footer_size(1, LAYOUT_BYTES_MAX as usize) <= FOOTER_BYTES_MAX);
+};
+
+/// The smallest segment that holds any entry of up to `entry_bytes_max`, with its footer.
+pub const fn segment_bytes_min(entry_bytes_max: usize) -> u64 {
+    let footer = footer_size(1, layout_bytes_worst(entry_bytes_max) as usize);
+    (BLOCK_SIZE + entry_bytes_max + footer) as u64
+}
+
+/// The bounds of reads, and of what is cached for them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadLimits {
+    /// The most reads in flight; more are rejected with [`super::NotStored::Busy`].
+    pub reads_max: usize,
+    /// How many index footers of sealed segments are cached.
+    pub footers_cached_max: usize,
+    /// How many files of indexed segments stay open for reading, beside those in use.
+    pub files_cached_max: usize,
+    /// How much a scan reads at once, in whole blocks.
+    pub chunk_bytes: usize,
+    /// How fast all scans together read while the log is written, unless it grows faster.
+    pub scan_bytes_per_s: u64,
+}
+
+impl Default for ReadLimits {
+    fn default() -> ReadLimits {
+        ReadLimits {
+            reads_max: 256,
+            footers_cached_max: 8,
+            files_cached_max: 64,
+            chunk_bytes: 512 * KIB,
+            scan_bytes_per_s: SCAN_BYTES_PER_S_DEFAULT,
+        }
+    }
+}
+
+/// The parameters of a log.
+#[derive(Clone, Debug)]
+pub struct LogOptions {
+    /// The data directory's incarnation. It is part of every header.
+    pub incarnation: Incarnation,
+    /// The node that owns the log. It is part of the promise file.
+    pub node: NodeId,
+    /// The group. It is part of every header.
+    pub group: GroupId,
+    /// The size of a segment file, in whole blocks. It is fixed when the directory is formatted.
+    pub segment_bytes: u64,
+    /// The largest entry (header, value, padding) that will be appended. A segment must hold one.
+    pub entry_bytes_max: usize,
+    /// How many segments are always preallocated behind the active one.
+    pub spare_segments: usize,
+    /// How many bytes of segments are preallocated while the log is idle, the active segment and
+    /// the spare ones included; at most 128 segments.
+    pub preallocate_bytes: u64,
+    /// The pause after each chunk that is filled while the log is idle. A process with several logs
+    /// makes it longer.
+    pub preallocate_pause: Duration,
+    /// How many bytes of dead segments a busy log keeps, to use them again.
+    pub recycle_bytes_max: u64,
+    /// How writes are made durable.
+    pub log_sync: LogSync,
+    /// A second write starts beside the one in flight when so many bytes of values are queued
+    /// (below that, one larger write later is better), or earlier beside a small write: see
+    /// [`SECOND_WRITE_EQUAL_BYTES_MAX`].
+    pub second_write_bytes_min: usize,
+    /// While the mean write is smaller than this, preallocated segments are filled with zeros. From
+    /// this size on they are only reserved, if the filling falls behind the log.
+    pub fill_write_bytes_max: usize,
+    /// After this time without a write, one sync entry records that all entries before it are
+    /// durable. Later damage of the last ones can then be told from a torn tail. `None`: never.
+    pub sync_entry_after: Option<Duration>,
+    /// The log grows by at least so many bytes between two checkpoints. `None`: no checkpoint is
+    /// written; those that exist are used.
+    pub checkpoint_bytes_min: Option<u64>,
+    /// The log also grows by at least so many times the size of the last checkpoint.
+    pub checkpoint_factor: u64,
+    /// How many bytes of segments stay only because another member may ask for their slots. What
+    /// is over that is removed all the same: the member gets a snapshot then.
+    pub held_bytes_max: u64,
+    /// The start reads and verifies every entry itself, and leaves nothing to the scrub.
+    pub verify_at_start: bool,
+    /// The bounds of reads.
+    pub reads: ReadLimits,
+    /// The mean rate at which the scrub reads: this log's share of [`SCRUB_BYTES_PER_S`].
+    pub scrub_bytes_per_s: u64,
+    /// Within this time the full segments, the promise and the checkpoints are verified again, over
+    /// and over. `None`: only the segments that the start has not read, and once.
+    pub scrub_interval: Option<Duration>,
+    /// Peers hold what this log may lose. A start that finds damage at the log's end then truncates
+    /// it and reports it ([`super::LogRecovered::truncation`]); without peers it refuses to open
+    /// the log.
+    pub has_peers: bool,
+    /// Where buffers come from.
+    pub pool: BlockPool,
+}
+
+impl LogOptions {
+    /// Options with the default of each parameter.
+    pub fn new(
+        incarnation: Incarnation,
+        node: NodeId,
+        group: GroupId,
+        pool: BlockPool,
+    ) -> LogOptions {
+        LogOptions {
+            incarnation,
+            node,
+            group,
+            segment_bytes: SEGMENT_BYTES_DEFAULT,
+            entry_bytes_max: BUFFER_BYTES_MAX,
+            spare_segments: 2,
+            preallocate_bytes: 0,
+            preallocate_pause: PREALLOCATE_PAUSE,
+            recycle_bytes_max: 0,
+            log_sync: LogSync::Dsync,
+            second_write_bytes_min: SECOND_WRITE_BYTES_MIN,
+            fill_write_bytes_max: FILL_WRITE_BYTES_MAX,
+            sync_entry_after: Some(Duration::from_secs(1)),
+            checkpoint_bytes_min: Some(CHECKPOINT_BYTES_MIN),
+            checkpoint_factor: CHECKPOINT_FACTOR,
+            held_bytes_max: u64::MAX,
+            verify_at_start: false,
+            reads: ReadLimits::default(),
+            scrub_bytes_per_s: SCRUB_BYTES_PER_S,
+            scrub_interval: None,
+            has_peers: false,
+            pool,
+        }
+    }
+
+    /// Checks that the parameters fit together.
+    pub fn validate(&self) -> Result<(), LogError> {
+        let block = BLOCK_SIZE as u64;
+        let needed = segment_bytes_min(self.entry_bytes_max);
+        let rules = [
+            (self.segment_bytes.is_multiple_of(block), "segment_bytes must be whole blocks"),
+            (self.segment_bytes <= SEGMENT_BYTES_MAX, "segment_bytes is over its limit"),
+            (self.segment_bytes >= needed, "a segment must hold the largest entry and its footer"),
+            (
+                self.entry_bytes_max <= BUFFER_BYTES_MAX,
+                "entry_bytes_max is over the largest buffer",
+            ),
+            (self.entry_bytes_max >= BLOCK_SIZE, "entry_bytes_max must be at least one block"),
+            (self.spare_segments >= 1, "at least one spare segment is needed"),
+            (self.reads.reads_max >= 1, "at least one read must be allowed"),
+            (self.reads.footers_cached_max >= 1, "at least one footer must be cached"),
+            (self.reads.chunk_bytes.is_multiple_of(BLOCK_SIZE), "a chunk must be whole blocks"),
+            (self.reads.scan_bytes_per_s >= 1, "scan_bytes_per_s must not be 0"),
+            (self.scrub_bytes_per_s >= 1, "scrub_bytes_per_s must not be 0"),
+        ];
+        match rules.into_iter().find(|(holds, _)| !holds) {
+            Some((_, rule)) => Err(LogError::Options(rule)),
+            None => Ok(()),
+        }
+    }
+
+    /// How long a scrub pauses for a read of so many `bytes`.
+    pub(super) fn scrub_pause(&self, bytes: usize) -> Duration {
+        Duration::from_nanos(bytes as u64 * 1_000_000_000 / self.scrub_bytes_per_s)
+    }
+
+    pub(super) fn location(&self, segment: u64, generation: u32) -> BlockLocation {
+        let (incarnation, group) = (IncarnationTag::of(self.incarnation), self.group);
+        BlockLocation { incarnation, group, segment, generation }
+    }
+}

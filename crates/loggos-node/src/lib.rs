@@ -1,0 +1,18 @@
+//! One replica of one group ([`node`]), the messages between replicas ([`wire`]), and what clients
+//! may ask of it ([`server`]). Everything here is generic over the I/O traits, so the simulator
+//! runs the same code as production.
+//!
+//! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
+
+#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
+#![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
+
+// For the edits that `tools/hunt-mutants` plants.
+#[cfg(feature = "mutants")]
+#[allow(unused_imports, reason = "only a planted copy uses the macro")]
+#[macro_use]
+extern crate loggos_mutants;
+
+pub mod node;
+pub mod server;
+pub mod wire;

@@ -1,0 +1,435 @@
+//! One round of a compaction: goes through old slots in order, collects kept records, and turns
+//! them into commands. Pure; driven by [`super::Compaction`].
+//!
+//! Each slot is read at most once, for all logs, and only if its layout shows a wanted record.
+//!
+//! Guarantee: what a command says of the rest of its log is true. The scan begins at or below the
+//! slot of each run, skips no slot, and slots rise with the positions of a run. So a record that it
+//! has not found has its newest copy at the cursor or behind it.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use loggos_base::limits::KIB;
+use loggos_base::records::{
+    HeaderList, LOST_HEADER, RecordParts, Records, Timestamps, push_header, push_record_parts,
+    push_timestamp,
+};
+use loggos_base::{LogId, Position, Slot, SlotLayout, Span};
+use loggos_log::{LayoutLookup, Log};
+use loggos_state::{
+    BatchBuilder, Command, CommandKind, KeptRun, Logs, Relocation, StateMachine, StoredRecords,
+    command_size_max, visit_records,
+};
+
+/// The most slots and spans that are looked at in one turn.
+const LOOKS_PER_TURN_MAX: usize = 512;
+/// The size of a batch of copies. Appends of clients wait behind it, and the read of a single
+/// record reads all of it.
+const BATCH_BYTES: usize = 128 * KIB;
+
+/// What a scan needs next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ScanStep {
+    /// Another turn, so that clients are served in between.
+    Continue,
+    /// The value of this slot, for [`Round::collect`].
+    Read(Slot),
+    /// A slot that the log lacks.
+    Missing,
+    Done,
+}
+
+/// A log that the next round goes on with.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MovingLog {
+    /// It moves up to this position.
+    end: Position,
+    /// When its last record that was found arrived.
+    timestamp_ms: u64,
+}
+
+/// The records of one log in a round.
+#[derive(Debug)]
+struct Copies {
+    /// What is to move. Its beginning advances as commands are made.
+    run: KeptRun,
+    /// Whether it moves only as far as it must ([`is_trimmed`]).
+    is_trimmed: bool,
+    /// The record that is wanted next.
+    next: Position,
+    /// The timestamp of the last record that this round or an earlier one has found.
+    last_ms: Option<u64>,
+    /// [`Relocation::rest_from`], once no more records are wanted.
+    rest_from: Option<Slot>,
+    block: Vec<u8>,
+    /// How much of the block is in commands already.
+    taken_bytes: usize,
+    /// Of the rest: how many records arrived when.
+    arrivals: VecDeque<(u32, u64)>,
+}
+
+impl Copies {
+    fn new(logs: &Logs, log: LogId, run: KeptRun, last_ms: Option<u64>) -> Copies {
+        let is_trimmed = is_trimmed(logs, log, run);
+        let (next, block, arrivals) = (run.first, Vec::new(), VecDeque::new());
+        Copies { run, is_trimmed, next, last_ms, rest_from: None, block, taken_bytes: 0, arrivals }
+    }
+
+    fn wants(&self, span: &Span) -> bool {
+        self.rest_from.is_none() && span.holds(span.log, self.next)
+    }
+
+    /// Adds the wanted ones of these records. Returns their bytes.
+    fn add(&mut self, stored: StoredRecords<'_>) -> usize {
+        let (before, mut count) = (self.block.len(), 0);
+        let records = Records::new(stored.block).map_while(Result::ok);
+        for (position, record) in (stored.first.0..self.run.end.0).zip(records) {
+            if position == self.next.0 {
+                self.block.extend_from_slice(record.framed());
+                (self.next, self.last_ms) = (self.next.plus(1), Some(stored.timestamp_ms));
+                count += 1;
+            }
+        }
+        match self.arrivals.back_mut() {
+            _ if count == 0 => {}
+            Some((records, at)) if *at == stored.timestamp_ms => *records += count,
+            _ => self.arrivals.push_back((count, stored.timestamp_ms)),
+        }
+        self.block.len() - before
+    }
+
+    /// Whether a command would change anything.
+    fn has_effect(&self) -> bool {
+        !self.arrivals.is_empty() || self.rest_from > Some(self.run.slot)
+    }
+
+    /// The number of records and the block of the next command, with as many records as `fits`
+    /// permits for the size of the block. `None`: not even one.
+    fn take(&mut self, fits: impl Fn(usize, u32) -> bool) -> Option<(u32, Vec<u8>)> {
+        let rest = &self.block[self.taken_bytes..];
+        let (mut count, mut bytes, mut runs) = (0, 0, Vec::new());
+        for record in Records::new(rest).map_while(Result::ok) {
+            let with_it = bytes + record.framed().len();
+            if !fits(Relocation::OVERHEAD_BYTES + runs.len() + with_it, count + 1) {
+                break;
+            }
+            let (left, timestamp_ms) = self.arrivals.front_mut().expect("each record has one");
+            push_timestamp(&mut runs, 1, *timestamp_ms);
+            *left -= 1;
+            if *left == 0 {
+                self.arrivals.pop_front();
+            }
+            (count, bytes) = (count + 1, with_it);
+        }
+        if count == 0 && !(rest.is_empty() && fits(Relocation::OVERHEAD_BYTES, 0)) {
+            return None;
+        }
+        let rest_from = self.rest_from.filter(|_| bytes == rest.len()).unwrap_or_default();
+        let (first, timestamps) = (self.run.first, Timestamps::new(&runs));
+        let block = Relocation { first, rest_from, timestamps, records: &rest[..bytes] }.encode();
+        self.run.first = first.plus(count.into());
+        self.taken_bytes += bytes;
+        Some((count, block))
+    }
+}
+
+/// The slots that a round is to free: those up to these.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Horizons {
+    pub(super) usual: Slot,
+    /// Not above the usual one. It takes its place where a trimmed log begins.
+    pub(super) trimmed: Slot,
+    /// Not above either. Records of trimmed logs in later slots stay where they are.
+    pub(super) copy_trimmed: Slot,
+}
+
+/// Whether `run` has never moved, and is of a log that has been trimmed. Its next trims will
+/// probably free the slots, and a copy would be trimmed as soon as it is written.
+fn is_trimmed(logs: &Logs, log: LogId, run: KeptRun) -> bool {
+    run.is_original && logs.first(log) > Some(Position(0))
+}
+
+fn begins_trimmed_log(logs: &Logs, slot: Slot) -> bool {
+    logs.beginning_in(slot).any(|(log, run)| is_trimmed(logs, log, run))
+}
+
+/// The first needed slot; or `scanned`, if a scan up to there has left a trimmed log in that slot.
+pub(super) fn first_unscanned(machine: &StateMachine, scanned: Slot) -> Slot {
+    let first = machine.first_needed_slot();
+    if begins_trimmed_log(machine.logs(), first) { first.max(scanned) } else { first }
+}
+
+/// The scan of a round, and what it has collected.
+#[derive(Debug)]
+pub(super) struct Round {
+    /// The next slot to look at.
+    cursor: Slot,
+    /// Logs that need a slot up to here join the round.
+    horizon: Slot,
+    /// What the horizon falls to when the cursor meets a trimmed log.
+    horizon_trimmed: Slot,
+    /// Records of trimmed logs are copied up to here.
+    copy_trimmed: Slot,
+    logs: BTreeMap<LogId, Copies>,
+    /// How many of them want more records.
+    open: usize,
+    bytes: usize,
+}
+
+impl Round {
+    /// A round for the logs that are `moving`, and for those that need a slot up to the horizon.
+    /// `None`: there is no such log. `scanned`: [`Round::scanned`] of the pass's last round.
+    pub(super) fn begin(
+        machine: &StateMachine,
+        moving: &BTreeMap<LogId, MovingLog>,
+        Horizons { usual, trimmed, copy_trimmed }: Horizons,
+        scanned: Slot,
+    ) -> Option<Round> {
+        let resume = |(log, MovingLog { end, timestamp_ms }): (&LogId, &MovingLog)| {
+            let run = machine.logs().rest_of_lap(*log).filter(|run| run.first < *end)?;
+            let run = KeptRun { end: run.end.min(*end), ..run };
+            Some((*log, Copies::new(machine.logs(), *log, run, Some(*timestamp_ms))))
+        };
+        let logs: BTreeMap<LogId, Copies> = moving.iter().filter_map(resume).collect();
+        let first = machine.first_needed_slot();
+        let horizon = if begins_trimmed_log(machine.logs(), first) { trimmed } else { usual };
+        let oldest = if first <= copy_trimmed { first } else { first_unscanned(machine, scanned) };
+        let oldest = Some(oldest).filter(|oldest| *oldest <= horizon);
+        let cursor = logs.values().map(|copies| copies.run.slot).chain(oldest).min()?;
+        let (horizon_trimmed, open) = (trimmed, logs.len());
+        Some(Round { cursor, horizon, horizon_trimmed, copy_trimmed, open, logs, bytes: 0 })
+    }
+
+    /// Every log that begins below this slot has joined this round, or an earlier one.
+    pub(super) fn scanned(&self) -> Slot {
+        self.cursor.min(self.horizon.next())
+    }
+
+    /// The next slot to look at.
+    pub(super) fn cursor(&self) -> Slot {
+        self.cursor
+    }
+
+    /// Passes over the slots without a wanted record, until `bytes_max` are collected.
+    pub(super) fn scan(&mut self, machine: &StateMachine, log: &Log, bytes_max: usize) -> ScanStep {
+        let mut looks = 0;
+        while looks < LOOKS_PER_TURN_MAX {
+            let slot = self.cursor;
+            if self.bytes >= bytes_max || (self.open == 0 && slot > self.horizon) {
+                return ScanStep::Done;
+            }
+            if slot <= self.horizon {
+                self.join(machine.logs());
+            }
+            looks += 1;
+            if self.open > 0 {
+                match log.layout_of(slot) {
+                    LayoutLookup::Known(_, layout) if self.wanted(&layout).next().is_none() => {
+                        looks += layout.spans.len();
+                    }
+                    LayoutLookup::Known(..) | LayoutLookup::OnDisk => return ScanStep::Read(slot),
+                    LayoutLookup::Unknown => return ScanStep::Missing,
+                }
+            }
+            self.pass_slot();
+        }
+        ScanStep::Continue
+    }
+
+    /// Adds the logs that begin at the cursor, which is not behind the horizon.
+    fn join(&mut self, logs: &Logs) {
+        if begins_trimmed_log(logs, self.cursor) {
+            // Never below the cursor: `pass_slot` must see it go by.
+            self.horizon = self.horizon_trimmed.max(self.cursor);
+            if self.cursor > self.horizon_trimmed {
+                return;
+            }
+        }
+        for (log, run) in logs.beginning_in(self.cursor) {
+            self.open += usize::from(!self.logs.contains_key(&log));
+            self.logs.entry(log).or_insert_with(|| Copies::new(logs, log, run, None));
+        }
+    }
+
+    fn wanted<'a>(&'a self, layout: &'a SlotLayout) -> impl Iterator<Item = &'a Span> {
+        let is_wanted = |span: &&Span| self.logs.get(&span.log).is_some_and(|of| of.wants(span));
+        layout.spans.iter().filter(is_wanted)
+    }
+
+    /// Takes the slot at the cursor.
+    pub(super) fn collect(&mut self, layout: &SlotLayout, value: &[u8]) {
+        let mut wanted: Vec<_> = self.wanted(layout).map(|span| (span.log, span.first)).collect();
+        visit_records(value, layout, &mut wanted, |stored| {
+            self.add(stored);
+            true
+        });
+        self.pass_slot();
+    }
+
+    /// Passes the slot at the cursor, whose value is lost, if it has no wanted record or those may
+    /// be replaced. Returns whether it has.
+    pub(super) fn pass_lost(
+        &mut self,
+        layout: &SlotLayout,
+        may_replace: bool,
+        logs: &Logs,
+    ) -> bool {
+        let wanted: Vec<Span> = self.wanted(layout).copied().collect();
+        if !wanted.is_empty() && !may_replace {
+            return false;
+        }
+        let (mut header, mut record) = (Vec::new(), Vec::new());
+        push_header(&mut header, LOST_HEADER, &[]);
+        let headers = HeaderList::new(&header);
+        push_record_parts(&mut record, &RecordParts { headers, ..RecordParts::plain(&[]) });
+        for Span { log, first, records } in wanted {
+            let before_ms = self.logs[&log].last_ms.unwrap_or_default();
+            let timestamp_ms = before_ms.max(logs.timestamp_ms_min(log, first));
+            let block = &record.repeat(records as usize);
+            self.add(StoredRecords { log, first, records, timestamp_ms, block });
+        }
+        self.pass_slot();
+        true
+    }
+
+    fn add(&mut self, stored: StoredRecords<'_>) {
+        let copies = self.logs.get_mut(&stored.log).expect("only wanted logs are visited");
+        if copies.is_trimmed && self.cursor > self.copy_trimmed {
+            self.open -= usize::from(copies.rest_from.replace(self.cursor).is_none());
+            return;
+        }
+        self.bytes += copies.add(stored);
+        if copies.next == copies.run.end && copies.rest_from.is_none() {
+            // Behind copies comes another run, which may begin in an earlier slot.
+            copies.rest_from = Some(if copies.run.is_original { self.cursor } else { Slot::NONE });
+            self.open -= 1;
+        }
+    }
+
+    fn pass_slot(&mut self) {
+        self.cursor = self.cursor.next();
+        if self.cursor != self.horizon.next() {
+            return;
+        }
+        // The state knows only roughly where a trimmed log begins. One that turns out to begin
+        // behind the horizon need not move: it is enough to say so.
+        let need_not_move = |of: &&mut Copies| {
+            of.last_ms.is_none() && of.rest_from.is_none() && of.run.slot <= self.horizon
+        };
+        for copies in self.logs.values_mut().filter(need_not_move) {
+            copies.rest_from = Some(self.cursor);
+            self.open -= 1;
+        }
+    }
+
+    /// Ends the scan. Returns the logs that the next round goes on with.
+    pub(super) fn end_scan(&mut self) -> BTreeMap<LogId, MovingLog> {
+        let open = self.logs.iter().filter(|(_, of)| of.rest_from.is_none());
+        let moving = open.filter_map(|(log, of)| {
+            Some((*log, MovingLog { end: of.run.end, timestamp_ms: of.last_ms? }))
+        });
+        let moving = moving.collect();
+        self.logs.retain(|_, copies| {
+            copies.rest_from.get_or_insert(self.cursor);
+            copies.has_effect()
+        });
+        moving
+    }
+
+    /// Moves the next commands to the empty `builder`. It stays empty when none is left.
+    pub(super) fn fill(&mut self, builder: &mut BatchBuilder, value_bytes_max: usize) {
+        while let Some(mut next) = self.logs.first_entry() {
+            let fits = |bytes: usize, records: u32| {
+                let size = builder.size() + command_size_max(bytes);
+                let is_alone = builder.is_empty() && records <= 1;
+                builder.fits(bytes) && size <= value_bytes_max && (is_alone || size <= BATCH_BYTES)
+            };
+            let Some((records, block)) = next.get_mut().take(fits) else { return };
+            let append = Command::append(*next.key(), records, &block);
+            builder.push(&Command { kind: CommandKind::Relocate, ..append });
+            if !next.get().arrivals.is_empty() {
+                return;
+            }
+            next.remove();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::{BlockPool, LogConfig};
+
+    use super::*;
+
+    const OLD: LogId = LogId(1);
+    const TRIMMED: LogId = LogId(0);
+
+    /// `OLD` begins in slot 2. `TRIMMED` has a record in each slot from 3 on, and begins in 4.
+    fn machine() -> StateMachine {
+        let mut machine = StateMachine::new();
+        apply(&mut machine, CommandKind::CreateLog, LogId(0), &LogConfig::named("old").encode());
+        for log in [OLD, TRIMMED, TRIMMED, TRIMMED] {
+            apply(&mut machine, CommandKind::Append, log, &[0; 4]);
+        }
+        apply(&mut machine, CommandKind::Trim, TRIMMED, &1_u64.to_le_bytes());
+        machine
+    }
+
+    fn apply(machine: &mut StateMachine, kind: CommandKind, log: LogId, block: &[u8]) {
+        let mut builder = BatchBuilder::new(BlockPool::new(0));
+        let records = u32::from(kind == CommandKind::Append);
+        builder.push(&Command { records, ..Command::new(kind, log, block) });
+        machine.apply(machine.applied().next(), builder.seal(0).value(), &mut Vec::new()).unwrap();
+    }
+
+    fn begin(machine: &StateMachine, horizons: [u64; 3], scanned: Slot) -> Option<Round> {
+        let [usual, trimmed, copy_trimmed] = horizons.map(Slot);
+        Round::begin(machine, &BTreeMap::new(), Horizons { usual, trimmed, copy_trimmed }, scanned)
+    }
+
+    /// The logs that join a round whose usual horizon is behind both. `None`: none begins.
+    fn joined(machine: &StateMachine, trimmed: u64) -> Option<Vec<LogId>> {
+        let mut round = begin(machine, [5, trimmed, 0], Slot::NONE)?;
+        while round.cursor <= round.horizon {
+            round.join(machine.logs());
+            round.pass_slot();
+        }
+        Some(round.logs.into_keys().collect())
+    }
+
+    #[test]
+    fn trimmed_log_moves_only_within_its_own_horizon() {
+        let machine = machine();
+        assert_eq!(joined(&machine, 1), Some(vec![OLD]));
+        assert_eq!(joined(&machine, 3), Some(vec![OLD]));
+        assert_eq!(joined(&machine, 4), Some(vec![TRIMMED, OLD]));
+    }
+
+    #[test]
+    fn trimmed_log_is_copied_only_as_far_as_it_is_in_the_way() {
+        let mut machine = machine();
+        apply(&mut machine, CommandKind::DeleteLog, OLD, &[]);
+        for (copy_trimmed, copied) in [(3, 0), (4, 1), (5, 2)] {
+            let mut round = begin(&machine, [5, 5, copy_trimmed], Slot::NONE).unwrap();
+            round.join(machine.logs());
+            for first in [1, 2].map(Position) {
+                let (log, block) = (TRIMMED, &[0; 4]);
+                if round.open > 0 {
+                    round.add(StoredRecords { log, first, records: 1, timestamp_ms: 0, block });
+                }
+                round.pass_slot();
+            }
+            assert_eq!((round.open, round.logs[&TRIMMED].next), (0, Position(1 + copied)));
+            let again = begin(&machine, [5, 5, copy_trimmed], round.scanned());
+            assert_eq!(again.is_some(), copied > 0, "what is left alone does not prolong the pass");
+        }
+    }
+
+    #[test]
+    fn pass_ends_at_a_trimmed_log() {
+        let mut machine = machine();
+        apply(&mut machine, CommandKind::DeleteLog, OLD, &[]);
+        assert_eq!(joined(&machine, 3), None);
+        assert_eq!(joined(&machine, 4), Some(vec![TRIMMED]));
+    }
+}

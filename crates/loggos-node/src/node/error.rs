@@ -1,0 +1,65 @@
+//! Why a node cannot start, or must stop. Each message says what the operator can do.
+
+use loggos_base::{GroupId, Slot};
+use loggos_log::{IdentityError, LogError, LogFailure};
+use loggos_paxos::ConfigError;
+use loggos_state::BatchError;
+
+/// A failure that ends the process.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeFailure {
+    /// The log cannot be opened or trusted.
+    #[error(transparent)]
+    Open(#[from] LogError),
+    /// A write or flush of the log failed while serving.
+    #[error(transparent)]
+    Disk(#[from] LogFailure),
+    /// The ring itself has failed.
+    #[error("io_uring has failed: {0}")]
+    Ring(std::io::Error),
+    /// A chosen value is of a newer version. Neither it nor anything after it has been applied.
+    #[error(
+        "slot {slot} of group {group} needs a newer version: {error}; the slot is kept and nothing \
+         of it has been applied: start the node with the version that its peers run"
+    )]
+    NewerVersion {
+        /// The group that cannot go on.
+        group: GroupId,
+        /// The first slot that is not applied.
+        slot: Slot,
+        /// What is not understood.
+        error: BatchError,
+    },
+    /// The chosen founding cannot be written to the data directory, or contradicts it.
+    #[error("the cluster's founding: {0}")]
+    Founding(#[source] IdentityError),
+    /// The state differs from that of a majority of the members.
+    #[error(
+        "after slot {slot} of group {group} this replica's state differs from that of nodes \
+         {peers:?}, which agree with each other: its data is not what was chosen, or was applied \
+         wrongly; keep the data for analysis and put a fresh node in its place"
+    )]
+    Diverged {
+        /// The group that cannot go on.
+        group: GroupId,
+        /// The slot after which the states were compared.
+        slot: Slot,
+        /// The members that agree with each other.
+        peers: Vec<u16>,
+    },
+    /// The node is no member any more.
+    #[error(
+        "this node was removed from the cluster, and its data directory may be deleted: to use \
+         the host again, make a new node with `loggos format --join`"
+    )]
+    Removed {
+        /// The group that has learnt it first.
+        group: GroupId,
+    },
+    /// New members cannot be written to the data directory.
+    #[error("the cluster's members: {0}")]
+    Members(#[source] IdentityError),
+    /// The parameters do not fit together.
+    #[error("the configuration cannot work: {0}")]
+    Config(#[from] ConfigError),
+}

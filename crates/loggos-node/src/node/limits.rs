@@ -1,0 +1,104 @@
+//! The bounds of a node's queues, and how often each was reached.
+//!
+//! Part of the node's options; the defaults serve production. The simulator draws them tiny, so
+//! that every "full" branch runs.
+
+use loggos_base::limits::{KIB, MIB};
+
+/// The limits of one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeLimits {
+    /// The most linearizable reads that wait for their read index.
+    pub confirming_reads_max: usize,
+    /// The most requests for a leadership transfer that wait.
+    pub transfers_max: usize,
+    /// A peer that catches up is sent no further slot while its send queue keeps this many bytes of
+    /// memory alive.
+    pub peer_queue_bytes_max: usize,
+    /// The most reads for one peer that are in flight, or complete and waiting for an earlier one.
+    pub peer_reads_max: usize,
+    /// No further read is started for a peer while so many bytes have been read for it and wait for
+    /// an earlier read. A read in flight counts as many bytes as the last one that completed.
+    pub peer_read_bytes_max: usize,
+    /// The state of a snapshot is sent in chunks of so many bytes. That of a checkpoint is encoded
+    /// in such chunks, one in each turn.
+    pub snapshot_chunk_bytes: usize,
+}
+
+impl Default for NodeLimits {
+    fn default() -> NodeLimits {
+        NodeLimits {
+            confirming_reads_max: 64 * KIB,
+            transfers_max: 64,
+            peer_queue_bytes_max: 4 * MIB,
+            peer_reads_max: 32,
+            peer_read_bytes_max: 4 * MIB,
+            snapshot_chunk_bytes: 64 * KIB,
+        }
+    }
+}
+
+impl NodeLimits {
+    /// The most bytes that are read ahead for one peer, where an entry has up to `entry_bytes_max`:
+    /// reads that were expected to be small may turn out large.
+    pub fn read_ahead_bytes_max(&self, entry_bytes_max: usize) -> usize {
+        self.peer_read_bytes_max + self.peer_reads_max * entry_bytes_max
+    }
+}
+
+/// What a node has counted of snapshots since it started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotCounters {
+    /// States sent to their last byte.
+    pub sent: u64,
+    /// Snapshots that have replaced the state of this node.
+    pub installed: u64,
+    /// Accepted slots that such a snapshot covers, and whose value in the log is the chosen one.
+    pub confirmed: u64,
+    /// Chunks asked for again after a part of the state had come.
+    pub resumed: u64,
+    /// States that another one has replaced before they were complete.
+    pub given_up: u64,
+    /// States that were not newer than what was applied.
+    pub outdated: u64,
+    /// Slots fetched that a snapshot covers.
+    pub backfilled: u64,
+}
+
+/// What a node has counted of the compactions that it has led since it started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CompactionCounters {
+    /// Passes that have come to their end.
+    pub passes: u64,
+    /// Passes that ended with the leadership.
+    pub interrupted: u64,
+    /// Rounds that ended before a slot that could not be read.
+    pub waits: u64,
+    /// Records that were proposed again.
+    pub records: u64,
+    /// Bytes of their entries.
+    pub bytes: u64,
+    /// The highest slot that a round has read.
+    pub slot_read_max: u64,
+}
+
+/// How often a limit was reached since the node started. Nothing decides by them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NodeCounters {
+    /// Linearizable reads rejected: too many wait.
+    pub confirming_reads_refused: u64,
+    /// Linearizable reads refused because too many wait for the next round of heartbeats.
+    pub round_reads_refused: u64,
+    /// Leadership transfers rejected: too many wait.
+    pub transfers_refused: u64,
+    /// Leadership transfers rejected: this replica does not lead.
+    pub transfers_not_leading: u64,
+    /// Times that a peer that catches up was sent no more because its send queue was full.
+    pub peer_queue_full: u64,
+    /// Times that no further read was started for such a peer.
+    pub peer_reads_full: u64,
+    /// Trims proposed because a log was over its retention.
+    pub retention_trims: u64,
+    pub snapshots: SnapshotCounters,
+    pub compaction: CompactionCounters,
+}

@@ -1,0 +1,135 @@
+//! What a node is started with, and which parameters fit together.
+
+use loggos_base::limits::{APPEND_BYTES_MAX, MIB};
+use loggos_base::sectors::value_bytes_max;
+use loggos_base::{BlockPool, ClusterId, GroupId};
+use loggos_log::{Identity, LogOptions, Reachability};
+use loggos_paxos::{Config, ConfigError};
+use loggos_state::{
+    BATCH_HEADER_SIZE, LOGS_MAX, Relocation, STATE_HASH_INTERVAL, SessionLimits, command_size_max,
+};
+
+use super::{NodeIdentity, NodeLimits};
+
+/// The default of [`NodeOptions::cache_bytes_max`].
+const CACHE_BYTES_MAX: usize = 32 * MIB;
+/// The default of [`NodeOptions::compaction_slack_bytes`], for all groups together.
+pub const COMPACTION_SLACK_BYTES: u64 = 512 * MIB as u64;
+/// The default of [`NodeOptions::compaction_round_bytes`].
+const COMPACTION_ROUND_BYTES: usize = 8 * MIB;
+
+/// The parameters of one replica of one group.
+#[derive(Clone, Debug)]
+pub struct NodeOptions {
+    /// The cluster, this node, and the members.
+    pub identity: NodeIdentity,
+    /// What the data directory says beside `identity`, where the members have changed.
+    pub reachability: Option<Reachability>,
+    /// The group that this replica belongs to.
+    pub group: GroupId,
+    /// The parameters of the consensus core.
+    pub paxos: Config,
+    /// The priority follows from [`NodeIdentity::preferred_leader`], whenever the members change.
+    pub spreads_leaders: bool,
+    /// The parameters of the durable log.
+    pub log: LogOptions,
+    /// Where the memory of all batches comes from.
+    pub pool: BlockPool,
+    /// Memory that the cache of recently applied slots may keep alive, in bytes.
+    pub cache_bytes_max: usize,
+    /// The largest record block of one append, in bytes. Clients learn it at the handshake.
+    pub append_bytes_max: usize,
+    /// The hash of the state is compared with the peers' at multiples of so many slots. Must be the
+    /// same on every replica.
+    pub state_hash_interval: u64,
+    /// The bounds of the session table. Must be the same on every replica.
+    pub session_limits: SessionLimits,
+    /// The most logs of the group. Must be the same on every replica.
+    pub logs_max: usize,
+    /// The log is compacted when it takes so many bytes more than 1.5 times its kept records.
+    pub compaction_slack_bytes: u64,
+    /// About so many bytes of records are sorted in memory, before they are proposed again.
+    pub compaction_round_bytes: usize,
+    /// The bounds of the queues towards clients and peers.
+    pub limits: NodeLimits,
+    /// Keeps everything applied for [`super::Node::take_applied`], and what the start found on the
+    /// disk for [`super::Node::recovered`]. For the simulator's checkers.
+    pub audit: bool,
+    /// Takes a checkpoint at every stop, even if that saves the next start little. For the
+    /// simulator, whose logs are small.
+    pub checkpoint_at_every_stop: bool,
+    /// The seed of election jitter and reconnect back-off.
+    pub seed: u64,
+    /// A random id: the cluster gets it if it is founded from this node.
+    pub fresh_cluster: ClusterId,
+}
+
+impl NodeOptions {
+    /// The defaults for the first group of `identity`.
+    pub fn new(identity: NodeIdentity, pool: BlockPool, seed: u64) -> NodeOptions {
+        let group = GroupId(0);
+        let mut log = LogOptions::new(identity.incarnation, identity.node, group, pool.clone());
+        log.has_peers = identity.members.len() > 1;
+        NodeOptions {
+            paxos: Config::new(identity.node, identity.member_ids()),
+            spreads_leaders: false,
+            reachability: None,
+            log,
+            identity,
+            group,
+            pool,
+            cache_bytes_max: CACHE_BYTES_MAX,
+            append_bytes_max: APPEND_BYTES_MAX,
+            state_hash_interval: STATE_HASH_INTERVAL,
+            session_limits: SessionLimits::default(),
+            logs_max: LOGS_MAX,
+            compaction_slack_bytes: COMPACTION_SLACK_BYTES,
+            compaction_round_bytes: COMPACTION_ROUND_BYTES,
+            limits: NodeLimits::default(),
+            audit: false,
+            checkpoint_at_every_stop: false,
+            seed,
+            fresh_cluster: ClusterId(u128::from(seed) << 64 | 1),
+        }
+    }
+
+    /// The defaults for a group of this data directory.
+    pub fn of_disk(disk: &Identity, group: GroupId, pool: BlockPool, seed: u64) -> NodeOptions {
+        let mut options =
+            NodeOptions::new(NodeIdentity::of_disk(disk), pool, seed).for_group(group);
+        options.log.segment_bytes = disk.segment_bytes;
+        if let Some(reachability) = &disk.reachability {
+            options.log.has_peers = reachability.has_peers;
+            options.reachability = Some(reachability.clone());
+        }
+        options.paxos.abandonment.clone_from(&disk.abandonment);
+        options
+    }
+
+    /// The same parameters for another group.
+    pub fn for_group(mut self, group: GroupId) -> NodeOptions {
+        self.group = group;
+        self.log.group = group;
+        self
+    }
+
+    /// The largest value of a slot that fits an entry of the log.
+    pub(super) fn value_bytes_max(&self) -> usize {
+        value_bytes_max(self.log.entry_bytes_max)
+    }
+
+    pub(super) fn validate(&self) -> Result<(), ConfigError> {
+        // The largest record must also fit when it is relocated.
+        let block_bytes = self.append_bytes_max + Relocation::OVERHEAD_BYTES;
+        let needed = BATCH_HEADER_SIZE + command_size_max(block_bytes);
+        if self.append_bytes_max > APPEND_BYTES_MAX || needed > self.value_bytes_max() {
+            return Err(ConfigError::Range("append_bytes_max must fit an entry of the log"));
+        }
+        Ok(())
+    }
+
+    /// The folder of the group's log within the data directory.
+    pub fn folder(&self) -> String {
+        format!("group-{:04}", self.group.0)
+    }
+}

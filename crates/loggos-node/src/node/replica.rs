@@ -1,0 +1,734 @@
+//! The node: one replica of one group, driven turn by turn.
+//!
+//! `server/` hands it every event that is not a client's, and every append and read of a client;
+//! results come back through [`Node::take_replies`]. One turn:
+//!
+//! 1. [`Node::begin_turn`] takes a checkpoint, if it is time for one;
+//! 2. events come in and step the core;
+//! 3. [`Node::end_turn`] seals the open batch if the log can start a write, and submits everything
+//!    that the turn produced together.
+//!
+//! The parts are closed types, each in a file of its own; here they are joined. What clients ask of
+//! a node is in [`clients`], its founding and its members in [`cluster`].
+
+mod clients;
+mod cluster;
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+
+use tracing::{info, warn};
+
+use super::append_batcher::AppendBatcher;
+use super::applier::Applier;
+use super::checkpoints::CheckpointSchedule;
+use super::compaction::Compaction;
+use super::founding::{ClusterFounding, FOUNDING_SLOT, may_accept};
+use super::log_reader::{LogReader, StreamKind};
+use super::log_time::LogTime;
+use super::member_file::MemberFile;
+use super::peer_events::PeerEvent;
+use super::peers::Peers;
+use super::pending_writes::{OnDurable, PendingWrites};
+use super::read_index::ReadIndexQueue;
+use super::retention::RetentionSchedule;
+use super::snapshots::{OwnState, Snapshots};
+use super::stage_latency::{CommitStage, StageLatencies};
+use super::startup::{Opened, configure, core_state, identify, open_log};
+use super::ticker::Ticker;
+use super::transfers::Transfers;
+use super::{CommandFailure, NodeCounters, NodeFailure, NodeOptions, Reply, RequestHandle, seam};
+use crate::wire::{FrameDecoder, Standing};
+use loggos_base::rng::Rng;
+use loggos_base::{Ballot, Batch, Epoch, Instant, LogId, NodeId, Slot};
+use loggos_io::{CloseReason, ConnId, DiskEvent, Io, LookupId, Net, SendPart};
+use loggos_log::{COMMAND_BYTES_MIN, Entry, Log, LogError, LogEvent, layout_bytes_max};
+use loggos_paxos::{
+    Core, Effect, Effects, Input, Message, Outgoing, PersistId, Role, SnapshotMessage, Write,
+    membership_of,
+};
+use loggos_state::{COMMAND_HEADER_SIZE, Command, CommandKind, SlotStateHash, Tick, stated_counts};
+
+pub use clients::Watermarks;
+
+// The log's bound on the size of layouts relies on it.
+const _: () = assert!(COMMAND_HEADER_SIZE >= COMMAND_BYTES_MIN);
+
+/// One replica of one group.
+pub struct Node {
+    options: NodeOptions,
+    core: Core<Batch>,
+    log: Log,
+    applier: Applier,
+    peers: Peers,
+    founding: ClusterFounding,
+    member_file: MemberFile,
+    /// The epoch in which a start would begin.
+    durable_epoch: Epoch,
+    appends: AppendBatcher,
+    read_index: ReadIndexQueue,
+    log_reader: LogReader,
+    snapshots: Snapshots,
+    transfers: Transfers,
+    writes: PendingWrites,
+    latencies: StageLatencies,
+    counters: NodeCounters,
+    /// The role last reported by the core.
+    role: Role,
+    /// Advances while this replica leads.
+    log_time: LogTime,
+    retention: RetentionSchedule,
+    ticker: Ticker,
+    compaction: Compaction,
+    /// This host's time of day at the beginning of the turn.
+    time_of_day_ms: u64,
+    checkpoints: CheckpointSchedule,
+    /// What the log has lost is repaired: its record must be removed.
+    must_remove_truncation_record: bool,
+    /// What the core is to be stepped with next.
+    inputs: VecDeque<Input<Batch>>,
+    /// Results that nobody has taken since [`Node::take_replies`].
+    replies: Vec<Reply>,
+    // Memory for reuse.
+    effects: Effects<Batch>,
+    log_events: Vec<LogEvent>,
+    peer_events: Vec<PeerEvent>,
+}
+
+impl Node {
+    /// Opens the group's log, restores the newest checkpoint, and replays what was chosen after it.
+    /// Blocks: nothing is served meanwhile.
+    ///
+    /// # Errors
+    /// When the log is damaged, a chosen slot needs a newer version, or the options cannot work.
+    pub fn open<I: Io>(io: &mut I, mut options: NodeOptions) -> Result<Node, NodeFailure> {
+        options.validate()?;
+        let opened = open_log(io, &options)?;
+        identify(&mut options, &opened)?;
+        let member_file = MemberFile::new(&options);
+        configure(&mut options, &opened.applier);
+        let Opened { log, applier, recovered, checkpoint, founding } = opened;
+        let founding = founding.filter(|_| options.identity.founding.is_none());
+        let (mut config, mut state, mut now) =
+            (options.paxos.clone(), core_state(recovered, &options.paxos), io.now());
+        seam::start(&mut config, &mut state, &mut now);
+        let core = Core::new(config, state, now, options.seed)?;
+        let life = Rng::new(options.seed ^ 0x6c69_6665).next_u64() | 1;
+        let (pool, election_timeout) = (options.pool.clone(), options.paxos.election_timeout);
+        let peers = Peers::new(
+            options.identity.clone(),
+            options.group,
+            pool.clone(),
+            election_timeout,
+            options.seed ^ 0x7065_6572,
+            log.extent(life),
+        );
+        let mut node = Node {
+            role: core.role(),
+            durable_epoch: core.epoch(),
+            member_file,
+            core,
+            log,
+            applier,
+            peers,
+            founding: ClusterFounding::new(options.fresh_cluster, founding),
+            appends: AppendBatcher::new(pool, options.append_bytes_max, options.value_bytes_max()),
+            read_index: ReadIndexQueue::default(),
+            log_reader: LogReader::new(options.limits),
+            snapshots: Snapshots::new(options.limits.snapshot_chunk_bytes, election_timeout * 2),
+            transfers: Transfers::default(),
+            writes: PendingWrites::default(),
+            latencies: StageLatencies::new(),
+            counters: NodeCounters::default(),
+            log_time: LogTime::begin(io.now(), 0, election_timeout),
+            retention: RetentionSchedule::default(),
+            ticker: Ticker::default(),
+            compaction: Compaction::new(&options),
+            time_of_day_ms: io.time_of_day_ms(),
+            checkpoints: CheckpointSchedule::new(&options, checkpoint),
+            must_remove_truncation_record: false,
+            inputs: VecDeque::new(),
+            replies: Vec::new(),
+            effects: Effects::new(),
+            log_events: Vec::new(),
+            peer_events: Vec::new(),
+            options,
+        };
+        node.on_members_changed();
+        node.on_configured();
+        Ok(node)
+    }
+
+    // ---- events -----------------------------------------------------------------------------
+
+    /// Whether events of this connection belong to the node.
+    pub(crate) fn owns_conn(&self, conn: ConnId) -> bool {
+        self.peers.owns(conn)
+    }
+
+    /// A member has completed the handshake on a connection that the server accepted. `rest`: what
+    /// has arrived after the handshake.
+    pub(crate) fn adopt_peer<I: Io>(
+        &mut self,
+        io: &mut I,
+        conn: ConnId,
+        peer: (NodeId, Standing, u16),
+        decoder: FrameDecoder,
+        rest: &[u8],
+    ) {
+        if let Some(old) = self.peers.adopt(io.now(), conn, peer, decoder) {
+            Net::close(io, old);
+        }
+        if !rest.is_empty() {
+            self.on_received(io, conn, rest);
+        }
+    }
+
+    /// The look-up of a member's name has completed.
+    pub(crate) fn on_looked_up<I: Io>(
+        &mut self,
+        io: &mut I,
+        lookup: LookupId,
+        addresses: std::io::Result<Vec<SocketAddr>>,
+    ) {
+        self.peers.on_looked_up(io, lookup, addresses);
+    }
+
+    /// A connection that the node dialled is open.
+    pub(crate) fn on_connected<I: Io>(&mut self, io: &mut I, conn: ConnId) {
+        self.peers.on_connected(io, conn);
+    }
+
+    /// Bytes have arrived on a connection of the node.
+    pub(crate) fn on_received<I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &[u8]) {
+        self.with_peer_events(io.now(), |peers, events| peers.on_received(io, conn, bytes, events));
+    }
+
+    /// A send on a connection of the node has completed.
+    pub(crate) fn on_sent(&mut self, conn: ConnId, parts: Vec<SendPart>) {
+        self.peers.on_sent(conn, parts);
+    }
+
+    /// A connection of the node has ended.
+    pub(crate) fn on_closed(&mut self, now: Instant, conn: ConnId, reason: &CloseReason) {
+        self.with_peer_events(now, |peers, events| peers.on_closed(now, conn, reason, events));
+    }
+
+    /// Lets the connections do something, then handles the events that follow from it.
+    fn with_peer_events(
+        &mut self,
+        now: Instant,
+        act: impl FnOnce(&mut Peers, &mut Vec<PeerEvent>),
+    ) {
+        let mut events = std::mem::take(&mut self.peer_events);
+        act(&mut self.peers, &mut events);
+        for event in events.drain(..) {
+            self.on_peer_event(now, event);
+        }
+        self.peer_events = events;
+    }
+
+    fn on_peer_event(&mut self, now: Instant, event: PeerEvent) {
+        let input = match event {
+            PeerEvent::Connected(peer) => {
+                if let Some(hash) = self.applier.latest_state_hash() {
+                    self.peers.push(peer, &state_hash(hash));
+                }
+                Input::PeerConnected(peer)
+            }
+            PeerEvent::Disconnected(peer) => Input::PeerDisconnected(peer),
+            PeerEvent::Removed => return self.applier.halt_removed(),
+            PeerEvent::Lost(peer) => Input::PeerLost(peer),
+            PeerEvent::Message(from, origin, message) => {
+                if !may_accept(&self.options.identity, from, &origin, &message) {
+                    return;
+                }
+                match message {
+                    Message::StateHash { slot, hash } => {
+                        return self.applier.on_peer_state(from, SlotStateHash { slot, hash });
+                    }
+                    Message::Snapshot(message) => return self.on_snapshot(now, from, message),
+                    Message::SlotsTrimmed { .. } => self.snapshots.on_refused(now, from),
+                    Message::Accepted { slot, .. } => self.latencies.on_accepted(slot, now),
+                    _ => {}
+                }
+                Input::Message { from, message }
+            }
+        };
+        self.step(now, input);
+    }
+
+    /// A disk operation has completed.
+    ///
+    /// # Errors
+    /// When a write or flush has failed: the process must end without replying to anything more.
+    pub fn on_disk_event<I: Io>(
+        &mut self,
+        io: &mut I,
+        event: DiskEvent,
+    ) -> Result<(), NodeFailure> {
+        let now = io.now();
+        let mut events = std::mem::take(&mut self.log_events);
+        let result = self.log.on_disk_event(now, io, event, &mut events);
+        let mut damaged = None;
+        for event in events.drain(..) {
+            match event {
+                LogEvent::Durable(upto) => {
+                    self.snapshots.on_written(upto);
+                    while let Some(then) = self.writes.next_durable_entry(upto) {
+                        self.latencies.record(CommitStage::Write, now.since(then.since));
+                        self.durable_epoch = self.durable_epoch.max(then.epoch);
+                        self.on_durable(now, then);
+                    }
+                }
+                LogEvent::SnapshotDurable(slot) => self.install_snapshot(now, slot),
+                LogEvent::PromiseDurable(upto) => {
+                    while let Some(then) = self.writes.next_durable_promise(upto) {
+                        self.on_durable(now, then);
+                    }
+                }
+                LogEvent::Read { handle, result } => {
+                    self.log_reader.on_read(handle, result, &mut self.replies);
+                }
+                LogEvent::Damaged(damage) => damaged = Some(damage),
+            }
+        }
+        self.log_events = events;
+        match damaged {
+            // Handled like damage that a start finds.
+            Some(damage) => Err(NodeFailure::Open(LogError::Corrupt(damage))),
+            None => Ok(result?),
+        }
+    }
+
+    /// A write is durable. Its replies are sent now, and not before.
+    fn on_durable(&mut self, now: Instant, then: OnDurable) {
+        self.send(then.replies);
+        self.step(now, Input::Persisted(then.persist));
+    }
+
+    fn send(&mut self, replies: Vec<Outgoing<Batch>>) {
+        replies.into_iter().for_each(|reply| self.peers.push(reply.to, &reply.message));
+    }
+
+    // ---- the core ---------------------------------------------------------------------------
+
+    fn step(&mut self, now: Instant, input: Input<Batch>) {
+        self.inputs.push_back(input);
+        while let Some(input) = self.inputs.pop_front() {
+            if self.applier.is_halted() {
+                // The core knows more slots chosen than are applied. A read that it permits now
+                // would miss them.
+                self.inputs.clear();
+                return;
+            }
+            let mut effects = std::mem::take(&mut self.effects);
+            for input in seam::inputs(&self.core, input) {
+                self.core.step(now, input, &mut effects);
+            }
+            seam::effects(&mut effects);
+            for effect in effects.drain(..) {
+                if !self.applier.is_halted() {
+                    self.carry_out(now, effect);
+                }
+            }
+            self.effects = effects;
+        }
+    }
+
+    /// Whether the node may go on. To be asked before anything is sent that was made in a turn.
+    ///
+    /// # Errors
+    /// When a chosen slot needs a newer version, or the state differs from a majority's: the
+    /// process must end without replying to anything more.
+    pub fn check(&self) -> Result<(), NodeFailure> {
+        self.applier.check()
+    }
+
+    fn carry_out(&mut self, now: Instant, effect: Effect<Batch>) {
+        match effect {
+            Effect::Persist { id, write, then } => self.persist(now, id, write, then),
+            Effect::Send(out) => self.peers.push(out.to, &out.message),
+            Effect::Chosen { slot, ballot, value } => {
+                self.latencies.on_chosen(slot, now);
+                self.apply(slot, ballot, value);
+            }
+            Effect::SendChosen { to, first, last } => {
+                self.send_slots((to, StreamKind::Learn), first, last);
+            }
+            Effect::ReadReady { first, last } => {
+                self.read_index.settle(first, last, true, &mut self.replies);
+            }
+            Effect::ReadFailed { first, last } => {
+                self.read_index.settle(first, last, false, &mut self.replies);
+            }
+            Effect::TransferEnded { to, taken_over } => {
+                info!(%to, taken_over, ballot = %self.core.promised(), "leadership transfer");
+                self.transfers.on_ended(self.core.id(), to, taken_over, &mut self.replies);
+            }
+            Effect::RemoveTruncationRecord => self.must_remove_truncation_record = true,
+            Effect::RoleChanged(role) => self.change_role(now, role),
+        }
+    }
+
+    /// Sends these applied slots, or says that the log does not have them.
+    fn send_slots(&mut self, to: (NodeId, StreamKind), first: Slot, last: Slot) {
+        let through = self.log.trimmed();
+        match self.log.held_from(first) {
+            Some(held) => self.log_reader.start_stream(to, first, last.min(held)),
+            None => self.peers.push(to.0, &Message::SlotsTrimmed { through }),
+        }
+    }
+
+    // ---- snapshots --------------------------------------------------------------------------
+
+    fn on_snapshot(&mut self, now: Instant, from: NodeId, message: SnapshotMessage<Batch>) {
+        let applied = self.applier.machine().applied();
+        match message {
+            SnapshotMessage::Founding(founding) if self.is_founding_group() => {
+                self.founding.learn(&self.options.identity, &founding);
+            }
+            SnapshotMessage::FetchLayouts { first, last } if first > Slot::NONE => {
+                let last = last.min(applied);
+                self.log_reader.start_stream((from, StreamKind::Layouts), first, last);
+            }
+            SnapshotMessage::FetchCovered { first, last } if first > Slot::NONE => {
+                self.send_slots((from, StreamKind::Covered), first, last.min(applied));
+            }
+            other => self.snapshots.on_message(now, from, other, applied, &mut self.log),
+        }
+    }
+
+    /// Asks for what the node lacks that its peers cannot send slot by slot.
+    fn advance_snapshots(&mut self, now: Instant) {
+        let (source, is_founded) = (self.core.snapshot_source(), !self.is_blank());
+        let accepted = if self.snapshots.has_state() { self.core.accepted() } else { Vec::new() };
+        let fetch_from = self.fetch_from();
+        let own = OwnState { applier: &self.applier, accepted: &accepted, is_founded, fetch_from };
+        self.snapshots.advance(now, source, own, &mut self.log, &mut self.peers);
+    }
+
+    /// A snapshot is durable: the node goes on from it, unless it leads or has newer state.
+    fn install_snapshot(&mut self, now: Instant, slot: Slot) {
+        let applied = self.applier.machine().applied();
+        let leads = self.role == Role::Leader;
+        let Some(state) = self.snapshots.on_durable(slot, applied, leads) else { return };
+        info!(%slot, %applied, "a snapshot is installed");
+        self.log.skip_through(slot, &state.confirmed);
+        self.applier.install(state.machine, state.layouts);
+        self.checkpoints.note_snapshot(slot);
+        // They were proposed when this node led, and their slots may be among those skipped.
+        self.appends.fail_proposed(&mut self.replies);
+        self.durable_epoch = self.epoch();
+        self.on_configured();
+        let membership = self.applier.machine().configuration().map(membership_of);
+        self.step(now, Input::SnapshotInstalled { through: slot, membership });
+    }
+
+    fn persist(
+        &mut self,
+        now: Instant,
+        persist: PersistId,
+        write: Write<Batch>,
+        replies: Vec<Outgoing<Batch>>,
+    ) {
+        let epoch = self.epoch();
+        match write {
+            Write::Promise(ballot) => {
+                let write = self.log.promise(ballot);
+                self.writes.push_promise(write, OnDurable { persist, replies, since: now, epoch });
+            }
+            Write::Entry { slot, ballot, chosen, value } => {
+                if self.is_founding_group()
+                    && self.founding.on_entry(&mut self.options.identity, slot, &value)
+                {
+                    self.inputs.push_back(Input::PermitCampaign { soon: false });
+                }
+                let (commands, logs) = stated_counts(value.value());
+                let layout_bytes_max = layout_bytes_max(commands, logs);
+                let entry = Entry { slot, ballot, chosen, batch: &value, layout_bytes_max };
+                let write = self.log.append(entry);
+                self.writes.push_entry(write, OnDurable { persist, replies, since: now, epoch });
+            }
+        }
+    }
+
+    fn apply(&mut self, slot: Slot, ballot: Ballot, value: Batch) {
+        let founds = slot == FOUNDING_SLOT && self.is_founding_group();
+        let (founding, epoch) = (founds.then(|| value.clone()), self.epoch());
+        let Some((layout, hash)) = self.applier.apply(slot, ballot, value) else { return };
+        if let Some(founding) = founding {
+            self.founding.on_chosen(&founding);
+        }
+        if let Some(hash) = hash {
+            let own = self.core.id();
+            for (id, _) in self.options.identity.members.iter().filter(|(id, _)| *id != own) {
+                self.peers.push(*id, &state_hash(hash));
+            }
+        }
+        self.log.set_layout(slot, layout);
+        let outcomes = (self.applier.outcomes(), self.applier.machine().keys().replies());
+        self.appends.on_applied(slot, outcomes, &mut self.replies);
+        if self.epoch() > epoch {
+            self.on_configured();
+        }
+    }
+
+    fn change_role(&mut self, now: Instant, role: Role) {
+        info!(?role, ballot = %self.core.promised(), chosen = %self.core.chosen(), "role");
+        let hint = match role {
+            Role::Follower { leader } => leader,
+            Role::Candidate | Role::Leader => None,
+        };
+        if role == Role::Candidate {
+            self.warn_of_lost_votes();
+        }
+        let failure = CommandFailure::NotLeader { hint };
+        let led = std::mem::replace(&mut self.role, role) == Role::Leader;
+        let leads = role == Role::Leader;
+        if led && !leads {
+            self.latencies.on_leadership_lost();
+            self.compaction.stop();
+        }
+        if leads && !led {
+            let step_max = self.options.paxos.election_timeout;
+            self.log_time = LogTime::begin(now, self.applier.machine().time_ms(), step_max);
+            self.ticker = Ticker::default();
+        }
+        if led && role == Role::Candidate {
+            // All that it has proposed is applied. The open batch waits for the next epoch.
+            return self.transfers.on_epoch_ended();
+        }
+        let awaits_successor = self.transfers.awaits_successor();
+        if led && awaits_successor && role == (Role::Follower { leader: None }) {
+            self.appends.fail_proposed(&mut self.replies);
+        } else if !leads && (led || awaits_successor) {
+            self.transfers.successor_known();
+            self.appends.fail_all(failure, &mut self.replies);
+        }
+        if leads {
+            // It leads again, and proposes the open batch itself.
+            self.transfers.successor_known();
+        }
+    }
+
+    /// Says which members have no vote, when no leader is known.
+    fn warn_of_lost_votes(&self) {
+        let status = self.core.status();
+        let lost = status.peers.iter().filter(|peer| !peer.votes).map(|peer| peer.id.to_string());
+        let lost: Vec<String> = lost.collect();
+        if !lost.is_empty() {
+            let members = lost.join(", ");
+            warn!(
+                %members,
+                "members have no vote after damage to their logs: a quorum of the others must \
+                 elect a leader, which then brings them back"
+            );
+        }
+    }
+
+    /// Removes the record of what the log has lost, once that is repaired. Blocks for a moment,
+    /// once after a crash.
+    ///
+    /// # Errors
+    /// When the record may still be there: the process must end.
+    pub(crate) fn forget_cut<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
+        if std::mem::take(&mut self.must_remove_truncation_record) {
+            let had_vote = self.core.has_vote();
+            self.log.clear_truncation(io)?;
+            self.step(io.now(), Input::TruncationRecordRemoved);
+            if !had_vote {
+                info!(chosen = %self.core.chosen(), "this replica has its vote back");
+            }
+        }
+        Ok(())
+    }
+
+    // ---- proposing --------------------------------------------------------------------------
+
+    fn may_propose(&self) -> bool {
+        // A halted node does not step its core any more; the end of the turn ends it.
+        !self.applier.is_halted() && self.role == Role::Leader && self.core.can_propose()
+    }
+
+    /// Seals the open batch and proposes it.
+    fn propose(&mut self, now: Instant) {
+        let slot = self.core.next_slot();
+        self.log_time.step(now);
+        // Under full load no turn may end with room for a proposal, and leases must end even so.
+        self.tick(now);
+        let opened_at = self.appends.open_since();
+        let timestamp_ms =
+            self.peers.clocks().timestamp_ms(now, self.time_of_day_ms, self.clock_quorum());
+        // Mostly no earlier than the last one. Where it is, the state machine corrects it.
+        let timestamp_ms = timestamp_ms.max(self.applier.machine().timestamp_ms());
+        let batch = self.appends.seal(slot, self.log_time.ms(), timestamp_ms);
+        self.latencies.on_sealed(slot, opened_at, now);
+        self.step(now, Input::Propose(batch));
+    }
+
+    /// Has the logs trimmed that keep more than they are to.
+    fn trim_expired(&mut self, now: Instant) {
+        let quorum = self.clock_quorum();
+        let now_ms = self.peers.clocks().quorum_ms(now, self.time_of_day_ms, quorum);
+        let (logs, is_disk_full) = (self.applier.machine().logs(), self.is_disk_full());
+        let trims = self.retention.trim_expired(now, now_ms, is_disk_full, logs, &mut self.appends);
+        self.counters.retention_trims += trims as u64;
+    }
+
+    /// Not on a full disk: no lease can be renewed then, so none ends.
+    fn may_tick(&self) -> bool {
+        self.may_propose() && self.log.has_room() && self.appends.fits(size_of::<Tick>())
+    }
+
+    /// Tells the key spaces how much time has passed, if they wait for that.
+    fn tick(&mut self, now: Instant) {
+        if self.may_tick()
+            && let Some(tick) = self.ticker.due(self.log_time.ms(), self.applier.machine().keys())
+        {
+            let block = tick.encode();
+            let tick = Command::new(CommandKind::Tick, LogId(0), &block);
+            self.appends.push(now, RequestHandle::NOBODY, &tick);
+        }
+    }
+
+    /// Takes a step of the compaction. It comes after the clients' batch of the turn.
+    fn compact<I: Io>(&mut self, io: &mut I) {
+        let (slot, stored) = (self.core.next_slot(), (&mut self.log, &mut self.log_reader));
+        if let Some(value) = self.compaction.advance(io, slot, self.applier.machine(), stored) {
+            self.step(io.now(), Input::Propose(value));
+        }
+    }
+
+    /// Proposes a value that no client waits for. Returns whether this replica could propose.
+    pub fn propose_value(&mut self, now: Instant, value: Batch) -> bool {
+        let may_propose = self.may_propose();
+        if may_propose {
+            self.step(now, Input::Propose(value));
+        }
+        may_propose
+    }
+
+    /// When the open batch is proposed although the log is busy: once the accept quorum waits for
+    /// it and the own disk is far behind the quorum's. The log may be busy with a write that the
+    /// core does not know of. So the batch is proposed at the latest after half of the time in
+    /// which a disk counts as stalled: that tells the core.
+    fn open_deadline(&self) -> Instant {
+        let open_since = self.appends.open_since();
+        let latest = open_since + self.options.paxos.disk_stall_timeout / 2;
+        self.core.overtakes_own_disk_at(open_since).map_or(latest, |at| at.min(latest))
+    }
+
+    // ---- the turn ---------------------------------------------------------------------------
+
+    /// Ends the turn: seals the open batch if the log can start a write (or is far behind the
+    /// quorum), lets the core send what waits, and starts every write and send.
+    ///
+    /// # Errors
+    /// As [`Node::check`]; nothing has been sent then.
+    pub fn end_turn<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
+        let now = io.now();
+        self.log_time.step(now);
+        // A node that stays blank refuses every client, so it must leave the lead to another.
+        let is_full = self.is_disk_full() || self.founding.lacks_room();
+        let is_silent = self.log.disk_silence(now) >= self.core.config().disk_stall_timeout;
+        self.core.set_disk_full(now, is_full);
+        self.core.set_disk_hung(is_full && is_silent);
+        if self.core.next_deadline().is_some_and(|deadline| deadline <= now) {
+            self.step(now, Input::Tick);
+        }
+        if self.transfers.awaits_successor() && self.core.is_pre_voting() {
+            // Its campaign for the next epoch has failed: the clients must look for a leader.
+            self.change_role(now, Role::Candidate);
+        }
+        self.remove_abandoned(now);
+        self.write_members(io)?;
+        self.peers.advance(self.log.extent(self.initial_extent().life), self.holdings());
+        let keep_from = self.snapshots.keep_from(self.keep_from());
+        self.log.set_needs(keep_from, self.covered_elsewhere());
+        self.advance_snapshots(now);
+        self.peers.tick(io);
+        if self.retention.is_due(now) && self.may_propose() && self.log.has_reserve() {
+            self.trim_expired(now);
+        }
+        self.tick(now);
+        let may_propose = !self.appends.is_empty() && self.may_propose();
+        if may_propose
+            && (self.log.is_free_for(self.appends.open_bytes()) || self.open_deadline() <= now)
+        {
+            self.propose(now);
+        }
+        self.log_reader.poll(io, &mut self.log, &mut self.replies);
+        if self.may_propose() {
+            self.compact(io);
+        }
+        self.step(now, Input::EndOfTurn);
+        self.check()?;
+        self.log_reader.pump(io, &mut self.log, self.applier.slots(), &mut self.peers);
+        // Peers first: their path to the disk is the longer one.
+        self.peers.flush(io);
+        self.log.submit(now, io);
+        if self.snapshots.has_requests() {
+            let founding = self.options.identity.founding.as_ref();
+            self.snapshots.answer(now, &mut self.applier, founding, &self.log, &mut self.peers);
+            self.peers.flush(io);
+        }
+        Ok(())
+    }
+
+    /// When the node has work to do even if nothing happens.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let open = (!self.appends.is_empty() && self.may_propose()).then(|| self.open_deadline());
+        let log_time = (self.role == Role::Leader).then(|| self.log_time.next_step());
+        let compaction = self.compaction.next_deadline(self.applier.machine().applied());
+        let tick = self.ticker.due_at_ms(self.applier.machine().keys()).filter(|_| self.may_tick());
+        let deadlines = [
+            open,
+            compaction.filter(|_| self.may_propose()),
+            log_time,
+            tick.map(|due_at_ms| self.log_time.instant_of(due_at_ms)),
+            self.core.next_deadline(),
+            self.log.next_deadline(),
+            self.peers.next_deadline(),
+            self.founding.next_deadline(),
+            self.snapshots.next_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    // ---- checkpoints ------------------------------------------------------------------------
+
+    /// To be called first in a turn, before its events: encodes a slice of a checkpoint if it is
+    /// time for one. Returns whether it was. `time_of_day_ms`: see [`loggos_io::Clock`].
+    pub fn begin_turn(&mut self, time_of_day_ms: u64) -> bool {
+        self.time_of_day_ms = time_of_day_ms;
+        let is_due = self.is_checkpoint_due();
+        if is_due {
+            self.checkpoints.advance(&mut self.log, &mut self.applier);
+        }
+        is_due
+    }
+
+    /// Whether the next turn works on a checkpoint, and so must not wait for an event.
+    pub(crate) fn is_checkpoint_due(&self) -> bool {
+        let is_fetching = self.snapshots.is_fetching();
+        !self.founding.is_unwritten()
+            && self.checkpoints.is_due(&self.log, &self.applier, is_fetching)
+    }
+
+    /// The node is asked to stop. Returns whether to wait for [`Node::is_writing_checkpoint`].
+    pub(crate) fn prepare_stop(&mut self) -> bool {
+        !self.founding.is_unwritten()
+            && self.checkpoints.prepare_stop(&mut self.log, &mut self.applier)
+    }
+
+    /// Whether a checkpoint is being written.
+    pub fn is_writing_checkpoint(&self) -> bool {
+        self.log.is_writing_checkpoint()
+    }
+}
+
+/// The message that reports the hash of the state to a peer.
+fn state_hash(SlotStateHash { slot, hash }: SlotStateHash) -> Message<Batch> {
+    Message::StateHash { slot, hash }
+}

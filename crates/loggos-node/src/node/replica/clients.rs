@@ -1,0 +1,710 @@
+//! What clients ask of a replica: appends, reads, a leadership transfer, its status. The server
+//! has checked each request as far as that needs no replica.
+//!
+//! Each request that is accepted ends in one [`Reply`]; one that is rejected certainly has no
+//! effect.
+
+use std::time::Duration;
+
+use loggos_base::{
+    Ballot, Batch, Extent, FEATURE_LEVEL_MAX, Founding, GroupId, Instant, LogId, Member, NodeId,
+    Position, Slot,
+};
+use loggos_io::Io;
+use loggos_log::{LogStats, PositionLookup};
+use loggos_paxos::{CoreCounters, Granted, Input, Role, TransferStage, Truncation};
+use loggos_protocol::kv;
+use loggos_state::{Command, CommandKind, KeySpaces, Logs, SlotStateHash, Tokens};
+
+use super::Node;
+use crate::node::{
+    AppliedSlot, CommitStage, NodeCounters, RecoveredState, Rejection, Reply, RequestHandle,
+};
+use crate::wire::status::{
+    BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, LeaseStatus, LostRecords,
+    MemberRole, MemberStatus, RoleStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus,
+    StateDiffers, StateStatus,
+};
+use crate::wire::{Hello, HelloReply, HelloRole, Limits, NodeStatus, PROTOCOL_VERSION};
+
+/// The status lists no further lost slot after so many ranges of records.
+const LOST_LISTED_MAX: usize = 256;
+
+/// How far a node has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Watermarks {
+    /// The highest promised ballot.
+    pub promised: Ballot,
+    /// Every slot up to here is chosen, as far as the node knows.
+    pub chosen: Slot,
+    /// Every slot up to here is applied.
+    pub applied: Slot,
+    /// The highest slot that has become durable here since the start.
+    pub durable: Slot,
+    /// The next position of the log `default`.
+    pub tail: Position,
+}
+
+/// Whether the command is taken on a full disk, too: it lets segments of the log go, at once or by
+/// the trims that follow from it. Or it stops the client that fills the disk.
+fn frees_space(kind: CommandKind) -> bool {
+    use CommandKind::{DeleteLog, RevokeToken, SetRetention, Trim};
+    matches!(kind, Trim | DeleteLog | SetRetention | RevokeToken)
+}
+
+impl Node {
+    /// Whether an append of any permitted size would be accepted now, or rejected for a reason that
+    /// waiting does not change. Otherwise the client sockets are not read: back-pressure.
+    pub(crate) fn has_append_room(&self) -> bool {
+        !self.takes_appends() || self.appends.has_room() || self.core.can_propose()
+    }
+
+    pub fn leads(&self) -> bool {
+        self.role == Role::Leader
+    }
+
+    /// The rejection of what only the leader does.
+    pub(crate) fn not_leader(&self) -> Rejection {
+        Rejection::NotLeader { hint: self.core.leader() }
+    }
+
+    fn takes_appends(&self) -> bool {
+        self.role == Role::Leader || self.transfers.awaits_successor()
+    }
+
+    /// Adds a command to the open batch: [`Reply::Command`] follows. The caller has checked the
+    /// records and [`Node::has_append_room`].
+    ///
+    /// # Errors
+    /// When this replica does not lead, or has no room.
+    pub fn submit(
+        &mut self,
+        now: Instant,
+        handle: RequestHandle,
+        command: &Command<'_>,
+    ) -> Result<(), Rejection> {
+        self.submit_as(now, handle, command, frees_space(command.kind))
+    }
+
+    /// As [`Node::submit`]. A command that `frees_space`, or belongs to one that does, is taken on
+    /// a full disk.
+    pub(crate) fn submit_as(
+        &mut self,
+        now: Instant,
+        handle: RequestHandle,
+        command: &Command<'_>,
+        frees_space: bool,
+    ) -> Result<(), Rejection> {
+        if !self.takes_appends() {
+            return Err(self.not_leader());
+        }
+        let may_use_reserve = frees_space && self.log.has_reserve();
+        if !self.log.has_room() && !may_use_reserve {
+            return Err(Rejection::DiskFull);
+        }
+        if !self.appends.has_room() && self.may_propose() {
+            self.propose(now);
+        }
+        if !self.appends.has_room() {
+            return Err(Rejection::Overloaded);
+        }
+        self.appends.push(now, handle, command);
+        Ok(())
+    }
+
+    /// Proposes values of a restore as they are: [`Reply::Command`] follows when all are applied.
+    /// The caller has checked them.
+    ///
+    /// # Errors
+    /// When this replica does not lead, or has no room. Some may have been proposed.
+    pub fn restore(
+        &mut self,
+        now: Instant,
+        handle: RequestHandle,
+        values: &[&[u8]],
+    ) -> Result<(), Rejection> {
+        if self.role != Role::Leader {
+            return Err(self.not_leader());
+        }
+        if self.is_disk_full() {
+            return Err(Rejection::DiskFull);
+        }
+        let pool = self.options.pool.clone();
+        let is_proposed = self.appends.is_empty()
+            && values.iter().all(|value| self.propose_value(now, Batch::copy_of(&pool, value)));
+        if !is_proposed || !self.may_propose() {
+            return Err(Rejection::Overloaded);
+        }
+        // It changes nothing, and carries the reply. With the time of day in it, no later record
+        // could keep an older timestamp.
+        let last = Command { kind: CommandKind::StartAt, ..Command::append(LogId(0), 0, &[0; 8]) };
+        self.appends.push(now, handle, &last);
+        let last = self.appends.seal(self.core.next_slot(), 0, 0);
+        self.step(now, Input::Propose(last));
+        Ok(())
+    }
+
+    /// Transfers the leadership to the member `to`: [`Reply::Transfer`] follows.
+    ///
+    /// # Errors
+    /// When this replica does not lead, or too many transfers wait.
+    pub fn transfer(
+        &mut self,
+        now: Instant,
+        handle: RequestHandle,
+        to: NodeId,
+    ) -> Result<(), Rejection> {
+        if self.role != Role::Leader {
+            self.counters.transfers_not_leading += 1;
+            return Err(self.not_leader());
+        }
+        if self.transfers.len() >= self.options.limits.transfers_max {
+            self.counters.transfers_refused += 1;
+            return Err(Rejection::Overloaded);
+        }
+        self.transfers.push(to, handle);
+        self.step(now, Input::TransferTo(to));
+        Ok(())
+    }
+
+    /// Gives up the records of a slot that neither this replica nor its peers can read. Returns
+    /// whether it is such a slot, or one that nobody needs any more.
+    ///
+    /// # Errors
+    /// When this replica does not lead.
+    pub fn abandon(&mut self, slot: Slot) -> Result<bool, Rejection> {
+        if self.role != Role::Leader {
+            return Err(self.not_leader());
+        }
+        let is_lost = self.log.unavailable().contains_key(&slot);
+        if is_lost {
+            self.compaction.abandon(slot);
+        }
+        Ok(is_lost || slot < self.first_needed_slot())
+    }
+
+    /// The node is about to stop: it transfers its leadership, also one that it wins from now on.
+    pub(crate) fn resign(&mut self) {
+        self.core.retire();
+    }
+
+    /// Whether a node that is about to stop has transferred its leadership, as far as any member
+    /// takes it, and has redirected the waiting clients to the new leader.
+    pub(crate) fn has_resigned(&self) -> bool {
+        !self.core.can_transfer() && !self.transfers.awaits_successor()
+    }
+
+    /// Whether a linearizable read that has arrived by `now` may be served at once. Otherwise
+    /// [`Reply::ReadIndex`] follows. With `lease` the leader's lease suffices, without it a quorum
+    /// is asked.
+    ///
+    /// # Errors
+    /// When too many reads wait.
+    pub(crate) fn confirm_read(
+        &mut self,
+        now: Instant,
+        handle: RequestHandle,
+        lease: bool,
+    ) -> Result<bool, Rejection> {
+        if lease && self.core.lease_index(now).is_some() {
+            return Ok(true);
+        }
+        // Not as unavailable: the client would leave the leader for a node that must ask it.
+        if !self.core.has_room_for_read(lease) {
+            self.counters.round_reads_refused += 1;
+            return Err(Rejection::Overloaded);
+        }
+        if self.read_index.len() >= self.options.limits.confirming_reads_max {
+            self.counters.confirming_reads_refused += 1;
+            return Err(Rejection::Overloaded);
+        }
+        let id = self.read_index.push(handle);
+        self.step(now, Input::Read { id, lease });
+        Ok(false)
+    }
+
+    /// Reads the slot that holds the record at `position` of a log from the disk: [`Reply::Read`]
+    /// follows.
+    ///
+    /// # Errors
+    /// When the record is not stored here.
+    pub(crate) fn read_position<I: Io>(
+        &mut self,
+        io: &mut I,
+        handle: RequestHandle,
+        log: LogId,
+        position: Position,
+    ) -> Result<(), Rejection> {
+        let read = self.log_reader.begin_client_read(handle);
+        self.log.read_position(io, read, log, position).map_err(|error| {
+            self.log_reader.abort(read);
+            Rejection::NotStored(error.to_string())
+        })
+    }
+
+    /// The cached slots with records of `log`, from the one that holds the record at `position` on,
+    /// each with the position of its first record in that log.
+    pub(crate) fn cached(
+        &self,
+        log: LogId,
+        position: Position,
+    ) -> impl Iterator<Item = (Position, &AppliedSlot)> {
+        self.applier.cache().starting_at(log, position)
+    }
+
+    /// Whether the record at `position` of `log` is cached, or in the log's files by their index.
+    pub fn has_record(&self, log: LogId, position: Position) -> bool {
+        self.cached(log, position).next().is_some()
+            || self.log.slot_at(log, position) != PositionLookup::Unknown
+    }
+
+    /// The logs, as of the last applied slot.
+    pub fn logs(&self) -> &Logs {
+        self.applier.machine().logs()
+    }
+
+    /// Whether a further log can be created, as of the last applied slot.
+    pub(crate) fn has_room_for_log(&self) -> bool {
+        self.applier.machine().has_room_for_log()
+    }
+
+    /// The tokens, as of the last applied slot.
+    pub fn tokens(&self) -> &Tokens {
+        self.applier.machine().tokens()
+    }
+
+    /// The key spaces, as of the last applied slot.
+    pub fn keys(&self) -> &KeySpaces {
+        self.applier.machine().keys()
+    }
+
+    /// Answers a valid query, as of the last applied slot.
+    pub(crate) fn query_keys(&self, space: &str, query: &kv::Query) -> kv::Reply {
+        self.keys().query(self.applier.machine().applied(), space, query)
+    }
+
+    /// The round of the promised ballot, and the leader that this replica knows.
+    pub(crate) fn term_and_leader(&self) -> (u64, Option<NodeId>) {
+        (self.core.promised().round, self.core.leader())
+    }
+
+    /// The feature level that is in force.
+    pub fn feature_level(&self) -> u16 {
+        self.applier.machine().configuration().map_or(0, |in_force| in_force.feature_level)
+    }
+
+    /// Moves the results since the last call to the end of `replies`.
+    pub fn take_replies(&mut self, replies: &mut Vec<Reply>) {
+        replies.append(&mut self.replies);
+    }
+
+    /// Moves the logs that have grown or were deleted since the last call to the end of `logs`. A
+    /// log may appear more than once.
+    pub(crate) fn take_changed_logs(&mut self, logs: &mut Vec<LogId>) {
+        self.applier.take_changed_logs(logs);
+    }
+
+    /// The reply to a handshake.
+    pub(crate) fn reply_to(&self, hello: &Hello) -> HelloReply {
+        let append_bytes_max = self.options.append_bytes_max as u32;
+        let limits = Limits { append_bytes_max, ..Limits::default() };
+        let identity = &self.options.identity;
+        let mut reply = identity.reply_to(hello, self.options.group, self.core.leader(), limits);
+        if let HelloReply::Welcome(welcome) = &mut reply
+            && let HelloRole::Peer { node, standing, .. } = &hello.role
+        {
+            let durability = self.peers.durability();
+            if let Err((reason, text)) = durability.check(*node, standing) {
+                let protocol_version = PROTOCOL_VERSION;
+                return HelloReply::Refused { protocol_version, reason, text };
+            }
+            durability.fill(*node, &mut welcome.standing);
+        }
+        reply
+    }
+
+    // ---- how the node is: for `status`, the server, and the simulator's checkers -------------
+
+    /// How far the node has come. Allocates nothing.
+    pub fn watermarks(&self) -> Watermarks {
+        let machine = self.applier.machine();
+        Watermarks {
+            promised: self.core.promised(),
+            chosen: self.core.chosen(),
+            applied: machine.applied(),
+            durable: self.log.durable_slot(),
+            tail: machine.tail(),
+        }
+    }
+
+    // ---- the cluster ------------------------------------------------------------------------
+
+    /// The group that this replica belongs to.
+    pub fn group(&self) -> GroupId {
+        self.options.group
+    }
+
+    /// The number of groups of the cluster.
+    pub fn group_count(&self) -> u16 {
+        self.options.identity.group_count
+    }
+
+    /// The role of `node`, if it is a member.
+    pub fn role_of(&self, node: NodeId) -> Option<MemberRole> {
+        self.options.identity.newest_configuration().member(node).map(Member::role)
+    }
+
+    /// The founding of the cluster, once that is known and durable.
+    pub fn founding(&self) -> Option<&Founding> {
+        self.options.identity.founding.as_ref()
+    }
+
+    /// A founding that the node has accepted or proposes, and does not know chosen.
+    pub fn pending_founding(&self) -> Option<&Founding> {
+        self.options.identity.pending.as_ref()
+    }
+
+    /// Whether the node is blank: it serves nothing but its status and [`Node::init`].
+    pub fn is_blank(&self) -> bool {
+        self.options.identity.founding.is_none()
+    }
+
+    /// The refusal of whatever only a founded cluster can do.
+    pub(crate) fn not_founded(&self) -> String {
+        self.options.identity.not_founded()
+    }
+
+    /// How far this node's disk had come when it started.
+    pub fn initial_extent(&self) -> Extent {
+        self.peers.durability().initial()
+    }
+
+    /// How far the disk of another member had come, as far as this node knows; the default if it
+    /// knows nothing.
+    pub fn known_extent(&self, member: NodeId) -> Extent {
+        self.peers.durability().known(member)
+    }
+
+    /// The first member whose connection the core believes to be in another state than it is. There
+    /// must be none.
+    pub fn mismatched_connection(&self) -> Option<NodeId> {
+        let mut members = self.options.identity.members.iter().map(|(id, _)| *id);
+        members.find(|id| self.core.is_connected(*id) != self.peers.is_connected(*id))
+    }
+
+    // ---- leadership -------------------------------------------------------------------------
+
+    /// The role last reported by the core.
+    pub fn role(&self) -> Role {
+        self.role
+    }
+
+    /// The leader that this replica knows, itself included.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.core.leader()
+    }
+
+    /// The end of the lease by which this replica serves reads as the leader, if it has one.
+    pub fn lease_until(&self) -> Option<Instant> {
+        self.core.lease_until()
+    }
+
+    /// The lease that this replica has granted to a leader and that still binds it.
+    pub fn granted(&self) -> Option<Granted> {
+        self.core.granted()
+    }
+
+    /// Whether the replica has no vote: what its log has lost is not repaired yet.
+    pub fn has_lost_vote(&self) -> bool {
+        self.core.truncation() == Some(Truncation::Damaged)
+    }
+
+    /// Whether it is a candidate that fetches what it must know before it leads.
+    pub fn is_recovering(&self) -> bool {
+        self.core.is_recovering()
+    }
+
+    /// The leadership transfer under way, if there is one: to whom, and how far it is.
+    pub fn transfer_under_way(&self) -> Option<(NodeId, TransferStage)> {
+        self.core.transfer_target().zip(self.core.transfer_stage())
+    }
+
+    // ---- resources --------------------------------------------------------------------------
+
+    /// Whether the log has no room for a value.
+    pub fn is_disk_full(&self) -> bool {
+        !self.log.has_room()
+    }
+
+    /// The most bytes that wait to be sent to any one peer.
+    pub fn peer_bytes_max(&self) -> usize {
+        let peers = self.options.identity.members.iter();
+        peers.map(|(id, _)| self.peers.queued_bytes(*id)).max().unwrap_or(0)
+    }
+
+    /// The largest record block of one append, in bytes.
+    pub fn append_bytes_max(&self) -> usize {
+        self.options.append_bytes_max
+    }
+
+    /// Bytes of block memory in use.
+    pub(crate) fn block_bytes_live(&self) -> usize {
+        self.options.pool.live_bytes()
+    }
+
+    // ---- measurements -----------------------------------------------------------------------
+
+    /// Records the latency of a stage that the node does not see the end of.
+    pub(crate) fn record_latency(&mut self, stage: CommitStage, took: Duration) {
+        self.latencies.record(stage, took);
+    }
+
+    /// The replies to everything chosen so far are queued to be sent.
+    pub(crate) fn on_replied(&mut self, now: Instant) {
+        self.latencies.on_replied(now);
+    }
+
+    /// How often each limit of the node was reached.
+    pub fn counters(&self) -> NodeCounters {
+        let (peer_queue_full, peer_reads_full) = self.log_reader.full_counts();
+        let (snapshots, compaction) = (self.snapshots.counters(), self.compaction.counters());
+        NodeCounters { peer_queue_full, peer_reads_full, snapshots, compaction, ..self.counters }
+    }
+
+    /// What the core has counted.
+    pub fn core_counters(&self) -> &CoreCounters {
+        self.core.counters()
+    }
+
+    /// What the log has counted.
+    pub fn log_stats(&self) -> LogStats {
+        self.log.stats()
+    }
+
+    // ---- audit ------------------------------------------------------------------------------
+
+    /// What the start has found on the disk. Empty unless audited.
+    pub fn recovered(&self) -> &RecoveredState {
+        self.applier.audit().recovered()
+    }
+
+    /// The whole state after the last applied slot, encoded.
+    pub fn state(&self) -> Vec<u8> {
+        self.applier.machine().encode()
+    }
+
+    /// Moves what was applied since the last call, replayed slots included, to the end of
+    /// `applied`. Nothing unless audited.
+    pub fn take_applied(&mut self, applied: &mut Vec<AppliedSlot>) {
+        self.applier.audit_mut().take_applied(applied);
+    }
+
+    /// The snapshots that were installed since the last call, each with its slot and its state.
+    /// Nothing unless audited.
+    pub fn take_installed(&mut self) -> Vec<(Slot, Vec<u8>)> {
+        self.applier.audit_mut().take_installed()
+    }
+
+    /// No slot below this one has a record that is kept.
+    pub fn first_needed_slot(&self) -> Slot {
+        self.applier.machine().first_needed_slot()
+    }
+
+    /// How many slots the log lacks that a snapshot covers and that may have kept records.
+    pub fn missing_slots(&self) -> u64 {
+        self.log.missing_count_from(self.fetch_from())
+    }
+
+    /// The first applied slot from `slot` on that the log lacks.
+    pub fn first_missing_from(&self, slot: Slot) -> Option<Slot> {
+        self.log.missing_from(slot).map(|(first, _)| first)
+    }
+
+    /// The slot of the snapshot that is being received, how many bytes of its state have come, and
+    /// how many it has.
+    pub fn snapshot_progress(&self) -> Option<(Slot, u64, u64)> {
+        self.snapshots.progress()
+    }
+
+    // ---- loggos status ----------------------------------------------------------------------
+
+    /// The status of the replica. The server adds what only the process knows (its resources).
+    pub fn status(&self, now: Instant) -> NodeStatus {
+        let core = self.core.status();
+        let (identity, machine) = (&self.options.identity, self.applier.machine());
+        let known = identity.newest_configuration();
+        let founders = identity.founding.iter().flat_map(|founding| &founding.members);
+        NodeStatus {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            cluster: identity.cluster_name.clone(),
+            cluster_id: identity.cluster_id().map(|id| id.to_string()),
+            incarnation: identity.incarnation.to_string(),
+            node: identity.node.0,
+            group: self.options.group.0,
+            role: match core.role {
+                _ if self.is_blank() => RoleStatus::Blank,
+                Role::Leader => RoleStatus::Leader,
+                Role::Candidate => RoleStatus::Candidate,
+                Role::Follower { .. } => RoleStatus::Follower,
+            },
+            leader: core.leader.map(|NodeId(id)| id),
+            ballot: BallotStatus { round: core.promised.round, node: core.promised.node.0 },
+            priority: self.core.config().priority,
+            vote_lost: self.has_lost_vote(),
+            chosen: core.chosen.0,
+            applied: machine.applied().0,
+            durable: self.log.durable_slot().0,
+            disk_full: self.is_disk_full(),
+            first_needed: machine.first_needed_slot().0,
+            trimmed: self.log.trimmed().0,
+            log_bytes: self.log.stats().segment_files() * self.options.log.segment_bytes,
+            spare_bytes: self.log.stats().spare_segments * self.options.log.segment_bytes,
+            space_held: self.space_held_status(),
+            compaction: self.compaction_status(),
+            snapshot: self.snapshot_status(),
+            damage: self.damage_status(),
+            tail: machine.tail().0,
+            members: self.members_status(now),
+            epoch: known.epoch.0,
+            accept_quorum: known.accept_quorum(),
+            prepare_quorum: known.prepare_quorum(),
+            feature_level: known.feature_level,
+            lease_ms: known.lease_ms,
+            feature_level_max: FEATURE_LEVEL_MAX,
+            timestamp_ms: machine.timestamp_ms(),
+            next_node: known.next_node().map(|node| node.0),
+            founders: founders.map(|(node, at)| (node.0, at.to_string())).collect(),
+            segment_bytes: self.options.log.segment_bytes,
+            state: self.state_status(),
+            sessions: self.sessions_status(),
+            batching: self.batching_status(),
+            stages: self.latencies.status(),
+            lease: self
+                .core
+                .lease_until()
+                .map(|until| LeaseStatus { remaining_ms: until.since(now).as_millis() as u64 }),
+            ..NodeStatus::default()
+        }
+    }
+
+    fn space_held_status(&self) -> Option<SpaceHeldStatus> {
+        let held = self.log.stats().held_segments;
+        let (node, covered) = self.peers.coverage().last().filter(|_| held > 0)?;
+        let bytes = held * self.options.log.segment_bytes;
+        Some(SpaceHeldStatus { by: node.0, from_slot: covered.next().0, bytes })
+    }
+
+    /// What this replica has compacted as the leader.
+    pub fn compaction_status(&self) -> CompactionStatus {
+        let (running, counted) = (self.compaction.is_running(), self.compaction.counters());
+        CompactionStatus { running, passes: counted.passes, written_bytes: counted.bytes }
+    }
+
+    fn damage_status(&self) -> DamageStatus {
+        let stats @ LogStats { unrepaired_slots, repaired_slots, .. } = self.log.stats();
+        let found = stats.damaged_entries + stats.damaged_footers + stats.damaged_copies;
+        let mut lost = Vec::new();
+        for (slot, layout) in self.log.unavailable().range(self.first_needed_slot()..) {
+            if lost.len() >= LOST_LISTED_MAX {
+                break;
+            }
+            lost.extend(layout.spans.iter().filter_map(|span| {
+                let log = self.logs().get(span.log).filter(|log| log.first < span.end())?;
+                let (first, last) = (span.first.max(log.first).0, span.end().0 - 1);
+                Some(LostRecords { slot: slot.0, log: log.config.name.clone(), first, last })
+            }));
+        }
+        let unrepaired_slots = unrepaired_slots + self.log.unrecorded().repaired;
+        DamageStatus { found, unrepaired_slots, repaired_slots, lost }
+    }
+
+    fn snapshot_status(&self) -> Option<SnapshotStatus> {
+        let progress = self.snapshot_progress();
+        // Damaged slots are missing too.
+        let missing_slots = self.missing_slots().saturating_sub(self.log.stats().unrepaired_slots);
+        let (_, received_bytes, state_bytes) = progress.unwrap_or_default();
+        let is_needed = progress.is_some() || missing_slots + self.log.unrecorded().fetched > 0;
+        is_needed.then_some(SnapshotStatus { state_bytes, received_bytes, missing_slots })
+    }
+
+    fn members_status(&self, now: Instant) -> Vec<MemberStatus> {
+        let (core, identity) = (self.core.status(), &self.options.identity);
+        let members = identity.members.iter().map(|(id, address)| {
+            let role = self.role_of(*id).unwrap_or_default();
+            if *id == identity.node {
+                return MemberStatus {
+                    id: id.0,
+                    address: address.clone(),
+                    role,
+                    connected: true,
+                    refused: None,
+                    last_contact_ms: Some(0),
+                    chosen: Some(core.chosen.0),
+                };
+            }
+            let peer = core.peers.iter().find(|peer| peer.id == *id);
+            let last_contact = peer.and_then(|peer| peer.last_contact);
+            MemberStatus {
+                id: id.0,
+                address: address.clone(),
+                role,
+                connected: self.peers.is_connected(*id),
+                refused: self.peers.refusal(*id).map(str::to_owned),
+                last_contact_ms: last_contact.map(|last| now.since(last).as_millis() as u64),
+                chosen: last_contact.and(peer).map(|peer| peer.chosen.0),
+            }
+        });
+        members.collect()
+    }
+
+    /// The number of linearizable reads that wait for their read index.
+    pub fn reads_waiting(&self) -> usize {
+        self.read_index.len()
+    }
+
+    /// The latest hash of the state that the replicas compare.
+    pub fn state_hash(&self) -> Option<SlotStateHash> {
+        self.applier.latest_state_hash()
+    }
+
+    fn state_status(&self) -> StateStatus {
+        let hash = self.state_hash().unwrap_or_default();
+        let differing = self.applier.differing_peers().iter();
+        StateStatus {
+            slot: hash.slot.0,
+            hash: format!("{:016x}", hash.hash),
+            differs: differing
+                .map(|(node, slot)| StateDiffers { node: node.0, slot: slot.0 })
+                .collect(),
+        }
+    }
+
+    /// The session table: its size, and what became of sessions. Allocates nothing.
+    pub fn sessions_status(&self) -> SessionsStatus {
+        let machine = self.applier.machine();
+        let (open, results) = machine.sessions();
+        let counters = machine.session_counters();
+        SessionsStatus {
+            open: open as u64,
+            results,
+            opened: counters.opened,
+            found: counters.found,
+            refused: counters.refused,
+            expired: counters.expired,
+            evicted: counters.evicted,
+            repeated: counters.repeated,
+            forgotten: counters.forgotten,
+            window_full: counters.window_full,
+        }
+    }
+
+    fn batching_status(&self) -> BatchingStatus {
+        let (stats, (slots, records)) = (self.log.stats(), self.applier.applied_counts());
+        BatchingStatus {
+            slots,
+            records,
+            durable_writes: stats.durable_writes,
+            log_bytes: stats.bytes_written,
+        }
+    }
+}

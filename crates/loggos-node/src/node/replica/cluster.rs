@@ -1,0 +1,332 @@
+//! A replica and its cluster: the founding, and the changes of the members after it.
+//!
+//! Two configurations matter. The one *in force* follows from the applied slots, and says who
+//! decides the next one. The *newest known* one may also come from a peer's handshake, and says
+//! whom the node talks to. So a node that was away catches up from members that it has never met.
+
+use std::time::Duration;
+
+use loggos_base::{
+    Batch, Configuration, Epoch, FEATURE_LEVEL_MAX, Founding, GroupId, Instant, MemberChange,
+    NodeId, Slot,
+};
+use loggos_io::Io;
+use loggos_log::{DataDir, IdentityError};
+use loggos_paxos::{Input, Role};
+use loggos_state::CommandKind;
+use tracing::info;
+
+use super::Node;
+use crate::node::changes::{ChangeStep, MemberProgress, next_step};
+use crate::node::founding::{FOUNDING_SLOT, value_of};
+use crate::node::{Holdings, NodeFailure, Rejection, RequestHandle};
+use crate::wire::{Hello, HelloRole};
+
+impl Node {
+    // ---- the founding of the cluster --------------------------------------------------------
+
+    /// Founds the cluster, or finishes its founding: [`Reply::Founded`](crate::node::Reply)
+    /// follows, after `wait` at the latest.
+    pub fn init(&mut self, now: Instant, handle: RequestHandle, wait: Duration) {
+        let identity = &self.options.identity;
+        self.founding.request(identity, (handle, now + wait), &mut self.replies);
+    }
+
+    /// Advances the founding by what the turn has brought. To be called before the turn's sends.
+    ///
+    /// # Errors
+    /// When the chosen founding cannot be written to the data directory, or does not list it: the
+    /// process must end.
+    pub(crate) fn settle_founding<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
+        let now = io.now();
+        if let Some(founding) = self.founding.take_chosen(now) {
+            let identity = &self.options.identity;
+            if !identity.is_listed(&founding, identity.node, identity.incarnation) {
+                let why = "the cluster was founded without this directory".to_owned();
+                return Err(NodeFailure::Founding(IdentityError::FoundingDamaged(why)));
+            }
+            // The disk first: what the node says as a member must still be true after a crash.
+            match DataDir::adopt(io, &founding) {
+                Ok(()) => self.adopt_founding(io, founding),
+                Err(error) if error.is_shortage() => {
+                    self.founding.retry_later(now, founding, &error);
+                }
+                Err(error) => return Err(NodeFailure::Founding(error)),
+            }
+        }
+        if !self.is_blank() {
+            return Ok(());
+        }
+        if self.founding.take_redial() {
+            self.with_peer_events(now, |peers, events| peers.redial_all(io, events));
+        }
+        let identity = &mut self.options.identity;
+        if self.founding.try_begin(identity, &self.peers, &mut self.replies) {
+            self.step(now, Input::PermitCampaign { soon: true });
+        }
+        if self.founding.take_enforce() {
+            self.enforce_identity(io);
+        }
+        self.propose_founding(now);
+        self.founding.expire(now, &self.options.identity, &self.peers, &mut self.replies);
+        Ok(())
+    }
+
+    /// The cluster is founded, and that is durable: this group has learnt it, or another group of
+    /// the node.
+    pub fn adopt_founding<I: Io>(&mut self, io: &mut I, founding: Founding) {
+        let cluster = founding.cluster;
+        if self.options.group == GroupId(0) {
+            info!(%cluster, "the cluster is founded");
+        }
+        self.options.identity.founding = Some(founding);
+        self.options.identity.pending = None;
+        self.enforce_identity(io);
+        self.step(io.now(), Input::PermitCampaign { soon: false });
+        self.founding.on_founded(cluster, &mut self.replies);
+    }
+
+    /// Closes the connections that the present identity does not permit.
+    fn enforce_identity<I: Io>(&mut self, io: &mut I) {
+        let identity = self.options.identity.clone();
+        self.with_peer_events(io.now(), |peers, events| peers.enforce(io, identity, events));
+    }
+
+    fn propose_founding(&mut self, now: Instant) {
+        let Some(founding) = &self.options.identity.pending else { return };
+        // In any other slot, phase 1 has found an accepted founding and proposes that.
+        if self.role == Role::Leader
+            && self.core.can_propose()
+            && self.core.next_slot() == FOUNDING_SLOT
+        {
+            let value = value_of(CommandKind::Found, &founding.encode(), &self.options.pool);
+            self.step(now, Input::Propose(value));
+        }
+    }
+
+    /// Whether a value decides over the founding of this blank node's cluster.
+    pub(super) fn is_founding_group(&self) -> bool {
+        self.options.group == GroupId(0) && self.is_blank()
+    }
+
+    // ---- the leader changes the members -----------------------------------------------------
+
+    /// Takes the next step towards a change, and returns it. The caller has confirmed a read
+    /// before: a deposed leader would call a change done that has been undone since.
+    ///
+    /// # Errors
+    /// When this replica does not lead, cannot propose, or refuses the change.
+    pub fn change_members(
+        &mut self,
+        now: Instant,
+        change: &MemberChange,
+        if_epoch: Option<Epoch>,
+    ) -> Result<ChangeStep, Rejection> {
+        let current = self.options.identity.newest_configuration();
+        if self.role != Role::Leader || current.epoch != self.epoch() {
+            return Err(Rejection::NotLeader { hint: self.core.leader() });
+        }
+        let progress = |node| self.progress_of(now, node);
+        let step = next_step(&current, (change, if_epoch), self.core.id(), &progress);
+        let step = step.map_err(Rejection::Change)?;
+        match &step {
+            ChangeStep::Done => {}
+            ChangeStep::Transfer(to) => self.step(now, Input::TransferTo(*to)),
+            _ if !self.log.has_room() && !self.log.has_reserve() => {
+                return Err(Rejection::DiskFull);
+            }
+            ChangeStep::Propose(next) => {
+                if !self.propose_configuration(now, next) {
+                    return Err(Rejection::Overloaded);
+                }
+            }
+            // Only a later entry makes it durable that an epoch has begun.
+            ChangeStep::AwaitQuorum | ChangeStep::AwaitLearner(_) => {
+                if self.core.next_slot() == self.core.chosen().next() {
+                    self.propose_value(now, Batch::noop());
+                }
+            }
+        }
+        Ok(step)
+    }
+
+    fn propose_configuration(&mut self, now: Instant, next: &Configuration) -> bool {
+        self.propose_value(
+            now,
+            value_of(CommandKind::Configure, &next.encode(), &self.options.pool),
+        )
+    }
+
+    /// Whether the newest known members include this very directory.
+    pub fn is_admitted(&self) -> bool {
+        let identity = &self.options.identity;
+        identity.incarnation_of(identity.node) == Some(identity.incarnation)
+    }
+
+    /// The first leader after `loggos recover` makes the survivors the members.
+    pub(super) fn remove_abandoned(&mut self, now: Instant) {
+        let (decision, identity) = (&self.options.paxos.abandonment, &self.options.identity);
+        if !decision.concerns(&self.core.config().members)
+            || !self.may_propose()
+            || identity.epoch() != self.epoch()
+        {
+            return;
+        }
+        let mut next = identity.newest_configuration();
+        let known = identity.member_ids().into_iter().chain(decision.abandoned.iter().copied());
+        known.filter(|node| !decision.survivors.contains(node)).for_each(|node| next.remove(node));
+        next.members.iter_mut().for_each(|member| member.votes = true);
+        (next.epoch.0, next.accept_quorum_wanted) = (next.epoch.0 + 1, 0);
+        self.propose_configuration(now, &next);
+    }
+
+    fn progress_of(&self, now: Instant, node: NodeId) -> MemberProgress {
+        if node == self.core.id() {
+            return MemberProgress {
+                answers: true,
+                held: self.held_epoch(),
+                lag: Some(0),
+                feature_level_max: FEATURE_LEVEL_MAX,
+            };
+        }
+        let has_vote = self.core.status().peers.iter().any(|peer| peer.id == node && peer.votes);
+        MemberProgress {
+            answers: has_vote && self.peers.answers(node, now, self.options.paxos.election_timeout),
+            held: self.peers.coverage().held_by(node),
+            lag: self.core.lag_of(node),
+            feature_level_max: self.peers.feature_level_max(node),
+        }
+    }
+
+    // ---- every member follows ---------------------------------------------------------------
+
+    /// The epoch that is in force.
+    pub fn epoch(&self) -> Epoch {
+        self.applier.machine().epoch()
+    }
+
+    /// As [`crate::wire::Alive::held`] has it.
+    pub(super) fn held_epoch(&self) -> Epoch {
+        let is_whole = || self.holds_all_records() && !self.has_lost_vote();
+        Some(self.durable_epoch).filter(|epoch| epoch.0 > 0 && is_whole()).unwrap_or_default()
+    }
+
+    /// Whether the log has every applied slot that this node keeps, and a restart would find the
+    /// ones that arrived late.
+    pub fn holds_all_records(&self) -> bool {
+        self.missing_slots() == 0 && self.log.unrecorded().is_empty()
+    }
+
+    /// What this node reports of its disk to the other members.
+    pub fn holdings(&self) -> Holdings {
+        Holdings { covered: self.log.covered(), held: self.held_epoch() }
+    }
+
+    /// Another configuration is in force.
+    pub(super) fn on_configured(&mut self) {
+        let Some(configuration) = self.applier.machine().configuration().cloned() else { return };
+        if configuration.has_removed(self.core.id()) {
+            self.applier.halt_removed();
+        } else if self.options.identity.adopt(&configuration) {
+            self.on_members_changed();
+        }
+    }
+
+    /// Learns newer members from a handshake, before that is judged: the sender may be one of them.
+    pub(crate) fn learn_members(&mut self, now: Instant, hello: &Hello) {
+        let HelloRole::Peer { configuration: Some(theirs), standing, .. } = &hello.role else {
+            return;
+        };
+        let identity = &mut self.options.identity;
+        let is_foreign = identity.cluster_id().is_some_and(|own| standing.cluster != Some(own));
+        if !is_foreign && hello.group == self.options.group && identity.adopt(theirs) {
+            let members = identity.member_ids();
+            self.on_members_changed();
+            self.step(now, Input::NewerMembers { epoch: theirs.epoch, members });
+        }
+    }
+
+    /// Tells every part but the core of the newest known members.
+    pub(super) fn on_members_changed(&mut self) {
+        let (identity, group) = (&self.options.identity, self.options.group);
+        let members = identity.member_ids();
+        if let Some(known) = &identity.configuration {
+            info!(%group, epoch = %known.epoch, members = describe(known), "configuration");
+            if !known.permits(FEATURE_LEVEL_MAX) {
+                self.applier.halt_at_level(known.feature_level);
+            }
+        }
+        let disconnected = self.peers.set_members(identity);
+        self.inputs.extend(disconnected.into_iter().map(Input::PeerDisconnected));
+        self.applier.set_members(&members);
+        self.checkpoints.set_members(identity.node, &members);
+        self.log.set_has_peers(members.len() > 1);
+        self.member_file.on_members_changed(identity);
+        if self.options.spreads_leaders {
+            let is_preferred = identity.preferred_leader(group) == Some(identity.node);
+            self.core.set_priority(u8::from(is_preferred));
+        }
+    }
+
+    /// Writes the members to the data directory, if a start needs that.
+    pub(super) fn write_members<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
+        let identity = &self.options.identity;
+        if self.options.group != GroupId(0)
+            || self.durable_epoch < identity.epoch()
+            || self.is_blank()
+        {
+            return Ok(());
+        }
+        self.member_file.write_if_due(io, identity).map_err(NodeFailure::Members)
+    }
+
+    /// How many clocks make the time of day: a majority of the voters.
+    pub(super) fn clock_quorum(&self) -> usize {
+        let identity = &self.options.identity;
+        let voters = identity.configuration.as_ref().map(|known| known.voters().count());
+        voters.unwrap_or(identity.members.len()) / 2 + 1
+    }
+
+    // ---- witnesses --------------------------------------------------------------------------
+
+    /// Whether this node drops the records that the voters hold, and so serves none.
+    pub fn is_witness(&self) -> bool {
+        self.options.identity.is_witness()
+    }
+
+    /// On a witness: every voter that keeps records has those of the slots up to here.
+    fn held_by_voters(&self) -> Option<Slot> {
+        let known = self.options.identity.configuration.as_ref().filter(|_| self.is_witness())?;
+        let full = known.members.iter().filter(|member| member.may_lead());
+        let held = self.peers.coverage().whole_at_all(full.map(|member| member.node));
+        Some(held.min(self.applier.machine().applied()))
+    }
+
+    /// Nobody needs the slots up to here from this node. A witness leaves learners to the voters.
+    pub(super) fn covered_elsewhere(&self) -> Slot {
+        self.peers.coverage().by_all_others().max(self.held_by_voters().unwrap_or_default())
+    }
+
+    /// The first slot whose records this node keeps.
+    pub fn keep_from(&self) -> Slot {
+        self.first_needed_slot().max(self.held_by_voters().unwrap_or_default().next())
+    }
+
+    /// The first slot that is fetched if the log lacks it. A witness that has not heard every voter
+    /// fetches nothing: else it would fill its disk with the whole log after a start.
+    ///
+    /// But it does before it gets its vote. It may replace the witness that holds the second copy
+    /// of what an absent voter has missed: in seed 3306 those records were left on one disk.
+    pub fn fetch_from(&self) -> Slot {
+        let votes = || self.options.identity.own_member().is_some_and(|member| member.votes);
+        let waits = self.held_by_voters() == Some(Slot::NONE) && votes();
+        if waits { Slot::MAX } else { self.keep_from() }
+    }
+}
+
+/// The members with their roles, for a log line.
+fn describe(configuration: &Configuration) -> String {
+    let members = configuration.members.iter();
+    let members = members.map(|member| format!("{} {}", member.node, member.role().name()));
+    members.collect::<Vec<_>>().join(", ")
+}

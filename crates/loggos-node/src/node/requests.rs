@@ -1,0 +1,98 @@
+//! What the server asks of a node on behalf of clients, and what it gets back.
+//!
+//! Guarantee: every [`RequestHandle`] that the node accepts comes back in exactly one [`Reply`].
+
+use bytes::Bytes;
+use loggos_base::{ClusterId, NodeId};
+use loggos_io::ConnId;
+use loggos_log::{ReadEntry, ReadError};
+use loggos_state::CommandOutcome;
+
+use super::changes::ChangeRefusal;
+
+/// Names a client's request while the node works on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestHandle {
+    pub conn: ConnId,
+    /// The number of the request, unique within the connection.
+    pub request: u64,
+}
+
+impl RequestHandle {
+    /// Of the node's own commands: their results are dropped.
+    pub(crate) const NOBODY: RequestHandle = RequestHandle { conn: ConnId(u64::MAX), request: 0 };
+}
+
+/// The result of a request that the node has accepted.
+#[derive(Debug)]
+pub enum Reply {
+    /// A command was applied, or this replica cannot tell its outcome.
+    Command { handle: RequestHandle, result: Result<CommandOutcome, CommandFailure> },
+    /// A key space has replied to a change, with these bytes.
+    Keys { handle: RequestHandle, reply: Bytes },
+    /// The read index of a linearizable read is settled.
+    ReadIndex {
+        handle: RequestHandle,
+        /// The read may be served from this replica now. `false`: no leader has confirmed it.
+        confirmed: bool,
+    },
+    /// A leadership transfer has ended.
+    Transfer {
+        handle: RequestHandle,
+        /// The member that was to lead.
+        to: NodeId,
+        /// Whether that member has begun to lead.
+        taken_over: bool,
+    },
+    /// The cluster is founded, or was not by the deadline of the request.
+    Founded {
+        handle: RequestHandle,
+        /// The id of the cluster.
+        result: Result<ClusterId, InitFailure>,
+    },
+    /// A read of the log's files has completed.
+    Read {
+        handle: RequestHandle,
+        /// The slot that was read.
+        result: Result<ReadEntry, ReadError>,
+    },
+}
+
+/// Why the cluster was not founded by the deadline of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InitFailure {
+    /// The founding has been proposed and may still be finished.
+    pub is_under_way: bool,
+    /// The reason, for people.
+    pub text: String,
+}
+
+/// Why an accepted command has no outcome.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CommandFailure {
+    /// It was never proposed, so it certainly has no effect.
+    NotLeader {
+        /// The leader, if known.
+        hint: Option<NodeId>,
+    },
+    /// It was proposed, and this replica has stopped leading since: it may still be chosen.
+    OutcomeUnknown,
+}
+
+/// Why a request is not accepted. A rejected request certainly has no effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Rejection {
+    /// Only the leader appends.
+    NotLeader {
+        /// The leader, if known.
+        hint: Option<NodeId>,
+    },
+    /// The disk has no room for another segment.
+    DiskFull,
+    /// A window or queue is full.
+    Overloaded,
+    /// The position is not stored on this replica.
+    NotStored(String),
+    /// The members cannot be changed in this way.
+    Change(ChangeRefusal),
+}

@@ -1,0 +1,42 @@
+//! What passes between a node, its core and its state machine. In a build with the feature
+//! `mutants` the simulator changes it there, by its decorators (`sim/mutants/`).
+//!
+//! Guarantee: without the feature everything passes as it is.
+
+#[cfg(feature = "mutants")]
+mod decorated;
+
+#[cfg(feature = "mutants")]
+pub use decorated::{Decorators, decorate};
+#[cfg(feature = "mutants")]
+pub(super) use decorated::{applied, effects, inputs, start};
+
+#[cfg(not(feature = "mutants"))]
+pub(super) use plain::{applied, effects, inputs, start};
+
+#[cfg(not(feature = "mutants"))]
+mod plain {
+    use std::borrow::Cow;
+
+    use loggos_base::{Batch, Instant, NodeId, Slot};
+    use loggos_paxos::{Config, Core, Effects, Input, Recovered};
+
+    /// What the core starts with.
+    pub(in crate::node) fn start(_: &mut Config, _: &mut Recovered<Batch>, _: &mut Instant) {}
+
+    /// What the core is told.
+    #[inline(always)]
+    pub(in crate::node) fn inputs(_: &Core<Batch>, input: Input<Batch>) -> [Input<Batch>; 1] {
+        [input]
+    }
+
+    /// What the core asks for.
+    #[inline(always)]
+    pub(in crate::node) fn effects(_: &mut Effects<Batch>) {}
+
+    /// What the state machine applies.
+    #[inline(always)]
+    pub(in crate::node) fn applied(_: NodeId, _: Slot, value: &[u8]) -> Cow<'_, [u8]> {
+        Cow::Borrowed(value)
+    }
+}

@@ -1,0 +1,59 @@
+//! The seam of a build with the feature `mutants`: hands everything to the decorators of this
+//! thread, if there are any.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+
+use loggos_base::{Batch, Instant, NodeId, Slot};
+use loggos_paxos::{Config, Core, Effects, Input, Recovered};
+
+/// What changes the things that pass.
+pub struct Decorators {
+    /// What the core starts with.
+    pub start: fn(&mut Config, &mut Recovered<Batch>, &mut Instant),
+    /// What the core is told, in this order, instead of one input.
+    pub inputs: fn(&Core<Batch>, Input<Batch>) -> Vec<Input<Batch>>,
+    /// What the core asks for.
+    pub effects: fn(&mut Effects<Batch>),
+    /// What the state machine applies instead of a chosen value.
+    pub applied: for<'v> fn(NodeId, Slot, &'v [u8]) -> Cow<'v, [u8]>,
+}
+
+thread_local! {
+    static DECORATORS: Cell<Option<&'static Decorators>> = const { Cell::new(None) };
+}
+
+/// Has everything on this thread pass through `decorators` from now on.
+pub fn decorate(decorators: &'static Decorators) {
+    DECORATORS.set(Some(decorators));
+}
+
+pub(in crate::node) fn start(
+    config: &mut Config,
+    recovered: &mut Recovered<Batch>,
+    now: &mut Instant,
+) {
+    if let Some(decorators) = DECORATORS.get() {
+        (decorators.start)(config, recovered, now);
+    }
+}
+
+pub(in crate::node) fn inputs(core: &Core<Batch>, input: Input<Batch>) -> Vec<Input<Batch>> {
+    match DECORATORS.get() {
+        Some(decorators) => (decorators.inputs)(core, input),
+        None => vec![input],
+    }
+}
+
+pub(in crate::node) fn effects(effects: &mut Effects<Batch>) {
+    if let Some(decorators) = DECORATORS.get() {
+        (decorators.effects)(effects);
+    }
+}
+
+pub(in crate::node) fn applied(node: NodeId, slot: Slot, value: &[u8]) -> Cow<'_, [u8]> {
+    match DECORATORS.get() {
+        Some(decorators) => (decorators.applied)(node, slot, value),
+        None => Cow::Borrowed(value),
+    }
+}

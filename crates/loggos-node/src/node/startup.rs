@@ -1,0 +1,150 @@
+//! The start of a node, up to where it can step its core: opens the log, restores the newest
+//! checkpoint, replays what was chosen after it, and works out whether the cluster is founded.
+//!
+//! Called by [`super::Node::open`]. Blocks: nothing is served meanwhile.
+
+use loggos_base::{Founding, GroupId, Slot};
+use loggos_io::Io;
+use loggos_log::{Log, LogError, LogRecovered, TruncationKind, TruncationRecord};
+use loggos_paxos::{Config, Membership, Recovered, Truncation, membership_of};
+use tracing::{info, warn};
+
+use super::applier::Applier;
+use super::founding::{check_founding, founding_of};
+use super::{NodeFailure, NodeIdentity, NodeOptions};
+
+/// What a start has read from the disk.
+pub(super) struct Opened {
+    pub(super) log: Log,
+    pub(super) applier: Applier,
+    pub(super) recovered: LogRecovered,
+    /// The slot of the checkpoint that was restored; 0 without one.
+    pub(super) checkpoint: Slot,
+    /// The cluster's founding, if the log was replayed from its first slot on.
+    pub(super) founding: Option<Founding>,
+}
+
+/// Opens the group's log and brings the state machine up to date.
+///
+/// # Errors
+/// When the log is damaged, or a chosen slot needs a newer version.
+pub(super) fn open_log<I: Io>(io: &mut I, options: &NodeOptions) -> Result<Opened, NodeFailure> {
+    let mut applier = Applier::new(options);
+    let mut restore = |slot: Slot, state: &[u8]| applier.restore(slot, state);
+    let (mut log, mut recovered) =
+        Log::open_from(io, &options.folder(), options.log.clone(), &mut restore)?;
+    let chosen = |slot| applier.layouts().get(slot).map(|of| (of.ballot, of.layout.clone()));
+    let located = log.locate_missing(chosen);
+    if located > 0 {
+        info!(slots = located, "found the slots that were fetched after the last checkpoint");
+    }
+    applier.audit_checkpoint();
+    let checkpoint = applier.machine().applied();
+    let (mut founding, mut newer) = (None, None);
+    let replayed = log.replay(io, &mut |slot, ballot, batch| {
+        if slot == Slot(1) && options.group == GroupId(0) {
+            founding = founding_of(batch.value());
+        }
+        applier.replay(slot, ballot, batch).map_err(|error| {
+            newer = Some((slot, error));
+            error.to_string()
+        })
+    });
+    if let Some((slot, error)) = newer {
+        return Err(NodeFailure::NewerVersion { group: options.group, slot, error });
+    }
+    let applied = applier.machine().applied();
+    match replayed {
+        Err(LogError::Corrupt(damage))
+            if options.log.has_peers && damage.slot == Some(applied.next().0) =>
+        {
+            recovered.truncation = Some(log.end_replay_at(io, &damage)?);
+            recovered.chosen = applied;
+        }
+        replayed => replayed?,
+    }
+    report(&recovered, &applier);
+    applier.audit_mut().on_recovered(&recovered);
+    Ok(Opened { log, applier, recovered, checkpoint, founding })
+}
+
+fn report(recovered: &LogRecovered, applier: &Applier) {
+    info!(
+        chosen = %recovered.chosen,
+        checkpoint = %recovered.checkpoint,
+        promised = %recovered.promised,
+        accepted = recovered.accepted.len(),
+        tail = %applier.machine().tail(),
+        torn_bytes = recovered.torn_bytes,
+        "recovered the log",
+    );
+    match &recovered.truncation {
+        Some(TruncationRecord { kind: TruncationKind::Damaged, what }) => warn!(
+            damage = %what,
+            "the end of the log was damaged and has been cut: this replica has no vote until it \
+             has fetched from its peers what it may have lost"
+        ),
+        Some(TruncationRecord { kind: TruncationKind::Torn, what }) => {
+            info!(%what, "a torn write at the end of the log has been cut");
+        }
+        None => {}
+    }
+}
+
+/// Compares the founding in the log with the one in the data directory. Where the node is blank,
+/// works out what it knows of a founding that is under way, and whether it may campaign.
+///
+/// # Errors
+/// When the two foundings contradict each other.
+pub(super) fn identify(options: &mut NodeOptions, opened: &Opened) -> Result<(), NodeFailure> {
+    let (identity, recovered) = (&mut options.identity, &opened.recovered);
+    check_founding(identity, recovered.chosen, opened.founding.as_ref())
+        .map_err(NodeFailure::Founding)?;
+    if identity.founding.is_some() {
+        return Ok(());
+    }
+    let first = recovered.accepted.first().filter(|(slot, ..)| *slot == Slot(1));
+    identity.pending = first.and_then(|(_, _, value)| founding_of(value.value()));
+    identity.is_used = recovered.accepted.iter().any(|(slot, ..)| *slot > Slot(1));
+    options.paxos.may_campaign = identity.pending.is_some();
+    if options.group == GroupId(0) && opened.founding.is_none() {
+        info!("blank: waits for the cluster to be founded, with `{}`", init_command(identity));
+    }
+    Ok(())
+}
+
+fn init_command(identity: &NodeIdentity) -> String {
+    let targets = identity.members.iter().map(|(_, address)| address.as_str());
+    format!("loggos init --target {}", targets.collect::<Vec<_>>().join(","))
+}
+
+/// Gives the options the members that the replayed slots have led to.
+pub(super) fn configure(options: &mut NodeOptions, applier: &Applier) {
+    let NodeOptions { identity, paxos, .. } = options;
+    paxos.membership = match applier.machine().configuration() {
+        Some(configuration) => {
+            identity.adopt(configuration);
+            Some(membership_of(configuration))
+        }
+        None => identity.founding.as_ref().map(|founding| {
+            Membership::of_founders(founding.members.iter().map(|(id, _)| *id).collect())
+        }),
+    };
+    paxos.members = identity.member_ids();
+}
+
+/// What the core is started with.
+pub(super) fn core_state(
+    recovered: LogRecovered,
+    config: &Config,
+) -> Recovered<loggos_base::Batch> {
+    let LogRecovered { promised, chosen, accepted, truncation, .. } = recovered;
+    let members = config.membership.as_ref().map_or(&config.members, |of| &of.members);
+    let truncation = truncation.map(|truncation| match truncation.kind {
+        TruncationKind::Torn => Truncation::Torn,
+        // The operator has accepted losses, and nobody else could give the vote back.
+        TruncationKind::Damaged if config.abandonment.concerns(members) => Truncation::Torn,
+        TruncationKind::Damaged => Truncation::Damaged,
+    });
+    Recovered { promised, chosen, accepted, truncation }
+}

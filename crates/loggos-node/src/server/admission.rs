@@ -1,0 +1,199 @@
+//! How many connections a server accepts: pending handshakes for a short time, clients up to a
+//! bound that leaves room for the others, and members always.
+//!
+//! Owned by [`super::clients`]. The thread of group 0 accepts for all groups of its node. So
+//! whoever fills its connections would shut out the peers of every group, and with them the
+//! quorums. A peer is known only by its handshake, and pending handshakes have a bound of their
+//! own. Guarantee: clients and pending handshakes together never hold so many connections that a
+//! peer finds no room.
+//!
+//! Where too many handshakes are pending, the oldest connection is closed, not the new one. A peer
+//! begins its handshake as soon as it is connected, so it is pending for one round trip. To push it
+//! out takes [`HANDSHAKES_MAX`] newer connections within that time. Refusing the newest would be
+//! cheaper to exploit: silent connections would shut everybody out for
+//! [`super::HANDSHAKE_TIMEOUT`], and for ever by coming again.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use loggos_base::Instant;
+use loggos_base::limits::MEMBERS_MAX;
+use loggos_io::ConnId;
+
+use super::{CLIENTS_MAX, CONNECTIONS_MAX, HANDSHAKES_MAX, PEER_CONNECTIONS_RESERVED};
+
+/// The period over which [`LOGGED_MAX`] counts.
+const LOG_PERIOD: Duration = Duration::from_secs(1);
+/// The most refused connections that are logged in one period.
+const LOGGED_MAX: u32 = 8;
+
+/// Each peer has a connection to this node, this node has one to the peer, and a third is made
+/// beside that when it falls silent. (A new one from the peer is a pending handshake until it
+/// replaces the old one.)
+const CONNECTIONS_PER_PEER: usize = 3;
+
+/// The most connections of a server, by kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnectionLimits {
+    /// The most clients at a time.
+    pub clients_max: usize,
+    /// The most connections whose handshake is pending.
+    pub handshakes_max: usize,
+}
+
+impl ConnectionLimits {
+    /// Divides the connections that a thread can hold, in a cluster of `members`. If there are
+    /// fewer than [`CONNECTIONS_MAX`], pending handshakes and the reserve for peers get a fourth
+    /// each at most. But the connections of each peer stay reserved as long as there are any.
+    pub fn within(connections_max: usize, members: usize) -> ConnectionLimits {
+        let handshakes_max = HANDSHAKES_MAX.min(connections_max / 4).max(1);
+        let needed = CONNECTIONS_PER_PEER * members.saturating_sub(1);
+        let reserved = PEER_CONNECTIONS_RESERVED.min(connections_max / 4).max(needed);
+        let clients_max =
+            connections_max.saturating_sub(handshakes_max + reserved).min(CLIENTS_MAX);
+        ConnectionLimits { clients_max, handshakes_max }
+    }
+}
+
+/// Counts a server's connections by kind.
+#[derive(Debug)]
+pub(super) struct Admission {
+    limits: ConnectionLimits,
+    /// Connections that are neither clients' nor peers', by the deadline of their handshake: the
+    /// first is the oldest. A refused connection stays among them until it is closed.
+    pending: BTreeSet<(Instant, ConnId)>,
+    clients: usize,
+}
+
+impl Default for Admission {
+    fn default() -> Admission {
+        Admission {
+            limits: ConnectionLimits::within(CONNECTIONS_MAX, MEMBERS_MAX),
+            pending: BTreeSet::new(),
+            clients: 0,
+        }
+    }
+}
+
+impl Admission {
+    pub(super) fn set_limits(&mut self, limits: ConnectionLimits) {
+        self.limits = limits;
+    }
+
+    /// The number of clients.
+    pub(super) fn clients(&self) -> usize {
+        self.clients
+    }
+
+    pub(super) fn clients_max(&self) -> usize {
+        self.limits.clients_max
+    }
+
+    /// The number of pending handshakes.
+    pub(super) fn pending_handshakes(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// The deadline of the oldest pending handshake.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.pending.first().map(|(deadline, _)| *deadline)
+    }
+
+    /// The connection to close before another one is accepted, if there is no room.
+    pub(super) fn to_evict(&self) -> Option<ConnId> {
+        if self.pending.len() < self.limits.handshakes_max {
+            return None;
+        }
+        self.pending.first().map(|(_, oldest)| *oldest)
+    }
+
+    /// A connection whose handshake has timed out.
+    pub(super) fn expired(&self, now: Instant) -> Option<ConnId> {
+        self.pending.first().filter(|(deadline, _)| *deadline <= now).map(|(_, conn)| *conn)
+    }
+
+    /// A connection was accepted.
+    pub(super) fn add(&mut self, deadline: Instant, conn: ConnId) {
+        self.pending.insert((deadline, conn));
+    }
+
+    /// The connection is a client's from now on.
+    pub(super) fn promote(&mut self, deadline: Instant, conn: ConnId) {
+        self.pending.remove(&(deadline, conn));
+        self.clients += 1;
+    }
+
+    /// The connection has ended, or belongs to the node or to another thread from now on.
+    pub(super) fn remove(&mut self, deadline: Instant, conn: ConnId, is_client: bool) {
+        if is_client {
+            self.clients -= 1;
+        } else {
+            let was_pending = self.pending.remove(&(deadline, conn));
+            assert!(was_pending, "a connection is a client's or has a pending handshake");
+        }
+    }
+}
+
+/// Limits how many messages of one kind are logged. Anybody can make a node refuse connections
+/// without end, and that must not fill the disk with messages.
+#[derive(Debug, Default)]
+pub(super) struct LogRateLimiter {
+    period_end: Instant,
+    logged: u32,
+    suppressed: u64,
+}
+
+impl LogRateLimiter {
+    /// Whether to log another message now. If so, returns how many were suppressed since the last
+    /// one.
+    pub(super) fn permit(&mut self, now: Instant) -> Option<u64> {
+        if now >= self.period_end {
+            self.period_end = now + LOG_PERIOD;
+            self.logged = 0;
+        }
+        if self.logged >= LOGGED_MAX {
+            self.suppressed += 1;
+            return None;
+        }
+        self.logged += 1;
+        Some(std::mem::take(&mut self.suppressed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peers_always_keep_a_share() {
+        let whole = ConnectionLimits::within(CONNECTIONS_MAX, MEMBERS_MAX);
+        let all = ConnectionLimits { clients_max: CLIENTS_MAX, handshakes_max: HANDSHAKES_MAX };
+        assert_eq!(whole, all);
+        assert_eq!(ConnectionLimits::within(usize::MAX, MEMBERS_MAX), whole, "more is of no use");
+        for connections in 4..2 * CONNECTIONS_MAX {
+            for members in [1, 3, 5, MEMBERS_MAX] {
+                let limits = ConnectionLimits::within(connections, members);
+                let ConnectionLimits { clients_max, handshakes_max } = limits;
+                let reserved = connections - clients_max - handshakes_max;
+                assert!(reserved >= PEER_CONNECTIONS_RESERVED.min(connections / 4));
+                let needed = CONNECTIONS_PER_PEER * (members - 1);
+                assert!(reserved >= needed.min(connections - handshakes_max));
+                assert!(
+                    handshakes_max > 0
+                        && (clients_max > 0 || needed + handshakes_max >= connections)
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn logged_refusals_are_limited_and_counted() {
+        let mut limiter = LogRateLimiter::default();
+        let start = Instant(5_000_000_000);
+        let logged = (0..100).filter_map(|_| limiter.permit(start)).collect::<Vec<_>>();
+        assert_eq!(logged, [0; LOGGED_MAX as usize]);
+        let later = start + LOG_PERIOD;
+        assert_eq!(limiter.permit(later), Some(100 - u64::from(LOGGED_MAX)));
+        assert_eq!(limiter.permit(later), Some(0));
+    }
+}

@@ -1,0 +1,163 @@
+//! The audit log: who has asked to create, delete, trim or fence a log, or to change members or
+//! tokens.
+//!
+//! Used by the [`super::Server`] where clients need tokens. Each group has one, an ordinary log
+//! ([`Token::audit_log`]) whose records are JSON. The leader proposes the record just before the
+//! command. So a record tells what was asked and permitted; the command may still fail a condition.
+
+use std::net::SocketAddr;
+
+use loggos_base::records::push_record;
+use loggos_base::{Instant, LogConfig, LogId, MemberChange, Retention, Token};
+use loggos_state::{Command, CommandKind, Logs};
+use serde_json::{Value, json};
+use tracing::warn;
+
+use super::error::RequestError;
+use crate::node::{Node, Rejection, RequestHandle};
+use crate::wire::{ErrorCode, Request};
+
+/// Of a new audit log: `loggos log set` changes it.
+const RETENTION: Retention = Retention { age_s: Some(400 * 24 * 3600), bytes: None, records: None };
+
+/// What a client asks for.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct AuditEntry {
+    action: String,
+    subject: String,
+    detail: Value,
+    /// It is taken on a full disk, too.
+    frees_space: bool,
+}
+
+impl AuditEntry {
+    pub(super) fn new(action: &str, subject: &str, detail: Value) -> AuditEntry {
+        let (action, subject) = (action.to_owned(), subject.to_owned());
+        AuditEntry { action, subject, detail, frees_space: true }
+    }
+
+    /// The same, of a command that a full disk refuses. It must not use up the reserve.
+    pub(super) fn needing_space(self) -> AuditEntry {
+        AuditEntry { frees_space: false, ..self }
+    }
+
+    /// The entry for a request, unless it needs none.
+    pub(super) fn of(request: &Request<'_>, node: &Node) -> Option<AuditEntry> {
+        let logs = node.logs();
+        let name = |log: LogId| {
+            logs.name(log.within_group()).map_or_else(|| format!("#{log}"), str::to_owned)
+        };
+        Some(match *request {
+            Request::Append { log, conditions, .. } => {
+                let fence = conditions.fence?;
+                let taken = logs.get(log.within_group()).map(|log| log.fence);
+                let detail = (Some(fence) > taken).then(|| json!({"fence": fence.0}))?;
+                AuditEntry::new("fence", &name(log), detail).needing_space()
+            }
+            Request::CreateLog { name, retention, .. } => {
+                AuditEntry::new("create-log", name, json!({"retention": retention})).needing_space()
+            }
+            Request::DeleteLog { log, .. } => {
+                AuditEntry::new("delete-log", &name(log), Value::Null)
+            }
+            Request::SetRetention { log, retention, .. } => {
+                AuditEntry::new("set-retention", &name(log), json!({"retention": retention}))
+            }
+            Request::Trim { log, before, fence, .. } => {
+                let detail = json!({"before": before.0, "fence": fence.map(|fence| fence.0)});
+                AuditEntry::new("trim", &name(log), detail)
+            }
+            Request::Abandon { slot, .. } => {
+                AuditEntry::new("abandon", &format!("slot {slot}"), Value::Null)
+            }
+            Request::ChangeMembers { change, .. } => {
+                let change = describe(&MemberChange::decode(change).ok()?);
+                AuditEntry::new("change-members", &change, json!({"epoch": node.epoch().0}))
+            }
+            _ => return None,
+        })
+    }
+
+    /// Whether clients send the same request many times before it has taken effect.
+    pub(super) fn comes_repeatedly(&self) -> bool {
+        matches!(&*self.action, "fence" | "change-members")
+    }
+}
+
+fn describe(change: &MemberChange) -> String {
+    match change {
+        MemberChange::Add(member) => format!("add {}={}", member.node, member.address),
+        MemberChange::SetVotes { promote, demote } => {
+            let promote = promote.iter().map(|node| format!("promote {node}"));
+            Vec::from_iter(promote.chain(demote.map(|node| format!("demote {node}")))).join(", ")
+        }
+        MemberChange::Remove(node) => format!("remove {node}"),
+        MemberChange::SetAddress(node, address) => format!("set-address {node}={address}"),
+        MemberChange::SetAcceptQuorum(size) => format!("accept-quorum {size}"),
+        MemberChange::RaiseFeatureLevel(level) => format!("feature-level {level}"),
+        MemberChange::SetLease(ms) => format!("lease {ms} ms"),
+    }
+}
+
+/// The audit log of one group.
+#[derive(Debug)]
+pub(super) struct AuditLog {
+    name: String,
+    /// Its number, once it is known. It is never deleted while it is written.
+    log: Option<LogId>,
+}
+
+impl AuditLog {
+    pub(super) fn new(node: &Node) -> AuditLog {
+        AuditLog { name: Token::audit_log(node.group(), node.group_count()), log: None }
+    }
+
+    /// Whether this is its number within the group. `logs` may have gained it since the last call.
+    pub(super) fn is(&mut self, logs: &Logs, log: LogId) -> bool {
+        log != LogId(0) && self.find(logs) == Some(log)
+    }
+
+    fn find(&mut self, logs: &Logs) -> Option<LogId> {
+        if self.log.is_none() {
+            self.log = logs.find(&self.name).map(|(log, _)| log);
+        }
+        self.log
+    }
+
+    /// Proposes the record that `by` asks for `entry`. Returns whether it did: a group with as many
+    /// logs as it holds has none for that, and must still be able to delete one.
+    ///
+    /// # Errors
+    /// When the node takes no such command now. The request must then fail too.
+    pub(super) fn write(
+        &mut self,
+        node: &mut Node,
+        (now, handle): (Instant, RequestHandle),
+        (by, from): (&str, SocketAddr),
+        entry: &AuditEntry,
+    ) -> Result<bool, RequestError> {
+        let AuditEntry { action, subject, detail, frees_space } = entry;
+        let Some(log) = self.find(node.logs()) else {
+            if !node.has_room_for_log() {
+                warn!(by, %from, action, subject, "there is no room for the audit log");
+                return Ok(false);
+            }
+            // Not before it is needed: a restore wants a cluster in which nothing has happened.
+            let config =
+                LogConfig { retention: RETENTION, ..LogConfig::named(&self.name) }.encode();
+            let create = Command::new(CommandKind::CreateLog, LogId(0), &config);
+            node.submit_as(now, RequestHandle::NOBODY, &create, *frees_space)?;
+            return Err(RequestError::new(ErrorCode::Overloaded, "the audit log is being created"));
+        };
+        let record = json!({
+            "by": by, "from": from, "action": action, "subject": subject, "detail": detail,
+        });
+        let mut block = Vec::new();
+        push_record(&mut block, record.to_string().as_bytes());
+        if block.len() > node.append_bytes_max() {
+            return Err(Rejection::Overloaded.into());
+        }
+        node.submit_as(now, handle, &Command::append(log, 1, &block), *frees_space)?;
+        Ok(true)
+    }
+}

@@ -1,0 +1,227 @@
+//! Tokens at the server: whose a connection is, when it must end, and the requests that manage
+//! tokens. And what is written to the audit log.
+//!
+//! Owned by the [`super::Server`]. Guarantee: after this replica has applied a revocation, it sends
+//! nothing more to that token's connections. So its holders get no record of a later slot, also
+//! from a replica that is far behind or cut off.
+
+use std::net::SocketAddr;
+
+use loggos_base::{AccessRequest, Instant, LogId, Secret, Token, TokenId};
+use loggos_io::{ConnId, Net};
+use loggos_state::{Command, CommandKind, StoredToken};
+use serde_json::{Value, json};
+
+use super::access::{AccessOptions, hash_secret};
+use super::accounts::Principal;
+use super::audit_log::{AuditEntry, AuditLog};
+use super::clients::Clients;
+use super::commands::invalid_argument;
+use super::error::RequestError;
+use crate::node::{Node, RequestHandle};
+use crate::wire::{ErrorCode, Request};
+
+/// The most tokens in one reply.
+const TOKENS_LISTED_MAX: usize = 256;
+
+/// The client of a request that is audited.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Caller {
+    pub handle: RequestHandle,
+    pub principal: Principal,
+    pub now: Instant,
+}
+
+/// What a server asks of its clients, and what it has checked.
+#[derive(Debug)]
+pub(super) struct Authorizer {
+    options: AccessOptions,
+    audit_log: AuditLog,
+    /// This host's time of day at the beginning of the turn.
+    now_ms: u64,
+    /// The version of the tokens for which the connections were checked last.
+    checked: (TokenId, usize),
+    /// No connection's token expires before then.
+    next_expiry_ms: u64,
+}
+
+impl Authorizer {
+    pub(super) fn new(options: AccessOptions, node: &Node) -> Authorizer {
+        let (audit_log, checked) = (AuditLog::new(node), node.tokens().version());
+        Authorizer { options, audit_log, now_ms: 0, checked, next_expiry_ms: u64::MAX }
+    }
+
+    pub(super) fn options(&self) -> &AccessOptions {
+        &self.options
+    }
+
+    pub(super) fn begin_turn(&mut self, time_of_day_ms: u64) {
+        self.now_ms = time_of_day_ms;
+    }
+
+    /// Whose secret this is, if it is valid.
+    pub(super) fn identify(&self, node: &Node, secret: &Secret) -> Option<Principal> {
+        self.options.identify(secret, node.tokens(), self.now_ms)
+    }
+
+    /// The token that restricts a principal; none if it may do everything.
+    ///
+    /// # Errors
+    /// When that token is not valid any more.
+    pub(super) fn token_of<'n>(
+        &self,
+        node: &'n Node,
+        principal: Principal,
+    ) -> Result<Option<&'n Token>, RequestError> {
+        let Principal::Token(id) = principal else { return Ok(None) };
+        node.tokens().valid(id, self.now_ms).map(Some).ok_or_else(RequestError::unauthenticated)
+    }
+
+    /// A connection of this token begins.
+    pub(super) fn watch(&mut self, token: &Token) {
+        self.next_expiry_ms = self.next_expiry_ms.min(token.expires_ms.unwrap_or(u64::MAX));
+    }
+
+    /// Closes the connections whose token has been revoked or has expired, and returns them. Their
+    /// clients learn why at the next handshake. Costs nothing while no token changes.
+    pub(super) fn close_invalid<N: Net>(
+        &mut self,
+        net: &mut N,
+        node: &Node,
+        clients: &mut Clients,
+    ) -> Vec<ConnId> {
+        let version = node.tokens().version();
+        if version == self.checked && self.now_ms < self.next_expiry_ms {
+            return Vec::new();
+        }
+        (self.checked, self.next_expiry_ms) = (version, u64::MAX);
+        let mut invalid = Vec::new();
+        for principal in clients.accounts().principals() {
+            match self.token_of(node, principal) {
+                Ok(token) => token.into_iter().for_each(|token| self.watch(token)),
+                Err(_) => invalid.extend(clients.accounts().conns_of(principal)),
+            }
+        }
+        for conn in &invalid {
+            net.close(*conn);
+            clients.remove(*conn);
+        }
+        invalid
+    }
+
+    // ---- the audit log ----------------------------------------------------------------------
+
+    /// Whether only the server may append to this log, and nobody may delete it.
+    pub(super) fn is_audit_log(&mut self, node: &Node, log: LogId) -> bool {
+        self.options.requires_token() && self.audit_log.is(node.logs(), log)
+    }
+
+    /// Writes a request to the audit log, if it belongs there.
+    ///
+    /// # Errors
+    /// When that fails. The request must then fail too.
+    pub(super) fn audit(
+        &mut self,
+        (node, clients): (&mut Node, &mut Clients),
+        caller: Caller,
+        request: &Request<'_>,
+    ) -> Result<(), RequestError> {
+        let is_audited = self.options.requires_token();
+        let Some(entry) = is_audited.then(|| AuditEntry::of(request, node)).flatten() else {
+            return Ok(());
+        };
+        // Under another ballot the earlier record may have been lost.
+        let (conn, written) = (caller.handle.conn, (node.watermarks().promised, entry));
+        if written.1.comes_repeatedly() && clients.last_audited(conn).as_deref() == Some(&written) {
+            return Ok(());
+        }
+        self.write(node, clients.address(conn), caller, &written.1)?;
+        *clients.last_audited(conn) = Some(Box::new(written));
+        Ok(())
+    }
+
+    fn write(
+        &mut self,
+        node: &mut Node,
+        from: SocketAddr,
+        caller: Caller,
+        entry: &AuditEntry,
+    ) -> Result<(), RequestError> {
+        if self.options.requires_token() {
+            let by = self.name_of(node, caller.principal)?;
+            self.audit_log.write(node, (caller.now, RequestHandle::NOBODY), (&by, from), entry)?;
+        }
+        Ok(())
+    }
+
+    fn name_of(&self, node: &Node, principal: Principal) -> Result<String, RequestError> {
+        let token = self.token_of(node, principal)?;
+        Ok(token.map_or(Token::ROOT_NAME, |token| &token.name).to_owned())
+    }
+
+    // ---- requests about tokens --------------------------------------------------------------
+
+    /// Hands the node a request that changes something. Its reply follows once that is applied.
+    pub(super) fn submit(
+        &mut self,
+        node: &mut Node,
+        from: SocketAddr,
+        caller: Caller,
+        asked: AccessRequest,
+    ) -> Result<(), RequestError> {
+        let keeps_tokens = node.feature_level() >= Token::FEATURE_LEVEL;
+        let (kind, block, entry) = match asked {
+            AccessRequest::Note { by, action, subject } => {
+                let through = self.name_of(node, caller.principal)?;
+                let entry = AuditEntry::new(&action, &subject, json!({"through": through}));
+                let frees_space =
+                    ["trim", "delete", "reconfigure", "revoke"].map(|of| action.starts_with(of));
+                let entry = if frees_space.contains(&true) { entry } else { entry.needing_space() };
+                let request = (caller.now, caller.handle);
+                let is_written = self.audit_log.write(node, request, (&by, from), &entry)?;
+                let full = RequestError::new(ErrorCode::LimitReached, "there is no audit log");
+                return if is_written { Ok(()) } else { Err(full) };
+            }
+            // Only the leader is sure of the level.
+            _ if !keeps_tokens && !node.leads() => return Err(node.not_leader().into()),
+            AccessRequest::Create(..) if !keeps_tokens => {
+                let text = "tokens need feature level 1: run `loggos cluster upgrade --finalize`";
+                return Err(RequestError::new(ErrorCode::Unsupported, text));
+            }
+            AccessRequest::Create(token, secret) => {
+                token.validate().map_err(invalid_argument)?;
+                let entry = AuditEntry::new("create-token", &token.name, json!(token));
+                let stored = StoredToken { hash: hash_secret(&secret), token };
+                (CommandKind::CreateToken, stored.encode(), entry.needing_space())
+            }
+            AccessRequest::Revoke(name) if keeps_tokens => {
+                let entry = AuditEntry::new("revoke-token", &name, Value::Null);
+                (CommandKind::RevokeToken, name.into_bytes(), entry)
+            }
+            AccessRequest::Revoke(_) => return Err(RequestError::no_such_token()),
+            AccessRequest::List(_) | AccessRequest::Check { .. } => unreachable!("they only read"),
+        };
+        self.write(node, from, caller, &entry)?;
+        let token = caller.principal.token();
+        let command = Command { token, ..Command::new(kind, LogId(0), &block) };
+        Ok(node.submit(caller.now, caller.handle, &command)?)
+    }
+
+    /// The tokens that a list or a check asks for, encoded.
+    pub(super) fn read(&self, node: &Node, asked: &AccessRequest) -> Vec<u8> {
+        match asked {
+            AccessRequest::List(after) => {
+                let listed = node.tokens().by_name_after(after).take(TOKENS_LISTED_MAX);
+                listed.flat_map(Token::encode).collect()
+            }
+            AccessRequest::Check { secret, .. } => {
+                match self.identify(node, secret).map(|found| self.token_of(node, found)) {
+                    Some(Ok(Some(token))) => token.encode(),
+                    Some(Ok(None)) => Token::root().encode(),
+                    Some(Err(_)) | None => Vec::new(),
+                }
+            }
+            _ => unreachable!("they change something"),
+        }
+    }
+}

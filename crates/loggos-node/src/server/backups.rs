@@ -1,0 +1,149 @@
+//! The server's part in a backup and a restore: a listing of all logs at one slot, and the checks
+//! on values that a client has built.
+//!
+//! Used by the [`super::Server`]. Guarantee: a value that passes is applied by every replica, and
+//! applying it twice changes nothing more.
+
+use loggos_base::limits::RESTORE_VALUES_MAX;
+use loggos_base::{GroupId, LogConfig, LogId, SessionId, TokenId};
+use loggos_io::ConnId;
+use loggos_state::{BatchView, Command, CommandKind};
+
+use super::commands::{check_append, invalid_argument};
+use super::error::RequestError;
+use crate::wire::status::LogStatus;
+
+/// How far a restored timestamp may be ahead of this host's clock. Timestamps never go back, so a
+/// later one would misdate every record until then.
+const AHEAD_MS_MAX: u64 = 3600 * 1000;
+
+/// The logs after one slot, kept while a client pages through them. There is one at a time.
+#[derive(Debug, Default)]
+pub(super) struct Listing(Option<(ConnId, Vec<LogStatus>)>);
+
+impl Listing {
+    /// `logs` are sorted by name.
+    pub(super) fn begin(&mut self, conn: ConnId, logs: Vec<LogStatus>) {
+        self.0 = Some((conn, logs));
+    }
+
+    /// The next logs of this connection's listing. The empty page ends it.
+    pub(super) fn page(
+        &mut self,
+        conn: ConnId,
+        after: &str,
+        count: usize,
+    ) -> Result<Vec<LogStatus>, RequestError> {
+        let Some((_, logs)) = self.0.as_ref().filter(|(of, _)| *of == conn) else {
+            return Err(invalid_argument("the listing was interrupted: begin again"));
+        };
+        let first = logs.partition_point(|log| log.name.as_str() <= after);
+        let page: Vec<_> = logs[first..].iter().take(count).cloned().collect();
+        self.0.take_if(|_| page.is_empty());
+        Ok(page)
+    }
+}
+
+/// What the values of a restore must fit.
+pub(super) struct RestoreLimits {
+    pub group: GroupId,
+    pub group_count: u16,
+    pub bytes_max: usize,
+    pub time_of_day_ms: u64,
+}
+
+impl RestoreLimits {
+    /// Splits a request's bytes into values, and checks each.
+    pub(super) fn check<'a>(&self, mut bytes: &'a [u8]) -> Result<Vec<&'a [u8]>, RequestError> {
+        let malformed = || invalid_argument("these are not the values of a restore");
+        let mut values = Vec::new();
+        while !bytes.is_empty() {
+            let (size, rest) = bytes.split_first_chunk().ok_or_else(malformed)?;
+            let size = u32::from_le_bytes(*size) as usize;
+            let (value, rest) = rest.split_at_checked(size).ok_or_else(malformed)?;
+            let batch = BatchView::parse(value).map_err(|_| malformed())?;
+            let is_valid = values.len() < RESTORE_VALUES_MAX
+                && size <= self.bytes_max
+                && batch.log_time_ms() == 0
+                && !batch.names_too_many_logs()
+                && batch.commands().all(|command| self.permits(&command));
+            if !is_valid {
+                return Err(malformed());
+            }
+            if batch.timestamp_ms() > self.time_of_day_ms + AHEAD_MS_MAX {
+                return Err(invalid_argument("the records are from the future: set the clocks"));
+            }
+            values.push(value);
+            bytes = rest;
+        }
+        Ok(values)
+    }
+
+    fn permits(&self, command: &Command<'_>) -> bool {
+        // Log 0 exists in group 0 only.
+        let has_log = command.log != LogId(0) || self.group == GroupId(0);
+        match command.kind {
+            _ if command.token != TokenId::NONE => false,
+            CommandKind::Append => {
+                has_log
+                    && command.conditions.session == SessionId::NONE
+                    && command.conditions.if_tail.is_some()
+                    && check_append(command, self.bytes_max).is_ok()
+            }
+            CommandKind::CreateLog => LogConfig::decode(command.block).is_some_and(|log| {
+                log.validate().is_ok()
+                    && GroupId::of_log_name(&log.name, self.group_count) == self.group
+            }),
+            CommandKind::StartAt => has_log,
+            _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::{AppendConditions, BlockPool, Position};
+    use loggos_state::BatchBuilder;
+
+    use super::*;
+
+    const LIMITS: RestoreLimits =
+        RestoreLimits { group: GroupId(0), group_count: 1, bytes_max: 4096, time_of_day_ms: 0 };
+
+    fn request(command: Command<'_>, timestamp_ms: u64) -> Vec<u8> {
+        let mut builder = BatchBuilder::new(BlockPool::new(0));
+        builder.push(&command);
+        let batch = builder.seal_at(0, timestamp_ms);
+        [&(batch.value().len() as u32).to_le_bytes(), batch.value()].concat()
+    }
+
+    #[test]
+    fn only_what_a_restore_writes_passes() {
+        let plain = Command::append(LogId(0), 1, &[1, 0, 0, 0, 7]);
+        let conditions = AppendConditions { if_tail: Some(Position(0)), ..plain.conditions };
+        let placed = Command { conditions, ..plain };
+        let good = request(placed, 5);
+        assert!(LIMITS.check(&good.repeat(RESTORE_VALUES_MAX)).is_ok());
+        assert!((1..good.len()).all(|end| LIMITS.check(&good[..end]).is_err()));
+        for bad in [
+            good.repeat(RESTORE_VALUES_MAX + 1),
+            request(plain, 5),
+            request(placed, AHEAD_MS_MAX + 1),
+            request(Command { records: 2, ..placed }, 5),
+            request(Command { kind: CommandKind::DeleteLog, records: 0, ..plain }, 5),
+        ] {
+            assert!(LIMITS.check(&bad).is_err());
+        }
+    }
+
+    #[test]
+    fn listing_is_paged_by_one_connection() {
+        let log = |name: &str| LogStatus { name: name.to_owned(), ..LogStatus::default() };
+        let mut listing = Listing::default();
+        listing.begin(ConnId(1), ["a", "b", "c"].map(log).to_vec());
+        assert!(listing.page(ConnId(2), "a", 1).is_err());
+        assert_eq!(listing.page(ConnId(1), "a", 1).ok(), Some(vec![log("b")]));
+        assert_eq!(listing.page(ConnId(1), "c", 1).ok(), Some(vec![]));
+        assert!(listing.page(ConnId(1), "a", 1).is_err(), "it has ended");
+    }
+}

@@ -1,0 +1,569 @@
+//! The connections of a server: pending handshakes and clients, with their replies on the way and
+//! the input that waits while the node has no room.
+//!
+//! Owned by the [`super::Server`]. A connection that turns out to be a peer's goes to the node, one
+//! for another group to that group's thread.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+
+use loggos_base::{Ballot, GroupId, IdMap, Instant, LogId, Quota};
+use loggos_io::{CloseReason, ConnId, Io, MIGRATION_BYTES_MAX, Net, SendPart};
+use tracing::{debug, warn};
+
+use super::access::REFUSAL_DELAY;
+use super::accounts::{Accounts, Principal, Usage};
+use super::admission::{Admission, ConnectionLimits, LogRateLimiter};
+use super::audit_log::AuditEntry;
+use super::error::{RequestError, refusal};
+use super::log_numbers::LogNumbers;
+use super::reply_buffers::ReplyBuffers;
+use super::{HANDSHAKE_TIMEOUT, ServerLimits};
+use crate::node::{SPARE_BUFFER_BYTES_MAX, SendQueue};
+use crate::wire::client::encode_response;
+use crate::wire::hello::encode_hello_reply;
+use crate::wire::status::SecurityStatus;
+use crate::wire::{
+    ErrorCode, FrameDecoder, FrameEncoder, Hello, HelloReply, RefuseReason, RequestId, Response,
+};
+
+/// The state of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The handshake is pending.
+    Handshake,
+    /// Its hello has a token that is not known. The reply is delayed.
+    Delayed,
+    /// A client, which sends requests.
+    Client,
+    /// For another group's thread, to which it is migrated at the end of the turn.
+    Migrating(GroupId),
+    /// To be closed once what is queued has been sent.
+    Closing,
+}
+
+/// What to do with bytes that have arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Input {
+    /// They are to be decoded now.
+    Decode,
+    /// Nothing: they are kept for later, or the connection is closing.
+    Done,
+    /// More has arrived than may follow a hello before its reply: the connection must be closed.
+    TooMuch,
+}
+
+/// A connection that has not turned out to be a peer's.
+#[derive(Debug)]
+struct Client {
+    phase: Phase,
+    decoder: FrameDecoder,
+    encoder: FrameEncoder,
+    queue: SendQueue,
+    from: SocketAddr,
+    handshake_deadline: Instant,
+    /// Whose it is, once it is a client's: also while it is being closed.
+    principal: Option<Principal>,
+    /// Its principal has a limit on requests or bytes.
+    is_metered: bool,
+    /// Its hello, while the reply is delayed.
+    delayed: Option<Box<Hello>>,
+    last_audited: Option<Box<(Ballot, AuditEntry)>>,
+    /// Everything received so far, as long as the connection may be for another group's thread.
+    /// Bounded by [`MIGRATION_BYTES_MAX`].
+    to_migrate: Vec<u8>,
+    /// Input received while the client was backpressured: decoded before anything that arrives
+    /// later. Bounded by what was on its way when receiving was paused.
+    backlog: Vec<u8>,
+    /// So many of those bytes are decoded already.
+    backlog_decoded: usize,
+    is_paused: bool,
+    /// The connection is listed in [`Clients::dirty`].
+    is_dirty: bool,
+}
+
+impl Client {
+    fn new(from: SocketAddr, handshake_deadline: Instant) -> Client {
+        let mut decoder = FrameDecoder::new();
+        // A handshake has no payload. So nobody can make the node allocate memory for one.
+        decoder.limit_payload(0);
+        Client {
+            phase: Phase::Handshake,
+            decoder,
+            encoder: FrameEncoder::new(),
+            queue: SendQueue::default(),
+            from,
+            handshake_deadline,
+            principal: None,
+            is_metered: false,
+            delayed: None,
+            last_audited: None,
+            to_migrate: Vec::new(),
+            backlog: Vec::new(),
+            backlog_decoded: 0,
+            is_paused: false,
+            is_dirty: false,
+        }
+    }
+}
+
+/// All connections that are not peers'.
+#[derive(Debug)]
+pub(super) struct Clients {
+    group: GroupId,
+    numbers: LogNumbers,
+    conns: IdMap<ConnId, Client>,
+    admission: Admission,
+    accounts: Accounts,
+    /// When the delayed handshakes are answered, in that order. Some may have ended.
+    delayed: VecDeque<(Instant, ConnId)>,
+    authentication_failures: u64,
+    tls_failures: u64,
+    refusals: LogRateLimiter,
+    /// Requests answered with an error since the start, in the order of [`ErrorCode::ALL`].
+    failures: [u64; ErrorCode::ALL.len()],
+    /// Connections with replies to flush.
+    dirty: Vec<ConnId>,
+    buffers: ReplyBuffers,
+    /// The most bytes that have waited for a client while its input was decoded.
+    bytes_at_request_max: usize,
+}
+
+impl Clients {
+    pub(super) fn new(group: GroupId, numbers: LogNumbers) -> Clients {
+        Clients {
+            group,
+            numbers,
+            conns: IdMap::default(),
+            admission: Admission::default(),
+            accounts: Accounts::default(),
+            buffers: ReplyBuffers::default(),
+            delayed: VecDeque::new(),
+            authentication_failures: 0,
+            tls_failures: 0,
+            refusals: LogRateLimiter::default(),
+            failures: Default::default(),
+            dirty: Vec::new(),
+            bytes_at_request_max: 0,
+        }
+    }
+
+    pub(super) fn set_limits(&mut self, limits: ConnectionLimits) {
+        self.admission.set_limits(limits);
+    }
+
+    pub(super) fn admission(&self) -> &Admission {
+        &self.admission
+    }
+
+    pub(super) fn accounts(&self) -> &Accounts {
+        &self.accounts
+    }
+
+    /// Returns the connections whose quota lets them go on.
+    pub(super) fn begin_turn(&mut self, now: Instant) -> Vec<ConnId> {
+        self.accounts.begin_turn(now)
+    }
+
+    /// When a handshake is to be answered or times out, or a throttled client may go on.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let delayed = self.delayed.front().map(|(until, _)| *until);
+        let deadlines = [self.admission.next_deadline(), self.accounts.next_deadline(), delayed];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Whose a connection is; `None` unless it is a client's, and open.
+    pub(super) fn principal(&self, conn: ConnId) -> Option<Principal> {
+        self.conns.get(&conn)?.principal
+    }
+
+    pub(super) fn address(&mut self, conn: ConnId) -> SocketAddr {
+        self.client_mut(conn).from
+    }
+
+    /// What was last written to the audit log for this connection, and under which ballot.
+    pub(super) fn last_audited(&mut self, conn: ConnId) -> &mut Option<Box<(Ballot, AuditEntry)>> {
+        &mut self.client_mut(conn).last_audited
+    }
+
+    /// Who was refused or slowed down.
+    pub(super) fn security_status(&self) -> SecurityStatus {
+        SecurityStatus {
+            authentication_failures: self.authentication_failures,
+            tls_failures: self.tls_failures,
+            throttles: self.accounts.throttles(),
+            ..SecurityStatus::default()
+        }
+    }
+
+    /// The state of a connection; `None` once it has ended.
+    pub(super) fn phase(&self, conn: ConnId) -> Option<Phase> {
+        self.conns.get(&conn).map(|client| client.phase)
+    }
+
+    fn client_mut(&mut self, conn: ConnId) -> &mut Client {
+        self.conns.get_mut(&conn).expect("the caller has checked the connection")
+    }
+
+    // ---- handshakes -------------------------------------------------------------------------
+
+    /// A connection was accepted: its handshake is pending.
+    pub(super) fn accept<I: Io>(&mut self, io: &mut I, conn: ConnId, from: SocketAddr) {
+        debug!(?conn, %from, "accepted");
+        if let Some(oldest) = self.admission.to_evict() {
+            self.reject(io, oldest, "too many handshakes are pending, and it is the oldest");
+        }
+        let deadline = io.now() + HANDSHAKE_TIMEOUT;
+        self.conns.insert(conn, Client::new(from, deadline));
+        self.admission.add(deadline, conn);
+    }
+
+    /// Closes the connections whose handshake has timed out. To be called after the turn's events:
+    /// so what has arrived in time counts, however long this thread did not run.
+    pub(super) fn expire_handshakes<I: Io>(&mut self, io: &mut I) {
+        while let Some(conn) = self.admission.expired(io.now()) {
+            self.reject(io, conn, "its handshake has timed out");
+        }
+    }
+
+    /// Closes a connection whose handshake is pending, without a reply: none can be sent before the
+    /// handshake.
+    pub(super) fn reject<I: Io>(&mut self, io: &mut I, conn: ConnId, why: &str) {
+        Net::close(io, conn);
+        let Some(from) = self.remove(conn) else { return };
+        if let Some(suppressed) = self.refusals.permit(io.now()) {
+            warn!(%from, suppressed, "closing a connection: {why}");
+        }
+    }
+
+    /// The refusal of a client, if there is no room for it.
+    pub(super) fn check_room(&self, principal: Principal, quota: &Quota) -> Option<HelloReply> {
+        let clients_max = self.admission.clients_max();
+        let text = if self.admission.clients() >= clients_max {
+            format!("{clients_max} clients are connected, as many as this node takes")
+        } else if !self.accounts.has_room(principal, quota) {
+            "this client has as many connections as its quota permits".to_owned()
+        } else {
+            return None;
+        };
+        Some(refusal(RefuseReason::TooManyConnections, text))
+    }
+
+    /// Puts the reply to a hello off. It stays a pending handshake, with their bound.
+    pub(super) fn delay(&mut self, now: Instant, conn: ConnId, hello: Hello) {
+        let client = self.client_mut(conn);
+        (client.phase, client.delayed) = (Phase::Delayed, Some(Box::new(hello)));
+        self.delayed.push_back((now + REFUSAL_DELAY, conn));
+    }
+
+    /// A hello whose delay is over.
+    pub(super) fn take_delayed(&mut self, now: Instant) -> Option<(ConnId, Box<Hello>)> {
+        while self.delayed.front().is_some_and(|(until, _)| *until <= now) {
+            let (_, conn) = self.delayed.pop_front()?;
+            if let Some(hello) = self.conns.get_mut(&conn).and_then(|of| of.delayed.take()) {
+                return Some((conn, hello));
+            }
+        }
+        None
+    }
+
+    /// Replies to the handshake. After a refusal the connection is closed.
+    pub(super) fn reply_to_handshake<I: Io>(
+        &mut self,
+        io: &mut I,
+        conn: ConnId,
+        reply: &HelloReply,
+    ) {
+        if let HelloReply::Refused { reason, text, .. } = reply {
+            use RefuseReason::{TlsRequired, Unauthenticated, WrongCertificate};
+            let has_failed = matches!(reason, TlsRequired | Unauthenticated | WrongCertificate);
+            self.authentication_failures += u64::from(has_failed);
+            self.log_refusal(io.now(), conn, &format!("{text} ({reason:?})"));
+        }
+        let client = self.client_mut(conn);
+        client.to_migrate = Vec::new();
+        let Client { encoder, queue, phase, .. } = client;
+        queue.encode(|out| encode_hello_reply(reply, encoder, out));
+        if let HelloReply::Refused { .. } = reply {
+            *phase = Phase::Closing;
+        }
+        queue.flush(io, conn);
+        self.mark_dirty(conn);
+    }
+
+    /// The handshake is done, and the connection is a client's.
+    pub(super) fn promote(&mut self, conn: ConnId, principal: Principal, quota: &Quota) {
+        self.accounts.connect(principal, quota, conn);
+        let client = self.client_mut(conn);
+        assert!(client.principal.replace(principal).is_none(), "a client is admitted once");
+        client.is_metered = Quota { connections: None, ..*quota } != Quota::default();
+        client.phase = Phase::Client;
+        let deadline = client.handshake_deadline;
+        self.admission.promote(deadline, conn);
+    }
+
+    /// The connection is for another group: the thread of that group gets it, with every byte since
+    /// the first.
+    pub(super) fn migrate(&mut self, conn: ConnId, group: GroupId) {
+        self.client_mut(conn).phase = Phase::Migrating(group);
+    }
+
+    /// Removes a connection that is for another group; returns that group and what was received.
+    /// `None`: the connection has ended meanwhile.
+    pub(super) fn take_migrating(&mut self, conn: ConnId) -> Option<(GroupId, Vec<u8>)> {
+        let Phase::Migrating(group) = self.phase(conn)? else { return None };
+        let received = std::mem::take(&mut self.client_mut(conn).to_migrate);
+        self.remove(conn);
+        Some((group, received))
+    }
+
+    fn log_refusal(&mut self, now: Instant, conn: ConnId, why: &str) {
+        if let Some(suppressed) = self.refusals.permit(now) {
+            let from = self.client_mut(conn).from;
+            warn!(%from, suppressed, "refusing a connection: {why}");
+        }
+    }
+
+    /// The bytes received are not the protocol: replies so, and closes the connection.
+    pub(super) fn refuse_garbage<I: Io>(&mut self, io: &mut I, conn: ConnId, error: RequestError) {
+        let text = error.text().to_owned();
+        self.log_refusal(io.now(), conn, &text);
+        let group = self.group;
+        let Client { phase, encoder, queue, .. } = self.client_mut(conn);
+        if *phase == Phase::Handshake {
+            let refused = refusal(RefuseReason::Malformed, text);
+            queue.encode(|out| encode_hello_reply(&refused, encoder, out));
+        } else {
+            let response = error.response(RequestId(0));
+            queue.encode(|out| encode_response(&response, group, encoder, out));
+        }
+        *phase = Phase::Closing;
+        queue.flush(io, conn);
+        self.mark_dirty(conn);
+    }
+
+    // ---- input ------------------------------------------------------------------------------
+
+    /// Bytes have arrived. `may_migrate`: the connection may be for another group's thread.
+    pub(super) fn on_received(&mut self, conn: ConnId, bytes: &[u8], may_migrate: bool) -> Input {
+        // A connection that is being closed, or was, has nothing more to say.
+        let Some(client) = self.conns.get_mut(&conn) else { return Input::Done };
+        if !client.backlog.is_empty() {
+            client.backlog.extend_from_slice(bytes);
+            return Input::Done;
+        }
+        if client.phase == Phase::Delayed {
+            return Input::TooMuch;
+        }
+        let is_migrating = matches!(client.phase, Phase::Migrating(_));
+        if is_migrating || (client.phase == Phase::Handshake && may_migrate) {
+            client.to_migrate.extend_from_slice(bytes);
+            if client.to_migrate.len() > MIGRATION_BYTES_MAX {
+                return Input::TooMuch;
+            }
+        }
+        if is_migrating { Input::Done } else { Input::Decode }
+    }
+
+    /// Takes the decoder while a frame of `input` is handled.
+    pub(super) fn take_decoder(&mut self, conn: ConnId, input: &[u8]) -> FrameDecoder {
+        let client = self.client_mut(conn);
+        let decoder = std::mem::take(&mut client.decoder);
+        let queued = if input.is_empty() { 0 } else { client.queue.queued_bytes() };
+        self.bytes_at_request_max = self.bytes_at_request_max.max(queued);
+        decoder
+    }
+
+    pub(super) fn bytes_at_request_max(&self) -> usize {
+        self.bytes_at_request_max
+    }
+
+    /// Gives the decoder back, if the connection still exists.
+    pub(super) fn return_decoder(&mut self, conn: ConnId, decoder: FrameDecoder) {
+        if let Some(client) = self.conns.get_mut(&conn) {
+            client.decoder = decoder;
+        }
+    }
+
+    /// Counts a client's request of so many bytes. Returns whose it is.
+    pub(super) fn on_request(&mut self, conn: ConnId, bytes: usize) -> Principal {
+        let client = self.client_mut(conn);
+        let principal = client.principal.expect("requests follow the handshake");
+        if client.is_metered {
+            self.accounts.charge(principal, Usage::Request(bytes));
+        }
+        principal
+    }
+
+    /// Keeps `rest` of the input for later, and stops receiving.
+    pub(super) fn pause<N: Net>(&mut self, net: &mut N, conn: ConnId, rest: &[u8]) {
+        let client = self.client_mut(conn);
+        client.backlog.extend_from_slice(rest);
+        if !std::mem::replace(&mut client.is_paused, true) {
+            net.pause(conn);
+        }
+    }
+
+    /// Takes the input that was kept, and how much of it is decoded already.
+    pub(super) fn take_backlog(&mut self, conn: ConnId) -> (Vec<u8>, usize) {
+        let client = self.client_mut(conn);
+        (std::mem::take(&mut client.backlog), std::mem::take(&mut client.backlog_decoded))
+    }
+
+    /// Gives that input back, of which so many bytes are `decoded` now. Receives again if that is
+    /// all. Returns whether some is left.
+    pub(super) fn return_backlog<N: Net>(
+        &mut self,
+        net: &mut N,
+        conn: ConnId,
+        (mut backlog, decoded): (Vec<u8>, usize),
+    ) -> bool {
+        let Some(client) = self.conns.get_mut(&conn) else { return false };
+        client.is_paused = decoded < backlog.len();
+        if client.is_paused {
+            client.backlog_decoded = decoded;
+        } else {
+            net.resume(conn);
+            backlog.clear();
+        }
+        client.backlog = backlog;
+        client.is_paused
+    }
+
+    // ---- replies ----------------------------------------------------------------------------
+
+    /// Whether the client may be sent more: few enough bytes wait for it, and it is not throttled.
+    pub(super) fn takes_replies(&self, conn: ConnId, limits: &ServerLimits) -> bool {
+        self.conns.get(&conn).is_some_and(|client| {
+            client.queue.queued_bytes() < limits.client_queue_bytes_max
+                && !client.principal.is_some_and(|of| self.accounts.is_throttled(of))
+        })
+    }
+
+    /// How many requests were answered with each error, without those that none was.
+    pub(super) fn failures(&self) -> BTreeMap<String, u64> {
+        let counted = ErrorCode::ALL.into_iter().zip(self.failures).filter(|(_, count)| *count > 0);
+        counted.map(|(code, count)| (code.name().to_owned(), count)).collect()
+    }
+
+    /// Queues a reply. A client that has disconnected meanwhile gets none.
+    pub(super) fn respond(&mut self, conn: ConnId, response: &Response<'_>) {
+        let group = self.group;
+        if let Response::Failed { error, .. } = response {
+            self.failures[*error as usize] += 1;
+        }
+        let mut is_large = false;
+        if let Response::Records { block, .. } = response {
+            self.charge_read(conn, block.len());
+            is_large = block.len() > SPARE_BUFFER_BYTES_MAX;
+        }
+        if let Some(Client { encoder, queue, .. }) = self.conns.get_mut(&conn) {
+            if is_large {
+                queue.begin_buffer(self.buffers.take());
+            }
+            queue.encode(|out| encode_response(response, group, encoder, out));
+            self.mark_dirty(conn);
+        }
+    }
+
+    /// The memory of large replies, also for the reads that collect them.
+    pub(super) fn buffers(&mut self) -> &mut ReplyBuffers {
+        &mut self.buffers
+    }
+
+    /// Counts bytes of records or keys that a client is sent.
+    pub(super) fn charge_read(&mut self, conn: ConnId, bytes: usize) {
+        let metered = self.conns.get(&conn).filter(|client| client.is_metered);
+        if let Some(principal) = metered.and_then(|client| client.principal) {
+            self.accounts.charge(principal, Usage::Records(bytes));
+        }
+    }
+
+    /// Queues an error reply.
+    pub(super) fn fail(
+        &mut self,
+        conn: ConnId,
+        request: RequestId,
+        error: impl Into<RequestError>,
+    ) {
+        self.respond(conn, &error.into().response(request));
+    }
+
+    /// The request is about a log that does not exist. `log`: its number within the group.
+    pub(super) fn fail_no_log(&mut self, conn: ConnId, request: RequestId, log: LogId) {
+        self.fail(conn, request, self.numbers.no_such_log(log));
+    }
+
+    /// A send has completed. Returns whether it was one of these connections'; otherwise gives the
+    /// parts back.
+    pub(super) fn on_sent(
+        &mut self,
+        conn: ConnId,
+        mut parts: Vec<SendPart>,
+    ) -> Result<(), Vec<SendPart>> {
+        let Some(client) = self.conns.get_mut(&conn) else { return Err(parts) };
+        for part in &mut parts {
+            if let SendPart::Bytes(bytes) = part {
+                self.buffers.reclaim(bytes);
+            }
+        }
+        client.queue.on_sent(parts);
+        self.mark_dirty(conn);
+        Ok(())
+    }
+
+    fn mark_dirty(&mut self, conn: ConnId) {
+        if let Some(client) = self.conns.get_mut(&conn)
+            && !std::mem::replace(&mut client.is_dirty, true)
+        {
+            self.dirty.push(conn);
+        }
+    }
+
+    /// Starts the sends of every connection with replies. Returns the connections that were closed
+    /// because their last reply has been sent.
+    pub(super) fn flush<I: Io>(&mut self, io: &mut I) -> Vec<ConnId> {
+        let mut closed = Vec::new();
+        let mut dirty = std::mem::take(&mut self.dirty);
+        for conn in dirty.drain(..) {
+            let Some(client) = self.conns.get_mut(&conn) else { continue };
+            client.is_dirty = false;
+            client.queue.flush(io, conn);
+            if client.phase == Phase::Closing && client.queue.queued_bytes() == 0 {
+                Net::close(io, conn);
+                self.remove(conn);
+                closed.push(conn);
+            }
+        }
+        self.dirty = dirty;
+        closed
+    }
+
+    // ---- the end of a connection ------------------------------------------------------------
+
+    /// A connection has ended. Returns whether it was one of these.
+    pub(super) fn on_closed(&mut self, now: Instant, conn: ConnId, reason: &CloseReason) -> bool {
+        if self.phase(conn) == Some(Phase::Handshake) && reason.is_of_tls() {
+            self.tls_failures += 1;
+            self.log_refusal(now, conn, &reason.to_string());
+        }
+        self.remove(conn).is_some()
+    }
+
+    /// Removes a connection that has ended, or belongs to the node from now on. Returns where it
+    /// came from.
+    pub(super) fn remove(&mut self, conn: ConnId) -> Option<SocketAddr> {
+        let client = self.conns.remove(&conn)?;
+        self.admission.remove(client.handshake_deadline, conn, client.principal.is_some());
+        client.principal.into_iter().for_each(|of| self.accounts.disconnect(of, conn));
+        Some(client.from)
+    }
+
+    /// The most bytes of replies, and of backpressured input, of any one client.
+    pub(super) fn bytes_max(&self) -> (usize, usize) {
+        let clients = self.conns.values();
+        let replies = clients.clone().map(|client| client.queue.queued_bytes()).max();
+        let input = clients.map(|client| client.backlog.len() - client.backlog_decoded).max();
+        (replies.unwrap_or(0), input.unwrap_or(0))
+    }
+}

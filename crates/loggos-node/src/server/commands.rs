@@ -1,0 +1,151 @@
+//! Commands: what clients ask to change, as commands for the state machine, and the replies to
+//! their outcomes.
+//!
+//! Used by the [`super::Server`]. Each command enters the node's open batch and is answered once it
+//! is applied. The state machine checks conditions, in the order of the log. Here only requests are
+//! refused that can never succeed.
+
+use std::borrow::Cow;
+
+use loggos_base::records::{RecordsError, check_record_block};
+use loggos_base::{NodeId, SessionId};
+use loggos_state::{AppendRejection, Command, CommandOutcome, PositionRange, TokenOutcome};
+
+use super::error::RequestError;
+use super::log_numbers::LogNumbers;
+use crate::node::{ChangeStep, CommandFailure, Rejection};
+use crate::wire::{ErrorCode, RequestId, Response};
+
+/// Checks an append; its record block may have at most `bytes_max` bytes.
+pub(super) fn check_append(append: &Command<'_>, bytes_max: usize) -> Result<(), RequestError> {
+    // An append without records takes its place in its session, or sets a fence.
+    let may_be_empty =
+        append.conditions.session != SessionId::NONE || append.conditions.fence.is_some();
+    let is_empty = append.records == 0 && append.block.is_empty() && may_be_empty;
+    if !is_empty && let Err(error) = check_record_block(append.block, append.records) {
+        let code = match error {
+            RecordsError::RecordTooLarge(_)
+            | RecordsError::BlockTooLarge(_)
+            | RecordsError::TooMany(_) => ErrorCode::TooLarge,
+            _ => ErrorCode::BadRequest,
+        };
+        return Err(RequestError::new(code, error.to_string()));
+    }
+    if append.block.len() > bytes_max {
+        let text =
+            format!("{} bytes are over this node's limit of {bytes_max}", append.block.len());
+        return Err(RequestError::new(ErrorCode::TooLarge, text));
+    }
+    Ok(())
+}
+
+/// The error for invalid arguments of a command.
+pub(super) fn invalid_argument(fault: &'static str) -> RequestError {
+    RequestError::new(ErrorCode::BadRequest, fault)
+}
+
+/// The reply to an applied command.
+pub(super) fn outcome_response(
+    request: RequestId,
+    outcome: CommandOutcome,
+    numbers: LogNumbers,
+) -> Result<Response<'static>, RequestError> {
+    let limit = |text: &'static str| Err(RequestError::new(ErrorCode::LimitReached, text));
+    match outcome {
+        CommandOutcome::Appended(PositionRange { first, records }) => {
+            Ok(Response::Appended { request, first, records })
+        }
+        CommandOutcome::SessionOpened(session) => Ok(Response::SessionOpened { request, session }),
+        CommandOutcome::LogCreated { log, created } => {
+            Ok(Response::LogCreated { request, log: numbers.for_clients(log), created })
+        }
+        CommandOutcome::Trimmed { first } => Ok(Response::Trimmed { request, first }),
+        CommandOutcome::SessionClosed
+        | CommandOutcome::LogDeleted(_)
+        | CommandOutcome::RetentionSet
+        | CommandOutcome::Relocated { .. }
+        | CommandOutcome::Configured(_)
+        | CommandOutcome::Started(_)
+        | CommandOutcome::Ticked(_)
+        | CommandOutcome::Token(TokenOutcome::Done)
+        | CommandOutcome::Founded => Ok(Response::Done { request }),
+        CommandOutcome::Rejected(refusal) => Err(append_error(refusal, numbers)),
+        CommandOutcome::KeysChanged(_) => unreachable!("its reply comes with its bytes"),
+        CommandOutcome::SessionRefused => limit("the table of sessions is full"),
+        CommandOutcome::LogRefused => limit(
+            "there are as many logs as a group holds: 65,536, or 1,048,576 after \
+             `loggos cluster upgrade --finalize`",
+        ),
+        CommandOutcome::Token(TokenOutcome::TooMany) => limit("there are as many tokens as may be"),
+        CommandOutcome::Token(TokenOutcome::Unknown) => Err(RequestError::no_such_token()),
+        CommandOutcome::Token(TokenOutcome::Exists) => {
+            Err(RequestError::new(ErrorCode::TokenExists, "another token has this name"))
+        }
+        CommandOutcome::NoLogDeleted(log) => Err(numbers.no_such_log(log)),
+    }
+}
+
+/// Why the state machine has refused a command.
+fn append_error(refusal: AppendRejection, numbers: LogNumbers) -> RequestError {
+    let (code, detail, text): (ErrorCode, u64, Cow<'static, str>) = match refusal {
+        AppendRejection::NoSuchLog(log) => return numbers.no_such_log(log),
+        AppendRejection::Unauthenticated => return RequestError::unauthenticated(),
+        AppendRejection::Denied => {
+            (ErrorCode::Denied, 0, "the token does not permit that on this log".into())
+        }
+        AppendRejection::TailMoved { tail } => {
+            (ErrorCode::TailMoved, tail.0, format!("the tail is at {tail}").into())
+        }
+        AppendRejection::Fenced { token } => {
+            (ErrorCode::Fenced, token.0, format!("the log has taken the token {token}").into())
+        }
+        AppendRejection::RecordTooLarge { limit } => {
+            let text = format!("the log takes records of at most {limit} bytes");
+            (ErrorCode::TooLarge, u64::from(limit), text.into())
+        }
+        AppendRejection::SessionExpired => {
+            (ErrorCode::SessionExpired, 0, "the session has ended".into())
+        }
+        AppendRejection::OutOfOrder { expected } => {
+            let text = format!("the session's next append is number {expected}");
+            (ErrorCode::OutOfOrder, expected.0, text.into())
+        }
+        AppendRejection::Forgotten => {
+            (ErrorCode::Forgotten, 0, "the client has had the result before".into())
+        }
+        AppendRejection::Busy => {
+            (ErrorCode::Overloaded, 0, "the key spaces have no room for it at the moment".into())
+        }
+        AppendRejection::WindowFull => {
+            let text = "the session's window is full of unanswered appends";
+            (ErrorCode::LimitReached, 0, text.into())
+        }
+    };
+    RequestError::new(code, text).with_detail(detail)
+}
+
+/// The reply to a request to change the members.
+pub(super) fn change_response(
+    request: RequestId,
+    step: Result<ChangeStep, Rejection>,
+) -> Result<Response<'static>, RequestError> {
+    let (is_proposed, text) = match step? {
+        ChangeStep::Done => return Ok(Response::Done { request }),
+        ChangeStep::Propose(next) => (true, format!("epoch {} is proposed", next.epoch)),
+        ChangeStep::Transfer(to) => (false, format!("the leadership goes to node {to} first")),
+        ChangeStep::AwaitLearner(node) => (false, format!("node {node} has to catch up")),
+        ChangeStep::AwaitQuorum => (false, "an accept quorum has to hold the epoch".to_owned()),
+    };
+    Err(RequestError::new(ErrorCode::ChangePending, text).with_detail(u64::from(is_proposed)))
+}
+
+/// Why a command has no outcome.
+pub(super) fn failure_error(failure: CommandFailure, leader: Option<NodeId>) -> RequestError {
+    match failure {
+        CommandFailure::NotLeader { hint } => Rejection::NotLeader { hint }.into(),
+        CommandFailure::OutcomeUnknown => {
+            let text = "this node stopped leading before the command was chosen";
+            RequestError::new(ErrorCode::OutcomeUnknown, text).with_leader(leader)
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Error replies to clients: the code for programs, the text for people.
+
+use std::borrow::Cow;
+
+use loggos_base::{LogId, NodeId, Position};
+
+use crate::node::{InitFailure, Rejection};
+use crate::wire::{ErrorCode, HelloReply, PROTOCOL_VERSION, RefuseReason, RequestId, Response};
+
+/// The reply that refuses a handshake.
+pub(super) fn refusal(reason: RefuseReason, text: String) -> HelloReply {
+    HelloReply::Refused { protocol_version: PROTOCOL_VERSION, reason, text }
+}
+
+/// Why a request has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct RequestError {
+    code: ErrorCode,
+    /// The node to ask instead.
+    leader: Option<NodeId>,
+    /// A number that belongs to the code, such as the tail of the log.
+    detail: u64,
+    text: Cow<'static, str>,
+}
+
+impl RequestError {
+    pub(super) fn new(code: ErrorCode, text: impl Into<Cow<'static, str>>) -> RequestError {
+        RequestError { code, leader: None, detail: 0, text: text.into() }
+    }
+
+    pub(super) fn with_leader(self, leader: Option<NodeId>) -> RequestError {
+        RequestError { leader, ..self }
+    }
+
+    pub(super) fn with_detail(self, detail: u64) -> RequestError {
+        RequestError { detail, ..self }
+    }
+
+    /// `log`: the number that clients use.
+    pub(super) fn no_such_log(log: LogId) -> RequestError {
+        RequestError::new(ErrorCode::NoSuchLog, format!("there is no log {log}"))
+    }
+
+    pub(super) fn unauthenticated() -> RequestError {
+        RequestError::new(ErrorCode::Unauthenticated, "the token was revoked, or has expired")
+    }
+
+    pub(super) fn no_such_token() -> RequestError {
+        RequestError::new(ErrorCode::NoSuchToken, "there is no such token")
+    }
+
+    /// The records asked for were trimmed: the log's oldest one is at `first`.
+    pub(super) fn trimmed(first: Position) -> RequestError {
+        let text = format!("the log keeps its records from position {first} on");
+        RequestError::new(ErrorCode::Trimmed, text).with_detail(first.0)
+    }
+
+    /// The reason, for people.
+    pub(super) fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// The reply to `request`.
+    pub(super) fn response(&self, request: RequestId) -> Response<'_> {
+        let RequestError { code, leader, detail, ref text } = *self;
+        Response::Failed { request, error: code, leader, detail, text }
+    }
+}
+
+impl From<Rejection> for RequestError {
+    fn from(rejection: Rejection) -> RequestError {
+        match rejection {
+            Rejection::NotLeader { hint: Some(leader) } => {
+                RequestError::new(ErrorCode::NotLeader, format!("node {leader} leads"))
+                    .with_leader(Some(leader))
+            }
+            Rejection::NotLeader { hint: None } => {
+                RequestError::new(ErrorCode::NotLeader, "no leader is known at the moment")
+            }
+            Rejection::DiskFull => RequestError::new(
+                ErrorCode::DiskFull,
+                "the leader's disk is full, or it may open no more files",
+            ),
+            Rejection::Overloaded => {
+                RequestError::new(ErrorCode::Overloaded, "too much is under way")
+            }
+            Rejection::Change(why) => RequestError::new(ErrorCode::BadRequest, why.to_string()),
+            Rejection::NotStored(text) => RequestError::new(ErrorCode::Unavailable, text),
+        }
+    }
+}
+
+impl From<InitFailure> for RequestError {
+    fn from(InitFailure { is_under_way, text }: InitFailure) -> RequestError {
+        let code = if is_under_way { ErrorCode::OutcomeUnknown } else { ErrorCode::NotFounded };
+        RequestError::new(code, text)
+    }
+}

@@ -1,0 +1,258 @@
+//! Requests about key spaces: changes go to the node, queries are answered from what it has
+//! applied, and those of watches wait for an event.
+//!
+//! Owned by the [`super::Server`]. A watch is a series of queries, each of which says where it goes
+//! on. So no replica keeps anything of it that a failover could lose. Guarantee: every query that
+//! waits ends in one reply, and no more wait than the limit permits.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use loggos_base::{Action, GroupId, Instant, Token};
+use loggos_io::ConnId;
+use loggos_protocol::kv::{
+    ChangeRequest, Encoded, EventPage, EventQuery, Outcome, Query, QueryRequest, Reply, Revision,
+};
+use loggos_state::{permits, permits_change};
+
+use super::ServerLimits;
+use super::clients::Clients;
+use super::commands::invalid_argument;
+use super::error::RequestError;
+use crate::node::Node;
+use crate::wire::{ErrorCode, RequestId, Response};
+
+/// The longest that a query may wait for an event.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// A larger reply is not queued for a client that does not take its replies.
+const SMALL_REPLY_BYTES: usize = 4096;
+
+/// In one turn, queries that have waited look at about so many changes: a few milliseconds.
+const CHANGES_PER_TURN_MAX: usize = 64 * 1024;
+
+/// A connection, and the number of its request.
+type Asker = (ConnId, RequestId);
+
+fn check_space(node: &Node, space: &str, is_permitted: bool) -> Result<(), RequestError> {
+    let group = GroupId::of_log_name(space, node.group_count());
+    if group != node.group() {
+        let text = format!("the key space {space:?} is in group {group}");
+        return Err(RequestError::new(ErrorCode::BadRequest, text));
+    }
+    if !is_permitted {
+        let text = format!("the token does not permit that in the key space {space:?}");
+        return Err(RequestError::new(ErrorCode::Denied, text));
+    }
+    Ok(())
+}
+
+/// Checks what can be checked of a change before it is proposed.
+pub(super) fn check_change(
+    node: &Node,
+    limits: &ServerLimits,
+    token: Option<&Token>,
+    block: &[u8],
+) -> Result<(), RequestError> {
+    let request = ChangeRequest::from_block(block).filter(|of| of.validate().is_ok());
+    let request = request.ok_or_else(|| invalid_argument("this is no valid change of keys"))?;
+    check_space(node, &request.space, token.is_none_or(|token| permits_change(token, &request)))?;
+    if block.len() > node.append_bytes_max() {
+        return Err(RequestError::new(ErrorCode::TooLarge, "the change is over this node's limit"));
+    }
+    if node.feature_level() >= limits.keys_feature_level {
+        return Ok(());
+    }
+    // Only the leader is sure of the level.
+    if !node.leads() {
+        return Err(node.not_leader().into());
+    }
+    let text = "keys need feature level 1: run `loggos cluster upgrade --finalize`";
+    Err(RequestError::new(ErrorCode::Unsupported, text))
+}
+
+/// Decodes a query, and checks that it may be asked here.
+pub(super) fn check_query(
+    node: &Node,
+    token: Option<&Token>,
+    bytes: &[u8],
+) -> Result<QueryRequest, RequestError> {
+    let request = QueryRequest::decode(bytes).filter(|of| of.validate().is_ok());
+    let request = request.ok_or_else(|| invalid_argument("this is no valid query of keys"))?;
+    let may_read = |token| permits(token, Action::Read, &request.space);
+    check_space(node, &request.space, token.is_none_or(may_read))?;
+    Ok(request)
+}
+
+/// Queues an encoded reply of a key space.
+pub(super) fn respond(node: &Node, clients: &mut Clients, (conn, request): Asker, reply: &[u8]) {
+    let (term, leader) = node.term_and_leader();
+    clients.respond(conn, &Response::Keys { request, term, leader, reply });
+}
+
+/// What queries are answered with.
+pub(super) struct Replica<'a> {
+    pub node: &'a Node,
+    pub clients: &'a mut Clients,
+    pub limits: &'a ServerLimits,
+}
+
+impl Replica<'_> {
+    fn send(&mut self, asker: Asker, reply: &Reply) {
+        let (encoded, (conn, request)) = (reply.encode(), asker);
+        if encoded.len() > SMALL_REPLY_BYTES && !self.clients.takes_replies(conn, self.limits) {
+            let text = "too many replies wait on this connection";
+            return self.clients.fail(
+                conn,
+                request,
+                RequestError::new(ErrorCode::Overloaded, text),
+            );
+        }
+        self.clients.charge_read(conn, encoded.len());
+        respond(self.node, self.clients, asker, &encoded);
+    }
+
+    /// Answers a query that has waited. A client that does not take its replies gets no event, and
+    /// asks again.
+    fn send_events(&mut self, space: &str, Poll { asker, wanted, .. }: Poll) {
+        let reply = if self.clients.takes_replies(asker.0, self.limits) {
+            self.node.query_keys(space, &Query::Events(wanted))
+        } else {
+            let page = EventPage { events: Vec::new(), next: wanted.from, skip: wanted.skip };
+            Reply { outcome: Outcome::Events(page), ..self.node.query_keys(space, &Query::Status) }
+        };
+        self.send(asker, &reply);
+    }
+}
+
+#[derive(Debug)]
+struct Poll {
+    asker: Asker,
+    wanted: EventQuery,
+    deadline: Instant,
+}
+
+/// A query that has waited, and is answered next.
+#[derive(Debug)]
+struct Woken {
+    space: String,
+    poll: Poll,
+    /// About how many changes it has to look at.
+    changes: usize,
+}
+
+impl Woken {
+    /// Nothing up to the revision `seen` was for it.
+    fn new(space: &str, mut poll: Poll, seen: Revision, changes: usize) -> Woken {
+        if poll.wanted.from <= seen {
+            (poll.wanted.from, poll.wanted.skip) = (seen.next(), 0);
+        }
+        Woken { space: space.to_owned(), poll, changes }
+    }
+}
+
+/// The queries that wait in one key space.
+#[derive(Debug)]
+struct Polls {
+    /// None of them has an event up to this revision.
+    seen: Revision,
+    /// By a number that rises with each.
+    waiting: BTreeMap<u64, Poll>,
+}
+
+/// Answers queries, and holds those that wait.
+#[derive(Debug, Default)]
+pub(super) struct KeyService {
+    spaces: BTreeMap<String, Polls>,
+    by_deadline: BTreeSet<(Instant, u64, String)>,
+    woken: VecDeque<Woken>,
+    last: u64,
+}
+
+impl KeyService {
+    /// When the first query has waited for long enough.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.by_deadline.first().map(|(deadline, ..)| *deadline)
+    }
+
+    /// Whether answers are left for the next turn.
+    pub(super) fn has_work(&self) -> bool {
+        !self.woken.is_empty()
+    }
+
+    /// The connection has ended.
+    pub(super) fn drop_conn(&mut self, conn: ConnId) {
+        for (space, polls) in &mut self.spaces {
+            polls.waiting.retain(|number, poll| {
+                poll.asker.0 != conn
+                    || !self.by_deadline.remove(&(poll.deadline, *number, space.clone()))
+            });
+        }
+    }
+
+    /// Answers a query whose read index is confirmed, or lets it wait for an event.
+    pub(super) fn serve(
+        &mut self,
+        at: &mut Replica<'_>,
+        now: Instant,
+        asker: Asker,
+        QueryRequest { space, query }: QueryRequest,
+    ) {
+        let reply = at.node.query_keys(&space, &query);
+        let (Query::Events(mut wanted), Outcome::Events(page)) = (query, &reply.outcome) else {
+            return at.send(asker, &reply);
+        };
+        let EventPage { events, next, skip } = page;
+        if !events.is_empty() || *next <= reply.revision || wanted.wait_ms == 0 {
+            return at.send(asker, &reply);
+        }
+        if self.by_deadline.len() + self.woken.len() >= at.limits.waiting_reads_max {
+            let error = RequestError::new(ErrorCode::Overloaded, "too many watches wait");
+            return at.clients.fail(asker.0, asker.1, error);
+        }
+        (wanted.from, wanted.skip) = (*next, *skip);
+        let deadline = now + Duration::from_millis(wanted.wait_ms).min(WAIT_MAX);
+        self.last += 1;
+        self.by_deadline.insert((deadline, self.last, space.clone()));
+        let new = || Polls { seen: reply.revision, waiting: BTreeMap::new() };
+        let polls = self.spaces.entry(space).or_insert_with(new);
+        polls.waiting.insert(self.last, Poll { asker, wanted, deadline });
+    }
+
+    /// Answers the queries whose keys have changed, and those whose time is over.
+    pub(super) fn serve_changes(&mut self, at: &mut Replica<'_>, now: Instant) {
+        let keys = at.node.keys();
+        for (space, polls) in &mut self.spaces {
+            let seen = std::mem::replace(&mut polls.seen, keys.revision(space));
+            if seen == polls.seen {
+                continue;
+            }
+            let changed = keys.changed_keys(space, seen);
+            let changes = changed.as_ref().map_or(CHANGES_PER_TURN_MAX / 4, Vec::len);
+            let is_ready = |poll: &Poll| {
+                let Some(changed) = &changed else { return true };
+                let first = changed.partition_point(|key| **key < poll.wanted.keys.start[..]);
+                changed.get(first).is_some_and(|key| poll.wanted.keys.contains(key))
+            };
+            let ready = polls.waiting.iter().filter(|(_, poll)| is_ready(poll));
+            for number in ready.map(|(number, _)| *number).collect::<Vec<_>>() {
+                let poll = polls.waiting.remove(&number).expect("it was just found");
+                self.by_deadline.remove(&(poll.deadline, number, space.clone()));
+                self.woken.push_back(Woken::new(space, poll, seen, changes));
+            }
+        }
+        while self.next_deadline().is_some_and(|deadline| deadline <= now) {
+            let (_, number, space) = self.by_deadline.pop_first().expect("it has a deadline");
+            let polls = self.spaces.get_mut(&space).expect("each deadline has its query");
+            let poll = polls.waiting.remove(&number).expect("each deadline has its query");
+            self.woken.push_back(Woken::new(&space, poll, polls.seen, 0));
+        }
+        self.spaces.retain(|_, polls| !polls.waiting.is_empty());
+        let mut budget = CHANGES_PER_TURN_MAX;
+        while budget > 0
+            && let Some(Woken { space, poll, changes }) = self.woken.pop_front()
+        {
+            budget = budget.saturating_sub(changes);
+            at.send_events(&space, poll);
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The bounds of what a server holds for its clients, how much it holds, and how often a bound was
+//! reached.
+//!
+//! Set with [`super::Server::with_limits`]; the defaults serve production. The simulator draws them
+//! tiny, so that every "full" branch runs.
+
+use loggos_base::limits::MIB;
+
+/// The limits of one server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServerLimits {
+    /// The most reads that wait for new records, over all clients.
+    pub waiting_reads_max: usize,
+    /// The most followers, over all clients.
+    pub followers_max: usize,
+    /// The most reads of the log's files in flight for clients. As many more may wait on each
+    /// connection.
+    pub disk_reads_max: usize,
+    /// The most bytes of records in one reply to a read. A single larger record is still sent,
+    /// alone.
+    pub read_bytes_max: usize,
+    /// A client is not read from while more than this many bytes of replies wait for it.
+    pub client_queue_bytes_max: usize,
+    /// Keys are changed from this feature level on. Simulated clusters stay at level 0.
+    pub keys_feature_level: u16,
+}
+
+impl Default for ServerLimits {
+    fn default() -> ServerLimits {
+        ServerLimits {
+            waiting_reads_max: 16 * 1024,
+            followers_max: 16 * 1024,
+            disk_reads_max: 128,
+            read_bytes_max: MIB,
+            client_queue_bytes_max: 4 * MIB,
+            keys_feature_level: loggos_protocol::kv::FEATURE_LEVEL,
+        }
+    }
+}
+
+impl ServerLimits {
+    /// The bytes of records in one reply, where a client asks for at most `wanted`; 0: as many as
+    /// the server gives.
+    pub(super) fn read_bytes(&self, wanted: u32) -> usize {
+        match wanted {
+            0 => self.read_bytes_max,
+            wanted => self.read_bytes_max.min(wanted as usize),
+        }
+    }
+}
+
+/// Reads, and how often a limit was reached, since the server started. Nothing decides by them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ServerCounters {
+    /// Reads that were answered with records, or with the tail.
+    pub reads: u64,
+    /// Reads that the cache has completed.
+    pub(crate) cache_hits: u64,
+    /// Reads of the log's files.
+    pub(crate) cache_misses: u64,
+    /// Reads rejected that would have waited for new records.
+    pub waiting_reads_refused: u64,
+    /// Followers rejected: there were too many.
+    pub followers_refused: u64,
+    /// Reads of the log's files rejected.
+    pub disk_reads_refused: u64,
+    /// Times that a client was not read from because it did not take its replies.
+    pub clients_held_back: u64,
+}
+
+/// What a server holds at the moment. Each of these has a bound.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Gauges {
+    /// Block memory in use, in bytes.
+    pub block_bytes: usize,
+    /// The most bytes that wait to be sent to one peer.
+    pub peer_bytes_max: usize,
+    /// The most bytes that wait to be sent to one client.
+    pub client_bytes_max: usize,
+    /// The most bytes that have ever waited for a client while more of its requests were taken.
+    pub client_bytes_at_request_max: usize,
+    /// The most bytes of input that are held back for one client.
+    pub backpressured_bytes_max: usize,
+    /// Clients whose input is held back.
+    pub backpressured_clients: usize,
+    /// Reads of the log's files in flight.
+    pub disk_reads: usize,
+    /// Reads that wait for new records.
+    pub waiting_reads: usize,
+    /// Followers, over all clients.
+    pub followers: usize,
+    /// Clients that are connected.
+    pub clients: usize,
+    /// Connections whose handshake is pending.
+    pub pending_handshakes: usize,
+}

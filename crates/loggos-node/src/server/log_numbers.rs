@@ -1,0 +1,75 @@
+//! The numbers of logs: clients use numbers that name the group as well, the state machine and the
+//! log's files use numbers within the group.
+//!
+//! Used by the [`super::Server`] for every request about a log. The group of a log follows from its
+//! name, so no group needs to ask another.
+
+use loggos_base::{GroupId, LogId};
+
+use super::error::RequestError;
+use crate::wire::{ErrorCode, Request};
+
+/// No log ever has this number within its group.
+pub(super) const NO_LOG: LogId = LogId(u32::MAX);
+
+const _: () = assert!(NO_LOG.0 > LogId::WITHIN_GROUP_MAX);
+
+/// Translates the log numbers of one group.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LogNumbers {
+    group: GroupId,
+    group_count: u16,
+}
+
+impl LogNumbers {
+    pub(super) fn new(group: GroupId, group_count: u16) -> LogNumbers {
+        LogNumbers { group, group_count }
+    }
+
+    /// The number within this group; `None` if the log belongs to another group.
+    fn within_group(self, log: LogId) -> Option<LogId> {
+        // `default` is log 0 of group 0. In the other groups there is no log 0.
+        let exists = log == LogId(0) || log.within_group().0 > 0;
+        (log.group() == self.group && exists).then_some(log.within_group())
+    }
+
+    /// The number under which the state machine looks for the log of an append.
+    ///
+    /// An append to a log of another group must be refused by the state machine, like one to a
+    /// deleted log: it has a place in its session, and the appends after it are in order only if it
+    /// takes that.
+    pub(super) fn for_append(self, log: LogId) -> LogId {
+        self.within_group(log).unwrap_or(NO_LOG)
+    }
+
+    /// The number that clients use for a log of this group.
+    pub(super) fn for_clients(self, log: LogId) -> LogId {
+        LogId::of_group(self.group, log)
+    }
+
+    /// Checks that the request is about a log of this group, or about none.
+    pub(super) fn check(self, request: &Request<'_>) -> Result<(), RequestError> {
+        if let Some(log) = request.log()
+            && self.within_group(log).is_none()
+        {
+            return Err(RequestError::no_such_log(log));
+        }
+        if let Some(name) = request.log_name() {
+            let group = GroupId::of_log_name(name, self.group_count);
+            if group != self.group {
+                let text = format!("a log of the name {name:?} is in group {group}");
+                return Err(RequestError::new(ErrorCode::BadRequest, text));
+            }
+        }
+        Ok(())
+    }
+
+    /// The error for a log of this group that does not exist. `log`: its number within the group.
+    pub(super) fn no_such_log(self, log: LogId) -> RequestError {
+        if log.0 > LogId::WITHIN_GROUP_MAX {
+            let text = format!("group {} has no such log", self.group);
+            return RequestError::new(ErrorCode::NoSuchLog, text);
+        }
+        RequestError::no_such_log(self.for_clients(log))
+    }
+}

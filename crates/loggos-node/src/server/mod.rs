@@ -1,0 +1,51 @@
+//! What clients see of a node: the native protocol on the node's one port, and the loop that drives
+//! a group's thread.
+//!
+//! Called by `cli/serve` (on io_uring) and by the simulator. Guarantee: every request gets one
+//! reply, or its connection ends. A client that sends faster than the cluster commits is slowed
+//! down by its socket, never by an unbounded queue.
+
+mod access;
+mod accounts;
+mod admission;
+mod audit_log;
+mod authorizer;
+mod backups;
+mod clients;
+mod commands;
+mod error;
+mod keys;
+mod limits;
+mod log_numbers;
+mod long_polls;
+mod read_index;
+mod reads;
+mod record_read;
+mod reply_buffers;
+mod service;
+mod shutdown;
+
+use std::time::Duration;
+
+pub use access::{AccessOptions, hash_secret};
+pub use admission::ConnectionLimits;
+pub(crate) use limits::ServerCounters;
+pub use limits::{Gauges, ServerLimits};
+pub use service::Turn;
+pub use service::{Server, run};
+pub use shutdown::StopStage;
+
+/// The most connections that the thread of a group holds.
+pub const CONNECTIONS_MAX: usize = CLIENTS_MAX + HANDSHAKES_MAX + PEER_CONNECTIONS_RESERVED;
+/// The most clients of a group at a time; one more is refused.
+const CLIENTS_MAX: usize = 4096;
+/// The most connections at a time whose handshake is pending.
+const HANDSHAKES_MAX: usize = 512;
+/// Reserved for the members: two connections for each, and as many again that are being replaced or
+/// migrated to another group's thread.
+const PEER_CONNECTIONS_RESERVED: usize = 64;
+/// A connection that has not completed its handshake by then is closed. Longer than a peer gives
+/// itself.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+const _: () = assert!(4 * loggos_base::limits::MEMBERS_MAX <= PEER_CONNECTIONS_RESERVED);

@@ -1,0 +1,71 @@
+//! Requests that read, and wait until the node has confirmed their read index.
+//!
+//! Used by the [`super::Server`]. At the level `Local` they are served at once.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use loggos_base::{AccessRequest, Epoch, LogId, MemberChange};
+use loggos_io::ConnId;
+use loggos_protocol::kv::QueryRequest;
+
+use super::record_read::RecordRead;
+use crate::wire::RequestId;
+
+/// A request, and what it needs once its read index is confirmed.
+#[derive(Debug)]
+pub(super) enum AwaitingReadIndex {
+    /// A read, and how long it may then wait for new records.
+    Read(RecordRead, Duration),
+    /// The tail of a log.
+    Tail { conn: ConnId, request: RequestId, log: LogId },
+    /// The log of this name.
+    FindLog { conn: ConnId, request: RequestId, name: String },
+    /// The logs with names above `after`.
+    ListLogs { conn: ConnId, request: RequestId, after: String, logs_max: u32 },
+    /// A list of tokens, or the check of a secret.
+    Tokens { conn: ConnId, request: RequestId, asked: AccessRequest },
+    /// A query of a key space.
+    Keys { conn: ConnId, request: RequestId, query: Box<QueryRequest> },
+    /// A change of the members, which must start from the newest ones.
+    Change { conn: ConnId, request: RequestId, change: MemberChange, if_epoch: Option<Epoch> },
+}
+
+impl AwaitingReadIndex {
+    /// The connection and the number of the request.
+    pub(super) fn client(&self) -> (ConnId, RequestId) {
+        match self {
+            AwaitingReadIndex::Read(read, _) => (read.conn, read.request),
+            AwaitingReadIndex::Tail { conn, request, .. }
+            | AwaitingReadIndex::Change { conn, request, .. }
+            | AwaitingReadIndex::FindLog { conn, request, .. }
+            | AwaitingReadIndex::Tokens { conn, request, .. }
+            | AwaitingReadIndex::Keys { conn, request, .. }
+            | AwaitingReadIndex::ListLogs { conn, request, .. } => (*conn, *request),
+        }
+    }
+}
+
+/// The waiting requests, by the number that the node knows them by.
+#[derive(Debug, Default)]
+pub(super) struct ReadIndexWaits {
+    waiting: BTreeMap<u64, AwaitingReadIndex>,
+    last: u64,
+}
+
+impl ReadIndexWaits {
+    /// The number for the next request.
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.last += 1;
+        self.last
+    }
+
+    pub(super) fn insert(&mut self, number: u64, request: AwaitingReadIndex) {
+        self.waiting.insert(number, request);
+    }
+
+    /// The read index of this request is settled.
+    pub(super) fn take(&mut self, number: u64) -> AwaitingReadIndex {
+        self.waiting.remove(&number).expect("a read index is settled once")
+    }
+}

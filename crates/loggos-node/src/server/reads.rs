@@ -1,0 +1,295 @@
+//! Serves reads of records: from the node's cache, from the log's files, or once new records
+//! arrive. Reads are started by requests and by followers.
+//!
+//! Owned by the [`super::Server`]; the records that a read has collected are in
+//! [`super::record_read`]. Guarantee: every read that was started ends in one reply, or continues
+//! in its follower; and no more reads are in flight or wait than the limits permit.
+
+mod followers;
+
+use std::time::Duration;
+
+use tracing::warn;
+
+use super::clients::Clients;
+use super::error::RequestError;
+use super::long_polls::LongPolls;
+use super::record_read::{ReadPurpose, RecordRead};
+use super::{Gauges, ServerCounters, ServerLimits};
+use crate::node::{Node, RequestHandle};
+use crate::wire::ErrorCode;
+use loggos_base::{FairQueue, IdMap, Instant, LogId, Position};
+use loggos_io::{ConnId, Io};
+use loggos_log::{ReadEntry, ReadError};
+
+use followers::Followers;
+
+/// The longest that a read may wait for new records.
+const READ_WAIT_MAX: Duration = Duration::from_secs(60);
+/// A read that has used the log's files for so long is answered with what it has, which is at least
+/// one record. Clients close a connection that is silent (after 4 s by default), and would ask for
+/// everything again.
+const COLLECT_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// What a read is served with: the records of the replica, and the connections that get them.
+pub(super) struct Backend<'a, I> {
+    pub(super) io: &'a mut I,
+    pub(super) node: &'a mut Node,
+    pub(super) clients: &'a mut Clients,
+}
+
+impl<I> Backend<'_, I> {
+    /// The next position of a log, as far as this node has applied. `None`: there is no such log.
+    pub(super) fn tail(&self, log: LogId) -> Option<Position> {
+        self.node.logs().tail(log)
+    }
+
+    /// The error for a read from `position` on, if the record there was trimmed.
+    pub(super) fn check_trimmed(&self, log: LogId, position: Position) -> Option<RequestError> {
+        let first = self.node.logs().first(log)?;
+        (position < first).then(|| RequestError::trimmed(first))
+    }
+
+    /// Collects from the cache. Returns whether the next record of the read was there.
+    pub(super) fn collect_cached(&self, read: &mut RecordRead) -> bool {
+        let mut is_cached = false;
+        for (_, applied) in self.node.cached(read.log, read.next()) {
+            is_cached = true;
+            if !read.collect(&applied.layout, applied.batch.value()) {
+                break;
+            }
+        }
+        is_cached
+    }
+}
+
+/// All reads in progress.
+#[derive(Debug, Default)]
+pub(super) struct ReadService {
+    limits: ServerLimits,
+    counters: ServerCounters,
+    /// Reads of the log's files in flight, by the number in their handle.
+    disk_reads: IdMap<u64, RecordRead>,
+    disk_reads_started: u64,
+    /// Reads that wait for room among those.
+    queued: FairQueue<ConnId, RecordRead>,
+    long_polls: LongPolls,
+    followers: Followers,
+    /// Empty between turns: kept for its memory.
+    changed_logs: Vec<LogId>,
+}
+
+impl ReadService {
+    pub(super) fn set_limits(&mut self, limits: ServerLimits) {
+        self.limits = limits;
+    }
+
+    /// How often a limit was reached.
+    pub(super) fn counters(&self) -> ServerCounters {
+        ServerCounters { cache_misses: self.disk_reads_started, ..self.counters }
+    }
+
+    /// Fills in how many reads there are.
+    pub(super) fn fill_gauges(&self, gauges: &mut Gauges) {
+        gauges.disk_reads = self.disk_reads.len();
+        gauges.waiting_reads = self.long_polls.count();
+        gauges.followers = self.followers.count();
+    }
+
+    /// The deadline of the first read that waits for new records.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.long_polls.next_deadline()
+    }
+
+    /// The connection has ended.
+    pub(super) fn drop_conn(&mut self, conn: ConnId) {
+        self.long_polls.drop_conn(conn);
+        self.queued.remove(conn);
+        self.followers.drop_conn(conn);
+    }
+
+    /// Starts the read of a request, which may wait for new records for so long.
+    pub(super) fn start<I: Io>(
+        &mut self,
+        at: &mut Backend<'_, I>,
+        read: RecordRead,
+        wait: Duration,
+    ) {
+        let Some(tail) = at.tail(read.log) else {
+            return at.clients.fail_no_log(read.conn, read.request, read.log);
+        };
+        if let Some(error) = at.check_trimmed(read.log, read.from) {
+            at.clients.fail(read.conn, read.request, error);
+        } else if read.from < tail {
+            self.advance(at, read);
+        } else if wait.is_zero() {
+            self.reply(at, &read);
+        } else if self.long_polls.count() >= self.limits.waiting_reads_max {
+            self.counters.waiting_reads_refused += 1;
+            let text = "too many reads wait for new records";
+            let error = RequestError::new(ErrorCode::Overloaded, text);
+            at.clients.fail(read.conn, read.request, error);
+        } else {
+            let deadline = at.io.now() + wait.min(READ_WAIT_MAX);
+            self.long_polls.push(read, deadline);
+        }
+    }
+
+    /// Collects from the cache. If the next record is not cached, reads it from the log's files
+    /// first.
+    fn advance<I: Io>(&mut self, at: &mut Backend<'_, I>, mut read: RecordRead) {
+        let is_done = at.collect_cached(&mut read) || read.is_full() || is_at_tail(at, &read);
+        if is_done {
+            self.counters.cache_hits += 1;
+            self.finish(at, read);
+        } else {
+            self.read_disk(at, read);
+        }
+    }
+
+    /// Reads the slot with the next record from the log's files, when it is this client's turn. If
+    /// a full limit refused reads instead, one client could lose each time (seed 357).
+    pub(super) fn read_disk<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
+        let has_begun = read.deadline.is_some();
+        let room = match read.purpose {
+            ReadPurpose::Request => self.limits.disk_reads_max,
+            ReadPurpose::Follower => self.limits.disk_reads_max + self.limits.followers_max,
+        };
+        if has_begun || (self.has_disk_room() && self.queued.is_empty()) {
+            self.start_disk_read(at, read);
+        } else if self.queued.count_of(read.conn) < room {
+            self.queued.push(read.conn, read);
+        } else {
+            self.counters.disk_reads_refused += 1;
+            let text = "too many reads of old records wait on this connection";
+            self.fail(at, &read, RequestError::new(ErrorCode::Overloaded, text));
+        }
+    }
+
+    fn has_disk_room(&self) -> bool {
+        self.disk_reads.len() < self.limits.disk_reads_max
+    }
+
+    fn start_disk_read<I: Io>(&mut self, at: &mut Backend<'_, I>, mut read: RecordRead) {
+        read.deadline.get_or_insert(at.io.now() + COLLECT_TIME_MAX);
+        read.reuse_memory(at.clients.buffers());
+        self.disk_reads_started += 1;
+        let handle = RequestHandle { conn: read.conn, request: self.disk_reads_started };
+        match at.node.read_position(at.io, handle, read.log, read.next()) {
+            Ok(()) => {
+                self.disk_reads.insert(self.disk_reads_started, read);
+            }
+            Err(rejection) => self.fail(at, &read, rejection.into()),
+        }
+    }
+
+    /// A read of the log's files has completed.
+    pub(super) fn on_disk_read<I: Io>(
+        &mut self,
+        at: &mut Backend<'_, I>,
+        handle: RequestHandle,
+        result: Result<ReadEntry, ReadError>,
+    ) {
+        let read = self.disk_reads.remove(&handle.request);
+        self.collect_entry(at, read.expect("every read of the log's files was recorded"), result);
+        while self.has_disk_room()
+            && let Some(read) = self.queued.pop()
+        {
+            // Its log may have been trimmed or deleted while it waited.
+            if is_at_tail(at, &read) || at.check_trimmed(read.log, read.from).is_some() {
+                self.finish(at, read);
+            } else if !self.pause_follower_if_full(at, &read) {
+                self.start_disk_read(at, read);
+            }
+        }
+    }
+
+    fn collect_entry<I: Io>(
+        &mut self,
+        at: &mut Backend<'_, I>,
+        mut read: RecordRead,
+        result: Result<ReadEntry, ReadError>,
+    ) {
+        let entry = match result {
+            Ok(entry) => entry,
+            Err(error) => {
+                warn!(position = %read.next(), %error, "cannot read a stored record");
+                // After a snapshot only an index footer may show that a record is still to come.
+                let is_missing = matches!(error, ReadError::Missing);
+                let code = if is_missing { ErrorCode::Unavailable } else { ErrorCode::Corrupted };
+                return self.fail(at, &read, RequestError::new(code, error.to_string()));
+            }
+        };
+        let before = read.next();
+        let layout = entry.layout.expect("found by position, so it is applied");
+        let can_continue = read.collect(&layout, entry.batch.value());
+        // The next record may be over the byte limit of the read. But the first one is always
+        // collected.
+        let has_progressed = read.next() > before;
+        assert!(has_progressed || !read.is_empty(), "the slot that was found has the position");
+        let is_late = read.deadline.is_some_and(|deadline| deadline <= at.io.now());
+        if can_continue && !is_at_tail(at, &read) && !is_late {
+            self.advance(at, read);
+        } else {
+            self.finish(at, read);
+        }
+    }
+
+    fn finish<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
+        match read.purpose {
+            ReadPurpose::Request => self.reply(at, &read),
+            ReadPurpose::Follower => self.on_follower_read(at, &read),
+        }
+        read.release_memory(at.clients.buffers());
+    }
+
+    fn fail<I: Io>(&mut self, at: &mut Backend<'_, I>, read: &RecordRead, error: RequestError) {
+        // A record that was trimmed meanwhile may be gone from the disk.
+        let error = at.check_trimmed(read.log, read.from).unwrap_or(error);
+        match read.purpose {
+            ReadPurpose::Request => at.clients.fail(read.conn, read.request, error),
+            ReadPurpose::Follower => self.end_follower(at, (read.conn, read.request), error),
+        }
+    }
+
+    /// Sends what has been collected, unless it was trimmed meanwhile. If the log was deleted
+    /// meanwhile, the read fails: there is no tail to report, and one lower than before would make
+    /// this a stale read.
+    pub(super) fn reply<I: Io>(&mut self, at: &mut Backend<'_, I>, read: &RecordRead) {
+        if let Some(error) = at.check_trimmed(read.log, read.from) {
+            return at.clients.fail(read.conn, read.request, error);
+        }
+        self.counters.reads += 1;
+        match at.tail(read.log) {
+            Some(tail) => at.clients.respond(read.conn, &read.response(tail)),
+            None => at.clients.fail_no_log(read.conn, read.request, read.log),
+        }
+    }
+
+    /// Serves what the slots applied since the last call have changed: the reads that wait for new
+    /// records, and the followers. Also ends the reads whose deadline has passed.
+    pub(super) fn serve_changed_logs<I: Io>(&mut self, at: &mut Backend<'_, I>) {
+        let mut logs = std::mem::take(&mut self.changed_logs);
+        at.node.take_changed_logs(&mut logs);
+        logs.sort_unstable();
+        logs.dedup();
+        for log in &logs {
+            let tail = at.tail(*log);
+            let is_ready = |read: &RecordRead| tail.is_none_or(|tail| read.from < tail);
+            for read in self.long_polls.take_ready(*log, is_ready) {
+                self.start(at, read, Duration::ZERO);
+            }
+        }
+        let now = at.io.now();
+        while let Some(read) = self.long_polls.take_expired(now) {
+            self.reply(at, &read);
+        }
+        logs.iter().for_each(|log| self.serve_followers_of(at, *log));
+        logs.clear();
+        self.changed_logs = logs;
+    }
+}
+
+fn is_at_tail<I>(at: &Backend<'_, I>, read: &RecordRead) -> bool {
+    at.tail(read.log).is_none_or(|tail| read.next() >= tail)
+}

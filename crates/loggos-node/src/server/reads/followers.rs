@@ -1,0 +1,225 @@
+//! Followers: clients to whom records are pushed as they are applied, while they have credit.
+//!
+//! Part of [`super::reads`]. A follower gets every record of its log from its first position on,
+//! once and in order, as this replica applies them. The client grants credit in bytes, and gets
+//! hardly more. A turn looks only at followers of logs that grew, of connections whose sends have
+//! completed, and of reads that came back from the disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_base::{LogId, Position};
+use loggos_io::{ConnId, Io};
+
+use super::{Backend, ReadService};
+use crate::server::error::RequestError;
+use crate::server::record_read::{ReadPurpose, RecordRead};
+use crate::wire::{ErrorCode, RequestId, Response};
+
+/// Names a follower: its connection and the number of its request.
+pub(super) type FollowerKey = (ConnId, RequestId);
+
+#[derive(Debug)]
+struct Follower {
+    log: LogId,
+    /// The next position to send.
+    next: Position,
+    /// Bytes of records that may still be sent. Negative after a record that was larger than the
+    /// credit. The client grants new credit for all of it: if the excess were forgiven, the bytes
+    /// in flight to that client would grow with each such record.
+    credit_bytes: i64,
+    /// A read of the log's files for it is in flight.
+    is_reading: bool,
+}
+
+/// The followers of a server.
+#[derive(Debug, Default)]
+pub(super) struct Followers {
+    all: BTreeMap<FollowerKey, Follower>,
+    by_log: BTreeMap<LogId, BTreeSet<FollowerKey>>,
+}
+
+impl Followers {
+    /// The number of followers.
+    pub(super) fn count(&self) -> usize {
+        self.all.len()
+    }
+
+    fn add(&mut self, key: FollowerKey, follower: Follower) {
+        self.by_log.entry(follower.log).or_default().insert(key);
+        self.all.insert(key, follower);
+    }
+
+    fn remove(&mut self, key: FollowerKey) -> Option<Follower> {
+        let removed = self.all.remove(&key)?;
+        let of_log = self.by_log.get_mut(&removed.log).expect("inserted together");
+        of_log.remove(&key);
+        if of_log.is_empty() {
+            self.by_log.remove(&removed.log);
+        }
+        Some(removed)
+    }
+
+    fn of_conn(&self, conn: ConnId) -> Vec<FollowerKey> {
+        if self.all.is_empty() {
+            return Vec::new();
+        }
+        let all = (conn, RequestId(0))..=(conn, RequestId(u64::MAX));
+        self.all.range(all).map(|(key, _)| *key).collect()
+    }
+
+    /// The connection has ended.
+    pub(super) fn drop_conn(&mut self, conn: ConnId) {
+        for key in self.of_conn(conn) {
+            self.remove(key);
+        }
+    }
+}
+
+impl ReadService {
+    /// A client asks to follow `log` from the position `from` on.
+    pub(in crate::server) fn follow<I: Io>(
+        &mut self,
+        at: &mut Backend<'_, I>,
+        key: FollowerKey,
+        (log, from): (LogId, Position),
+        credit_bytes: u32,
+    ) {
+        let (conn, request) = key;
+        if at.tail(log).is_none() {
+            return at.clients.fail_no_log(conn, request, log);
+        }
+        if self.followers.count() >= self.limits.followers_max {
+            self.counters.followers_refused += 1;
+            let text = "as many followers as a node serves are there";
+            let error = RequestError::new(ErrorCode::LimitReached, text);
+            return at.clients.fail(conn, request, error);
+        }
+        if self.followers.all.contains_key(&key) {
+            let text = "a follower has this number already";
+            let error = RequestError::new(ErrorCode::BadRequest, text);
+            return at.clients.fail(conn, request, error);
+        }
+        let credit_bytes = i64::from(credit_bytes);
+        self.followers.add(key, Follower { log, next: from, credit_bytes, is_reading: false });
+        self.serve_follower(at, key);
+    }
+
+    /// A client grants a follower more credit.
+    pub(in crate::server) fn add_credit<I: Io>(
+        &mut self,
+        at: &mut Backend<'_, I>,
+        key: FollowerKey,
+        bytes: u32,
+    ) {
+        // The follower may have ended, with that reply still on its way to the client.
+        if let Some(follower) = self.followers.all.get_mut(&key) {
+            follower.credit_bytes = follower.credit_bytes.saturating_add(i64::from(bytes));
+            self.serve_follower(at, key);
+        }
+    }
+
+    /// A client ends a follower.
+    pub(in crate::server) fn unfollow<I: Io>(&mut self, at: &mut Backend<'_, I>, key: FollowerKey) {
+        if self.followers.remove(key).is_some() {
+            at.clients.respond(key.0, &Response::Done { request: key.1 });
+        }
+    }
+
+    /// A send on the connection has completed: there may be room for more.
+    pub(in crate::server) fn resume_followers<I: Io>(
+        &mut self,
+        at: &mut Backend<'_, I>,
+        conn: ConnId,
+    ) {
+        for key in self.followers.of_conn(conn) {
+            self.serve_follower(at, key);
+        }
+    }
+
+    /// The log has grown, or was deleted.
+    pub(super) fn serve_followers_of<I: Io>(&mut self, at: &mut Backend<'_, I>, log: LogId) {
+        let followers = self.followers.by_log.get(&log);
+        let keys: Vec<FollowerKey> = followers.into_iter().flatten().copied().collect();
+        keys.into_iter().for_each(|key| self.serve_follower(at, key));
+    }
+
+    /// Sends a follower what there is, as far as its credit and its connection permit.
+    fn serve_follower<I: Io>(&mut self, at: &mut Backend<'_, I>, key: FollowerKey) {
+        let (conn, request) = key;
+        while let Some(follower) = self.followers.all.get_mut(&key) {
+            let log = follower.log;
+            let Some(tail) = at.tail(log) else {
+                self.followers.remove(key);
+                return at.clients.fail_no_log(conn, request, log);
+            };
+            if let Some(error) = at.check_trimmed(log, follower.next) {
+                return self.end_follower(at, key, error);
+            }
+            let must_wait = follower.is_reading
+                || follower.credit_bytes <= 0
+                || !at.clients.takes_replies(conn, &self.limits);
+            if must_wait || follower.next >= tail {
+                return;
+            }
+            let credit_bytes = usize::try_from(follower.credit_bytes).unwrap_or(usize::MAX);
+            let bytes_max = credit_bytes.min(self.limits.read_bytes_max);
+            let mut read = RecordRead::new(key, log, follower.next, 0, bytes_max).for_follower();
+            if !at.collect_cached(&mut read) {
+                follower.is_reading = true;
+                return self.read_disk(at, read);
+            }
+            self.push(at, &read);
+        }
+    }
+
+    /// Drops the queued read of a follower whose connection has become full meanwhile, and returns
+    /// whether it did. The follower goes on when a send completes.
+    pub(super) fn pause_follower_if_full<I: Io>(
+        &mut self,
+        at: &mut Backend<'_, I>,
+        read: &RecordRead,
+    ) -> bool {
+        let pauses = matches!(read.purpose, ReadPurpose::Follower)
+            && !at.clients.takes_replies(read.conn, &self.limits);
+        if pauses && let Some(follower) = self.followers.all.get_mut(&(read.conn, read.request)) {
+            follower.is_reading = false;
+        }
+        pauses
+    }
+
+    /// A read of the log's files for a follower has completed.
+    pub(super) fn on_follower_read<I: Io>(&mut self, at: &mut Backend<'_, I>, read: &RecordRead) {
+        let key = (read.conn, read.request);
+        if let Some(follower) = self.followers.all.get_mut(&key) {
+            follower.is_reading = false;
+            // The number may name a later follower of the same client by now.
+            let is_its_read = follower.next == read.from && follower.log == read.log;
+            let is_kept = at.check_trimmed(read.log, read.from).is_none();
+            if is_its_read && is_kept && at.tail(read.log).is_some() {
+                self.push(at, read);
+            }
+            self.serve_follower(at, key);
+        }
+    }
+
+    /// A follower cannot go on: its next record was trimmed, or cannot be read here. In the second
+    /// case the client tries another replica.
+    pub(super) fn end_follower<I: Io>(
+        &mut self,
+        at: &mut Backend<'_, I>,
+        key: FollowerKey,
+        error: RequestError,
+    ) {
+        if self.followers.remove(key).is_some() {
+            at.clients.fail(key.0, key.1, error);
+        }
+    }
+
+    fn push<I: Io>(&mut self, at: &mut Backend<'_, I>, read: &RecordRead) {
+        let follower = self.followers.all.get_mut(&(read.conn, read.request));
+        let follower = follower.expect("the caller has found the follower");
+        follower.next = read.next();
+        follower.credit_bytes -= read.bytes() as i64;
+        self.reply(at, read);
+    }
+}

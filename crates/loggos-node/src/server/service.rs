@@ -1,0 +1,368 @@
+//! The server of one group: connections in, requests to the node, replies out; and the loop of its
+//! thread.
+//!
+//! One turn waits for events, handles them, and submits everything that follows from them together.
+//! Input of clients is decoded in [`input`], their requests are served in [`requests`].
+
+mod input;
+mod requests;
+
+use std::time::Duration;
+
+use tracing::{debug, info};
+
+use super::accounts::Principal;
+use super::authorizer::Authorizer;
+use super::backups::Listing;
+use super::clients::Clients;
+use super::keys::{KeyService, Replica};
+use super::log_numbers::LogNumbers;
+use super::read_index::ReadIndexWaits;
+use super::reads::{Backend, ReadService};
+use super::shutdown::{Shutdown, StopStage};
+use super::{AccessOptions, ConnectionLimits, Gauges, ServerCounters, ServerLimits};
+use crate::node::{CommitStage, Node, NodeFailure, Reply};
+use crate::wire::status::ResourceStatus;
+use loggos_base::{BlockPool, FairQueue, Founding, Instant};
+use loggos_io::{ConnId, Event, Io, Net, Wait};
+
+/// The longest sleep of the loop when no deadline is due.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
+
+/// A node and its clients.
+pub struct Server {
+    node: Node,
+    numbers: LogNumbers,
+    clients: Clients,
+    authorizer: Authorizer,
+    reads: ReadService,
+    keys: KeyService,
+    read_index: ReadIndexWaits,
+    listing: Listing,
+    shutdown: Shutdown,
+    limits: ServerLimits,
+    /// Times that a client was not read from because it did not take its replies.
+    clients_held_back: u64,
+    /// Where the memory of received values comes from.
+    pool: BlockPool,
+    /// Clients whose input is held back. Their principals take turns.
+    backpressured: FairQueue<Principal, ConnId>,
+    /// Some of them wait for room in the node, so new input must not pass them.
+    is_contended: bool,
+    /// Connections that are migrated to other groups' threads at the end of the turn.
+    migrating: Vec<ConnId>,
+    /// A change of the members was handled after the node had ended its turn.
+    needs_turn: bool,
+    started: Instant,
+    resources: Resources,
+    when_founded: Option<WhenFounded>,
+    /// Empty between turns: kept for its memory.
+    replies: Vec<Reply>,
+}
+
+/// Called once, with the founding of the cluster.
+type WhenFounded = Box<dyn FnOnce(&Founding)>;
+
+/// Reports what the process has used (CPU, memory). Passed in by whoever knows the process.
+pub(crate) type Resources = fn() -> ResourceStatus;
+
+/// Drives the server until [`Event::Woken`] asks it to stop and the shutdown is done
+/// ([`super::shutdown`]), or it is asked again.
+///
+/// # Errors
+/// When the log or the ring has failed. Nothing has been sent since: the process must end.
+pub fn run<I: Io>(io: &mut I, server: &mut Server) -> Result<(), NodeFailure> {
+    let mut events = Vec::new();
+    loop {
+        let wait = server.wait(io.now());
+        if server.turn(io, wait, &mut events)? == Turn::Stop {
+            info!("stopping");
+            return Ok(());
+        }
+    }
+}
+
+/// How a turn has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Turn {
+    /// The server runs: another turn follows.
+    Continue,
+    /// The shutdown is done.
+    Stop,
+}
+
+impl Server {
+    /// Serves clients and peers with `node`. `io` must listen, now or later.
+    pub fn new(node: Node, pool: BlockPool, now: Instant, resources: Resources) -> Server {
+        let numbers = LogNumbers::new(node.group(), node.group_count());
+        Server {
+            clients: Clients::new(node.group(), numbers),
+            authorizer: Authorizer::new(AccessOptions::default(), &node),
+            node,
+            numbers,
+            reads: ReadService::default(),
+            keys: KeyService::default(),
+            read_index: ReadIndexWaits::default(),
+            listing: Listing::default(),
+            shutdown: Shutdown::default(),
+            limits: ServerLimits::default(),
+            clients_held_back: 0,
+            pool,
+            backpressured: FairQueue::default(),
+            is_contended: false,
+            migrating: Vec::new(),
+            needs_turn: false,
+            started: now,
+            resources,
+            when_founded: None,
+            replies: Vec::new(),
+        }
+    }
+
+    /// The same server with other limits.
+    pub fn with_limits(mut self, limits: ServerLimits) -> Server {
+        self.reads.set_limits(limits);
+        Server { limits, ..self }
+    }
+
+    /// The same server, which asks this of those who connect.
+    pub fn with_access(self, options: AccessOptions) -> Server {
+        Server { authorizer: Authorizer::new(options, &self.node), ..self }
+    }
+
+    /// Sets the most connections by kind.
+    pub fn limit_connections(&mut self, limits: ConnectionLimits) {
+        self.clients.set_limits(limits);
+    }
+
+    /// Calls `then` once the founding of the cluster is known and durable: now, or in a later turn.
+    pub fn when_founded(&mut self, then: impl FnOnce(&Founding) + 'static) {
+        match self.node.founding() {
+            Some(founding) => then(founding),
+            None => self.when_founded = Some(Box::new(then)),
+        }
+    }
+
+    // ---- what is reported -------------------------------------------------------------------
+
+    /// The replica that is served.
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// The replica, for the simulator.
+    pub fn node_mut(&mut self) -> &mut Node {
+        &mut self.node
+    }
+
+    /// How far the shutdown is.
+    pub fn stop_stage(&self) -> StopStage {
+        self.shutdown.stage()
+    }
+
+    /// How often a limit was reached.
+    pub fn counters(&self) -> ServerCounters {
+        ServerCounters { clients_held_back: self.clients_held_back, ..self.reads.counters() }
+    }
+
+    /// What the server holds at the moment.
+    pub fn gauges(&self) -> Gauges {
+        let (client_bytes_max, backpressured_bytes_max) = self.clients.bytes_max();
+        let mut gauges = Gauges {
+            block_bytes: self.node.block_bytes_live(),
+            peer_bytes_max: self.node.peer_bytes_max(),
+            client_bytes_max,
+            client_bytes_at_request_max: self.clients.bytes_at_request_max(),
+            backpressured_bytes_max,
+            backpressured_clients: self.backpressured.iter().count(),
+            clients: self.clients.admission().clients(),
+            pending_handshakes: self.clients.admission().pending_handshakes(),
+            ..Gauges::default()
+        };
+        self.reads.fill_gauges(&mut gauges);
+        gauges
+    }
+
+    // ---- the turn ---------------------------------------------------------------------------
+
+    /// How long the loop may sleep.
+    pub fn wait(&self, now: Instant) -> Wait {
+        if self.needs_turn
+            || self.keys.has_work()
+            || self.node.is_checkpoint_due()
+            || self.shutdown.is_stage_done(now, &self.node)
+            || self.backpressured.iter().any(|conn| self.may_read(*conn))
+        {
+            return Wait::No;
+        }
+        let deadlines = [
+            self.node.next_deadline(),
+            self.reads.next_deadline(),
+            self.keys.next_deadline(),
+            self.clients.next_deadline(),
+            self.shutdown.deadline(),
+        ];
+        let deadline = deadlines.into_iter().flatten().min();
+        Wait::AtMost(deadline.map_or(SLEEP_MAX, |deadline| deadline.since(now).min(SLEEP_MAX)))
+    }
+
+    /// One turn: waits as told, handles what has happened, and submits what follows from it.
+    /// `events` is memory for reuse; it is empty before and after.
+    ///
+    /// # Errors
+    /// When the log or the ring has failed, or the node must stop: nothing may be done with the
+    /// server any more.
+    pub fn turn<I: Io>(
+        &mut self,
+        io: &mut I,
+        wait: Wait,
+        events: &mut Vec<Event<I::Chunk>>,
+    ) -> Result<Turn, NodeFailure> {
+        io.turn(wait, events).map_err(NodeFailure::Ring)?;
+        let woken_at = io.now();
+        if self.shutdown.stage() == StopStage::Leaving {
+            // The last replies have been submitted.
+            events.clear();
+            return Ok(Turn::Stop);
+        }
+        self.shutdown.advance(woken_at, &mut self.node);
+        let time_of_day_ms = io.time_of_day_ms();
+        let has_work = self.node.begin_turn(time_of_day_ms) || !events.is_empty();
+        self.authorizer.begin_turn(time_of_day_ms);
+        for conn in self.clients.begin_turn(woken_at) {
+            self.resume_followers(io, conn);
+        }
+        for event in events.drain(..) {
+            if matches!(event, Event::Woken) && self.shutdown.request(woken_at, &mut self.node) {
+                return Ok(Turn::Stop);
+            }
+            self.on_event(io, event)?;
+        }
+        self.settle_founding(io)?;
+        self.node.forget_cut(io)?;
+        self.end_turn(io)?;
+        let now = io.measure();
+        self.node.on_replied(now);
+        if has_work {
+            self.node.record_latency(CommitStage::Turn, now.since(woken_at));
+        }
+        Ok(Turn::Continue)
+    }
+
+    /// Handles one event. Replies are sent at the end of the turn.
+    fn on_event<I: Io>(&mut self, io: &mut I, event: Event<I::Chunk>) -> Result<(), NodeFailure> {
+        match event {
+            Event::Disk(event) => self.node.on_disk_event(io, event)?,
+            Event::Accepted { conn, from } => self.clients.accept(io, conn, from),
+            Event::Migrated { conn, from, received } => {
+                self.clients.accept(io, conn, from);
+                self.on_received(io, conn, &received);
+            }
+            Event::Connected { conn } => self.node.on_connected(io, conn),
+            Event::Received { conn, chunk } => {
+                if self.node.owns_conn(conn) {
+                    self.node.on_received(io, conn, &chunk);
+                } else {
+                    self.on_received(io, conn, &chunk);
+                }
+            }
+            Event::Sent { conn, parts } => match self.clients.on_sent(conn, parts) {
+                Ok(()) => self.resume_followers(io, conn),
+                Err(parts) => self.node.on_sent(conn, parts),
+            },
+            Event::Closed { conn, reason } => {
+                if self.clients.on_closed(io.now(), conn, &reason) {
+                    debug!(?conn, %reason, "a client has disconnected");
+                    self.drop_reads(conn);
+                } else {
+                    self.node.on_closed(io.now(), conn, &reason);
+                }
+            }
+            Event::LookedUp { lookup, addresses } => self.node.on_looked_up(io, lookup, addresses),
+            Event::Woken => {}
+        }
+        Ok(())
+    }
+
+    fn resume_followers<I: Io>(&mut self, io: &mut I, conn: ConnId) {
+        self.close_invalid(io);
+        let (reads, mut at) = self.reads(io);
+        reads.resume_followers(&mut at, conn);
+    }
+
+    /// To be called before anything is served, if slots may have been applied since the last call.
+    fn close_invalid<I: Io>(&mut self, io: &mut I) {
+        for conn in self.authorizer.close_invalid(io, &self.node, &mut self.clients) {
+            self.drop_reads(conn);
+        }
+    }
+
+    /// The connection has ended: nothing waits for it any more.
+    fn drop_reads(&mut self, conn: ConnId) {
+        self.reads.drop_conn(conn);
+        self.keys.drop_conn(conn);
+    }
+
+    /// The reads, and what they are served with.
+    fn reads<'a, I>(&'a mut self, io: &'a mut I) -> (&'a mut ReadService, Backend<'a, I>) {
+        let Server { node, clients, reads, .. } = self;
+        (reads, Backend { io, node, clients })
+    }
+
+    /// The queries of keys, and what they are answered with.
+    fn keys(&mut self) -> (&mut KeyService, Replica<'_>) {
+        let Server { node, clients, keys, limits, .. } = self;
+        (keys, Replica { node, clients, limits })
+    }
+
+    /// Advances the founding of the cluster, before anything is sent.
+    fn settle_founding<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
+        let was_blank = self.node.is_blank();
+        self.node.settle_founding(io)?;
+        if was_blank
+            && let Some(founding) = self.node.founding()
+            && let Some(when_founded) = self.when_founded.take()
+        {
+            when_founded(founding);
+        }
+        Ok(())
+    }
+
+    /// Ends the turn: migrates connections, decodes input that was held back, and starts every
+    /// write and send.
+    fn end_turn<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
+        while let Some(conn) = self.migrating.pop() {
+            if let Some((group, received)) = self.clients.take_migrating(conn) {
+                Net::migrate(io, conn, group, received);
+            }
+        }
+        self.answer_delayed(io);
+        self.clients.expire_handshakes(io);
+        self.resume_backpressured(io);
+        // Clients first: they wait, while peers only learn what is not urgent.
+        self.node.check()?;
+        self.send_replies(io);
+        self.node.end_turn(io)?;
+        self.needs_turn = false;
+        self.send_replies(io);
+        Ok(())
+    }
+
+    /// Queues the replies to everything that is decided, and starts the sends.
+    fn send_replies<I: Io>(&mut self, io: &mut I) {
+        self.close_invalid(io);
+        let mut replies = std::mem::take(&mut self.replies);
+        self.node.take_replies(&mut replies);
+        for reply in replies.drain(..) {
+            self.on_reply(io, reply);
+        }
+        self.replies = replies;
+        let (reads, mut at) = self.reads(io);
+        reads.serve_changed_logs(&mut at);
+        let (keys, mut at) = self.keys();
+        keys.serve_changes(&mut at, io.now());
+        for conn in self.clients.flush(io) {
+            self.drop_reads(conn);
+        }
+    }
+}

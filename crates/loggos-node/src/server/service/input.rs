@@ -1,0 +1,283 @@
+//! The input of clients: the handshake first, then requests, decoded as far as there is room for
+//! what they ask.
+//!
+//! Part of the [`Server`]. Back-pressure: while the node takes no appends, or a client does not
+//! take its replies, the client's input is held back and its socket is not read. So nothing is
+//! queued without a bound. Principals that wait for room take turns, with as many bytes each,
+//! however many connections they have.
+
+use loggos_base::limits::{APPEND_BYTES_MAX, KIB};
+use loggos_base::{GroupId, NodeId, Quota};
+use loggos_io::{Channel, ConnId, Io, Net, Source};
+
+use super::Server;
+use crate::server::accounts::Principal;
+use crate::server::clients::{Input, Phase};
+use crate::server::error::{RequestError, refusal};
+use crate::wire::hello::decode_hello;
+use crate::wire::{
+    ErrorCode, Frame, Hello, HelloReply, HelloRole, PAYLOAD_SIZE_MAX, PROTOCOL_VERSION,
+    RefuseReason, Standing, WireError,
+};
+
+/// The input that one principal has decoded in its turn, while others wait.
+const QUANTUM_BYTES: usize = 64 * KIB;
+
+/// The result of a handshake.
+enum HandshakeOutcome {
+    /// The connection is a member's, which knows the feature levels up to this one.
+    Peer((NodeId, Standing, u16)),
+    /// The connection is a client's, is being closed, or waits for its reply.
+    Stays,
+    /// The thread of another group must reply to the handshake.
+    OtherGroup(GroupId),
+}
+
+impl Server {
+    /// Whether the connection's input may be decoded now: the node takes appends, and the client
+    /// takes its replies. Handshakes are never held back: one may be of the peer whose acceptances
+    /// would make room.
+    pub(super) fn may_read(&self, conn: ConnId) -> bool {
+        self.clients.phase(conn) != Some(Phase::Client)
+            || (self.node.has_append_room() && self.clients.takes_replies(conn, &self.limits))
+    }
+
+    /// Bytes have arrived on a connection that is not a peer's.
+    pub(super) fn on_received<I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &[u8]) {
+        self.close_invalid(io);
+        let may_migrate = self.node.group_count() > 1;
+        let rest = match self.clients.on_received(conn, bytes, may_migrate) {
+            Input::Decode if self.is_contended && self.is_client(conn) => bytes,
+            Input::Decode => self.decode(io, conn, bytes),
+            Input::TooMuch => {
+                return self.clients.reject(io, conn, "it sends too much with its handshake");
+            }
+            Input::Done => return,
+        };
+        if !rest.is_empty() {
+            self.clients.pause(io, conn, rest);
+            self.hold_back(conn);
+        }
+    }
+
+    fn is_client(&self, conn: ConnId) -> bool {
+        self.clients.phase(conn) == Some(Phase::Client)
+    }
+
+    fn hold_back(&mut self, conn: ConnId) {
+        let principal = self.clients.principal(conn).expect("only clients are held back");
+        self.backpressured.push(principal, conn);
+    }
+
+    /// Decodes input that was held back, as far as there is room now.
+    pub(super) fn resume_backpressured<I: Io>(&mut self, io: &mut I) {
+        self.close_invalid(io);
+        self.backpressured.retain(|conn| self.clients.phase(*conn) == Some(Phase::Client));
+        let is_shared = self.clients.accounts().principals().len() > 1;
+        let mut blocked = Vec::new();
+        // It ends: each round sets a connection aside, or decodes some of its input.
+        while self.node.has_append_room()
+            && let Some(conn) = self.backpressured.pop()
+        {
+            if !self.may_read(conn) {
+                blocked.push(conn);
+                continue;
+            }
+            let (backlog, start) = self.clients.take_backlog(conn);
+            let end =
+                if is_shared { backlog.len().min(start + QUANTUM_BYTES) } else { backlog.len() };
+            let decoded = end - self.decode(io, conn, &backlog[start..end]).len();
+            if self.clients.return_backlog(io, conn, (backlog, decoded)) && self.is_client(conn) {
+                self.hold_back(conn);
+            }
+        }
+        self.is_contended = is_shared && !self.backpressured.is_empty();
+        blocked.into_iter().for_each(|conn| self.hold_back(conn));
+    }
+
+    /// Decodes frames until the bytes end, or there is no room for what they ask. Returns the bytes
+    /// that must wait for room.
+    fn decode<'b, I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &'b [u8]) -> &'b [u8] {
+        let mut rest = bytes;
+        loop {
+            if !rest.is_empty() && !self.may_read(conn) {
+                let takes_replies = self.clients.takes_replies(conn, &self.limits);
+                self.clients_held_back += u64::from(!takes_replies);
+                return rest;
+            }
+            if !self.decode_frame(io, conn, &mut rest) {
+                return &[];
+            }
+        }
+    }
+
+    /// Decodes and serves the next frame. Returns whether another one may follow.
+    fn decode_frame<I: Io>(&mut self, io: &mut I, conn: ConnId, rest: &mut &[u8]) -> bool {
+        // A connection that is being closed or migrated gets no further reply from here.
+        let Some(phase @ (Phase::Handshake | Phase::Client)) = self.clients.phase(conn) else {
+            return false;
+        };
+        // Taken out, because the frame borrows it.
+        let mut decoder = self.clients.take_decoder(conn, rest);
+        let result = match decoder.next(rest, &self.pool) {
+            Ok(None) => Ok(false),
+            Ok(Some(frame)) if phase == Phase::Client => {
+                self.on_frame(io, conn, &frame).map(|()| true)
+            }
+            Ok(Some(frame)) => match self.on_handshake(io, conn, &frame) {
+                HandshakeOutcome::OtherGroup(group) => {
+                    self.clients.migrate(conn, group);
+                    self.migrating.push(conn);
+                    return false;
+                }
+                HandshakeOutcome::Peer(peer) => {
+                    self.clients.remove(conn);
+                    decoder.limit_payload(PAYLOAD_SIZE_MAX);
+                    self.node.adopt_peer(io, conn, peer, decoder, rest);
+                    return false;
+                }
+                HandshakeOutcome::Stays => {
+                    decoder.limit_payload(APPEND_BYTES_MAX);
+                    Ok(true)
+                }
+            },
+            Err(error) => Err(error),
+        };
+        self.clients.return_decoder(conn, decoder);
+        result.unwrap_or_else(|error| {
+            let error = RequestError::new(ErrorCode::BadRequest, error.to_string());
+            self.clients.refuse_garbage(io, conn, error);
+            false
+        })
+    }
+
+    /// Serves a frame of a client, which must be for this group.
+    fn on_frame<I: Io>(
+        &mut self,
+        io: &mut I,
+        conn: ConnId,
+        frame: &Frame<'_>,
+    ) -> Result<(), WireError> {
+        if frame.group != self.node.group() {
+            let why = "it is for another group";
+            return Err(WireError::Malformed { kind: frame.kind, why });
+        }
+        self.on_request(io, conn, frame)
+    }
+
+    /// Replies to a handshake, unless the thread of another group must.
+    fn on_handshake<I: Io>(
+        &mut self,
+        io: &mut I,
+        conn: ConnId,
+        frame: &Frame<'_>,
+    ) -> HandshakeOutcome {
+        let hello = match decode_hello(frame) {
+            Ok(hello) => hello,
+            Err(error) => {
+                return self.refuse(io, conn, &refusal(RefuseReason::Malformed, error.to_string()));
+            }
+        };
+        let options = self.authorizer.options();
+        if let Some(refused) = options.check_channel(io.channel(conn), &hello.role) {
+            return self.refuse(io, conn, &refused);
+        }
+        // Another version is answered here: nothing is known of what follows its first frame.
+        if hello.protocol_version == PROTOCOL_VERSION && self.is_for_other_thread(hello.group) {
+            return match self.refuse_for_other_thread(io, conn, &hello) {
+                None => HandshakeOutcome::OtherGroup(hello.group),
+                Some(refused) => self.refuse(io, conn, &refused),
+            };
+        }
+        let HelloRole::Peer { node, standing, feature_level_max, .. } = hello.role else {
+            let is_unknown = |secret| self.authorizer.identify(&self.node, secret).is_none();
+            if options.requires_token() && hello.token.as_ref().is_some_and(is_unknown) {
+                self.clients.delay(io.now(), conn, hello);
+            } else {
+                self.answer_client(io, conn, &hello);
+            }
+            return HandshakeOutcome::Stays;
+        };
+        self.node.learn_members(io.now(), &hello);
+        let reply = self.node.reply_to(&hello);
+        self.clients.reply_to_handshake(io, conn, &reply);
+        match reply {
+            HelloReply::Welcome(_) => HandshakeOutcome::Peer((node, standing, feature_level_max)),
+            HelloReply::Refused { .. } => HandshakeOutcome::Stays,
+        }
+    }
+
+    fn refuse<I: Io>(&mut self, io: &mut I, conn: ConnId, reply: &HelloReply) -> HandshakeOutcome {
+        self.clients.reply_to_handshake(io, conn, reply);
+        HandshakeOutcome::Stays
+    }
+
+    /// Answers the hellos whose delay is over, by the tokens of now.
+    pub(super) fn answer_delayed<I: Io>(&mut self, io: &mut I) {
+        while let Some((conn, hello)) = self.clients.take_delayed(io.now()) {
+            self.answer_client(io, conn, &hello);
+        }
+    }
+
+    /// Welcomes a client, or refuses it. A valid token holds its client to its scope, also where
+    /// none is required.
+    fn answer_client<I: Io>(&mut self, io: &mut I, conn: ConnId, hello: &Hello) {
+        let (node, options) = (&self.node, self.authorizer.options());
+        let identified = hello.token.as_ref().and_then(|of| self.authorizer.identify(node, of));
+        let anybody = Principal::Address(Source::of(self.clients.address(conn)));
+        let Some(principal) = identified.or((!options.requires_token()).then_some(anybody)) else {
+            let text = match hello.token {
+                Some(_) => "the token is not known, was revoked, or has expired",
+                None => "this node asks for a token: give --token-file, or set LOGGOS_TOKEN",
+            };
+            let refused = refusal(RefuseReason::Unauthenticated, text.to_owned());
+            return self.clients.reply_to_handshake(io, conn, &refused);
+        };
+        let token = self.authorizer.token_of(node, principal).expect("it was just identified");
+        let quota = match token {
+            None if principal == Principal::Root => Quota::default(),
+            _ => token.map(|token| token.quota).unwrap_or_default().or(options.quota),
+        };
+        let reply = match node.reply_to(hello) {
+            HelloReply::Welcome(welcome) => {
+                self.clients.check_room(principal, &quota).unwrap_or(HelloReply::Welcome(welcome))
+            }
+            refused => refused,
+        };
+        self.clients.reply_to_handshake(io, conn, &reply);
+        if let HelloReply::Welcome(_) = reply {
+            self.clients.promote(conn, principal, &quota);
+            token.into_iter().for_each(|token| self.authorizer.watch(token));
+        }
+    }
+
+    /// Whether another thread of this node serves the group.
+    fn is_for_other_thread(&self, group: GroupId) -> bool {
+        group != self.node.group() && group.0 < self.node.group_count()
+    }
+
+    /// The refusal of a handshake with another group, if the thread of that group cannot reply.
+    ///
+    /// While a group opens its log, which may take minutes, a client is refused at once and asks
+    /// another node. A peer's connection waits for the group: the peer has no other node to ask,
+    /// and dialling again would delay it.
+    fn refuse_for_other_thread<I: Io>(
+        &self,
+        io: &I,
+        conn: ConnId,
+        hello: &Hello,
+    ) -> Option<HelloReply> {
+        if self.node.is_blank() {
+            // The other groups open once the cluster is founded.
+            return Some(refusal(RefuseReason::NotFounded, self.node.not_founded()));
+        }
+        if hello.role != HelloRole::Client || Net::is_served(io, hello.group) {
+            // Keys stay in their thread. A client that did name the group came a moment too early.
+            let text = format!("under TLS, name the group by ALPN: loggos/{}", hello.group);
+            return (io.channel(conn) != Channel::Plain)
+                .then(|| refusal(RefuseReason::Starting, text));
+        }
+        let text = format!("the node is starting: group {} still opens its log", hello.group);
+        Some(refusal(RefuseReason::Starting, text))
+    }
+}

@@ -1,0 +1,551 @@
+//! The requests of clients: each goes to the node, to the reads, or is answered at once; and the
+//! replies to what the node has accepted.
+
+use std::time::Duration;
+
+use loggos_base::{
+    AccessRequest, Action, AppendConditions, GroupId, Instant, LogConfig, LogId, MemberChange,
+    Slot, Token, TokenId,
+};
+use loggos_io::{ConnId, Io};
+use loggos_state::{Command, CommandKind, LogState};
+
+use super::Server;
+use crate::node::{Reply, RequestHandle};
+use crate::server::access::{check_log, check_request};
+use crate::server::accounts::Principal;
+use crate::server::authorizer::Caller;
+use crate::server::backups::RestoreLimits;
+use crate::server::commands::{
+    change_response, check_append, failure_error, invalid_argument, outcome_response,
+};
+use crate::server::error::RequestError;
+use crate::server::keys::{check_change, check_query, respond};
+use crate::server::log_numbers::NO_LOG;
+use crate::server::read_index::AwaitingReadIndex;
+use crate::server::record_read::RecordRead;
+use crate::wire::client::decode_request;
+use crate::wire::status::{ActivityStatus, LogStatus, MemberRole, ResourceStatus, SecurityStatus};
+use crate::wire::{
+    ErrorCode, Frame, NodeStatus, ReadLevel, Request, RequestId, Response, WireError,
+};
+
+/// The longest that a request to found the cluster waits, whatever the client asks for.
+const INIT_WAIT_MAX: Duration = Duration::from_secs(600);
+/// The most logs in one reply.
+const LOGS_LISTED_MAX: usize = 1024;
+
+impl Server {
+    /// Serves one request. An error is a violation of the protocol, which ends the connection.
+    pub(super) fn on_request<I: Io>(
+        &mut self,
+        io: &mut I,
+        conn: ConnId,
+        frame: &Frame<'_>,
+    ) -> Result<(), WireError> {
+        let now = io.now();
+        let request = decode_request(frame)?;
+        let id = request.id();
+        let principal = self.clients.on_request(conn, frame.meta.len() + frame.payload().len());
+        let caller = Caller { handle: RequestHandle { conn, request: id.0 }, principal, now };
+        let checked = self.check(&request).and_then(|()| self.authorize(caller, &request));
+        if let Err(error) = checked {
+            self.clients.fail(conn, id, error);
+            return Ok(());
+        }
+        match request {
+            Request::Read { request, log, from, records_max, bytes_max, level, wait_ms } => {
+                let log = log.within_group();
+                let bytes_max = self.limits.read_bytes(bytes_max);
+                let read = RecordRead::new((conn, request), log, from, records_max, bytes_max);
+                let wait = Duration::from_millis(u64::from(wait_ms));
+                self.await_read_index(io, level, AwaitingReadIndex::Read(read, wait));
+            }
+            Request::Tail { request, log, level } => {
+                let log = log.within_group();
+                self.await_read_index(io, level, AwaitingReadIndex::Tail { conn, request, log });
+            }
+            Request::FindLog { request, name, level } => {
+                let name = name.to_owned();
+                let waiting = AwaitingReadIndex::FindLog { conn, request, name };
+                self.await_read_index(io, level, waiting);
+            }
+            Request::ListLogs { request, after, logs_max, level } => {
+                let after = after.to_owned();
+                let waiting = AwaitingReadIndex::ListLogs { conn, request, after, logs_max };
+                self.await_read_index(io, level, waiting);
+            }
+            Request::Follow { request, log, from, credit_bytes } => {
+                let (reads, mut at) = self.reads(io);
+                reads.follow(&mut at, (conn, request), (log.within_group(), from), credit_bytes);
+            }
+            Request::Credit { request, bytes } => {
+                let (reads, mut at) = self.reads(io);
+                reads.add_credit(&mut at, (conn, request), bytes);
+            }
+            Request::Unfollow { request } => {
+                let (reads, mut at) = self.reads(io);
+                reads.unfollow(&mut at, (conn, request));
+            }
+            Request::Access { asked, .. } => {
+                self.on_access(io, caller, AccessRequest::decode(asked)?)
+            }
+            Request::QueryKeys { request, level, query } => {
+                let token = self.authorizer.token_of(&self.node, principal);
+                match token.and_then(|token| check_query(&self.node, token, query)).map(Box::new) {
+                    Ok(query) => self.await_read_index(
+                        io,
+                        level,
+                        AwaitingReadIndex::Keys { conn, request, query },
+                    ),
+                    Err(error) => self.clients.fail(conn, id, error),
+                }
+            }
+            Request::Init { wait_ms, .. } => {
+                let wait = Duration::from_millis(u64::from(wait_ms)).min(INIT_WAIT_MAX);
+                self.node.init(now, caller.handle, wait);
+            }
+            Request::Abandon { request, slot } => match self.node.abandon(Slot(slot)) {
+                Ok(true) => self.clients.respond(conn, &Response::Done { request }),
+                Ok(false) => {
+                    let error = invalid_argument("the leader does not know this slot as lost");
+                    self.clients.fail(conn, id, error);
+                }
+                Err(rejection) => self.clients.fail(conn, id, rejection),
+            },
+            Request::ChangeMembers { request, if_epoch, change } => {
+                let change = MemberChange::decode(change)?;
+                let waiting = AwaitingReadIndex::Change { conn, request, change, if_epoch };
+                self.await_read_index(io, ReadLevel::ReadIndex, waiting);
+            }
+            Request::Status { request } => {
+                let status = serde_json::to_vec(&self.status(now));
+                self.respond_json(conn, request, status, |json| Response::StatusReply {
+                    request,
+                    json,
+                });
+            }
+            request => {
+                if let Err(error) = self.submit(&*io, caller, &request) {
+                    self.clients.fail(conn, id, error);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks what can be checked of every request.
+    fn check(&self, request: &Request<'_>) -> Result<(), RequestError> {
+        if self.node.is_blank() && !matches!(request, Request::Status { .. } | Request::Init { .. })
+        {
+            return Err(RequestError::new(ErrorCode::NotFounded, self.node.not_founded()));
+        }
+        if matches!(request, Request::Read { .. } | Request::Follow { .. })
+            && self.node.is_witness()
+        {
+            let error = RequestError::new(ErrorCode::Unavailable, "a witness serves no records");
+            return Err(error.with_leader(self.node.leader()));
+        }
+        // The state machine refuses appends to other groups' logs: see `LogNumbers::for_append`.
+        if !matches!(request, Request::Append { .. }) {
+            self.numbers.check(request)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the request against its client's token, and writes it to the audit log.
+    fn authorize(&mut self, caller: Caller, request: &Request<'_>) -> Result<(), RequestError> {
+        let Server { node, clients, authorizer, .. } = self;
+        let token = authorizer.token_of(node, caller.principal)?;
+        token.map_or(Ok(()), |token| check_request(token, node.logs(), request))?;
+        if let Request::Append { log, conditions, .. } = *request {
+            let log = self.numbers.for_append(log);
+            let is_denied =
+                |token| check_log(token, Some(Action::Append), node.logs(), log).is_err();
+            // One that will be refused in its turn has no place in the audit log.
+            if conditions.fence.is_none() || log == NO_LOG || token.is_some_and(is_denied) {
+                return Ok(());
+            }
+        }
+        let is_reserved = match *request {
+            Request::CreateLog { name, .. } => name.starts_with(Token::AUDIT_PREFIX),
+            Request::DeleteLog { log, .. } => authorizer.is_audit_log(node, log.within_group()),
+            Request::Trim { log, fence: Some(_), .. } => {
+                authorizer.is_audit_log(node, log.within_group())
+            }
+            _ => false,
+        };
+        if is_reserved {
+            return Err(invalid_argument("an audit log is not created, fenced or deleted by hand"));
+        }
+        authorizer.audit((node, clients), caller, request)
+    }
+
+    fn on_access<I: Io>(&mut self, io: &mut I, caller: Caller, asked: AccessRequest) {
+        let (conn, request) = (caller.handle.conn, RequestId(caller.handle.request));
+        let level = match asked {
+            AccessRequest::Check { is_linearizable: false, .. } => ReadLevel::Local,
+            AccessRequest::Check { .. } => ReadLevel::Lease,
+            AccessRequest::List(_) => ReadLevel::ReadIndex,
+            _ => {
+                let from = self.clients.address(conn);
+                if let Err(error) = self.authorizer.submit(&mut self.node, from, caller, asked) {
+                    self.clients.fail(conn, request, error);
+                }
+                return;
+            }
+        };
+        self.await_read_index(io, level, AwaitingReadIndex::Tokens { conn, request, asked });
+    }
+
+    // ---- changes ----------------------------------------------------------------------------
+
+    /// Hands the node a request that changes something. Its reply follows once that is done.
+    fn submit<I: Io>(
+        &mut self,
+        io: &I,
+        Caller { handle, principal, now }: Caller,
+        request: &Request<'_>,
+    ) -> Result<(), RequestError> {
+        let token = principal.token();
+        let submitted = match *request {
+            Request::Append { log, conditions, records, block, .. } => {
+                let log = self.numbers.for_append(log);
+                // Only the server appends to the audit log.
+                let log = if self.authorizer.is_audit_log(&self.node, log) { NO_LOG } else { log };
+                let append = Command { conditions, token, ..Command::append(log, records, block) };
+                check_append(&append, self.node.append_bytes_max())?;
+                self.node.submit(now, handle, &append)
+            }
+            Request::ChangeKeys { block, .. } => {
+                let scope = self.authorizer.token_of(&self.node, principal)?;
+                check_change(&self.node, &self.limits, scope, block)?;
+                self.node.submit(
+                    now,
+                    handle,
+                    &command(token, CommandKind::ChangeKeys, LogId(0), block),
+                )
+            }
+            Request::OpenSession { config, .. } => {
+                config.validate().map_err(invalid_argument)?;
+                let open = config.encode();
+                let open = command(token, CommandKind::OpenSession, LogId(0), &open);
+                self.node.submit(now, handle, &open)
+            }
+            Request::CloseSession { session, .. } => {
+                let conditions = AppendConditions { session, ..AppendConditions::default() };
+                let close = command(token, CommandKind::CloseSession, LogId(0), &[]);
+                self.node.submit(now, handle, &Command { conditions, ..close })
+            }
+            Request::CreateLog { name, record_bytes_max, retention, .. } => {
+                let config = LogConfig { name: name.to_owned(), record_bytes_max, retention };
+                config.validate().map_err(invalid_argument)?;
+                let create = config.encode();
+                let create = command(token, CommandKind::CreateLog, LogId(0), &create);
+                self.node.submit(now, handle, &create)
+            }
+            Request::DeleteLog { log, .. } => {
+                let log = log.within_group();
+                if log == LogId(0) {
+                    let text = "the log `default` cannot be deleted";
+                    return Err(RequestError::new(ErrorCode::BadRequest, text));
+                }
+                self.node.submit(now, handle, &command(token, CommandKind::DeleteLog, log, &[]))
+            }
+            Request::SetRetention { log, retention, .. } => {
+                retention.validate().map_err(invalid_argument)?;
+                let (log, retention) = (log.within_group(), retention.encode());
+                self.node.submit(
+                    now,
+                    handle,
+                    &command(token, CommandKind::SetRetention, log, &retention),
+                )
+            }
+            Request::Trim { log, before, fence, .. } => {
+                let before = before.0.to_le_bytes();
+                let conditions = AppendConditions { fence, ..AppendConditions::default() };
+                let trim = command(token, CommandKind::Trim, log.within_group(), &before);
+                self.node.submit(now, handle, &Command { conditions, ..trim })
+            }
+            Request::Restore { values, .. } => {
+                let limits = RestoreLimits {
+                    group: self.node.group(),
+                    group_count: self.node.group_count(),
+                    bytes_max: self.node.append_bytes_max(),
+                    time_of_day_ms: io.time_of_day_ms(),
+                };
+                self.node.restore(now, handle, &limits.check(values)?)
+            }
+            Request::TransferLeadership { node, .. } => {
+                let role = self.node.role_of(node);
+                if role != Some(MemberRole::Voter) {
+                    let text = match role {
+                        Some(role) => format!("node {node} is a {}, and cannot lead", role.name()),
+                        None => format!("there is no node {node}"),
+                    };
+                    return Err(RequestError::new(ErrorCode::BadRequest, text));
+                }
+                self.node.transfer(now, handle, node)
+            }
+            _ => unreachable!("the caller serves every other request"),
+        };
+        submitted.map_err(RequestError::from)
+    }
+
+    // ---- reads ------------------------------------------------------------------------------
+
+    /// Serves the request once its level permits it.
+    fn await_read_index<I: Io>(
+        &mut self,
+        io: &mut I,
+        level: ReadLevel,
+        waiting: AwaitingReadIndex,
+    ) {
+        let lease = match level {
+            ReadLevel::Local => return self.serve_read(io, waiting),
+            ReadLevel::ReadIndex => false,
+            ReadLevel::Lease => true,
+        };
+        let (conn, request) = waiting.client();
+        let number = self.read_index.next_number();
+        let handle = RequestHandle { conn, request: number };
+        match self.node.confirm_read(io.now(), handle, lease) {
+            Ok(true) => self.serve_read(io, waiting),
+            Ok(false) => self.read_index.insert(number, waiting),
+            Err(rejection) => self.clients.fail(conn, request, rejection),
+        }
+    }
+
+    /// Checks a read against its client's token. Its log may have been created while it waited.
+    fn check_read(
+        &self,
+        principal: Principal,
+        read: &AwaitingReadIndex,
+    ) -> Result<(), RequestError> {
+        let Some(token) = self.authorizer.token_of(&self.node, principal)? else { return Ok(()) };
+        let (action, log) = match read {
+            AwaitingReadIndex::Read(read, _) => (Some(Action::Read), read.log),
+            AwaitingReadIndex::Tail { log, .. } => (None, *log),
+            _ => return Ok(()),
+        };
+        check_log(token, action, self.node.logs(), log)
+    }
+
+    fn serve_read<I: Io>(&mut self, io: &mut I, confirmed: AwaitingReadIndex) {
+        let (conn, request) = confirmed.client();
+        // Its connection may have been closed for its token, and then no member may be changed.
+        let Some(principal) = self.clients.principal(conn) else { return };
+        if let Err(error) = self.check_read(principal, &confirmed) {
+            return self.clients.fail(conn, request, error);
+        }
+        match confirmed {
+            AwaitingReadIndex::Tokens { asked, .. } => {
+                let tokens = &self.authorizer.read(&self.node, &asked);
+                self.clients.respond(conn, &Response::Tokens { request, tokens });
+            }
+            AwaitingReadIndex::Keys { query, .. } => {
+                let (keys, mut at) = self.keys();
+                keys.serve(&mut at, io.now(), (conn, request), *query);
+            }
+            AwaitingReadIndex::Read(read, wait) => {
+                let (reads, mut at) = self.reads(io);
+                reads.start(&mut at, read, wait);
+            }
+            AwaitingReadIndex::Tail { conn, request, log } => match self.node.logs().tail(log) {
+                Some(tail) => self.clients.respond(conn, &Response::TailReply { request, tail }),
+                None => self.clients.fail_no_log(conn, request, log),
+            },
+            AwaitingReadIndex::Change { conn, request, change, if_epoch } => {
+                let step = self.node.change_members(io.now(), &change, if_epoch);
+                self.needs_turn = true;
+                match change_response(request, step) {
+                    Ok(response) => self.clients.respond(conn, &response),
+                    Err(error) => self.clients.fail(conn, request, error),
+                }
+            }
+            AwaitingReadIndex::FindLog { conn, request, name } => {
+                let found = self.node.logs().find(&name);
+                match found.map(|(log, state)| self.log_status(log, state)) {
+                    Some(found) => self.respond_logs(conn, request, &[found]),
+                    None => {
+                        let text = format!("there is no log {name:?}");
+                        let error = RequestError::new(ErrorCode::NoSuchLog, text);
+                        self.clients.fail(conn, request, error);
+                    }
+                }
+            }
+            AwaitingReadIndex::ListLogs { conn, request, after, logs_max } => {
+                match self.list_logs((conn, principal), &after, logs_max) {
+                    Ok(logs) => self.respond_logs(conn, request, &logs),
+                    Err(error) => self.clients.fail(conn, request, error),
+                }
+            }
+        }
+    }
+
+    fn list_logs(
+        &mut self,
+        (conn, principal): (ConnId, Principal),
+        after: &str,
+        logs_max: u32,
+    ) -> Result<Vec<LogStatus>, RequestError> {
+        // Log 0 exists in group 0 only.
+        let exists = |log: LogId| log != LogId(0) || self.node.group() == GroupId(0);
+        let token = self.authorizer.token_of(&self.node, principal)?;
+        let is_listed = |name: &str| {
+            !name.starts_with(Token::AUDIT_PREFIX) && token.is_none_or(|token| token.sees(name))
+        };
+        let logs = || {
+            let logs = self.node.logs().by_name_after(after).filter(|(log, _)| exists(*log));
+            let logs = logs.filter(|(_, state)| is_listed(&state.config.name));
+            logs.map(|(log, state)| self.log_status(log, state))
+        };
+        match logs_max {
+            0 => Ok(logs().take(LOGS_LISTED_MAX).collect()),
+            u32::MAX => {
+                if after.is_empty() {
+                    let slot = Some(self.node.watermarks().applied.0);
+                    let all = logs().map(|log| LogStatus { slot, ..log }).collect();
+                    self.listing.begin(conn, all);
+                }
+                self.listing.page(conn, after, LOGS_LISTED_MAX)
+            }
+            wanted => Ok(logs().take(LOGS_LISTED_MAX.min(wanted as usize)).collect()),
+        }
+    }
+
+    fn log_status(&self, log: LogId, state: LogState<'_>) -> LogStatus {
+        LogStatus {
+            log: self.numbers.for_clients(log).0,
+            name: state.config.name.clone(),
+            first: state.first.0,
+            tail: state.tail.0,
+            fence: state.fence.0,
+            record_bytes_max: state.config.record_bytes_max,
+            bytes: state.bytes,
+            retention: state.config.retention,
+            slot: None,
+        }
+    }
+
+    fn respond_logs(&mut self, conn: ConnId, request: RequestId, logs: &[LogStatus]) {
+        let json = serde_json::to_vec(logs);
+        self.respond_json(conn, request, json, |json| Response::LogsReply { request, json });
+    }
+
+    fn respond_json(
+        &mut self,
+        conn: ConnId,
+        request: RequestId,
+        json: serde_json::Result<Vec<u8>>,
+        response: impl for<'a> FnOnce(&'a [u8]) -> Response<'a>,
+    ) {
+        match json {
+            Ok(json) => self.clients.respond(conn, &response(&json)),
+            Err(error) => {
+                let error = RequestError::new(ErrorCode::Unavailable, error.to_string());
+                self.clients.fail(conn, request, error);
+            }
+        }
+    }
+
+    fn status(&self, now: Instant) -> NodeStatus {
+        let resources = ResourceStatus {
+            block_bytes_live: self.node.block_bytes_live() as u64,
+            client_connections: self.clients.admission().clients() as u32,
+            uptime_ms: now.since(self.started).as_millis() as u64,
+            ..(self.resources)()
+        };
+        let failures = self.clients.failures();
+        let security = SecurityStatus {
+            requires_tls: self.authorizer.options().requires_tls,
+            requires_token: self.authorizer.options().requires_token(),
+            tokens: self.node.tokens().count() as u32,
+            ..self.clients.security_status()
+        };
+        let activity = self.activity();
+        NodeStatus { resources, failures, security, activity, ..self.node.status(now) }
+    }
+
+    fn activity(&self) -> ActivityStatus {
+        let (own, gauges, log) = (self.counters(), self.gauges(), self.node.log_stats());
+        let (core, node) = (self.node.core_counters(), self.node.counters());
+        ActivityStatus {
+            elections: core.elections,
+            transfers: core.transfers,
+            step_downs: core.stepped_down_quorum_lost + core.stepped_down_disk_stalled,
+            retention_trims: node.retention_trims,
+            reclaimed_segments: log.removed_segments + log.recycled_segments,
+            checkpoints: log.checkpoints,
+            snapshots_installed: node.snapshots.installed,
+            reads: own.reads,
+            cache_hits: own.cache_hits,
+            cache_misses: own.cache_misses,
+            client_pauses: own.clients_held_back,
+            peer_pauses: core.blocked_full + node.peer_queue_full,
+            backpressured_clients: gauges.backpressured_clients as u64,
+            waiting_readers: (gauges.followers + gauges.waiting_reads) as u64,
+        }
+    }
+
+    // ---- replies of the node ----------------------------------------------------------------
+
+    /// The node has finished a request.
+    pub(super) fn on_reply<I: Io>(&mut self, io: &mut I, reply: Reply) {
+        let (handle, response) = match reply {
+            Reply::Read { handle, result } => {
+                let (reads, mut at) = self.reads(io);
+                return reads.on_disk_read(&mut at, handle, result);
+            }
+            Reply::ReadIndex { handle, confirmed } => {
+                return self.on_read_index(io, handle, confirmed);
+            }
+            Reply::Keys { handle, reply } => {
+                let asker = (handle.conn, RequestId(handle.request));
+                return respond(&self.node, &mut self.clients, asker, &reply);
+            }
+            Reply::Command { handle, result } => {
+                let request = RequestId(handle.request);
+                let response = match result {
+                    Ok(outcome) => outcome_response(request, outcome, self.numbers),
+                    Err(failure) => Err(failure_error(failure, self.node.leader())),
+                };
+                (handle, response)
+            }
+            Reply::Transfer { handle, to, taken_over: true } => {
+                let request = RequestId(handle.request);
+                (handle, Ok(Response::LeadershipTransferred { request, node: to }))
+            }
+            Reply::Transfer { handle, to, taken_over: false } => {
+                let text = format!("node {to} has not taken over");
+                let error = RequestError::new(ErrorCode::Unavailable, text);
+                (handle, Err(error.with_leader(self.node.leader())))
+            }
+            Reply::Founded { handle, result } => {
+                let request = RequestId(handle.request);
+                let response = result.map(|cluster| Response::Founded { request, cluster });
+                (handle, response.map_err(RequestError::from))
+            }
+        };
+        match response {
+            Ok(response) => self.clients.respond(handle.conn, &response),
+            Err(error) => self.clients.fail(handle.conn, RequestId(handle.request), error),
+        }
+    }
+
+    fn on_read_index<I: Io>(&mut self, io: &mut I, handle: RequestHandle, confirmed: bool) {
+        let waiting = self.read_index.take(handle.request);
+        if confirmed {
+            return self.serve_read(io, waiting);
+        }
+        let (conn, request) = waiting.client();
+        let text = "no leader has confirmed the read in time";
+        let error = RequestError::new(ErrorCode::Unavailable, text);
+        self.clients.fail(conn, request, error.with_leader(self.node.leader()));
+    }
+}
+
+/// A command of a client that appends nothing.
+fn command(token: TokenId, kind: CommandKind, log: LogId, arguments: &[u8]) -> Command<'_> {
+    Command { token, ..Command::new(kind, log, arguments) }
+}

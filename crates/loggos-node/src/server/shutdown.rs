@@ -1,0 +1,90 @@
+//! A clean shutdown: what a server that is asked to stop does before it leaves its loop.
+//!
+//! Driven by the loop of [`super::service`], at the beginning of each turn. In this order: the node
+//! transfers its leadership, if it has one and another member can take it; it takes a last
+//! checkpoint, if that is worthwhile; and its last replies are sent. Each step is bounded in time,
+//! and a second request to stop ends all of them at once. Meanwhile the node serves, at the end as
+//! a follower. So clients get their replies, or learn who leads now, before their connections
+//! close.
+
+use std::time::Duration;
+
+use loggos_base::Instant;
+
+use crate::node::Node;
+
+/// The longest that a shutdown waits for another member to take over the leadership. Each group has
+/// a thread of its own, so this bounds all groups together.
+const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The longest that a shutdown waits for a checkpoint to be written.
+const CHECKPOINT_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// How far a shutdown is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StopStage {
+    /// The server was not asked to stop.
+    #[default]
+    Serving,
+    /// The leadership is transferred to another member, until then at the latest.
+    Transferring(Instant),
+    /// The last checkpoint is being written, until then at the latest.
+    Checkpointing(Instant),
+    /// The last replies are being sent; the next turn is the last one.
+    Leaving,
+}
+
+/// The shutdown of one server.
+#[derive(Debug, Default)]
+pub(super) struct Shutdown {
+    stage: StopStage,
+}
+
+impl Shutdown {
+    pub(super) fn stage(&self) -> StopStage {
+        self.stage
+    }
+
+    /// When the present stage ends, whatever happens.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        match self.stage {
+            StopStage::Transferring(until) | StopStage::Checkpointing(until) => Some(until),
+            StopStage::Serving | StopStage::Leaving => None,
+        }
+    }
+
+    /// The server is asked to stop. Returns whether it must stop at once: it was asked before.
+    pub(super) fn request(&mut self, now: Instant, node: &mut Node) -> bool {
+        if self.stage != StopStage::Serving {
+            return true;
+        }
+        node.resign();
+        self.stage = StopStage::Transferring(now + TRANSFER_WAIT_MAX);
+        false
+    }
+
+    /// Begins the next stage, if the present one is done.
+    pub(super) fn advance(&mut self, now: Instant, node: &mut Node) {
+        if !self.is_stage_done(now, node) {
+            return;
+        }
+        self.stage = match self.stage {
+            StopStage::Transferring(_) if node.prepare_stop() => {
+                StopStage::Checkpointing(now + CHECKPOINT_WAIT_MAX)
+            }
+            _ => StopStage::Leaving,
+        };
+    }
+
+    /// Whether the next stage can begin.
+    pub(super) fn is_stage_done(&self, now: Instant, node: &Node) -> bool {
+        match self.stage {
+            StopStage::Serving => false,
+            StopStage::Transferring(until) => until <= now || node.has_resigned(),
+            // A member that can take over may have appeared meanwhile: it gets the leadership.
+            StopStage::Checkpointing(until) => {
+                until <= now || !node.is_writing_checkpoint() && node.has_resigned()
+            }
+            StopStage::Leaving => true,
+        }
+    }
+}

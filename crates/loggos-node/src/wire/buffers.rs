@@ -1,0 +1,32 @@
+//! Frames in the node's aligned memory: what arrives in pieces is assembled where its batch wants
+//! it.
+
+use loggos_base::{Batch, BlockBuf, BlockPool};
+use loggos_protocol::{PayloadStamp, WireError};
+
+/// A frame whose payload may become a [`Batch`].
+pub(crate) type Frame<'a, B = BlockBuf> = loggos_protocol::Frame<'a, B>;
+
+/// Decodes the frames of one connection of a node.
+pub type FrameDecoder<B = BlockBuf> = loggos_protocol::FrameDecoder<B>;
+
+/// The payload as a sealed batch; the no-op when there is none. Copies it once if it lay in the
+/// received chunk, not at all if it was assembled.
+///
+/// # Errors
+/// The payload's checksum does not match.
+pub(super) fn into_batch(frame: Frame<'_>, pool: &BlockPool) -> Result<Batch, WireError> {
+    let (kind, checksum) = (frame.kind, frame.payload_checksum());
+    let batch = if frame.payload().is_empty() {
+        Batch::noop()
+    } else {
+        let (buffer, size) = frame.into_payload(pool);
+        Batch::seal(buffer, size)
+    };
+    if batch.checksum() == checksum { Ok(batch) } else { Err(WireError::PayloadChecksum { kind }) }
+}
+
+/// A sealed batch is not measured again.
+pub(super) fn stamp_of(batch: &Batch) -> PayloadStamp {
+    PayloadStamp { size: batch.value_size(), checksum: batch.checksum() }
+}

@@ -1,0 +1,55 @@
+//! Messages between nodes, and the frames that carry them and those of clients.
+//!
+//! Callers: `node/` (peers) and `server/` (clients). Frames, the handshake and the clients'
+//! messages are `loggos-protocol`'s; here they meet the node's own memory: what a frame carries is
+//! assembled where a [`Batch`](loggos_base::Batch) wants it. Nothing here opens a socket, and
+//! nothing here panics on what it reads: every damaged, foreign, oversized or misplaced byte ends
+//! in a [`WireError`], after which the connection is closed.
+
+#![forbid(unsafe_code)]
+
+mod buffers;
+pub mod fuzz;
+pub mod peer;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use buffers::Frame;
+pub use buffers::FrameDecoder;
+pub use loggos_protocol::{
+    ErrorCode, Hello, HelloReply, Limits, PROTOCOL_VERSION, ReadLevel, RefuseReason, Standing,
+    Timestamps, Welcome,
+};
+pub use loggos_protocol::{
+    FrameEncoder, FrameKind, HelloRole, NodeStatus, Request, RequestId, Response,
+};
+pub(crate) use loggos_protocol::{META_SIZE_MAX, PAYLOAD_SIZE_MAX, WireError, push_timestamp};
+pub(crate) use peer::encode_alive;
+pub use peer::{Alive, decode_alive};
+pub use peer::{decode_message, encode_message};
+
+/// What clients ask, and what they get.
+pub mod client {
+    pub use loggos_protocol::decode_response;
+    pub use loggos_protocol::{decode_request, encode_request, encode_response};
+}
+
+/// The first frame in each direction.
+pub mod hello {
+    pub use loggos_protocol::decode_hello;
+    pub use loggos_protocol::{
+        decode_hello_reply, encode_hello, encode_hello_reply, members_digest,
+    };
+}
+
+/// What a node tells of itself.
+pub mod status {
+    pub(crate) use loggos_protocol::{
+        ActivityStatus, CompactionStatus, SecurityStatus, StateDiffers, StateStatus,
+    };
+    pub use loggos_protocol::{
+        BallotStatus, BatchingStatus, DamageStatus, LeaseStatus, LogStatus, LostRecords,
+        MemberRole, MemberStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus, StageStatus,
+    };
+    pub use loggos_protocol::{IoBackend, NodeStatus, ResourceStatus, RoleStatus};
+}

@@ -1,0 +1,493 @@
+//! What is chosen: phase 2 and heartbeats on both sides, and learning what was missed.
+//!
+//! The watermark never passes a gap: a slot is chosen here when an accept quorum has it on disk (on
+//! the leader), when the leader says so and its value is held at that ballot, or when somebody
+//! sends the chosen value.
+
+use loggos_base::{Ballot, NodeId, Slot};
+
+use super::{Core, Leadership, RoleState};
+use crate::acceptor::NoRoom;
+use crate::effect::{Effect, Effects};
+use crate::election::ROUND_MAX;
+use crate::lease::LeaseHolder;
+use crate::membership::Membership;
+use crate::message::{Message, Release};
+use crate::replication::Replication;
+use crate::transfer::Transfer;
+use crate::{Value, own_disk};
+
+impl<V: Value> Core<V> {
+    // ---- the leader proposes ----
+
+    pub(super) fn start_leading(&mut self, ballot: Ballot, fx: &mut Effects<V>) {
+        assert_eq!(ballot, self.promised(), "a leader has promised nobody more");
+        let (now, chosen, member_count) =
+            (self.view.now(), self.chosen(), self.view.member_count());
+        self.role = RoleState::Leading(Leadership {
+            replication: Replication::new(ballot, chosen, &self.view),
+            heartbeat_at: now + self.config().heartbeat_interval,
+            recovered_through: chosen,
+            is_ending: false,
+            answered: vec![0; member_count],
+            lease: LeaseHolder::new(member_count),
+            transfer: Transfer::new(now),
+            slow_since: None,
+        });
+        self.transfer_backoff.note_own_leadership(&self.view, &mut self.counters);
+        self.read_index.restart(&mut self.counters);
+        self.acceptor.restart_disk_full(now);
+        self.election.won(self.id());
+        self.catch_up.cancel();
+        self.report_role(fx);
+        self.heartbeat_all(fx);
+    }
+
+    /// Whether a value may be proposed now: it leads, has proposed all values of earlier ballots,
+    /// is not about to transfer its leadership or to end its epoch, and has room in its window and
+    /// its disk's queue.
+    pub fn can_propose(&self) -> bool {
+        let RoleState::Leading(leading) = &self.role else { return false };
+        !leading.transfer.holds_proposals()
+            && !leading.is_ending
+            && leading.replication.has_room(self.chosen(), &self.view)
+            && !self.acceptor.persists().is_backlogged(self.config())
+    }
+
+    pub(super) fn propose(&mut self, value: V, fx: &mut Effects<V>) {
+        assert!(self.can_propose(), "a value is proposed only while can_propose");
+        self.propose_next(value, fx);
+        self.stream_to_all(fx);
+    }
+
+    /// Proposes `value` in the next slot; it is sent with the next stream.
+    pub(super) fn propose_next(&mut self, value: V, fx: &mut Effects<V>) {
+        let ends_epoch = self.membership_after(&value).is_some();
+        let RoleState::Leading(leading) = &mut self.role else { panic!("only a leader proposes") };
+        if ends_epoch {
+            leading.is_ending = true;
+            leading.lease.release();
+        }
+        let (ballot, now) = (leading.replication.ballot(), self.view.now());
+        assert_eq!(ballot, self.acceptor.promised(), "a leader has promised nobody more");
+        let slot = leading.replication.propose(value.clone(), now);
+        self.acceptor.store((slot, ballot), value, (false, Vec::new()), now, fx);
+    }
+
+    pub(super) fn stream_to_all(&mut self, fx: &mut Effects<V>) {
+        for peer in self.view.peer_indices() {
+            self.stream(peer, fx);
+        }
+    }
+
+    /// Sends the peer what it has room for.
+    fn stream(&mut self, peer: usize, fx: &mut Effects<V>) {
+        let RoleState::Leading(leading) = &self.role else { return };
+        if !leading.replication.is_blocked(peer) {
+            self.stream_at_most(usize::MAX, peer, fx);
+        }
+    }
+
+    fn stream_at_most(&mut self, count: usize, peer: usize, fx: &mut Effects<V>) {
+        let RoleState::Leading(leading) = &mut self.role else { return };
+        let (chosen, counters) = (self.acceptor.chosen(), &mut self.counters);
+        leading.replication.stream(peer, count, chosen, &self.view, counters, fx);
+    }
+
+    /// While it leads: how many proposed slots the peer has not answered, if it lacks no earlier
+    /// one and is free to promise.
+    pub fn lag_of(&self, id: NodeId) -> Option<u64> {
+        let RoleState::Leading(leading) = &self.role else { return None };
+        let peer = self.view.peer_index(id)?;
+        self.view.peer(peer).fitness().filter(|fitness| !fitness.bound)?;
+        let acked = leading.replication.acked_without_gap(peer, &self.view)?;
+        Some(acked.distance_to(leading.replication.last()))
+    }
+
+    // ---- the leader counts votes ----
+
+    pub(super) fn own_entry_durable(&mut self, slot: Slot, ballot: Ballot, fx: &mut Effects<V>) {
+        let RoleState::Leading(leading) = &mut self.role else { return };
+        if leading.replication.ballot() == ballot {
+            leading.replication.add_vote(slot, self.view.own());
+            self.try_choose(fx);
+        }
+    }
+
+    pub(super) fn on_accepted(
+        &mut self,
+        peer: usize,
+        ballot: Ballot,
+        slot: Slot,
+        fx: &mut Effects<V>,
+    ) {
+        let RoleState::Leading(leading) = &mut self.role else { return };
+        if leading.replication.ballot() != ballot {
+            return;
+        }
+        self.view.note_answer(peer);
+        leading.replication.note_accepted(peer, slot, &self.view);
+        leading.replication.advance(peer, self.view.now());
+        self.try_choose(fx);
+        self.release_chosen();
+        self.stream(peer, fx);
+    }
+
+    pub(super) fn on_accept_rejected(&mut self, peer: usize, ballot: Ballot, slot: Slot) {
+        let RoleState::Leading(leading) = &mut self.role else { return };
+        if leading.replication.ballot() == ballot {
+            leading.replication.note_rejected(peer, slot);
+            self.view.note_answer(peer);
+        }
+    }
+
+    /// Moves the watermark over every slot that an accept quorum holds.
+    fn try_choose(&mut self, fx: &mut Effects<V>) {
+        let before = self.chosen();
+        while let RoleState::Leading(leading) = &self.role
+            && leading.replication.is_next_chosen(self.chosen(), &self.view)
+        {
+            self.choose_next(fx);
+        }
+        let chosen = self.chosen();
+        if chosen > before {
+            if let RoleState::Leading(leading) = &mut self.role {
+                leading.replication.note_committed(chosen, self.view.now());
+            }
+            self.after_chosen(fx);
+        }
+    }
+
+    // ---- on every replica: a slot is chosen ----
+
+    /// The value held for the slot after the watermark is chosen.
+    fn choose_next(&mut self, fx: &mut Effects<V>) {
+        let next = self.acceptor.next_value().and_then(|value| self.membership_after(value));
+        self.acceptor.choose_next(fx);
+        if let Some(next) = next {
+            self.end_epoch(next, fx);
+        }
+        if let RoleState::Leading(leading) = &mut self.role {
+            leading.replication.note_chosen(self.acceptor.chosen());
+        }
+    }
+
+    /// To be called after the watermark has moved.
+    fn after_chosen(&mut self, fx: &mut Effects<V>) {
+        self.release_chosen();
+        let chosen = self.chosen();
+        self.catch_up.note_chosen(chosen);
+        self.read_index.release(chosen, fx);
+        self.remove_repaired_truncation(fx);
+        self.try_finish_recovery(fx);
+    }
+
+    fn release_chosen(&mut self) {
+        let RoleState::Leading(leading) = &mut self.role else { return };
+        let evicted_count = leading.replication.release_chosen(self.acceptor.chosen(), &self.view);
+        self.counters.evicted_retained += evicted_count;
+    }
+
+    // ---- the leader's heartbeats ----
+
+    pub(super) fn heartbeat_all(&mut self, fx: &mut Effects<V>) {
+        self.heartbeat_sequence += 1;
+        let sequence = self.heartbeat_sequence;
+        let RoleState::Leading(leading) = &mut self.role else { return };
+        let lease_ms = if leading.is_ending || leading.transfer.is_timeout_now_sent() {
+            0
+        } else {
+            leading.lease.ask(sequence, &self.view)
+        };
+        for peer in self.view.peer_indices() {
+            self.heartbeat(peer, (sequence, lease_ms), fx);
+        }
+    }
+
+    fn heartbeat(&mut self, peer: usize, asks: (u64, u32), fx: &mut Effects<V>) {
+        let RoleState::Leading(leading) = &mut self.role else { return };
+        leading.replication.heartbeat(peer, self.acceptor.chosen(), asks, &self.view, fx);
+    }
+
+    pub(super) fn on_heartbeat_reply(
+        &mut self,
+        peer: usize,
+        ballot: Ballot,
+        chosen: Slot,
+        (sequence, granted): (u64, bool),
+        fx: &mut Effects<V>,
+    ) {
+        // Had the peer truncated anything, it would have said so with its answer.
+        _ = self.view.truncation_mut(peer).take_if(|truncation| truncation.is_over(sequence));
+        match &mut self.role {
+            RoleState::Recovering(recovery) if recovery.ballot() == ballot => {
+                self.view.note_answer(peer);
+                self.view.note_chosen(peer, chosen);
+                self.fetch_missing(Some(peer), fx);
+            }
+            RoleState::Leading(leading) if leading.replication.ballot() == ballot => {
+                if granted {
+                    leading.lease.note_granted(peer, sequence, &self.view);
+                }
+                leading.answered[peer] = leading.answered[peer].max(sequence);
+                self.confirm_reads(fx);
+                self.on_peer_progress(peer, chosen, fx);
+            }
+            _ => {}
+        }
+    }
+
+    /// The peer lives, and knows the slots up to `chosen`.
+    fn on_peer_progress(&mut self, peer: usize, chosen: Slot, fx: &mut Effects<V>) {
+        let RoleState::Leading(leading) = &mut self.role else { return };
+        self.view.note_answer(peer);
+        self.view.note_chosen(peer, chosen);
+        let (now, settled) = (self.view.now(), chosen.min(self.acceptor.chosen()));
+        leading.replication.settle(peer, settled, now);
+        leading.replication.advance(peer, now);
+        let count = if leading.replication.is_blocked(peer) { 1 } else { usize::MAX };
+        self.release_chosen();
+        self.stream_at_most(count, peer, fx);
+    }
+
+    pub(super) fn leader_tick(&mut self, fx: &mut Effects<V>) {
+        let RoleState::Leading(leading) = &mut self.role else { return };
+        if self.view.now() < leading.heartbeat_at {
+            return;
+        }
+        leading.heartbeat_at = self.view.now() + self.view.config().heartbeat_interval;
+        // A leader that reaches no quorum, or whose disk is stalled, holds up everybody who still
+        // hears it.
+        let quorum_lost = !self.view.has_quorum_contact();
+        let is_stalled = self.is_disk_stalled();
+        if quorum_lost || is_stalled {
+            self.counters.stepped_down_quorum_lost += u64::from(quorum_lost);
+            self.counters.stepped_down_disk_stalled += u64::from(is_stalled);
+            return self.give_up(fx);
+        }
+        self.transfer_tick(fx);
+        self.heartbeat_all(fx);
+        for peer in self.view.peer_indices() {
+            if let RoleState::Leading(leading) = &mut self.role {
+                leading.replication.resend(peer, &self.view);
+            }
+            self.stream(peer, fx);
+        }
+    }
+
+    /// A new connection to the peer stands: what is unanswered may be lost.
+    pub(super) fn restart_stream(&mut self, peer: usize, fx: &mut Effects<V>) {
+        let RoleState::Leading(leading) = &mut self.role else { return };
+        leading.replication.reconnect(peer);
+        // The answer tells how far the peer is, which opens the stream again.
+        self.heartbeat_sequence += 1;
+        self.heartbeat(peer, (self.heartbeat_sequence, 0), fx);
+        self.stream(peer, fx);
+    }
+
+    /// Sends the watermark to those whom no accept will tell it: the pipe has run dry.
+    pub(super) fn send_watermark(&mut self, fx: &mut Effects<V>) {
+        let RoleState::Leading(leading) = &mut self.role else { return };
+        let chosen = self.acceptor.chosen();
+        if chosen < leading.replication.last() {
+            return;
+        }
+        for peer in self.view.peer_indices() {
+            if leading.replication.lacks_watermark(peer, chosen) {
+                leading.replication.heartbeat(peer, chosen, (0, 0), &self.view, fx);
+            }
+        }
+    }
+
+    // ---- the follower ----
+
+    pub(super) fn on_accept(
+        &mut self,
+        peer: usize,
+        ballot: Ballot,
+        slot: Slot,
+        value: V,
+        fx: &mut Effects<V>,
+    ) {
+        if ballot < self.promised() {
+            return self.nack(peer, ballot, fx);
+        }
+        if slot == Slot::NONE {
+            return;
+        }
+        self.hear_leader(peer, fx);
+        match self.acceptor.accept(ballot, slot, value, &self.view, fx) {
+            Ok(()) => {}
+            Err(NoRoom::DiskBehind) => self.counters.rejected_disk_behind += 1,
+            Err(NoRoom::TooFarAhead) => self.counters.rejected_ahead += 1,
+        }
+    }
+
+    pub(super) fn on_heartbeat(
+        &mut self,
+        peer: usize,
+        ballot: Ballot,
+        advertised: Slot,
+        (sequence, lease_ms): (u64, u32),
+        fx: &mut Effects<V>,
+    ) {
+        if ballot < self.promised() {
+            return self.nack(peer, ballot, fx);
+        }
+        self.hear_leader(peer, fx);
+        self.acceptor.raise_promise(ballot, self.view.now(), fx);
+        self.on_advertised_chosen(peer, ballot, advertised, fx);
+        if sequence != 0 {
+            let (now, chosen) = (self.view.now(), self.chosen());
+            let asked = Release { ballot, sequence };
+            let granted = self.lease_grantor.grant(ballot.node, asked, lease_ms, &self.view);
+            self.report_truncation(peer, sequence, fx);
+            let flags = (self.is_retiring, self.lease_grantor.is_bound_by_restart(now));
+            let fitness = own_disk::fitness(self.acceptor.persists(), &self.view, flags);
+            let priority = self.config().priority;
+            let reply =
+                Message::HeartbeatReply { ballot, sequence, chosen, granted, priority, fitness };
+            self.view.send(peer, reply, fx);
+        }
+    }
+
+    /// A leader, or a candidate with a quorum of promises, is alive at a ballot not below ours.
+    fn hear_leader(&mut self, peer: usize, fx: &mut Effects<V>) {
+        let (id, now) = (self.view.id_of(peer), self.view.now());
+        self.election.note_leader_heard(now);
+        self.transfer_backoff.note_leader(peer, &self.view);
+        if self.leader() == Some(id) && matches!(self.role, RoleState::Following) {
+            return self.election.postpone(now);
+        }
+        self.end_transfer(Some(id), fx);
+        self.follow(Some(id), fx);
+        self.schedule_election();
+    }
+
+    /// The leader of `ballot` says that every slot up to `chosen` is chosen.
+    pub(super) fn on_advertised_chosen(
+        &mut self,
+        peer: usize,
+        ballot: Ballot,
+        chosen: Slot,
+        fx: &mut Effects<V>,
+    ) {
+        if ballot < self.promised() {
+            return;
+        }
+        self.view.note_chosen(peer, chosen);
+        self.acceptor.note_advertised_chosen(ballot, chosen);
+        let before = self.chosen();
+        self.choose_advertised(fx);
+        if self.chosen() > before {
+            self.after_chosen(fx);
+        }
+        if chosen > self.chosen() {
+            self.fetch_missing(Some(peer), fx);
+        }
+    }
+
+    fn choose_advertised(&mut self, fx: &mut Effects<V>) {
+        while self.acceptor.is_next_chosen() {
+            self.choose_next(fx);
+        }
+    }
+
+    // ---- learning what was missed ----
+
+    /// Asks for missing chosen slots, of `prefer` if it has them, unless an answer is awaited.
+    pub(super) fn fetch_missing(&mut self, prefer: Option<usize>, fx: &mut Effects<V>) {
+        // A leader has learnt everything that was chosen before it led.
+        if !matches!(self.role, RoleState::Leading(_)) {
+            self.catch_up.start(prefer, &self.acceptor, &self.view, fx);
+        }
+    }
+
+    /// The peer does not have the slots that it was asked for: somebody else may.
+    pub(super) fn on_slots_trimmed(&mut self, peer: usize, through: Slot, fx: &mut Effects<V>) {
+        self.view.note_trimmed(peer, through);
+        self.catch_up.cancel_of(peer);
+        self.fetch_missing(None, fx);
+    }
+
+    /// A snapshot covers every slot up to `through`, and is applied.
+    pub(super) fn snapshot_installed(
+        &mut self,
+        through: Slot,
+        membership: Option<Membership>,
+        fx: &mut Effects<V>,
+    ) {
+        let leads = matches!(self.role, RoleState::Leading(_));
+        assert!(!leads, "a leader has learnt everything that was chosen before it led");
+        self.acceptor.skip_through(through);
+        if let Some(next) = membership.filter(|next| next.epoch > self.epoch()) {
+            self.end_epoch(next, fx);
+        }
+        self.catch_up.cancel();
+        self.choose_advertised(fx);
+        if let RoleState::Recovering(recovery) = &mut self.role {
+            recovery.note_progress(self.view.now());
+        }
+        self.after_chosen(fx);
+        self.fetch_missing(None, fx);
+    }
+
+    /// The connection with the peer came or went.
+    pub(super) fn repeat_fetch(&mut self, peer: usize, fx: &mut Effects<V>) {
+        if self.catch_up.cancel_of(peer) {
+            self.fetch_missing(None, fx);
+        }
+    }
+
+    pub(super) fn on_fetch(&self, to: NodeId, first: Slot, last: Slot, fx: &mut Effects<V>) {
+        if first == Slot::NONE || first > last || first > self.chosen() {
+            return;
+        }
+        let bound = Slot(first.0.saturating_add(self.config().fetch_answer_slots_max - 1));
+        let last = last.min(self.chosen()).min(bound);
+        fx.push(Effect::SendChosen { to, first, last });
+    }
+
+    pub(super) fn on_learn(
+        &mut self,
+        peer: usize,
+        slot: Slot,
+        ballot: Ballot,
+        value: V,
+        fx: &mut Effects<V>,
+    ) {
+        if slot == Slot::NONE || ballot.round > ROUND_MAX {
+            return;
+        }
+        self.view.note_chosen(peer, slot);
+        if slot == self.chosen().next() {
+            if !self.catch_up.accepts_value(value.size(), &self.acceptor, self.view.config()) {
+                return;
+            }
+            self.learn_next(slot, ballot, value, fx);
+        }
+        self.catch_up.note_answer(peer, &self.acceptor, &self.view, fx);
+        self.fetch_missing(Some(peer), fx);
+    }
+
+    fn learn_next(&mut self, slot: Slot, ballot: Ballot, value: V, fx: &mut Effects<V>) {
+        if ballot > self.promised() && !matches!(self.role, RoleState::Following) {
+            // Somebody leads at a higher ballot: what this replica is about is over.
+            self.follow(None, fx);
+            self.schedule_election();
+        }
+        if self.acceptor.lacks_chosen(slot, ballot, &value) {
+            let leads = matches!(self.role, RoleState::Leading(_));
+            assert!(!leads, "phase 1 finds every value chosen at a lower ballot");
+            let now = self.view.now();
+            self.acceptor.store((slot, ballot), value, (true, Vec::new()), now, fx);
+        }
+        self.choose_next(fx);
+        self.choose_advertised(fx);
+        if let RoleState::Recovering(recovery) = &mut self.role {
+            recovery.note_progress(self.view.now());
+        }
+        self.after_chosen(fx);
+        self.try_choose(fx);
+    }
+}

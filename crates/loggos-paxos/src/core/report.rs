@@ -1,0 +1,108 @@
+//! The fingerprint and the status of a whole core. Nothing decides by them.
+
+use std::hash::{Hash, Hasher};
+
+use super::{Core, Leadership, RoleState};
+use crate::Value;
+use crate::fingerprint::StateFingerprint;
+use crate::status::{CoreStatus, PeerStatus};
+
+/// Hashes what decides the core's answers; see `paxos/fingerprint.rs`.
+pub(super) fn hash<V: Value + Hash, H: Hasher>(core: &Core<V>, hasher: &mut H) {
+    let Core {
+        view,
+        rng: _,
+        acceptor,
+        election,
+        role,
+        catch_up,
+        heartbeat_sequence: _,
+        lease_grantor: _,
+        read_index: _,
+        transfer_backoff: _,
+        is_retiring: _,
+        is_disk_hung: _,
+        own_truncation,
+        reported_role: _,
+        counters: _,
+    } = core;
+    if let Some(truncation) = own_truncation {
+        truncation.hash_state(hasher);
+    }
+    (view.own(), view.membership().epoch).hash(hasher);
+    acceptor.hash_state(hasher);
+    election.fingerprint(acceptor.promised()).hash(hasher);
+    role.hash_state(hasher);
+    for member in 0..view.member_count() {
+        let peer = view.peer(member);
+        if let Some(truncation) = peer.truncation() {
+            truncation.hash_state(hasher);
+        }
+        peer.chosen().max(core.chosen()).hash(hasher);
+        // Below the own watermark it only matters whether a leader's stream joins on to it, or
+        // will when this replica comes to lead.
+        let joins = match role {
+            RoleState::Leading(leading) => leading.replication.joins_stream(member, view),
+            _ => peer.chosen() >= core.chosen(),
+        };
+        joins.hash(hasher);
+    }
+    catch_up.hash_state(hasher);
+}
+
+impl<V: Hash + Value> StateFingerprint for RoleState<V> {
+    fn hash_state<H: Hasher>(&self, hasher: &mut H) {
+        std::mem::discriminant(self).hash(hasher);
+        match self {
+            RoleState::Following => {}
+            RoleState::PreVoting(round) => round.hash(hasher),
+            RoleState::Preparing(round) => round.hash_state(hasher),
+            RoleState::Recovering(recovery) => recovery.hash_state(hasher),
+            RoleState::Leading(leading) => {
+                let Leadership {
+                    replication,
+                    heartbeat_at: _,
+                    recovered_through: _,
+                    is_ending: _,
+                    answered: _,
+                    lease: _,
+                    transfer,
+                    slow_since: _,
+                } = leading;
+                replication.hash_state(hasher);
+                transfer.hash_state(hasher);
+            }
+        }
+    }
+}
+
+pub(super) fn status<V: Value>(core: &Core<V>) -> CoreStatus {
+    let peers = core.view.peer_indices().map(|peer| peer_status(core, peer)).collect();
+    CoreStatus {
+        role: core.role(),
+        leader: core.leader(),
+        promised: core.promised(),
+        chosen: core.chosen(),
+        proposed: core.proposed(),
+        truncation: core.truncation(),
+        persists_inflight_count: core.acceptor.persists().count(),
+        peers,
+    }
+}
+
+fn peer_status<V: Value>(core: &Core<V>, index: usize) -> PeerStatus {
+    let peer = core.view.peer(index);
+    let acked = match &core.role {
+        RoleState::Leading(leading) => Some(leading.replication.acked(index)),
+        _ => None,
+    };
+    PeerStatus {
+        id: core.view.id_of(index),
+        last_contact: peer.last_contact(),
+        connected: peer.is_connected(),
+        chosen: peer.chosen(),
+        priority: peer.priority(),
+        votes: peer.has_vote(),
+        acked,
+    }
+}

@@ -1,0 +1,95 @@
+//! Pure Multi-Paxos: inputs and `now` in, effects out. No IO, clock, thread, async or unsafe.
+//!
+//! The caller is `node/` (and `sim/`, and the golden scripts): it hands every [`Input`] to
+//! [`Core::step`] and carries out the [`Effect`]s in order. The guarantee is agreement: at most
+//! one value is ever chosen for a slot, whatever is lost, doubled, delayed or restarted, as long
+//! as what [`Effect::Persist`] asks for is durable before its replies leave. Safety never depends
+//! on time, but for reads by lease (`lease`).
+//!
+//! To read the protocol: `quorum`, `acceptor` and `window`; `election`, `promises` and `recovery`
+//! (phase 1); `replication` and `catch_up` (phase 2); `membership`; then `core`, which joins them.
+//!
+//! Sources: Lamport, *Paxos Made Simple* (2001), sections 2.2–3; van Renesse and Altinbuken,
+//! *Paxos Made Moderately Complex* (2015); the pre-vote of Ongaro's thesis, section 9.6.
+//!
+//! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
+
+#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
+#![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
+#![forbid(unsafe_code)]
+
+// For the edits that `tools/hunt-mutants` plants.
+#[cfg(feature = "mutants")]
+#[allow(unused_imports, reason = "only a planted copy uses the macro")]
+#[macro_use]
+extern crate loggos_mutants;
+
+// The interface.
+mod batch_value;
+mod config;
+mod counters;
+mod effect;
+mod message;
+mod status;
+
+// The protocol.
+mod acceptor;
+mod catch_up;
+mod core;
+mod election;
+mod group_view;
+mod membership;
+mod pending_persists;
+mod promises;
+mod quorum;
+mod recovery;
+mod replication;
+mod window;
+
+// Beside it: reads, transfers, damaged logs.
+mod lease;
+mod own_disk;
+mod read_index;
+mod transfer;
+mod transfer_policy;
+mod truncation;
+
+// For tests and explorers.
+#[cfg(test)]
+mod chaos;
+mod fingerprint;
+#[cfg(test)]
+mod golden;
+pub mod mutants;
+#[cfg(test)]
+mod testkit;
+
+pub use self::core::Core;
+pub use batch_value::membership_of;
+pub use config::Config;
+pub use config::{ACCEPT_AHEAD_SLOTS_LIMIT, ConfigError};
+pub use counters::CoreCounters;
+pub use effect::{Effect, Effects, Input, Outgoing, PersistId, Recovered, Role};
+pub use effect::{ReadId, Truncation, Write};
+pub use lease::Granted;
+pub use membership::Membership;
+pub use message::{AcceptedSlot, Fitness, Release};
+pub use message::{Message, SnapshotMessage};
+pub use transfer::TransferStage;
+
+use loggos_base::Checksum;
+
+/// What a slot may hold. The core asks it no more than this.
+pub trait Value: Clone + std::fmt::Debug {
+    /// The value that fills a hole.
+    fn noop() -> Self;
+    /// Bytes that count against the windows.
+    fn size(&self) -> usize;
+    /// For asserting that one (slot, ballot) has one value; not an identity.
+    fn checksum(&self) -> Checksum;
+
+    /// The membership that it proposes, if it is a configuration.
+    fn membership(&self) -> Option<Membership> {
+        None
+    }
+}

@@ -1,0 +1,138 @@
+//! Phase 1a and 1b, the candidate's side: it collects promises.
+//!
+//! `Core` calls it. Guarantee: a member's promise counts once, this replica's own only once it is
+//! durable; and what the promises report is kept whole for `recovery`.
+
+use std::hash::{Hash, Hasher};
+use std::time::Duration;
+
+use loggos_base::{Ballot, Instant, Slot};
+
+use super::config::ACCEPT_AHEAD_SLOTS_LIMIT;
+use super::fingerprint::StateFingerprint;
+use super::group_view::GroupView;
+use super::message::{AcceptedSlot, Release};
+use super::quorum::Votes;
+use super::recovery::Reports;
+
+/// What a peer's promise says besides the ballot.
+pub(super) struct PromiseReport {
+    pub(super) chosen: Slot,
+    /// What it has accepted above that.
+    pub(super) accepted: Vec<AcceptedSlot>,
+    /// Whether it has truncated a torn write at the end of its log; see `truncation`.
+    pub(super) has_truncated: bool,
+}
+
+/// A campaign that collects promises.
+#[derive(Clone, Debug)]
+pub(super) struct PrepareRound<V> {
+    ballot: Ballot,
+    /// Who has promised; this replica itself once its own promise is durable.
+    promises: Votes,
+    reports: Reports<V>,
+    /// The greatest watermark of those who promised.
+    target: Slot,
+    /// The leases that the leader has released that transferred its leadership here.
+    release: Release,
+    /// One of those who promised has truncated something.
+    has_truncated: bool,
+    /// It has a quorum, and waits until then for further promises.
+    wait_until: Option<Instant>,
+}
+
+/// Whether there is a prepare quorum.
+pub(super) enum Promises<V> {
+    Missing,
+    /// There is one, but others may know what one of it has lost: they have until then.
+    AwaitOthers(Instant),
+    /// Everything up to the slot must be learnt before the reported values are proposed again.
+    Quorum(Slot, Reports<V>),
+}
+
+impl<V> PrepareRound<V> {
+    pub(super) fn new(
+        ballot: Ballot,
+        chosen: Slot,
+        release: Release,
+        has_truncated: bool,
+    ) -> PrepareRound<V> {
+        PrepareRound {
+            ballot,
+            promises: Votes::NONE,
+            reports: Reports::default(),
+            target: chosen,
+            release,
+            has_truncated,
+            wait_until: None,
+        }
+    }
+
+    pub(super) fn ballot(&self) -> Ballot {
+        self.ballot
+    }
+
+    pub(super) fn release(&self) -> Release {
+        self.release
+    }
+
+    pub(super) fn wait_until(&self) -> Option<Instant> {
+        self.wait_until
+    }
+
+    pub(super) fn has_promise_of(&self, peer: usize) -> bool {
+        self.promises.has(peer)
+    }
+
+    /// This replica's own promise is durable.
+    pub(super) fn add_own_promise(&mut self, own: usize) {
+        self.promises.add(own);
+    }
+
+    /// Takes in a peer's promise; false when there is nothing new in it.
+    pub(super) fn add_promise(&mut self, peer: usize, report: &PromiseReport) -> bool {
+        if !is_plausible(self.ballot, report) || !self.promises.add(peer) {
+            return false;
+        }
+        self.reports.merge(peer, &report.accepted);
+        self.target = self.target.max(report.chosen);
+        self.has_truncated |= report.has_truncated;
+        true
+    }
+
+    /// Hands out the reports once a quorum has promised. `wait` is how long others get to promise
+    /// as well where one of the quorum has truncated something.
+    pub(super) fn count_promises(&mut self, wait: Duration, view: &GroupView) -> Promises<V> {
+        if !view.is_prepare_quorum(self.promises) {
+            return Promises::Missing;
+        }
+        if self.has_truncated && !view.is_unanimous(self.promises) {
+            let until = *self.wait_until.get_or_insert(view.now() + wait);
+            if view.now() < until {
+                return Promises::AwaitOthers(until);
+            }
+        }
+        Promises::Quorum(self.target, std::mem::take(&mut self.reports))
+    }
+}
+
+/// Whether an honest acceptor can have sent this with its promise.
+fn is_plausible(ballot: Ballot, report: &PromiseReport) -> bool {
+    let mut last = report.chosen;
+    for accepted in &report.accepted {
+        if accepted.slot <= last || accepted.ballot >= ballot {
+            return false;
+        }
+        last = accepted.slot;
+    }
+    report.chosen.distance_to(last) <= ACCEPT_AHEAD_SLOTS_LIMIT
+}
+
+impl<V: Hash> StateFingerprint for PrepareRound<V> {
+    fn hash_state<H: Hasher>(&self, hasher: &mut H) {
+        let PrepareRound { ballot, promises, reports, target, release, has_truncated, wait_until } =
+            self;
+        (ballot, promises, target, release, has_truncated, wait_until.is_some()).hash(hasher);
+        reports.hash_state(hasher);
+    }
+}

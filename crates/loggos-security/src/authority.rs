@@ -1,0 +1,159 @@
+//! A certificate authority for one cluster: for tests and small clusters.
+//!
+//! Used by `loggos cert`, the embedded cluster of `bench` and the simulator. Guarantee: a node's
+//! certificate is good for dialling and for being dialled, a client's for dialling alone.
+
+use std::fs::OpenOptions;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use loggos_tls::{Role, Subject};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, Error, ExtendedKeyUsagePurpose,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber,
+};
+use ring::digest::{SHA256, digest};
+
+/// A certificate is valid from so long before it was made: clocks differ.
+const CLOCK_ALLOWANCE: Duration = Duration::from_secs(3600);
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// The algorithm of the keys.
+#[derive(Clone, Copy, Debug)]
+pub enum KeyKind {
+    /// Every client knows it, browsers too.
+    EcdsaP256,
+    /// Its signatures have one length, so a simulated run repeats.
+    Ed25519,
+}
+
+/// When a certificate is valid.
+#[derive(Clone, Copy, Debug)]
+pub struct Validity {
+    pub from: SystemTime,
+    pub until: SystemTime,
+}
+
+impl Validity {
+    /// So many days from `from` on; from now on without it.
+    pub fn days(days: u16, from: Option<SystemTime>) -> Validity {
+        let now = SystemTime::now();
+        let until = from.unwrap_or(now) + DAY * days.into();
+        Validity { from: from.unwrap_or(now - CLOCK_ALLOWANCE), until }
+    }
+}
+
+/// A certificate and its private key, in PEM.
+#[derive(Clone)]
+pub struct Issued {
+    pub certificate: String,
+    pub key: String,
+}
+
+impl Issued {
+    /// Writes `NAME.pem`, and `NAME.key` for the owner alone. Each replaces its file at once, so a
+    /// node that watches them never reads half of one. Returns their paths.
+    ///
+    /// # Errors
+    /// When the folder does not take them.
+    pub fn write(&self, folder: &Path, name: &str) -> io::Result<(PathBuf, PathBuf)> {
+        let key = write_file(folder, &format!("{name}.key"), &self.key, 0o600)?;
+        Ok((write_file(folder, &format!("{name}.pem"), &self.certificate, 0o644)?, key))
+    }
+}
+
+/// Makes or replaces a file with these permissions, at once.
+///
+/// # Errors
+/// When the folder does not take it.
+pub fn write_file(folder: &Path, name: &str, text: &str, mode: u32) -> io::Result<PathBuf> {
+    let (path, new) = (folder.join(name), folder.join(format!(".{name}.{}", std::process::id())));
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    std::fs::rename(&new, &path)?;
+    Ok(path)
+}
+
+/// The key that signs the certificates of a cluster.
+pub struct Authority {
+    cluster: String,
+    key: KeyPair,
+}
+
+impl Authority {
+    /// One with a new key.
+    pub fn generate(cluster: &str, kind: KeyKind) -> Result<Authority, Error> {
+        let key = KeyPair::generate_for(match kind {
+            KeyKind::EcdsaP256 => &rcgen::PKCS_ECDSA_P256_SHA256,
+            KeyKind::Ed25519 => &rcgen::PKCS_ED25519,
+        })?;
+        Ok(Authority { cluster: cluster.to_owned(), key })
+    }
+
+    /// The one whose key [`Authority::certificate`] has given.
+    pub fn of_key(cluster: &str, pem: &str) -> Result<Authority, Error> {
+        Ok(Authority { cluster: cluster.to_owned(), key: KeyPair::from_pem(pem)? })
+    }
+
+    /// Its own certificate, which everybody is to trust.
+    pub fn certificate(&self, validity: Validity) -> Result<Issued, Error> {
+        let params = self.params(Role::Authority, &[], &self.key, validity)?;
+        Ok(Issued {
+            certificate: params.self_signed(&self.key)?.pem(),
+            key: self.key.serialize_pem(),
+        })
+    }
+
+    /// A new key, and a certificate that names it as `role` and as these hosts.
+    pub fn issue(&self, role: Role, hosts: &[String], validity: Validity) -> Result<Issued, Error> {
+        let key = KeyPair::generate_for(self.key.algorithm())?;
+        let issuer =
+            Issuer::new(self.params(Role::Authority, &[], &self.key, validity)?, &self.key);
+        let certificate = self.params(role, hosts, &key, validity)?.signed_by(&key, &issuer)?;
+        Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem() })
+    }
+
+    fn params(
+        &self,
+        role: Role,
+        hosts: &[String],
+        key: &KeyPair,
+        validity: Validity,
+    ) -> Result<CertificateParams, Error> {
+        use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+        let mut params = CertificateParams::new(hosts)?;
+        (params.not_before, params.not_after) = (validity.from.into(), validity.until.into());
+        let hash = digest(&SHA256, key.public_key_raw());
+        params.serial_number = Some(SerialNumber::from([&[1], &hash.as_ref()[..15]].concat()));
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.use_authority_key_identifier_extension = role != Role::Authority;
+        params.is_ca = IsCa::ExplicitNoCa;
+        let name = match &role {
+            Role::Node(node) => {
+                params.extended_key_usages = vec![ServerAuth, ClientAuth];
+                format!("node {node}")
+            }
+            // With hosts it is a gateway's, which serves HTTP.
+            Role::Client(name) => {
+                let serves = (!hosts.is_empty()).then_some(ServerAuth);
+                params.extended_key_usages = serves.into_iter().chain([ClientAuth]).collect();
+                format!("client {name}")
+            }
+            // The old one and the new one differ by name while both are trusted.
+            Role::Authority => {
+                params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+                params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+                format!("Loggos authority {}", SerialNumber::from_slice(&hash.as_ref()[..4]))
+            }
+        };
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::OrganizationName, &self.cluster);
+        params.distinguished_name.push(DnType::CommonName, name);
+        let subject = Subject { cluster: self.cluster.clone(), role };
+        params.subject_alt_names.push(SanType::URI(subject.to_string().try_into()?));
+        Ok(params)
+    }
+}

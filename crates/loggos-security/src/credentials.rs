@@ -1,0 +1,49 @@
+//! What a command shows to a cluster: TLS or not, and a token or none.
+//!
+//! Made from the flags; used by every command that is a client, and by the load generator.
+
+use std::io;
+use std::sync::Arc;
+
+use loggos_base::Secret;
+use loggos_client::{ClientOptions, Tls};
+use loggos_tls::{Certificates, Destination};
+
+/// A secret for a root token.
+///
+/// # Errors
+/// When the system gives no random bytes.
+pub fn random_secret() -> io::Result<Secret> {
+    let random = ring::rand::generate(&ring::rand::SystemRandom::new());
+    let random = random.map_err(|_| io::Error::other("the system gives no random bytes"))?;
+    Ok(Secret::of_random(random.expose()))
+}
+
+/// The default: plain text, and no token.
+#[derive(Clone, Debug, Default)]
+pub struct Credentials {
+    /// With them everything goes over TLS.
+    pub certificates: Option<Certificates>,
+    /// The cluster whose members are dialled. None: that which the authority names, if it does.
+    pub cluster: Option<String>,
+    pub token: Option<Secret>,
+}
+
+impl Credentials {
+    /// Who must answer a dial of a node: a member of the cluster, or else the host that is dialled.
+    pub fn destination(&self) -> Destination {
+        let cluster = self.cluster.clone().or_else(|| self.certificates.as_ref()?.cluster());
+        cluster.map_or(Destination::Host, Destination::Cluster)
+    }
+
+    /// The default options of a client that shows them.
+    pub fn client_options(&self) -> ClientOptions {
+        let options = ClientOptions { token: self.token.clone(), ..ClientOptions::default() };
+        let Some(certificates) = self.certificates.clone() else { return options };
+        let transport = match self.destination() {
+            Destination::Cluster(name) => Tls::of_cluster(certificates, &name),
+            _ => Tls::new(certificates),
+        };
+        ClientOptions { transport: Arc::new(transport), ..options }
+    }
+}

@@ -1,0 +1,23 @@
+//! TLS for a node and for the commands: between the sockets and the server, and in files.
+//!
+//! [`Secured`] is an [`loggos_io::Io`] around another one, so `node/` and `server/` see plain bytes
+//! and ask only what a connection has proved. The crate `loggos-tls` has the handshake itself.
+//! `docs/security.md` has the threat model.
+//!
+//! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
+
+#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
+#![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
+
+mod authority;
+mod connection;
+mod credentials;
+mod layer;
+mod reload;
+mod secured;
+
+pub use authority::{Authority, Issued, KeyKind, Validity, write_file};
+pub use credentials::{Credentials, random_secret};
+pub use layer::{TlsLayer, TlsMode, TlsOptions};
+pub use reload::{Reloader, certificate_status};
+pub use secured::Secured;

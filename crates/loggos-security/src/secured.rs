@@ -1,0 +1,170 @@
+//! An [`Io`] whose connections may speak TLS: the one around which a node's thread runs.
+//!
+//! It joins a backend and the [`TlsLayer`] for a while. Disk and clock are the backend's own.
+
+use std::io;
+use std::net::SocketAddr;
+
+use loggos_base::{BlockBuf, GroupId, Instant, NodeId};
+use loggos_io::{
+    Channel, Clock, ConnId, Disk, Event, FileId, FileOptions, Io, LookupId, Net, SendPart, Sync,
+    Token, Wait, WritePart, delegate_storage,
+};
+
+use super::connection::Chunk;
+use super::layer::TlsLayer;
+
+/// `io`, with TLS on its connections as `layer` has it.
+pub struct Secured<'a, I: Io> {
+    io: &'a mut I,
+    layer: &'a mut TlsLayer<I::Chunk>,
+}
+
+impl<'a, I: Io> Secured<'a, I> {
+    /// From the first call on, the connections of `io` must be used through `layer` alone.
+    pub fn new(io: &'a mut I, layer: &'a mut TlsLayer<I::Chunk>) -> Secured<'a, I> {
+        Secured { io, layer }
+    }
+
+    /// The backend, for what is no part of [`Io`].
+    pub fn backend(&mut self) -> &mut I {
+        self.io
+    }
+}
+
+impl<I: Io> Io for Secured<'_, I> {
+    fn turn(&mut self, wait: Wait, events: &mut Vec<Event<Self::Chunk>>) -> io::Result<()> {
+        self.layer.begin_turn();
+        let wait = self.layer.limit_wait(self.io.now(), wait);
+        let mut socket_events = std::mem::take(&mut self.layer.socket_events);
+        self.io.turn(wait, &mut socket_events)?;
+        for event in socket_events.drain(..) {
+            self.layer.on_event(self.io, event, events);
+        }
+        self.layer.socket_events = socket_events;
+        let now = self.io.now();
+        self.layer.end_turn(self.io, now, events);
+        Ok(())
+    }
+}
+
+impl<I: Io> Net for Secured<'_, I> {
+    type Chunk = Chunk<I::Chunk>;
+
+    const SEND_PARTS_MAX: usize = I::SEND_PARTS_MAX;
+
+    fn listen(&mut self, address: SocketAddr) -> io::Result<SocketAddr> {
+        self.io.listen(address)
+    }
+
+    fn look_up(&mut self, name: &str) -> LookupId {
+        self.io.look_up(name)
+    }
+
+    fn connect(&mut self, address: SocketAddr) -> ConnId {
+        self.io.connect(address)
+    }
+
+    fn connect_member(&mut self, address: SocketAddr, member: NodeId) -> ConnId {
+        let conn = self.io.connect(address);
+        self.layer.on_dialled(conn, address, member);
+        conn
+    }
+
+    fn channel(&self, conn: ConnId) -> Channel {
+        self.layer.channel(conn)
+    }
+
+    fn send(&mut self, conn: ConnId, parts: Vec<SendPart>) {
+        self.layer.send(self.io, conn, parts);
+    }
+
+    fn pause(&mut self, conn: ConnId) {
+        self.io.pause(conn);
+    }
+
+    fn resume(&mut self, conn: ConnId) {
+        self.io.resume(conn);
+    }
+
+    fn is_served(&self, group: GroupId) -> bool {
+        self.io.is_served(group)
+    }
+
+    /// Keys stay in their thread: a connection that has some is closed instead.
+    fn migrate(&mut self, conn: ConnId, group: GroupId, received: Vec<u8>) {
+        if self.layer.forget(conn) {
+            Net::close(self.io, conn);
+        } else {
+            self.io.migrate(conn, group, received);
+        }
+    }
+
+    fn close(&mut self, conn: ConnId) {
+        self.layer.forget(conn);
+        Net::close(self.io, conn);
+    }
+}
+
+delegate_storage!(impl[I: Io] Secured<'_, I>, |own| *own.io);
+
+impl<I: Io> Disk for Secured<'_, I> {
+    const WRITE_PARTS_MAX: usize = I::WRITE_PARTS_MAX;
+
+    fn read(&mut self, token: Token, file: FileId, offset: u64, buffer: BlockBuf, length: usize) {
+        self.io.read(token, file, offset, buffer, length);
+    }
+
+    fn write(
+        &mut self,
+        token: Token,
+        file: FileId,
+        offset: u64,
+        parts: Vec<WritePart>,
+        sync: Sync,
+    ) {
+        self.io.write(token, file, offset, parts, sync);
+    }
+
+    fn allocate(&mut self, token: Token, file: FileId, length: u64) {
+        self.io.allocate(token, file, length);
+    }
+
+    fn flush(&mut self, token: Token, file: FileId) {
+        self.io.flush(token, file);
+    }
+
+    fn open_async(&mut self, token: Token, name: &str, options: FileOptions) {
+        self.io.open_async(token, name, options);
+    }
+
+    fn rename_async(&mut self, token: Token, from: &str, to: &str) {
+        self.io.rename_async(token, from, to);
+    }
+
+    fn remove_async(&mut self, token: Token, name: &str) {
+        self.io.remove_async(token, name);
+    }
+
+    fn sync_folder_async(&mut self, token: Token, folder: &str) {
+        self.io.sync_folder_async(token, folder);
+    }
+
+    fn free_bytes(&self) -> io::Result<u64> {
+        self.io.free_bytes()
+    }
+}
+
+impl<I: Io> Clock for Secured<'_, I> {
+    fn now(&self) -> Instant {
+        self.io.now()
+    }
+
+    fn measure(&self) -> Instant {
+        self.io.measure()
+    }
+
+    fn time_of_day_ms(&self) -> u64 {
+        self.io.time_of_day_ms()
+    }
+}

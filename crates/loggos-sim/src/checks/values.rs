@@ -1,0 +1,151 @@
+//! Exactly what was sent: no invention, no duplicate, no change.
+//!
+//! Property: every record in the chosen log was sent by a client, byte for byte, headers and
+//! timestamp included, in an append that it had invoked before, together with the other records of
+//! that append and in their order. It appears once, at the position that the reference model
+//! computes. Exactly the commands that the model refuses are refused. An append that was reported
+//! to have had no effect never appears. In sessions, the appends of a client take effect in the
+//! order of their invocation.
+
+use std::collections::BTreeMap;
+
+use loggos_base::records::RecordParts;
+use loggos_base::{LogId, Position, Slot};
+use loggos_node::node::AppliedSlot;
+
+use super::Violation;
+use crate::history::{History, Kind, Outcome};
+use crate::model::batch::Command;
+use crate::model::{Step, check_layout};
+use crate::record::{Record, ValueId};
+
+const NAME: &str = "exactly what was sent";
+
+/// The chosen logs, as records.
+#[derive(Default)]
+pub(super) struct Values {
+    logs: BTreeMap<LogId, Vec<Record>>,
+    /// The last value of each client in each log.
+    last: BTreeMap<(LogId, u16), ValueId>,
+    /// The size asked for and the operation, by its first value; filled as the history grows.
+    sent: BTreeMap<ValueId, usize>,
+    operations_known: usize,
+    positions: BTreeMap<ValueId, (LogId, Position)>,
+}
+
+impl Values {
+    /// The records of a log, by position.
+    pub(super) fn log(&self, log: LogId) -> &[Record] {
+        self.logs.get(&log).map_or(&[], Vec::as_slice)
+    }
+
+    /// The logs that hold any.
+    pub(super) fn logs(&self) -> impl Iterator<Item = LogId> + '_ {
+        self.logs.keys().copied()
+    }
+
+    /// The position of a value.
+    pub(super) fn position(&self, value: ValueId) -> Option<Position> {
+        self.positions.get(&value).map(|(_, position)| *position)
+    }
+
+    fn learn_invocations(&mut self, history: &History) {
+        let known = self.operations_known;
+        for (index, operation) in history.operations.iter().enumerate().skip(known) {
+            if let Kind::Append { first, .. } = operation.kind {
+                self.sent.insert(first, index);
+            }
+        }
+        self.operations_known = history.operations.len();
+    }
+
+    /// A slot has been applied for the first time; `steps` is what the model makes of it.
+    ///
+    /// # Errors
+    /// When its records are not what clients sent.
+    pub(super) fn chosen(
+        &mut self,
+        applied: &AppliedSlot,
+        steps: &[Step<'_>],
+        history: &History,
+    ) -> Result<(), Violation> {
+        self.learn_invocations(history);
+        let slot = applied.slot;
+        let bad = |text: String| Violation::new(NAME, format!("slot {slot}: {text}"));
+        check_layout(steps, &applied.layout).map_err(bad)?;
+        for step in steps.iter().filter(|step| step.adds) {
+            if let Command::Append(append) = &step.command
+                && !append.records.is_empty()
+            {
+                self.check_append(slot, append.log, &append.records, history)?;
+            }
+            if let Command::Relocate(copies) = &step.command {
+                let originals = self.log(copies.log)[copies.first.0 as usize..].iter();
+                let mut pairs = originals.zip(&copies.records);
+                if let Some((sent, _)) =
+                    pairs.find(|(sent, to)| Record::read(&to.1) != Some(**sent))
+                {
+                    return Err(bad(format!("the copy of {} is not what was sent", sent.value)));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_append(
+        &mut self,
+        slot: Slot,
+        log: LogId,
+        records: &[RecordParts<'_>],
+        history: &History,
+    ) -> Result<(), Violation> {
+        let bad = |text: String| Violation::new(NAME, format!("slot {slot}: {text}"));
+        let named = records.first().and_then(Record::read);
+        let Some(Record { value, .. }) = named else {
+            return Err(bad("an append starts with a record that nobody sent".to_owned()));
+        };
+        let sent = self.sent.get(&value).map(|index| &history.operations[*index]);
+        let operation = sent.filter(|sent| sent.log == log).map(|sent| &sent.kind);
+        let Some(Kind::Append { first, records: count, size, .. }) = operation else {
+            return Err(bad(format!("{value} starts no append that was sent to log {log}")));
+        };
+        if records.len() != *count as usize {
+            return Err(bad(format!("{value} came with {} of {count} records", records.len())));
+        }
+        for (index, record) in records.iter().enumerate() {
+            let value = ValueId { number: first.number + index as u32, ..*first };
+            let sent = value.sized(*size);
+            if Record::read(record) != Some(sent) {
+                return Err(bad(format!("{value} is not what was sent")));
+            }
+            let values = self.logs.entry(log).or_default();
+            let position = Position(values.len() as u64);
+            if let Some((_, older)) = self.positions.insert(value, (log, position)) {
+                return Err(bad(format!("{value} stands at {older} and again at {position}")));
+            }
+            let before = self.last.insert((log, value.client), value);
+            if history.in_sessions && before.is_some_and(|before| before.number > value.number) {
+                return Err(bad(format!("{value} stands behind {before:?}, out of its order")));
+            }
+            values.push(sent);
+        }
+        Ok(())
+    }
+
+    /// What was answered as without effect is not there.
+    ///
+    /// # Errors
+    /// When it is.
+    pub(super) fn check_failed(&self, history: &History) -> Result<(), Violation> {
+        for operation in &history.operations {
+            if let (Outcome::Failed(at), Kind::Append { first, .. }) =
+                (operation.outcome, &operation.kind)
+                && let Some(position) = self.position(*first)
+            {
+                let text = format!("{first} was answered as without effect at {at}");
+                return Err(Violation::new(NAME, format!("{text}, but stands at {position}")));
+            }
+        }
+        Ok(())
+    }
+}

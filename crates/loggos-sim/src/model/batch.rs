@@ -1,0 +1,225 @@
+//! The model's own parser of chosen values, in their format on disk.
+//!
+//! Little-endian. A batch: 32 bytes (magic, u16 format, u16 flags, u32 commands, u32 records, u32
+//! size, u64 log time, u32 logs), then its commands: 32 bytes each (u8 kind, u8 flags, u16
+//! unanswered, u32 log, u64 session, u64 sequence, u32 records, u32 size of the block), the
+//! conditions that the flags announce (u64 tail, u64 fence), and the records, padded to 8 bytes. A
+//! record: u32 length, the envelope if bit 31 of the length is set, the body.
+
+use loggos_base::records::{HeaderList, RecordParts};
+use loggos_base::{FenceToken, LogId, Position, Sequence, SessionId, Slot};
+use loggos_protocol::kv::ChangeRequest;
+
+const MAGIC: &[u8] = b"LGB1";
+
+/// A command of a batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Command<'a> {
+    Append(Append<'a>),
+    OpenSession {
+        /// How long it lives unused, in milliseconds.
+        timeout_ms: u32,
+        /// The most results that it holds.
+        window: u32,
+        /// Its client's number for it.
+        nonce: u128,
+    },
+    /// The end of a session.
+    CloseSession(SessionId),
+    CreateLog {
+        /// The largest record that it takes.
+        record_bytes_max: u32,
+        /// How much of it is kept: age, bytes, records.
+        retention: [u64; 3],
+        name: &'a str,
+    },
+    /// The end of a log.
+    DeleteLog(LogId),
+    /// The founding of the cluster, or a later configuration: see `checks/epochs.rs`.
+    Members,
+    SetRetention {
+        log: LogId,
+        /// How much of it is kept: age, bytes, records.
+        retention: [u64; 3],
+    },
+    Trim {
+        log: LogId,
+        /// The token that it shows.
+        fence: FenceToken,
+        /// The first position that is to be kept.
+        before: Position,
+    },
+    Relocate(Relocate<'a>),
+    ChangeKeys(Box<ChangeRequest>),
+    /// How many ticks it follows, and how many milliseconds have passed.
+    Tick(u64, u64),
+}
+
+/// Copies of kept records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Relocate<'a> {
+    pub log: LogId,
+    pub first: Position,
+    /// The record behind them is said to be in this slot or a later one.
+    pub rest_from: Slot,
+    /// Each with its timestamp.
+    pub records: Vec<(u64, RecordParts<'a>)>,
+}
+
+impl Command<'_> {
+    /// How many records it carries.
+    pub(crate) fn records(&self) -> usize {
+        match self {
+            Command::Append(append) => append.records.len(),
+            Command::Relocate(copies) => copies.records.len(),
+            _ => 0,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Append<'a> {
+    pub log: LogId,
+    /// Its session, or none.
+    pub session: SessionId,
+    pub sequence: Sequence,
+    /// How many before it are unanswered.
+    pub unanswered: u64,
+    /// The tail that it wants.
+    pub if_tail: Option<Position>,
+    /// The token that it shows.
+    pub fence: FenceToken,
+    pub records: Vec<RecordParts<'a>>,
+}
+
+/// Bytes that are read from the front.
+pub(super) struct Bytes<'a>(pub(super) &'a [u8]);
+
+impl<'a> Bytes<'a> {
+    /// The next `size` bytes.
+    pub(super) fn take(&mut self, size: usize) -> Result<&'a [u8], String> {
+        let (taken, rest) = self.0.split_at_checked(size).ok_or("it ends too early")?;
+        self.0 = rest;
+        Ok(taken)
+    }
+
+    /// A number of `size` bytes.
+    pub(super) fn number(&mut self, size: usize) -> Result<u64, String> {
+        Ok(self.take(size)?.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+    }
+}
+
+/// The log's time, the time of day and the commands of a value; nothing for the empty one, which is
+/// a no-op.
+pub(crate) fn read(value: &[u8]) -> Result<([u64; 2], Vec<Command<'_>>), String> {
+    if value.is_empty() {
+        return Ok(([0, 0], Vec::new()));
+    }
+    let mut bytes = Bytes(value);
+    if bytes.take(4)? != MAGIC || bytes.number(2)? != 3 || bytes.number(2)? != 0 {
+        return Err("it does not begin like a batch".to_owned());
+    }
+    let (command_count, record_count) = (bytes.number(4)?, bytes.number(4)?);
+    let (size, time_ms, _logs) = (bytes.number(4)?, bytes.number(8)?, bytes.number(4)?);
+    let timestamp_ms = bytes.number(8)?;
+    let mut commands = Vec::with_capacity(command_count as usize);
+    let mut found = 0;
+    while !bytes.0.is_empty() {
+        let command = read_command(&mut bytes)?;
+        found += command.records() as u64;
+        commands.push(command);
+    }
+    if (commands.len() as u64, found, value.len() as u64) == (command_count, record_count, size) {
+        Ok(([time_ms, timestamp_ms], commands))
+    } else {
+        Err("its header counts other commands or records".to_owned())
+    }
+}
+
+/// The three limits of a retention.
+pub(super) fn read_retention(bytes: &mut Bytes<'_>) -> Result<[u64; 3], String> {
+    Ok([bytes.number(8)?, bytes.number(8)?, bytes.number(8)?])
+}
+
+fn read_record<'a>(block: &mut Bytes<'a>) -> Result<RecordParts<'a>, String> {
+    let length = block.number(4)?;
+    let mut bytes = Bytes(block.take((length & 0x7fff_ffff) as usize)?);
+    if length >> 31 == 0 {
+        return Ok(RecordParts::plain(bytes.0));
+    }
+    let size = bytes.number(4)? as usize;
+    let mut envelope = Bytes(bytes.take(size.checked_sub(4).ok_or("an envelope is too short")?)?);
+    if envelope.number(1)? != 1 {
+        return Err("an envelope has another version".to_owned());
+    }
+    let has_timestamp = envelope.number(1)? == 1;
+    let client_timestamp_ms = if has_timestamp { Some(envelope.number(8)?) } else { None };
+    let headers = HeaderList::new(envelope.0);
+    Ok(RecordParts { headers, client_timestamp_ms, body: bytes.0 })
+}
+
+/// u64 first, u64 slot, u32 bytes of timestamps, each u32 records and u64 ms, the records.
+fn read_relocate<'a>(log: LogId, block: &mut Bytes<'a>) -> Result<Relocate<'a>, String> {
+    let (first, rest_from) = (Position(block.number(8)?), Slot(block.number(8)?));
+    let size = block.number(4)? as usize;
+    let (mut timestamps, mut records) = (Bytes(block.take(size)?), Vec::new());
+    while !timestamps.0.is_empty() {
+        let (count, timestamp_ms) = (timestamps.number(4)?, timestamps.number(8)?);
+        for _ in 0..count {
+            records.push((timestamp_ms, read_record(block)?));
+        }
+    }
+    Ok(Relocate { log, first, rest_from, records })
+}
+
+fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
+    let (kind, flags, unanswered) = (bytes.number(1)?, bytes.number(1)?, bytes.number(2)?);
+    let log = LogId(bytes.number(4)? as u32);
+    let (session, sequence) = (SessionId(bytes.number(8)?), Sequence(bytes.number(8)?));
+    let (records, size) = (bytes.number(4)?, bytes.number(4)? as usize);
+    let if_tail = if flags & 1 != 0 { Some(Position(bytes.number(8)?)) } else { None };
+    let fence = FenceToken(if flags & 2 != 0 { bytes.number(8)? } else { 0 });
+    let mut block = Bytes(bytes.take(size)?);
+    bytes.take(size.next_multiple_of(8) - size)?;
+    let command = match kind {
+        1 => {
+            let records = (0..records).map(|_| read_record(&mut block));
+            let records = records.collect::<Result<Vec<_>, String>>()?;
+            let append = Append { log, session, sequence, unanswered, if_tail, fence, records };
+            Command::Append(append)
+        }
+        2 => {
+            let (timeout_ms, window) = (block.number(4)? as u32, block.number(4)? as u32);
+            let low = u128::from(block.number(8)?);
+            let nonce = u128::from(block.number(8)?) << 64 | low;
+            Command::OpenSession { timeout_ms, window, nonce }
+        }
+        3 => Command::CloseSession(session),
+        4 => {
+            let record_bytes_max = block.number(4)? as u32;
+            let retention = read_retention(&mut block)?;
+            let name = std::str::from_utf8(block.take(block.0.len())?);
+            let name = name.map_err(|error| error.to_string())?;
+            Command::CreateLog { record_bytes_max, retention, name }
+        }
+        5 => Command::DeleteLog(log),
+        6 | 10 => {
+            block.0 = &[];
+            Command::Members
+        }
+        8 => Command::SetRetention { log, retention: read_retention(&mut block)? },
+        7 => Command::Trim { log, fence, before: Position(block.number(8)?) },
+        9 => Command::Relocate(read_relocate(log, &mut block)?),
+        14 => {
+            let request = ChangeRequest::from_block(std::mem::take(&mut block.0));
+            Command::ChangeKeys(Box::new(request.ok_or("a change of keys is malformed")?))
+        }
+        15 => Command::Tick(block.number(8)?, block.number(8)?),
+        other => return Err(format!("command kind {other}")),
+    };
+    if block.0.is_empty() {
+        Ok(command)
+    } else {
+        Err(format!("{} bytes follow the last record of {command:?}", block.0.len()))
+    }
+}

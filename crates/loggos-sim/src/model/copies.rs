@@ -1,0 +1,65 @@
+//! The model's view of compaction: the slot with the newest copy of every single record.
+//!
+//! Owned by [`super::Model`]. Copies count if they go on where the last ones of their log ended, or
+//! begin at the log's first record while no older copies are left behind that end.
+//!
+//! Property: neither a command nor a state ever says that a kept record is in a later slot than its
+//! newest copy. Nodes drop slots by what is said.
+
+use std::ops::Range;
+
+use loggos_base::{Position, Slot};
+
+use super::batch::Relocate;
+
+/// Where the records of one log are.
+#[derive(Debug, Default)]
+pub(super) struct Copies {
+    /// The slot of the newest copy, by position.
+    newest: Vec<Slot>,
+    /// Where the last copies ended.
+    last_end: Position,
+    /// The highest position at which any have ended.
+    end_max: Position,
+}
+
+impl Copies {
+    /// Records up to the `tail` are appended in this slot.
+    pub(super) fn append(&mut self, slot: Slot, tail: Position) {
+        self.newest.resize(tail.0 as usize, slot);
+    }
+
+    /// Whether the copies in `slot` count, in a log that keeps the records `kept`.
+    ///
+    /// # Errors
+    /// When the command is wrong about the record behind them.
+    pub(super) fn relocate(
+        &mut self,
+        slot: Slot,
+        copies: &Relocate<'_>,
+        kept: Range<Position>,
+    ) -> Result<bool, String> {
+        let end = copies.first.plus(copies.records.len() as u64);
+        if kept.is_empty() || end < kept.start {
+            return Ok(false);
+        }
+        self.check(end..end.plus(1), copies.rest_from)?;
+        let [from, last_end, end_max] =
+            [copies.first, self.last_end, self.end_max].map(|at| at.max(kept.start));
+        let counts = from == last_end || (from == kept.start && last_end == end_max);
+        if counts {
+            self.newest[copies.first.0 as usize..end.0 as usize].fill(slot);
+            (self.last_end, self.end_max) = (end, end_max.max(end));
+        }
+        Ok(counts)
+    }
+
+    /// Checks that none of these records, as far as they exist, is only in slots below `from`.
+    pub(super) fn check(&self, records: Range<Position>, from: Slot) -> Result<(), String> {
+        let slots = self.newest.get(records.start.0 as usize..records.end.0 as usize);
+        match slots.unwrap_or_default().iter().find(|slot| **slot < from) {
+            Some(slot) => Err(format!("one of {records:?} is in slot {slot}, not from {from} on")),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The model's own parser of a replica's state, in the format of checkpoints.
+//!
+//! Little-endian: u32 magic, u16 version, u16 size of the configuration, the configuration,
+//! u64 slot, u64 records, u64 log time, u64 last
+//! timestamp; the hash of what was applied (u64, u32 hashes of 16 bytes); u32 last log, u32 logs,
+//! each u32 number, u32 largest record, u64 tail, u64 fence, u64 last timestamp, u32 bytes, u64 x 3
+//! retention, u64 first, u8 slots with its records, each u64 slot, u64 position, 16 bytes more, u16
+//! size of the name, name; u64 last session, u32 sessions, each u64 number, u32 time-out, u32
+//! window, u128 nonce, u64 last use, u64 last sequence, u32 results, each u32 kind, u32, u64; u32
+//! checksum.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use loggos_base::{Configuration, FenceToken, LogId, Position, Sequence, SessionId, Slot};
+use loggos_node::wire::ErrorCode;
+
+use super::batch::{Bytes, read_retention};
+use super::{Decision, Log, Session, digest, digest_log, digest_session, refused};
+
+/// A state, as far as the model knows it.
+#[derive(Debug)]
+pub(super) struct Found {
+    /// The slot after which it was taken.
+    pub applied: Slot,
+    /// As the model makes it.
+    pub digest: u64,
+    // For people:
+    _records: u64,
+    _time_ms: u64,
+    pub logs: Vec<FoundLog>,
+    _sessions: Vec<(SessionId, Session)>,
+}
+
+/// A log of a state.
+#[derive(Debug)]
+pub(super) struct FoundLog {
+    /// Its number within the group.
+    pub id: LogId,
+    pub(super) log: Log,
+    /// Some of the slots with its records, each with the position of one of them.
+    pub slots: Vec<(Slot, Position)>,
+    /// If records were relocated: from which slot on each part of the log is.
+    pub runs: Vec<(Range<Position>, Slot)>,
+}
+
+pub(super) fn read(state: &[u8]) -> Result<Found, String> {
+    let bytes = &mut Bytes(state);
+    let has_keys = match (bytes.take(4)?, bytes.number(2)?) {
+        (b"LgM1", version @ (4 | 6)) => version == 6,
+        _ => return Err("it does not start as a state does".to_owned()),
+    };
+    let size = bytes.number(2)?;
+    bytes.take(size as usize)?;
+    let applied = Slot(bytes.number(8)?);
+    let (records, time_ms, timestamp_ms) = (bytes.number(8)?, bytes.number(8)?, bytes.number(8)?);
+    bytes.take(8)?;
+    let hashes = bytes.number(4)? as usize;
+    bytes.take(hashes * 16)?;
+    // The table of tokens, which is empty.
+    bytes.take(if has_keys { 12 } else { 0 })?;
+    let mut parts = 0;
+    let last_log = bytes.number(4)?;
+    let mut logs = Vec::new();
+    for _ in 0..bytes.number(4)? {
+        let found = read_log(bytes)?;
+        parts ^= digest_log(found.id, &found.log);
+        logs.push(found);
+    }
+    let last_session = bytes.number(8)?;
+    let mut sessions = Vec::new();
+    for _ in 0..bytes.number(4)? {
+        let (id, session) = read_session(bytes)?;
+        parts ^= digest_session(id, &session);
+        sessions.push((id, session));
+    }
+    bytes.take(4)?;
+    // The key spaces are compared by what they answer.
+    if !bytes.0.is_empty() && !has_keys {
+        return Err(format!("{} bytes stand behind it", bytes.0.len()));
+    }
+    let digest = parts ^ digest(&[records, time_ms, timestamp_ms, last_log, last_session]);
+    Ok(Found { applied, digest, _records: records, _time_ms: time_ms, logs, _sessions: sessions })
+}
+
+/// Checks that a state has this configuration.
+pub(crate) fn check_configuration(
+    state: &[u8],
+    chosen: Option<&Configuration>,
+) -> Result<(), String> {
+    let bytes = &mut Bytes(state);
+    bytes.take(6)?;
+    let size = bytes.number(2)?;
+    match Configuration::decode(bytes.take(size as usize)?) {
+        found if found.as_ref() == chosen => Ok(()),
+        found => Err(format!("it has {found:?}, not {chosen:?}")),
+    }
+}
+
+fn read_log(bytes: &mut Bytes<'_>) -> Result<FoundLog, String> {
+    let id = LogId(bytes.number(4)? as u32);
+    let record_bytes_max = bytes.number(4)? as u32;
+    let (tail, fence) = (Position(bytes.number(8)?), FenceToken(bytes.number(8)?));
+    bytes.take(12)?;
+    let retention = read_retention(bytes)?;
+    let first = Position(bytes.number(8)?);
+    let mut slots = Vec::new();
+    let count = bytes.number(1)?;
+    for _ in 0..count % 128 {
+        slots.push((Slot(bytes.number(8)?), Position(bytes.number(8)?)));
+        bytes.take(16)?;
+    }
+    let mut runs = Vec::new();
+    if count >= 128 {
+        // Relocated records: two positions divide the log, and a slot follows for each part.
+        let ends = [first, Position(bytes.number(8)?), Position(bytes.number(8)?), tail];
+        for part in ends.windows(2) {
+            runs.push((part[0]..part[1], Slot(bytes.number(8)?)));
+        }
+    }
+    let size = bytes.number(2)? as usize;
+    let name = String::from_utf8_lossy(bytes.take(size)?).into_owned();
+    Ok(FoundLog {
+        id,
+        log: Log { name, record_bytes_max, retention, first, tail, fence },
+        slots,
+        runs,
+    })
+}
+
+fn read_session(bytes: &mut Bytes<'_>) -> Result<(SessionId, Session), String> {
+    let id = SessionId(bytes.number(8)?);
+    let (timeout_ms, window) = (bytes.number(4)? as u32, bytes.number(4)? as u32);
+    let low = u128::from(bytes.number(8)?);
+    let nonce = u128::from(bytes.number(8)?) << 64 | low;
+    let (used_ms, last) = (bytes.number(8)?, Sequence(bytes.number(8)?));
+    let count = bytes.number(4)?;
+    let first = (last.0 + 1).checked_sub(count).ok_or("a session remembers too much")?;
+    let (results, results_digest) = (VecDeque::new(), 0);
+    let mut session = Session { timeout_ms, window, nonce, used_ms, last, results, results_digest };
+    for sequence in (first..).take(count as usize).map(Sequence) {
+        let (kind, small, large) = (bytes.number(4)?, bytes.number(4)?, bytes.number(8)?);
+        let result = match kind {
+            0 => Decision::Appended { first: Position(large), records: small as u32 },
+            1 => refused(ErrorCode::NoSuchLog, 0),
+            2 => refused(ErrorCode::TailMoved, large),
+            3 => refused(ErrorCode::Fenced, large),
+            4 => refused(ErrorCode::TooLarge, small),
+            other => return Err(format!("session {id} remembers a result of kind {other}")),
+        };
+        session.remember(sequence, result);
+    }
+    Ok((id, session))
+}

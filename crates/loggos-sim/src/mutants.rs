@@ -1,0 +1,21 @@
+//! Mutants (`mutants/lib.rs`) that can be said at a seam, each a decorator of what passes there.
+//!
+//! The simulated disk, the options of simulated nodes and the explorer ask here whatever the build
+//! is; nodes do so through `node/seam.rs`. Guarantee: without the feature `mutants` nothing is
+//! changed.
+
+pub mod options;
+#[cfg(feature = "mutants")]
+mod values;
+
+/// Has the nodes on this thread show what the planted mutant makes of them.
+#[cfg(feature = "mutants")]
+pub(crate) fn decorate_nodes() {
+    use loggos_node::node::{Decorators, decorate};
+    decorate(&Decorators {
+        start: loggos_paxos::mutants::start,
+        inputs: |core, input| loggos_paxos::mutants::inputs(core, input).collect(),
+        effects: loggos_paxos::mutants::effects,
+        applied: values::applied,
+    });
+}

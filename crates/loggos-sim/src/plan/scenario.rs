@@ -1,0 +1,190 @@
+//! Scenarios: plans in which one thing goes wrong for long and nothing else, so that more than
+//! safety can be required.
+//!
+//! [`Plan::draw`] shapes the plan here; `scenarios` plays it and checks it. Both use the times
+//! below.
+
+use std::time::Duration;
+
+use loggos_base::limits::{BLOCK_SIZE, KIB};
+use loggos_log::segment_bytes_min;
+use loggos_testkit::disk::DiskTiming;
+
+use super::{Limits, Plan, Stream, Workload};
+use crate::fault_class::{Fault, FaultSet};
+
+/// One seed in so many is a scenario of each class.
+const SEEDS_PER_SCENARIO: u64 = 8;
+/// How many times longer the disk of a slow leader takes.
+const SLOW_FACTOR: u32 = 100;
+/// Blocks of a segment beyond the least, so that segments are made faster than they are filled.
+const SEGMENT_BLOCKS_MORE: u64 = 1000;
+const BUSY_SEGMENT_BLOCKS_MORE: u64 = 2000;
+/// A scenario lasts for many election timeouts, with many operations.
+const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(300);
+
+/// After so many election timeouts, and the time for what they do not measure, a leader with a slow
+/// disk does not lead any more.
+const TRANSFERRED_TIMEOUTS: u32 = 5;
+const TRANSFERRED_BESIDES: Duration = Duration::from_millis(500);
+/// With full disks, the leadership is watched for so many times the time after which a leader with
+/// a full disk would transfer it.
+const FULL_TRANSFERS: u32 = 4;
+/// The last disk is full after so many of these times. It is looked at more often.
+const FULL_AFTER_WATCHES: u32 = 4;
+const LOOKS_PER_WATCH: u32 = 8;
+pub(crate) const FULL_LOOKS_MAX: u32 = FULL_AFTER_WATCHES * LOOKS_PER_WATCH;
+
+/// In the scenario of a second failure, the longest time for which the replica is away, and for
+/// which it may catch up.
+pub(crate) const AWAY_MAX: Duration = Duration::from_secs(6);
+pub(crate) const CATCH_UP_MAX: Duration = Duration::from_secs(3);
+/// The most slots that the others keep for the replica that is away.
+const RETAINED_SLOTS_MAX: u64 = 64;
+/// The least bytes that a replica keeps for others, and lets wait for its disk.
+const RETAINED_BYTES_MIN: usize = 256 * KIB;
+/// With clients that never pause: the bytes that a leader has in flight and a replica lets wait,
+/// and the most clients.
+const BUSY_BYTES_MAX: usize = 8 * KIB;
+const BUSY_CLIENTS_MAX: usize = 4;
+/// After so many election timeouts, and the time for what they do not measure, an append is
+/// acknowledged again.
+const PROGRESS_TIMEOUTS: u32 = 6;
+const PROGRESS_BESIDES: Duration = Duration::from_secs(1);
+
+/// The scenario of a seed, named by its fault class.
+pub(crate) fn class_of(seed: u64) -> Option<Fault> {
+    match Stream::Scenario.rng(seed).below(SEEDS_PER_SCENARIO) {
+        0 => Some(Fault::LeaderDiskSlow),
+        1 => Some(Fault::AllDisksFull),
+        2 => Some(Fault::SecondFailure),
+        _ => None,
+    }
+}
+
+/// When the scenario begins: a leader is elected, and has led for a while.
+pub(crate) fn begins_after(plan: &Plan) -> Duration {
+    // Only a slow leader is compared with the time before. Load without faults is all cost.
+    let timeouts = if plan.faults.has(Fault::LeaderDiskSlow) { 12 } else { 3 };
+    plan.core.election_timeout * timeouts + plan.core.lease
+}
+
+/// How soon a leader with a slow disk has transferred its leadership.
+pub(crate) fn transfer_bound(plan: &Plan) -> Duration {
+    plan.core.election_timeout * TRANSFERRED_TIMEOUTS + TRANSFERRED_BESIDES
+}
+
+/// For how long the leadership is watched while all disks are full.
+pub(crate) fn full_disks_watch(plan: &Plan) -> Duration {
+    (plan.core.disk_stall_timeout + plan.core.election_timeout) * FULL_TRANSFERS
+}
+
+/// The pause between two looks at whether all disks are full.
+pub(crate) fn full_disks_look(plan: &Plan) -> Duration {
+    full_disks_watch(plan) / LOOKS_PER_WATCH
+}
+
+/// How soon after the second failure an append is acknowledged.
+pub(crate) fn progress_bound(plan: &Plan) -> Duration {
+    plan.core.election_timeout * PROGRESS_TIMEOUTS + plan.core.lease + PROGRESS_BESIDES
+}
+
+fn duration(plan: &Plan, class: Fault) -> Duration {
+    match class {
+        Fault::LeaderDiskSlow => {
+            plan.core.election_timeout * TRANSFERRED_TIMEOUTS * 2 + TRANSFERRED_BESIDES
+        }
+        Fault::SecondFailure => AWAY_MAX + progress_bound(plan) + CATCH_UP_MAX,
+        _ => full_disks_watch(plan) * (FULL_AFTER_WATCHES + 2),
+    }
+}
+
+/// Shapes the plan of a scenario: enough members, fast disks, a calm network, steady clients.
+pub(super) fn shape(plan: &mut Plan, class: Fault, limits: &Limits) {
+    if limits.nodes_max < 3 || limits.clients_max < 2 || !limits.faults.has(class) {
+        return;
+    }
+    plan.nodes = if plan.nodes >= 5 && limits.nodes_max >= 5 { 5 } else { 3 };
+    plan.groups = 1;
+    plan.clients = plan.clients.max(2);
+    plan.drawn = FaultSet::NONE.with(class);
+    plan.faults = plan.drawn;
+    (plan.net.loss_ppm, plan.net.refuse_ppm) = (0, 0);
+    plan.net.latency_max = plan.net.latency_max.min(Duration::from_millis(5));
+    let range = (Duration::from_micros(500), Duration::from_micros(1000));
+    plan.disk_timing = DiskTiming {
+        write: range,
+        flush: range,
+        bytes_per_s: 1_000_000_000,
+        stragglers: 0,
+        ..DiskTiming::MEASURED
+    };
+    plan.disk_slow_factor = SLOW_FACTOR;
+    plan.core.clock_drift_ppm_max = 0;
+    if plan.core.election_timeout > ELECTION_TIMEOUT_MAX {
+        plan.core.election_timeout = ELECTION_TIMEOUT_MAX;
+        plan.core.heartbeat_interval = ELECTION_TIMEOUT_MAX / 5;
+        plan.core.resend_timeout = ELECTION_TIMEOUT_MAX;
+    }
+    // It was drawn for slower disks. And a slow leader's disk is not to count as stalled.
+    plan.core.disk_stall_timeout = match class {
+        Fault::LeaderDiskSlow => Duration::from_secs(100),
+        _ => plan.core.election_timeout * 2 + Duration::from_millis(500),
+    };
+    plan.workload = Workload {
+        inflight: plan.workload.inflight.min(2),
+        logs: 0,
+        if_tail_percent: 0,
+        fenced_log: false,
+        // The latency of appends must not include the opening of sessions.
+        session_life: None,
+        transfers: false,
+        append_percent: if class == Fault::LeaderDiskSlow { 100 } else { 60 },
+        think_max: Duration::from_millis(10),
+        record_bytes_max: plan.workload.record_bytes_max.min(1000),
+        timeout: Duration::from_secs(3),
+        ..plan.workload.clone()
+    };
+    plan.operations_max = u64::MAX;
+    if class == Fault::LeaderDiskSlow {
+        set_segments(plan, SEGMENT_BLOCKS_MORE);
+        (plan.workload.records_max, plan.workload.think_max) = (1, Duration::from_millis(20));
+    }
+    if class == Fault::SecondFailure {
+        shape_second_failure(plan);
+    }
+    plan.safety = begins_after(plan) + duration(plan, class) + plan.core.election_timeout;
+}
+
+/// Makes segments larger: where appends wait for the next segment, nothing else can be measured.
+fn set_segments(plan: &mut Plan, blocks_more: u64) {
+    let more = blocks_more * BLOCK_SIZE as u64;
+    plan.log.segment_bytes = segment_bytes_min(plan.log.entry_bytes_max) + more;
+    (plan.log.spare_segments, plan.log.formatted_segments) = (3, 2);
+}
+
+fn shape_second_failure(plan: &mut Plan) {
+    plan.nodes = 3;
+    let core = &mut plan.core;
+    core.window_slots_max = core.window_slots_max.min(RETAINED_SLOTS_MAX);
+    core.retained_slots_max = core.retained_slots_max.min(RETAINED_SLOTS_MAX);
+    core.fetch_slots_max = core.fetch_slots_max.max(16);
+    core.retained_bytes_max = core.retained_bytes_max.max(RETAINED_BYTES_MIN);
+    plan.cache_bytes_max = plan.cache_bytes_max.min(64 * KIB);
+    set_segments(plan, BUSY_SEGMENT_BLOCKS_MORE);
+    plan.workload = Workload {
+        append_percent: 100,
+        records_max: 1,
+        think_max: Duration::from_millis(1),
+        ..plan.workload.clone()
+    };
+    // The first number of this stream has decided how much replicas accept ahead.
+    let rng = &mut Stream::AcceptAhead.rng(plan.seed);
+    if [rng.below(4), rng.below(4)][1] == 0 {
+        let core = &mut plan.core;
+        (core.window_bytes_max, core.retained_bytes_max) = (BUSY_BYTES_MAX, BUSY_BYTES_MAX);
+        core.fetch_slots_max = core.fetch_slots_max.max(core.window_slots_max * 2);
+        plan.clients = plan.clients.min(BUSY_CLIENTS_MAX);
+        plan.workload.think_max = Duration::ZERO;
+    }
+}

@@ -1,0 +1,65 @@
+//! The random streams of a seed. Each part of a plan has one of its own, so that leaving out a
+//! fault class or lowering a size does not change the rest: that is what lets a failing seed be
+//! shrunk.
+
+use loggos_base::rng::Rng;
+
+/// A stream, by what it decides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u64)]
+pub(crate) enum Stream {
+    Plan = 1,
+    /// The network's delays and chunks.
+    Net,
+    /// The strikes of the nemesis.
+    Faults,
+    /// Process start-up and scheduling delays.
+    Hosts,
+    /// Checkpoints, preallocation, and how starts verify.
+    Checkpoints,
+    Groups,
+    /// Clean stops, and the founding of the cluster.
+    Stops,
+    /// Commands of a newer version.
+    Newer,
+    /// Connections that silently stop delivering.
+    SilentFailures,
+    /// Names, look-ups, and nodes that move to other addresses.
+    Names,
+    /// Clients that leave their sessions.
+    Sessions,
+    /// Whether the seed runs a scenario.
+    Scenario,
+    /// How many bytes replicas accept ahead of a missing slot.
+    AcceptAhead,
+    /// The clients that are the client library.
+    Library,
+    Environment = 1 << 40,
+    /// Faults that are aimed at a certain moment.
+    Targeted = 2 << 40,
+    /// The first client's habits; the others follow.
+    Habits = 3 << 40,
+    /// Whether the nodes start again before they must come to rest.
+    Settling = 4 << 40,
+    /// Whether the members change, who founds the cluster, and what the operator asks for.
+    Members = 9 << 40,
+    /// The first client's workload; the others follow.
+    Client = 0x100,
+    /// The first node's disk; the others follow.
+    Disk = 0x200,
+    /// The first node's own seed; the others follow.
+    Node = 0x300,
+}
+
+impl Stream {
+    /// The seed of the stream's `index`th member.
+    pub(crate) fn seed(self, seed: u64, index: usize) -> u64 {
+        let mut rng = Rng::new(seed ^ (self as u64 + index as u64).wrapping_mul(0x9e37_79b9));
+        rng.next_u64()
+    }
+
+    /// The generator of the stream.
+    pub(crate) fn rng(self, seed: u64) -> Rng {
+        Rng::new(self.seed(seed, 0))
+    }
+}

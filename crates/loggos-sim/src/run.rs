@@ -1,0 +1,107 @@
+//! Runs one seed: from its plan to its report.
+//!
+//! Called by the command and by tests. A panic of the product (a broken invariant) is a violation
+//! like any other, where the build lets panics be caught.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use super::checks::Violation;
+use super::coverage::Coverage;
+use super::history::History;
+use super::host::HostId;
+use super::plan::{Limits, Plan};
+use super::simulator::Simulator;
+use super::time::{self, Time};
+
+/// The result of a run.
+#[derive(Debug)]
+pub struct Report {
+    pub seed: u64,
+    pub plan: Plan,
+    /// The hash over everything that happened.
+    pub trace_hash: u64,
+    /// The number of entries in the trace.
+    pub events: u64,
+    pub virtual_time: Time,
+    pub coverage: Coverage,
+    /// The number of operations of clients.
+    pub operations: usize,
+    /// The number of chosen slots.
+    pub slots: usize,
+    /// How long a healed quorum took until every client had its checklist done.
+    pub progress_after: Option<Duration>,
+    /// The longest time without an acknowledged append under a healthy quorum.
+    pub standstill: Duration,
+    pub violation: Option<Finding>,
+}
+
+/// A violation, with what is needed to look into it.
+#[derive(Debug)]
+pub struct Finding {
+    pub violation: Violation,
+    /// The last entries of the trace, by host.
+    pub last: Vec<(HostId, String)>,
+    pub history: History,
+}
+
+thread_local! {
+    static RUNNING: std::cell::Cell<Option<u64>> = const { std::cell::Cell::new(None) };
+}
+
+/// The seed that runs on this thread: for the report of a panic that cannot be caught.
+pub fn running() -> Option<u64> {
+    RUNNING.get()
+}
+
+/// Runs a seed to its end or to the first violation.
+pub fn run(seed: u64, limits: &Limits) -> Report {
+    #[cfg(feature = "mutants")]
+    {
+        loggos_mutants::plant(limits.mutant);
+        super::mutants::decorate_nodes();
+    }
+    run_plan(Plan::draw(seed, limits))
+}
+
+/// Runs a plan, which a test may have changed.
+pub(crate) fn run_plan(plan: Plan) -> Report {
+    let seed = plan.seed;
+    RUNNING.set(Some(seed));
+    let _span = tracing::info_span!("world", seed).entered();
+    let mut simulator = Simulator::new(plan.clone());
+    let caught = catch_unwind(AssertUnwindSafe(|| simulator.run()));
+    RUNNING.set(None);
+    time::forget_of_thread();
+    let result = caught.unwrap_or_else(|panic| {
+        let text = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or_else(|| panic.downcast_ref::<&str>().copied());
+        Err(Violation::new("panic", text.unwrap_or("without a message")))
+    });
+    let (progress_after, standstill) = (simulator.progress_after(), simulator.standstill());
+    let cluster = simulator.cluster_mut();
+    let (operations, slots) = (cluster.operations(), cluster.slots());
+    let violation = result.err().map(|violation| {
+        let hosts = (0..plan.hosts() as u16).map(HostId);
+        let last = hosts.map(|host| (host, cluster.trace().last_of(host))).collect();
+        Finding { violation, last, history: cluster.take_history() }
+    });
+    Report {
+        seed,
+        trace_hash: cluster.trace().hash(),
+        events: cluster.trace().count(),
+        virtual_time: cluster.now(),
+        coverage: cluster.take_coverage(),
+        operations,
+        slots,
+        progress_after,
+        standstill,
+        plan,
+        violation,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,199 @@
+//! Seeds that every build runs, and the seeds of bugs that were found.
+
+use std::time::Duration;
+
+use loggos_base::limits::KIB;
+
+use super::*;
+use crate::coverage::{Branch, Check, Coverage};
+use crate::fault_class::{Fault, FaultSet};
+use crate::plan::{Environment, Focus};
+
+fn expect_clean(seed: u64) -> Report {
+    clean(run(seed, &Limits::default()))
+}
+
+fn clean(report: Report) -> Report {
+    let seed = report.seed;
+    if let Some(finding) = &report.violation {
+        let violation = &finding.violation;
+        panic!("seed {seed} ({} nodes): {violation}", report.plan.nodes);
+    }
+    report
+}
+
+#[test]
+fn first_seeds_hold() {
+    for seed in 0..24 {
+        expect_clean(seed);
+    }
+}
+
+/// Appends in flight filled the room above a replica's gap, and the scenario required an append all
+/// the same, though the gap could not be filled.
+#[test]
+fn no_progress_required_without_room() {
+    let coverage = expect_clean(788).coverage;
+    assert!(coverage.get(Fault::SecondFailure) > 0, "{coverage:?}");
+}
+
+/// The first leader had no room to write the founding down. It stayed blank, refused every client,
+/// and led for ever.
+#[test]
+fn blank_leader_without_room_transfers_its_leadership() {
+    let coverage = expect_clean(1853).coverage;
+    assert!(coverage.get(Branch::FullWhileFounding) > 0, "{coverage:?}");
+    assert!(coverage.get(Branch::TransferredDiskFull) > 0, "{coverage:?}");
+}
+
+/// An idle node kept eight dead segments for a member to which no checkpoint seemed worth its cost.
+#[test]
+fn idle_members_cover_their_dead_slots() {
+    expect_clean(1014);
+}
+
+/// Only one node knew a slot as chosen, and its entry was damaged. The others had accepted the
+/// value, and never applied anything again.
+#[test]
+fn damaged_slot_holds_no_snapshot_up() {
+    let coverage = expect_clean(585).coverage;
+    assert!(coverage.get(Branch::SnapshotSent) > 0, "{coverage:?}");
+}
+
+#[test]
+fn same_seed_gives_same_run() {
+    for seed in [3, 11] {
+        let (first, second) = (expect_clean(seed), expect_clean(seed));
+        assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");
+        assert_eq!(first.coverage, second.coverage, "seed {seed}");
+        assert!(first.events > 1000, "something happens in seed {seed}");
+    }
+}
+
+/// Segments of trimmed records are removed while nodes crash at any moment, and nothing kept is
+/// lost.
+#[test]
+fn segments_of_trimmed_records_are_removed() {
+    let coverage = scenario(0..4, |plan| {
+        (plan.nodes, plan.clients, plan.library_clients, plan.groups) = (3, 3, 0, 1);
+        plan.faults = FaultSet::NONE
+            .with(Fault::LogTrimmed)
+            .with(Fault::Kill)
+            .with(Fault::PowerCut)
+            .with(Fault::PowerCutAll)
+            .with(Fault::PowerCutAtPromise)
+            .with(Fault::PowerCutAtFolderSync)
+            .with(Fault::CrashInStart);
+        plan.log.checkpoint_bytes_min = Some(32 * KIB as u64);
+        plan.log.checkpoint_factor = 1;
+    });
+    assert!(coverage.get(Branch::SegmentRemoved) > 5, "{coverage:?}");
+}
+
+/// Leaders compact their logs while nodes crash and leaders change at any moment.
+#[test]
+fn sparse_logs_are_compacted() {
+    let faults = FaultSet::NONE.with(Fault::Kill).with(Fault::PowerCut);
+    let limits = Limits { faults, focus: Some(Focus::Compaction), ..Limits::default() };
+    let mut coverage = Coverage::default();
+    (0..3).for_each(|seed| coverage.merge(&clean(run(seed, &limits)).coverage));
+    // Nothing is trimmed, so only the compaction frees segments.
+    assert!(coverage.get(Branch::CompactionEnded) > 3, "{coverage:?}");
+    assert!(coverage.get(Branch::SegmentRemoved) > 5, "{coverage:?}");
+}
+
+/// The new members fetch the kept records after their snapshots, and are the only ones left.
+#[test]
+fn replaced_founders_leave_every_record_behind() {
+    let limits = Limits { focus: Some(Focus::Replacement), ..Limits::default() };
+    let mut coverage = Coverage::default();
+    (0..6).for_each(|seed| coverage.merge(&clean(run(seed, &limits)).coverage));
+    assert!(coverage.get(Branch::FoundersReplaced) > 3, "{coverage:?}");
+    assert!(coverage.get(Check::FetchedSlotsChecked) > 3, "{coverage:?}");
+}
+
+/// Nodes come back after the others have dropped what they missed, and get snapshots, while all of
+/// them crash at any moment.
+#[test]
+fn nodes_that_were_away_get_snapshots() {
+    let coverage = scenario(0..32, |plan| {
+        (plan.nodes, plan.clients, plan.library_clients, plan.groups) = (3, 3, 0, 1);
+        plan.faults = FaultSet::NONE
+            .with(Fault::LogTrimmed)
+            .with(Fault::Kill)
+            .with(Fault::PowerCut)
+            .with(Fault::AwayForLong)
+            .with(Fault::PowerCutAtRename)
+            .with(Fault::PowerCutAtFolderSync)
+            .with(Fault::LeftPoweredOff)
+            .with(Fault::LeftIsolated);
+        plan.log.checkpoint_bytes_min = Some(8 * KIB as u64);
+        (plan.log.checkpoint_factor, plan.log.held_segments_max) = (1, 0);
+    });
+    assert!(coverage.get(Branch::SnapshotInstalled) > 3, "{coverage:?}");
+    assert!(coverage.get(Check::SnapshotChecked) > 3, "{coverage:?}");
+}
+
+/// Worlds of the first few seeds, each changed to lead straight to what a bug needed.
+fn scenario(seeds: std::ops::Range<u64>, change: impl Fn(&mut Plan)) -> Coverage {
+    let mut coverage = Coverage::default();
+    for seed in seeds {
+        let mut plan = Plan::draw(seed, &Limits::default());
+        change(&mut plan);
+        coverage.merge(&clean(run_plan(plan)).coverage);
+    }
+    coverage
+}
+
+/// A read with a byte limit went on from one slot of the log's files to the next, whose first
+/// record did not fit any more, and the node took that for a broken invariant.
+#[test]
+fn read_may_end_between_slots_on_disk() {
+    let coverage = scenario(0..3, |plan| {
+        (plan.nodes, plan.clients) = (1, 2);
+        plan.faults = FaultSet::NONE;
+        plan.cache_bytes_max = 4 * KIB;
+        plan.workload.append_percent = 50;
+        plan.workload.record_bytes_max = 300;
+        plan.workload.inflight = 2;
+    });
+    assert!(coverage.get(Branch::ReadFromDisk) > 20, "{coverage:?}");
+}
+
+/// A peer that connected while the leader applied back pressure was paused with the clients, and
+/// never read again.
+#[test]
+fn peer_connects_under_back_pressure() {
+    let coverage = scenario(0..4, |plan| {
+        (plan.nodes, plan.clients) = (3, 5);
+        plan.faults = FaultSet::NONE.with(Fault::Kill).with(Fault::PowerCut);
+        plan.strike_every = Duration::from_millis(100);
+        plan.core.window_slots_max = 1;
+        plan.workload.inflight = 24;
+        plan.workload.think_max = Duration::ZERO;
+        plan.operations_max = 1500;
+    });
+    assert!(coverage.get(Branch::BackPressure) > 20, "{coverage:?}");
+}
+
+/// The checkpoint of a clean stop was not simulated, since no node was asked to stop.
+#[test]
+fn clean_stop_leaves_a_checkpoint() {
+    let coverage = scenario(0..6, |plan| {
+        plan.faults = FaultSet::NONE.with(Fault::StoppedCleanly);
+        plan.environment = Environment::default();
+        plan.strike_every = Duration::from_millis(50);
+        plan.log.checkpoint_bytes_min = Some(32 * KIB as u64);
+    });
+    assert!(coverage.get(Check::StopChecked) > 0, "{coverage:?}");
+    for branch in [Branch::StopCheckpointed, Branch::StopCutShort, Branch::StopTransferred] {
+        assert!(coverage.get(branch) > 0, "{}: {coverage:?}", branch.name());
+    }
+}
+
+/// A record larger than what was left of a follower's credit took the rest for nothing, and its
+/// client gave credit for all of it: what was on the way to that client grew with each such record.
+#[test]
+fn pushes_stay_within_credit() {
+    expect_clean(710_005);
+}

@@ -1,0 +1,616 @@
+//! The format of a value: a batch header, then commands, each followed by its records.
+//!
+//! `node/` builds and reads batches, and tools that print a log read them. The same bytes are on
+//! every disk and in every connection between peers, so this is a part of the format. Numbers are
+//! little-endian.
+//!
+//! ```text
+//! batch header, 40 bytes              command header, 32 bytes
+//!   0  u32 magic "LGB1"                 0  u8  kind
+//!   4  u16 format (3)                   1  u8  flags (1: if_tail, 2: fence, 4: token)
+//!   6  u16 flags (0)                    2  u16 unanswered
+//!   8  u32 commands                     4  u32 log
+//!  12  u32 records                      8  u64 session (0: none)
+//!  16  u32 size, header included       16  u64 sequence
+//!  20  u64 log time, in milliseconds   24  u32 records
+//!  28  u32 logs besides `default`      28  u32 block size, padding excluded
+//!  32  u64 timestamp                   32  u64 if_tail, fence, token: each if its flag is set
+//!                                      ..  block, zero-padded to 8 bytes
+//! ```
+//!
+//! The block of an append is a record block. That of other commands depends on their kind. Fields
+//! that a kind does not use are zero, padding included.
+//!
+//! The empty value is the no-op. The checksum of a batch is in the header of the entry or frame
+//! that contains it.
+//!
+//! Any other value is a batch that this version understands in every byte, or it is not applied:
+//! the replica stops before that slot ([`BatchError`]). Example: a newer leader proposes a kind
+//! that this version does not know. If this version applied it as a no-op, its state would silently
+//! differ from that of the newer replicas for ever. The same holds for a value that is not a valid
+//! batch: a later format looks like that, and an honest leader proposes nothing else. Replicas
+//! still accept and store such a value: the state machine does not know it, but the protocol does
+//! not care.
+
+use loggos_protocol::kv::ChangeRequest;
+
+use super::kv::Tick;
+use super::relocation::Relocation;
+use super::tokens::StoredToken;
+use loggos_base::limits::{
+    APPEND_BYTES_MAX, ENTRY_HEADER_SIZE, LOGS_PER_BATCH_MAX, VALUE_BYTES_MAX,
+};
+use loggos_base::sectors::entry_size;
+use loggos_base::{
+    AppendConditions, Batch, BlockBuf, BlockPool, Configuration, FenceToken, Founding, IdSet,
+    LogConfig, LogId, Position, Retention, SESSION_CONFIG_SIZE, Sequence, SessionId, TokenId,
+};
+
+/// Bytes of the header of a batch.
+pub const BATCH_HEADER_SIZE: usize = 40;
+/// Bytes of the header of a command, without its conditions.
+pub const COMMAND_HEADER_SIZE: usize = 32;
+/// Bytes of each condition of a command.
+const CONDITION_SIZE: usize = 8;
+const FLAG_IF_TAIL: u8 = 1;
+const FLAG_FENCE: u8 = 2;
+const FLAG_TOKEN: u8 = 4;
+
+const MAGIC: u32 = u32::from_le_bytes(*b"LGB1");
+const FORMAT: u16 = 3;
+/// The oldest format that is still read. Its records have no envelopes; the rest is the same.
+const FORMAT_OLDEST: u16 = 2;
+const ALIGNMENT: usize = 8;
+
+const _: () = assert!(BATCH_HEADER_SIZE + command_size_max(APPEND_BYTES_MAX) <= VALUE_BYTES_MAX);
+
+/// The most bytes that a command takes in a batch, with a block of `block_bytes` bytes.
+pub const fn command_size_max(block_bytes: usize) -> usize {
+    COMMAND_HEADER_SIZE + 3 * CONDITION_SIZE + block_bytes.div_ceil(ALIGNMENT) * ALIGNMENT
+}
+
+/// What a command does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[repr(u8)]
+pub enum CommandKind {
+    /// Appends its records to its log.
+    Append = 1,
+    /// Opens a session; the block holds [`loggos_base::SessionConfig`].
+    OpenSession = 2,
+    /// Ends the session that its conditions name.
+    CloseSession = 3,
+    /// Creates a log; the block holds [`loggos_base::LogConfig`].
+    CreateLog = 4,
+    /// Deletes the log that it names.
+    DeleteLog = 5,
+    /// Founds the cluster; the block holds a [`loggos_base::Founding`]. Changes nothing here: the
+    /// node takes it from the value of its slot.
+    Found = 6,
+    /// Drops the records of its log below a position, which the block holds (u64).
+    Trim = 7,
+    /// Changes how much of its log is kept; the block holds a [`loggos_base::Retention`].
+    SetRetention = 8,
+    /// Holds copies of kept records of its log (`relocation.rs`). A batch with such commands has no
+    /// others, and their logs rise.
+    Relocate = 9,
+    /// Begins the next epoch; the block holds its [`Configuration`]. It is alone in its batch.
+    Configure = 10,
+    /// Lets a log that never had a record begin at the position in the block (u64), for a restore.
+    StartAt = 11,
+    /// Creates the token in its block, behind the hash of its secret. From feature level 1 on.
+    CreateToken = 12,
+    /// Revokes the token whose name its block holds. From feature level 1 on.
+    RevokeToken = 13,
+    /// Changes a key space; the block holds a [`ChangeRequest`]. From feature level 1 on.
+    ChangeKeys = 14,
+    /// Lets time pass for the leases of key spaces (`kv/clock.rs`). From feature level 1 on.
+    Tick = 15,
+}
+
+impl CommandKind {
+    const ALL: [CommandKind; 15] = [
+        CommandKind::Append,
+        CommandKind::OpenSession,
+        CommandKind::CloseSession,
+        CommandKind::CreateLog,
+        CommandKind::DeleteLog,
+        CommandKind::Found,
+        CommandKind::Trim,
+        CommandKind::SetRetention,
+        CommandKind::Relocate,
+        CommandKind::Configure,
+        CommandKind::StartAt,
+        CommandKind::CreateToken,
+        CommandKind::RevokeToken,
+        CommandKind::ChangeKeys,
+        CommandKind::Tick,
+    ];
+
+    fn has_records(self) -> bool {
+        matches!(self, CommandKind::Append | CommandKind::Relocate)
+    }
+}
+
+/// One command of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Command<'a> {
+    /// What the command does when applied.
+    pub kind: CommandKind,
+    /// The log that it is for.
+    pub log: LogId,
+    /// Its sequence in its session, and its conditions.
+    pub conditions: AppendConditions,
+    /// Its client's token, which must permit it when it is applied.
+    pub token: TokenId,
+    /// How many records the block contains; 0 unless it is an append or a relocation.
+    pub records: u32,
+    /// The record block (see [`loggos_base::records`]), or the parameters of the kind.
+    pub block: &'a [u8],
+}
+
+impl<'a> Command<'a> {
+    /// An append without a session or conditions.
+    pub fn append(log: LogId, records: u32, block: &'a [u8]) -> Command<'a> {
+        Command { records, ..Command::new(CommandKind::Append, log, block) }
+    }
+
+    /// A command without records, conditions or a token.
+    pub fn new(kind: CommandKind, log: LogId, block: &'a [u8]) -> Command<'a> {
+        let (conditions, token) = (AppendConditions::default(), TokenId::NONE);
+        Command { kind, log, conditions, token, records: 0, block }
+    }
+
+    /// What it says, if it is a relocation.
+    pub fn relocation(&self) -> Option<Relocation<'a>> {
+        let block = (self.kind == CommandKind::Relocate).then_some(self.block);
+        Relocation::decode(block?, self.records)
+    }
+
+    /// The command with the fields that its kind does not use set to zero.
+    fn canonical(&self) -> Command<'a> {
+        let none = AppendConditions::default();
+        let Command { kind, conditions, .. } = *self;
+        let bare = Command { conditions: none, ..*self };
+        match kind {
+            CommandKind::Append => *self,
+            CommandKind::OpenSession
+            | CommandKind::CreateLog
+            | CommandKind::Found
+            | CommandKind::Configure
+            | CommandKind::CreateToken
+            | CommandKind::ChangeKeys
+            | CommandKind::Tick
+            | CommandKind::RevokeToken => Command { log: LogId(0), ..bare },
+            CommandKind::CloseSession => {
+                let conditions = AppendConditions { session: conditions.session, ..none };
+                Command { log: LogId(0), conditions, block: &[], ..bare }
+            }
+            CommandKind::DeleteLog => Command { block: &[], ..bare },
+            CommandKind::SetRetention | CommandKind::Relocate | CommandKind::StartAt => bare,
+            CommandKind::Trim => {
+                Command { conditions: AppendConditions { fence: conditions.fence, ..none }, ..bare }
+            }
+        }
+    }
+
+    /// Whether this version knows everything that the command contains.
+    fn is_known(&self) -> bool {
+        let block_is_known = match self.kind {
+            CommandKind::OpenSession => self.block.len() == SESSION_CONFIG_SIZE,
+            CommandKind::CreateLog => self.block.len() >= LogConfig::ENCODED_SIZE_MIN,
+            CommandKind::Found => Founding::decode(self.block).is_some(),
+            CommandKind::Configure => Configuration::decode(self.block).is_some(),
+            CommandKind::Trim | CommandKind::StartAt => self.block.len() == size_of::<Position>(),
+            CommandKind::SetRetention => self.block.len() == Retention::ENCODED_SIZE,
+            CommandKind::Relocate => self.relocation().is_some(),
+            CommandKind::CreateToken => StoredToken::decode(self.block).is_some(),
+            CommandKind::RevokeToken => str::from_utf8(self.block).is_ok(),
+            // What cannot be decoded in this format is rejected, alike by every version.
+            CommandKind::ChangeKeys => self.block.first() == Some(&ChangeRequest::FORMAT),
+            CommandKind::Tick => Tick::decode(self.block).is_some(),
+            _ => true,
+        };
+        block_is_known && (self.kind == CommandKind::Append || *self == self.canonical())
+    }
+
+    fn size(&self) -> usize {
+        let conditions = usize::from(self.conditions.if_tail.is_some())
+            + usize::from(self.conditions.fence.is_some())
+            + usize::from(self.token != TokenId::NONE);
+        COMMAND_HEADER_SIZE
+            + conditions * CONDITION_SIZE
+            + self.block.len().next_multiple_of(ALIGNMENT)
+    }
+}
+
+/// Why this version does not understand a value, and so does not apply it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BatchError {
+    /// It has no batch header.
+    #[error("the value does not start with a batch header")]
+    Magic,
+    /// Its format is unknown.
+    #[error("batch format {0} is not known to this version")]
+    Format(u16),
+    /// The sizes or counts in the headers do not match the bytes.
+    #[error("the batch's headers disagree with its bytes")]
+    Inconsistent,
+    /// The batch has unknown flags.
+    #[error("the batch's flags {0:#06x} are not known to this version")]
+    Flags(u16),
+    /// A command has an unknown kind.
+    #[error("command kind {0} is not known to this version")]
+    Kind(u8),
+    /// A configuration raises the feature level too far.
+    #[error("feature level {0} is not known to this version")]
+    FeatureLevel(u16),
+    /// A command has unknown flags.
+    #[error("a command's flags {0:#04x} are not known to this version")]
+    CommandFlags(u8),
+    /// A command uses a field that this version does not know for its kind.
+    #[error("a command of kind {0:?} uses fields that this version does not know")]
+    Unused(CommandKind),
+}
+
+/// Collects commands in one aligned buffer, which has space for the node's entry header in front.
+///
+/// Records are copied here once, and never again. The buffer's size follows that of the latest
+/// batches, so that a growing batch is rarely moved.
+#[derive(Debug)]
+pub struct BatchBuilder {
+    pool: BlockPool,
+    buffer: Option<BlockBuf>,
+    size: usize,
+    commands: u32,
+    records: u32,
+    /// The logs of the commands, without `default`.
+    logs: IdSet<LogId>,
+    size_expected: usize,
+}
+
+impl BatchBuilder {
+    /// An empty builder, which takes its buffers from `pool`.
+    pub fn new(pool: BlockPool) -> BatchBuilder {
+        BatchBuilder {
+            pool,
+            buffer: None,
+            size: BATCH_HEADER_SIZE,
+            commands: 0,
+            records: 0,
+            logs: IdSet::default(),
+            size_expected: 0,
+        }
+    }
+
+    /// Whether nothing has been pushed since the last seal.
+    pub fn is_empty(&self) -> bool {
+        self.commands == 0
+    }
+
+    /// The size of the value so far.
+    pub fn size(&self) -> usize {
+        self.size
+    }
+
+    /// How many records have been pushed since the last seal.
+    pub fn records(&self) -> u32 {
+        self.records
+    }
+
+    /// How many commands have been pushed since the last seal.
+    pub fn commands(&self) -> u32 {
+        self.commands
+    }
+
+    /// Whether a command of any log with a block of `block_bytes` bytes still fits.
+    pub fn fits(&self, block_bytes: usize) -> bool {
+        self.size + command_size_max(block_bytes) <= VALUE_BYTES_MAX
+            && self.logs.len() < LOGS_PER_BATCH_MAX
+    }
+
+    /// Adds a command.
+    ///
+    /// # Panics
+    /// When it does not fit: see [`BatchBuilder::fits`].
+    pub fn push(&mut self, command: &Command<'_>) {
+        let command = &command.canonical();
+        let size = command.size();
+        assert!(self.fits(command.block.len()), "a command of {size} bytes fits the batch");
+        assert!(command.kind.has_records() || command.records == 0, "its kind has records");
+        debug_assert!(command.is_known(), "what is proposed is understood: {command:?}");
+        self.reserve(self.size + size);
+        let start = ENTRY_HEADER_SIZE + self.size;
+        let buffer = self.buffer.as_mut().expect("reserved above");
+        let (header, mut rest) = buffer[start..start + size].split_at_mut(COMMAND_HEADER_SIZE);
+        let conditions = &command.conditions;
+        header[0] = command.kind as u8;
+        header[1] = 0;
+        header[2..4].copy_from_slice(&conditions.unanswered.to_le_bytes());
+        header[4..8].copy_from_slice(&command.log.0.to_le_bytes());
+        header[8..16].copy_from_slice(&conditions.session.0.to_le_bytes());
+        header[16..24].copy_from_slice(&conditions.sequence.0.to_le_bytes());
+        header[24..28].copy_from_slice(&command.records.to_le_bytes());
+        header[28..32].copy_from_slice(&(command.block.len() as u32).to_le_bytes());
+        let if_tail = conditions.if_tail.map(|position| (FLAG_IF_TAIL, position.0));
+        let fence = conditions.fence.map(|token| (FLAG_FENCE, token.0));
+        let token = (command.token != TokenId::NONE).then_some((FLAG_TOKEN, command.token.0));
+        for (flag, value) in [if_tail, fence, token].into_iter().flatten() {
+            header[1] |= flag;
+            let (condition, behind) = rest.split_at_mut(CONDITION_SIZE);
+            condition.copy_from_slice(&value.to_le_bytes());
+            rest = behind;
+        }
+        rest[..command.block.len()].copy_from_slice(command.block);
+        rest[command.block.len()..].fill(0);
+        if command.log != LogId(0) {
+            self.logs.insert(command.log);
+        }
+        self.size += size;
+        self.commands += 1;
+        self.records += command.records;
+    }
+
+    /// As [`BatchBuilder::seal_at`], without a timestamp: that of the batch before counts.
+    ///
+    /// # Panics
+    /// As there.
+    pub fn seal(&mut self, log_time_ms: u64) -> Batch {
+        self.seal_at(log_time_ms, 0)
+    }
+
+    /// Ends the batch: writes its header, checksums it once, and starts an empty one.
+    /// `log_time_ms` is the time by which sessions age (see [`super::StateMachine::time_ms`]),
+    /// `timestamp_ms` the time of day at which the records arrived, in milliseconds since 1970.
+    ///
+    /// # Panics
+    /// When the builder is empty.
+    pub fn seal_at(&mut self, log_time_ms: u64, timestamp_ms: u64) -> Batch {
+        let mut buffer = self.buffer.take().expect("an empty batch is not sealed");
+        let value = &mut buffer[ENTRY_HEADER_SIZE..ENTRY_HEADER_SIZE + self.size];
+        value[0..4].copy_from_slice(&MAGIC.to_le_bytes());
+        value[4..6].copy_from_slice(&FORMAT.to_le_bytes());
+        value[6..8].fill(0);
+        value[8..12].copy_from_slice(&self.commands.to_le_bytes());
+        value[12..16].copy_from_slice(&self.records.to_le_bytes());
+        value[16..20].copy_from_slice(&(self.size as u32).to_le_bytes());
+        value[20..28].copy_from_slice(&log_time_ms.to_le_bytes());
+        value[28..32].copy_from_slice(&(self.logs.len() as u32).to_le_bytes());
+        value[32..40].copy_from_slice(&timestamp_ms.to_le_bytes());
+        let batch = Batch::seal(buffer, self.size);
+        // Follow growth at once and shrinking slowly: a larger buffer costs nothing, a move costs a
+        // copy.
+        self.size_expected = self.size.max(self.size_expected - self.size_expected / 8);
+        self.start_empty();
+        batch
+    }
+
+    /// Drops what has been pushed.
+    pub fn clear(&mut self) {
+        self.buffer = None;
+        self.start_empty();
+    }
+
+    fn start_empty(&mut self) {
+        self.size = BATCH_HEADER_SIZE;
+        self.commands = 0;
+        self.records = 0;
+        self.logs.clear();
+    }
+
+    fn reserve(&mut self, size: usize) {
+        let needed = entry_size(size);
+        match &mut self.buffer {
+            Some(buffer) if buffer.capacity() >= needed => {}
+            Some(buffer) => {
+                let mut larger = self.pool.take(needed);
+                let used = ENTRY_HEADER_SIZE..ENTRY_HEADER_SIZE + self.size;
+                larger[used.clone()].copy_from_slice(&buffer[used]);
+                *buffer = larger;
+            }
+            empty => {
+                let expected = entry_size(self.size_expected.min(VALUE_BYTES_MAX));
+                *empty = Some(self.pool.take(needed.max(expected)));
+            }
+        }
+    }
+}
+
+/// A value that was parsed and checked.
+#[derive(Clone, Copy, Debug)]
+pub struct BatchView<'a> {
+    commands: u32,
+    records: u32,
+    logs: u32,
+    /// How many commands are for another log than `default`.
+    commands_of_others: u32,
+    log_time_ms: u64,
+    timestamp_ms: u64,
+    body: &'a [u8],
+}
+
+impl<'a> BatchView<'a> {
+    /// Parses `value` and checks all its headers. Does not look into the records.
+    pub fn parse(value: &'a [u8]) -> Result<BatchView<'a>, BatchError> {
+        if value.is_empty() {
+            return Ok(BatchView {
+                commands: 0,
+                records: 0,
+                logs: 0,
+                commands_of_others: 0,
+                log_time_ms: 0,
+                timestamp_ms: 0,
+                body: &[],
+            });
+        }
+        let (header, body) =
+            value.split_first_chunk::<BATCH_HEADER_SIZE>().ok_or(BatchError::Magic)?;
+        if u32_at(header, 0) != MAGIC {
+            return Err(BatchError::Magic);
+        }
+        let format = u16::from_le_bytes([header[4], header[5]]);
+        if !(FORMAT_OLDEST..=FORMAT).contains(&format) {
+            return Err(BatchError::Format(format));
+        }
+        let flags = u16::from_le_bytes([header[6], header[7]]);
+        if flags != 0 {
+            return Err(BatchError::Flags(flags));
+        }
+        if u32_at(header, 16) as usize != value.len() {
+            return Err(BatchError::Inconsistent);
+        }
+        let mut view = BatchView {
+            commands: u32_at(header, 8),
+            records: u32_at(header, 12),
+            logs: u32_at(header, 28),
+            commands_of_others: 0,
+            log_time_ms: u64_at(header, 20),
+            timestamp_ms: u64_at(header, 32),
+            body,
+        };
+        if view.logs as usize > LOGS_PER_BATCH_MAX {
+            return Err(BatchError::Inconsistent);
+        }
+        let (mut commands, mut records) = (0u32, 0u64);
+        let (mut rest, mut last_log, relocates) = (body, None, view.relocates());
+        while !rest.is_empty() {
+            let (command, tail) = split_command(rest)?;
+            if (command.kind == CommandKind::Relocate) != relocates
+                || (command.kind == CommandKind::Configure && view.commands > 1)
+                || (relocates && last_log.replace(command.log) >= Some(command.log))
+            {
+                return Err(BatchError::Inconsistent);
+            }
+            commands += 1;
+            records += u64::from(command.records);
+            view.commands_of_others += u32::from(command.log != LogId(0));
+            rest = tail;
+        }
+        if commands != view.commands || records != u64::from(view.records) {
+            return Err(BatchError::Inconsistent);
+        }
+        Ok(view)
+    }
+
+    /// Whether its commands are relocations.
+    pub fn relocates(&self) -> bool {
+        self.body.first() == Some(&(CommandKind::Relocate as u8))
+    }
+
+    /// How many records all commands have.
+    pub fn records(&self) -> u32 {
+        self.records
+    }
+
+    /// The log's time when the batch was sealed, in milliseconds.
+    pub fn log_time_ms(&self) -> u64 {
+        self.log_time_ms
+    }
+
+    /// When the leader sealed the batch, by its clock, in milliseconds since 1970.
+    pub fn timestamp_ms(&self) -> u64 {
+        self.timestamp_ms
+    }
+
+    /// How many logs besides `default` the commands may have, according to the header.
+    pub fn logs(&self) -> u32 {
+        self.logs
+    }
+
+    /// Whether the commands have more logs than [`BatchView::logs`] says.
+    pub fn names_too_many_logs(&self) -> bool {
+        // Mostly each command has another log, or all have `default`. Then their count is enough.
+        let others = || self.commands().map(|command| command.log).filter(|log| *log != LogId(0));
+        self.commands_of_others > self.logs
+            && others().collect::<IdSet<LogId>>().len() > self.logs as usize
+    }
+
+    /// The commands, in order.
+    pub fn commands(&self) -> impl Iterator<Item = Command<'a>> + use<'a> {
+        let mut rest = self.body;
+        std::iter::from_fn(move || {
+            if rest.is_empty() {
+                return None;
+            }
+            let (command, tail) = split_command(rest).expect("checked by `parse`");
+            rest = tail;
+            Some(command)
+        })
+    }
+}
+
+fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
+}
+
+fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("eight bytes"))
+}
+
+fn split_command(bytes: &[u8]) -> Result<(Command<'_>, &[u8]), BatchError> {
+    let (header, rest) =
+        bytes.split_first_chunk::<COMMAND_HEADER_SIZE>().ok_or(BatchError::Inconsistent)?;
+    let kind = CommandKind::ALL
+        .into_iter()
+        .find(|kind| *kind as u8 == header[0])
+        .ok_or(BatchError::Kind(header[0]))?;
+    let flags = header[1];
+    if flags & !(FLAG_IF_TAIL | FLAG_FENCE | FLAG_TOKEN) != 0 {
+        return Err(BatchError::CommandFlags(flags));
+    }
+    let (if_tail, rest) = condition(flags & FLAG_IF_TAIL != 0, rest)?;
+    let (fence, rest) = condition(flags & FLAG_FENCE != 0, rest)?;
+    let (token, rest) = condition(flags & FLAG_TOKEN != 0, rest)?;
+    let records = u32_at(header, 24);
+    let block_bytes = u32_at(header, 28) as usize;
+    let padded = block_bytes.checked_next_multiple_of(ALIGNMENT).ok_or(BatchError::Inconsistent)?;
+    if padded > rest.len() || (!kind.has_records() && records > 0) {
+        return Err(BatchError::Inconsistent);
+    }
+    let (block, rest) = rest.split_at(padded);
+    let (block, padding) = block.split_at(block_bytes);
+    let conditions = AppendConditions {
+        session: SessionId(u64_at(header, 8)),
+        sequence: Sequence(u64_at(header, 16)),
+        unanswered: u16::from_le_bytes([header[2], header[3]]),
+        if_tail: if_tail.map(Position),
+        fence: fence.map(FenceToken),
+    };
+    let (log, has_no_token) = (LogId(u32_at(header, 4)), token == Some(TokenId::NONE.0));
+    let token = token.map_or(TokenId::NONE, TokenId);
+    let command = Command { kind, log, conditions, token, records, block };
+    if has_no_token || padding.iter().any(|byte| *byte != 0) || !command.is_known() {
+        return Err(BatchError::Unused(kind));
+    }
+    Ok((command, rest))
+}
+
+/// The condition at the start of `bytes`, if it is `present`, and the rest.
+fn condition(present: bool, bytes: &[u8]) -> Result<(Option<u64>, &[u8]), BatchError> {
+    if !present {
+        return Ok((None, bytes));
+    }
+    let (value, rest) =
+        bytes.split_first_chunk::<CONDITION_SIZE>().ok_or(BatchError::Inconsistent)?;
+    Ok((Some(u64::from_le_bytes(*value)), rest))
+}
+
+/// The configuration in a value, if it is one. Looks at one byte of any other value.
+pub fn configuration_of(value: &[u8]) -> Option<Configuration> {
+    value.get(BATCH_HEADER_SIZE).filter(|kind| **kind == CommandKind::Configure as u8)?;
+    Configuration::decode(BatchView::parse(value).ok()?.commands().next()?.block)
+}
+
+/// How many commands and how many logs besides `default` the value has, according to its header; 0
+/// if it is not a batch. For reservations: the numbers are not checked.
+pub fn stated_counts(value: &[u8]) -> (usize, usize) {
+    match value.split_first_chunk::<BATCH_HEADER_SIZE>() {
+        Some((header, _)) if u32_at(header, 0) == MAGIC => {
+            let commands = (u32_at(header, 8) as usize).min(value.len() / COMMAND_HEADER_SIZE);
+            (commands, (u32_at(header, 28) as usize).min(LOGS_PER_BATCH_MAX).min(commands))
+        }
+        _ => (0, 0),
+    }
+}
+
+#[cfg(test)]
+mod tests;

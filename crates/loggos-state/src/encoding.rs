@@ -1,0 +1,190 @@
+//! Encodes the state after one slot a slice at a time, while later slots are applied.
+//!
+//! `node/` takes checkpoints that way: tens of thousands of logs and sessions at once would stop a
+//! group's thread for longer than a commit takes. Before each slot, the logs and sessions that it
+//! may change are encoded out of turn and put aside. So nothing is copied that does not change, and
+//! nothing is paid between checkpoints. The key spaces are encoded from a clone.
+//!
+//! Guarantee: the bytes are the same however they were sliced, and whatever was applied meanwhile.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use loggos_base::{LogId, SessionConfig, SessionId};
+
+use super::batch::{BatchView, CommandKind};
+use super::kv::KeysEncoding;
+use super::snapshot::Encoder;
+use super::state::StateMachine;
+
+/// The logs, or the sessions, that are still to be encoded.
+#[derive(Debug)]
+struct Table<Id> {
+    /// What stands before its rows, until that is written.
+    head: Encoder,
+    /// The rows that are left, in order.
+    ids: VecDeque<Id>,
+    /// Those of them that may have changed since, as they were.
+    preserved: BTreeMap<Id, Encoder>,
+}
+
+impl<Id: Copy + Ord> Table<Id> {
+    fn new(encode_head: impl FnOnce(&mut Encoder) -> Vec<Id>) -> Table<Id> {
+        let mut head = Encoder::default();
+        let ids = encode_head(&mut head).into();
+        Table { head, ids, preserved: BTreeMap::new() }
+    }
+
+    fn preserve(&mut self, id: Id, encode: impl FnOnce(Id, &mut Encoder)) {
+        if self.ids.binary_search(&id).is_ok() && !self.preserved.contains_key(&id) {
+            encode(id, self.preserved.entry(id).or_default());
+        }
+    }
+
+    /// Adds rows until `out` has `until` bytes. Returns whether none is left.
+    fn advance(
+        &mut self,
+        out: &mut Encoder,
+        until: usize,
+        encode: impl Fn(Id, &mut Encoder),
+    ) -> bool {
+        out.put_last(std::mem::take(&mut self.head).bytes());
+        while out.bytes().len() < until
+            && let Some(id) = self.ids.pop_front()
+        {
+            match self.preserved.remove(&id) {
+                Some(row) => out.put_last(row.bytes()),
+                None => encode(id, out),
+            }
+        }
+        self.ids.is_empty()
+    }
+}
+
+/// A state that is being encoded. Each method takes the state machine that it was begun with.
+#[derive(Debug)]
+pub struct StateEncoding {
+    out: Encoder,
+    logs: Table<LogId>,
+    sessions: Table<SessionId>,
+    keys: Option<KeysEncoding>,
+}
+
+impl StateEncoding {
+    /// Begins with the state after the last applied slot.
+    pub fn begin(machine: &StateMachine) -> StateEncoding {
+        let (logs, sessions) = (machine.logs(), machine.session_table());
+        let mut out = machine.encode_head();
+        // Memory that is not used costs nothing, and growing would copy everything at once.
+        let keys = Some(machine.keys()).filter(|keys| keys.is_used());
+        let keys_bytes = keys.map_or(0, |keys| keys.encoded_bytes_max());
+        out.reserve(logs.encoded_bytes_max() + sessions.encoded_bytes() + keys_bytes);
+        StateEncoding {
+            out,
+            logs: Table::new(|head| logs.encode_head(head)),
+            sessions: Table::new(|head| sessions.encode_head(head)),
+            keys: keys.map(|keys| keys.begin_encoding()),
+        }
+    }
+
+    /// To be called before the next slot's `value` is applied.
+    pub fn preserve(&mut self, machine: &StateMachine, value: &[u8]) {
+        // A value that is not understood is not applied.
+        let Ok(batch) = BatchView::parse(value) else { return };
+        let (logs, sessions) = (machine.logs(), machine.session_table());
+        let mut preserve_session =
+            |id| self.sessions.preserve(id, |id, out| sessions.encode(id, out));
+        let mut opens = false;
+        for command in batch.commands() {
+            self.logs.preserve(command.log, |log, out| logs.encode(log, out));
+            preserve_session(command.conditions.session);
+            if command.kind == CommandKind::OpenSession {
+                let config = SessionConfig::decode(command.block);
+                let found = config.and_then(|config| sessions.of_nonce(config.nonce));
+                found.into_iter().for_each(&mut preserve_session);
+                opens = true;
+            }
+        }
+        // Each command takes at most one session from those that make room for new ones.
+        let evictions_max = if opens { batch.commands().count() } else { 0 };
+        let now_ms = machine.time_ms().max(batch.log_time_ms());
+        sessions.may_end(now_ms, evictions_max).for_each(preserve_session);
+    }
+
+    /// Encodes about so many `bytes` more. Returns the whole state after its last slice.
+    pub fn advance(&mut self, machine: &StateMachine, bytes: usize) -> Option<Vec<u8>> {
+        let (logs, sessions, out) = (machine.logs(), machine.session_table(), &mut self.out);
+        let until = out.bytes().len().saturating_add(bytes);
+        let is_done = self.logs.advance(out, until, |log, out| logs.encode(log, out))
+            && self.sessions.advance(out, until, |id, out| sessions.encode(id, out))
+            && self.keys.as_mut().is_none_or(|keys| out.put_with(|out| keys.advance(out, until)));
+        is_done.then(|| std::mem::take(out).end())
+    }
+}
+
+impl StateMachine {
+    /// The encoded state, for [`StateMachine::decode`]. Every replica that has applied the same
+    /// slots gets the same bytes, whatever its history. The time is proportional to the logs, the
+    /// sessions and their results, which all are bounded.
+    pub fn encode(&self) -> Vec<u8> {
+        StateEncoding::begin(self).advance(self, usize::MAX).expect("one slice takes everything")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::rng::Rng;
+    use loggos_base::{AppendConditions, Batch, BlockPool, LogConfig, Sequence};
+
+    use super::*;
+    use crate::{BatchBuilder, Command, SessionLimits};
+
+    /// A few commands of any kind, for the logs and sessions that there are around this slot.
+    fn random_batch(rng: &mut Rng, slot: u64) -> Batch {
+        let mut builder = BatchBuilder::new(BlockPool::new(0));
+        for _ in 0..1 + rng.below(4) {
+            let (timeout_ms, nonce) = (1000 + rng.below(3000) as u32, rng.below(30).into());
+            let (kind, block) = match rng.below(10) {
+                0..4 => {
+                    let config = SessionConfig { timeout_ms, window: 4, nonce };
+                    (CommandKind::OpenSession, config.encode().to_vec())
+                }
+                4 => (CommandKind::CloseSession, Vec::new()),
+                5 => (CommandKind::CreateLog, LogConfig::named(&format!("l{slot}")).encode()),
+                6 => (CommandKind::DeleteLog, Vec::new()),
+                7 => (CommandKind::Trim, rng.below(3).to_le_bytes().to_vec()),
+                _ => (CommandKind::Append, vec![0; 4]),
+            };
+            let (session, sequence) = (SessionId(rng.below(slot)), Sequence(1 + rng.below(2)));
+            let conditions = AppendConditions { session, sequence, ..AppendConditions::default() };
+            let log = LogId(rng.below(1 + slot / 4) as u32);
+            let records = u32::from(kind == CommandKind::Append);
+            builder.push(&Command { conditions, records, ..Command::new(kind, log, &block) });
+        }
+        builder.seal(slot * 200)
+    }
+
+    #[test]
+    fn slices_ignore_later_slots() {
+        let (mut expired, mut evicted, mut compared) = (0, 0, 0);
+        for seed in 0..300 {
+            let (mut rng, mut machine) = (Rng::new(seed), StateMachine::new());
+            machine.set_session_limits(SessionLimits { sessions_max: 8, results_max: 100 });
+            let (mut expected, mut encoding) = (machine.encode(), StateEncoding::begin(&machine));
+            for slot in 1..60 {
+                let batch = random_batch(&mut rng, slot);
+                encoding.preserve(&machine, batch.value());
+                let applied =
+                    machine.apply(machine.applied().next(), batch.value(), &mut Vec::new());
+                applied.expect("it is a batch");
+                if let Some(sliced) = encoding.advance(&machine, rng.below(100) as usize) {
+                    assert_eq!(sliced, expected, "seed {seed}, slot {slot}");
+                    (expected, encoding) = (machine.encode(), StateEncoding::begin(&machine));
+                    compared += 1;
+                }
+            }
+            expired += machine.session_counters().expired;
+            evicted += machine.session_counters().evicted;
+        }
+        assert!(expired.min(evicted).min(compared) > 300, "{expired} {evicted} {compared}");
+    }
+}

@@ -1,0 +1,348 @@
+//! The kept records of every log: the position where they begin, and in which slots they are.
+//!
+//! A part of the state, owned by [`super::logs`]. Appends add records at the end of a log, trims
+//! take them from its front. Below [`KeptRecords::first_slot`] no slot has a record that is kept,
+//! so the log on disk may drop those slots.
+//!
+//! A log may have records in millions of slots, and the state remembers only a few of them: a
+//! sparse index of at most [`POINTS_MAX`] slots, spread over the kept records. The slot found for a
+//! position is therefore the right one or an earlier one. How much earlier: a trim may leave up to
+//! about a quarter of the slots that it could free, and the next trim frees those.
+//!
+//! The index tells where records were appended. Where they have moved since: [`super::relocation`].
+
+use std::collections::BTreeSet;
+
+use loggos_base::{IdMap, LogId, Position, Slot};
+
+use super::relocation::{self, KeptRun, Relocated, Relocation};
+use super::snapshot::{DecodeError, Decoder, Encoder};
+
+/// The most slots that are remembered for a log.
+const POINTS_MAX: usize = 8;
+/// The size of a point in a snapshot.
+const POINT_SIZE: usize = 32;
+/// The most bytes that the kept records of a log take in a snapshot.
+pub(super) const ENCODED_SIZE_MAX: usize = 9 + POINTS_MAX * POINT_SIZE + relocation::ENCODED_SIZE;
+/// Set in the number of a log's points, in a snapshot, if records of it were relocated.
+const RELOCATED_BIT: u8 = 0x80;
+
+/// A slot with records of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct IndexPoint {
+    pub(super) slot: Slot,
+    /// The position of the log's first record in that slot.
+    pub(super) first: Position,
+    /// When the records of that slot arrived.
+    pub(super) timestamp_ms: u64,
+    /// The bytes of the log's records before this one, counted from an earlier point.
+    pub(super) bytes: u64,
+}
+
+/// The kept records of one log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct KeptLog {
+    /// The position of the first record that is kept; the tail if none is.
+    first: Position,
+    /// By slot. The first one is at or before `first`. Empty when no record is kept.
+    points: Vec<IndexPoint>,
+    /// Since its first relocation, while any record is kept.
+    relocated: Option<Box<Relocated>>,
+}
+
+impl KeptLog {
+    fn first_slot(&self) -> Option<Slot> {
+        Some(self.runs()?.first_slot(self.first).max(self.points[0].slot))
+    }
+
+    /// Where its records are; `None` if it keeps none.
+    fn runs(&self) -> Option<Relocated> {
+        let unmoved = Relocated::new(self.first, self.points.first()?.slot);
+        Some(self.relocated.as_deref().copied().unwrap_or(unmoved))
+    }
+
+    /// Records that are added from this slot on need a point.
+    fn next_point(&self) -> Slot {
+        let (Some(first), Some(last)) = (self.points.first(), self.points.last()) else {
+            return Slot::NONE;
+        };
+        if self.relocated.as_ref().is_some_and(|relocated| relocated.awaits_append()) {
+            return Slot::NONE;
+        }
+        let spread = (last.slot.0 - first.slot.0) / POINTS_MAX as u64;
+        Slot(last.slot.0 + spread.max(1))
+    }
+
+    /// Removes the point without which the index loses least.
+    fn thin_out(&mut self) {
+        let gap = |at: &usize| self.points[at + 1].slot.0 - self.points[at - 1].slot.0;
+        let least = (1..self.points.len() - 1).min_by_key(gap);
+        self.points.remove(least.expect("there are more than two points"));
+    }
+}
+
+/// The kept records of every log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct KeptRecords {
+    logs: IdMap<LogId, KeptLog>,
+    /// The lowest slot of every log with records, the lowest one first.
+    first_slots: BTreeSet<(Slot, LogId)>,
+}
+
+impl KeptRecords {
+    /// The log is created, or its kept records have been decoded.
+    pub(super) fn insert(&mut self, log: LogId) {
+        self.logs.entry(log).or_default();
+    }
+
+    /// The position of the first record of `log` that is kept, which is its tail if none is.
+    /// `None`: there is no such log.
+    pub(super) fn first(&self, log: LogId) -> Option<Position> {
+        self.logs.get(&log).map(|kept| kept.first)
+    }
+
+    /// The lowest slot that may have a kept record; `None` if no record is kept.
+    pub(super) fn first_slot(&self) -> Option<Slot> {
+        self.first_slots.first().map(|(slot, _)| *slot)
+    }
+
+    /// `log` gets records in `slot`, which arrived then, the first of them at the position `first`.
+    /// To be called for the first records in or after the slot that the last call returned. Returns
+    /// the next such slot. `bytes`: those of the records since the last call.
+    pub(super) fn add(
+        &mut self,
+        log: LogId,
+        (slot, timestamp_ms): (Slot, u64),
+        first: Position,
+        bytes: u32,
+    ) -> Slot {
+        let kept = self.logs.get_mut(&log).expect("the log exists");
+        if kept.points.is_empty() {
+            self.first_slots.insert((slot, log));
+        }
+        if let Some(relocated) = &mut kept.relocated {
+            relocated.note_append(slot);
+        }
+        let bytes = kept.points.last().map_or(0, |last| last.bytes + u64::from(bytes));
+        kept.points.push(IndexPoint { slot, first, timestamp_ms, bytes });
+        if kept.points.len() > POINTS_MAX {
+            kept.thin_out();
+        }
+        kept.next_point()
+    }
+
+    /// Drops the records of `log` below `before`, which is not above its `tail`. Returns the
+    /// position of the first one that is kept, and the slot from which on [`KeptRecords::add`] is
+    /// due.
+    pub(super) fn trim(
+        &mut self,
+        log: LogId,
+        before: Position,
+        tail: Position,
+    ) -> (Position, Slot) {
+        let kept = self.logs.get_mut(&log).expect("the log exists");
+        let first_slot = kept.first_slot();
+        kept.first = kept.first.max(before);
+        kept.relocated.take_if(|_| kept.first == tail);
+        if let Some(relocated) = &mut kept.relocated {
+            relocated.trim(kept.first);
+        }
+        let dropped = match kept.first {
+            first if first == tail => kept.points.len(),
+            first => kept.points.partition_point(|point| point.first <= first).saturating_sub(1),
+        };
+        kept.points.drain(..dropped);
+        let result = (kept.first, kept.next_point());
+        let is_first = kept.first_slot();
+        if is_first != first_slot {
+            self.replace_first_slot(log, first_slot, is_first);
+        }
+        result
+    }
+
+    /// `slot` holds copies of records of `log`. If they take the place of the older ones, returns
+    /// the slot from which on [`KeptRecords::add`] is due.
+    pub(super) fn relocate(
+        &mut self,
+        slot: Slot,
+        (log, tail): (LogId, Position),
+        relocation: &Relocation<'_>,
+    ) -> Option<Slot> {
+        let kept = self.logs.get_mut(&log)?;
+        let (mut runs, before) = (kept.runs()?, kept.first_slot());
+        if !runs.apply(slot, relocation, (kept.first, tail)) {
+            return None;
+        }
+        kept.relocated = Some(Box::new(runs));
+        let (now, due) = (kept.first_slot(), kept.next_point());
+        self.replace_first_slot(log, before, now);
+        Some(due)
+    }
+
+    /// The logs whose lowest slot this is.
+    pub(super) fn beginning_in(&self, slot: Slot) -> impl Iterator<Item = LogId> + '_ {
+        self.first_slots.range((slot, LogId(0))..(slot.next(), LogId(0))).map(|(_, log)| *log)
+    }
+
+    /// The run of `log` that `pick` takes, which is also given the log's first position.
+    pub(super) fn run(
+        &self,
+        log: LogId,
+        pick: impl FnOnce(Relocated, Position) -> Option<KeptRun>,
+    ) -> Option<KeptRun> {
+        let kept = self.logs.get(&log)?;
+        let run = pick(kept.runs()?, kept.first)?;
+        Some(KeptRun { slot: run.slot.max(kept.points[0].slot), ..run })
+    }
+
+    /// The points of a log's index, by slot. Empty when no record is kept.
+    pub(super) fn points(&self, log: LogId) -> &[IndexPoint] {
+        self.logs.get(&log).map_or(&[], |kept| &kept.points)
+    }
+
+    /// The log is deleted.
+    pub(super) fn remove(&mut self, log: LogId) {
+        if let Some(kept) = self.logs.remove(&log) {
+            self.replace_first_slot(log, kept.first_slot(), None);
+        }
+    }
+
+    fn replace_first_slot(&mut self, log: LogId, old: Option<Slot>, new: Option<Slot>) {
+        if let Some(slot) = old {
+            self.first_slots.remove(&(slot, log));
+        }
+        if let Some(slot) = new {
+            self.first_slots.insert((slot, log));
+        }
+    }
+
+    /// Encodes the kept records of `log`.
+    pub(super) fn encode(&self, log: LogId, out: &mut Encoder) {
+        let kept = &self.logs[&log];
+        out.put_u64(kept.first.0);
+        let relocated_bit = if kept.relocated.is_some() { RELOCATED_BIT } else { 0 };
+        out.put_u8(kept.points.len() as u8 | relocated_bit);
+        for point in &kept.points {
+            out.put_u64(point.slot.0);
+            out.put_u64(point.first.0);
+            out.put_u64(point.timestamp_ms);
+            out.put_u64(point.bytes);
+        }
+        if let Some(relocated) = &kept.relocated {
+            relocated.encode(out);
+        }
+    }
+
+    /// Decodes what [`KeptRecords::encode`] has written for `log`, whose tail is `tail`, in a state
+    /// after `applied`. Returns the slot from which on [`KeptRecords::add`] is due.
+    pub(super) fn decode(
+        &mut self,
+        log: LogId,
+        (tail, applied): (Position, Slot),
+        from: &mut Decoder<'_>,
+    ) -> Result<Slot, DecodeError> {
+        let wrong = |what| Err(DecodeError::Wrong(what));
+        let first = Position(from.u64()?);
+        let stated = from.u8()?;
+        let count = usize::from(stated & !RELOCATED_BIT);
+        if first > tail || count > POINTS_MAX || (count == 0) != (first == tail) {
+            return wrong("a log's first position does not fit its tail or its index");
+        }
+        let mut kept = KeptLog { first, points: Vec::with_capacity(count), relocated: None };
+        for _ in 0..count {
+            let point = IndexPoint {
+                slot: Slot(from.u64()?),
+                first: Position(from.u64()?),
+                timestamp_ms: from.u64()?,
+                bytes: from.counter("the bytes of a log's records")?,
+            };
+            let in_order = match kept.points.last() {
+                Some(last) => {
+                    last.slot < point.slot
+                        && last.first < point.first
+                        && last.timestamp_ms <= point.timestamp_ms
+                        && last.bytes <= point.bytes
+                }
+                None => Slot::NONE < point.slot && point.first <= first,
+            };
+            if !in_order || point.slot > applied || point.first >= tail {
+                return wrong("the index of a log's records is out of order");
+            }
+            kept.points.push(point);
+        }
+        if kept.points.get(1).is_some_and(|second| second.first <= first) {
+            return wrong("the index of a log's records begins too early");
+        }
+        if stated & RELOCATED_BIT != 0 {
+            kept.relocated = Some(Box::new(Relocated::decode(from, (first, tail), applied)?));
+        }
+        let next = kept.next_point();
+        if let Some(slot) = kept.first_slot() {
+            self.first_slots.insert((slot, log));
+        }
+        self.logs.insert(log, kept);
+        Ok(next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::rng::Rng;
+
+    use super::*;
+
+    const LOG: LogId = LogId(3);
+
+    /// A log that gets two records in every slot, and is trimmed now and then, beside a plain list
+    /// of its slots.
+    #[test]
+    fn first_slot_is_close_and_never_late() {
+        for keep in [1, 3, 100, 5_000] {
+            let (mut kept, mut rng) = (KeptRecords::default(), Rng::new(keep));
+            kept.insert(LOG);
+            let mut slots: Vec<(Slot, Position)> = Vec::new();
+            let (mut due, mut tail, mut late_max) = (Slot::NONE, Position(0), 0);
+            for slot in (1..20_000).map(Slot) {
+                if slot >= due {
+                    due = kept.add(LOG, (slot, 0), tail, 1);
+                }
+                slots.push((slot, tail));
+                tail = tail.plus(2);
+                if rng.below(keep) == 0 && tail.0 > 2 * keep {
+                    let held = kept.first_slot().map_or(0, |first| slot.0 - first.0);
+                    late_max = late_max.max(held / 3);
+                    let before = Position(tail.0 - rng.below(2 * keep));
+                    let (first, next) = kept.trim(LOG, before, tail);
+                    assert!(first >= before);
+                    due = next;
+                    slots.retain(|(_, position)| position.plus(1) >= first);
+                }
+                let exact = slots.first().map(|(slot, _)| *slot);
+                let found = kept.first_slot();
+                assert_eq!(found.is_some(), exact.is_some(), "slot {slot}");
+                if let (Some(found), Some(exact)) = (found, exact) {
+                    assert!(found <= exact, "slot {slot}: {found} is after {exact}");
+                    assert!(exact.0 - found.0 <= late_max, "slot {slot}: {found}, not {exact}");
+                }
+                assert!(kept.logs[&LOG].points.len() <= POINTS_MAX);
+            }
+        }
+    }
+
+    #[test]
+    fn lowest_slot_of_all_logs_counts() {
+        let mut kept = KeptRecords::default();
+        (1..=2).for_each(|log| kept.insert(LogId(log)));
+        assert_eq!(kept.first_slot(), None);
+        kept.add(LogId(1), (Slot(5), 0), Position(0), 0);
+        kept.add(LogId(2), (Slot(7), 0), Position(0), 0);
+        assert_eq!(kept.first_slot(), Some(Slot(5)));
+        assert_eq!(kept.trim(LogId(1), Position(4), Position(4)), (Position(4), Slot::NONE));
+        assert_eq!(kept.first_slot(), Some(Slot(7)));
+        assert_eq!(kept.trim(LogId(1), Position(1), Position(4)).0, Position(4), "never back");
+        kept.remove(LogId(2));
+        assert_eq!(kept.first_slot(), None);
+        kept.add(LogId(1), (Slot(9), 0), Position(4), 0);
+        assert_eq!((kept.first_slot(), kept.first(LogId(1))), (Some(Slot(9)), Some(Position(4))));
+    }
+}

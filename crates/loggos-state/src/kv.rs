@@ -1,0 +1,341 @@
+//! The key spaces of a group: etcd's model of keys, revisions and leases, as a part of the state.
+//!
+//! Owned by the [`super::StateMachine`]; `server/keys.rs` asks the queries. Everything is in
+//! persistent maps, so a clone costs nothing, and a checkpoint is encoded from one while later
+//! slots are applied. Guarantee: the reply to a change depends only on the commands before it.
+//! Compares and quotas are checked here, and nowhere else.
+
+mod clock;
+mod history;
+mod leases;
+mod replies;
+mod space;
+#[cfg(test)]
+mod tests;
+mod txn;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use imbl::OrdMap;
+use loggos_protocol::kv::{
+    Change, ChangeRequest, Encoded, GROUP_BYTES_MAX, Outcome, Query, Reader, Rejection, Reply,
+    Revision, SCOPE_PREFIX, TXN_KEYS_MAX,
+};
+
+use super::outcome::AppendRejection;
+use clock::LeaseClock;
+pub use clock::Tick;
+use loggos_base::{Action, Slot, Token, TokenId};
+use replies::Lookup;
+use space::{Allowance, Space};
+use txn::Budget;
+
+/// The most key spaces of a group.
+const SPACES_MAX: usize = 1024;
+/// The most bytes of replies that a group remembers. One key space may use half of that.
+const REPLY_BYTES_MAX: u64 = 128 << 20;
+/// Once the changes of a slot have looked at so many keys, its others are refused, and sent again.
+const SLOT_KEYS_MAX: usize = 2 * TXN_KEYS_MAX;
+/// So are they once its replies have so many bytes: a request of 50 bytes can ask for 2 MB.
+const SLOT_REPLY_BYTES_MAX: usize = 16 << 20;
+/// A tick ends no further lease, client or old version after so many keys: a few milliseconds.
+const TICK_KEYS_MAX: usize = 2048;
+
+/// The largest encoding of all key spaces, in bytes. Each row counts for more than its encoding.
+pub const ENCODED_BYTES_MAX: u64 = GROUP_BYTES_MAX + 2 * REPLY_BYTES_MAX;
+
+/// Rows of a checkpoint. Each call adds one, and returns whether one was left.
+type Rows = Box<dyn FnMut(&mut Vec<u8>) -> bool + Send>;
+
+/// What the key spaces hold, together or one of them.
+#[derive(Clone, Copy, Debug, Default)]
+struct Usage {
+    bytes: u64,
+    reply_bytes: u64,
+    leases: u64,
+}
+
+impl Usage {
+    fn replace(&mut self, before: Usage, after: Usage) {
+        self.bytes = self.bytes + after.bytes - before.bytes;
+        self.reply_bytes = self.reply_bytes + after.reply_bytes - before.reply_bytes;
+        self.leases = self.leases + after.leases - before.leases;
+    }
+}
+
+/// All key spaces of a group.
+#[derive(Clone, Debug, Default)]
+pub struct KeySpaces {
+    spaces: BTreeMap<String, Space>,
+    clock: LeaseClock,
+    // What follows is no part of the state.
+    usage: Usage,
+    /// Something may have ended that is not removed yet.
+    has_backlog: bool,
+    /// How many keys the changes of the present slot have looked at.
+    slot_keys: usize,
+    slot_reply_bytes: usize,
+    /// The replies to the changes of the present slot, in order.
+    replies: Vec<Bytes>,
+}
+
+impl PartialEq for KeySpaces {
+    fn eq(&self, other: &KeySpaces) -> bool {
+        (&self.spaces, self.clock) == (&other.spaces, other.clock)
+    }
+}
+
+impl Eq for KeySpaces {}
+
+/// Whether the token may do `action` to a key space.
+pub fn permits(token: &Token, action: Action, space: &str) -> bool {
+    token.permits(action, &format!("{SCOPE_PREFIX}{space}"))
+}
+
+/// Whether the token may ask for this change.
+pub fn permits_change(token: &Token, request: &ChangeRequest) -> bool {
+    let may = |action| permits(token, action, &request.space);
+    match &request.change {
+        Change::Txn(txn) => may(Action::Append) && (!txn.reads() || may(Action::Read)),
+        Change::Grant(..) | Change::KeepAlive(_) | Change::Revoke(_) => may(Action::Append),
+        Change::Compact(_) => may(Action::Trim),
+        Change::Configure(_) | Change::ClearAlarm => may(Action::Manage),
+    }
+}
+
+impl KeySpaces {
+    /// Whether any change was ever applied.
+    pub(super) fn is_used(&self) -> bool {
+        !self.spaces.is_empty()
+    }
+
+    // ---- changes ----------------------------------------------------------------------------
+
+    /// To be called before the commands of each slot.
+    pub(super) fn begin_slot(&mut self) {
+        (self.slot_keys, self.slot_reply_bytes) = (0, 0);
+        self.replies.clear();
+    }
+
+    /// The encoded replies to the changes of the last slot that have one, in order.
+    pub fn replies(&self) -> &[Bytes] {
+        &self.replies
+    }
+
+    /// Applies the change in `block`, which came with this token, and returns its encoded reply.
+    ///
+    /// # Errors
+    /// The token does not permit it, or there is no room for it at the moment. It has no effect.
+    pub(super) fn apply(
+        &mut self,
+        slot: Slot,
+        block: &[u8],
+        (owner, token): (TokenId, Option<&Token>),
+    ) -> Result<&Bytes, AppendRejection> {
+        if self.slot_keys >= SLOT_KEYS_MAX || self.slot_reply_bytes >= SLOT_REPLY_BYTES_MAX {
+            return Err(AppendRejection::Busy);
+        }
+        let request = ChangeRequest::from_block(block).filter(|of| of.validate().is_ok());
+        let refuse = |why| reply(slot, Revision::NONE, Err(why)).encode().into();
+        let encoded: Bytes = match request {
+            None => refuse(Rejection::Malformed),
+            Some(request) if token.is_some_and(|token| !permits_change(token, &request)) => {
+                return Err(AppendRejection::Denied);
+            }
+            Some(request) if !self.create(&request.space) => refuse(Rejection::NoSpace),
+            Some(request) => self.change(slot, owner, &request).ok_or(AppendRejection::Busy)?,
+        };
+        self.slot_reply_bytes += encoded.len();
+        self.replies.push(encoded);
+        Ok(self.replies.last().expect("it was just added"))
+    }
+
+    /// Whether the key space exists now.
+    fn create(&mut self, name: &str) -> bool {
+        if !self.spaces.contains_key(name) {
+            if self.spaces.len() == SPACES_MAX {
+                return false;
+            }
+            self.spaces.insert(name.to_owned(), Space::default());
+        }
+        true
+    }
+
+    /// `None`: there is no room for its reply at the moment.
+    fn change(&mut self, slot: Slot, owner: TokenId, request: &ChangeRequest) -> Option<Bytes> {
+        let space = self.spaces.get_mut(&request.space).expect("the caller has created it");
+        let (before, clock) = (space.usage(), self.clock);
+        let room = Allowance { bytes: GROUP_BYTES_MAX.saturating_sub(self.usage.bytes), clock };
+        let mut change = |space: &mut Space| {
+            let mut budget = Budget::of_txn();
+            let outcome = space.change(&request.change, room, &mut budget);
+            self.slot_keys += TXN_KEYS_MAX - budget.keys();
+            Bytes::from(reply(slot, space.revision(), outcome).encode())
+        };
+        let has_room =
+            self.usage.reply_bytes < REPLY_BYTES_MAX && before.reply_bytes < REPLY_BYTES_MAX / 2;
+        let encoded = match &request.once {
+            None => Some(change(space)),
+            Some(once) => match space.replies().look_up(owner, once, &request.change, has_room) {
+                Lookup::New(new) => Some(change(space)).inspect(|encoded| {
+                    space.replies().remember(new, encoded.clone(), clock);
+                }),
+                Lookup::Repeated(encoded) => Some(encoded),
+                Lookup::Rejected(why) => {
+                    Some(reply(slot, space.revision(), Err(why)).encode().into())
+                }
+                Lookup::Full => None,
+            },
+        };
+        self.usage.replace(before, space.usage());
+        self.has_backlog |= space.has_backlog(clock);
+        encoded
+    }
+
+    // ---- time -------------------------------------------------------------------------------
+
+    /// How many ticks have counted.
+    pub fn ticks(&self) -> u64 {
+        self.clock.ticks()
+    }
+
+    /// How many milliseconds after the last tick the next one is due, if anything waits for one.
+    pub fn tick_interval_ms(&self) -> Option<u64> {
+        if self.has_backlog {
+            Some(0)
+        } else if self.usage.leases > 0 {
+            Some(clock::LEASE_INTERVAL_MS)
+        } else {
+            (self.usage.reply_bytes > 0).then_some(clock::REPLY_INTERVAL_MS)
+        }
+    }
+
+    /// Lets time pass, and removes some of what has ended. Returns whether the tick has counted.
+    pub(super) fn tick(&mut self, tick: Tick) -> bool {
+        if !self.is_used() || !self.clock.advance(tick) {
+            return false;
+        }
+        self.has_backlog = false;
+        // Leases have a budget of their own: the garbage of one key space delays none of another.
+        let (mut of_leases, mut of_garbage) = (TICK_KEYS_MAX, TICK_KEYS_MAX);
+        for space in self.spaces.values_mut() {
+            let before = space.usage();
+            space.sweep(self.clock, &mut of_leases, &mut of_garbage);
+            self.usage.replace(before, space.usage());
+            self.has_backlog |= space.has_backlog(self.clock);
+        }
+        true
+    }
+
+    // ---- queries ----------------------------------------------------------------------------
+
+    fn with_space<T>(&self, name: &str, read: impl FnOnce(&Space) -> T) -> T {
+        match self.spaces.get(name) {
+            Some(space) => read(space),
+            None => read(&Space::default()),
+        }
+    }
+
+    /// Answers a valid query, where `applied` is the last applied slot.
+    pub fn query(&self, applied: Slot, space: &str, query: &Query) -> Reply {
+        self.with_space(space, |of| reply(applied, of.revision(), of.query(query, self.clock)))
+    }
+
+    /// The revision of a key space.
+    pub fn revision(&self, space: &str) -> Revision {
+        self.with_space(space, Space::revision)
+    }
+
+    /// The keys that were changed after this revision, sorted. `None`: that is not known any more,
+    /// or there are too many.
+    pub fn changed_keys(&self, space: &str, after: Revision) -> Option<Vec<&[u8]>> {
+        self.spaces.get(space)?.changed_keys(after)
+    }
+
+    // ---- checkpoints ------------------------------------------------------------------------
+
+    /// At least the size of the encoding, in bytes.
+    pub(super) fn encoded_bytes_max(&self) -> usize {
+        (self.usage.bytes + self.usage.reply_bytes) as usize + 256 * (1 + self.spaces.len())
+    }
+
+    /// Begins to encode the key spaces as they are now.
+    pub(super) fn begin_encoding(&self) -> KeysEncoding {
+        let mut head = Vec::new();
+        self.clock.put(&mut head);
+        (self.spaces.len() as u64).put(&mut head);
+        let mut parts = vec![row_of(head)];
+        for (name, space) in &self.spaces {
+            let mut head = Vec::new();
+            name.put(&mut head);
+            parts.push(row_of(head));
+            parts.extend(space.rows());
+        }
+        parts.reverse();
+        KeysEncoding { parts }
+    }
+
+    /// Decodes what a [`KeysEncoding`] has written. `None`: no key spaces can be like that.
+    pub(super) fn decode(from: &mut Reader<'_>) -> Option<KeySpaces> {
+        let clock = LeaseClock::take(from)?;
+        let mut decoded = KeySpaces { clock, ..KeySpaces::default() };
+        for _ in 0..u64::take(from).filter(|count| (1..=SPACES_MAX as u64).contains(count))? {
+            let (name, space) = (String::take(from)?, Space::decode(from)?);
+            decoded.usage.replace(Usage::default(), space.usage());
+            decoded.has_backlog |= space.has_backlog(clock);
+            decoded.spaces.insert(name, space).is_none().then_some(())?;
+        }
+        Some(decoded)
+    }
+}
+
+fn reply(slot: Slot, revision: Revision, outcome: Result<Outcome, Rejection>) -> Reply {
+    Reply { slot: slot.0, revision, outcome: outcome.unwrap_or_else(Outcome::Rejected) }
+}
+
+/// Key spaces that are being encoded.
+pub(super) struct KeysEncoding {
+    /// The last one comes next.
+    parts: Vec<Rows>,
+}
+
+impl std::fmt::Debug for KeysEncoding {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} parts of key spaces", self.parts.len())
+    }
+}
+
+impl KeysEncoding {
+    /// Adds rows until `out` has `until` bytes. Returns whether none is left.
+    pub(super) fn advance(&mut self, out: &mut Vec<u8>, until: usize) -> bool {
+        while out.len() < until
+            && let Some(part) = self.parts.last_mut()
+        {
+            if !part(out) {
+                self.parts.pop();
+            }
+        }
+        self.parts.is_empty()
+    }
+}
+
+/// A single row of these bytes.
+fn row_of(mut bytes: Vec<u8>) -> Rows {
+    Box::new(move |out| {
+        out.append(&mut bytes);
+        false
+    })
+}
+
+/// Removes the first entry. A clone is encoded this way, so that what only it still holds is freed
+/// bit by bit, and not in one long pause at the end.
+fn pop_first<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>) -> Option<(K, V)> {
+    let key = map.get_min()?.0.clone();
+    map.remove_with_key(&key)
+}
+
+/// Decodes a number that only rises.
+fn counter(from: &mut Reader<'_>) -> Option<u64> {
+    u64::take(from).filter(|number| *number <= super::snapshot::COUNTER_MAX)
+}

@@ -1,0 +1,102 @@
+//! The time by which leases end and remembered replies are forgotten: log time, as far as ticks
+//! have told of it.
+//!
+//! The leader proposes the ticks (`node/ticker.rs`). Guarantee: between a renewal and the end of a
+//! lease, its time to live has passed on the clocks of the leaders, however those have changed.
+//!
+//! The log time in the header of a batch does not give that. Example: leader A proposes slots 7 and
+//! 8 at 100 s, and nobody hears it. B goes on from 90 s, and renews a lease in slot 7. C finds slot
+//! 8 at A and has it chosen: 10 s have passed at once. So a tick says how much has passed since
+//! which earlier one, and counts only behind that one.
+
+use loggos_protocol::kv::{Encoded, Reader};
+
+use super::counter;
+
+/// Between two ticks while there are leases, in milliseconds.
+pub(super) const LEASE_INTERVAL_MS: u64 = 250;
+/// Between two ticks while only replies wait for their end, in milliseconds.
+pub(super) const REPLY_INTERVAL_MS: u64 = 5000;
+// The most that one tick counts for. The first tick after a renewal tells of time before that, so
+// each deadline is so much later.
+const LEASE_STEP_MS_MAX: u64 = 400;
+const REPLY_STEP_MS_MAX: u64 = 2 * REPLY_INTERVAL_MS;
+
+const _: () = assert!(LEASE_INTERVAL_MS < LEASE_STEP_MS_MAX);
+
+/// What a command of the kind [`crate::CommandKind::Tick`] says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tick {
+    /// How many ticks its leader had applied.
+    pub after: u64,
+    /// So much has passed since all commands before the last of those had arrived.
+    pub elapsed_ms: u64,
+}
+
+impl Tick {
+    /// The block of its command: both numbers as u64.
+    pub fn encode(self) -> [u8; 16] {
+        (u128::from(self.elapsed_ms) << 64 | u128::from(self.after)).to_le_bytes()
+    }
+
+    pub fn decode(block: &[u8]) -> Option<Tick> {
+        let both = u128::from_le_bytes(block.try_into().ok()?);
+        Some(Tick { after: both as u64, elapsed_ms: (both >> 64) as u64 })
+    }
+}
+
+/// The time of a group's key spaces.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct LeaseClock {
+    ticks: u64,
+    lease_ms: u64,
+    reply_ms: u64,
+}
+
+impl LeaseClock {
+    pub(super) fn ticks(self) -> u64 {
+        self.ticks
+    }
+
+    /// Returns whether the tick counts.
+    pub(super) fn advance(&mut self, tick: Tick) -> bool {
+        if tick.after != self.ticks {
+            return false;
+        }
+        self.ticks += 1;
+        self.lease_ms += tick.elapsed_ms.min(LEASE_STEP_MS_MAX);
+        self.reply_ms += tick.elapsed_ms.min(REPLY_STEP_MS_MAX);
+        true
+    }
+
+    /// The time of leases, in milliseconds.
+    pub(super) fn lease_ms(self) -> u64 {
+        self.lease_ms
+    }
+
+    /// When a lease ends that is renewed now.
+    pub(super) fn lease_deadline_ms(self, ttl_s: u64) -> u64 {
+        self.lease_ms + ttl_s * 1000 + LEASE_STEP_MS_MAX
+    }
+
+    /// The time of remembered replies, in milliseconds.
+    pub(super) fn reply_ms(self) -> u64 {
+        self.reply_ms
+    }
+
+    /// When the replies of a client end that is heard of now.
+    pub(super) fn reply_deadline_ms(self, keep_s: u64) -> u64 {
+        self.reply_ms + keep_s * 1000 + REPLY_STEP_MS_MAX
+    }
+}
+
+impl Encoded for LeaseClock {
+    fn put(&self, out: &mut Vec<u8>) {
+        [self.ticks, self.lease_ms, self.reply_ms].iter().for_each(|number| number.put(out));
+    }
+
+    fn take(from: &mut Reader<'_>) -> Option<LeaseClock> {
+        let (ticks, lease_ms, reply_ms) = (counter(from)?, counter(from)?, counter(from)?);
+        Some(LeaseClock { ticks, lease_ms, reply_ms })
+    }
+}

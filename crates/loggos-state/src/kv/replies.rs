@@ -1,0 +1,194 @@
+//! Remembered replies: a change that is sent again takes effect once, and gets its first reply.
+//!
+//! Owned by a [`super::space::Space`]. The sessions of appends do not serve here: a reply may hold
+//! keys and values, and a client of HTTP names itself, and numbers its changes as it likes.
+//! Source: Lee et al., *Implementing Linearizability at Large Scale and Low Latency*, section 3.
+//!
+//! Guarantee: a reply is kept until its client says that it has it, or has been silent for as long
+//! as it has asked for. Where there is no room for one more, the change is not made.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use imbl::{OrdMap, OrdSet};
+use loggos_base::{Checksum, TokenId};
+use loggos_protocol::kv::{Change, Encoded, Once, Reader, Rejection};
+
+use super::clock::LeaseClock;
+use super::{Rows, counter, pop_first, row_of};
+
+/// The most bytes of replies of one client, but for the one that it has waited for longest.
+const CLIENT_BYTES_MAX: u64 = 4 << 20;
+/// What a client counts for without its replies, in bytes.
+const CLIENT_BYTES: u64 = 256;
+/// What a reply counts for besides its own bytes.
+const REPLY_BYTES: u64 = 64;
+
+/// The number of a token, and a name. So no token gets the replies of another.
+type ClientId = (u64, Bytes);
+
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Client {
+    sequence_min: u64,
+    deadline_ms: u64,
+    /// By sequence: the checksum of the change, and the reply.
+    replies: BTreeMap<u64, (u32, Bytes)>,
+    reply_bytes: u64,
+}
+
+impl Client {
+    fn insert(&mut self, sequence: u64, checksum: u32, reply: Bytes) {
+        self.reply_bytes += REPLY_BYTES + reply.len() as u64;
+        self.replies.insert(sequence, (checksum, reply));
+    }
+
+    fn forget_below(&mut self, sequence_min: u64) {
+        self.sequence_min = self.sequence_min.max(sequence_min);
+        while let Some(oldest) = self.replies.first_entry().filter(|of| *of.key() < sequence_min) {
+            self.reply_bytes -= REPLY_BYTES + oldest.remove().1.len() as u64;
+        }
+    }
+}
+
+/// What is known of a change.
+pub(super) enum Lookup<'a> {
+    /// Nothing: make it, and [`Replies::remember`] its reply.
+    New(NewChange<'a>),
+    /// It was made, with this reply.
+    Repeated(Bytes),
+    Rejected(Rejection),
+    /// It is new, and its reply could not be kept.
+    Full,
+}
+
+/// A change whose reply is to be remembered.
+pub(super) struct NewChange<'a> {
+    client: ClientId,
+    once: &'a Once,
+    checksum: u32,
+}
+
+/// The replies of all clients of a key space.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Replies {
+    clients: OrdMap<ClientId, Arc<Client>>,
+    by_deadline: OrdSet<(u64, ClientId)>,
+    bytes: u64,
+}
+
+impl Replies {
+    /// What all of them count for.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Forgets what the client has, and looks for this change. `has_room`: the group may remember
+    /// more.
+    pub(super) fn look_up<'a>(
+        &mut self,
+        owner: TokenId,
+        once: &'a Once,
+        change: &Change,
+        has_room: bool,
+    ) -> Lookup<'a> {
+        let mut encoded = Vec::with_capacity(512);
+        change.put(&mut encoded);
+        let (client, checksum) = ((owner.0, once.client.clone()), Checksum::of(&encoded).0);
+        let Some(known) = self.clients.get_mut(&client).map(Arc::make_mut) else {
+            let new = Lookup::New(NewChange { client, once, checksum });
+            return if has_room { new } else { Lookup::Full };
+        };
+        self.bytes -= known.reply_bytes;
+        known.forget_below(once.sequence_min);
+        self.bytes += known.reply_bytes;
+        // The client cannot confirm any reply before it has that of its oldest change.
+        let is_oldest = once.sequence == known.sequence_min;
+        let has_room = has_room && (is_oldest || known.reply_bytes < CLIENT_BYTES_MAX);
+        match known.replies.get(&once.sequence) {
+            Some((first, reply)) if *first == checksum => Lookup::Repeated(reply.clone()),
+            Some(_) => Lookup::Rejected(Rejection::SequenceReused),
+            None if once.sequence < known.sequence_min => Lookup::Rejected(Rejection::Forgotten),
+            None if has_room => Lookup::New(NewChange { client, once, checksum }),
+            None => Lookup::Full,
+        }
+    }
+
+    pub(super) fn remember(&mut self, new: NewChange<'_>, reply: Bytes, clock: LeaseClock) {
+        let NewChange { client: id, once, checksum } = new;
+        if !self.clients.contains_key(&id) {
+            self.insert(
+                id.clone(),
+                Client { sequence_min: once.sequence_min, ..Client::default() },
+            );
+        }
+        let client = Arc::make_mut(self.clients.get_mut(&id).expect("it is there now"));
+        self.bytes += REPLY_BYTES + reply.len() as u64;
+        client.insert(once.sequence, checksum, reply);
+        let deadline_ms = clock.reply_deadline_ms(once.keep_s);
+        if deadline_ms > client.deadline_ms {
+            self.by_deadline.remove(&(client.deadline_ms, id.clone()));
+            self.by_deadline.insert((deadline_ms, id));
+            client.deadline_ms = deadline_ms;
+        }
+    }
+
+    fn insert(&mut self, id: ClientId, client: Client) {
+        self.bytes += CLIENT_BYTES + client.reply_bytes;
+        self.by_deadline.insert((client.deadline_ms, id.clone()));
+        self.clients.insert(id, Arc::new(client));
+    }
+
+    /// Whether [`Replies::sweep`] has work.
+    pub(super) fn has_expired(&self, clock: LeaseClock) -> bool {
+        self.by_deadline.get_min().is_some_and(|(deadline_ms, _)| *deadline_ms < clock.reply_ms())
+    }
+
+    /// Forgets clients that have been silent, and counts them down from `budget`.
+    pub(super) fn sweep(&mut self, clock: LeaseClock, budget: &mut usize) {
+        while *budget > 0 && self.has_expired(clock) {
+            let (_, id) = self.by_deadline.remove_min().expect("it has expired");
+            let client = self.clients.remove(&id).expect("each deadline has its client");
+            self.bytes -= CLIENT_BYTES + client.reply_bytes;
+            *budget = budget.saturating_sub(1 + client.replies.len() / 8);
+        }
+    }
+
+    // ---- checkpoints ------------------------------------------------------------------------
+
+    /// The count, and then each client with its replies.
+    pub(super) fn rows(&self) -> [Rows; 2] {
+        let mut head = Vec::new();
+        (self.clients.len() as u64).put(&mut head);
+        let mut clients = self.clients.clone();
+        let rows = move |out: &mut Vec<u8>| {
+            let Some(((owner, name), client)) = pop_first(&mut clients) else { return false };
+            name.put(out);
+            let count = client.replies.len() as u64;
+            let numbers = [owner, client.sequence_min, client.deadline_ms, count];
+            numbers.iter().for_each(|number| number.put(out));
+            for (sequence, (checksum, reply)) in &client.replies {
+                [*sequence, u64::from(*checksum)].iter().for_each(|number| number.put(out));
+                reply.put(out);
+            }
+            true
+        };
+        [row_of(head), Box::new(rows)]
+    }
+
+    pub(super) fn decode(from: &mut Reader<'_>) -> Option<Replies> {
+        let mut replies = Replies::default();
+        for _ in 0..counter(from)? {
+            let (name, owner) = (Bytes::take(from)?, u64::take(from)?);
+            let (sequence_min, deadline_ms) = (u64::take(from)?, counter(from)?);
+            let mut client = Client { sequence_min, deadline_ms, ..Client::default() };
+            for _ in 0..counter(from)? {
+                let sequence = u64::take(from).filter(|at| !client.replies.contains_key(at))?;
+                client.insert(sequence, u64::take(from)?.try_into().ok()?, Bytes::take(from)?);
+            }
+            let id = Some((owner, name)).filter(|id| !replies.clients.contains_key(id))?;
+            replies.insert(id, client);
+        }
+        Some(replies)
+    }
+}

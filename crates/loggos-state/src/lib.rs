@@ -1,0 +1,48 @@
+//! The deterministic state machine: the meaning of chosen batches.
+//!
+//! `node/` builds batches with [`BatchBuilder`] and applies chosen ones, in slot order, with
+//! [`StateMachine::apply`]. Every replica that applies the same slots has the same state and gives
+//! the same answers. No I/O, no clock, no randomness; imports only `base`.
+//!
+//! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
+
+#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
+#![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
+
+// For the edits that `tools/hunt-mutants` plants.
+#[cfg(feature = "mutants")]
+#[allow(unused_imports, reason = "only a planted copy uses the macro")]
+#[macro_use]
+extern crate loggos_mutants;
+
+mod batch;
+mod encoding;
+mod hash;
+mod kept_records;
+mod kv;
+mod logs;
+mod outcome;
+mod relocation;
+mod sessions;
+mod slot_records;
+mod snapshot;
+mod state;
+#[cfg(test)]
+mod tests;
+mod tokens;
+
+pub use batch::{BATCH_HEADER_SIZE, BatchBuilder, BatchView, Command, CommandKind};
+pub use batch::{
+    BatchError, COMMAND_HEADER_SIZE, command_size_max, configuration_of, stated_counts,
+};
+pub use encoding::StateEncoding;
+pub use hash::{STATE_HASH_INTERVAL, STATE_HASHES_MAX, SlotStateHash};
+pub use kv::{ENCODED_BYTES_MAX as KEYS_BYTES_MAX, KeySpaces, Tick, permits, permits_change};
+pub use logs::{LOGS_MAX, LogState, Logs};
+pub use outcome::{AppendRejection, CommandOutcome, PositionRange};
+pub use relocation::{KeptRun, Relocation};
+pub use sessions::SessionLimits;
+pub use slot_records::{StoredRecords, visit_records};
+pub use snapshot::DecodeError;
+pub use state::StateMachine;
+pub use tokens::{SecretHash, StoredToken, TokenOutcome, Tokens};

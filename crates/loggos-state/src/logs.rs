@@ -1,0 +1,537 @@
+//! The logs of a group: names, tails and fences, and from which position on each is kept.
+//!
+//! They are a part of the state. A log is identified by its number, which is never used again. Log
+//! 0, `default`, exists from the first slot on and cannot be deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_base::limits::{
+    APPEND_BYTES_MAX, LOG_NAME_BYTES_MAX, LOGS_PER_BATCH_MAX, RECORD_BYTES_MAX,
+};
+use loggos_base::records::{FramedRecord, Records, Timestamps};
+use loggos_base::{
+    AppendConditions, DEFAULT_LOG_NAME, FenceToken, IdMap, LogConfig, LogId, LogMap, Position,
+    Retention, Slot, SlotLayout, Span,
+};
+
+use super::kept_records::{self, IndexPoint, KeptRecords};
+use super::outcome::{AppendRejection, AppendResult, PositionRange};
+use super::relocation::{KeptRun, Relocation};
+use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder};
+
+/// The most logs of a group.
+pub const LOGS_MAX: usize = 1024 * 1024;
+/// The same at feature level 0: version 0.2 refuses more, and every replica must decide alike.
+const LOGS_MAX_AT_LEVEL_0: usize = 64 * 1024;
+/// The largest size of a log in a snapshot, without its name.
+const ENCODED_LOG_SIZE_MAX: usize = 38 + Retention::ENCODED_SIZE + kept_records::ENCODED_SIZE_MAX;
+
+/// The state of one log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogState<'a> {
+    /// The parameters with which it was created.
+    pub config: &'a LogConfig,
+    /// The position of the first record that is kept; the tail if none is.
+    pub first: Position,
+    /// The position of the next record.
+    pub tail: Position,
+    /// The bytes of the records that are kept, and of a few before them.
+    pub bytes: u64,
+    /// The highest fencing token that it has accepted; 0 without one.
+    pub fence: FenceToken,
+}
+
+/// The state of a log that every append needs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct LogTail {
+    tail: Position,
+    /// Records that are added from this slot on are to be noted in [`KeptRecords`].
+    note_from: Slot,
+    /// When the last record arrived.
+    timestamp_ms: u64,
+    /// The bytes of the records that were added since something was noted.
+    bytes: u32,
+    /// The index of its span, if the current slot has added records.
+    span: u16,
+    /// Its [`LogSettings`] must be asked before records are added.
+    has_rules: bool,
+}
+
+const _: () = assert!(size_of::<LogTail>() == 32, "two in a cache line");
+const _: () = assert!(LOGS_PER_BATCH_MAX < u16::MAX as usize);
+const _: () = assert!(APPEND_BYTES_MAX < u32::MAX as usize);
+
+/// The state of a log that few appends need.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct LogSettings {
+    config: LogConfig,
+    /// The highest fencing token that it has accepted; 0 without one.
+    fence: FenceToken,
+}
+
+impl LogSettings {
+    fn new(config: LogConfig) -> LogSettings {
+        LogSettings { config, fence: FenceToken(0) }
+    }
+
+    /// Whether some appends are refused for their token or the size of a record.
+    fn has_rules(&self) -> bool {
+        self.fence > FenceToken(0) || (self.config.record_bytes_max as usize) < RECORD_BYTES_MAX
+    }
+
+    /// Checks the fencing token of a command.
+    fn check_fence(&self, token: Option<FenceToken>) -> Result<(), AppendRejection> {
+        let token = token.unwrap_or_default();
+        if token < self.fence {
+            return Err(AppendRejection::Fenced { token: self.fence });
+        }
+        Ok(())
+    }
+
+    fn check_sizes(&self, block: &[u8]) -> Result<(), AppendRejection> {
+        let limit = self.config.record_bytes_max as usize;
+        let too_large = |record: FramedRecord<'_>| record.size() > limit;
+        if limit < RECORD_BYTES_MAX && Records::new(block).map_while(Result::ok).any(too_large) {
+            return Err(AppendRejection::RecordTooLarge { limit: self.config.record_bytes_max });
+        }
+        Ok(())
+    }
+
+    /// Accepts the token of a command that takes effect.
+    fn accept_fence(&mut self, token: Option<FenceToken>) {
+        self.fence = self.fence.max(token.unwrap_or_default());
+    }
+}
+
+/// The logs of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Logs {
+    settings: IdMap<LogId, LogSettings>,
+    tails: LogMap<LogTail>,
+    kept: KeptRecords,
+    by_name: BTreeMap<String, LogId>,
+    /// The logs that are not kept without a limit.
+    limited: BTreeSet<LogId>,
+    /// The number of the last log created.
+    last: LogId,
+    count_max: usize,
+    /// What the current slot has added, in the order of its commands.
+    spans: Vec<Span>,
+}
+
+impl Default for Logs {
+    fn default() -> Logs {
+        let config = LogConfig::named(DEFAULT_LOG_NAME);
+        let mut logs = Logs {
+            by_name: BTreeMap::new(),
+            settings: IdMap::default(),
+            limited: BTreeSet::new(),
+            tails: LogMap::default(),
+            kept: KeptRecords::default(),
+            last: LogId(0),
+            count_max: LOGS_MAX,
+            spans: Vec::new(),
+        };
+        logs.insert(LogId(0), config);
+        logs
+    }
+}
+
+impl Logs {
+    fn insert(&mut self, log: LogId, config: LogConfig) {
+        self.by_name.insert(config.name.clone(), log);
+        self.kept.insert(log);
+        if !config.retention.is_unlimited() {
+            self.limited.insert(log);
+        }
+        let settings = LogSettings::new(config);
+        let has_rules = settings.has_rules();
+        self.tails.get_or_insert(log, LogTail { has_rules, ..LogTail::default() });
+        self.settings.insert(log, settings);
+    }
+
+    /// Sets the most logs that there may be: the same on every replica, before anything is applied.
+    pub(super) fn set_count_max(&mut self, count_max: usize) {
+        self.count_max = count_max;
+    }
+
+    /// The log with this number.
+    pub fn get(&self, log: LogId) -> Option<LogState<'_>> {
+        let LogSettings { config, fence } = self.settings.get(&log)?;
+        let tail = self.tails.get(log)?;
+        let points = self.kept.points(log);
+        let bytes = match (points.first(), points.last()) {
+            (Some(first), Some(last)) => last.bytes - first.bytes + u64::from(tail.bytes),
+            _ => 0,
+        };
+        let first = self.kept.first(log)?;
+        Some(LogState { config, first, tail: tail.tail, bytes, fence: *fence })
+    }
+
+    /// The position of the first record that the log with this number keeps; its tail if it keeps
+    /// none.
+    pub fn first(&self, log: LogId) -> Option<Position> {
+        self.kept.first(log)
+    }
+
+    /// The lowest slot that may have a record of a log that is kept; `None` if there is no record.
+    pub(super) fn first_slot(&self) -> Option<Slot> {
+        self.kept.first_slot()
+    }
+
+    /// The tail of the log with this number.
+    pub fn tail(&self, log: LogId) -> Option<Position> {
+        self.tails.get(log).map(|log| log.tail)
+    }
+
+    /// The name of the log with this number.
+    pub fn name(&self, log: LogId) -> Option<&str> {
+        self.settings.get(&log).map(|settings| settings.config.name.as_str())
+    }
+
+    /// The log with this name.
+    pub fn find(&self, name: &str) -> Option<(LogId, LogState<'_>)> {
+        let id = *self.by_name.get(name)?;
+        Some((id, self.get(id)?))
+    }
+
+    /// The logs with a name above `after`, by name.
+    pub fn by_name_after(&self, after: &str) -> impl Iterator<Item = (LogId, LogState<'_>)> {
+        use std::ops::Bound::{Excluded, Unbounded};
+        let rest = self.by_name.range::<str, _>((Excluded(after), Unbounded));
+        rest.filter_map(|(_, id)| Some((*id, self.get(*id)?)))
+    }
+
+    /// How many logs there are.
+    pub fn count(&self) -> usize {
+        self.settings.len()
+    }
+
+    /// Whether no further log can be created at this feature level.
+    pub(super) fn is_full(&self, feature_level: u16) -> bool {
+        let of_level = if feature_level == 0 { LOGS_MAX_AT_LEVEL_0 } else { LOGS_MAX };
+        self.count() >= self.count_max.min(of_level) || self.last.0 >= LogId::WITHIN_GROUP_MAX
+    }
+
+    /// Creates a log, or finds the one of that name. `None`: there are too many.
+    pub(super) fn create(
+        &mut self,
+        config: LogConfig,
+        feature_level: u16,
+    ) -> Option<(LogId, bool)> {
+        if let Some(id) = self.by_name.get(&config.name) {
+            return Some((*id, false));
+        }
+        if self.is_full(feature_level) {
+            return None;
+        }
+        self.last = LogId(self.last.0 + 1);
+        self.insert(self.last, config);
+        Some((self.last, true))
+    }
+
+    /// Deletes a log. Returns whether it existed and may be deleted.
+    pub(super) fn delete(&mut self, log: LogId) -> bool {
+        if log == LogId(0) {
+            return false;
+        }
+        let Some(deleted) = self.settings.remove(&log) else { return false };
+        self.by_name.remove(&deleted.config.name);
+        self.limited.remove(&log);
+        self.tails.remove(log);
+        self.kept.remove(log);
+        // So is what the current slot has added to it.
+        self.spans.iter_mut().filter(|span| span.log == log).for_each(|span| span.records = 0);
+        true
+    }
+
+    /// Appends records, which arrived then, if the conditions hold.
+    pub(super) fn append(
+        &mut self,
+        (slot, timestamp_ms): (Slot, u64),
+        log: LogId,
+        conditions: &AppendConditions,
+        records: u32,
+        block: &[u8],
+    ) -> AppendResult {
+        let state = self.tails.get_mut(log).ok_or(AppendRejection::NoSuchLog(log))?;
+        let mut settings = if state.has_rules || conditions.fence.is_some() {
+            self.settings.get_mut(&log)
+        } else {
+            None
+        };
+        if let Some(settings) = &settings {
+            settings.check_fence(conditions.fence)?;
+        }
+        if conditions.if_tail.is_some_and(|tail| tail != state.tail) {
+            return Err(AppendRejection::TailMoved { tail: state.tail });
+        }
+        if let Some(settings) = &mut settings {
+            settings.check_sizes(block)?;
+            settings.accept_fence(conditions.fence);
+            state.has_rules = settings.has_rules();
+        }
+        let first = state.tail;
+        if records > 0 {
+            match self.spans.get_mut(usize::from(state.span)).filter(|span| span.log == log) {
+                Some(span) => span.records += records,
+                None => {
+                    state.span = self.spans.len() as u16;
+                    self.spans.push(Span { log, first, records });
+                }
+            }
+            let bytes = block.len() as u32;
+            if state.note_from <= slot || state.bytes.checked_add(bytes).is_none() {
+                state.note_from = self.kept.add(log, (slot, timestamp_ms), first, state.bytes);
+                state.bytes = 0;
+            }
+            state.bytes += bytes;
+            state.timestamp_ms = timestamp_ms;
+        }
+        state.tail = first.plus(u64::from(records));
+        Ok(PositionRange { first, records })
+    }
+
+    /// Drops the records of a log below `before`, or below its tail if that is lower. Returns the
+    /// position of the first record that is kept. It never goes back.
+    pub(super) fn trim(
+        &mut self,
+        log: LogId,
+        fence: Option<FenceToken>,
+        before: Position,
+    ) -> Result<Position, AppendRejection> {
+        let state = self.tails.get_mut(log).ok_or(AppendRejection::NoSuchLog(log))?;
+        let settings = self.settings.get_mut(&log).expect("every log has settings");
+        settings.check_fence(fence)?;
+        settings.accept_fence(fence);
+        state.has_rules = settings.has_rules();
+        let (first, note_from) = self.kept.trim(log, before.min(state.tail), state.tail);
+        state.note_from = note_from;
+        Ok(first)
+    }
+
+    /// Lets a log that never had a record begin at `first`. Returns whether it is such a log, and
+    /// has positions left from there.
+    pub(super) fn start_at(&mut self, log: LogId, first: Position) -> bool {
+        let Some(state) = self.tails.get_mut(log) else { return false };
+        let is_taken = state.tail == Position(0) && first.0 <= COUNTER_MAX / 2;
+        if is_taken {
+            (state.tail, state.note_from) = self.kept.trim(log, first, first);
+        }
+        is_taken
+    }
+
+    /// `slot` holds copies of records of a log. Returns whether they take the place of the older
+    /// ones.
+    pub(super) fn relocate(&mut self, slot: Slot, log: LogId, relocation: &Relocation<'_>) -> bool {
+        let Some(state) = self.tails.get_mut(log) else { return false };
+        let Some(due) = self.kept.relocate(slot, (log, state.tail), relocation) else {
+            return false;
+        };
+        state.note_from = due;
+        let records = relocation.timestamps.records() as u32;
+        self.spans.push(Span { log, first: relocation.first, records });
+        true
+    }
+
+    /// The logs that need the slots from `slot` on, each with the records that must move first.
+    pub fn beginning_in(&self, slot: Slot) -> impl Iterator<Item = (LogId, KeptRun)> + '_ {
+        self.kept.beginning_in(slot).filter_map(|log| {
+            let tail = self.tail(log)?;
+            Some((log, self.kept.run(log, |runs, first| Some(runs.oldest_run(first, tail)))?))
+        })
+    }
+
+    /// The records of a log that come behind those that were relocated last.
+    pub fn rest_of_lap(&self, log: LogId) -> Option<KeptRun> {
+        let tail = self.tail(log)?;
+        self.kept.run(log, |runs, _| runs.rest_of_lap(tail))
+    }
+
+    /// The kept record at `position` did not arrive before this time.
+    pub fn timestamp_ms_min(&self, log: LogId, position: Position) -> u64 {
+        let before = self.kept.points(log).iter().rfind(|point| point.first <= position);
+        before.map_or(0, |point| point.timestamp_ms)
+    }
+
+    /// The numbers of all logs, in order.
+    pub fn ids(&self) -> Vec<LogId> {
+        self.tails.sorted().map(|(log, _)| log).collect()
+    }
+
+    /// About how many bytes the kept records of a log take as copies, with a timestamp for each.
+    pub fn live_bytes(&self, log: LogId) -> u64 {
+        let (Some(state), [point, later @ ..]) = (self.get(log), self.kept.points(log)) else {
+            return 0;
+        };
+        // The first kept record is between two points. Records there count as equally large.
+        let to_next = later.first().map(|next| (next.first, next.bytes - point.bytes));
+        let (end, bytes) = to_next.unwrap_or((state.tail, state.bytes));
+        let trimmed = u128::from(bytes) * u128::from(state.first.0 - point.first.0)
+            / u128::from(end.0 - point.first.0);
+        let times = (state.tail.0 - state.first.0).saturating_mul(Timestamps::RUN_SIZE as u64);
+        (state.bytes - trimmed as u64).saturating_add(times)
+    }
+
+    /// Changes how much of a log is kept.
+    pub(super) fn set_retention(
+        &mut self,
+        log: LogId,
+        retention: Retention,
+    ) -> Result<(), AppendRejection> {
+        let settings = self.settings.get_mut(&log).ok_or(AppendRejection::NoSuchLog(log))?;
+        settings.config.retention = retention;
+        if retention.is_unlimited() {
+            self.limited.remove(&log);
+        } else {
+            self.limited.insert(log);
+        }
+        Ok(())
+    }
+
+    /// The logs with a number from `from` on of which not everything is kept, by number.
+    pub fn limited(&self, from: LogId) -> impl Iterator<Item = LogId> + '_ {
+        self.limited.range(from..).copied()
+    }
+
+    /// Up to where the log's retention wants it trimmed, if it is worth a trim. `now_ms`: the time
+    /// of day; without it, age is left out.
+    ///
+    /// The sparse index tells it: at least what the retention asks for is kept, and little more.
+    pub fn expired(&self, log: LogId, now_ms: Option<u64>) -> Option<Position> {
+        let Retention { age_s, bytes, records } = self.settings.get(&log)?.config.retention;
+        let (state, first) = (self.tails.get(log)?, self.kept.first(log)?);
+        let points = self.kept.points(log);
+        let latest = |goes: &dyn Fn(&IndexPoint) -> bool| {
+            points.iter().rev().find(|point| goes(point)).map(|point| point.first)
+        };
+        let by_records = records.and_then(|records| {
+            let excess = (state.tail.0 - first.0).saturating_sub(records);
+            (excess > records / 8).then(|| first.plus(excess))
+        });
+        let by_bytes = bytes.and_then(|bytes| {
+            let all = points.last()?.bytes + u64::from(state.bytes);
+            latest(&|point| all - point.bytes >= bytes)
+        });
+        let by_age = age_s.zip(now_ms).and_then(|(age_s, now_ms)| {
+            let oldest_ms = now_ms.checked_sub(age_s.checked_mul(1000)?)?;
+            if state.timestamp_ms < oldest_ms {
+                Some(state.tail)
+            } else {
+                // What is before a point is at least as old as its records.
+                latest(&|point| point.timestamp_ms < oldest_ms)
+            }
+        });
+        [by_records, by_bytes, by_age].into_iter().flatten().max().filter(|before| *before > first)
+    }
+
+    /// The most bytes that the logs take in a snapshot.
+    pub(super) fn encoded_bytes_max(&self) -> usize {
+        8 + self.count() * (ENCODED_LOG_SIZE_MAX + LOG_NAME_BYTES_MAX)
+    }
+
+    /// Encodes what stands before the logs, and returns these in their order. Only between slots.
+    pub(super) fn encode_head(&self, out: &mut Encoder) -> Vec<LogId> {
+        assert!(self.spans.is_empty(), "no slot is being applied");
+        out.put_u32(self.last.0);
+        out.put_u32(self.count() as u32);
+        self.ids()
+    }
+
+    /// Encodes one log, which exists.
+    pub(super) fn encode(&self, log: LogId, out: &mut Encoder) {
+        let LogSettings { config, fence } = &self.settings[&log];
+        let tail = self.tails.get(log).expect("every log has settings and a tail");
+        out.put_u32(log.0);
+        out.put_u32(config.record_bytes_max);
+        out.put_u64(tail.tail.0);
+        out.put_u64(fence.0);
+        out.put_u64(tail.timestamp_ms);
+        out.put_u32(tail.bytes);
+        out.put_bytes(&config.retention.encode());
+        self.kept.encode(log, out);
+        out.put_u16(config.name.len() as u16);
+        out.put_last(config.name.as_bytes());
+    }
+
+    /// Decodes the head and all logs, in a state after `applied`.
+    pub(super) fn decode(from: &mut Decoder<'_>, applied: Slot) -> Result<Logs, DecodeError> {
+        let wrong = |what| Err(DecodeError::Wrong(what));
+        let mut logs = Logs {
+            settings: IdMap::default(),
+            limited: BTreeSet::new(),
+            tails: LogMap::default(),
+            kept: KeptRecords::default(),
+            by_name: BTreeMap::new(),
+            last: LogId(from.u32()?),
+            count_max: LOGS_MAX,
+            spans: Vec::new(),
+        };
+        let count = from.u32()? as usize;
+        if !(1..=LOGS_MAX).contains(&count) {
+            return wrong("it has too many logs, or none");
+        }
+        if logs.last.0 > LogId::WITHIN_GROUP_MAX {
+            return wrong("its logs' numbers are over the limit");
+        }
+        let mut before: Option<LogId> = None;
+        for _ in 0..count {
+            let log = LogId(from.u32()?);
+            let in_order = before.map_or(log == LogId(0), |before| before < log);
+            if !in_order || log > logs.last {
+                return wrong("its logs are out of order");
+            }
+            before = Some(log);
+            let record_bytes_max = from.u32()?;
+            let tail = Position(from.counter("a log's tail")?);
+            // Clients choose it, and it is never incremented: any value is valid.
+            let fence = FenceToken(from.u64()?);
+            let (timestamp_ms, bytes) = (from.u64()?, from.u32()?);
+            let retention = Retention::decode(from.array()?);
+            let note_from = logs.kept.decode(log, (tail, applied), from)?;
+            let name_bytes = usize::from(from.u16()?).min(LOG_NAME_BYTES_MAX + 1);
+            let name = std::str::from_utf8(from.bytes(name_bytes)?);
+            let name = name.map_err(|_| DecodeError::Wrong("a log's name is not UTF-8"))?;
+            let config = LogConfig { name: name.to_owned(), record_bytes_max, retention };
+            let default = LogConfig { retention, ..LogConfig::named(DEFAULT_LOG_NAME) };
+            let is_default = log == LogId(0) && config == default;
+            if config.validate().is_err() || is_default != (log == LogId(0)) {
+                return wrong("a log has invalid parameters");
+            }
+            if logs.by_name.contains_key(&config.name) {
+                return wrong("two of its logs have the same name");
+            }
+            logs.insert(log, config);
+            let settings = logs.settings.get_mut(&log).expect("inserted above");
+            settings.fence = fence;
+            let (has_rules, span) = (settings.has_rules(), 0);
+            let state = logs.tails.get_mut(log).expect("inserted above");
+            *state = LogTail { tail, note_from, timestamp_ms, bytes, span, has_rules };
+        }
+        Ok(logs)
+    }
+
+    /// The slot is applied: adds its spans to `layout`.
+    pub(super) fn end_slot(&mut self, layout: &mut SlotLayout) {
+        self.spans.retain(|span| span.records > 0);
+        self.spans.sort_unstable_by_key(|span| span.log);
+        layout.spans.extend_from_slice(&self.spans);
+        self.spans.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_numbers_are_not_reused() {
+        let mut logs = Logs::default();
+        assert_eq!(logs.create(LogConfig::named("a"), 0), Some((LogId(1), true)));
+        assert_eq!(logs.create(LogConfig::named("a"), 0), Some((LogId(1), false)));
+        assert!(logs.delete(LogId(1)) && !logs.delete(LogId(1)) && !logs.delete(LogId(0)));
+        assert_eq!(logs.create(LogConfig::named("a"), 0), Some((LogId(2), true)));
+        assert_eq!(logs.find("a").map(|(id, _)| id), Some(LogId(2)));
+        assert_eq!((logs.count(), logs.by_name_after("a").count()), (2, 1));
+    }
+}

@@ -1,0 +1,159 @@
+//! What a command came to: the answer to whoever sent it, the same on every replica.
+
+use loggos_base::{Checksum, Epoch, FenceToken, LogId, Position, Sequence, SessionId};
+
+use super::tokens::TokenOutcome;
+
+/// The positions of an append's records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PositionRange {
+    /// The position of the first record; the log's tail when there are none.
+    pub first: Position,
+    /// How many records were appended.
+    pub records: u32,
+}
+
+/// Why a command was applied without effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AppendRejection {
+    /// The log does not exist.
+    NoSuchLog(LogId),
+    /// The log's tail is not at the position that the append requires.
+    TailMoved {
+        /// The position of the next record.
+        tail: Position,
+    },
+    /// The log has accepted a higher fencing token.
+    Fenced {
+        /// The highest token that the log has accepted.
+        token: FenceToken,
+    },
+    /// A record is over the log's limit, in bytes.
+    RecordTooLarge {
+        /// The largest record that the log accepts.
+        limit: u32,
+    },
+    /// The session has ended, or never existed.
+    SessionExpired,
+    /// Commands before this one are missing.
+    OutOfOrder {
+        /// The sequence that comes next.
+        expected: Sequence,
+    },
+    /// The result is not remembered any more, since the client has said that it has it.
+    Forgotten,
+    /// The client has as many unanswered appends as its window allows.
+    WindowFull,
+    /// The command's token does not permit it.
+    Denied,
+    /// The command's token was revoked, or has expired.
+    Unauthenticated,
+    /// The key spaces have no room for the work or the reply of a change at the moment.
+    Busy,
+}
+
+/// The result of an append.
+pub(super) type AppendResult = Result<PositionRange, AppendRejection>;
+
+/// The outcome of a command. There is one for each command, in the batch's order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommandOutcome {
+    /// The append took effect: now, or when it was applied first, if this is a duplicate.
+    Appended(PositionRange),
+    /// The command had no effect: now, or when it was applied first, if this is a duplicate.
+    Rejected(AppendRejection),
+    /// The session is open.
+    SessionOpened(SessionId),
+    /// There are too many sessions with results, or the parameters are invalid.
+    SessionRefused,
+    /// The session has ended, if it existed.
+    SessionClosed,
+    /// A log of that name exists.
+    LogCreated {
+        /// The log's number within the group.
+        log: LogId,
+        /// Whether this command created it.
+        created: bool,
+    },
+    /// There are too many logs, or the parameters are invalid.
+    LogRefused,
+    /// The log is deleted.
+    LogDeleted(LogId),
+    /// There is no such log to delete.
+    NoLogDeleted(LogId),
+    /// The group is in this epoch: the next one, unless the configuration came too late.
+    Configured(Epoch),
+    /// Whether the log now begins at the given position.
+    Started(bool),
+    /// The cluster is founded.
+    Founded,
+    /// The log's retention has been changed.
+    RetentionSet,
+    /// A token was to be created or revoked.
+    Token(TokenOutcome),
+    /// A key space has replied, with bytes of this checksum.
+    KeysChanged(Checksum),
+    /// Whether time has passed for the key spaces.
+    Ticked(bool),
+    /// Copies of kept records were proposed.
+    Relocated {
+        /// Whether they take the place of the older ones.
+        is_taken: bool,
+    },
+    /// The log keeps its records from this position on.
+    Trimmed {
+        /// The position of the first record that is kept; the log's tail if none is.
+        first: Position,
+    },
+}
+
+impl CommandOutcome {
+    /// The outcome as numbers, a different pair for each.
+    pub(super) fn numbers(&self) -> [u64; 2] {
+        let of_append = |result: AppendResult| {
+            let (kind, small, large) = numbers_of(&result);
+            [u64::from(kind) << 32 | u64::from(small), large]
+        };
+        let other = |kind: u64, number: u64| [(100 + kind) << 32, number];
+        match *self {
+            CommandOutcome::Appended(range) => of_append(Ok(range)),
+            CommandOutcome::Rejected(rejection) => of_append(Err(rejection)),
+            CommandOutcome::SessionOpened(session) => other(0, session.0),
+            CommandOutcome::SessionRefused => other(1, 0),
+            CommandOutcome::SessionClosed => other(2, 0),
+            CommandOutcome::LogCreated { log, created } => {
+                other(3, u64::from(log.0) << 1 | u64::from(created))
+            }
+            CommandOutcome::LogRefused => other(4, 0),
+            CommandOutcome::LogDeleted(log) => other(5, u64::from(log.0)),
+            CommandOutcome::NoLogDeleted(log) => other(6, u64::from(log.0)),
+            CommandOutcome::Configured(epoch) => other(11, u64::from(epoch.0)),
+            CommandOutcome::Started(is_taken) => other(12, u64::from(is_taken)),
+            CommandOutcome::Founded => other(7, 0),
+            CommandOutcome::Trimmed { first } => other(8, first.0),
+            CommandOutcome::RetentionSet => other(9, 0),
+            CommandOutcome::Token(outcome) => other(13, outcome as u64),
+            CommandOutcome::KeysChanged(reply) => other(14, u64::from(reply.0)),
+            CommandOutcome::Ticked(counts) => other(15, u64::from(counts)),
+            CommandOutcome::Relocated { is_taken } => other(10, u64::from(is_taken)),
+        }
+    }
+}
+
+/// The result of an append as numbers: kind, a small and a large one.
+pub(super) fn numbers_of(result: &AppendResult) -> (u32, u32, u64) {
+    match *result {
+        Ok(PositionRange { first, records }) => (0, records, first.0),
+        Err(AppendRejection::NoSuchLog(log)) => (1, log.0, 0),
+        Err(AppendRejection::TailMoved { tail }) => (2, 0, tail.0),
+        Err(AppendRejection::Fenced { token }) => (3, 0, token.0),
+        Err(AppendRejection::RecordTooLarge { limit }) => (4, limit, 0),
+        Err(AppendRejection::SessionExpired) => (5, 0, 0),
+        Err(AppendRejection::OutOfOrder { expected }) => (6, 0, expected.0),
+        Err(AppendRejection::Forgotten) => (7, 0, 0),
+        Err(AppendRejection::WindowFull) => (8, 0, 0),
+        Err(AppendRejection::Denied) => (9, 0, 0),
+        Err(AppendRejection::Unauthenticated) => (10, 0, 0),
+        Err(AppendRejection::Busy) => (11, 0, 0),
+    }
+}

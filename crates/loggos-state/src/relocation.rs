@@ -1,0 +1,290 @@
+//! Relocation: kept records are proposed once more, so that the old slots that hold them can go.
+//!
+//! The leader's compaction makes the commands (`node/compaction.rs`); [`super::kept_records`] owns
+//! a [`Relocated`] for each log that has had one. Positions, timestamps and bytes of the records
+//! stay as they are. Source: Ongaro, *Consensus: Bridging Theory and Practice*, section 5.3.1.
+//!
+//! A log is relocated in laps, each from its first kept record on and in the order of positions. So
+//! its kept records are three runs at most, and within each the slots rise with the positions:
+//!
+//! ```text
+//!   first               next                  originals            tail
+//!     | copies of this lap | copies of the last lap | where they were appended |
+//! ```
+//!
+//! Guarantee: no record of a run has its newest copy below the slot that is noted for the run. That
+//! holds whichever commands are chosen, in whatever order. Example: a leader proposes the records 0
+//! to 9 in slot 7 and 10 to 19 in slot 8, and dies. Its successor fills slot 7 with a no-op. Slot 8
+//! is chosen, does not continue the lap, and has no effect: the old slots stay.
+
+use loggos_base::records::{Records, Timestamps};
+use loggos_base::{Position, Slot};
+
+use super::snapshot::{DecodeError, Decoder, Encoder};
+
+/// A relocation begins with: u64 first position, u64 slot of the rest, u32 bytes of timestamps.
+const HEAD_SIZE: usize = 20;
+/// The size of [`Relocated`] in a snapshot.
+pub(super) const ENCODED_SIZE: usize = 40;
+
+/// What a command of the kind [`super::CommandKind::Relocate`] says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Relocation<'a> {
+    /// The position of the first record.
+    pub first: Position,
+    /// The record behind the last one has its newest copy in this slot or a later one. Copies only
+    /// move to later slots, so this stays true however late the command is chosen.
+    pub rest_from: Slot,
+    /// When the records arrived.
+    pub timestamps: Timestamps<'a>,
+    /// The record block. It is empty where only `rest_from` is new.
+    pub records: &'a [u8],
+}
+
+impl<'a> Relocation<'a> {
+    /// The bytes of a relocation with one timestamp, besides its record block.
+    pub const OVERHEAD_BYTES: usize = HEAD_SIZE + Timestamps::RUN_SIZE;
+
+    /// The block of the command.
+    pub fn encode(&self) -> Vec<u8> {
+        let timestamps = self.timestamps.bytes();
+        let (first, rest_from) = (self.first.0.to_le_bytes(), self.rest_from.0.to_le_bytes());
+        let size = (timestamps.len() as u32).to_le_bytes();
+        [&first[..], &rest_from, &size, timestamps, self.records].concat()
+    }
+
+    /// Decodes the block of a command with so many `records`. Does not look into the records.
+    pub(super) fn decode(block: &'a [u8], records: u32) -> Option<Relocation<'a>> {
+        let (first, rest) = block.split_first_chunk()?;
+        let (rest_from, rest) = rest.split_first_chunk()?;
+        let (size, rest) = rest.split_first_chunk()?;
+        let (runs, rest) = rest.split_at_checked(u32::from_le_bytes(*size) as usize)?;
+        let (first, timestamps) = (Position(u64::from_le_bytes(*first)), Timestamps::new(runs));
+        first.0.checked_add(records.into())?;
+        let is_whole =
+            timestamps.bytes().len() == runs.len() && timestamps.records() == u64::from(records);
+        let rest_from = Slot(u64::from_le_bytes(*rest_from));
+        is_whole.then_some(Relocation { first, rest_from, timestamps, records: rest })
+    }
+
+    /// The records that arrived together: how many, when, and their record block.
+    pub(super) fn arrivals(&self) -> impl Iterator<Item = (u32, u64, &'a [u8])> + use<'a> {
+        let mut rest = self.records;
+        self.timestamps.runs().map(move |(records, timestamp_ms)| {
+            let taken = Records::new(rest).map_while(Result::ok).take(records as usize);
+            let (block, behind) = rest.split_at(taken.map(|record| record.framed().len()).sum());
+            rest = behind;
+            (records, timestamp_ms, block)
+        })
+    }
+}
+
+/// Kept records of a log whose slots rise with their positions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeptRun {
+    pub first: Position,
+    /// The position behind the last one.
+    pub end: Position,
+    /// None of them has its newest copy below this slot.
+    pub slot: Slot,
+    /// They are where they were appended, so later records of the log are in later slots.
+    pub is_original: bool,
+}
+
+/// Where the kept records of a log are. Each method takes the log's `first` kept position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Relocated {
+    /// This lap has copied the kept records below it.
+    next: Position,
+    /// No record from here on was ever copied.
+    originals: Position,
+    // The first slots of the three runs. That of an empty run of copies means nothing.
+    lap_slot: Slot,
+    last_lap_slot: Slot,
+    /// `None` while every record has been copied.
+    originals_slot: Option<Slot>,
+}
+
+impl Relocated {
+    /// Nothing was copied yet, and no kept record is below `slot`.
+    pub(super) fn new(first: Position, slot: Slot) -> Relocated {
+        let (lap_slot, last_lap_slot, originals_slot) = (Slot::NONE, Slot::NONE, Some(slot));
+        Relocated { next: first, originals: first, lap_slot, last_lap_slot, originals_slot }
+    }
+
+    /// The lowest slot of any run.
+    pub(super) fn first_slot(&self, first: Position) -> Slot {
+        let lap = (first < self.next).then_some(self.lap_slot);
+        let last_lap = (self.next < self.originals).then_some(self.last_lap_slot);
+        let slots = [lap, last_lap, self.originals_slot].into_iter().flatten();
+        slots.min().expect("a kept record is in one of the runs")
+    }
+
+    /// The run with which the lap goes on; `None` if it has reached the `tail`.
+    pub(super) fn rest_of_lap(&self, tail: Position) -> Option<KeptRun> {
+        let is_original = self.next == self.originals;
+        let (end, slot) = if is_original {
+            (tail, self.originals_slot?)
+        } else {
+            (self.originals, self.last_lap_slot)
+        };
+        Some(KeptRun { first: self.next, end, slot, is_original })
+    }
+
+    /// The run that must move next for the lowest slot to go: the rest of this lap, or its copies
+    /// in a new one.
+    pub(super) fn oldest_run(&self, first: Position, tail: Position) -> KeptRun {
+        let comes_first =
+            |rest: &KeptRun| !rest.is_original || first == self.next || rest.slot <= self.lap_slot;
+        let copies = KeptRun { first, end: self.next, slot: self.lap_slot, is_original: false };
+        self.rest_of_lap(tail).filter(comes_first).unwrap_or(copies)
+    }
+
+    /// Whether the next append must be noted.
+    pub(super) fn awaits_append(&self) -> bool {
+        self.originals_slot.is_none()
+    }
+
+    /// Records are appended in this slot.
+    pub(super) fn note_append(&mut self, slot: Slot) {
+        self.originals_slot.get_or_insert(slot);
+    }
+
+    /// The log is trimmed, and keeps some records.
+    pub(super) fn trim(&mut self, first: Position) {
+        (self.next, self.originals) = (self.next.max(first), self.originals.max(first));
+    }
+
+    /// Takes the copies in `slot`, if they continue the lap or begin the next one. Returns whether
+    /// they do; otherwise nothing has changed.
+    pub(super) fn apply(
+        &mut self,
+        slot: Slot,
+        relocation: &Relocation<'_>,
+        (first, tail): (Position, Position),
+    ) -> bool {
+        let end = relocation.first.plus(relocation.timestamps.records());
+        // A trim may have overtaken the command.
+        let from = relocation.first.max(first);
+        if end < from || end > tail || relocation.rest_from > slot {
+            return false;
+        }
+        if from == first && first < self.next && self.next == self.originals {
+            (self.next, self.last_lap_slot) = (first, self.lap_slot);
+        }
+        if from != self.next {
+            return false;
+        }
+        if from == first {
+            self.lap_slot = slot;
+        }
+        self.next = end;
+        if end < self.originals {
+            self.last_lap_slot = self.last_lap_slot.max(relocation.rest_from);
+        } else {
+            self.originals = end;
+            let rest = self.originals_slot.filter(|_| end < tail);
+            self.originals_slot = rest.map(|known| known.max(relocation.rest_from));
+        }
+        true
+    }
+
+    pub(super) fn encode(&self, out: &mut Encoder) {
+        out.put_u64(self.next.0);
+        out.put_u64(self.originals.0);
+        out.put_u64(self.lap_slot.0);
+        out.put_u64(self.last_lap_slot.0);
+        out.put_u64(self.originals_slot.unwrap_or_default().0);
+    }
+
+    /// Decodes what [`Relocated::encode`] has written, in a state after `applied`.
+    pub(super) fn decode(
+        from: &mut Decoder<'_>,
+        (first, tail): (Position, Position),
+        applied: Slot,
+    ) -> Result<Relocated, DecodeError> {
+        let (next, originals) = (Position(from.u64()?), Position(from.u64()?));
+        let slots = [from.u64()?, from.u64()?, from.u64()?].map(Slot);
+        let [lap_slot, last_lap_slot, originals_slot] = slots;
+        let originals_slot = (originals_slot > Slot::NONE).then_some(originals_slot);
+        let is_possible = first < tail
+            && [first, next, originals, tail].is_sorted()
+            && originals_slot.is_some() == (originals < tail)
+            && slots.iter().all(|slot| *slot <= applied);
+        if !is_possible {
+            return Err(DecodeError::Wrong("the relocated records of a log are out of order"));
+        }
+        Ok(Relocated { next, originals, lap_slot, last_lap_slot, originals_slot })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::records::push_timestamp;
+    use loggos_base::rng::Rng;
+
+    use super::*;
+
+    /// Applies the copies of `from..end` in `slot`, to a log that keeps `kept`.
+    fn apply(of: &mut Relocated, slot: u64, [from, end, rest]: [u64; 3], kept: [u64; 2]) -> bool {
+        let mut runs = Vec::new();
+        push_timestamp(&mut runs, (end - from) as u32, 1);
+        let (first, rest_from, timestamps) = (Position(from), Slot(rest), Timestamps::new(&runs));
+        let relocation = Relocation { first, rest_from, timestamps, records: &[] };
+        of.apply(Slot(slot), &relocation, kept.map(Position).into())
+    }
+
+    #[test]
+    fn copies_behind_a_gap_have_no_effect() {
+        let mut relocated = Relocated::new(Position(0), Slot(1));
+        assert!(!apply(&mut relocated, 8, [10, 20, 0], [0, 20]));
+        assert_eq!(relocated.first_slot(Position(0)), Slot(1));
+        assert!(apply(&mut relocated, 9, [0, 10, 4], [0, 20]));
+        assert_eq!(relocated.first_slot(Position(0)), Slot(4));
+        assert!(apply(&mut relocated, 10, [10, 20, 0], [0, 20]));
+        assert_eq!(relocated.first_slot(Position(0)), Slot(9));
+        assert_eq!(relocated.rest_of_lap(Position(20)), None);
+    }
+
+    #[cfg(feature = "mutants")]
+    #[test]
+    fn mutant_is_caught() {
+        use loggos_mutants::{Mutant, is_caught};
+        assert!(is_caught(Mutant::RelocatedBehindGap, copies_behind_a_gap_have_no_effect));
+    }
+
+    /// Commands are lost, repeated and chosen late, between appends and trims.
+    #[test]
+    fn no_kept_record_is_below_the_first_slot() {
+        let mut laps = 0;
+        for seed in 0..300 {
+            let mut rng = Rng::new(seed);
+            let (mut first, mut newest, mut proposed) = (0, vec![1], Vec::new());
+            let (mut relocated, mut lowest) = (Relocated::new(Position(0), Slot(1)), Slot(1));
+            for slot in 2..200 {
+                let tail = newest.len() as u64;
+                let run = relocated.oldest_run(Position(first), Position(tail));
+                let end = run.first.0 + rng.below(run.end.0 - run.first.0 + 1);
+                proposed.push([run.first.0, end, newest.get(end as usize).copied().unwrap_or(0)]);
+                let late = rng.below(proposed.len().min(4) as u64) as usize;
+                let command = proposed[proposed.len() - 1 - late];
+                if rng.below(4) == 0 {
+                    newest.push(slot);
+                    relocated.note_append(Slot(slot));
+                } else if rng.below(10) == 0 {
+                    first += rng.below(tail - first);
+                    relocated.trim(Position(first));
+                } else if apply(&mut relocated, slot, command, [first, tail]) {
+                    newest[command[0] as usize..command[1] as usize].fill(slot);
+                    laps += u64::from(command[0] == first);
+                }
+                let now = relocated.first_slot(Position(first));
+                assert!(newest[first as usize..].iter().all(|at| now.0 <= *at), "seed {seed}");
+                assert!(lowest <= now, "seed {seed}: it never goes back");
+                lowest = now;
+            }
+            assert!(lowest > Slot(100), "seed {seed}: old slots are freed, up to {lowest}");
+        }
+        assert!(laps > 1000, "{laps}");
+    }
+}

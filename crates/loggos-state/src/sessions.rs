@@ -1,0 +1,682 @@
+//! Sessions: a command that is sent again takes effect once.
+//!
+//! They are a part of the state, built by applying slots and by nothing else. So every replica
+//! remembers the same results, and a retry gets the same answer from any leader (Ongaro,
+//! *Consensus: Bridging Theory and Practice*, section 6.3). Sessions age by the log's time, which
+//! the batches contain, not by a clock: they expire in the same slot everywhere.
+//!
+//! Two things are bounded: the sessions ([`SESSIONS_MAX`]), and the results that they remember
+//! ([`RESULTS_MAX`]). Under pressure:
+//!
+//! - Expired sessions are removed before anything else of a slot is applied ([`Sessions::sweep`]).
+//! - When the table is full, the oldest session without a result is closed for a new one. Either it
+//!   never had a command, or its client has every result. Appends that its client may have under
+//!   way are rejected, without effect.
+//! - A session with a result ends only by its timeout or by its client. If it ended earlier, an
+//!   append that took effect would be rejected when it is sent again. Where only such sessions are
+//!   left, a new one is refused. New ones are also refused when the sessions hold three quarters of
+//!   [`RESULTS_MAX`], so that the open ones can continue.
+//!
+//! A client draws a nonce for each session that it opens. While the session of that nonce is open,
+//! opening it again finds it: a client that lost the answer asks again, and no session is leaked.
+//!
+//! A session belongs to the token that opened it. Its number is easy to guess, and another client
+//! that took its next sequence would have its owner's append answered as a duplicate.
+//!
+//! Expiry costs O(log n) per session and timeout, however many sessions there are. Each has one
+//! entry in a queue, by the earliest time at which it can expire. A use of the session leaves the
+//! entry alone; when the entry comes up, it is put back by the time of the last use. The result of
+//! a sweep does not depend on the entries: after it exactly the expired sessions are gone. So a
+//! restored state machine, which builds its queue anew, continues alike.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+
+use loggos_base::{
+    AppendConditions, FenceToken, LogId, Position, Sequence, SessionConfig, SessionId, TokenId,
+};
+
+use super::outcome::{AppendRejection, AppendResult, PositionRange, numbers_of};
+use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder};
+
+/// The most open sessions.
+pub(crate) const SESSIONS_MAX: usize = 64 * 1024;
+/// The most results that all open sessions remember. At this limit an append that needs another one
+/// is rejected.
+pub(crate) const RESULTS_MAX: u64 = 4 * 1024 * 1024;
+
+/// The limits of the sessions. Tests and the simulator lower them, since they have few clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SessionLimits {
+    /// The most open sessions: [`SESSIONS_MAX`] by default.
+    pub sessions_max: usize,
+    /// The most remembered results: [`RESULTS_MAX`] by default.
+    pub results_max: u64,
+}
+
+impl Default for SessionLimits {
+    fn default() -> SessionLimits {
+        SessionLimits { sessions_max: SESSIONS_MAX, results_max: RESULTS_MAX }
+    }
+}
+
+impl SessionLimits {
+    /// At so many results, no session is opened.
+    fn results_opening_max(&self) -> u64 {
+        self.results_max / 4 * 3
+    }
+}
+
+/// What was counted since the start; not a part of the state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SessionCounters {
+    /// Sessions that were newly opened.
+    pub opened: u64,
+    /// Openings that found an open session by their nonce.
+    pub found: u64,
+    /// Openings refused for lack of room.
+    pub refused: u64,
+    /// Sessions that have expired.
+    pub expired: u64,
+    /// Sessions closed to make room for new ones.
+    pub evicted: u64,
+    /// Duplicates that got their first result.
+    pub repeated: u64,
+    /// Duplicates whose result is forgotten.
+    pub forgotten: u64,
+    /// Commands rejected because the session, or all of them together, had too many results.
+    pub window_full: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Session {
+    config: SessionConfig,
+    owner: TokenId,
+    /// The log's time at its last command, in milliseconds.
+    used_ms: u64,
+    /// The sequence of the last applied command.
+    last: Sequence,
+    /// The results up to `last` that the client has not acknowledged yet, in order. They are kept
+    /// encoded, so that a snapshot only copies them.
+    results: VecDeque<EncodedResult>,
+    /// It is in the list of sessions without results.
+    is_empty: bool,
+    /// Its time in the expiry queue, which is not after its expiry.
+    queued_ms: u64,
+}
+
+/// The time in the expiry queue is not a part of the state.
+impl PartialEq for Session {
+    fn eq(&self, other: &Session) -> bool {
+        (&self.config, self.owner, self.used_ms, self.last, &self.results)
+            == (&other.config, other.owner, other.used_ms, other.last, &other.results)
+    }
+}
+
+impl Eq for Session {}
+
+impl Session {
+    /// The last moment at which the session is open, if it is not used again.
+    fn expires_ms(&self) -> u64 {
+        self.used_ms.saturating_add(u64::from(self.config.timeout_ms))
+    }
+
+    fn has_expired(&self, now_ms: u64) -> bool {
+        now_ms > self.expires_ms()
+    }
+
+    /// Forgets the results that the client will not ask for again. Returns how many.
+    fn forget_before(&mut self, wanted: Sequence) -> u64 {
+        let oldest = self.last.0 + 1 - self.results.len() as u64;
+        let known = wanted.0.saturating_sub(oldest).min(self.results.len() as u64);
+        self.results.drain(..known as usize);
+        known
+    }
+
+    /// Whether the command is new. `has_room`: one more result may be remembered.
+    fn check(&self, conditions: &AppendConditions, has_room: bool) -> DuplicateCheck {
+        let next = self.last.next();
+        if conditions.sequence > next {
+            return DuplicateCheck::Rejected(AppendRejection::OutOfOrder { expected: next });
+        }
+        if conditions.sequence < next {
+            return match self.result(conditions.sequence) {
+                Some(result) => DuplicateCheck::Duplicate(result),
+                None => DuplicateCheck::Rejected(AppendRejection::Forgotten),
+            };
+        }
+        if self.results.len() >= self.config.window as usize || !has_room {
+            return DuplicateCheck::Rejected(AppendRejection::WindowFull);
+        }
+        DuplicateCheck::New
+    }
+
+    fn result(&self, sequence: Sequence) -> Option<AppendResult> {
+        let age = usize::try_from(self.last.0.checked_sub(sequence.0)?).ok()?;
+        let at = self.results.len().checked_sub(age + 1)?;
+        Some(
+            decode_result(&self.results[at])
+                .expect("it was encoded here, or checked when it was decoded"),
+        )
+    }
+}
+
+/// An encoded result: u32 kind, u32, u64.
+type EncodedResult = [u8; ENCODED_RESULT_SIZE];
+
+const ENCODED_RESULT_SIZE: usize = 16;
+/// The largest size of a session in a snapshot, without its results.
+const ENCODED_SESSION_SIZE_MAX: usize = 60;
+/// Set in a session's window, in a snapshot: the number of its owner follows.
+const HAS_OWNER: u32 = 1 << 31;
+
+fn encode_result(result: &AppendResult) -> EncodedResult {
+    let (kind, small, large) = numbers_of(result);
+    let number = u128::from(kind) | u128::from(small) << 32 | u128::from(large) << 64;
+    number.to_le_bytes()
+}
+
+fn decode_result(encoded: &EncodedResult) -> Result<AppendResult, DecodeError> {
+    let number = u128::from_le_bytes(*encoded);
+    let (kind, small, large) = (number as u32, (number >> 32) as u32, (number >> 64) as u64);
+    let result = match kind {
+        0 => Ok(PositionRange { first: Position(large), records: small }),
+        1 => Err(AppendRejection::NoSuchLog(LogId(small))),
+        2 => Err(AppendRejection::TailMoved { tail: Position(large) }),
+        3 => Err(AppendRejection::Fenced { token: FenceToken(large) }),
+        4 => Err(AppendRejection::RecordTooLarge { limit: small }),
+        5 => Err(AppendRejection::SessionExpired),
+        6 => Err(AppendRejection::OutOfOrder { expected: Sequence(large) }),
+        7 => Err(AppendRejection::Forgotten),
+        8 => Err(AppendRejection::WindowFull),
+        9 => Err(AppendRejection::Denied),
+        _ => return Err(DecodeError::Wrong("a remembered result has an unknown kind")),
+    };
+    // A state has only one encoding: unused numbers are 0.
+    if numbers_of(&result) == (kind, small, large) {
+        Ok(result)
+    } else {
+        Err(DecodeError::Wrong("a remembered result has numbers that its kind does not use"))
+    }
+}
+
+/// Checks that a state machine can have this result.
+fn check_result(encoded: &EncodedResult) -> Result<(), DecodeError> {
+    let result = decode_result(encoded)?;
+    let (_, _, large) = numbers_of(&result);
+    // Clients choose tokens; the other numbers only rise.
+    if large > COUNTER_MAX && !matches!(result, Err(AppendRejection::Fenced { .. })) {
+        return Err(DecodeError::Counter("a remembered position or sequence"));
+    }
+    Ok(())
+}
+
+/// What a session knows of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DuplicateCheck {
+    /// It is new: apply it, and [`Sessions::remember`] the result.
+    New,
+    /// It was applied before, with this result.
+    Duplicate(AppendResult),
+    /// It must not be applied.
+    Rejected(AppendRejection),
+}
+
+/// The open sessions of a group, with the results that they remember.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Sessions {
+    open: HashMap<SessionId, Session>,
+    /// The sessions with a nonce.
+    by_nonce: HashMap<u128, SessionId>,
+    /// The sessions without results, the oldest first.
+    empty: BTreeSet<SessionId>,
+    /// The expiry queue: each session once, by a time before which it cannot expire.
+    expiry: BTreeSet<(u64, SessionId)>,
+    /// The number of the last session opened.
+    last: SessionId,
+    /// How many results all of them remember.
+    results: u64,
+    limits: SessionLimits,
+    pub counters: SessionCounters,
+}
+
+/// Compares the state: neither the expiry queue, whose entries may be early, nor the counters.
+impl PartialEq for Sessions {
+    fn eq(&self, other: &Sessions) -> bool {
+        (self.last, &self.open) == (other.last, &other.open)
+    }
+}
+
+impl Eq for Sessions {}
+
+impl Sessions {
+    /// How many sessions are open.
+    pub(super) fn count(&self) -> usize {
+        self.open.len()
+    }
+
+    /// How many results they remember.
+    pub(super) fn results(&self) -> u64 {
+        self.results
+    }
+
+    /// Sets the limits: the same on every replica, before anything is applied.
+    pub(super) fn set_limits(&mut self, limits: SessionLimits) {
+        self.limits = limits;
+    }
+
+    /// Removes the expired sessions. To be called for each slot, before its commands.
+    pub(super) fn sweep(&mut self, now_ms: u64) {
+        while let Some((at, id)) = self.expiry.first().copied().filter(|(at, _)| *at < now_ms) {
+            self.expiry.remove(&(at, id));
+            let session = self.open.get_mut(&id).expect("a session in the queue is open");
+            let expires_ms = session.expires_ms();
+            session.queued_ms = expires_ms;
+            self.expiry.insert((expires_ms, id));
+            if expires_ms < now_ms {
+                self.remove(id);
+                self.counters.expired += 1;
+            }
+        }
+    }
+
+    /// Opens a session, or finds the open one with the same nonce. `None`: there are too many
+    /// sessions with results, or the nonce is another owner's.
+    pub(super) fn open(
+        &mut self,
+        config: SessionConfig,
+        owner: TokenId,
+        now_ms: u64,
+    ) -> Option<SessionId> {
+        let standing = self.of_nonce(config.nonce);
+        if let Some(id) = standing {
+            let session = self.open.get_mut(&id).expect("a known nonce belongs to an open session");
+            if session.owner != owner {
+                return None;
+            }
+            session.used_ms = now_ms;
+            self.counters.found += 1;
+            return Some(id);
+        }
+        if !self.make_room() {
+            self.counters.refused += 1;
+            return None;
+        }
+        self.last = SessionId(self.last.0 + 1);
+        let (last, results) = (Sequence(0), VecDeque::new());
+        let session =
+            Session { config, owner, used_ms: now_ms, last, results, is_empty: true, queued_ms: 0 };
+        self.insert(self.last, session);
+        self.counters.opened += 1;
+        Some(self.last)
+    }
+
+    fn insert(&mut self, id: SessionId, mut session: Session) {
+        if session.config.nonce != 0 {
+            self.by_nonce.insert(session.config.nonce, id);
+        }
+        if session.is_empty {
+            self.empty.insert(id);
+        }
+        session.queued_ms = session.expires_ms();
+        self.expiry.insert((session.queued_ms, id));
+        self.results += session.results.len() as u64;
+        self.open.insert(id, session);
+    }
+
+    /// Whether another session may be opened. Closes one without results if necessary.
+    fn make_room(&mut self) -> bool {
+        if self.results >= self.limits.results_opening_max() {
+            return false;
+        }
+        if self.open.len() < self.limits.sessions_max {
+            return true;
+        }
+        let oldest = self.empty.first().copied();
+        oldest.is_some_and(|oldest| {
+            self.counters.evicted += 1;
+            self.remove(oldest)
+        })
+    }
+
+    /// Closes a session of this owner. Returns whether there was one.
+    pub(super) fn close(&mut self, session: SessionId, owner: TokenId) -> bool {
+        self.open.get(&session).is_some_and(|open| open.owner == owner) && self.remove(session)
+    }
+
+    fn remove(&mut self, id: SessionId) -> bool {
+        let Some(session) = self.open.remove(&id) else { return false };
+        if self.by_nonce.get(&session.config.nonce) == Some(&id) {
+            self.by_nonce.remove(&session.config.nonce);
+        }
+        if session.is_empty {
+            self.empty.remove(&id);
+        }
+        self.expiry.remove(&(session.queued_ms, id));
+        self.results -= session.results.len() as u64;
+        true
+    }
+
+    /// The open session with this nonce.
+    pub(super) fn of_nonce(&self, nonce: u128) -> Option<SessionId> {
+        self.by_nonce.get(&nonce).copied()
+    }
+
+    /// The sessions that expire by `now_ms`, and the first so many of those that make room for new
+    /// ones after that.
+    pub(super) fn may_end(&self, now_ms: u64, evictions: usize) -> impl Iterator<Item = SessionId> {
+        let expires = move |id: &&SessionId| self.open[*id].has_expired(now_ms);
+        let due = self.expiry.range(..(now_ms, SessionId::NONE)).map(|(_, id)| id);
+        let empty = self.empty.iter().filter(move |id| !expires(id)).take(evictions);
+        due.filter(expires).chain(empty).copied()
+    }
+
+    /// The most bytes that the sessions take in a snapshot.
+    pub(super) fn encoded_bytes(&self) -> usize {
+        12 + self.count() * ENCODED_SESSION_SIZE_MAX + self.results as usize * ENCODED_RESULT_SIZE
+    }
+
+    /// Encodes what stands before the sessions, and returns these in their order.
+    pub(super) fn encode_head(&self, out: &mut Encoder) -> Vec<SessionId> {
+        let mut open: Vec<SessionId> = self.expiry.iter().map(|(_, id)| *id).collect();
+        open.sort_unstable();
+        out.put_u64(self.last.0);
+        out.put_u32(open.len() as u32);
+        open
+    }
+
+    /// Encodes one session, which is open.
+    pub(super) fn encode(&self, id: SessionId, out: &mut Encoder) {
+        let session = &self.open[&id];
+        out.put_u64(id.0);
+        out.put_u32(session.config.timeout_ms);
+        if session.owner == TokenId::NONE {
+            out.put_u32(session.config.window);
+        } else {
+            out.put_u32(session.config.window | HAS_OWNER);
+            out.put_u64(session.owner.0);
+        }
+        out.put_u128(session.config.nonce);
+        out.put_u64(session.used_ms);
+        out.put_u64(session.last.0);
+        out.put_u32(session.results.len() as u32);
+        let (first, rest) = session.results.as_slices();
+        out.put_last(first.as_flattened());
+        out.put_last(rest.as_flattened());
+    }
+
+    /// Decodes the head and all sessions.
+    pub(super) fn decode(from: &mut Decoder<'_>) -> Result<Sessions, DecodeError> {
+        let wrong = |what| Err(DecodeError::Wrong(what));
+        let last = SessionId(from.counter("its last session's number")?);
+        let mut sessions = Sessions { last, ..Sessions::default() };
+        let count = from.u32()? as usize;
+        if count > SESSIONS_MAX {
+            return wrong("it has too many sessions");
+        }
+        let mut before = SessionId::NONE;
+        for _ in 0..count {
+            let id = SessionId(from.u64()?);
+            if id <= before || id > sessions.last {
+                return wrong("its sessions are out of order");
+            }
+            before = id;
+            let (timeout_ms, window) = (from.u32()?, from.u32()?);
+            let owner = (window & HAS_OWNER != 0).then(|| from.u64()).transpose()?.map(TokenId);
+            if owner == Some(TokenId::NONE) {
+                return wrong("a session's owner is none");
+            }
+            let (owner, window, nonce) =
+                (owner.unwrap_or_default(), window & !HAS_OWNER, from.u128()?);
+            let config = SessionConfig { timeout_ms, window, nonce };
+            let used_ms = from.counter("the time of a session's last command")?;
+            let last = Sequence(from.counter("a session's last sequence")?);
+            let results = from.u32()?;
+            if config.validate().is_err() || sessions.by_nonce.contains_key(&nonce) {
+                return wrong("a session has invalid parameters");
+            }
+            if results > config.window || u64::from(results) > last.0 {
+                return wrong("a session remembers too many results");
+            }
+            let results = from.bytes(results as usize * ENCODED_RESULT_SIZE)?;
+            let results: VecDeque<EncodedResult> = results.as_chunks().0.iter().copied().collect();
+            results.iter().try_for_each(check_result)?;
+            let is_empty = results.is_empty();
+            let session = Session { config, owner, used_ms, last, results, is_empty, queued_ms: 0 };
+            sessions.insert(id, session);
+            if sessions.results > RESULTS_MAX {
+                return wrong("its sessions remember too many results");
+            }
+        }
+        Ok(sessions)
+    }
+
+    /// Whether the command is new. Counts as a use of the session.
+    pub(super) fn check(
+        &mut self,
+        conditions: &AppendConditions,
+        owner: TokenId,
+        now_ms: u64,
+    ) -> DuplicateCheck {
+        let expired = DuplicateCheck::Rejected(AppendRejection::SessionExpired);
+        let session = self.open.get_mut(&conditions.session);
+        let Some(session) = session.filter(|session| session.owner == owner) else {
+            return expired;
+        };
+        if session.has_expired(now_ms) {
+            // The sweep has removed it already. This is a guard, should that ever change.
+            self.remove(conditions.session);
+            return expired;
+        }
+        session.used_ms = now_ms;
+        self.results -= session.forget_before(conditions.wanted_from());
+        let check = session.check(conditions, self.results < self.limits.results_max);
+        if check != DuplicateCheck::New && session.results.is_empty() && !session.is_empty {
+            session.is_empty = true;
+            self.empty.insert(conditions.session);
+        }
+        match check {
+            DuplicateCheck::Duplicate(_) => self.counters.repeated += 1,
+            DuplicateCheck::Rejected(AppendRejection::Forgotten) => self.counters.forgotten += 1,
+            DuplicateCheck::Rejected(AppendRejection::WindowFull) => self.counters.window_full += 1,
+            _ => {}
+        }
+        check
+    }
+
+    /// Remembers the result of a new command.
+    pub(super) fn remember(&mut self, conditions: &AppendConditions, result: AppendResult) {
+        let session =
+            self.open.get_mut(&conditions.session).expect("the session was checked before");
+        assert_eq!(conditions.sequence, session.last.next(), "commands are applied in order");
+        session.last = conditions.sequence;
+        session.results.push_back(encode_result(&result));
+        self.results += 1;
+        if std::mem::take(&mut session.is_empty) {
+            self.empty.remove(&conditions.session);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOBODY: TokenId = TokenId::NONE;
+    use loggos_base::Position;
+
+    const CONFIG: SessionConfig = SessionConfig { timeout_ms: 1000, window: 4, nonce: 0 };
+
+    fn conditions(session: SessionId, sequence: u64, unanswered: u16) -> AppendConditions {
+        AppendConditions { session, sequence: Sequence(sequence), unanswered, ..Default::default() }
+    }
+
+    fn placed(first: u64) -> AppendResult {
+        Ok(PositionRange { first: Position(first), records: 1 })
+    }
+
+    #[test]
+    fn duplicate_gets_first_result() {
+        let mut sessions = Sessions::default();
+        let id = sessions.open(CONFIG, NOBODY, 0).unwrap();
+        for sequence in 1..=3 {
+            let conditions = conditions(id, sequence, 3);
+            assert_eq!(sessions.check(&conditions, NOBODY, 0), DuplicateCheck::New);
+            sessions.remember(&conditions, placed(sequence * 10));
+        }
+        for sequence in 1..=3 {
+            let result = DuplicateCheck::Duplicate(placed(sequence * 10));
+            assert_eq!(sessions.check(&conditions(id, sequence, 3), NOBODY, 0), result);
+        }
+        // The client has the first two.
+        assert_eq!(sessions.check(&conditions(id, 4, 1), NOBODY, 0), DuplicateCheck::New);
+        sessions.remember(&conditions(id, 4, 1), placed(40));
+        assert_eq!(
+            sessions.check(&conditions(id, 3, 0), NOBODY, 0),
+            DuplicateCheck::Duplicate(placed(30))
+        );
+        let forgotten = DuplicateCheck::Rejected(AppendRejection::Forgotten);
+        assert_eq!(sessions.check(&conditions(id, 2, 0), NOBODY, 0), forgotten);
+    }
+
+    #[test]
+    fn gap_and_full_window_are_rejected() {
+        let mut sessions = Sessions::default();
+        let id = sessions.open(CONFIG, NOBODY, 0).unwrap();
+        let gap = AppendRejection::OutOfOrder { expected: Sequence(1) };
+        assert_eq!(sessions.check(&conditions(id, 2, 1), NOBODY, 0), DuplicateCheck::Rejected(gap));
+        for sequence in 1..=4 {
+            let conditions = conditions(id, sequence, 10);
+            assert_eq!(sessions.check(&conditions, NOBODY, 0), DuplicateCheck::New);
+            sessions.remember(&conditions, placed(sequence));
+        }
+        let full = DuplicateCheck::Rejected(AppendRejection::WindowFull);
+        assert_eq!(sessions.check(&conditions(id, 5, 10), NOBODY, 0), full);
+        assert_eq!(sessions.check(&conditions(id, 5, 3), NOBODY, 0), DuplicateCheck::New);
+    }
+
+    #[test]
+    fn sessions_expire_or_are_closed() {
+        let mut sessions = Sessions::default();
+        let expired = DuplicateCheck::Rejected(AppendRejection::SessionExpired);
+        let id = sessions.open(CONFIG, NOBODY, 5000).unwrap();
+        assert_eq!(sessions.check(&conditions(id, 1, 0), NOBODY, 6000), DuplicateCheck::New);
+        sessions.remember(&conditions(id, 1, 0), placed(0));
+        assert_eq!(sessions.check(&conditions(id, 1, 0), NOBODY, 7001), expired, "1001 ms later");
+        assert_eq!(sessions.check(&conditions(id, 1, 0), NOBODY, 6500), expired, "and for ever");
+        let id = sessions.open(CONFIG, NOBODY, 5000).unwrap();
+        assert!(sessions.close(id, NOBODY) && !sessions.close(id, NOBODY));
+        assert_eq!(sessions.check(&conditions(id, 1, 0), NOBODY, 5000), expired);
+        assert_eq!((sessions.count(), sessions.results()), (0, 0));
+    }
+
+    fn limited(sessions_max: usize, results_max: u64) -> Sessions {
+        let mut sessions = Sessions::default();
+        sessions.set_limits(SessionLimits { sessions_max, results_max });
+        sessions
+    }
+
+    /// Carries out the next command of a session, which then holds its result.
+    fn append(sessions: &mut Sessions, id: SessionId, sequence: u64, now_ms: u64) {
+        let conditions = conditions(id, sequence, 10);
+        assert_eq!(sessions.check(&conditions, NOBODY, now_ms), DuplicateCheck::New);
+        sessions.remember(&conditions, placed(sequence));
+    }
+
+    #[test]
+    fn empty_sessions_are_evicted() {
+        let wide = SessionConfig { timeout_ms: 1000, window: 16 * 1024, nonce: 0 };
+        let mut sessions = Sessions::default();
+        for _ in 0..SESSIONS_MAX {
+            assert!(sessions.open(wide, NOBODY, 0).is_some());
+        }
+        assert_eq!(sessions.counters.evicted, 0);
+        // A hundred thousand more, one after another, of clients that never came to append.
+        for _ in 0..100_000 {
+            assert!(sessions.open(wide, NOBODY, 500).is_some());
+        }
+        assert_eq!((sessions.count(), sessions.counters.evicted), (SESSIONS_MAX, 100_000));
+        sessions.sweep(1501);
+        assert_eq!((sessions.count(), sessions.expiry.len(), sessions.empty.len()), (0, 0, 0));
+    }
+
+    #[test]
+    fn session_with_results_is_not_evicted() {
+        let mut sessions = limited(3, 100);
+        let held: Vec<SessionId> =
+            (0..3).map(|_| sessions.open(CONFIG, NOBODY, 0).unwrap()).collect();
+        append(&mut sessions, held[0], 1, 0);
+        append(&mut sessions, held[1], 1, 0);
+        // The third holds nothing: it makes room.
+        let fourth = sessions.open(CONFIG, NOBODY, 1).unwrap();
+        let gone = DuplicateCheck::Rejected(AppendRejection::SessionExpired);
+        assert_eq!(sessions.check(&conditions(held[2], 1, 0), NOBODY, 1), gone);
+        append(&mut sessions, fourth, 1, 1);
+        assert_eq!(sessions.open(CONFIG, NOBODY, 1000), None, "all of them hold results");
+        assert_eq!(sessions.counters.refused, 1);
+        for id in [held[0], held[1], fourth] {
+            let repeated = DuplicateCheck::Duplicate(placed(1));
+            assert_eq!(sessions.check(&conditions(id, 1, 0), NOBODY, 1), repeated);
+        }
+        // Its client has the result, and says so: then it holds none.
+        let ahead = conditions(held[1], 3, 1);
+        assert!(matches!(sessions.check(&ahead, NOBODY, 1), DuplicateCheck::Rejected(_)));
+        assert!(sessions.open(CONFIG, NOBODY, 1).is_some());
+        assert_eq!(sessions.check(&conditions(held[1], 2, 0), NOBODY, 1), gone);
+        sessions.sweep(1002);
+        assert_eq!(sessions.count(), 0);
+    }
+
+    #[test]
+    fn results_bound_openings_before_appends() {
+        let mut sessions = limited(10, 8);
+        let id = sessions.open(SessionConfig { window: 100, ..CONFIG }, NOBODY, 0).unwrap();
+        (1..=6).for_each(|sequence| append(&mut sessions, id, sequence, 0));
+        assert_eq!(sessions.open(CONFIG, NOBODY, 0), None);
+        (7..=8).for_each(|sequence| append(&mut sessions, id, sequence, 0));
+        let full = DuplicateCheck::Rejected(AppendRejection::WindowFull);
+        assert_eq!(sessions.check(&conditions(id, 9, 8), NOBODY, 0), full);
+        // The client has some: the command behind them is taken.
+        assert_eq!(sessions.check(&conditions(id, 9, 5), NOBODY, 0), DuplicateCheck::New);
+        sessions.remember(&conditions(id, 9, 5), placed(9));
+        assert_eq!(sessions.results(), 6);
+    }
+
+    #[test]
+    fn nonce_finds_its_session() {
+        let mut sessions = Sessions::default();
+        let asked = SessionConfig { nonce: 77, ..CONFIG };
+        let id = sessions.open(asked, NOBODY, 0).unwrap();
+        assert_eq!(sessions.open(asked, NOBODY, 900), Some(id));
+        append(&mut sessions, id, 1, 1900);
+        assert_eq!(sessions.open(asked, NOBODY, 1900), Some(id), "the second opening was a use");
+        assert_ne!(sessions.open(SessionConfig { nonce: 78, ..CONFIG }, NOBODY, 1900), Some(id));
+        assert_ne!(
+            sessions.open(CONFIG, NOBODY, 1900),
+            sessions.open(CONFIG, NOBODY, 1900),
+            "0 is no nonce"
+        );
+        assert!(sessions.close(id, NOBODY));
+        let another = sessions.open(asked, NOBODY, 1900).unwrap();
+        assert_ne!(another, id);
+        sessions.sweep(2901);
+        assert_ne!(sessions.open(asked, NOBODY, 2901), Some(another));
+    }
+
+    #[test]
+    fn sweep_removes_expired_sessions() {
+        let mut sessions = Sessions::default();
+        let short = sessions.open(CONFIG, NOBODY, 0).unwrap();
+        let long = sessions.open(SessionConfig { timeout_ms: 5000, ..CONFIG }, NOBODY, 0).unwrap();
+        let used = sessions.open(CONFIG, NOBODY, 0).unwrap();
+        append(&mut sessions, used, 1, 800);
+        sessions.sweep(1000);
+        assert_eq!(sessions.count(), 3, "each lives at the last moment of its time");
+        sessions.sweep(1001);
+        assert!(!sessions.open.contains_key(&short) && sessions.open.contains_key(&used));
+        sessions.sweep(1800);
+        assert!(sessions.open.contains_key(&used));
+        sessions.sweep(1801);
+        assert_eq!(sessions.open.keys().copied().collect::<Vec<_>>(), [long]);
+        assert_eq!((sessions.counters.expired, sessions.expiry.len()), (2, 1));
+    }
+}

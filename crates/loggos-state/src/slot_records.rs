@@ -1,0 +1,49 @@
+//! The records of an applied slot with their positions and timestamps, whether they were appended
+//! or relocated there.
+//!
+//! Reads and the compaction use it. Guarantee: commands that had no effect are left out, and the
+//! records of each log come in the order of their positions.
+
+use loggos_base::{LogId, Position, SlotLayout};
+
+use super::batch::BatchView;
+
+/// Records of one log that arrived together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredRecords<'a> {
+    pub log: LogId,
+    pub first: Position,
+    pub records: u32,
+    /// When they arrived, in milliseconds since 1970.
+    pub timestamp_ms: u64,
+    pub block: &'a [u8],
+}
+
+/// Calls `visit` for the records in the `value` of a slot, until it returns `false`. Returns
+/// whether it never did. `next`: the logs that are wanted, sorted, each with the first position of
+/// its span in the `layout`.
+pub fn visit_records<'a>(
+    value: &'a [u8],
+    layout: &SlotLayout,
+    next: &mut [(LogId, Position)],
+    mut visit: impl FnMut(StoredRecords<'a>) -> bool,
+) -> bool {
+    let Ok(view) = BatchView::parse(value) else { return true };
+    let arrival_ms = layout.timestamp_ms.max(view.timestamp_ms());
+    view.commands().enumerate().all(|(index, command)| {
+        let log = command.log;
+        let wanted = next.binary_search_by_key(&log, |(log, _)| *log).ok();
+        let Some(at) = wanted.filter(|_| command.records > 0 && !layout.is_refused(index)) else {
+            return true;
+        };
+        let mut visit = |(records, timestamp_ms, block): (u32, u64, &'a [u8])| {
+            let first = next[at].1;
+            next[at].1 = first.plus(records.into());
+            visit(StoredRecords { log, first, records, timestamp_ms, block })
+        };
+        match command.relocation() {
+            Some(relocation) => relocation.arrivals().all(visit),
+            None => visit((command.records, arrival_ms, command.block)),
+        }
+    })
+}

@@ -1,0 +1,265 @@
+//! The encoded state of a state machine: its frame, and how its parts are encoded and decoded.
+//!
+//! Used by [`super::StateMachine::encode`] and [`super::StateMachine::decode`]. Little-endian:
+//!
+//! ```text
+//!   0  u32 magic "LgM1"
+//!   4  u16 version, u16 size of the configuration (0 in epoch 0), the configuration
+//!      u64 applied slot, u64 records, u64 log time in ms, u64 last timestamp
+//!      hash:     u64, u32 hashes, each u64 slot, u64 hash
+//!      tokens:   from version 5 on: u64 last number, u32 how many, by name: u64 number, u16
+//!                size, the hash of the secret, the token
+//!      logs:     u32 last number, u32 how many, by number:
+//!                u32 number, u32 largest record, u64 tail, u64 fence, u64 last timestamp, u32
+//!                bytes since the last point, u64 x 3 retention, u64 first, u8 points of its index,
+//!                each u64 slot, u64 position, u64 timestamp, u64 bytes before; if bit 7 of their
+//!                count is set, u64 x 5 for relocated records; u16 name size, name
+//!      sessions: u64 last number, u32 how many, by number:
+//!                u64 number, u32 timeout in ms, u32 window, u64 owner if bit 31 of that is set,
+//!                u128 nonce, u64 log time of its last command, u64 its last sequence, u32
+//!                remembered results, each u32 kind, u32, u64
+//!      keys:     in version 6: the key spaces (`kv.rs`)
+//!      u32 checksum of everything before
+//! ```
+//!
+//! Guarantee: any bytes are rejected, or become a state that a state machine can have. No more
+//! memory is allocated than the bytes justify.
+
+use loggos_base::limits::KIB;
+use loggos_base::{Checksum, Configuration, RunningChecksum};
+use loggos_protocol::kv::Reader;
+
+const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
+const VERSION: u16 = Parts::Keys as u16;
+/// The oldest version that is still read. No log of it was relocated; the rest is the same.
+const VERSION_OLDEST: u16 = 3;
+const CHECKSUM_SIZE: usize = 4;
+/// The checksum is updated whenever so many bytes were written: they are still in the processor's
+/// cache.
+const FOLD_BYTES: usize = 64 * KIB;
+
+/// The highest position, sequence, session number, number of records or log time that is accepted.
+/// No state machine counts so far, and one that continues from there cannot overflow in centuries
+/// of appends.
+pub(super) const COUNTER_MAX: u64 = 1 << 62;
+
+/// What a state has besides logs and sessions, and so its version. Each has all that is before it.
+/// The lowest one that will do is written, so that an upgrade can be taken back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Parts {
+    Logs = 4,
+    Tokens = 5,
+    Keys = 6,
+}
+
+impl Parts {
+    pub(super) fn of(has_tokens: bool, has_keys: bool) -> Parts {
+        match (has_tokens, has_keys) {
+            (_, true) => Parts::Keys,
+            (true, false) => Parts::Tokens,
+            (false, false) => Parts::Logs,
+        }
+    }
+}
+
+/// Why bytes are not a valid state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    /// They are too short or too long.
+    #[error("the state is too short or too long")]
+    Size,
+    /// They do not begin like a state.
+    #[error("this is not the state of a state machine")]
+    Magic,
+    /// An older version wrote them.
+    #[error("the state has version {0}, where {VERSION} is known")]
+    Version(u16),
+    /// A newer version wrote them.
+    #[error("the state has version {0}, and {VERSION} is the newest known one")]
+    Newer(u16),
+    /// Their checksum does not match.
+    #[error("the state's checksum does not match")]
+    Checksum,
+    /// A counter is too high: it would overflow later.
+    #[error("the state is invalid: {0} is over the limit of {COUNTER_MAX}")]
+    Counter(&'static str),
+    /// No state machine can have this state.
+    #[error("the state is invalid: {0}")]
+    Wrong(&'static str),
+}
+
+/// Encodes a state piece by piece. The default is for a piece alone.
+#[derive(Debug, Default)]
+pub(super) struct Encoder {
+    out: Vec<u8>,
+    checksum: RunningChecksum,
+    /// How many bytes are in the checksum.
+    folded: usize,
+}
+
+impl Encoder {
+    /// Begins with magic, version and configuration.
+    pub(super) fn begin(configuration: Option<&Configuration>, parts: Parts) -> Encoder {
+        let mut encoder = Encoder::default();
+        encoder.put_u32(MAGIC);
+        encoder.put_u16(parts as u16);
+        let configuration = configuration.map(Configuration::encode).unwrap_or_default();
+        encoder.put_u16(configuration.len() as u16);
+        encoder.put_bytes(&configuration);
+        encoder
+    }
+
+    /// What has been encoded so far.
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.out
+    }
+
+    /// Reserves memory for so many more bytes, and for the end of the state.
+    pub(super) fn reserve(&mut self, bytes: usize) {
+        self.out.reserve_exact(bytes + CHECKSUM_SIZE);
+    }
+
+    pub(crate) fn put_u8(&mut self, value: u8) {
+        self.out.push(value);
+    }
+
+    pub(super) fn put_u16(&mut self, value: u16) {
+        self.out.extend_from_slice(&value.to_le_bytes());
+    }
+
+    pub(super) fn put_u32(&mut self, value: u32) {
+        self.out.extend_from_slice(&value.to_le_bytes());
+    }
+
+    pub(super) fn put_u64(&mut self, value: u64) {
+        self.out.extend_from_slice(&value.to_le_bytes());
+    }
+
+    pub(super) fn put_u128(&mut self, value: u128) {
+        self.out.extend_from_slice(&value.to_le_bytes());
+    }
+
+    pub(super) fn put_bytes(&mut self, bytes: &[u8]) {
+        self.out.extend_from_slice(bytes);
+    }
+
+    /// Adds bytes at the end of a log or a session.
+    pub(super) fn put_last(&mut self, bytes: &[u8]) {
+        self.out.extend_from_slice(bytes);
+        if self.out.len() - self.folded >= FOLD_BYTES {
+            self.fold();
+        }
+    }
+
+    /// Has `put` add bytes to the end.
+    pub(super) fn put_with<T>(&mut self, put: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        let result = put(&mut self.out);
+        self.fold();
+        result
+    }
+
+    fn fold(&mut self) {
+        self.checksum.update(&self.out[self.folded..]);
+        self.folded = self.out.len();
+    }
+
+    /// Adds the checksum and returns the bytes.
+    pub(super) fn end(mut self) -> Vec<u8> {
+        self.fold();
+        self.out.extend_from_slice(&self.checksum.finish().0.to_le_bytes());
+        self.out
+    }
+}
+
+/// Decodes a state: what is left of it.
+pub(super) struct Decoder<'a> {
+    rest: &'a [u8],
+    parts: Parts,
+}
+
+impl<'a> Decoder<'a> {
+    /// Checks the frame. Returns the configuration, and what follows it.
+    pub(super) fn open(
+        bytes: &'a [u8],
+    ) -> Result<(Decoder<'a>, Option<Configuration>), DecodeError> {
+        let end = bytes.len().checked_sub(CHECKSUM_SIZE).ok_or(DecodeError::Size)?;
+        let (content, checksum) = bytes.split_at(end);
+        let mut head = Decoder { rest: content, parts: Parts::Logs };
+        if head.u32()? != MAGIC {
+            return Err(DecodeError::Magic);
+        }
+        let (version, size) = (head.u16()?, head.u16()?);
+        if Checksum::of(content).0.to_le_bytes() != *checksum {
+            return Err(DecodeError::Checksum);
+        }
+        match version {
+            VERSION_OLDEST..=VERSION => {
+                head.parts = Parts::of(version == Parts::Tokens as u16, version == VERSION);
+            }
+            version if version > VERSION => return Err(DecodeError::Newer(version)),
+            version => return Err(DecodeError::Version(version)),
+        }
+        let configuration = Configuration::decode(head.bytes(usize::from(size))?);
+        if size > 0 && configuration.is_none() {
+            return Err(DecodeError::Wrong("its configuration cannot be read"));
+        }
+        Ok((head, configuration))
+    }
+
+    pub(super) fn parts(&self) -> Parts {
+        self.parts
+    }
+
+    /// Has `decode` take a part that is in the encoding of key spaces.
+    pub(super) fn take_with<T>(&mut self, decode: fn(&mut Reader<'_>) -> Option<T>) -> Option<T> {
+        let mut from = Reader::new(self.rest);
+        let decoded = decode(&mut from);
+        self.rest = from.rest();
+        decoded
+    }
+
+    pub(super) fn bytes(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
+        let (bytes, rest) = self.rest.split_at_checked(count).ok_or(DecodeError::Size)?;
+        self.rest = rest;
+        Ok(bytes)
+    }
+
+    pub(super) fn array<const SIZE: usize>(&mut self) -> Result<&'a [u8; SIZE], DecodeError> {
+        let (bytes, rest) = self.rest.split_first_chunk().ok_or(DecodeError::Size)?;
+        self.rest = rest;
+        Ok(bytes)
+    }
+
+    pub(crate) fn u8(&mut self) -> Result<u8, DecodeError> {
+        self.array().map(|[byte]| *byte)
+    }
+
+    pub(super) fn u16(&mut self) -> Result<u16, DecodeError> {
+        self.array().map(|bytes| u16::from_le_bytes(*bytes))
+    }
+
+    pub(super) fn u32(&mut self) -> Result<u32, DecodeError> {
+        self.array().map(|bytes| u32::from_le_bytes(*bytes))
+    }
+
+    pub(super) fn u64(&mut self) -> Result<u64, DecodeError> {
+        self.array().map(|bytes| u64::from_le_bytes(*bytes))
+    }
+
+    pub(super) fn u128(&mut self) -> Result<u128, DecodeError> {
+        self.array().map(|bytes| u128::from_le_bytes(*bytes))
+    }
+
+    /// A number that only rises.
+    pub(super) fn counter(&mut self, what: &'static str) -> Result<u64, DecodeError> {
+        match self.u64()? {
+            value if value <= COUNTER_MAX => Ok(value),
+            _ => Err(DecodeError::Counter(what)),
+        }
+    }
+
+    /// Checks that nothing is left.
+    pub(super) fn end(&self) -> Result<(), DecodeError> {
+        if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Size) }
+    }
+}

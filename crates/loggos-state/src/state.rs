@@ -1,0 +1,698 @@
+//! The state that chosen slots build up: logs, sessions, tokens, keys, and the last applied slot.
+//!
+//! `node/` calls it for every chosen slot, in slot order, while it serves and when it replays its
+//! log at start. The outcome of a command depends only on the slots before it. Conditions, fences
+//! and duplicates are checked here and nowhere else.
+
+use std::collections::VecDeque;
+
+use loggos_base::{
+    Action, Checksum, Configuration, Epoch, FEATURE_LEVEL_MAX, LogConfig, LogId, Position,
+    Retention, SessionConfig, SessionId, Slot, SlotLayout, TokenId,
+};
+
+use super::batch::{BatchError, BatchView, Command, CommandKind, configuration_of};
+use super::hash::{SlotStateHash, StateHash};
+use super::kv::{KeySpaces, Tick};
+use super::logs::Logs;
+use super::outcome::{AppendRejection, CommandOutcome};
+use super::sessions::{DuplicateCheck, SessionCounters, SessionLimits, Sessions};
+use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
+use super::tokens::{StoredToken, Tokens};
+
+/// The state machine of one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StateMachine {
+    applied: Slot,
+    /// Records appended to all logs.
+    records: u64,
+    time_ms: u64,
+    timestamp_ms: u64,
+    /// None in epoch 0.
+    configuration: Option<Configuration>,
+    hash: StateHash,
+    logs: Logs,
+    sessions: Sessions,
+    tokens: Tokens,
+    keys: KeySpaces,
+}
+
+impl StateMachine {
+    /// The state before the first slot.
+    pub fn new() -> StateMachine {
+        StateMachine::default()
+    }
+
+    /// The last slot applied.
+    pub fn applied(&self) -> Slot {
+        self.applied
+    }
+
+    /// The log's time: for how many milliseconds the group has had a leader, according to the
+    /// batches. It never goes back, and stops while there is no leader.
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    /// When the last records arrived, in milliseconds since 1970, by the clocks of the leaders. It
+    /// never goes back.
+    pub fn timestamp_ms(&self) -> u64 {
+        self.timestamp_ms
+    }
+
+    /// Records appended to all logs together, deleted ones included.
+    pub fn records(&self) -> u64 {
+        self.records
+    }
+
+    /// The position of the next record in the log `default`.
+    pub fn tail(&self) -> Position {
+        self.logs.tail(LogId(0)).expect("the log `default` always exists")
+    }
+
+    /// Below this slot, no slot has a record of any log that is kept: none of them is ever read
+    /// again. It never goes back. Slots above it may be without such records, too.
+    ///
+    /// The same on every replica that has applied the same slots, and kept in checkpoints. Costs
+    /// nothing.
+    pub fn first_needed_slot(&self) -> Slot {
+        self.logs.first_slot().unwrap_or(self.applied.next())
+    }
+
+    /// The configuration that governs the next slot; none in epoch 0.
+    pub fn configuration(&self) -> Option<&Configuration> {
+        self.configuration.as_ref()
+    }
+
+    /// The epoch of the next slot.
+    pub fn epoch(&self) -> Epoch {
+        self.configuration.as_ref().map_or(Epoch(0), |configuration| configuration.epoch)
+    }
+
+    fn feature_level(&self) -> u16 {
+        self.configuration.as_ref().map_or(0, |configuration| configuration.feature_level)
+    }
+
+    /// Whether a further log can be created.
+    pub fn has_room_for_log(&self) -> bool {
+        !self.logs.is_full(self.feature_level())
+    }
+
+    /// The logs of the group.
+    pub fn logs(&self) -> &Logs {
+        &self.logs
+    }
+
+    /// The tokens of the cluster, as this group has them.
+    pub fn tokens(&self) -> &Tokens {
+        &self.tokens
+    }
+
+    /// The key spaces of the group.
+    pub fn keys(&self) -> &KeySpaces {
+        &self.keys
+    }
+
+    /// Adds the last applied slot to the hash of the state: the checksum of its value, and its
+    /// outcomes. The hash is kept at each multiple of `interval`, which is the same on every
+    /// replica. Returns the hash, if it was kept.
+    pub fn hash_applied(
+        &mut self,
+        value: Checksum,
+        outcomes: &[CommandOutcome],
+        interval: u64,
+    ) -> Option<SlotStateHash> {
+        let counters = [self.records, self.time_ms, self.timestamp_ms];
+        self.hash.add(self.applied, value, outcomes, counters, interval);
+        self.hash.hashes().back().copied().filter(|hash| hash.slot == self.applied)
+    }
+
+    /// The latest hashes, the oldest first.
+    pub fn state_hashes(&self) -> &VecDeque<SlotStateHash> {
+        self.hash.hashes()
+    }
+
+    /// Counts one record too many: for tests of what compares states.
+    #[doc(hidden)]
+    pub fn miscount(&mut self) {
+        self.records += 1;
+    }
+
+    /// Sets the limits of the sessions: the same on every replica, before anything is applied.
+    pub fn set_session_limits(&mut self, limits: SessionLimits) {
+        self.sessions.set_limits(limits);
+    }
+
+    /// Sets how many logs there may be at most ([`super::LOGS_MAX`]), `default` included: as
+    /// [`StateMachine::set_session_limits`].
+    pub fn set_logs_max(&mut self, count: usize) {
+        self.logs.set_count_max(count);
+    }
+
+    /// How many sessions are open, and how many results they remember.
+    pub fn sessions(&self) -> (usize, u64) {
+        (self.sessions.count(), self.sessions.results())
+    }
+
+    /// What was counted of sessions since the state machine was created or decoded.
+    pub fn session_counters(&self) -> SessionCounters {
+        self.sessions.counters
+    }
+
+    /// Counts sessions on from where `before` was, whose place this state takes.
+    pub fn keep_session_counters(&mut self, before: &StateMachine) {
+        self.sessions.counters = before.sessions.counters;
+    }
+
+    pub(super) fn session_table(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    /// Encodes what stands before the logs and the sessions (`encoding.rs`).
+    pub(super) fn encode_head(&self) -> Encoder {
+        let parts = Parts::of(self.tokens.is_used(), self.keys.is_used());
+        let mut out = Encoder::begin(self.configuration.as_ref(), parts);
+        out.put_u64(self.applied.0);
+        out.put_u64(self.records);
+        out.put_u64(self.time_ms);
+        out.put_u64(self.timestamp_ms);
+        self.hash.encode(&mut out);
+        if parts >= Parts::Tokens {
+            self.tokens.encode(&mut out);
+        }
+        out
+    }
+
+    /// A state machine that continues where the encoded one was.
+    ///
+    /// # Errors
+    /// The bytes are damaged, have another version, or are not a valid state.
+    pub fn decode(bytes: &[u8]) -> Result<StateMachine, DecodeError> {
+        let (mut from, configuration) = Decoder::open(bytes)?;
+        let applied = Slot(from.u64()?);
+        if applied > Slot::MAX {
+            return Err(DecodeError::Wrong("its slot is over the limit"));
+        }
+        let (records, time_ms) = (from.counter("its records")?, from.counter("its log time")?);
+        let timestamp_ms = from.counter("its timestamp")?;
+        let hash = StateHash::decode(&mut from, applied)?;
+        let has_tokens = from.parts() >= Parts::Tokens;
+        let tokens = if has_tokens { Tokens::decode(&mut from)? } else { Tokens::default() };
+        let logs = Logs::decode(&mut from, applied)?;
+        let sessions = Sessions::decode(&mut from)?;
+        let keys = match from.parts() {
+            Parts::Keys => from.take_with(KeySpaces::decode),
+            _ => Some(KeySpaces::default()),
+        };
+        let keys = keys.ok_or(DecodeError::Wrong("its key spaces are cut off, or out of order"))?;
+        from.end()?;
+        Ok(StateMachine {
+            applied,
+            records,
+            time_ms,
+            timestamp_ms,
+            configuration,
+            hash,
+            logs,
+            sessions,
+            tokens,
+            keys,
+        })
+    }
+
+    /// Applies the value of `slot`, adds an outcome for each command to `outcomes`, and returns the
+    /// slot's layout.
+    ///
+    /// # Errors
+    /// This version does not understand the value. Nothing has been applied then, the slot still
+    /// comes next, and the replica must stop. All replicas of this version see the same bytes and
+    /// stop at the same slot; newer ones continue.
+    ///
+    /// # Panics
+    /// When `slot` is not the one after the last: a gap here would be a wrong answer later.
+    pub fn apply(
+        &mut self,
+        slot: Slot,
+        value: &[u8],
+        outcomes: &mut Vec<CommandOutcome>,
+    ) -> Result<SlotLayout, BatchError> {
+        assert_eq!(slot, self.applied.next(), "slots are applied in order, each once");
+        let batch = BatchView::parse(value)?;
+        if batch.names_too_many_logs() {
+            // Its layout might need more bytes than are reserved for it.
+            return Err(BatchError::Inconsistent);
+        }
+        if let Some(next) = configuration_of(value)
+            && next.epoch > self.epoch()
+            && !next.permits(FEATURE_LEVEL_MAX)
+        {
+            return Err(BatchError::FeatureLevel(next.feature_level));
+        }
+        self.applied = slot;
+        self.time_ms = self.time_ms.max(batch.log_time_ms());
+        self.timestamp_ms = self.timestamp_ms.max(batch.timestamp_ms());
+        self.sessions.sweep(self.time_ms);
+        self.keys.begin_slot();
+        let mut layout = SlotLayout::default();
+        for (index, command) in batch.commands().enumerate() {
+            let (outcome, is_new) = self.apply_command(&command);
+            let added = is_new && matches!(outcome, CommandOutcome::Appended(_));
+            if added {
+                self.records += u64::from(command.records);
+            } else if command.records > 0
+                && outcome != (CommandOutcome::Relocated { is_taken: true })
+            {
+                layout.refuse(index);
+            }
+            outcomes.push(outcome);
+        }
+        self.logs.end_slot(&mut layout);
+        if batch.relocates() {
+            layout.timestamp_ms = SlotLayout::RELOCATED;
+        } else if !layout.spans.is_empty() && self.timestamp_ms > batch.timestamp_ms() {
+            layout.timestamp_ms = self.timestamp_ms;
+        }
+        Ok(layout)
+    }
+
+    /// Checks a command against its token. A log that does not exist is refused later.
+    fn authorize(&self, command: &Command<'_>) -> Result<(), AppendRejection> {
+        if command.token == TokenId::NONE {
+            return Ok(());
+        }
+        let token = self.tokens.valid(command.token, self.timestamp_ms);
+        let token = token.ok_or(AppendRejection::Unauthenticated)?;
+        let on_log =
+            |action| self.logs.name(command.log).is_none_or(|name| token.permits(action, name));
+        let is_permitted = match command.kind {
+            CommandKind::Append => on_log(Action::Append),
+            CommandKind::OpenSession | CommandKind::CloseSession => token.has(Action::Append),
+            CommandKind::Trim => on_log(Action::Trim),
+            CommandKind::DeleteLog | CommandKind::SetRetention => on_log(Action::Manage),
+            CommandKind::CreateLog => LogConfig::decode(command.block)
+                .is_some_and(|config| token.permits(Action::Manage, &config.name)),
+            // The name of its key space is in its block.
+            CommandKind::ChangeKeys => true,
+            _ => token.has(Action::Admin),
+        };
+        if is_permitted { Ok(()) } else { Err(AppendRejection::Denied) }
+    }
+
+    /// The outcome, and whether it is new (`false`: it is remembered).
+    fn apply_command(&mut self, command: &Command<'_>) -> (CommandOutcome, bool) {
+        match (command.kind, self.authorize(command)) {
+            (CommandKind::Append, permitted @ (Ok(()) | Err(AppendRejection::Denied))) => {
+                self.append(command, permitted)
+            }
+            (_, Ok(())) => (self.change(command), true),
+            (_, Err(rejection)) => (CommandOutcome::Rejected(rejection), true),
+        }
+    }
+
+    /// Applies a command that is no append.
+    fn change(&mut self, command: &Command<'_>) -> CommandOutcome {
+        match command.kind {
+            CommandKind::Append => unreachable!("it has a place in its session"),
+            CommandKind::CreateToken => {
+                let token = StoredToken::decode(command.block).expect("parsed");
+                CommandOutcome::Token(self.tokens.create(token, self.timestamp_ms))
+            }
+            CommandKind::RevokeToken => CommandOutcome::Token(
+                self.tokens.revoke(str::from_utf8(command.block).expect("parsed")),
+            ),
+            CommandKind::OpenSession => SessionConfig::decode(command.block)
+                .and_then(|config| self.sessions.open(config, command.token, self.time_ms))
+                .map_or(CommandOutcome::SessionRefused, CommandOutcome::SessionOpened),
+            CommandKind::CloseSession => {
+                self.sessions.close(command.conditions.session, command.token);
+                CommandOutcome::SessionClosed
+            }
+            CommandKind::CreateLog => {
+                let made = LogConfig::decode(command.block)
+                    .and_then(|config| self.logs.create(config, self.feature_level()));
+                made.map_or(CommandOutcome::LogRefused, |(log, created)| {
+                    CommandOutcome::LogCreated { log, created }
+                })
+            }
+            CommandKind::DeleteLog => {
+                if self.logs.delete(command.log) {
+                    CommandOutcome::LogDeleted(command.log)
+                } else {
+                    CommandOutcome::NoLogDeleted(command.log)
+                }
+            }
+            CommandKind::Configure => {
+                let next = Configuration::decode(command.block).expect("parsed");
+                // A leader may propose again what an earlier epoch has left behind its end.
+                if next.epoch.0 == self.epoch().0 + 1 {
+                    self.configuration = Some(next);
+                }
+                CommandOutcome::Configured(self.epoch())
+            }
+            CommandKind::StartAt => {
+                let first = u64::from_le_bytes(command.block.try_into().expect("parsed"));
+                CommandOutcome::Started(self.logs.start_at(command.log, Position(first)))
+            }
+            CommandKind::ChangeKeys => {
+                let token = (command.token, self.tokens.valid(command.token, self.timestamp_ms));
+                match self.keys.apply(self.applied, command.block, token) {
+                    Ok(reply) => CommandOutcome::KeysChanged(Checksum::of(reply)),
+                    Err(rejection) => CommandOutcome::Rejected(rejection),
+                }
+            }
+            CommandKind::Tick => {
+                CommandOutcome::Ticked(self.keys.tick(Tick::decode(command.block).expect("parsed")))
+            }
+            CommandKind::Found => CommandOutcome::Founded,
+            CommandKind::Relocate => {
+                let relocation = command.relocation().expect("parsed");
+                let is_taken = self.logs.relocate(self.applied, command.log, &relocation);
+                CommandOutcome::Relocated { is_taken }
+            }
+            CommandKind::SetRetention => {
+                let retention = Retention::decode(command.block.try_into().expect("parsed"));
+                match self.logs.set_retention(command.log, retention) {
+                    Ok(()) => CommandOutcome::RetentionSet,
+                    Err(rejection) => CommandOutcome::Rejected(rejection),
+                }
+            }
+            CommandKind::Trim => {
+                let before =
+                    Position(u64::from_le_bytes(command.block.try_into().expect("parsed")));
+                match self.logs.trim(command.log, command.conditions.fence, before) {
+                    Ok(first) => CommandOutcome::Trimmed { first },
+                    Err(rejection) => CommandOutcome::Rejected(rejection),
+                }
+            }
+        }
+    }
+
+    /// An append that is not `permitted` still takes its turn in its session.
+    fn append(
+        &mut self,
+        command: &Command<'_>,
+        permitted: Result<(), AppendRejection>,
+    ) -> (CommandOutcome, bool) {
+        let Command { log, conditions, records, block, .. } = command;
+        let outcome = |result| match result {
+            Ok(placed) => CommandOutcome::Appended(placed),
+            Err(refusal) => CommandOutcome::Rejected(refusal),
+        };
+        let now = (self.applied, self.timestamp_ms);
+        let mut append =
+            || permitted.and_then(|()| self.logs.append(now, *log, conditions, *records, block));
+        if conditions.session == SessionId::NONE {
+            return (outcome(append()), true);
+        }
+        match self.sessions.check(conditions, command.token, self.time_ms) {
+            DuplicateCheck::New => {
+                let result = append();
+                self.sessions.remember(conditions, result);
+                (outcome(result), true)
+            }
+            DuplicateCheck::Duplicate(result) => (outcome(result), false),
+            DuplicateCheck::Rejected(refusal) => (CommandOutcome::Rejected(refusal), true),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::records::push_record;
+    use loggos_base::{AppendConditions, Batch, BlockPool, FenceToken, Sequence, Span};
+
+    use super::*;
+    use crate::batch::{BATCH_HEADER_SIZE, COMMAND_HEADER_SIZE};
+    use crate::{AppendRejection, BatchBuilder, PositionRange};
+
+    /// A state machine, and the next batch for it.
+    struct Fixture {
+        machine: StateMachine,
+        builder: BatchBuilder,
+        time_ms: u64,
+    }
+
+    impl Fixture {
+        fn new() -> Fixture {
+            let builder = BatchBuilder::new(BlockPool::new(0));
+            Fixture { machine: StateMachine::new(), builder, time_ms: 0 }
+        }
+
+        fn append(&mut self, log: u32, records: u32, conditions: AppendConditions) -> &mut Fixture {
+            let mut block = Vec::new();
+            (0..records).for_each(|_| push_record(&mut block, b"twelve bytes"));
+            self.builder
+                .push(&Command { conditions, ..Command::append(LogId(log), records, &block) });
+            self
+        }
+
+        fn command(&mut self, kind: CommandKind, log: u32, block: &[u8]) -> &mut Fixture {
+            let conditions = AppendConditions::default();
+            self.builder.push(&Command { conditions, ..Command::new(kind, LogId(log), block) });
+            self
+        }
+
+        /// Applies what was pushed as one slot.
+        fn apply(&mut self) -> (Vec<CommandOutcome>, SlotLayout) {
+            let batch = if self.builder.is_empty() {
+                Batch::noop()
+            } else {
+                self.builder.seal(self.time_ms)
+            };
+            let mut outcomes = Vec::new();
+            let slot = self.machine.applied().next();
+            let layout = self.machine.apply(slot, batch.value(), &mut outcomes).unwrap();
+            (outcomes, layout)
+        }
+
+        fn session(&mut self) -> SessionId {
+            let config = SessionConfig { timeout_ms: 10_000, window: 8, nonce: 0 };
+            match self.command(CommandKind::OpenSession, 0, &config.encode()).apply().0[..] {
+                [CommandOutcome::SessionOpened(session)] => session,
+                ref other => panic!("{other:?}"),
+            }
+        }
+
+        fn log(&mut self, config: &LogConfig) -> u32 {
+            match self.command(CommandKind::CreateLog, 0, &config.encode()).apply().0[..] {
+                [CommandOutcome::LogCreated { log, created: true }] => log.0,
+                ref other => panic!("{other:?}"),
+            }
+        }
+    }
+
+    const NONE: AppendConditions = AppendConditions {
+        session: SessionId::NONE,
+        sequence: Sequence(0),
+        unanswered: 0,
+        if_tail: None,
+        fence: None,
+    };
+
+    fn appended(first: u64, records: u32) -> CommandOutcome {
+        CommandOutcome::Appended(PositionRange { first: Position(first), records })
+    }
+
+    fn span(log: u32, first: u64, records: u32) -> Span {
+        Span { log: LogId(log), first: Position(first), records }
+    }
+
+    #[test]
+    fn positions_are_contiguous() {
+        let mut fixture = Fixture::new();
+        fixture.append(0, 2, NONE).append(5, 1, NONE).append(0, 1, NONE);
+        let (outcomes, layout) = fixture.apply();
+        let refused = CommandOutcome::Rejected(AppendRejection::NoSuchLog(LogId(5)));
+        assert_eq!(outcomes, [appended(0, 2), refused, appended(2, 1)]);
+        assert_eq!(
+            layout,
+            SlotLayout { spans: vec![span(0, 0, 3)], refused: vec![0b10], timestamp_ms: 0 }
+        );
+        assert_eq!(fixture.apply(), (vec![], SlotLayout::default()), "a no-op");
+        let layout = fixture.append(0, 3, NONE).apply().1;
+        assert_eq!(layout, SlotLayout::simple(Position(3), 3));
+        let machine = &fixture.machine;
+        assert_eq!(
+            (machine.applied(), machine.tail(), machine.records()),
+            (Slot(3), Position(6), 6)
+        );
+    }
+
+    #[test]
+    fn logs_have_their_own_positions() {
+        let mut fixture = Fixture::new();
+        let (a, b) = (fixture.log(&LogConfig::named("a")), fixture.log(&LogConfig::named("b")));
+        fixture.append(b, 1, NONE).append(0, 2, NONE).append(b, 2, NONE);
+        let (outcomes, layout) = fixture.append(a, 0, NONE).apply();
+        assert_eq!(outcomes, [appended(0, 1), appended(0, 2), appended(1, 2), appended(0, 0)]);
+        assert_eq!(layout.spans, [span(0, 0, 2), span(b, 0, 3)]);
+        fixture.append(b, 1, NONE).command(CommandKind::DeleteLog, b, &[]).append(b, 1, NONE);
+        let (outcomes, layout) = fixture.append(0, 1, NONE).apply();
+        let gone = CommandOutcome::Rejected(AppendRejection::NoSuchLog(LogId(b)));
+        assert_eq!(
+            outcomes,
+            [appended(3, 1), CommandOutcome::LogDeleted(LogId(b)), gone, appended(2, 1)]
+        );
+        assert_eq!(
+            layout,
+            SlotLayout { spans: vec![span(0, 2, 1)], refused: vec![0b100], timestamp_ms: 0 }
+        );
+    }
+
+    #[test]
+    fn if_tail_rejects_whole_append() {
+        let mut fixture = Fixture::new();
+        let if_tail = |at| AppendConditions { if_tail: Some(Position(at)), ..NONE };
+        fixture.append(0, 2, if_tail(0)).append(0, 2, if_tail(0)).append(0, 1, if_tail(2));
+        let (outcomes, layout) = fixture.apply();
+        let moved = CommandOutcome::Rejected(AppendRejection::TailMoved { tail: Position(2) });
+        assert_eq!(outcomes, [appended(0, 2), moved, appended(2, 1)]);
+        assert_eq!(
+            layout,
+            SlotLayout { spans: vec![span(0, 0, 3)], refused: vec![0b10], timestamp_ms: 0 }
+        );
+    }
+
+    #[test]
+    fn trims_never_go_back_or_beyond_the_tail() {
+        let mut fixture = Fixture::new();
+        let trim = |fixture: &mut Fixture, log, before: u64| {
+            fixture.command(CommandKind::Trim, log, &before.to_le_bytes()).apply().0[0]
+        };
+        let trimmed = |first| CommandOutcome::Trimmed { first: Position(first) };
+        fixture.append(0, 5, NONE).apply();
+        fixture.append(0, 5, NONE).apply();
+        assert_eq!(fixture.machine.first_needed_slot(), Slot(1));
+        let outcomes = [6, 3, 100, 7].map(|before| trim(&mut fixture, 0, before));
+        assert_eq!(outcomes, [6, 6, 10, 10].map(trimmed));
+        assert_eq!(fixture.machine.first_needed_slot(), Slot(7), "no record is kept");
+        let missing = CommandOutcome::Rejected(AppendRejection::NoSuchLog(LogId(9)));
+        assert_eq!(trim(&mut fixture, 9, 1), missing);
+        // In one slot: what is appended behind the trim is kept.
+        fixture.append(0, 2, NONE).command(CommandKind::Trim, 0, &12_u64.to_le_bytes());
+        let (outcomes, layout) = fixture.append(0, 1, NONE).apply();
+        assert_eq!(outcomes, [appended(10, 2), trimmed(12), appended(12, 1)]);
+        assert_eq!(layout.spans, [span(0, 10, 3)]);
+        assert_eq!(fixture.machine.first_needed_slot(), Slot(8));
+        assert_eq!(fixture.machine.logs().first(LogId(0)), Some(Position(12)));
+    }
+
+    #[test]
+    fn fence_rejects_lower_tokens() {
+        let mut fixture = Fixture::new();
+        let fence = |token| AppendConditions { fence: Some(FenceToken(token)), ..NONE };
+        fixture.append(0, 1, fence(5)).append(0, 1, fence(4)).append(0, 1, NONE);
+        fixture.append(0, 1, fence(5)).append(0, 0, fence(7)).append(0, 1, fence(5));
+        let wrong_tail = AppendConditions { if_tail: Some(Position(9)), ..fence(8) };
+        let (outcomes, _) = fixture.append(0, 1, wrong_tail).append(0, 1, fence(7)).apply();
+        let fenced =
+            |token| CommandOutcome::Rejected(AppendRejection::Fenced { token: FenceToken(token) });
+        let moved = CommandOutcome::Rejected(AppendRejection::TailMoved { tail: Position(2) });
+        let expected = [
+            appended(0, 1),
+            fenced(5),
+            fenced(5),
+            appended(1, 1),
+            appended(2, 0),
+            fenced(7),
+            moved,
+            appended(2, 1),
+        ];
+        assert_eq!(outcomes, expected);
+    }
+
+    #[test]
+    fn duplicate_append_adds_nothing() {
+        let mut fixture = Fixture::new();
+        let session = fixture.session();
+        let nth = |sequence| AppendConditions {
+            session,
+            sequence: Sequence(sequence),
+            unanswered: 5,
+            ..NONE
+        };
+        let lost = AppendConditions { if_tail: Some(Position(9)), ..nth(2) };
+        fixture.append(0, 2, nth(1)).append(0, 1, lost).append(0, 2, nth(1));
+        let (outcomes, layout) = fixture.append(0, 1, nth(3)).apply();
+        let moved = CommandOutcome::Rejected(AppendRejection::TailMoved { tail: Position(2) });
+        assert_eq!(outcomes, [appended(0, 2), moved, appended(0, 2), appended(2, 1)]);
+        assert_eq!(
+            layout,
+            SlotLayout { spans: vec![span(0, 0, 3)], refused: vec![0b110], timestamp_ms: 0 }
+        );
+        // Again, much later: even the refusal is the first one, though the tail is elsewhere.
+        let (outcomes, layout) = fixture.append(0, 1, lost).append(0, 1, nth(3)).apply();
+        assert_eq!(outcomes, [moved, appended(2, 1)]);
+        assert!(layout.spans.is_empty());
+        let gap = CommandOutcome::Rejected(AppendRejection::OutOfOrder { expected: Sequence(4) });
+        assert_eq!(fixture.append(0, 1, nth(5)).apply().0, [gap]);
+    }
+
+    #[test]
+    fn sessions_age_by_log_time() {
+        let mut fixture = Fixture::new();
+        fixture.time_ms = 50_000;
+        let session = fixture.session();
+        let first = AppendConditions { session, sequence: Sequence(1), ..NONE };
+        fixture.time_ms = 1; // Another leader, whose count starts anew.
+        assert_eq!(fixture.append(0, 1, first).apply().0, [appended(0, 1)]);
+        assert_eq!(fixture.machine.time_ms(), 50_000);
+        fixture.time_ms = 60_001;
+        let expired = CommandOutcome::Rejected(AppendRejection::SessionExpired);
+        assert_eq!(fixture.append(0, 1, first).apply().0, [expired]);
+    }
+
+    #[test]
+    fn rejects_large_records() {
+        let mut fixture = Fixture::new();
+        let log = fixture.log(&LogConfig { record_bytes_max: 11, ..LogConfig::named("small") });
+        let too_large = CommandOutcome::Rejected(AppendRejection::RecordTooLarge { limit: 11 });
+        assert_eq!(fixture.append(log, 1, NONE).apply().0, [too_large]);
+        let log = fixture.log(&LogConfig { record_bytes_max: 12, ..LogConfig::named("wide") });
+        assert_eq!(fixture.append(log, 1, NONE).apply().0, [appended(0, 1)]);
+    }
+
+    #[test]
+    fn rejects_undeclared_logs() {
+        let mut fixture = Fixture::new();
+        let log = fixture.log(&LogConfig::named("a"));
+        let value = fixture.append(log, 1, NONE).builder.seal(0);
+        let mut lying = value.value().to_vec();
+        lying[28..32].fill(0);
+        let mut outcomes = Vec::new();
+        let slot = fixture.machine.applied().next();
+        assert_eq!(
+            fixture.machine.apply(slot, &lying, &mut outcomes),
+            Err(BatchError::Inconsistent),
+            "or its layout would not fit where it is kept"
+        );
+        assert!(outcomes.is_empty());
+        assert_eq!(fixture.machine.logs().get(LogId(log)).unwrap().tail, Position(0));
+    }
+
+    #[test]
+    fn unknown_value_is_not_applied() {
+        let mut fixture = Fixture::new();
+        fixture.append(0, 2, NONE).apply();
+        let before = fixture.machine.encode();
+        let sealed = fixture.append(0, 1, NONE).append(0, 3, NONE).builder.seal(9);
+        let mut value = sealed.value().to_vec();
+        // The kind of the second command: the first one has a record of twelve bytes.
+        value[BATCH_HEADER_SIZE + COMMAND_HEADER_SIZE + 16] = 99;
+        for value in [&value[..], b"garbage", &[0; 64]] {
+            let mut outcomes = Vec::new();
+            let slot = fixture.machine.applied().next();
+            assert!(fixture.machine.apply(slot, value, &mut outcomes).is_err());
+            assert!(outcomes.is_empty());
+            assert_eq!(fixture.machine.encode(), before, "nothing has changed");
+        }
+        let slot = fixture.machine.applied().next();
+        fixture.machine.apply(slot, Batch::noop().value(), &mut Vec::new()).unwrap();
+    }
+
+    #[test]
+    #[should_panic(expected = "slots are applied in order")]
+    fn panics_on_slot_gap() {
+        let _ = StateMachine::new().apply(Slot(2), &[], &mut Vec::new());
+    }
+}

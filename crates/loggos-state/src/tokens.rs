@@ -1,0 +1,269 @@
+//! The tokens of a group: for each the hash of its secret, and what it permits.
+//!
+//! They are a part of the state. A command names its client's token by a number that is never used
+//! again, and is checked against it when it is applied. Example: a new leader has recovered the
+//! slot that revokes a token, and has not applied it yet. It takes an append of that token, and
+//! proposes it behind that slot. A check at the proposal would let it pass.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+
+use loggos_base::{IdMap, Token, TokenId};
+
+use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
+
+/// The most tokens of a cluster.
+pub(crate) const TOKENS_MAX: usize = 4096;
+
+/// The SHA-256 of a token's secret.
+pub type SecretHash = [u8; 32];
+
+/// A token as a command and a snapshot hold it: the hash, then the token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredToken {
+    pub hash: SecretHash,
+    pub token: Token,
+}
+
+impl StoredToken {
+    pub fn encode(&self) -> Vec<u8> {
+        [&self.hash[..], &self.token.encode()].concat()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<StoredToken> {
+        let (hash, token) = bytes.split_first_chunk()?;
+        Some(StoredToken { hash: *hash, token: Token::decode(token)? })
+    }
+}
+
+/// What became of a command that creates or revokes a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenOutcome {
+    /// The token exists with this secret, or has just been revoked.
+    Done,
+    /// Another token has its name, or its secret.
+    Exists,
+    /// There are as many tokens as there may be.
+    TooMany,
+    /// There is no such token to revoke.
+    Unknown,
+}
+
+/// The tokens of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tokens {
+    by_id: IdMap<TokenId, StoredToken>,
+    by_name: BTreeMap<String, TokenId>,
+    by_hash: BTreeMap<SecretHash, TokenId>,
+    /// The number of the last token created.
+    last: TokenId,
+}
+
+impl Tokens {
+    /// How many there are, expired ones included.
+    pub fn count(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// Differs after each creation and each revocation.
+    pub fn version(&self) -> (TokenId, usize) {
+        (self.last, self.count())
+    }
+
+    /// The token with this number, unless it was revoked or has expired by `now_ms`.
+    pub fn valid(&self, id: TokenId, now_ms: u64) -> Option<&Token> {
+        self.by_id.get(&id).map(|stored| &stored.token).filter(|token| !token.has_expired(now_ms))
+    }
+
+    /// The number of the token whose secret has this hash.
+    pub fn find(&self, hash: &SecretHash) -> Option<TokenId> {
+        self.by_hash.get(hash).copied()
+    }
+
+    /// The tokens with a name above `after`, by name.
+    pub fn by_name_after(&self, after: &str) -> impl Iterator<Item = &Token> {
+        let rest = self.by_name.range::<str, _>((Excluded(after), Unbounded));
+        rest.map(|(_, id)| &self.by_id[id].token)
+    }
+
+    /// Creates a token, or finds the very same one. Expired ones make room if there is none.
+    pub(super) fn create(&mut self, new: StoredToken, now_ms: u64) -> TokenOutcome {
+        if let Some(id) = self.by_name.get(&new.token.name).or(self.by_hash.get(&new.hash)) {
+            return if self.by_id[id] == new { TokenOutcome::Done } else { TokenOutcome::Exists };
+        }
+        if self.count() >= TOKENS_MAX {
+            let expired = self.by_name_after("").find(|token| token.has_expired(now_ms));
+            let Some(name) = expired.map(|token| token.name.clone()) else {
+                return TokenOutcome::TooMany;
+            };
+            self.revoke(&name);
+        }
+        self.last = TokenId(self.last.0 + 1);
+        self.insert(self.last, new);
+        TokenOutcome::Done
+    }
+
+    fn insert(&mut self, id: TokenId, stored: StoredToken) {
+        self.by_name.insert(stored.token.name.clone(), id);
+        self.by_hash.insert(stored.hash, id);
+        self.by_id.insert(id, stored);
+    }
+
+    pub(super) fn revoke(&mut self, name: &str) -> TokenOutcome {
+        let Some(id) = self.by_name.remove(name) else { return TokenOutcome::Unknown };
+        let stored = self.by_id.remove(&id).expect("a name belongs to a token");
+        self.by_hash.remove(&stored.hash);
+        TokenOutcome::Done
+    }
+
+    /// Whether there ever was one. Until then a snapshot has no part for them.
+    pub(super) fn is_used(&self) -> bool {
+        self.last != TokenId::NONE
+    }
+
+    pub(super) fn encode(&self, out: &mut Encoder) {
+        out.put_u64(self.last.0);
+        out.put_u32(self.count() as u32);
+        for id in self.by_name.values() {
+            let stored = self.by_id[id].encode();
+            out.put_u64(id.0);
+            out.put_u16(stored.len() as u16);
+            out.put_last(&stored);
+        }
+    }
+
+    pub(super) fn decode(from: &mut Decoder<'_>) -> Result<Tokens, DecodeError> {
+        let wrong = DecodeError::Wrong("its tokens cannot be read, or are out of order");
+        let last = TokenId(from.counter("its last token's number")?);
+        let (mut tokens, count) = (Tokens { last, ..Tokens::default() }, from.u32()? as usize);
+        // A state with keys has the table also while that is empty.
+        if count > TOKENS_MAX || (!tokens.is_used() && from.parts() == Parts::Tokens) {
+            return Err(wrong);
+        }
+        for _ in 0..count {
+            let (id, size) = (TokenId(from.u64()?), from.u16()?);
+            let stored = StoredToken::decode(from.bytes(size.into())?).ok_or(wrong)?;
+            let is_next = tokens.by_name.keys().next_back() < Some(&stored.token.name)
+                && (1..=last.0).contains(&id.0)
+                && !tokens.by_id.contains_key(&id)
+                && !tokens.by_hash.contains_key(&stored.hash);
+            if !is_next {
+                return Err(wrong);
+            }
+            tokens.insert(id, stored);
+        }
+        Ok(tokens)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::{
+        Action, AppendConditions, BlockPool, FenceToken, LogConfig, LogId, Sequence, SessionConfig,
+        SessionId,
+    };
+
+    use super::super::{
+        AppendRejection, BatchBuilder, Command, CommandKind, CommandOutcome, StateEncoding,
+        StateMachine,
+    };
+    use super::*;
+
+    const DENIED: CommandOutcome = CommandOutcome::Rejected(AppendRejection::Denied);
+    const INVALID: CommandOutcome = CommandOutcome::Rejected(AppendRejection::Unauthenticated);
+
+    fn stored(number: u16, expires_ms: Option<u64>) -> StoredToken {
+        let token = Token {
+            name: format!("t{number}"),
+            actions: vec![Action::Append, Action::Manage],
+            logs: vec!["own/*".to_owned()],
+            expires_ms,
+            ..Token::default()
+        };
+        let mut hash = [0; 32];
+        hash[..2].copy_from_slice(&number.to_le_bytes());
+        StoredToken { hash, token }
+    }
+
+    fn apply(machine: &mut StateMachine, token: u64, command: Command<'_>) -> CommandOutcome {
+        let (mut builder, mut outcomes) = (BatchBuilder::new(BlockPool::new(0)), Vec::new());
+        builder.push(&Command { token: TokenId(token), ..command });
+        let (slot, now_ms) = (machine.applied().next(), machine.applied().0 + 1);
+        machine.apply(slot, builder.seal_at(0, now_ms).value(), &mut outcomes).unwrap();
+        // Every state on the way survives a checkpoint.
+        let state = StateEncoding::begin(machine).advance(machine, usize::MAX).unwrap();
+        assert_eq!(&StateMachine::decode(&state).unwrap(), machine);
+        outcomes[0]
+    }
+
+    /// Tokens 1 and 2, of which the second expires in slot 9; log 1 is theirs.
+    fn machine() -> StateMachine {
+        let mut machine = StateMachine::new();
+        for stored in [stored(1, None), stored(2, Some(9))] {
+            apply(
+                &mut machine,
+                0,
+                Command::new(CommandKind::CreateToken, LogId(0), &stored.encode()),
+            );
+        }
+        let own = LogConfig::named("own/a").encode();
+        apply(&mut machine, 1, Command::new(CommandKind::CreateLog, LogId(0), &own));
+        machine
+    }
+
+    fn fence(log: u32, session: u64, sequence: u64) -> Command<'static> {
+        let (session, sequence, fence) =
+            (SessionId(session), Sequence(sequence), Some(FenceToken(1)));
+        let conditions = AppendConditions { session, sequence, fence, ..Default::default() };
+        Command { conditions, ..Command::append(LogId(log), 0, &[]) }
+    }
+
+    #[test]
+    fn scope_expiry_and_revocation_hold_when_applied() {
+        let machine = &mut machine();
+        let other = LogConfig::named("other").encode();
+        assert_eq!(
+            apply(machine, 1, Command::new(CommandKind::CreateLog, LogId(0), &other)),
+            DENIED
+        );
+        assert_eq!(apply(machine, 1, Command::new(CommandKind::Trim, LogId(1), &[0; 8])), DENIED);
+        assert_eq!(apply(machine, 1, fence(0, 0, 0)), DENIED);
+        let revoke = Command::new(CommandKind::RevokeToken, LogId(0), b"t1");
+        assert_eq!(apply(machine, 1, revoke), DENIED);
+        assert!(matches!(apply(machine, 2, fence(1, 0, 0)), CommandOutcome::Appended(_)));
+        assert_eq!(apply(machine, 2, fence(1, 0, 0)), INVALID);
+        assert_eq!(apply(machine, 0, revoke), CommandOutcome::Token(TokenOutcome::Done));
+        assert_eq!(apply(machine, 1, fence(1, 0, 0)), INVALID);
+    }
+
+    #[test]
+    fn session_belongs_to_its_token() {
+        let machine = &mut machine();
+        let open = SessionConfig { timeout_ms: 9000, window: 9, nonce: 7 }.encode();
+        let open = Command::new(CommandKind::OpenSession, LogId(0), &open);
+        assert_eq!(apply(machine, 1, open), CommandOutcome::SessionOpened(SessionId(1)));
+        assert_eq!(apply(machine, 2, open), CommandOutcome::SessionRefused);
+        let expired = CommandOutcome::Rejected(AppendRejection::SessionExpired);
+        assert_eq!(apply(machine, 2, fence(1, 1, 1)), expired);
+        apply(machine, 2, Command { kind: CommandKind::CloseSession, ..fence(0, 1, 0) });
+        // A denied append takes its turn, so the next one is in order.
+        assert_eq!(apply(machine, 1, fence(0, 1, 1)), DENIED);
+        assert!(matches!(apply(machine, 1, fence(1, 1, 2)), CommandOutcome::Appended(_)));
+    }
+
+    #[test]
+    fn full_table_drops_only_expired_tokens() {
+        let mut tokens = Tokens::default();
+        for number in 0..TOKENS_MAX as u16 {
+            assert_eq!(
+                tokens.create(stored(number, (number == 7).then_some(5)), 0),
+                TokenOutcome::Done
+            );
+        }
+        assert_eq!(tokens.create(stored(1, None), 0), TokenOutcome::Done);
+        assert_eq!(tokens.create(stored(1, Some(1)), 0), TokenOutcome::Exists);
+        assert_eq!(tokens.create(stored(9000, None), 4), TokenOutcome::TooMany);
+        assert_eq!(tokens.create(stored(9000, None), 5), TokenOutcome::Done);
+        assert_eq!(tokens.revoke("t7"), TokenOutcome::Unknown);
+    }
+}

@@ -1,0 +1,219 @@
+//! One file operation as a disk thread carries it out, by blocking system calls.
+//!
+//! Used by [`super::disk_threads`]. Guarantees: a durable write ends well only after its bytes are
+//! flushed; a short write is neither continued nor flushed, and reported as it is; EINTR and EAGAIN
+//! are repeated within a bound, but a failed flush never is: after it the kernel may report success
+//! for data that it has dropped.
+
+use std::io::IoSlice;
+use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
+
+use loggos_io::{FileOptions, LogSync, Sync};
+use rustix::fs::{AtFlags, FallocateFlags};
+use rustix::io::{Errno, ReadWriteFlags};
+
+use crate::uring::storage::{file_mode, open_flags};
+
+/// How often an operation is started again after EINTR or EAGAIN before the error is reported.
+pub(super) const ATTEMPTS_MAX: usize = 100;
+
+/// Memory of an operation in flight. The operation's entry in [`super::disk::Operations`] owns it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Span {
+    address: *mut u8,
+    length: usize,
+}
+
+// SAFETY: the owner keeps the memory, unmoved and untouched, until the disk thread has reported the
+// end of the operation. A thread that never reports it keeps the memory for good (it is leaked).
+unsafe impl Send for Span {}
+
+impl Span {
+    /// The first `length` bytes of `bytes`, to be read from by a write.
+    pub(crate) fn of(bytes: &[u8]) -> Span {
+        Span { address: bytes.as_ptr().cast_mut(), length: bytes.len() }
+    }
+
+    /// `length` bytes from `address` on, to be filled by a read.
+    pub(crate) fn to_fill(address: *mut u8, length: usize) -> Span {
+        Span { address, length }
+    }
+}
+
+/// An operation and what it works on. Descriptors stay open until its end is reported.
+#[derive(Debug)]
+pub(super) enum Job {
+    Read {
+        file: RawFd,
+        offset: u64,
+        memory: Span,
+    },
+    Write {
+        file: RawFd,
+        offset: u64,
+        parts: Vec<Span>,
+        sync: Sync,
+    },
+    Allocate {
+        file: RawFd,
+        length: u64,
+    },
+    /// Of a file or a folder.
+    Flush {
+        file: RawFd,
+    },
+    Open {
+        folder: RawFd,
+        name: String,
+        options: FileOptions,
+    },
+    Rename {
+        folder: RawFd,
+        from: String,
+        to: String,
+    },
+    Remove {
+        folder: RawFd,
+        name: String,
+    },
+}
+
+/// What an operation has brought.
+#[derive(Debug)]
+pub(super) enum Done {
+    /// The bytes transferred, or 0.
+    Count(u32),
+    /// The file that was opened.
+    Opened(OwnedFd),
+}
+
+/// The result of an operation.
+pub(super) type JobResult = Result<Done, Errno>;
+
+/// How a disk thread makes writes durable.
+#[derive(Clone, Debug)]
+pub(super) struct Context {
+    /// Changes once, if the kernel turns out not to know RWF_DSYNC.
+    pub log_sync: LogSync,
+    #[cfg(test)]
+    pub faults: std::sync::Arc<super::tests::Faults>,
+}
+
+impl Context {
+    /// The parts that the next write is given: fewer, or an error, where a test says so.
+    fn next_write<'a, 'b>(&self, parts: &'a [IoSlice<'b>]) -> Result<&'a [IoSlice<'b>], Errno> {
+        #[cfg(test)]
+        return self.faults.next_write(parts);
+        #[cfg(not(test))]
+        Ok(parts)
+    }
+
+    /// The error with which the next flush ends, where a test says so.
+    fn next_flush(&self) -> Result<(), Errno> {
+        #[cfg(test)]
+        return self.faults.next_flush();
+        #[cfg(not(test))]
+        Ok(())
+    }
+}
+
+impl Job {
+    /// Whether a client may wait for this one alone.
+    pub(crate) fn is_durable_write(&self) -> bool {
+        matches!(self, Job::Write { sync: Sync::Durable, .. })
+    }
+
+    /// Carries the operation out.
+    pub(crate) fn run(&self, context: &mut Context) -> JobResult {
+        let count = match self {
+            Job::Read { file, offset, memory } => read(*file, *offset, *memory)?,
+            Job::Write { file, offset, parts, sync } => {
+                write(*file, *offset, parts, *sync, context)?
+            }
+            Job::Allocate { file, length } => {
+                let file = borrow(*file);
+                repeat(|| rustix::fs::fallocate(file, FallocateFlags::empty(), 0, *length))?;
+                0
+            }
+            Job::Flush { file } => {
+                context.next_flush()?;
+                rustix::fs::fsync(borrow(*file))?;
+                0
+            }
+            Job::Open { folder, name, options } => {
+                let (folder, flags) = (borrow(*folder), open_flags(*options));
+                let open = || rustix::fs::openat(folder, name.as_str(), flags, file_mode());
+                return repeat(open).map(Done::Opened);
+            }
+            Job::Rename { folder, from, to } => {
+                let folder = borrow(*folder);
+                repeat(|| rustix::fs::renameat(folder, from.as_str(), folder, to.as_str()))?;
+                0
+            }
+            Job::Remove { folder, name } => {
+                let folder = borrow(*folder);
+                repeat(|| rustix::fs::unlinkat(folder, name.as_str(), AtFlags::empty()))?;
+                0
+            }
+        };
+        Ok(Done::Count(count as u32))
+    }
+}
+
+fn borrow<'a>(file: RawFd) -> BorrowedFd<'a> {
+    // SAFETY: who has requested the operation keeps the descriptor open until its end is reported;
+    // the borrow does not outlive `Job::run`.
+    unsafe { BorrowedFd::borrow_raw(file) }
+}
+
+/// Repeats a call that a signal or a lack of resources has ended.
+fn repeat<T>(mut call: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
+    for _ in 0..ATTEMPTS_MAX {
+        match call() {
+            Err(Errno::INTR) => {}
+            Err(Errno::AGAIN) => rustix::thread::sched_yield(),
+            result => return result,
+        }
+    }
+    call()
+}
+
+fn read(file: RawFd, offset: u64, memory: Span) -> Result<usize, Errno> {
+    // SAFETY: the span is valid and used by this operation alone until its end is reported (see
+    // `Span`), and block memory is always initialised.
+    let memory = unsafe { std::slice::from_raw_parts_mut(memory.address, memory.length) };
+    repeat(|| rustix::io::pread(borrow(file), &mut *memory, offset))
+}
+
+fn write(
+    file: RawFd,
+    offset: u64,
+    parts: &[Span],
+    sync: Sync,
+    context: &mut Context,
+) -> Result<usize, Errno> {
+    // SAFETY: the spans are valid until the end of the operation is reported (see `Span`), and
+    // nobody writes to memory that is being written to a disk.
+    let bytes = |part: &Span| unsafe { std::slice::from_raw_parts(part.address, part.length) };
+    let slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(bytes(part))).collect();
+    let total: usize = parts.iter().map(|part| part.length).sum();
+    if sync == Sync::Durable && context.log_sync == LogSync::Dsync {
+        let write = || {
+            let slices = context.next_write(&slices)?;
+            rustix::io::pwritev2(borrow(file), slices, offset, ReadWriteFlags::DSYNC)
+        };
+        match repeat(write) {
+            // Some sandboxes (gVisor) do not know the flag. Nothing was written.
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => context.log_sync = LogSync::WriteThenFsync,
+            result => return result,
+        }
+    }
+    let written =
+        repeat(|| rustix::io::pwritev(borrow(file), context.next_write(&slices)?, offset))?;
+    // A short write is not durable, and must not seem to be.
+    if sync == Sync::Durable && written == total {
+        context.next_flush()?;
+        rustix::fs::fdatasync(borrow(file))?;
+    }
+    Ok(written)
+}

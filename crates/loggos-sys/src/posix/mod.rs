@@ -1,0 +1,446 @@
+//! Disk, network and clock by plain system calls, for hosts that forbid io_uring: one [`Posix`] per
+//! thread implements [`loggos_io::Io`] as [`crate::uring::Uring`] does, with one wait for all.
+//!
+//! Sockets are non-blocking and watched by epoll. File operations run on a few threads
+//! ([`disk_threads`]), which block in the kernel, and wake the loop when it sleeps. So a durable
+//! write costs two more switches between threads than on io_uring. Only `cli` chooses it.
+//! Guarantees:
+//! - memory of a file operation is kept until its thread has reported the end, also if the `Posix`
+//!   is dropped in between;
+//! - the event of a durable write means that the device has flushed it;
+//! - the bytes of a connection arrive in order, and its `Closed` comes once and last.
+
+#![allow(unsafe_code)]
+
+mod disk;
+mod disk_threads;
+mod jobs;
+mod recv;
+mod sockets;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::buffer::spare_capacity;
+use rustix::event::epoll::{self, EventData, EventFlags};
+use rustix::io::Errno;
+use rustix::time::Timespec;
+
+use crate::uring::migration::{HandoffMessage, MIGRATIONS_MAX};
+use crate::uring::poll::BusyPoll;
+use crate::uring::resolver::Mailbox;
+use crate::uring::{
+    DirLock, DirectStorage, DrainStatus, MigrationEndpoint, Resolver, SocketOptions, Waker,
+    read_clock, read_time_of_day_ms, voluntary_switches,
+};
+use loggos_base::Instant;
+use loggos_io::{Clock, Event, Io, LogSync, LookupId, Wait};
+
+use disk::Operations;
+use disk_threads::{DiskThreads, JobId};
+use jobs::{Context, JobResult};
+use recv::RecvPool;
+use sockets::{Sockets, WAKER};
+
+pub(crate) use recv::Chunk;
+
+/// The most events that one look at epoll returns; the rest comes with the next one.
+const EVENTS_MAX: usize = 256;
+
+/// How long dropping a [`Posix`] waits for operations in flight. If a device hangs for longer,
+/// their memory is leaked, not freed while a thread may use it.
+const DRAIN_MAX: Duration = Duration::from_secs(10);
+
+/// The options of one [`Posix`]; the defaults serve production.
+#[derive(Clone, Debug)]
+pub struct PosixOptions {
+    /// Receive buffers shared by all connections.
+    pub recv_buffers: usize,
+    /// Size of one receive buffer in bytes.
+    pub recv_buffer_bytes: usize,
+    /// The most connections at once, up to 65536.
+    pub connections_max: usize,
+    /// Connections that wait in the kernel to be accepted.
+    pub listen_backlog: i32,
+    /// What every socket is set to.
+    pub sockets: SocketOptions,
+    /// How durable writes are made durable.
+    pub log_sync: LogSync,
+    /// How long a turn may look for news before it sleeps, at most; zero: it sleeps at once.
+    pub busy_poll_max: Duration,
+    /// Resolves names. All threads of a process share one.
+    pub resolver: Resolver,
+}
+
+impl Default for PosixOptions {
+    fn default() -> PosixOptions {
+        let same = crate::uring::UringOptions::default();
+        PosixOptions {
+            recv_buffers: same.recv_buffers.into(),
+            recv_buffer_bytes: same.recv_buffer_bytes,
+            connections_max: same.connections_max,
+            listen_backlog: same.listen_backlog,
+            sockets: same.sockets(),
+            log_sync: same.log_sync,
+            busy_poll_max: same.busy_poll_max,
+            resolver: same.resolver,
+        }
+    }
+}
+
+/// Why a [`Posix`] cannot be made.
+#[derive(Debug, thiserror::Error)]
+pub enum PosixError {
+    /// The data directory cannot be used.
+    #[error("cannot use the data directory {path}: {source}")]
+    DataDir {
+        /// The path of the directory.
+        path: String,
+        /// The error of the system call.
+        source: io::Error,
+    },
+    /// The process lacks descriptors or threads.
+    #[error("{what}: {source}; see the limits of the process (ulimit -n, ulimit -u)")]
+    Setup {
+        /// What was tried, in words.
+        what: &'static str,
+        /// The error of the system call.
+        source: io::Error,
+    },
+}
+
+fn setup(what: &'static str) -> impl FnOnce(io::Error) -> PosixError {
+    move |source| PosixError::Setup { what, source }
+}
+
+/// Disk, network and clock of one thread. Made and used on the same thread (it is not `Send`).
+/// Dropping it waits until no disk thread uses its memory.
+pub struct Posix {
+    epoll: OwnedFd,
+    storage: DirectStorage,
+    /// None without a data directory.
+    disk: Option<DiskThreads>,
+    operations: Operations,
+    sockets: Sockets,
+    recv: Rc<RecvPool>,
+    waker: Waker,
+    drain_status: DrainStatus,
+    now: Instant,
+    options: PosixOptions,
+    poll: BusyPoll,
+    /// The number of voluntary context switches of this thread when it was last read.
+    switches: i64,
+    /// Events that arose outside a turn; the next turn returns them.
+    deferred: Vec<Event<Chunk>>,
+    /// Where the results of look-ups arrive, and the number of look-ups in flight.
+    mailbox: Arc<Mailbox>,
+    lookups_inflight: usize,
+    lookups_started: u64,
+    /// The data directory's lock, held until no operation is in flight.
+    lock: Option<OwnedFd>,
+    /// The channels to the other threads of the process, if there are several.
+    migration: Option<MigrationEndpoint>,
+    /// Kept between turns, so that they allocate nothing.
+    ready: Vec<epoll::Event>,
+    finished: Vec<(JobId, JobResult)>,
+    #[cfg(test)]
+    faults: Arc<tests::Faults>,
+}
+
+impl Posix {
+    /// Sets everything up for the calling thread. `data_dir` is the folder of its files; without
+    /// one every file operation fails.
+    ///
+    /// # Errors
+    /// When the data directory cannot be opened for O_DIRECT in the log's blocks, or the process
+    /// has no descriptors or threads left.
+    pub fn new(data_dir: Option<&Path>, options: PosixOptions) -> Result<Posix, PosixError> {
+        assert!(options.connections_max <= 1 << 16, "too many connections");
+        let waker = Waker::new().map_err(setup("cannot make an eventfd"))?;
+        #[cfg(test)]
+        let faults = Arc::new(tests::Faults::default());
+        let context = Context {
+            log_sync: options.log_sync,
+            #[cfg(test)]
+            faults: faults.clone(),
+        };
+        let (storage, disk) = match data_dir {
+            None => (DirectStorage::none(), None),
+            Some(path) => {
+                let opened = DirectStorage::new(path)
+                    .and_then(|storage| storage.check_alignment().map(|()| storage));
+                let storage = opened.map_err(|source| PosixError::DataDir {
+                    path: path.display().to_string(),
+                    source,
+                })?;
+                let disk = DiskThreads::new(waker.clone(), &context);
+                (storage, Some(disk.map_err(setup("cannot start the disk threads"))?))
+            }
+        };
+        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC);
+        let epoll = epoll.map_err(|errno| setup("cannot make an epoll object")(errno.into()))?;
+        epoll::add(&epoll, waker.fd(), EventData::new_u64(WAKER), EventFlags::IN)
+            .map_err(|errno| setup("cannot watch an eventfd")(errno.into()))?;
+        Ok(Posix {
+            epoll,
+            storage,
+            disk,
+            operations: Operations::default(),
+            sockets: Sockets::new(options.connections_max),
+            recv: RecvPool::new(options.recv_buffers, options.recv_buffer_bytes),
+            mailbox: Mailbox::new(waker.clone()),
+            lookups_inflight: 0,
+            lookups_started: 0,
+            waker,
+            drain_status: DrainStatus::default(),
+            now: read_clock(),
+            poll: BusyPoll::new(options.busy_poll_max),
+            switches: 0,
+            options,
+            deferred: Vec::new(),
+            lock: None,
+            migration: None,
+            ready: Vec::with_capacity(EVENTS_MAX),
+            finished: Vec::new(),
+            #[cfg(test)]
+            faults,
+        })
+    }
+
+    /// Holds `lock` until the last operation is over: a write that hangs outlives this value, and
+    /// with it the lock. If the process is killed, the kernel closes its files only after each of
+    /// its threads has left the system call that it is in.
+    ///
+    /// # Errors
+    /// When there is no descriptor left.
+    ///
+    /// # Panics
+    /// When it holds a lock already.
+    pub fn hold_lock(&mut self, lock: &DirLock) -> Result<(), PosixError> {
+        assert!(self.lock.is_none(), "one lock is held");
+        let file = lock.fd().try_clone_to_owned().map_err(setup("cannot hold the lock"))?;
+        self.lock = Some(file);
+        Ok(())
+    }
+
+    /// A handle that wakes this loop from other threads.
+    pub fn waker(&self) -> Waker {
+        self.waker.clone()
+    }
+
+    /// Tells other threads what this value still waits for, once it is being dropped.
+    pub fn drain_status(&self) -> DrainStatus {
+        self.drain_status.clone()
+    }
+
+    /// Connects this thread with the others of its process.
+    pub fn set_migration_endpoint(&mut self, endpoint: MigrationEndpoint) {
+        endpoint.attach(0, self.waker());
+        self.migration = Some(endpoint);
+    }
+
+    /// Tells the thread that accepts connections that this one serves its group from now on.
+    pub fn start_serving(&mut self) {
+        if let Some(endpoint) = &self.migration {
+            endpoint.start_serving();
+        }
+    }
+
+    /// Starts a look-up of a name.
+    fn start_look_up(&mut self, name: &str) -> LookupId {
+        self.lookups_started += 1;
+        self.lookups_inflight += 1;
+        let lookup = LookupId(self.lookups_started);
+        self.options.resolver.ask(name, lookup, &self.mailbox);
+        lookup
+    }
+
+    fn take_lookups(&mut self, events: &mut Vec<Event<Chunk>>) {
+        if self.lookups_inflight == 0 {
+            return;
+        }
+        for (lookup, found) in self.mailbox.take() {
+            self.lookups_inflight -= 1;
+            events.push(Event::LookedUp { lookup, addresses: found.map_err(io::Error::other) });
+        }
+    }
+
+    /// Takes over the connections that other threads have sent.
+    fn receive_connections(&mut self, events: &mut Vec<Event<Chunk>>) {
+        let Some(mut endpoint) = self.migration.take() else { return };
+        endpoint.end_sleep();
+        // Bounded: what arrives meanwhile is for the next turn.
+        for _ in 0..MIGRATIONS_MAX {
+            let Some(message) = endpoint.receive() else { break };
+            let HandoffMessage { fd, from, received } = message;
+            // Without room the descriptor is dropped, so the peer sees the end of the stream.
+            if let Ok(Some(conn)) = self.adopt_socket(fd) {
+                events.push(Event::Migrated { conn, from, received });
+            }
+        }
+        self.migration = Some(endpoint);
+    }
+
+    /// How long the loop may sleep now.
+    fn sleep_limit(&self, wait: Wait) -> Duration {
+        let Wait::AtMost(limit) = wait else { return Duration::ZERO };
+        let has_reads = self.sockets.has_pending_reads() && !self.recv.is_empty();
+        if has_reads || self.sockets.has_pending_accepts() {
+            return Duration::ZERO;
+        }
+        match self.sockets.next_deadline() {
+            None => limit,
+            Some(deadline) => limit.min(deadline.since(read_clock())),
+        }
+    }
+
+    /// Waits up to `limit` for a change of a socket or a wake, then collects everything that has
+    /// happened.
+    fn collect(&mut self, limit: Duration, events: &mut Vec<Event<Chunk>>) -> io::Result<()> {
+        let limit =
+            Timespec { tv_sec: limit.as_secs() as i64, tv_nsec: i64::from(limit.subsec_nanos()) };
+        let mut ready = std::mem::take(&mut self.ready);
+        ready.clear();
+        match epoll::wait(&self.epoll, spare_capacity(&mut ready), Some(&limit)) {
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+        for event in ready.drain(..) {
+            match event.data.u64() {
+                // Before the queues are looked into that a wake announces.
+                WAKER => {
+                    if self.waker.take() {
+                        events.push(Event::Woken);
+                    }
+                }
+                socket => self.on_socket(socket, event.flags, events),
+            }
+        }
+        self.ready = ready;
+        self.accept(events);
+        self.receive(events);
+        self.take_finished(events);
+        self.receive_connections(events);
+        self.take_lookups(events);
+        Ok(())
+    }
+
+    /// Looks for news for a while, then sleeps up to `limit`. Returns whether the thread has
+    /// yielded meanwhile.
+    fn wait(&mut self, limit: Duration, events: &mut Vec<Event<Chunk>>) -> io::Result<bool> {
+        let (entered, before) = (read_clock(), events.len());
+        let budget = self.poll.budget().min(limit);
+        let mut has_yielded = false;
+        while read_clock().since(entered) < budget {
+            self.collect(Duration::ZERO, events)?;
+            if events.len() > before {
+                break;
+            }
+            rustix::thread::sched_yield();
+            has_yielded = true;
+        }
+        if events.len() == before {
+            let left = limit.saturating_sub(read_clock().since(entered));
+            let may_sleep = self.announce_sleep();
+            self.collect(if may_sleep { left } else { Duration::ZERO }, events)?;
+        }
+        self.poll.learn(read_clock().since(entered));
+        Ok(has_yielded)
+    }
+
+    /// Announces to the other threads that this one may sleep. Returns whether it may: none of them
+    /// has anything for it.
+    fn announce_sleep(&mut self) -> bool {
+        self.disk.as_mut().is_none_or(DiskThreads::announce_sleep)
+            && self.migration.as_mut().is_none_or(MigrationEndpoint::announce_sleep)
+    }
+
+    /// Whether this thread has slept since the last call.
+    fn has_slept(&mut self) -> bool {
+        let switches = voluntary_switches();
+        std::mem::replace(&mut self.switches, switches) != switches
+    }
+
+    /// Waits until no disk thread uses memory of this value. Returns whether that is so.
+    fn drain(&mut self) -> bool {
+        let Some(disk) = &mut self.disk else { return true };
+        for id in disk.take_unstarted() {
+            self.forget(id);
+        }
+        // From here on nothing but an end of an operation wakes the loop.
+        self.sockets = Sockets::new(0);
+        let deadline = read_clock() + DRAIN_MAX;
+        let mut events = Vec::new();
+        while !self.operations.is_empty() {
+            let left = deadline.since(read_clock());
+            self.drain_status.set(Some(self.operations.describe()));
+            let limit = if self.announce_sleep() { left } else { Duration::ZERO };
+            if left.is_zero() || self.collect(limit, &mut events).is_err() {
+                return false;
+            }
+            events.clear();
+        }
+        self.disk.iter_mut().for_each(DiskThreads::join);
+        true
+    }
+}
+
+impl Drop for Posix {
+    fn drop(&mut self) {
+        if self.drain() {
+            self.drain_status.set(None);
+            return;
+        }
+        // A thread still works: leak what it uses instead of freeing it, and with it the lock.
+        std::mem::forget(std::mem::take(&mut self.operations));
+        std::mem::forget(std::mem::replace(&mut self.storage, DirectStorage::none()));
+        std::mem::forget(self.lock.take());
+    }
+}
+
+impl Clock for Posix {
+    fn now(&self) -> Instant {
+        self.now
+    }
+
+    fn measure(&self) -> Instant {
+        read_clock().max(self.now)
+    }
+
+    fn time_of_day_ms(&self) -> u64 {
+        read_time_of_day_ms()
+    }
+}
+
+impl Io for Posix {
+    fn turn(&mut self, wait: Wait, events: &mut Vec<Event<Chunk>>) -> io::Result<()> {
+        let before = events.len();
+        // The disk takes longest, so it begins first.
+        self.disk.iter_mut().for_each(DiskThreads::start);
+        events.append(&mut self.deferred);
+        self.start_sends(events);
+        let limit = self.sleep_limit(wait);
+        let waits = events.len() == before && !limit.is_zero();
+        let has_yielded = if waits {
+            self.wait(limit, events)?
+        } else {
+            self.collect(Duration::ZERO, events)?;
+            false
+        };
+        // After everything that this turn returns. Otherwise a request could arrive after the
+        // reading by which its lease is checked, when that lease is over.
+        self.now = read_clock().max(self.now);
+        if self.operations.writes() > 0 && !has_yielded && !(waits && self.has_slept()) {
+            // A disk thread whose write has ended needs a processor to go on. A loop that never
+            // sleeps could keep it waiting until the timer tick.
+            rustix::thread::sched_yield();
+        }
+        Ok(())
+    }
+}

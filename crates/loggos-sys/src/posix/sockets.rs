@@ -1,0 +1,505 @@
+//! The network of [`Posix`]: non-blocking sockets, which epoll reports once for each change.
+//!
+//! Called through the [`Net`] trait and by the turn of [`Posix`]. Guarantees: a connection has at
+//! most one send in progress; `Closed` comes once, after all received bytes; no event names a
+//! connection that is gone, for ids are never reused.
+
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use loggos_base::{GroupId, Instant};
+use loggos_io::{CloseReason, ConnId, Event, LookupId, MIGRATION_BYTES_MAX, Net, SendPart};
+use rustix::event::epoll::{self, EventData, EventFlags};
+use rustix::io::Errno;
+use rustix::net::{
+    RecvFlags, SendAncillaryBuffer, SendFlags, SocketFlags, SocketType, acceptfrom_with, sockopt,
+};
+
+use super::{Chunk, Posix};
+use crate::uring::migration::{Dispatched, HandoffMessage};
+use crate::uring::sockets::{configure, family, set_buffers, shutdown};
+
+/// The pause before accepting again after the process has run out of descriptors or memory.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// The most connections that are accepted in one turn.
+const ACCEPTS_MAX: usize = 64;
+/// The most buffers that one connection fills in one turn, so that it does not starve the others.
+const READS_MAX: usize = 8;
+
+/// The bits of a [`ConnId`] that are its index; the others are its serial number, from 1.
+const INDEX_BITS: u32 = 16;
+/// What epoll returns for the waker. Listeners follow, by index; all of them are below any id of a
+/// connection.
+pub(super) const WAKER: u64 = 0;
+
+/// An event of a socket after which it must be read until its end or its error shows.
+const ENDED: EventFlags = EventFlags::RDHUP.union(EventFlags::HUP).union(EventFlags::ERR);
+
+struct Conn {
+    id: ConnId,
+    fd: OwnedFd,
+    is_connecting: bool,
+    /// There may be something to read. Cleared by a read that finds less than it could take: epoll
+    /// reports what comes afterwards.
+    is_readable: bool,
+    /// The end of the stream, or an error, is there to be read.
+    has_ended: bool,
+    /// It is in [`Sockets::readable`].
+    is_queued: bool,
+    paused: bool,
+    sending: Option<Sending>,
+    /// Sending has failed: reported as `Closed` after everything that was received before.
+    failed: Option<io::Error>,
+}
+
+/// A send in progress.
+struct Sending {
+    parts: Vec<SendPart>,
+    /// The first part that is not sent completely, and how much of it is.
+    first: usize,
+    offset: usize,
+}
+
+impl Sending {
+    /// Skips `count` bytes that were sent. Returns whether all have been sent now.
+    fn advance(&mut self, mut count: usize) -> bool {
+        while let Some(part) = self.parts.get(self.first) {
+            let left = part.bytes().len() - self.offset;
+            if count < left {
+                self.offset += count;
+                return false;
+            }
+            count -= left;
+            (self.first, self.offset) = (self.first + 1, 0);
+        }
+        assert_eq!(count, 0, "the kernel sends no more than it was given");
+        true
+    }
+}
+
+struct Listener {
+    fd: OwnedFd,
+    /// Connections may wait to be accepted.
+    is_ready: bool,
+    /// When to accept again after a failure.
+    retry_at: Option<Instant>,
+}
+
+/// All sockets of one thread.
+pub(super) struct Sockets {
+    conns: Vec<Option<Conn>>,
+    free: Vec<u16>,
+    live: usize,
+    max: usize,
+    /// Only grows: it makes each [`ConnId`] unique.
+    next_serial: u64,
+    listeners: Vec<Listener>,
+    /// Connections that are to be read, the next one first.
+    readable: VecDeque<ConnId>,
+    /// Connections whose send has not been tried yet.
+    unsent: Vec<ConnId>,
+}
+
+impl Sockets {
+    pub(crate) fn new(max: usize) -> Sockets {
+        Sockets {
+            conns: Vec::new(),
+            free: Vec::new(),
+            live: 0,
+            max,
+            next_serial: 1,
+            listeners: Vec::new(),
+            readable: VecDeque::new(),
+            unsent: Vec::new(),
+        }
+    }
+
+    /// When something must be done without an event.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.listeners.iter().filter_map(|listener| listener.retry_at).min()
+    }
+
+    /// Whether connections are to be accepted that epoll does not report again.
+    pub(crate) fn has_pending_accepts(&self) -> bool {
+        self.listeners.iter().any(|listener| listener.is_ready && listener.retry_at.is_none())
+    }
+
+    /// Whether connections are to be read that epoll does not report again.
+    pub(crate) fn has_pending_reads(&self) -> bool {
+        !self.readable.is_empty()
+    }
+
+    fn take_id(&mut self, index: u16) -> ConnId {
+        let serial = self.next_serial;
+        self.next_serial += 1;
+        assert!(serial < 1 << (64 - INDEX_BITS), "connection numbers do not run out");
+        ConnId(serial << INDEX_BITS | u64::from(index))
+    }
+
+    /// Registers a socket, unless there are too many.
+    fn insert(&mut self, fd: OwnedFd, is_connecting: bool) -> Option<ConnId> {
+        if self.live >= self.max {
+            return None;
+        }
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.conns.push(None);
+            (self.conns.len() - 1) as u16
+        });
+        let id = self.take_id(index);
+        self.live += 1;
+        self.conns[usize::from(index)] = Some(Conn {
+            id,
+            fd,
+            is_connecting,
+            is_readable: false,
+            has_ended: false,
+            is_queued: false,
+            paused: false,
+            sending: None,
+            failed: None,
+        });
+        Some(id)
+    }
+
+    /// The connection, unless it has ended.
+    fn get(&mut self, id: ConnId) -> Option<&mut Conn> {
+        let index = (id.0 & ((1 << INDEX_BITS) - 1)) as usize;
+        self.conns.get_mut(index)?.as_mut().filter(|conn| conn.id == id)
+    }
+
+    fn remove(&mut self, id: ConnId) -> Option<Conn> {
+        self.get(id)?;
+        let index = (id.0 & ((1 << INDEX_BITS) - 1)) as u16;
+        self.free.push(index);
+        self.live -= 1;
+        self.conns[usize::from(index)].take()
+    }
+
+    /// Queues a connection that may have something to read, unless it is paused.
+    fn queue_read(&mut self, id: ConnId) {
+        let Some(conn) = self.get(id) else { return };
+        if conn.is_readable && !conn.paused && !conn.is_connecting && !conn.is_queued {
+            conn.is_queued = true;
+            self.readable.push_back(id);
+        }
+    }
+}
+
+/// The steps of the connections' state machines.
+impl Posix {
+    /// Adopts a connected stream socket: it receives from now on.
+    pub(super) fn adopt_socket(&mut self, fd: OwnedFd) -> io::Result<Option<ConnId>> {
+        rustix::io::ioctl_fionbio(&fd, true)?;
+        self.insert_socket(fd, false)
+    }
+
+    /// Registers a socket that does not block; `None`: there are too many.
+    fn insert_socket(&mut self, fd: OwnedFd, is_connecting: bool) -> io::Result<Option<ConnId>> {
+        let Some(id) = self.sockets.insert(fd, is_connecting) else { return Ok(None) };
+        let fd = &self.sockets.get(id).expect("inserted above").fd;
+        let flags = EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET;
+        // What is there already is reported at the next look.
+        if let Err(error) = epoll::add(&self.epoll, fd, EventData::new_u64(id.0), flags) {
+            self.sockets.remove(id);
+            return Err(error.into());
+        }
+        Ok(Some(id))
+    }
+
+    /// A socket has changed.
+    pub(super) fn on_socket(&mut self, of: u64, flags: EventFlags, events: &mut Vec<Event<Chunk>>) {
+        if of >> INDEX_BITS == 0 {
+            self.sockets.listeners[of as usize - 1].is_ready = true;
+            return;
+        }
+        let id = ConnId(of);
+        // Closed since the event arose.
+        let Some(conn) = self.sockets.get(id) else { return };
+        if conn.is_connecting {
+            if !flags.intersects(EventFlags::OUT | ENDED) {
+                return;
+            }
+            conn.is_connecting = false;
+            let failure = match sockopt::socket_error(&conn.fd) {
+                Ok(outcome) => outcome.err(),
+                Err(errno) => Some(errno),
+            };
+            if let Some(errno) = failure {
+                return self.report_closed(id, CloseReason::Failed(errno.into()), events);
+            }
+            events.push(Event::Connected { conn: id });
+        }
+        conn.is_readable |= flags.intersects(EventFlags::IN | ENDED);
+        conn.has_ended |= flags.intersects(ENDED);
+        let may_send = conn.sending.is_some() && flags.intersects(EventFlags::OUT | ENDED);
+        self.sockets.queue_read(id);
+        if may_send {
+            self.send_more(id, events);
+        }
+    }
+
+    /// Accepts connections that wait in the kernel.
+    pub(super) fn accept(&mut self, events: &mut Vec<Event<Chunk>>) {
+        for index in 0..self.sockets.listeners.len() {
+            let listener = &mut self.sockets.listeners[index];
+            if listener.retry_at.is_some_and(|at| at <= super::read_clock()) {
+                listener.retry_at = None;
+            }
+            for _ in 0..ACCEPTS_MAX {
+                let listener = &self.sockets.listeners[index];
+                if !listener.is_ready || listener.retry_at.is_some() {
+                    break;
+                }
+                self.accept_one(index, events);
+            }
+        }
+    }
+
+    fn accept_one(&mut self, index: usize, events: &mut Vec<Event<Chunk>>) {
+        let listener = &mut self.sockets.listeners[index];
+        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+        let (fd, from) = match acceptfrom_with(&listener.fd, flags) {
+            Ok(accepted) => accepted,
+            Err(Errno::AGAIN) => {
+                listener.is_ready = false;
+                return;
+            }
+            Err(errno) => {
+                if [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM].contains(&errno) {
+                    // Trying at once would spin: connections must end first.
+                    listener.retry_at = Some(super::read_clock() + ACCEPT_RETRY);
+                }
+                return; // otherwise the peer gave up before it was accepted
+            }
+        };
+        let Some(from) = from.and_then(|from| SocketAddr::try_from(from).ok()) else { return };
+        configure(&fd, &self.options.sockets);
+        // Without room the descriptor is dropped, so the peer sees the end of the stream.
+        if let Ok(Some(conn)) = self.insert_socket(fd, false) {
+            events.push(Event::Accepted { conn, from });
+        }
+    }
+
+    fn start_connect(&mut self, address: SocketAddr) -> io::Result<ConnId> {
+        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+        let fd = rustix::net::socket_with(family(&address), SocketType::STREAM, flags, None)?;
+        configure(&fd, &self.options.sockets);
+        match rustix::net::connect(&fd, &address) {
+            // Registered only now: a socket that has not begun to connect counts as ended.
+            Ok(()) | Err(Errno::INPROGRESS) => self.insert_socket(fd, true)?,
+            Err(errno) => return Err(errno.into()),
+        }
+        .ok_or_else(|| io::Error::other("too many connections"))
+    }
+
+    /// Reads the connections that have something, each a little.
+    pub(super) fn receive(&mut self, events: &mut Vec<Event<Chunk>>) {
+        for _ in 0..self.sockets.readable.len() {
+            if self.recv.is_empty() {
+                return; // until the caller gives some back
+            }
+            let Some(id) = self.sockets.readable.pop_front() else { return };
+            let Some(conn) = self.sockets.get(id) else { continue };
+            conn.is_queued = false;
+            for _ in 0..READS_MAX {
+                if !self.receive_once(id, events) {
+                    break;
+                }
+            }
+            self.sockets.queue_read(id);
+        }
+    }
+
+    /// Reads a connection once. Returns whether there may be more to read now.
+    fn receive_once(&mut self, id: ConnId, events: &mut Vec<Event<Chunk>>) -> bool {
+        let Some(conn) = self.sockets.get(id).filter(|conn| !conn.paused) else { return false };
+        let Some(mut buffer) = self.recv.take() else { return false };
+        let received = rustix::net::recv(&conn.fd, &mut buffer[..], RecvFlags::empty());
+        match received {
+            Ok((count, _)) if count > 0 => {
+                // The kernel had no more, and reports what comes from now on. The end of a stream
+                // that was reported together with these bytes would not be reported again.
+                conn.is_readable = count == buffer.len() || conn.has_ended;
+                let is_readable = conn.is_readable;
+                events.push(Event::Received { conn: id, chunk: self.recv.chunk(buffer, count) });
+                return is_readable;
+            }
+            _ => self.recv.give_back(buffer),
+        }
+        match received {
+            Ok(_) => self.report_closed(id, CloseReason::Ended, events),
+            Err(Errno::INTR) => return true,
+            Err(Errno::AGAIN) => conn.is_readable = false,
+            Err(errno) => self.report_closed(id, CloseReason::Failed(errno.into()), events),
+        }
+        false
+    }
+
+    /// Reports that a connection has ended, and lets go of it.
+    fn report_closed(&mut self, id: ConnId, reason: CloseReason, events: &mut Vec<Event<Chunk>>) {
+        let conn = self.sockets.remove(id).expect("a connection ends once");
+        // A failed send came first, and says more than the end of the stream that it has caused.
+        let reason = conn.failed.map_or(reason, CloseReason::Failed);
+        events.push(Event::Closed { conn: id, reason });
+        shutdown(&conn.fd);
+    }
+
+    /// Tries the sends that were requested since the last turn.
+    pub(super) fn start_sends(&mut self, events: &mut Vec<Event<Chunk>>) {
+        let mut unsent = std::mem::take(&mut self.sockets.unsent);
+        unsent.drain(..).for_each(|id| self.send_more(id, events));
+        self.sockets.unsent = unsent;
+    }
+
+    /// Sends as much as the socket takes. Epoll reports when it takes more.
+    fn send_more(&mut self, id: ConnId, events: &mut Vec<Event<Chunk>>) {
+        let Some(conn) = self.sockets.get(id) else { return };
+        let Some(sending) = &mut conn.sending else { return };
+        loop {
+            match send_once(&conn.fd, sending) {
+                Ok(count) => {
+                    if sending.advance(count) {
+                        let sent = conn.sending.take().expect("seen above");
+                        return events.push(Event::Sent { conn: id, parts: sent.parts });
+                    }
+                }
+                Err(Errno::INTR) => {}
+                Err(Errno::AGAIN) => return,
+                Err(errno) => return self.fail_send(id, errno.into(), events),
+            }
+        }
+    }
+
+    /// Sending has failed. What the peer sent before must still be reported. So the connection ends
+    /// with its receiving side, which the shutdown ends.
+    fn fail_send(&mut self, id: ConnId, error: io::Error, events: &mut Vec<Event<Chunk>>) {
+        let conn = self.sockets.get(id).expect("it was sending");
+        conn.sending = None;
+        shutdown(&conn.fd);
+        conn.failed = Some(error);
+        (conn.is_readable, conn.has_ended) = (true, true);
+        if conn.paused {
+            return self.report_closed(id, CloseReason::Ended, events);
+        }
+        self.sockets.queue_read(id);
+    }
+
+    /// Sends a connection to the thread of `group`. Without room for it, it is closed.
+    fn send_connection(&mut self, fd: OwnedFd, group: GroupId, mut received: Vec<u8>) {
+        // A peer that has disconnected needs no further care.
+        let Ok(Some(from)) = rustix::net::getpeername(&fd) else { return };
+        let Ok(from) = SocketAddr::try_from(from) else { return };
+        let Some(endpoint) = &mut self.migration else { return };
+        // Spare capacity would be kept as long as the connection waits.
+        received.shrink_to_fit();
+        let sent = endpoint.send(group, HandoffMessage { fd, from, received });
+        if matches!(sent, Ok(Dispatched::Asleep(_))) {
+            endpoint.wake(group);
+        }
+    }
+}
+
+/// One system call with everything that is left to send.
+fn send_once(fd: &OwnedFd, sending: &Sending) -> Result<usize, Errno> {
+    let mut slices = [IoSlice::new(&[]); Posix::SEND_PARTS_MAX];
+    let parts = &sending.parts[sending.first..];
+    for (place, (slice, part)) in slices.iter_mut().zip(parts).enumerate() {
+        let offset = if place == 0 { sending.offset } else { 0 };
+        *slice = IoSlice::new(&part.bytes()[offset..]);
+    }
+    let mut ancillary = SendAncillaryBuffer::default();
+    rustix::net::sendmsg(fd, &slices[..parts.len()], &mut ancillary, SendFlags::NOSIGNAL)
+}
+
+impl Net for Posix {
+    type Chunk = Chunk;
+
+    fn listen(&mut self, address: SocketAddr) -> io::Result<SocketAddr> {
+        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+        let fd = rustix::net::socket_with(family(&address), SocketType::STREAM, flags, None)?;
+        sockopt::set_socket_reuseaddr(&fd, true)?;
+        // Inherited by accepted sockets, and only effective on the window before listening.
+        set_buffers(&fd, &self.options.sockets);
+        rustix::net::bind(&fd, &address)?;
+        rustix::net::listen(&fd, self.options.listen_backlog)?;
+        let bound = SocketAddr::try_from(rustix::net::getsockname(&fd)?)?;
+        let number = self.sockets.listeners.len() as u64 + 1;
+        assert!(number >> INDEX_BITS == 0, "few addresses are listened at");
+        epoll::add(&self.epoll, &fd, EventData::new_u64(number), EventFlags::IN | EventFlags::ET)?;
+        self.sockets.listeners.push(Listener { fd, is_ready: true, retry_at: None });
+        Ok(bound)
+    }
+
+    fn look_up(&mut self, name: &str) -> LookupId {
+        self.start_look_up(name)
+    }
+
+    fn connect(&mut self, address: SocketAddr) -> ConnId {
+        self.start_connect(address).unwrap_or_else(|error| {
+            // An id without an index: no connection is open under it.
+            let conn = self.sockets.take_id(u16::MAX);
+            let reason = CloseReason::Failed(error);
+            self.deferred.push(Event::Closed { conn, reason });
+            conn
+        })
+    }
+
+    /// A send on a connection that has ended is dropped: its `Closed` was reported or follows.
+    fn send(&mut self, conn: ConnId, parts: Vec<SendPart>) {
+        assert!(parts.len() <= Self::SEND_PARTS_MAX, "{} parts in one send", parts.len());
+        let Some(state) = self.sockets.get(conn) else { return };
+        assert!(state.sending.is_none(), "one send in flight per connection");
+        assert!(!state.is_connecting, "a connection is open before it sends");
+        if state.failed.is_some() {
+            return;
+        }
+        assert!(parts.iter().any(|part| !part.bytes().is_empty()), "a send has bytes");
+        state.sending = Some(Sending { parts, first: 0, offset: 0 });
+        self.sockets.unsent.push(conn);
+    }
+
+    /// If a send fails while the connection is paused, `Closed` comes at once, and bytes that the
+    /// kernel still holds are lost.
+    fn pause(&mut self, conn: ConnId) {
+        if let Some(state) = self.sockets.get(conn) {
+            state.paused = true;
+        }
+    }
+
+    fn resume(&mut self, conn: ConnId) {
+        if let Some(state) = self.sockets.get(conn) {
+            state.paused = false;
+            self.sockets.queue_read(conn);
+        }
+    }
+
+    fn is_served(&self, group: GroupId) -> bool {
+        self.migration.as_ref().is_some_and(|endpoint| endpoint.is_served(group))
+    }
+
+    fn migrate(&mut self, conn: ConnId, group: GroupId, received: Vec<u8>) {
+        if received.len() > MIGRATION_BYTES_MAX {
+            return Net::close(self, conn);
+        }
+        let Some(state) = self.sockets.get(conn) else { return };
+        assert!(state.sending.is_none(), "nothing was sent on a connection that is migrated");
+        assert!(!state.is_connecting, "it was accepted here");
+        let Some(Conn { fd, .. }) = self.sockets.remove(conn) else { return };
+        // The other thread watches it from now on, and finds there what nobody has read.
+        if epoll::delete(&self.epoll, &fd).is_ok() {
+            self.send_connection(fd, group, received);
+        }
+    }
+
+    fn close(&mut self, conn: ConnId) {
+        self.deferred.retain(
+            |event| !matches!(event, Event::Closed { conn: closed, .. } if *closed == conn),
+        );
+        if let Some(state) = self.sockets.remove(conn) {
+            shutdown(&state.fd);
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The disk threads: durable writes do not wait for others, and what is in flight keeps its memory
+//! while the loop goes.
+
+use std::fs::File;
+use std::os::unix::fs::FileTypeExt as _;
+use std::rc::Rc;
+
+use loggos_base::BlockPool;
+use loggos_io::{Disk, Event, FileOptions, Io, Storage, Sync, Token, Wait, WritePart};
+
+use super::{posix_in, turn_until};
+use crate::posix::PosixOptions;
+use crate::uring::tests::support::{disk_dir, filled};
+
+/// Opens of a pipe that has no writer hang until there is one: more of them than there are threads.
+const HANGING: u64 = 20;
+
+#[test]
+fn durable_write_overtakes_operations_that_hang() {
+    let dir = disk_dir();
+    let pipe = dir.path().join("pipe");
+    let made = std::process::Command::new("mkfifo").arg(&pipe).status().expect("mkfifo is there");
+    assert!(made.success() && pipe.metadata().unwrap().file_type().is_fifo());
+    let mut posix = posix_in(&dir, PosixOptions::default());
+    let file = posix.open("written", FileOptions::CreateNew).unwrap();
+    for token in 0..HANGING {
+        posix.open_async(Token(token), "pipe", FileOptions::Read);
+    }
+    for token in HANGING..HANGING + 10 {
+        let part = WritePart::Buffer(Rc::new(filled(&BlockPool::new(0), 4096, 1)), 4096);
+        posix.write(Token(token), file, 0, vec![part], Sync::Durable);
+        turn_until(&mut posix, "a durable write", |_, event| {
+            let Event::Disk(event) = event else { panic!("unexpected: {event:?}") };
+            assert_eq!(event.token, Token(token), "nothing else can end");
+            assert_eq!(event.result.unwrap(), 4096);
+            true
+        });
+    }
+    // A writer lets them go on, whatever they then find.
+    let _writer = File::options().read(true).write(true).open(&pipe).unwrap();
+    let mut ended = 0;
+    turn_until(&mut posix, "the others", |_, event| {
+        assert!(matches!(event, Event::Disk(_)), "{event:?}");
+        ended += 1;
+        ended == HANGING
+    });
+}
+
+#[test]
+fn drop_waits_for_operations_in_flight() {
+    const PARTS: usize = 8;
+    const PART_BYTES: usize = 1 << 20;
+    let pool = BlockPool::new(0);
+    for round in 0..5u8 {
+        let dir = disk_dir();
+        let mut posix = posix_in(&dir, PosixOptions::default());
+        let file = posix.open("written", FileOptions::CreateNew).unwrap();
+        for write in 0..12 {
+            let part = || WritePart::Buffer(Rc::new(filled(&pool, PART_BYTES, 7)), PART_BYTES);
+            let parts = (0..PARTS).map(|_| part()).collect();
+            let offset = write * (PARTS * PART_BYTES) as u64;
+            posix.write(Token(write), file, offset, parts, Sync::Durable);
+        }
+        // Some are with the threads, some are not even started.
+        posix.turn(Wait::No, &mut Vec::new()).unwrap();
+        posix.read(Token(99), file, 0, pool.take(4096), 4096);
+        drop(posix);
+        assert_eq!(pool.live_bytes(), 0, "round {round}: all memory has come back");
+        // Freed memory is poisoned: a write that went on with it would show.
+        let written = std::fs::read(dir.path().join("written")).unwrap();
+        assert!(written.iter().all(|byte| [0, 7].contains(byte)), "round {round}");
+    }
+}

@@ -1,0 +1,85 @@
+//! Sizes and switches of a [`super::Uring`]; the defaults serve production.
+
+use std::time::Duration;
+
+use loggos_io::LogSync;
+
+use super::Resolver;
+
+/// The options of one ring.
+#[derive(Clone, Debug)]
+pub struct UringOptions {
+    /// Entries of the submission queue; a power of two.
+    pub submission_entries: u32,
+    /// Entries of the completion queue; a power of two, at least `submission_entries`.
+    pub completion_entries: u32,
+    /// Receive buffers shared by all connections; a power of two up to 32768.
+    pub recv_buffers: u16,
+    /// Size of one receive buffer in bytes.
+    pub recv_buffer_bytes: usize,
+    /// The most connections at once; up to [`UringOptions::CONNECTIONS_LIMIT`].
+    pub connections_max: usize,
+    /// Connections that wait in the kernel to be accepted.
+    pub listen_backlog: i32,
+    /// How long sent bytes may stay unacknowledged, or the other side without room for more, before
+    /// the connection fails (TCP_USER_TIMEOUT).
+    pub send_timeout: Duration,
+    /// SO_SNDBUF in bytes; `None` leaves the kernel's own tuning. Tests make it tiny.
+    pub send_buffer_bytes: Option<usize>,
+    /// SO_RCVBUF in bytes; `None` leaves the kernel's own tuning.
+    pub recv_socket_bytes: Option<usize>,
+    /// How durable writes are made durable.
+    pub log_sync: LogSync,
+    /// How long a turn may poll the ring before it sleeps, at most; zero: it sleeps at once. An
+    /// idle thread does not poll, whatever this says.
+    pub busy_poll_max: Duration,
+    /// Resolves names. All rings of a process share one.
+    pub resolver: Resolver,
+}
+
+/// What every socket is set to.
+#[derive(Clone, Copy, Debug)]
+pub struct SocketOptions {
+    /// See the field of the same name in [`UringOptions`].
+    pub send_timeout: Duration,
+    /// See the field of the same name in [`UringOptions`].
+    pub send_buffer_bytes: Option<usize>,
+    /// See the field of the same name in [`UringOptions`].
+    pub recv_socket_bytes: Option<usize>,
+}
+
+impl UringOptions {
+    /// What they say of every socket.
+    pub(crate) fn sockets(&self) -> SocketOptions {
+        SocketOptions {
+            send_timeout: self.send_timeout,
+            send_buffer_bytes: self.send_buffer_bytes,
+            recv_socket_bytes: self.recv_socket_bytes,
+        }
+    }
+
+    /// The default of [`UringOptions::busy_poll_max`]: longer than a durable write or a round trip
+    /// takes. Measured on two cores with three replicas: 100 us gain less, 400 us no more.
+    pub const BUSY_POLL_DEFAULT: Duration = Duration::from_micros(200);
+    /// The upper bound of [`UringOptions::connections_max`].
+    pub const CONNECTIONS_LIMIT: usize = 1 << 16;
+}
+
+impl Default for UringOptions {
+    fn default() -> UringOptions {
+        UringOptions {
+            submission_entries: 256,
+            completion_entries: 4096,
+            recv_buffers: 64,
+            recv_buffer_bytes: 32 * 1024,
+            connections_max: 4096,
+            listen_backlog: 1024,
+            send_timeout: Duration::from_secs(10),
+            send_buffer_bytes: None,
+            recv_socket_bytes: None,
+            log_sync: LogSync::Dsync,
+            busy_poll_max: UringOptions::BUSY_POLL_DEFAULT,
+            resolver: Resolver::default(),
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Runs the conformance tests of the I/O interface ([`loggos_testkit::conformance`]) on io_uring:
+//! three rings of one thread, two of them connected like the threads of one process.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::time::Duration;
+
+use loggos_io::{Event, Io, Net, Wait};
+use loggos_testkit::conformance::{Fixture, NODE, ProcessEnd, THREADS};
+use tempfile::TempDir;
+
+use super::support::{disk_dir, ring_or_skip};
+use crate::uring::lock::lock_within;
+use crate::uring::migration::MIGRATIONS_MAX;
+use crate::uring::{
+    DirLock, LogSync, RecvChunk, Resolver, Uring, UringOptions, migration_endpoints,
+};
+
+loggos_testkit::conformance_tests!(Rings);
+
+const KNOWN_NAME: &str = "node.test:7400";
+/// The folder of the files; the lock's file is beside it.
+const FILES: &str = "files";
+
+struct Rings {
+    /// By thread. That of [`NODE`] is absent only within [`Fixture::restart`].
+    rings: [Option<Uring>; THREADS],
+    options: UringOptions,
+    lock: Option<DirLock>,
+    // Last: the folder goes after the ring has let go of its files.
+    dir: TempDir,
+}
+
+/// As a server's; or queues, buffers and sockets so small that each is full all the time.
+fn options_of(world: u64) -> UringOptions {
+    let resolver = Resolver::with(|name| match name {
+        KNOWN_NAME => Ok(vec![SocketAddr::from((Ipv4Addr::LOCALHOST, 7400))]),
+        _ => Err(io::Error::other("no such name")),
+    });
+    let usual = UringOptions { resolver, ..UringOptions::default() };
+    match world {
+        0 => usual,
+        _ => UringOptions {
+            submission_entries: 4,
+            completion_entries: 8,
+            recv_buffers: 8,
+            recv_buffer_bytes: 1024,
+            // The least that the kernel has, a few KiB, and a receive buffer of as much: with less
+            // than that TCP itself stands still between its probes of a full window.
+            send_buffer_bytes: Some(1),
+            recv_socket_bytes: Some(4096),
+            log_sync: LogSync::WriteThenFsync,
+            busy_poll_max: Duration::ZERO,
+            ..usual
+        },
+    }
+}
+
+impl Rings {
+    /// Starts the ring of [`NODE`], which holds the directory's lock until its last operation is
+    /// over.
+    fn open_dir(&mut self) {
+        let lock = lock_within(self.dir.path(), Duration::ZERO).expect("nobody uses it any more");
+        let files = self.dir.path().join(FILES);
+        let mut ring = Uring::new(Some(&files), self.options.clone()).expect("io_uring works here");
+        ring.hold_lock(&lock).expect("the ring takes the lock");
+        self.rings[NODE] = Some(ring);
+        self.lock = Some(lock);
+    }
+}
+
+impl Fixture for Rings {
+    type Io = Uring;
+    const WORLDS: u64 = 2;
+    const PATH_BYTES_MAX: usize = 16 << 20;
+
+    fn is_available() -> bool {
+        ring_or_skip().is_some()
+    }
+
+    fn new(world: u64) -> Rings {
+        let options = options_of(world);
+        let ring = || Uring::new(None, options.clone()).expect("io_uring works here");
+        let rings = [None, Some(ring()), Some(ring())];
+        let mut rings = Rings { rings, options, lock: None, dir: disk_dir() };
+        std::fs::create_dir(rings.dir.path().join(FILES)).expect("the folder is fresh");
+        rings.open_dir();
+        let endpoints = migration_endpoints(2, MIGRATIONS_MAX).into_iter();
+        endpoints.zip(0..).for_each(|(endpoint, thread)| {
+            rings.io(thread).set_migration_endpoint(endpoint);
+        });
+        rings
+    }
+
+    fn io(&mut self, thread: usize) -> &mut Uring {
+        self.rings[thread].as_mut().expect("it runs")
+    }
+
+    fn turn(&mut self, thread: usize, wait: Wait, events: &mut Vec<Event<RecvChunk>>) {
+        self.io(thread).turn(wait, events).expect("the ring works");
+    }
+
+    fn listen(&mut self, thread: usize) -> SocketAddr {
+        self.io(thread).listen((Ipv4Addr::LOCALHOST, 0).into()).expect("there are free ports")
+    }
+
+    fn address_of_nobody(&mut self) -> SocketAddr {
+        TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap()
+    }
+
+    fn known_name(&self) -> String {
+        KNOWN_NAME.to_owned()
+    }
+
+    fn wake(&mut self, thread: usize) {
+        self.io(thread).waker().wake();
+    }
+
+    /// Nothing here takes the power away: O_DIRECT reads at least pass by the kernel's cache.
+    fn restart(&mut self, _: ProcessEnd) {
+        self.lock = None;
+        self.rings[NODE] = None;
+        self.open_dir();
+    }
+}

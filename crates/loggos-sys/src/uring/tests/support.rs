@@ -1,0 +1,143 @@
+//! Helpers of the tests, here and in `posix/`.
+
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use loggos_base::limits::BLOCK_SIZE;
+use loggos_base::{BlockBuf, BlockPool};
+use loggos_io::{ConnId, DiskEvent, Event, FileId, FileOptions, Io, Storage, Token, Wait};
+use tempfile::TempDir;
+
+use crate::uring::host::filesystem_of;
+use crate::uring::{Uring, UringOptions, try_ring};
+
+/// How long anything that must happen by itself may take: far above what it takes, so that a
+/// slow machine does not fail a test.
+pub(crate) const TEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+
+/// A fresh folder on a real disk: a flush costs nothing in memory, and proves nothing there.
+pub(crate) fn disk_dir() -> TempDir {
+    let candidates = [std::env::temp_dir(), PathBuf::from(env!("CARGO_MANIFEST_DIR"))];
+    let is_real = |path: &PathBuf| filesystem_of(path).is_ok_and(|found| !found.in_memory);
+    let parent = candidates.into_iter().find(is_real).expect("a folder on a real disk");
+    tempfile::tempdir_in(parent).expect("a scratch folder can be made")
+}
+
+/// Something where a ring can be made. Nothing where the host forbids io_uring: says why, and the
+/// test that asks is passed over, except in CI. A ring that fails for any other reason fails the
+/// test.
+pub(crate) fn ring_or_skip() -> Option<()> {
+    match try_ring() {
+        Err(error) if error.is_unsupported() => {
+            assert!(!std::env::var("CI").is_ok_and(|ci| ci == "true"), "CI needs it: {error}");
+            println!("skipped: {error}");
+            None
+        }
+        _ => Some(()),
+    }
+}
+
+/// Tells a child process its data directory.
+pub(crate) const CHILD_DIR: &str = "LOGGOS_TEST_CHILD_DIR";
+/// What a child prints once its writes are on their way.
+pub(crate) const READY: &str = "the writes are in flight";
+
+/// Starts the test `child_process_to_be_killed` of a module in a process of its own, waits until
+/// its writes are in flight, kills it, and waits for its end. Returns the line that it has printed.
+pub(crate) fn kill_a_child_with_writes_in_flight(module: &str, dir: &Path) -> String {
+    let mut child = Command::new(std::env::current_exe().unwrap())
+        .arg(format!("{module}::child_process_to_be_killed"))
+        .args(["--exact", "--ignored", "--nocapture", "--test-threads=1"])
+        .env(CHILD_DIR, dir)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("this very test program can be started");
+    let output = BufReader::new(child.stdout.take().unwrap());
+    let ready = output.lines().map_while(Result::ok).find(|line| line.contains(READY));
+    child.kill().unwrap();
+    child.wait().unwrap();
+    ready.expect("the child has said that its writes are in flight")
+}
+
+/// A ring over the folder.
+pub(super) fn ring_in(dir: &TempDir, options: UringOptions) -> Uring {
+    Uring::new(Some(dir.path()), options).expect("io_uring works here")
+}
+
+/// A file of `bytes` zeros that are written, not merely reserved, as a log segment's are.
+pub(super) fn zeroed_file(uring: &mut Uring, name: &str, bytes: usize) -> FileId {
+    const STEP: usize = 1 << 20;
+    let file = uring.open(name, FileOptions::CreateNew).expect("the file can be made");
+    let mut zeros = BlockPool::new(0).take(STEP);
+    zeros.fill(0);
+    for offset in (0..bytes).step_by(STEP) {
+        let length = STEP.min(bytes - offset);
+        uring.write_at(file, offset as u64, &zeros, length).expect("the disk has room");
+    }
+    uring.sync(file).expect("the file can be flushed");
+    uring.sync_folder("").expect("the folder can be flushed");
+    file
+}
+
+/// A buffer of `length` bytes, all `byte`.
+pub(crate) fn filled(pool: &BlockPool, length: usize, byte: u8) -> BlockBuf {
+    let mut buffer = pool.take(length);
+    buffer.fill(byte);
+    buffer
+}
+
+/// Turns until `done` has what it waits for; it sees every event once.
+///
+/// # Panics
+/// After [`TEST_TIMEOUT`], with `what`.
+pub(crate) fn turn_until<I: Io>(
+    io: &mut I,
+    what: &str,
+    mut done: impl FnMut(&mut I, Event<I::Chunk>) -> bool,
+) {
+    let started = std::time::Instant::now();
+    let mut events = Vec::new();
+    loop {
+        let step = Wait::AtMost(std::time::Duration::from_millis(100));
+        io.turn(step, &mut events).expect("the backend works");
+        let mut found = false;
+        for event in events.drain(..) {
+            found |= done(io, event);
+        }
+        if found {
+            return;
+        }
+        assert!(started.elapsed() < TEST_TIMEOUT, "waited {TEST_TIMEOUT:?} in vain: {what}");
+    }
+}
+
+/// Turns until the operation `token` has completed.
+pub(super) fn wait_for(uring: &mut Uring, token: Token) -> DiskEvent {
+    let mut found = None;
+    turn_until(uring, "a disk operation", |_, event| {
+        match event {
+            Event::Disk(event) if event.token == token => found = Some(event),
+            Event::Disk(event) => panic!("unexpected: {event:?}"),
+            _ => {}
+        }
+        found.is_some()
+    });
+    found.expect("the loop ends with one")
+}
+
+/// The first byte of each of the first `count` blocks of a file.
+pub(super) fn blocks(uring: &mut Uring, file: FileId, count: usize) -> Vec<u8> {
+    let mut buffer = BlockPool::new(0).take(count * BLOCK_SIZE);
+    uring.read_at(file, 0, &mut buffer, count * BLOCK_SIZE).expect("the file can be read");
+    (0..count).map(|block| buffer[block * BLOCK_SIZE]).collect()
+}
+
+/// Two connections of this ring to each other, without events left behind.
+pub(super) fn connected_pair(uring: &mut Uring) -> (ConnId, ConnId) {
+    let (near, far) = std::os::unix::net::UnixStream::pair().expect("a socket pair");
+    let near = uring.adopt_socket(near.into()).expect("there is room");
+    let far = uring.adopt_socket(far.into()).expect("there is room");
+    (near, far)
+}

@@ -1,0 +1,91 @@
+//! Power cuts at a certain moment: at a step of the log, or during a start.
+//!
+//! The cluster cuts the power when it learns that a step was reached. The blocking calls of a start
+//! take no simulated time, so nothing can happen between them but here: from the cut on each call
+//! fails, and the cluster discards what the start has made.
+
+use std::io;
+
+use loggos_base::limits::BLOCK_SIZE;
+use loggos_io::Sync;
+
+use super::ops::Op;
+
+/// A step at which the power may fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Milestone {
+    /// A file gets its final name.
+    Rename,
+    /// A folder is flushed.
+    FolderSync,
+    /// The second copy of a promise is written: the first one is durable.
+    SecondPromiseCopy,
+}
+
+impl Milestone {
+    fn is_reached_by(self, op: &Op, file_name: Option<&str>) -> bool {
+        match (self, op) {
+            (Milestone::Rename, Op::Rename { .. })
+            | (Milestone::FolderSync, Op::SyncFolder { .. }) => true,
+            (Milestone::SecondPromiseCopy, Op::Write(write)) => {
+                let is_promise = file_name.is_some_and(|name| name.ends_with("vote"));
+                is_promise && write.offset == BLOCK_SIZE as u64 && write.sync != Sync::Cached
+            }
+            _ => false,
+        }
+    }
+}
+
+/// The power cuts that wait for their moment.
+#[derive(Debug, Default)]
+pub(super) struct Power {
+    /// The step, and how many others of its kind come first.
+    aim: Option<(Milestone, u32)>,
+    is_reached: bool,
+    /// Blocking calls until the power fails.
+    calls_left: Option<u32>,
+    has_failed: bool,
+}
+
+impl Power {
+    pub(super) fn aim(&mut self, milestone: Milestone, skip: u32) {
+        self.aim = Some((milestone, skip));
+    }
+
+    pub(super) fn take_reached(&mut self) -> bool {
+        std::mem::take(&mut self.is_reached)
+    }
+
+    /// An operation is started, on a file of this name if it is a write.
+    pub(super) fn on_started(&mut self, op: &Op, file_name: Option<&str>) {
+        let Some((milestone, skip)) = self.aim else { return };
+        if milestone.is_reached_by(op, file_name) {
+            self.aim = skip.checked_sub(1).map(|skip| (milestone, skip));
+            self.is_reached = self.aim.is_none();
+        }
+    }
+
+    pub(super) fn fail_after(&mut self, calls: u32) {
+        self.calls_left = Some(calls);
+    }
+
+    pub(super) fn take_failure(&mut self) -> bool {
+        self.calls_left = None;
+        std::mem::take(&mut self.has_failed)
+    }
+
+    /// A blocking call is made. It fails once the power is gone.
+    pub(super) fn on_call(&mut self) -> io::Result<()> {
+        let Some(left) = &mut self.calls_left else { return Ok(()) };
+        match left.checked_sub(1) {
+            Some(fewer) => {
+                *left = fewer;
+                Ok(())
+            }
+            None => {
+                self.has_failed = true;
+                Err(io::Error::other("the power is gone"))
+            }
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! What the tests of several crates and the simulator share: a simulated [`disk`], and the
+//! [`conformance`] tests that every implementation of the I/O traits must pass.
+//!
+//! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
+
+#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
+#![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
+
+#[macro_use]
+extern crate loggos_mutants;
+
+pub mod conformance;
+pub mod disk;
+mod lies;

@@ -1,0 +1,76 @@
+//! Mutants of the log, as lies of its disk: writes that are acknowledged too early or for nothing,
+//! errors that nobody hears of, files that are not shown.
+//!
+//! [`SimDisk`](super::disk::SimDisk) asks here about each operation. To the log these are a
+//! working disk, so no check excuses what follows from them.
+
+use std::io;
+
+use loggos_base::limits::BLOCK_SIZE;
+use loggos_io::is_full;
+use loggos_log::classify::{FileKind, file_kind};
+
+/// How the names of both copies of a cluster's founding begin.
+pub(crate) const FOUNDING: &str = "founding.";
+
+/// Whether a write at `offset` of a running node is acknowledged and stores nothing.
+pub(crate) fn drops_write(name: &str, offset: u64) -> bool {
+    file_kind(name) == FileKind::Promise
+        && (mutant!(PromiseKeptInMemory)
+            || (offset == BLOCK_SIZE as u64 && mutant!(PromiseOneCopyInPlace)))
+}
+
+/// Whether what a write or flush makes durable is so only once the next write is done.
+pub(crate) fn flushes_late(name: &str) -> bool {
+    matches!(file_kind(name), FileKind::Segment(_)) && mutant!(LogReplyBeforeFlush)
+}
+
+/// Whether a flush of a start does nothing.
+pub(crate) fn skips_flush_at_start(name: &str) -> bool {
+    match file_kind(name) {
+        FileKind::Segment(_) => mutant!(RecoveredNotFlushed),
+        _ => name.starts_with(FOUNDING) && mutant!(FoundingNotDurable),
+    }
+}
+
+/// Whether the name of the founding is not made durable.
+pub(crate) fn skips_founding_flush() -> bool {
+    mutant!(FoundingNotDurable)
+}
+
+/// Whether a running node's flush of the names in a group's folder does nothing.
+pub(crate) fn skips_names_flush(folder: &str) -> bool {
+    !folder.is_empty() && mutant!(SegmentNameNotDurable)
+}
+
+/// Whether a file is not shown.
+pub(crate) fn hides(name: &str) -> bool {
+    file_kind(name) == FileKind::CorruptionFlag && mutant!(CorruptionFlagIgnored)
+}
+
+/// What the log hears of a write of `length` bytes.
+pub(crate) fn written(result: io::Result<u32>, length: u32) -> io::Result<u32> {
+    match result {
+        Ok(done) if done < length && mutant!(ShortWriteTakenAsWhole) => Ok(length),
+        Err(_) if mutant!(FailedWriteIgnored) => Ok(length),
+        result => result,
+    }
+}
+
+/// What the log hears of a flush.
+pub(crate) fn flushed(result: io::Result<u32>) -> io::Result<u32> {
+    match result {
+        Err(_) if mutant!(FailedFlushRetried) => Ok(0),
+        result => result,
+    }
+}
+
+/// What the log hears when there is no room for a new file.
+pub(crate) fn made_room(result: io::Result<u32>) -> io::Result<u32> {
+    match result {
+        Err(error) if is_full(&error) && mutant!(FullDiskStops) => {
+            Err(io::Error::from_raw_os_error(libc::EIO))
+        }
+        result => result,
+    }
+}

@@ -1,0 +1,82 @@
+//! Sets up the diagnostic log on standard error, filtered by `LOGGOS_LOG`.
+
+use std::fmt;
+use std::io::{self, IsTerminal};
+
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
+
+use super::error::CliError;
+use super::stderr::LogWriter;
+
+const VARIABLE: &str = "LOGGOS_LOG";
+
+/// Filters name modules. These had other paths in release 0.2.0: the old one below `loggos::`, and
+/// the present one.
+const MOVED: &[(&str, &str)] = &[
+    ("loadgen", "loggos_loadgen"),
+    ("log", "loggos_log"),
+    ("node", "loggos_node::node"),
+    ("posix", "loggos_sys::posix"),
+    ("server", "loggos_node::server"),
+    ("sim", "loggos_sim"),
+    ("tls", "loggos_security"),
+    ("uring", "loggos_sys::uring"),
+];
+
+/// Starts logging, with the `default` filter unless the environment has one.
+pub(super) fn init(default: &str) -> Result<(), CliError> {
+    let text = std::env::var(VARIABLE).unwrap_or_else(|_| default.to_owned());
+    let filter = EnvFilter::try_new(with_present_paths(&text)).map_err(|error| {
+        CliError::usage(format!("{VARIABLE}={text} is no filter: {error}; try `info`"))
+    })?;
+    let subscriber =
+        tracing_subscriber::fmt().with_env_filter(filter).with_writer(LogWriter).with_timer(Timer);
+    let subscriber = subscriber.with_ansi(io::stderr().is_terminal());
+    subscriber.with_target(false).try_init().map_err(CliError::failed)
+}
+
+/// Translates the old paths of modules in a filter.
+fn with_present_paths(filter: &str) -> String {
+    let translate = |directive: &str| {
+        let path = directive.trim_start().strip_prefix("loggos::")?;
+        let moved = MOVED.iter().filter_map(|(old, new)| Some((*new, path.strip_prefix(old)?)));
+        let whole = moved.filter(|(_, rest)| rest.is_empty() || rest.starts_with([':', '=', '[']));
+        whole.min_by_key(|(_, rest)| rest.len()).map(|(new, rest)| format!("{new}{rest}"))
+    };
+    let directives = filter.split(',').map(|old| translate(old).unwrap_or_else(|| old.to_owned()));
+    directives.collect::<Vec<_>>().join(",")
+}
+
+/// The time of a log line: simulated time while a simulation runs on this thread, else the host's.
+struct Timer;
+
+impl FormatTime for Timer {
+    fn format_time(&self, w: &mut Writer<'_>) -> fmt::Result {
+        #[cfg(feature = "sim")]
+        if let Some(now) = loggos_sim::time::of_thread() {
+            return write!(w, "{now}");
+        }
+        SystemTime.format_time(w)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_module_paths_are_translated() {
+        for (old, new) in [
+            ("warn,loggos::node=debug", "warn,loggos_node::node=debug"),
+            ("loggos::log,loggos::loadgen::run=off", "loggos_log,loggos_loadgen::run=off"),
+            ("loggos::server[group{id=1}]=trace", "loggos_node::server[group{id=1}]=trace"),
+        ] {
+            assert_eq!(with_present_paths(old), new);
+        }
+        for unchanged in ["info", "loggos=debug", "loggos::logic=off", "loggos_log=debug"] {
+            assert_eq!(with_present_paths(unchanged), unchanged);
+        }
+    }
+}
