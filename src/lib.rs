@@ -106,7 +106,8 @@ pub mod state_machine {
 
 /// Disk, network and clock on io_uring.
 pub mod uring {
-    pub use loggos_sys::uring::{DirectStorage, DrainStatus, Uring, UringOptions, Waker};
+    pub use loggos_sys::shared::{DirectStorage, DrainStatus, Waker};
+    pub use loggos_sys::uring::{Uring, UringOptions};
 }
 
 /// Messages between nodes, and the frames that carry them.

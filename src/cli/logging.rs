@@ -15,12 +15,40 @@ const VARIABLE: &str = "LOGGOS_LOG";
 /// Filters name modules. These had other paths in release 0.2.0: the old one below `loggos::`, and
 /// the present one.
 const MOVED: &[(&str, &str)] = &[
+    ("cli::bench", "loggos::cli::tools::bench"),
+    ("cli::gateway", "loggos::cli::node::gateway"),
+    ("cli::listen", "loggos::cli::node::listen"),
+    ("cli::locks", "loggos::cli::client::locks"),
+    ("cli::membership", "loggos::cli::admin::membership"),
+    ("cli::security", "loggos::cli::node::security"),
+    ("cli::serve", "loggos::cli::node::serve"),
+    ("cli::sim", "loggos::cli::tools::sim"),
     ("loadgen", "loggos_loadgen"),
     ("log", "loggos_log"),
+    ("log::checkpoint", "loggos_log::write::checkpointer"),
+    ("log::corruption_flag", "loggos_log::repair::corruption_flag"),
+    ("log::held", "loggos_log::repair::held"),
+    ("log::preallocate", "loggos_log::space::preallocate"),
+    ("log::reclaim", "loggos_log::space::reclaim"),
+    ("log::recovery", "loggos_log::recovery::opening"),
+    ("log::resource_retry", "loggos_log::space::resource_retry"),
+    ("log::scrub", "loggos_log::repair::scrub"),
     ("node", "loggos_node::node"),
+    ("node::applier", "loggos_node::node::apply::applier"),
+    ("node::backfill", "loggos_node::node::catch_up::backfill"),
+    ("node::compaction", "loggos_node::node::upkeep::compaction"),
+    ("node::dial", "loggos_node::node::peers::dial"),
+    ("node::founding", "loggos_node::node::membership::founding"),
+    ("node::log_reader", "loggos_node::node::catch_up::log_reader"),
+    ("node::member_file", "loggos_node::node::membership::member_file"),
+    ("node::peer_durability", "loggos_node::node::peers::peer_durability"),
+    ("node::peers", "loggos_node::node::peers::links"),
+    ("node::snapshots", "loggos_node::node::catch_up::snapshots"),
     ("posix", "loggos_sys::posix"),
     ("server", "loggos_node::server"),
     ("sim", "loggos_sim"),
+    ("sim::cluster", "loggos_sim::machines::cluster"),
+    ("sim::faults", "loggos_sim::driver::faults"),
     ("tls", "loggos_security"),
     ("uring", "loggos_sys::uring"),
 ];
@@ -55,7 +83,7 @@ struct Timer;
 impl FormatTime for Timer {
     fn format_time(&self, w: &mut Writer<'_>) -> fmt::Result {
         #[cfg(feature = "sim")]
-        if let Some(now) = loggos_sim::time::of_thread() {
+        if let Some(now) = loggos_sim::parts::time::of_thread() {
             return write!(w, "{now}");
         }
         SystemTime.format_time(w)
@@ -70,6 +98,7 @@ mod tests {
     fn old_module_paths_are_translated() {
         for (old, new) in [
             ("warn,loggos::node=debug", "warn,loggos_node::node=debug"),
+            ("loggos::node::dial=debug", "loggos_node::node::peers::dial=debug"),
             ("loggos::log,loggos::loadgen::run=off", "loggos_log,loggos_loadgen::run=off"),
             ("loggos::server[group{id=1}]=trace", "loggos_node::server[group{id=1}]=trace"),
         ] {

@@ -6,44 +6,15 @@
 #[macro_use]
 mod stderr;
 
-mod abandon;
-mod append;
+mod admin;
 mod args;
-mod backend;
-mod backup;
-mod bench;
-mod cert;
-mod doctor;
+mod client;
 pub(crate) mod error;
-#[cfg(feature = "sim")]
-mod explore;
-mod format;
-mod gateway;
-mod generate;
-mod init;
-mod inspect;
-mod keys;
-mod listen;
-mod locks;
 mod logging;
-mod logs;
-pub(crate) mod members;
-mod membership;
+mod node;
 pub(crate) mod options;
 mod output;
-mod printed;
-mod read;
-mod recover;
-mod resources;
-mod security;
-mod serve;
-mod settings;
-#[cfg(feature = "sim")]
-mod sim;
-mod status;
-mod targets;
-mod tokens;
-mod transfer_leader;
+mod tools;
 
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;
@@ -70,7 +41,7 @@ fn run_command_line() -> ExitCode {
     let line: Vec<_> = std::env::args_os().collect();
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let of_serve = line.get(1..).filter(|rest| rest.starts_with(&["serve".into()]));
-    let settings = match of_serve.map(|line| settings::load(line, variable)).transpose() {
+    let settings = match of_serve.map(|line| node::settings::load(line, variable)).transpose() {
         Ok(settings) => settings.unwrap_or_default(),
         Err(error) => return exit_code(Err(error)),
     };
@@ -123,37 +94,37 @@ fn refuse(error: &clap::Error) -> ExitCode {
 
 fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
     let done = match command {
-        Command::Lock(args) => return locks::lock(&args),
-        Command::Elect(args) => locks::elect(&args),
-        Command::Kv(command) => keys::run(&command),
-        Command::Bench(args) => bench::run(&args),
-        Command::Format(args) => format::run(args),
-        Command::Member(args) => membership::run(&args.command),
-        Command::Cluster(args) => membership::run_cluster(&args.command),
-        Command::Recover(args) => recover::run(&args),
-        Command::Backup(args) => backup::backup(&args),
-        Command::Restore(args) => backup::restore(&args),
-        Command::Init(args) => init::run(&args),
+        Command::Lock(args) => return client::locks::lock(&args),
+        Command::Elect(args) => client::locks::elect(&args),
+        Command::Kv(command) => client::keys::run(&command),
+        Command::Bench(args) => tools::bench::run(&args),
+        Command::Format(args) => node::format::run(args),
+        Command::Member(args) => admin::membership::run(&args.command),
+        Command::Cluster(args) => admin::membership::run_cluster(&args.command),
+        Command::Recover(args) => node::recover::run(&args),
+        Command::Backup(args) => admin::backup::backup(&args),
+        Command::Restore(args) => admin::backup::restore(&args),
+        Command::Init(args) => admin::init::run(&args),
         Command::Serve(args) => run_serve(*args, settings),
-        Command::Token(command) => tokens::run(&command),
-        Command::Audit(args) => tokens::audit(&args),
-        Command::Cert(command) => cert::run(&command),
+        Command::Token(command) => admin::tokens::run(&command),
+        Command::Audit(args) => admin::tokens::audit(&args),
+        Command::Cert(command) => admin::cert::run(&command),
         Command::Gateway(args) => {
             ignore_hangups()?;
-            gateway::run(&args)
+            node::gateway::run(&args)
         }
-        Command::Append(args) => append::run(&args),
-        Command::Read(args) => read::run(&args),
-        Command::Tail(args) => read::tail(&args),
-        Command::Log(args) => logs::run(&args),
-        Command::Trim(args) => logs::trim(&args),
-        Command::Status(args) => status::run(&args),
-        Command::TransferLeader(args) => transfer_leader::run(&args),
-        Command::Inspect(args) => inspect::run(&args),
-        Command::Doctor(args) => doctor::run(&args),
+        Command::Append(args) => client::append::run(&args),
+        Command::Read(args) => client::read::run(&args),
+        Command::Tail(args) => client::read::tail(&args),
+        Command::Log(args) => client::logs::run(&args),
+        Command::Trim(args) => client::logs::trim(&args),
+        Command::Status(args) => admin::status::run(&args),
+        Command::TransferLeader(args) => admin::transfer_leader::run(&args),
+        Command::Inspect(args) => node::inspect::run(&args),
+        Command::Doctor(args) => node::doctor::run(&args),
         #[cfg(feature = "sim")]
-        Command::Sim(args) => sim::run(&args),
-        Command::Generate(what) => generate::run(&what),
+        Command::Sim(args) => tools::sim::run(&args),
+        Command::Generate(what) => tools::generate::run(&what),
     };
     done.map(|()| ExitCode::SUCCESS)
 }
@@ -161,13 +132,13 @@ fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
 fn run_serve(args: ServeArgs, settings: &str) -> Result<(), CliError> {
     let security = args.security.clone();
     if args.check {
-        return serve::check(&args.options()?, &security, settings);
+        return node::serve::check(&args.options()?, &security, settings);
     }
     if let Some(parent) = args.exit_with_parent {
         follow_parent(parent)?;
     }
     ignore_hangups()?;
-    serve::run(&args.options()?, &security)
+    node::serve::run(&args.options()?, &security)
 }
 
 /// A node, or a gateway, outlives the terminal that it was started from, also while it starts.

@@ -15,8 +15,8 @@ use loggos_io::LogSync;
 use loggos_log::{PREALLOCATE_BYTES_DEFAULT, segment_bytes_min};
 use loggos_node::wire::status::MemberRole;
 
-use super::backend::IoFlag;
-use super::members::{HostPort, MemberList};
+use super::admin::members::{HostPort, MemberList};
+use super::node::backend::IoFlag;
 
 /// The values of `--log-sync`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -106,7 +106,7 @@ impl Mutant {
 fn main() {
     let here = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets it"));
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
-    let source = here.join("../../crates/loggos-sys/src/uring");
+    let source = here.join("../../crates/loggos-sys/src/shared");
     let models = here.join("src/models.rs");
     let mut variants = variant("product", &source, None, &models);
     for mutant in MUTANTS {

@@ -21,10 +21,10 @@ use loggos_base::memory::BUFFER_BYTES_MAX;
 use loggos_base::{Abandonment, BlockPool, ClusterId, Founding, GroupId, Incarnation, NodeId};
 use loggos_io::{Storage, is_full, is_out_of_files};
 
-use super::create::create_log;
 use super::error::LogError;
-use super::format;
+use super::format::headers as format;
 use super::options::{LogOptions, PREALLOCATED_SEGMENTS_MAX};
+use crate::write::create::create_log;
 use copies::{BadCopy, TextFile, verified};
 
 const FILE: &str = "identity.toml";

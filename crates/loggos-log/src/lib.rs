@@ -32,97 +32,67 @@
 #[macro_use]
 extern crate loggos_mutants;
 
-mod block_header;
-mod checkpoint;
-mod checkpoint_index;
-mod checkpointer;
-pub mod classify;
-mod copy_scrub;
-mod corruption_flag;
-mod create;
-mod described_file;
 mod error;
-mod fields;
-mod footer;
-mod footer_cache;
-mod format;
-mod held;
+pub mod format;
 mod identity;
 mod index;
-mod index_entry;
 pub mod inspect;
-mod missing;
-mod old_sectors;
 mod options;
-mod preallocate;
-mod promise;
-mod read_ahead;
-mod reads;
-mod reclaim;
+mod read;
 mod recovery;
-mod recycle;
 mod repair;
-mod replay;
-mod resource_retry;
-mod scan;
-mod scan_throttle;
-mod scrub;
-mod segment;
 mod shared;
-mod slot_layouts;
 mod space;
 #[cfg(test)]
 mod tests;
-mod truncation;
 mod types;
-mod unrecorded;
-mod writer;
+mod write;
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use tracing::info;
 
-pub use checkpoint::CHECKPOINT_STATE_BYTES_MAX;
 pub use error::{Damage, LogError, LogFailure, ReadError, RestoreError};
+pub use format::checkpoint::CHECKPOINT_STATE_BYTES_MAX;
+pub use format::slot_layouts::layout_bytes_max;
+pub(crate) use format::slot_layouts::layout_bytes_worst;
+pub use format::slot_layouts::{COMMAND_BYTES_MIN, ConfirmedSlots, decode_layout, encode_layout};
 pub use identity::{DataDir, FormatRequest, Identity, IdentityError, Member, Reachability};
+pub(crate) use index::unrecorded::LateSlots;
 pub use loggos_io::LogSync;
 pub use options::LogOptions;
 pub use options::{
     FILL_WRITE_BYTES_MAX, PREALLOCATE_BYTES_DEFAULT, RECYCLE_BYTES_MAX, ReadLimits,
     SCAN_BYTES_PER_S_DEFAULT, SCRUB_BYTES_PER_S, SECOND_WRITE_BYTES_MIN, segment_bytes_min,
 };
-pub use reads::NotStored;
-pub(crate) use recovery::RestoreState;
-pub(crate) use replay::ReplayVisitor;
-pub use resource_retry::RESOURCE_RETRY_INTERVAL;
+pub use read::reads::NotStored;
+pub(crate) use recovery::opening::RestoreState;
+pub(crate) use recovery::replay::ReplayVisitor;
+pub use recovery::truncation::{TruncationKind, TruncationRecord};
 pub use shared::group_of_token;
-pub use slot_layouts::layout_bytes_max;
-pub(crate) use slot_layouts::layout_bytes_worst;
-pub use slot_layouts::{COMMAND_BYTES_MIN, ConfirmedSlots, decode_layout, encode_layout};
-pub use truncation::{TruncationKind, TruncationRecord};
+pub use space::resource_retry::RESOURCE_RETRY_INTERVAL;
 pub use types::{AppendId, LayoutLookup, LogRecovered, LogStats, PromiseId, ReadEntry, ReadHandle};
 pub use types::{Entry, LogEvent, PositionLookup};
-pub(crate) use unrecorded::LateSlots;
 
 use loggos_base::limits::{BLOCK_SIZE, KIB};
 use loggos_base::{Ballot, Extent, Instant, LogId, Position, Slot, SlotLayout};
 use loggos_io::{Disk, DiskEvent, FileId, Storage, Token};
 
-use checkpointer::Checkpointer;
-use copy_scrub::CopyScrubber;
-use corruption_flag::CorruptionFlagWriter;
-use index::UnlocatedEntry;
-use missing::MissingSlots;
-use preallocate::{LogActivity, SegmentAllocator};
-use promise::PromiseWriter;
-use reads::{ReadTarget, Reader};
-use reclaim::{Reclaimer, SegmentUsers};
-use recovery::Opened;
-use repair::Repairs;
-use scrub::Scrubber;
+use index::missing::MissingSlots;
+use index::table::UnlocatedEntry;
+use read::reads::{ReadTarget, Reader};
+use recovery::opening::Opened;
+use repair::copy_scrub::CopyScrubber;
+use repair::corruption_flag::CorruptionFlagWriter;
+use repair::damage::Repairs;
+use repair::scrub::Scrubber;
 use shared::{Op, Shared};
-use writer::{Writer, finish_footer, start_footers};
+use space::preallocate::{LogActivity, SegmentAllocator};
+use space::reclaim::{Reclaimer, SegmentUsers};
+use write::checkpointer::Checkpointer;
+use write::promise::PromiseWriter;
+use write::writer::{Writer, finish_footer, start_footers};
 
 /// On a full disk, commands that free space are taken while an entry of this size fits.
 pub const RESERVED_ENTRY_BYTES: usize = 16 * KIB;
@@ -164,7 +134,7 @@ impl Log {
         options: &LogOptions,
         segments: u64,
     ) -> Result<(), LogError> {
-        create::create_log(storage, folder, options, segments)
+        write::create::create_log(storage, folder, options, segments)
     }
 
     /// Opens the log of a formatted folder as [`Log::open_from`] does, without a checkpoint.
@@ -176,7 +146,7 @@ impl Log {
         folder: &str,
         options: LogOptions,
     ) -> Result<(Log, LogRecovered), LogError> {
-        recovery::open(storage, folder, options, None).map(Log::started)
+        recovery::opening::open(storage, folder, options, None).map(Log::started)
     }
 
     /// Opens the log of a formatted folder: makes the files' content durable, verifies every entry
@@ -195,7 +165,7 @@ impl Log {
         options: LogOptions,
         restore: &mut RestoreState<'_>,
     ) -> Result<(Log, LogRecovered), LogError> {
-        recovery::open(storage, folder, options, Some(restore)).map(Log::started)
+        recovery::opening::open(storage, folder, options, Some(restore)).map(Log::started)
     }
 
     fn started((opened, recovered): (Opened, LogRecovered)) -> (Log, LogRecovered) {
@@ -238,10 +208,10 @@ impl Log {
     ) -> Result<(), LogError> {
         let (shared, footers) = (&mut self.shared, self.reader.footers_mut());
         self.replayed_bytes +=
-            replay::replay(storage, shared, footers, self.replay_through, visitor)?;
+            recovery::replay::replay(storage, shared, footers, self.replay_through, visitor)?;
         if self.is_flagged {
             let folder = &self.shared.folder;
-            corruption_flag::remove(storage, folder)?;
+            repair::corruption_flag::remove(storage, folder)?;
             self.is_flagged = false;
             info!(folder, "every entry is intact; the corruption flag is removed");
         }
@@ -263,7 +233,7 @@ impl Log {
         damage: &Damage,
     ) -> Result<TruncationRecord, LogError> {
         let record = TruncationRecord { kind: TruncationKind::Damaged, what: damage.to_string() };
-        truncation::write(storage, &self.shared.folder, &self.shared.options, &record)?;
+        recovery::truncation::write(storage, &self.shared.folder, &self.shared.options, &record)?;
         Ok(record)
     }
 
@@ -272,7 +242,7 @@ impl Log {
     /// # Errors
     /// The record may still exist: fatal for the process, and the next start finds out.
     pub fn clear_truncation<S: Storage>(&mut self, storage: &mut S) -> Result<(), LogError> {
-        truncation::remove(storage, &self.shared.folder)
+        recovery::truncation::remove(storage, &self.shared.folder)
     }
 
     // ---- appends and promises ---------------------------------------------------------------

@@ -11,9 +11,9 @@ use loggos_base::{BlockPool, GroupId, Incarnation, IncarnationTag, NodeId};
 use loggos_io::LogSync;
 
 use super::error::LogError;
-use super::footer::{FOOTER_BYTES_MAX, footer_size};
-use super::format::BlockLocation;
-use super::slot_layouts::{LAYOUT_BYTES_MAX, layout_bytes_worst};
+use crate::format::footer::{FOOTER_BYTES_MAX, footer_size};
+use crate::format::headers::BlockLocation;
+use crate::format::slot_layouts::{LAYOUT_BYTES_MAX, layout_bytes_worst};
 
 /// The default size of a segment.
 pub(crate) const SEGMENT_BYTES_DEFAULT: u64 = 64 * MIB as u64;

@@ -6,10 +6,10 @@
 use loggos_base::{BlockBuf, GroupId, IdMap, Instant};
 use loggos_io::{LogSync, Sync, Token};
 
-use super::format::{BlockLocation, join, segment_name};
-use super::index::Index;
 use super::options::LogOptions;
 use super::types::ReadHandle;
+use crate::format::headers::{BlockLocation, join, segment_name};
+use crate::index::table::Index;
 
 /// The top byte of every token of a log; the two bytes below it are the group.
 pub(crate) const TOKEN_TAG: u64 = 0x4c;

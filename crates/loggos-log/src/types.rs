@@ -5,7 +5,7 @@ use std::rc::Rc;
 use loggos_base::{Ballot, Batch, Position, Slot, SlotLayout};
 
 use super::error::{Damage, ReadError};
-use super::truncation::TruncationRecord;
+use crate::recovery::truncation::TruncationRecord;
 
 /// An accepted or learnt value, to be appended.
 #[derive(Clone, Copy, Debug)]

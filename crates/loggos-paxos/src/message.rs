@@ -202,7 +202,7 @@ pub enum Message<V> {
     /// here, and has every later one.
     SlotsTrimmed { through: Slot },
     /// What a replica gets that cannot learn the slots it lacks any more. It is no part of the
-    /// protocol; see `node/snapshots.rs`.
+    /// protocol; see `node/catch_up/snapshots.rs`.
     Snapshot(SnapshotMessage<V>),
     /// The hash of what the sender had applied after a slot. It is no part of the protocol: it
     /// finds replicas that have diverged. Sent when the hash is taken, and when a connection

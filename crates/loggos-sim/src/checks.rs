@@ -33,11 +33,11 @@ pub(super) use replies::is_decided_by_slots;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::coverage::{Branch, Check, Coverage};
-use super::history::{History, ObservedReply, ReadTimestamps};
 use super::model::{Model, check_configuration};
 use super::plan::Plan;
-use super::time::Time;
+use crate::parts::coverage::{Branch, Check, Coverage};
+use crate::parts::history::{History, ObservedReply, ReadTimestamps};
+use crate::parts::time::Time;
 use loggos_base::{Ballot, Checksum, Instant, LogId, NodeId, Position, Slot};
 use loggos_io::ConnId;
 use loggos_node::node::{AppliedSlot, Node, RecoveredState, Watermarks};

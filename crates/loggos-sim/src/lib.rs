@@ -15,61 +15,20 @@
 #[macro_use]
 extern crate loggos_mutants;
 
-// What a run is made of.
-pub mod coverage;
-pub mod fault_class;
-pub mod history;
-mod host;
-pub mod mutants;
-mod plan;
-mod record;
-pub mod time;
-mod trace;
-
-// The machines.
-mod client;
-mod clock;
-mod cluster;
-mod library;
-mod network;
-mod node;
-mod sim_io;
-mod single_node;
-
-// What must hold.
+pub mod campaigns;
 mod checks;
-mod model;
-
-// A run.
-mod faults;
-mod founding;
-mod operator;
-mod phases;
-pub mod run;
-mod scenarios;
-mod simulator;
-
-// Many runs.
-pub mod datacentres;
-#[cfg(feature = "mutants")]
-pub mod hunt;
-mod seeds;
-pub mod shrink;
-pub mod spread;
-
-// Beside it: the core alone, and single parts on arbitrary bytes.
+mod driver;
 pub mod explore;
 pub mod fuzz;
+mod machines;
+mod model;
+pub mod mutants;
+pub mod parts;
+mod plan;
+pub mod run;
+#[cfg(test)]
+mod tests;
 
-#[cfg(test)]
-mod access;
-#[cfg(test)]
-mod conformance;
-#[cfg(test)]
-mod full_disk;
-#[cfg(test)]
-mod groups;
-
+pub use campaigns::seeds::{Summary, run_seeds};
 pub use plan::{Focus, Limits};
 pub use run::{Finding, Report};
-pub use seeds::{Summary, run_seeds};

@@ -18,8 +18,8 @@ pub(super) use workload::Workload;
 
 use std::time::Duration;
 
-use super::fault_class::{Fault, FaultSet};
-use super::network::NetOptions;
+use crate::machines::network::NetOptions;
+use crate::parts::fault_class::{Fault, FaultSet};
 use loggos_base::limits::{KIB, MIB};
 use loggos_base::rng::Rng;
 use loggos_mutants::Mutant;

@@ -7,12 +7,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use super::checks::Violation;
-use super::coverage::Coverage;
-use super::history::History;
-use super::host::HostId;
+use super::parts::time::{self};
 use super::plan::{Limits, Plan};
-use super::simulator::Simulator;
-use super::time::{self, Time};
+use crate::driver::simulator::Simulator;
+use crate::parts::coverage::Coverage;
+use crate::parts::history::History;
+use crate::parts::host::HostId;
+use crate::parts::time::Time;
 
 /// The result of a run.
 #[derive(Debug)]

@@ -3,8 +3,8 @@
 //! It is a part of the state. Replicas that applied the same values to the same state have the same
 //! hash; once their states differ, their hashes differ for ever. The hashes at certain slots, the
 //! same on every replica, are kept for a while, so that replicas at different slots can be compared
-//! (`node/divergence.rs`). The chain includes the checksum of each value, which is in every batch,
-//! and not its bytes again. The hash is not cryptographic: it finds mistakes, not attacks.
+//! (`node/apply/divergence.rs`). The chain includes the checksum of each value, which is in every
+//! batch, and not its bytes again. The hash is not cryptographic: it finds mistakes, not attacks.
 
 use std::collections::VecDeque;
 

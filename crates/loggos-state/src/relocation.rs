@@ -1,8 +1,9 @@
 //! Relocation: kept records are proposed once more, so that the old slots that hold them can go.
 //!
-//! The leader's compaction makes the commands (`node/compaction.rs`); [`super::kept_records`] owns
-//! a [`Relocated`] for each log that has had one. Positions, timestamps and bytes of the records
-//! stay as they are. Source: Ongaro, *Consensus: Bridging Theory and Practice*, section 5.3.1.
+//! The leader's compaction makes the commands (`node/upkeep/compaction.rs`);
+//! [`super::kept_records`] owns a [`Relocated`] for each log that has had one. Positions,
+//! timestamps and bytes of the records stay as they are. Source: Ongaro, *Consensus: Bridging
+//! Theory and Practice*, section 5.3.1.
 //!
 //! A log is relocated in laps, each from its first kept record on and in the order of positions. So
 //! its kept records are three runs at most, and within each the slots rise with the positions:

@@ -7,4 +7,5 @@
 #![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
 
 pub mod posix;
+pub mod shared;
 pub mod uring;

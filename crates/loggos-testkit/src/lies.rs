@@ -8,7 +8,7 @@ use std::io;
 
 use loggos_base::limits::BLOCK_SIZE;
 use loggos_io::is_full;
-use loggos_log::classify::{FileKind, file_kind};
+use loggos_log::format::classify::{FileKind, file_kind};
 
 /// How the names of both copies of a cluster's founding begin.
 pub(crate) const FOUNDING: &str = "founding.";

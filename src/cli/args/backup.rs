@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::Args;
 use loggos_base::limits::MIB;
 
-use super::super::members::HostPort;
 use super::{TargetArgs, TimeOfDay, seconds};
+use crate::cli::admin::members::HostPort;
 
 const BACKUP_EXAMPLES: &str = "Example:
   loggos backup --target 10.0.0.1:7400 --to /mnt/backups/orders

@@ -8,10 +8,10 @@ use loggos_base::limits::{GROUPS_MAX, MEMBERS_MAX};
 use loggos_loadgen::http::{Protocol, STAMP_BYTES};
 use loggos_loadgen::workload::{Pacing, ReadFrom, ReadLevel, Workload};
 
-use super::super::backend::IoFlag;
 use super::super::error::CliError;
-use super::super::members::HostPort;
 use super::{PREALLOCATE_BYTES_MAX, positive, seconds};
+use crate::cli::admin::members::HostPort;
+use crate::cli::node::backend::IoFlag;
 
 /// The most runs of one sweep.
 const SWEEP_RUNS_MAX: usize = 256;

@@ -12,8 +12,8 @@ use loggos_client::{Headers, NewRecord, Retention};
 use loggos_loadgen::workload::ReadLevel;
 
 use super::super::error::CliError;
-use super::super::members::HostPort;
 use super::{TIME_UNITS, TimeOfDay, seconds};
+use crate::cli::admin::members::HostPort;
 
 /// Where a cluster is.
 #[derive(Clone, Debug, Args)]

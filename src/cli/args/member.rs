@@ -7,8 +7,8 @@ use clap::{Args, Subcommand};
 use loggos_base::ClusterId;
 use loggos_node::wire::status::MemberRole;
 
-use super::super::members::{Member, MemberList};
 use super::{TargetArgs, seconds};
+use crate::cli::admin::members::{Member, MemberList};
 
 const MEMBER_EXAMPLES: &str = "Example, to replace the dead node 3 by a new host:
   on the new host:  loggos format --data DIR --join 10.0.0.1:7400 --address 10.0.0.4:7400

@@ -14,14 +14,14 @@ use loggos_node::node::COMPACTION_SLACK_BYTES;
 use loggos_node::wire::status::MemberRole;
 use loggos_sys::uring::UringOptions;
 
-use super::super::backend::IoFlag;
 use super::super::error::CliError;
-use super::super::members::{HostPort, MemberList};
 use super::super::options::{
     FormatOptions, GatewayAddresses, JoinOptions, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX,
     SEGMENT_BYTES_MIN, ServeOptions,
 };
 use super::{PREALLOCATE_BYTES_MAX, milliseconds};
+use crate::cli::admin::members::{HostPort, MemberList};
+use crate::cli::node::backend::IoFlag;
 use crate::cli::options::LogSyncFlag;
 
 const FORMAT_EXAMPLES: &str = "Example, for the first of three nodes:

@@ -113,6 +113,20 @@ fn circles_are_found() {
 }
 
 #[test]
+fn circles_are_found_through_groups() {
+    let mut files = vec![
+        ("src/p/mod.rs", "mod g;\nmod c;\npub use g::a::Name;\n"),
+        ("src/p/g.rs", "pub mod a;\npub mod b;\n"),
+        ("src/p/g/b.rs", "use crate::p::c::X;\n"),
+        ("src/p/c.rs", "use super::Name;\n"),
+        ("src/p/g/a.rs", ""),
+    ];
+    assert_eq!(found("circles", &files), [""; 0], "b names c, and c names a");
+    files[4].1 = "use super::b::Y;\n";
+    assert_eq!(found("circles", &files).len(), 3);
+}
+
+#[test]
 fn misplaced_modules_are_found() {
     let good = ["src/a/mod.rs", "src/a/b.rs", "src/a/b/c.rs", "tests/it/harness.rs"];
     assert_eq!(found("modules", &good.map(|path| (path, ""))), [""; 0]);

@@ -1,4 +1,4 @@
-//! What the product's `crates/loggos-sys/src/uring/sync.rs` offers, in types whose every access
+//! What the product's `crates/loggos-sys/src/shared/sync.rs` offers, in types whose every access
 //! loom sees.
 
 use loom::cell::UnsafeCell;

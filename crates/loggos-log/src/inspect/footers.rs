@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use loggos_base::{LogId, Position, Slot};
 
 use super::report::LogReport;
-use crate::footer::Trailer;
-use crate::format::{EntryHeader, EntryKind};
-use crate::index_entry::{IndexEntry, applied};
-use crate::scan::Chain;
-use crate::slot_layouts::rejected_count;
+use crate::format::footer::Trailer;
+use crate::format::headers::{EntryHeader, EntryKind};
+use crate::format::slot_layouts::rejected_count;
+use crate::index::entry::{IndexEntry, applied};
+use crate::recovery::scan::Chain;
 
 pub(super) enum FooterProblem {
     /// It lists fewer entries than the segment has, or others. The next start rebuilds it.

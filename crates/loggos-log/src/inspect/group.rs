@@ -17,23 +17,23 @@ use super::report::{
     TruncationReport,
 };
 use super::slots::InspectedSlots;
-use crate::block_header::{Owner, PROMISE_BLOCK};
-use crate::checkpoint::{self, CheckpointFile, CheckpointHeader};
-use crate::corruption_flag::{self, CORRUPTION_FLAG_FILE};
 use crate::error::{Damage, LogError};
-use crate::format::{
+use crate::format::block_header::{Owner, PROMISE_BLOCK};
+use crate::format::checkpoint::{self, CheckpointFile, CheckpointHeader};
+use crate::format::headers::{
     BlockLocation, EntryHeader, EntryKind, SegmentHeader, check_location, check_numbers, join,
     segment_name, segment_numbers,
 };
+use crate::format::old_sectors::OldSectors;
 use crate::identity::Identity;
-use crate::old_sectors::OldSectors;
-use crate::promise::{self, LogStart, PROMISE_FILE, PromiseRecord};
-use crate::scan::{
+use crate::recovery::scan::{
     Chain, ChainEnd, EndKind, FoundFooter, SegmentReader, SegmentStart, check_start,
     classify_invalid_start, generation_of, header_at, is_blank, read_footer, scan_behind,
     scan_entries,
 };
-use crate::truncation::{self, TruncationKind, TruncationRecord};
+use crate::recovery::truncation::{self, TruncationKind, TruncationRecord};
+use crate::repair::corruption_flag::{self, CORRUPTION_FLAG_FILE};
+use crate::write::promise::{self, LogStart, PROMISE_FILE, PromiseRecord};
 
 /// The expected owner of the log. What is unknown is taken from the first file that has it.
 #[derive(Clone, Copy, Debug)]

@@ -8,8 +8,8 @@ use loggos_base::{Ballot, GroupId, Slot, SlotLayout};
 
 use super::{InspectVisitor, InspectedSlot};
 use crate::error::Damage;
-use crate::format::{EntryHeader, EntryKind};
-use crate::scan::FoundFooter;
+use crate::format::headers::{EntryHeader, EntryKind};
+use crate::recovery::scan::FoundFooter;
 
 /// The latest value of a slot that is not known to be chosen yet.
 struct AcceptedEntry {

@@ -13,8 +13,8 @@ use super::fast_start::filled;
 use super::fixture::Step::*;
 use super::fixture::{Fixture, folder, options};
 use super::reading::read_slot;
-use crate::block_header::Owner;
-use crate::corruption_flag::{self, CORRUPTION_FLAG_FILE};
+use crate::format::block_header::Owner;
+use crate::repair::corruption_flag::{self, CORRUPTION_FLAG_FILE};
 use crate::{Damage, LogError, LogOptions, ReadError};
 
 fn corruption_flag() -> String {

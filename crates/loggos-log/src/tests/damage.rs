@@ -13,8 +13,8 @@ use super::fixture::Step::*;
 use super::fixture::{Fixture, folder, options};
 use super::reading::assert_positions;
 use super::toy_machine::{MANY_LOGS, PLAIN};
-use crate::classify::footer_bytes;
-use crate::format::{EntryHeader, EntryKind, get_u32};
+use crate::format::classify::footer_bytes;
+use crate::format::headers::{EntryHeader, EntryKind, get_u32};
 use crate::inspect::inspect;
 use crate::{DataDir, IdentityError, Log, LogError, LogOptions, TruncationKind};
 

@@ -11,7 +11,7 @@ use loggos_testkit::disk::{OpFault, OpKind, Region, counts};
 use super::fixture::Step::*;
 use super::fixture::{Fixture, folder, options};
 use super::reading::assert_positions;
-use crate::classify::footer_bytes;
+use crate::format::classify::footer_bytes;
 use crate::{Log, LogError, LogOptions, RestoreError};
 
 fn checkpoint(number: u64) -> String {

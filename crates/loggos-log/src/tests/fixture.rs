@@ -741,7 +741,7 @@ impl Fixture {
 
     /// The name of a segment's file.
     pub(super) fn segment(number: u64) -> String {
-        format!("{}/{}", folder(), crate::format::segment_name(number))
+        format!("{}/{}", folder(), crate::format::headers::segment_name(number))
     }
 }
 

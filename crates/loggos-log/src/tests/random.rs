@@ -10,7 +10,8 @@ use proptest::prelude::*;
 
 use super::fixture::{Fixture, Step, folder, options};
 use super::reading::assert_positions;
-use crate::{LogError, LogOptions, LogSync, corruption_flag};
+use crate::repair::corruption_flag;
+use crate::{LogError, LogOptions, LogSync};
 
 /// Seeds of the test with damaged derived data.
 const DAMAGE_SEEDS: u64 = 400;

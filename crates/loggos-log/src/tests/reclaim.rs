@@ -11,10 +11,10 @@ use loggos_testkit::disk::{OpFault, OpKind, Region};
 
 use super::fixture::{Fixture, Step, folder, options};
 use super::reading::{assert_positions, read_slot};
-use crate::block_header::Owner;
-use crate::checkpoint::CheckpointHeader;
-use crate::checkpointer::Checkpointer;
-use crate::format::segment_numbers;
+use crate::format::block_header::Owner;
+use crate::format::checkpoint::CheckpointHeader;
+use crate::format::headers::segment_numbers;
+use crate::write::checkpointer::Checkpointer;
 use crate::{Entry, Log, LogError, LogOptions, layout_bytes_worst};
 
 /// A log whose first segments are about to go, step by step.

@@ -13,7 +13,7 @@ use loggos_testkit::disk::{OpFault, OpKind, Region};
 use super::fixture::{Fixture, Step, folder, options};
 use super::reading::assert_positions;
 use super::toy_machine::PLAIN;
-use crate::format::segment_numbers;
+use crate::format::headers::segment_numbers;
 use crate::{LogError, LogOptions};
 
 /// A log for values of up to `size` bytes, in segments that hold three of the largest ones.

@@ -11,7 +11,7 @@ use loggos_testkit::disk::{DiskOptions, OpFault, OpKind, TestDisk, counts};
 use super::damage::filled_with;
 use super::fixture::Step::*;
 use super::fixture::{Fixture, folder, options, request};
-use crate::format::is_zero;
+use crate::format::headers::is_zero;
 use crate::{DataDir, FormatRequest, LogError, LogOptions, RESOURCE_RETRY_INTERVAL};
 
 /// A log for which `format` has created so many segments.

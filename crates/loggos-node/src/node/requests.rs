@@ -8,7 +8,7 @@ use loggos_io::ConnId;
 use loggos_log::{ReadEntry, ReadError};
 use loggos_state::CommandOutcome;
 
-use super::changes::ChangeRefusal;
+use super::membership::changes::ChangeRefusal;
 
 /// Names a client's request while the node works on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use loggos_log::{Log, LogError, LogRecovered, TruncationKind, TruncationRecord};
 use loggos_paxos::{Config, Membership, Recovered, Truncation, membership_of};
 use tracing::{info, warn};
 
-use super::applier::Applier;
-use super::founding::{check_founding, founding_of};
+use super::apply::applier::Applier;
+use super::membership::founding::{check_founding, founding_of};
 use super::{NodeFailure, NodeIdentity, NodeOptions};
 
 /// What a start has read from the disk.

@@ -16,11 +16,11 @@ use loggos_base::{DEFAULT_LOG_NAME, LogId};
 
 use super::Violation;
 use super::freshness::{is_checked, is_linearizable};
-use crate::coverage::{Check, Coverage};
-use crate::history::{History, Kind, ListedLog, Listing};
 use crate::model::batch::Command;
 use crate::model::{Decision, Step};
-use crate::time::Time;
+use crate::parts::coverage::{Check, Coverage};
+use crate::parts::history::{History, Kind, ListedLog, Listing};
+use crate::parts::time::Time;
 
 const NAME: &str = "logs";
 
@@ -146,7 +146,7 @@ mod tests {
     use loggos_node::wire::ReadLevel;
 
     use super::*;
-    use crate::history::{Operation, Outcome};
+    use crate::parts::history::{Operation, Outcome};
 
     fn log(number: u32, record_bytes_max: u32) -> ListedLog {
         ListedLog { log: LogId(number), name: format!("log-{number}"), record_bytes_max }

@@ -6,8 +6,8 @@
 
 use super::Violation;
 use super::values::Values;
-use crate::history::{History, Kind, Operation, Outcome};
-use crate::record::{Record, ValueId};
+use crate::parts::history::{History, Kind, Operation, Outcome};
+use crate::parts::record::{Record, ValueId};
 
 const NAME: &str = "durability";
 

@@ -14,7 +14,7 @@ use loggos_paxos::{Message, Release};
 
 use super::Violation;
 use super::epochs::{Epochs, Voters};
-use crate::coverage::{Check, Coverage};
+use crate::parts::coverage::{Check, Coverage};
 
 const NAME: &str = "elections";
 

@@ -12,7 +12,7 @@ use loggos_base::{Configuration, Epoch, Member, NodeId, Slot};
 use loggos_node::node::RecoveredState;
 
 use super::Violation;
-use crate::time::Time;
+use crate::parts::time::Time;
 
 const NAME: &str = "epochs";
 

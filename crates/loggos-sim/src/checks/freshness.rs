@@ -12,9 +12,9 @@ use loggos_base::LogId;
 use loggos_node::wire::ReadLevel;
 
 use super::Violation;
-use crate::coverage::{Check, Coverage};
-use crate::history::{History, Kind, Operation, Outcome};
-use crate::time::Time;
+use crate::parts::coverage::{Check, Coverage};
+use crate::parts::history::{History, Kind, Operation, Outcome};
+use crate::parts::time::Time;
 
 const NAME: &str = "freshness";
 
@@ -114,7 +114,7 @@ mod tests {
     use loggos_base::Position;
 
     use super::*;
-    use crate::record::ValueId;
+    use crate::parts::record::ValueId;
 
     fn history(level: ReadLevel, tail: u64) -> History {
         let first = ValueId { client: 1, number: 1 };

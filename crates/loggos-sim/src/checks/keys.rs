@@ -14,10 +14,10 @@ use loggos_base::Slot;
 use loggos_client::kv::{Change, Event, KeyRange, KvError, Outcome, Rejection, Replied, Revision};
 
 use super::Violation;
-use crate::coverage::{Check, Coverage};
-use crate::history::{KeyCall, KeyExchange};
 use crate::model::KeysModel;
-use crate::time::Time;
+use crate::parts::coverage::{Check, Coverage};
+use crate::parts::history::{KeyCall, KeyExchange};
+use crate::parts::time::Time;
 
 /// The name of the lock, and the key to which its holders write their tokens.
 pub(crate) const LOCK: &str = "lock";

@@ -18,7 +18,7 @@ use loggos_paxos::{Granted, Message, Release};
 
 use super::Violation;
 use super::epochs::Voters;
-use crate::coverage::{Branch, Check, Coverage};
+use crate::parts::coverage::{Branch, Check, Coverage};
 
 const NAME: &str = "leases";
 

@@ -10,9 +10,9 @@ use loggos_base::{LogId, Position};
 
 use super::Violation;
 use super::values::Values;
-use crate::history::{History, Kind, Operation, Outcome};
-use crate::record::ValueId;
-use crate::time::Time;
+use crate::parts::history::{History, Kind, Operation, Outcome};
+use crate::parts::record::ValueId;
+use crate::parts::time::Time;
 
 const NAME: &str = "linearizability";
 

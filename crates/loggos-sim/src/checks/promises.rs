@@ -25,9 +25,9 @@ use super::quorums::Quorums;
 use super::rounds::Rounds;
 use super::transfers::Transfers;
 use super::{SentMessages, Violation};
-use crate::coverage::{Branch, Check, Coverage};
-use crate::history::History;
-use crate::time::Time;
+use crate::parts::coverage::{Branch, Check, Coverage};
+use crate::parts::history::History;
+use crate::parts::time::Time;
 
 const NAME: &str = "promises";
 

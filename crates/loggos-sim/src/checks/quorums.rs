@@ -12,7 +12,7 @@ use loggos_paxos::Message;
 
 use super::Violation;
 use super::epochs::Voters;
-use crate::coverage::{Check, Coverage};
+use crate::parts::coverage::{Check, Coverage};
 
 const NAME: &str = "quorums";
 

@@ -12,12 +12,12 @@ use loggos_base::SessionId;
 use loggos_node::wire::ErrorCode;
 
 use super::Violation;
-use crate::coverage::{Check, Coverage};
-use crate::history::{ObservedReply, Request};
 use crate::model::batch::Command;
 use crate::model::{Decision, Step};
-use crate::record::Record;
-use crate::time::Time;
+use crate::parts::coverage::{Check, Coverage};
+use crate::parts::history::{ObservedReply, Request};
+use crate::parts::record::Record;
+use crate::parts::time::Time;
 
 const NAME: &str = "replies";
 

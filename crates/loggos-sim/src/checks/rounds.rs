@@ -13,9 +13,9 @@ use loggos_paxos::Message;
 
 use super::Violation;
 use super::epochs::Epochs;
-use crate::coverage::{Check, Coverage};
-use crate::history::{History, Kind};
-use crate::time::Time;
+use crate::parts::coverage::{Check, Coverage};
+use crate::parts::history::{History, Kind};
+use crate::parts::time::Time;
 
 const NAME: &str = "rounds";
 

@@ -8,7 +8,7 @@ use loggos_base::{LogId, Position};
 use loggos_node::node::Node;
 
 use super::Violation;
-use crate::coverage::{Check, Coverage};
+use crate::parts::coverage::{Check, Coverage};
 
 const NAME: &str = "stored";
 

@@ -14,7 +14,7 @@ use loggos_base::{Ballot, NodeId, Slot};
 use loggos_paxos::Message;
 
 use super::Violation;
-use crate::coverage::{Check, Coverage};
+use crate::parts::coverage::{Check, Coverage};
 
 const NAME: &str = "transfers";
 

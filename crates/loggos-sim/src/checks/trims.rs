@@ -8,9 +8,9 @@ use loggos_base::{LogId, Position};
 
 use super::Violation;
 use super::freshness::is_checked;
-use crate::coverage::{Check, Coverage};
-use crate::history::{History, Kind};
-use crate::time::Time;
+use crate::parts::coverage::{Check, Coverage};
+use crate::parts::history::{History, Kind};
+use crate::parts::time::Time;
 
 const NAME: &str = "trims";
 
@@ -61,8 +61,8 @@ mod tests {
     use loggos_node::wire::ReadLevel;
 
     use super::*;
-    use crate::history::{Operation, Outcome};
-    use crate::record::ValueId;
+    use crate::parts::history::{Operation, Outcome};
+    use crate::parts::record::ValueId;
 
     #[test]
     fn finds_trimmed_record_that_is_served() {

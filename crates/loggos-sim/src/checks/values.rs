@@ -14,10 +14,10 @@ use loggos_base::{LogId, Position, Slot};
 use loggos_node::node::AppliedSlot;
 
 use super::Violation;
-use crate::history::{History, Kind, Outcome};
 use crate::model::batch::Command;
 use crate::model::{Step, check_layout};
-use crate::record::{Record, ValueId};
+use crate::parts::history::{History, Kind, Outcome};
+use crate::parts::record::{Record, ValueId};
 
 const NAME: &str = "exactly what was sent";
 

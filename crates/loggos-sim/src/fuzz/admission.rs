@@ -12,10 +12,10 @@ use loggos_node::wire::{
     Standing,
 };
 
-use crate::network::NetCommand;
-use crate::sim_io::SimIo;
-use crate::single_node::{address, start};
-use crate::time::Time;
+use crate::machines::network::NetCommand;
+use crate::machines::sim_io::SimIo;
+use crate::machines::single_node::{address, start};
+use crate::parts::time::Time;
 
 /// Longer than every time-out of the server.
 const LONG: Duration = Duration::from_secs(20);

@@ -21,10 +21,10 @@ use loggos_node::wire::{
 };
 
 use super::Script;
-use crate::network::{Chunk, NetCommand};
-use crate::sim_io::SimIo;
-use crate::single_node::{address, start};
-use crate::time::Time;
+use crate::machines::network::{Chunk, NetCommand};
+use crate::machines::sim_io::SimIo;
+use crate::machines::single_node::{address, start};
+use crate::parts::time::Time;
 
 /// The most turns until the server comes to rest.
 const TURNS_MAX: usize = 200;

@@ -19,8 +19,8 @@ use loggos_state::{LOGS_MAX, SessionLimits};
 use loggos_testkit::disk::DiskTiming;
 
 use super::{Focus, Limits, Plan, Stream, Workload};
-use crate::fault_class::{Fault, FaultSet};
-use crate::network::NetOptions;
+use crate::machines::network::NetOptions;
+use crate::parts::fault_class::{Fault, FaultSet};
 
 /// The classes that are drawn here. Half of all plans have any of them; of these plans one in so
 /// many has the class.

@@ -12,7 +12,7 @@ use loggos_log::segment_bytes_min;
 use loggos_testkit::disk::DiskTiming;
 
 use super::{CLIENTS_MAX, Limits, Plan, Workload, millis, pick};
-use crate::fault_class::{Fault, FaultSet, named};
+use crate::parts::fault_class::{Fault, FaultSet, named};
 
 /// Many elections fit the safety phase.
 const ELECTION_TIMEOUT_MS: (u64, u64) = (100, 200);

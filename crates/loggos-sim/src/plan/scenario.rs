@@ -11,7 +11,7 @@ use loggos_log::segment_bytes_min;
 use loggos_testkit::disk::DiskTiming;
 
 use super::{Limits, Plan, Stream, Workload};
-use crate::fault_class::{Fault, FaultSet};
+use crate::parts::fault_class::{Fault, FaultSet};
 
 /// One seed in so many is a scenario of each class.
 const SEEDS_PER_SCENARIO: u64 = 8;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use loggos_base::limits::KIB;
 
 use super::*;
-use crate::coverage::{Branch, Check, Coverage};
-use crate::fault_class::{Fault, FaultSet};
+use crate::parts::coverage::{Branch, Check, Coverage};
+use crate::parts::fault_class::{Fault, FaultSet};
 use crate::plan::{Environment, Focus};
 
 fn expect_clean(seed: u64) -> Report {

@@ -1,8 +1,9 @@
 //! The time by which leases end and remembered replies are forgotten: log time, as far as ticks
 //! have told of it.
 //!
-//! The leader proposes the ticks (`node/ticker.rs`). Guarantee: between a renewal and the end of a
-//! lease, its time to live has passed on the clocks of the leaders, however those have changed.
+//! The leader proposes the ticks (`node/upkeep/ticker.rs`). Guarantee: between a renewal and the
+//! end of a lease, its time to live has passed on the clocks of the leaders, however those have
+//! changed.
 //!
 //! The log time in the header of a batch does not give that. Example: leader A proposes slots 7 and
 //! 8 at 100 s, and nobody hears it. B goes on from 90 s, and renews a lease in slot 7. C finds slot

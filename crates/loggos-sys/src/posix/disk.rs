@@ -17,7 +17,7 @@ use loggos_io::{
 use super::disk_threads::JobId;
 use super::jobs::{Done, Job, JobResult, Span};
 use super::{Chunk, Posix};
-use crate::uring::storage::{assert_aligned, check_folder, explain_open};
+use crate::shared::storage::{assert_aligned, check_folder, explain_open};
 
 /// What an operation is, with the memory and the descriptors that its thread uses.
 pub(super) enum Operation {

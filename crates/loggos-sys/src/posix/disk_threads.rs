@@ -10,7 +10,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use super::jobs::{Context, Job, JobResult};
-use crate::uring::Waker;
+use crate::shared::Waker;
 
 /// The threads of one loop.
 const THREADS: usize = 6;

@@ -12,7 +12,7 @@ use loggos_io::{FileOptions, LogSync, Sync};
 use rustix::fs::{AtFlags, FallocateFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
-use crate::uring::storage::{file_mode, open_flags};
+use crate::shared::storage::{file_mode, open_flags};
 
 /// How often an operation is started again after EINTR or EAGAIN before the error is reported.
 pub(super) const ATTEMPTS_MAX: usize = 100;

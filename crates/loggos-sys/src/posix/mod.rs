@@ -32,10 +32,10 @@ use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::io::Errno;
 use rustix::time::Timespec;
 
-use crate::uring::migration::{HandoffMessage, MIGRATIONS_MAX};
-use crate::uring::poll::BusyPoll;
-use crate::uring::resolver::Mailbox;
-use crate::uring::{
+use crate::shared::migration::{HandoffMessage, MIGRATIONS_MAX};
+use crate::shared::poll::BusyPoll;
+use crate::shared::resolver::Mailbox;
+use crate::shared::{
     DirLock, DirectStorage, DrainStatus, MigrationEndpoint, Resolver, SocketOptions, Waker,
     read_clock, read_time_of_day_ms, voluntary_switches,
 };

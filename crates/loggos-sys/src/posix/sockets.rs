@@ -19,8 +19,8 @@ use rustix::net::{
 };
 
 use super::{Chunk, Posix};
-use crate::uring::migration::{Dispatched, HandoffMessage};
-use crate::uring::sockets::{configure, family, set_buffers, shutdown};
+use crate::shared::migration::{Dispatched, HandoffMessage};
+use crate::shared::socket_options::{configure, family, set_buffers, shutdown};
 
 /// The pause before accepting again after the process has run out of descriptors or memory.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);

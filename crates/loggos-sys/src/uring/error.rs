@@ -2,7 +2,8 @@
 
 use std::io;
 
-use super::host::{KernelVersion, explain_ring_error};
+use super::host::explain_ring_error;
+use crate::shared::kernel::KernelVersion;
 
 /// Why a [`super::Uring`] cannot be made.
 #[derive(Debug, thiserror::Error)]

@@ -17,8 +17,9 @@ use loggos_io::{
 };
 
 use super::ops::{Op, OpId, Write};
-use super::storage::{assert_aligned, check_folder, explain_open};
-use super::{ATTEMPTS_MAX, IOVECS_KEPT_MAX, LogSync, RecvChunk, Uring, storage};
+use super::{ATTEMPTS_MAX, IOVECS_KEPT_MAX, LogSync, RecvChunk, Uring};
+use crate::shared::storage;
+use crate::shared::storage::{assert_aligned, check_folder, explain_open};
 
 impl Uring {
     /// Submits a file operation. If it cannot be started, the next turn reports that.

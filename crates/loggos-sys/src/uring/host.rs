@@ -3,42 +3,12 @@
 //! Used by `doctor`, `bench`, `serve` and [`super::Uring::new`]. Reads `/proc` and `/sys` and
 //! changes nothing. A fact that cannot be read is absent, not guessed.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
 
-use rustix::fs::{AtFlags, StatxFlags};
 use serde::Serialize;
 
-/// The major and minor number of a Linux kernel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct KernelVersion {
-    /// The 6 of 6.1.
-    pub major: u32,
-    /// The 1 of 6.1.
-    pub minor: u32,
-}
-
-impl KernelVersion {
-    /// The running kernel; 0.0 when its name cannot be read.
-    pub fn running() -> KernelVersion {
-        let release = rustix::system::uname().release().to_string_lossy().into_owned();
-        KernelVersion::parse(&release).unwrap_or(KernelVersion { major: 0, minor: 0 })
-    }
-
-    /// Parses a release such as "6.18.44-something".
-    pub fn parse(release: &str) -> Option<KernelVersion> {
-        let mut numbers = release.split(|c: char| !c.is_ascii_digit());
-        let major = numbers.next()?.parse().ok()?;
-        let minor = numbers.next()?.parse().ok()?;
-        Some(KernelVersion { major, minor })
-    }
-}
-
-impl fmt::Display for KernelVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.major, self.minor)
-    }
-}
+use crate::shared::kernel::{DirectIoAlignment, KernelVersion, direct_io_alignment};
 
 /// Why io_uring is refused, and what to change.
 pub(crate) fn explain_ring_error(error: &io::Error) -> String {
@@ -79,23 +49,6 @@ pub struct RingProbe {
     pub disabled_level: Option<u64>,
     /// What is wrong, and what to change.
     pub problem: Option<String>,
-}
-
-/// The alignment that O_DIRECT needs, in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct DirectIoAlignment {
-    /// Alignment of the memory.
-    pub memory_bytes: u32,
-    /// Alignment of offsets and lengths.
-    pub offset_bytes: u32,
-}
-
-impl DirectIoAlignment {
-    /// Whether transfers in units of `block` bytes would be misaligned.
-    pub fn exceeds(self, block: usize) -> bool {
-        let misfit = |bytes: u32| bytes == 0 || !block.is_multiple_of(bytes as usize);
-        misfit(self.memory_bytes) || misfit(self.offset_bytes)
-    }
 }
 
 /// The file system below a path.
@@ -181,7 +134,7 @@ pub fn probe(path: Option<&Path>) -> HostReport {
     let filesystem = path.and_then(|path| filesystem_of(path).ok());
     let files = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     HostReport {
-        kernel_version: KernelVersion::running(),
+        kernel_version: crate::shared::kernel::KernelVersion::running(),
         kernel: release,
         ring: probe_ring(),
         cpus: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
@@ -293,33 +246,6 @@ fn parse_mount(line: &str) -> Option<Filesystem> {
 fn unescape(text: &str) -> String {
     let pairs = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
     pairs.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
-}
-
-/// The alignment that O_DIRECT needs on the file system of `path`; `None` if the kernel does not
-/// report it (it does for regular files, from 6.1 on).
-///
-/// # Errors
-/// When the path cannot be examined.
-pub(crate) fn direct_io_alignment(path: &Path) -> io::Result<Option<DirectIoAlignment>> {
-    // Only regular files report it. For a folder, a nameless file in it is examined.
-    let file = if path.is_dir() { nameless_file(path)? } else { std::fs::File::open(path)? };
-    let flags = StatxFlags::BASIC_STATS | StatxFlags::DIOALIGN;
-    let stat = rustix::fs::statx(&file, "", AtFlags::EMPTY_PATH, flags)?;
-    let told = stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && stat.stx_dio_offset_align != 0;
-    Ok(told.then_some(DirectIoAlignment {
-        memory_bytes: stat.stx_dio_mem_align,
-        offset_bytes: stat.stx_dio_offset_align,
-    }))
-}
-
-fn nameless_file(folder: &Path) -> io::Result<std::fs::File> {
-    use rustix::fs::{Mode, OFlags};
-    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-    match rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR) {
-        Ok(fd) => Ok(fd.into()),
-        // A file system without nameless files: creates a named one and removes it at once.
-        Err(_) => tempfile::tempfile_in(folder),
-    }
 }
 
 fn direct_io_works(path: &Path) -> bool {

@@ -7,42 +7,30 @@
 //! - the event of a durable write means that the device has flushed it;
 //! - the bytes of a connection arrive in order, and its `Closed` comes once and last.
 //!
-//! [`host`] and [`baseline`] report what the machine offers. [`lock`] keeps a data directory to one
-//! process.
+//! [`host`] and [`baseline`] report what the machine offers.
 
 #![allow(unsafe_code)]
 
 pub mod baseline;
-mod channel;
 mod error;
 mod files;
 pub mod host;
 mod kernel_memory;
-pub mod lock;
-pub(crate) mod migration;
 mod ops;
 mod options;
-pub mod poll;
-mod random;
 mod recv;
-pub mod resolver;
 mod ring;
 pub(crate) mod sockets;
-mod spsc;
 mod stats;
-pub mod storage;
-mod sync;
 #[cfg(test)]
 pub mod tests;
-mod wake;
-mod waker;
 
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::Duration;
 
 use io_uring::types::{CancelBuilder, Fd};
 use io_uring::{opcode, squeue};
@@ -50,27 +38,24 @@ use io_uring::{opcode, squeue};
 use loggos_base::Instant;
 use loggos_io::{Clock, CloseReason, Event, Io, LookupId, Net, SendPart, Wait};
 
-use migration::HandoffMessage;
+use crate::shared::migration::{HandoffMessage, MIGRATIONS_MAX};
+use crate::shared::poll::BusyPoll;
+use crate::shared::resolver::Mailbox;
 use ops::{Op, OpId, OpSlab, UNTRACKED};
-use poll::BusyPoll;
 use recv::{BUFFER_GROUP, RecvPool};
-use resolver::Mailbox;
 use ring::{Completion, Ring};
 use sockets::Sockets;
 
+use crate::shared::{
+    DirLock, DirectStorage, DrainStatus, MigrationEndpoint, Waker, read_clock, read_time_of_day_ms,
+    voluntary_switches,
+};
+
 pub use error::UringError;
-pub use lock::{DirLock, lock_data_dir, lock_data_dir_to_read};
 pub use loggos_io::LogSync;
-pub use migration::{MigrationEndpoint, migration_endpoints};
-pub(crate) use options::SocketOptions;
 pub use options::UringOptions;
-pub use random::random_u128;
 pub(crate) use recv::RecvChunk;
-pub use resolver::Resolver;
 pub(crate) use stats::UringStats;
-pub use storage::DirectStorage;
-pub use storage::FILES_MAX;
-pub use waker::Waker;
 
 /// How often an operation is started again after EINTR or EAGAIN before the error is reported.
 const ATTEMPTS_MAX: u32 = 10_000;
@@ -87,28 +72,6 @@ const SELF_TEST_TURNS_MAX: usize = 100;
 
 /// A turn shorter than this cannot have slept: waking alone takes longer.
 const SLEEP_MIN: Duration = Duration::from_micros(3);
-
-/// Tells other threads what a [`Uring`] that is being dropped still waits for.
-#[derive(Clone, Debug, Default)]
-pub struct DrainStatus {
-    in_flight: Arc<Mutex<Option<String>>>,
-}
-
-impl DrainStatus {
-    /// The operations in flight, by kind; `None` before the ring is dropped, and afterwards.
-    pub fn in_flight(&self) -> Option<String> {
-        self.lock().clone()
-    }
-
-    pub fn set(&self, in_flight: Option<String>) {
-        *self.lock() = in_flight;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<String>> {
-        // Also after a panic of the thread that held the lock: the text is replaced as a whole.
-        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 /// Disk, network and clock of one thread, on one io_uring. Made and used on the same thread (it is
 /// not `Send`). Dropping it cancels what is in flight, and waits until the kernel uses none of its
@@ -157,9 +120,9 @@ impl Uring {
     pub fn new(data_dir: Option<&Path>, options: UringOptions) -> Result<Uring, UringError> {
         assert!(options.connections_max <= UringOptions::CONNECTIONS_LIMIT, "too many connections");
         let storage = match data_dir {
-            None => DirectStorage::none(),
+            None => crate::shared::DirectStorage::none(),
             Some(path) => {
-                let opened = DirectStorage::new(path)
+                let opened = crate::shared::DirectStorage::new(path)
                     .and_then(|storage| storage.check_alignment().map(|()| storage));
                 opened.map_err(|source| UringError::DataDir {
                     path: path.display().to_string(),
@@ -176,7 +139,7 @@ impl Uring {
         };
         let (ring, recv) = ring::wait_for_memory(make, std::thread::sleep)?;
         let poll = BusyPoll::new(options.busy_poll_max);
-        let waker = Waker::new().map_err(UringError::setup("making an eventfd"))?;
+        let waker = crate::shared::Waker::new().map_err(UringError::setup("making an eventfd"))?;
         let mut uring = Uring {
             ring,
             ops: OpSlab::default(),
@@ -187,7 +150,7 @@ impl Uring {
             lookups_inflight: 0,
             lookups_started: 0,
             waker,
-            drain_status: DrainStatus::default(),
+            drain_status: crate::shared::DrainStatus::default(),
             now: read_clock(),
             options,
             stats: UringStats::default(),
@@ -286,7 +249,7 @@ impl Uring {
     /// Announces to the other threads of the process that this one may sleep. Returns whether it
     /// may: no connection waits for it.
     fn may_sleep(&mut self) -> bool {
-        self.migration.as_mut().is_none_or(MigrationEndpoint::announce_sleep)
+        self.migration.as_mut().is_none_or(crate::shared::MigrationEndpoint::announce_sleep)
     }
 
     /// Takes over the connections that other threads have sent.
@@ -294,7 +257,7 @@ impl Uring {
         let Some(mut endpoint) = self.migration.take() else { return };
         endpoint.end_sleep();
         // Bounded: what arrives meanwhile is for the next turn.
-        for _ in 0..migration::MIGRATIONS_MAX {
+        for _ in 0..MIGRATIONS_MAX {
             let Some(message) = endpoint.receive() else { break };
             let HandoffMessage { fd, from, received } = message;
             match self.adopt_socket(fd) {
@@ -632,26 +595,4 @@ pub fn try_ring() -> Result<(), UringError> {
         ..UringOptions::default()
     };
     Uring::new(None, options).map(drop)
-}
-
-/// Nanoseconds since boot, suspension included.
-pub(crate) fn read_clock() -> Instant {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    Instant(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
-}
-
-/// Milliseconds since 1970, as the host has them; 0 before: as if nothing were known.
-pub(crate) fn read_time_of_day_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
-}
-
-/// How often this thread has gone to sleep voluntarily.
-pub(crate) fn voluntary_switches() -> i64 {
-    // SAFETY: all zeros is a valid `rusage`, and the call writes nothing else.
-    unsafe {
-        let mut usage: libc::rusage = std::mem::zeroed();
-        let result = libc::getrusage(libc::RUSAGE_THREAD, &mut usage);
-        assert_eq!(result, 0, "getrusage of the own thread does not fail");
-        usage.ru_nvcsw
-    }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use loggos_io::LogSync;
 
-use super::Resolver;
+use crate::shared::{Resolver, SocketOptions};
 
 /// The options of one ring.
 #[derive(Clone, Debug)]
@@ -35,17 +35,6 @@ pub struct UringOptions {
     pub busy_poll_max: Duration,
     /// Resolves names. All rings of a process share one.
     pub resolver: Resolver,
-}
-
-/// What every socket is set to.
-#[derive(Clone, Copy, Debug)]
-pub struct SocketOptions {
-    /// See the field of the same name in [`UringOptions`].
-    pub send_timeout: Duration,
-    /// See the field of the same name in [`UringOptions`].
-    pub send_buffer_bytes: Option<usize>,
-    /// See the field of the same name in [`UringOptions`].
-    pub recv_socket_bytes: Option<usize>,
 }
 
 impl UringOptions {

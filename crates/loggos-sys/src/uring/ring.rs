@@ -12,9 +12,10 @@ use io_uring::types::{SubmitArgs, Timespec};
 use io_uring::{EnterFlags, IoUring, Probe, opcode, squeue};
 
 use super::error::UringError;
-use super::host::{KernelVersion, explain_ring_error};
+use super::host::explain_ring_error;
 use super::options::UringOptions;
 use super::stats::UringStats;
+use crate::shared::kernel::KernelVersion;
 
 /// The oldest kernel that is supported: deferred task work and multishot receive.
 const KERNEL_VERSION_MIN: KernelVersion = KernelVersion { major: 6, minor: 1 };

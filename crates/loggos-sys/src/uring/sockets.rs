@@ -8,33 +8,28 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
 use io_uring::types::Fd;
 use io_uring::{cqueue, opcode};
 use loggos_base::{GroupId, Instant};
 use loggos_io::{CloseReason, ConnId, Event, LookupId, MIGRATION_BYTES_MAX, Net, SendPart};
-use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, sockopt};
+use rustix::net::{SocketFlags, SocketType, sockopt};
 
 use super::kernel_memory::{AcceptState, SendState, SocketAddress};
-use super::migration::{Dispatched, HandoffMessage, Refused, WakeTarget};
 use super::ops::{Op, OpId, UNTRACKED};
 use super::recv::{BUFFER_GROUP, RecvPool};
 use super::ring::Completion;
-use super::{ATTEMPTS_MAX, RecvChunk, SocketOptions, Uring};
+use super::{ATTEMPTS_MAX, RecvChunk, Uring};
+use crate::shared::migration::{Dispatched, HandoffMessage, Refused, WakeTarget};
+use crate::shared::socket_options::{configure, family, set_buffers, shutdown};
 
 /// The pause before accepting again after the process has run out of descriptors or memory.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// In one turn at least so many starved receives are armed again.
 const REARM_MIN: usize = 16;
-
-/// TCP keepalive: silence before the first probe, time between probes, and probes before the
-/// connection fails.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const KEEPALIVE_COUNT: u32 = 3;
 
 /// The bits of a [`ConnId`] that are its index; the others are its serial number.
 const INDEX_BITS: u32 = 16;
@@ -234,7 +229,7 @@ impl Uring {
     /// Arms what could not be armed earlier: accepts after their pause, and receives that found no
     /// buffer.
     pub(super) fn rearm(&mut self) {
-        let clock = super::read_clock;
+        let clock = crate::shared::read_clock;
         for index in 0..self.sockets.listeners.len() {
             if self.sockets.listeners[index].retry_at.is_some_and(|at| at <= clock()) {
                 self.arm_accept(index);
@@ -675,42 +670,8 @@ impl Net for Uring {
     }
 }
 
-/// Sets the options of every connection. Failures are ignored: each option is an improvement, and a
-/// kernel or socket type without it still works.
-pub(crate) fn configure(fd: &OwnedFd, options: &SocketOptions) {
-    let _ = sockopt::set_tcp_nodelay(fd, true);
-    let _ = sockopt::set_tcp_user_timeout(fd, options.send_timeout.as_millis() as u32);
-    let _ = sockopt::set_socket_keepalive(fd, true);
-    let _ = sockopt::set_tcp_keepidle(fd, KEEPALIVE_IDLE);
-    let _ = sockopt::set_tcp_keepintvl(fd, KEEPALIVE_INTERVAL);
-    let _ = sockopt::set_tcp_keepcnt(fd, KEEPALIVE_COUNT);
-    // bbr paces: on loopback it streams at a sixth of cubic's rate with six times the CPU.
-    if sockopt::tcp_congestion(fd).is_ok_and(|name| name == "bbr") {
-        let _ = sockopt::set_tcp_congestion(fd, "cubic");
-    }
-    set_buffers(fd, options);
-}
-
-pub(crate) fn set_buffers(fd: &OwnedFd, options: &SocketOptions) {
-    if let Some(bytes) = options.send_buffer_bytes {
-        let _ = sockopt::set_socket_send_buffer_size(fd, bytes);
-    }
-    if let Some(bytes) = options.recv_socket_bytes {
-        let _ = sockopt::set_socket_recv_buffer_size(fd, bytes);
-    }
-}
-
-/// Ends both directions. Does nothing for a socket that is not connected.
-pub(crate) fn shutdown(fd: &OwnedFd) {
-    let _ = rustix::net::shutdown(fd.as_fd(), Shutdown::Both);
-}
-
 /// Closes a descriptor that the kernel has opened for an operation whose result nobody wants.
 pub(super) fn close_raw(fd: RawFd) {
     // SAFETY: the completion has just given this descriptor to us; nobody else has it.
     drop(unsafe { OwnedFd::from_raw_fd(fd) });
-}
-
-pub(crate) fn family(address: &SocketAddr) -> AddressFamily {
-    if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 }
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use loggos_base::limits::BLOCK_SIZE;
 use loggos_base::rng::Rng;
 use loggos_base::sectors::entry_size;
-use loggos_log::classify::{
+use loggos_log::format::classify::{
     BlockKind, FileKind, HEADER_BYTES, OLD_SECTORS_TRAILER_SIZE, OldSectors, block_kind, file_kind,
     footer_bytes,
 };

@@ -2,6 +2,9 @@
 //!
 //! The modules of a folder are its files and its folders. Module `a` points to `b` when something
 //! in `a` names `b`: by path, or by a name that the folder itself hands on (`pub use b::Name`).
+//!
+//! A module that only declares other modules groups files by concept, and is no layer. Its files
+//! count as those of the folder above.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,38 +96,66 @@ fn resolve(module: &Path, path: &[&str]) -> Path {
 }
 
 /// What the module of a folder hands on: name → the module below it that has it.
-fn handed_on(code: &str) -> BTreeMap<String, String> {
+fn handed_on(module: &Path, code: &str, groups: &BTreeSet<Path>) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     for (index, _) in code.match_indices("use ") {
         let mut paths = Vec::new();
         read_path(&code[index + "use ".len()..], &mut Vec::new(), &mut paths);
         for path in paths {
             let path = if path[0] == "self" { &path[1..] } else { &path[..] };
-            if let [child, .., name] = path {
-                found.insert((*name).to_owned(), (*child).to_owned());
+            let whole: Path =
+                module.iter().cloned().chain(path.iter().map(|name| (*name).to_owned())).collect();
+            if let [child, .., name] = &flatten(&whole, groups)[flatten(module, groups).len()..] {
+                found.insert(name.clone(), child.clone());
             }
         }
     }
     found
 }
 
+/// Whether a file does nothing but declare modules.
+fn is_group(code: &str) -> bool {
+    let mut lines = code.lines().map(str::trim).filter(|line| !line.is_empty());
+    let is_declaration = |line: &str| line.contains("mod ") && line.ends_with(';');
+    code.contains("mod ") && lines.all(|line| line.starts_with('#') || is_declaration(line))
+}
+
+/// Joins the name of each group in a path to the name that follows it.
+fn flatten(path: &Path, groups: &BTreeSet<Path>) -> Path {
+    let mut flat = Path::new();
+    for (depth, name) in path.iter().enumerate() {
+        match flat.last_mut().filter(|_| groups.contains(&path[..depth])) {
+            Some(group) => *group = format!("{group}/{name}"),
+            None => flat.push(name.clone()),
+        }
+    }
+    flat
+}
+
 /// The folders, each with the modules in it and whom each of them names.
 type Graph = BTreeMap<Path, BTreeMap<String, BTreeSet<String>>>;
 
 fn graph(files: &[Code<'_>]) -> Graph {
-    let modules: Vec<(Path, &Code<'_>)> =
-        files.iter().filter_map(|file| Some((module_of(file.path)?, file))).collect();
+    let modules = files.iter().filter_map(|file| Some((module_of(file.path)?, file)));
+    let (groups, modules): (Vec<_>, Vec<_>) =
+        modules.partition(|(module, file)| module.len() > 1 && is_group(&file.code));
+    let groups: BTreeSet<Path> = groups.into_iter().map(|(module, _)| module).collect();
     let mut graph = Graph::new();
     for (module, _) in &modules {
+        let module = flatten(module, &groups);
         for depth in 1..module.len() {
             let children = graph.entry(module[..depth].to_vec()).or_default();
             children.entry(module[depth].clone()).or_default();
         }
     }
-    let handed: BTreeMap<&Path, BTreeMap<String, String>> =
-        modules.iter().map(|(module, file)| (module, handed_on(&file.code))).collect();
-    for (module, file) in &modules {
-        for target in paths(&file.code).iter().map(|path| resolve(module, path)) {
+    let handed: BTreeMap<Path, BTreeMap<String, String>> = modules
+        .iter()
+        .map(|(module, file)| (flatten(module, &groups), handed_on(module, &file.code, &groups)))
+        .collect();
+    for (written, file) in &modules {
+        let module = flatten(written, &groups);
+        for target in paths(&file.code).iter().map(|path| flatten(&resolve(written, path), &groups))
+        {
             let common = module.iter().zip(&target).take_while(|(a, b)| a == b).count();
             let (folder, Some(from)) = (&module[..common], module.get(common)) else { continue };
             let Some(name) = target.get(common) else { continue };

@@ -17,8 +17,8 @@ use loggos_state::CommandKind;
 use tracing::info;
 
 use super::Node;
-use crate::node::changes::{ChangeStep, MemberProgress, next_step};
-use crate::node::founding::{FOUNDING_SLOT, value_of};
+use crate::node::membership::changes::{ChangeStep, MemberProgress, next_step};
+use crate::node::membership::founding::{FOUNDING_SLOT, value_of};
 use crate::node::{Holdings, NodeFailure, Rejection, RequestHandle};
 use crate::wire::{Hello, HelloRole};
 

@@ -10,10 +10,10 @@ use loggos_testkit::conformance::{Fixture, NODE, ProcessEnd, THREADS};
 use tempfile::TempDir;
 
 use crate::posix::{Chunk, Posix, PosixOptions};
-use crate::uring::lock::lock_within;
-use crate::uring::migration::MIGRATIONS_MAX;
+use crate::shared::lock::lock_within;
+use crate::shared::migration::MIGRATIONS_MAX;
+use crate::shared::{DirLock, Resolver, SocketOptions, migration_endpoints};
 use crate::uring::tests::support::disk_dir;
-use crate::uring::{DirLock, Resolver, SocketOptions, migration_endpoints};
 
 loggos_testkit::conformance_tests!(Loops);
 

@@ -9,11 +9,11 @@ use loggos_base::BlockPool;
 use loggos_io::{Disk, FileOptions, Io, Storage, Sync, Token, Wait, WritePart};
 
 use crate::posix::{Posix, PosixOptions};
-use crate::uring::lock::{LockError, lock_within};
+use crate::shared::lock::{LockError, lock_within};
+use crate::shared::{DirectStorage, lock_data_dir};
 use crate::uring::tests::support::{
     CHILD_DIR, READY, TEST_TIMEOUT, disk_dir, filled, kill_a_child_with_writes_in_flight,
 };
-use crate::uring::{DirectStorage, lock_data_dir};
 
 /// Bytes of one of the child's writes, and how many it has in flight: enough to keep the disk
 /// busy for some tens of milliseconds after the process has gone.

@@ -10,11 +10,10 @@ use loggos_testkit::conformance::{Fixture, NODE, ProcessEnd, THREADS};
 use tempfile::TempDir;
 
 use super::support::{disk_dir, ring_or_skip};
-use crate::uring::lock::lock_within;
-use crate::uring::migration::MIGRATIONS_MAX;
-use crate::uring::{
-    DirLock, LogSync, RecvChunk, Resolver, Uring, UringOptions, migration_endpoints,
-};
+use crate::shared::lock::lock_within;
+use crate::shared::migration::MIGRATIONS_MAX;
+use crate::shared::{DirLock, Resolver, migration_endpoints};
+use crate::uring::{LogSync, RecvChunk, Uring, UringOptions};
 
 loggos_testkit::conformance_tests!(Rings);
 

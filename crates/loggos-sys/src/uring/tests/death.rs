@@ -12,8 +12,9 @@ use super::support::{
     CHILD_DIR, READY, TEST_TIMEOUT, disk_dir, filled, kill_a_child_with_writes_in_flight, ring_in,
     ring_or_skip, zeroed_file,
 };
-use crate::uring::lock::{LockError, lock_within};
-use crate::uring::{DirectStorage, Uring, UringOptions, lock_data_dir};
+use crate::shared::lock::{LockError, lock_within};
+use crate::shared::{DirectStorage, lock_data_dir};
+use crate::uring::{Uring, UringOptions};
 
 /// Bytes of one of the child's writes, and how many it has in flight: enough to keep the disk
 /// busy for some tens of milliseconds after the process has gone.

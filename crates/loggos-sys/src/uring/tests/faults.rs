@@ -17,9 +17,10 @@ use super::support::{
     TEST_TIMEOUT, blocks, connected_pair, disk_dir, filled, ring_in, ring_or_skip, turn_until,
     wait_for, zeroed_file,
 };
+use crate::shared::FILES_MAX;
 use crate::uring::ops::{Op, OpId};
 use crate::uring::ring::Completion;
-use crate::uring::{ATTEMPTS_MAX, FILES_MAX, LogSync, Uring, UringOptions};
+use crate::uring::{ATTEMPTS_MAX, LogSync, Uring, UringOptions};
 
 type Intercept = Box<dyn FnMut(&Op) -> Option<i32>>;
 

@@ -176,7 +176,7 @@ fn dropped_ring_keeps_memory_of_writes_in_flight() {
         }
         drop(uring);
         assert_eq!(pool.live_bytes(), 0, "the buffers came back, after the kernel was done");
-        let mut storage = crate::uring::DirectStorage::new(dir.path()).unwrap();
+        let mut storage = crate::shared::DirectStorage::new(dir.path()).unwrap();
         let file = storage.open(&name, FileOptions::Read).unwrap();
         let mut buffer = pool.take(LENGTH);
         for write in 0..4u64 {

@@ -10,8 +10,9 @@ use loggos_base::GroupId;
 use loggos_io::{ConnId, Event, Io, MIGRATION_BYTES_MAX, Net, SendPart, Wait};
 
 use super::support::{TEST_TIMEOUT, ring_or_skip, turn_until};
-use crate::uring::migration::{MIGRATING_BYTES_MAX, MIGRATIONS_MAX};
-use crate::uring::{MigrationEndpoint, Uring, UringOptions, Waker, migration_endpoints};
+use crate::shared::migration::{MIGRATING_BYTES_MAX, MIGRATIONS_MAX};
+use crate::shared::{MigrationEndpoint, Waker, migration_endpoints};
+use crate::uring::{Uring, UringOptions};
 
 /// Connections of the larger test.
 const CONNECTIONS: usize = 40;

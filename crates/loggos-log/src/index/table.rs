@@ -1,0 +1,662 @@
+//! The index of the log: which entry holds which slot, and where its records are. It holds every
+//! entry of the segments that have no index footer on disk, and a summary of those that have one.
+//! Pure bookkeeping.
+//!
+//! A slot may be in the log several times (accepted again at a higher ballot), and slots do not
+//! come in order (after a change of leader). The latest entry of a slot counts until the slot is
+//! applied. From then on its value cannot change, and a later entry only repeats it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+use loggos_base::sectors::entry_size;
+use loggos_base::{Ballot, Checksum, LogId, Position, PositionIndex, Slot, SlotLayout};
+
+use super::entry::{EntryState, IndexEntry};
+use super::missing::MissingSlots;
+use super::segment::{FooterState, Segment, SegmentSummary, include_slot};
+use crate::format::footer::has_room;
+use crate::format::headers::GENERATION_FIRST;
+use crate::format::slot_layouts::{ConfirmedSlots, fits};
+use crate::read::footer_cache::{FooterCache, LoadedFooter};
+use crate::types::PositionLookup;
+
+/// An entry in memory: its segment, and its index there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct EntryRef {
+    segment: u64,
+    at: u32,
+}
+
+/// An entry that a start has found for a slot that its checkpoint covers, and that neither the
+/// checkpoint nor a footer lists.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UnlocatedEntry {
+    place: EntryRef,
+    pub slot: Slot,
+    pub ballot: Ballot,
+    /// The slot was chosen before this entry was written, so the entry has the chosen value.
+    pub is_chosen: bool,
+}
+
+/// An entry and its segment, for a read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LocatedEntry {
+    pub segment: u64,
+    pub entry: IndexEntry,
+}
+
+/// What the index in memory knows of a slot or a position.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Lookup {
+    Found(LocatedEntry),
+    /// The footer of this segment must be loaded first; then ask again.
+    NeedsFooter(u64),
+    /// In the log, but not durable yet.
+    NotDurable,
+    Missing,
+}
+
+/// The index of the whole log.
+#[derive(Debug)]
+pub(crate) struct Index {
+    segment_bytes: u64,
+    /// By number, without gaps. The last one is the active segment.
+    segments: VecDeque<Segment>,
+    /// The checksum of the header before the first entry.
+    before: Checksum,
+    /// The entry that holds each slot, for the segments in memory.
+    latest: BTreeMap<Slot, EntryRef>,
+    /// The applied slots by position, for the segments in memory.
+    positions: PositionIndex,
+    applied: Slot,
+    /// The last slot of the last snapshot that the log has received. Slots up to there may stand
+    /// behind later ones, or be missing.
+    snapshot: Slot,
+    /// The records of slots that came late in the segments in memory, by log and position. The
+    /// others are in `positions`, which wants its slots in order.
+    late: BTreeMap<(LogId, Position), Slot>,
+    /// The slots with relocated records in the segments in memory. They are in neither of the two.
+    relocated: BTreeMap<Slot, Rc<SlotLayout>>,
+    slot_max: Slot,
+    ballot_max: Ballot,
+    next_sequence: u64,
+}
+
+impl Index {
+    /// An index with one segment, which is empty. `before`: the checksum of the header before it.
+    pub(crate) fn new(segment_bytes: u64, first: Segment, before: Checksum) -> Index {
+        let next_sequence = first.first_sequence;
+        Index {
+            segment_bytes,
+            segments: VecDeque::from([first]),
+            before,
+            latest: BTreeMap::new(),
+            positions: PositionIndex::default(),
+            applied: Slot::NONE,
+            snapshot: Slot::NONE,
+            late: BTreeMap::new(),
+            relocated: BTreeMap::new(),
+            slot_max: Slot::NONE,
+            ballot_max: Ballot::NONE,
+            next_sequence,
+        }
+    }
+
+    pub(crate) fn segments(&self) -> &VecDeque<Segment> {
+        &self.segments
+    }
+
+    pub(crate) fn segment(&self, number: u64) -> Option<&Segment> {
+        let first = self.segments[0].number;
+        self.segments.get(usize::try_from(number.checked_sub(first)?).ok()?)
+    }
+
+    pub(crate) fn segment_mut(&mut self, number: u64) -> Option<&mut Segment> {
+        let first = self.segments[0].number;
+        self.segments.get_mut(usize::try_from(number.checked_sub(first)?).ok()?)
+    }
+
+    pub(crate) fn active(&self) -> &Segment {
+        self.segments.back().expect("there is an active segment")
+    }
+
+    pub(crate) fn active_mut(&mut self) -> &mut Segment {
+        self.segments.back_mut().expect("there is an active segment")
+    }
+
+    /// The highest slot in the log.
+    pub(crate) fn slot_max(&self) -> Slot {
+        self.slot_max
+    }
+
+    pub(crate) fn next_sequence(&self) -> u64 {
+        self.next_sequence
+    }
+
+    pub(crate) fn applied(&self) -> Slot {
+        self.applied
+    }
+
+    pub(crate) fn set_applied(&mut self, applied: Slot) {
+        self.applied = applied;
+    }
+
+    /// The last slot of the last snapshot that the log has received; 0 without one.
+    pub(crate) fn snapshot(&self) -> Slot {
+        self.snapshot
+    }
+
+    /// How many segments have their footer on disk.
+    pub(crate) fn indexed_count(&self) -> u64 {
+        self.segments.iter().filter(|s| s.footer == FooterState::Written).count() as u64
+    }
+
+    /// How many entries are in memory.
+    pub(crate) fn dense_count(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.entries.len() as u64).sum()
+    }
+
+    /// Whether an entry of `size` bytes still fits the active segment, with its row and its layout
+    /// in the footer.
+    pub(crate) fn active_fits(&self, size: usize, layout_bytes_max: u32) -> bool {
+        let active = self.active();
+        let (count, more) = (active.count as usize, (size, layout_bytes_max));
+        !active.sealed && has_room(active.tail, count, active.room, more, self.segment_bytes)
+    }
+
+    /// Seals the active segment and makes the next one active. Returns its number.
+    pub(crate) fn begin_next(&mut self) -> u64 {
+        let next_sequence = self.next_sequence;
+        let active = self.active_mut();
+        active.sealed = true;
+        let number = active.number + 1;
+        if active.pending == 0 {
+            // Every entry was settled before the segment was full.
+            active.settled_at = next_sequence - 1;
+        }
+        self.segments.push_back(Segment::new(number, GENERATION_FIRST, next_sequence));
+        number
+    }
+
+    /// Adds an entry at the tail of the active segment. Slot 0 is a sync entry.
+    pub(crate) fn push(
+        &mut self,
+        slot: Slot,
+        ballot: Ballot,
+        value_size: u32,
+        layout_bytes_max: u32,
+    ) {
+        let replaced = match self.latest.get(&slot).copied() {
+            _ if slot == Slot::NONE || slot <= self.applied => None,
+            older => older,
+        };
+        let state = match slot {
+            Slot::NONE => EntryState::Replaced,
+            _ if slot <= self.applied => EntryState::Replaced,
+            _ => EntryState::Pending,
+        };
+        let reference = self.add_entry(slot, ballot, value_size, layout_bytes_max, state);
+        if state == EntryState::Pending {
+            self.active_mut().pending += 1;
+            self.latest.insert(slot, reference);
+        }
+        if let Some(older) = replaced {
+            self.settle(older, None);
+        }
+    }
+
+    /// Adds an entry that a checkpoint covers at the tail of the active segment (recovery). With a
+    /// layout it holds the value of the applied slot, without one it does not.
+    ///
+    /// # Panics
+    /// When the layout needs more bytes than are reserved for it.
+    pub(crate) fn push_covered(
+        &mut self,
+        slot: Slot,
+        ballot: Ballot,
+        value_size: u32,
+        layout_bytes_max: u32,
+        layout: Option<Rc<SlotLayout>>,
+    ) {
+        let state = EntryState::Replaced;
+        let reference = self.add_entry(slot, ballot, value_size, layout_bytes_max, state);
+        let Some(layout) = layout else { return };
+        self.latest.insert(slot, reference);
+        let active = self.active_mut();
+        let row = active.entries.last_mut().expect("added above");
+        row.apply(layout);
+        active.positions.add(row);
+    }
+
+    /// The entry that [`Index::push_covered`] has just added without a layout. `chosen`: the
+    /// watermark in its header.
+    pub(crate) fn last_unlocated(&self, chosen: Slot) -> UnlocatedEntry {
+        let active = self.active();
+        let &IndexEntry { slot, ballot, .. } = active.entries.last().expect("it was just added");
+        let place = EntryRef { segment: active.number, at: active.count - 1 };
+        UnlocatedEntry { place, slot, ballot, is_chosen: slot <= chosen }
+    }
+
+    /// The entry holds the chosen value of its slot, which has this layout. Returns whether the
+    /// layout fits the entry.
+    pub(crate) fn locate(&mut self, entry: UnlocatedEntry, layout: Rc<SlotLayout>) -> bool {
+        let segment = self.segment_mut(entry.place.segment).expect("the start has found it");
+        let row = &mut segment.entries[entry.place.at as usize];
+        if fits(&layout, row.layout_bytes_max).is_err() {
+            return false;
+        }
+        row.apply(layout.clone());
+        segment.positions.add(row);
+        self.latest.insert(entry.slot, entry.place);
+        self.add_late(entry.slot, &layout);
+        true
+    }
+
+    fn add_entry(
+        &mut self,
+        slot: Slot,
+        ballot: Ballot,
+        value_size: u32,
+        layout_bytes_max: u32,
+        state: EntryState,
+    ) -> EntryRef {
+        let sequence = self.next_sequence;
+        self.next_sequence += 1;
+        self.slot_max = self.slot_max.max(slot);
+        self.ballot_max = self.ballot_max.max(ballot);
+        let active = self.active_mut();
+        assert_eq!(sequence, active.first_sequence + u64::from(active.count), "no gap");
+        let reference = EntryRef { segment: active.number, at: active.count };
+        let offset = u32::try_from(active.tail).expect("segments are smaller than 4 GiB");
+        active.entries.push(IndexEntry {
+            slot,
+            ballot,
+            offset,
+            value_size,
+            first: Position(0),
+            records: 0,
+            state,
+            layout_bytes_max,
+            more: None,
+        });
+        active.slot_max = active.slot_max.max(slot);
+        active.count += 1;
+        active.room += u64::from(layout_bytes_max);
+        active.tail += entry_size(value_size as usize) as u64;
+        if slot > Slot::NONE {
+            include_slot(&mut active.slots, slot);
+        }
+        reference
+    }
+
+    /// The entry is applied, with this layout, or replaced.
+    fn settle(&mut self, entry: EntryRef, layout: Option<Rc<SlotLayout>>) {
+        let settled_at = self.next_sequence - 1;
+        let segment = self.segment_mut(entry.segment).expect("the index names it");
+        let row = &mut segment.entries[entry.at as usize];
+        assert_eq!(row.state, EntryState::Pending, "slot {} is settled once", row.slot);
+        match layout {
+            Some(layout) => row.apply(layout),
+            None => row.state = EntryState::Replaced,
+        }
+        segment.positions.add(row);
+        segment.pending -= 1;
+        if segment.pending == 0 {
+            segment.settled_at = settled_at;
+        }
+    }
+
+    /// `slot` is applied, with this layout.
+    ///
+    /// # Panics
+    /// When the slot is not the next one or was never appended, or the layout needs more bytes than
+    /// are reserved for it.
+    pub(crate) fn set_layout(&mut self, slot: Slot, layout: Rc<SlotLayout>) {
+        assert_eq!(slot, self.applied.next(), "slots are applied in order");
+        let entry = self.latest.get(&slot).copied();
+        let entry = entry.unwrap_or_else(|| panic!("slot {slot} is applied but not in the log"));
+        self.applied = slot;
+        self.add_next(slot, &layout);
+        self.settle(entry, Some(layout));
+    }
+
+    /// A snapshot covers the slots up to `through`: they are applied. What the log holds of those
+    /// that were not may be other values than the chosen ones, and counts as replaced, unless it is
+    /// `confirmed`. Returns the slots of which the log holds the chosen value.
+    ///
+    /// # Panics
+    /// When the slot is applied already.
+    pub(crate) fn skip_through(&mut self, through: Slot, confirmed: &ConfirmedSlots) -> Vec<Slot> {
+        assert!(through > self.applied, "a snapshot replaces only older slots");
+        let held = self.latest.range(self.applied.next()..=through);
+        let held: Vec<(Slot, EntryRef)> = held.map(|(slot, entry)| (*slot, *entry)).collect();
+        let mut kept = Vec::new();
+        for (slot, entry) in held {
+            let segment = self.segment(entry.segment).expect("the index names it");
+            let layout = segment.entries[entry.at as usize].confirm(confirmed);
+            let layout = layout.and_then(|entry| entry.layout());
+            match &layout {
+                Some(layout) => {
+                    self.add_late(slot, layout);
+                    kept.push(slot);
+                }
+                None => _ = self.latest.remove(&slot),
+            }
+            self.settle(entry, layout);
+        }
+        (self.applied, self.snapshot) = (through, through);
+        self.slot_max = self.slot_max.max(through);
+        kept
+    }
+
+    /// Adds the entry of an applied slot that the log lacks at the tail of the active segment.
+    pub(crate) fn push_late(
+        &mut self,
+        slot: Slot,
+        ballot: Ballot,
+        value_size: u32,
+        layout_bytes_max: u32,
+        layout: Rc<SlotLayout>,
+    ) {
+        assert!(slot <= self.applied, "only applied slots come late");
+        // An older entry of the slot may be as good. No footer says otherwise before this one is
+        // durable.
+        let copy = self.next_sequence;
+        let older = self.segments.iter_mut().filter(|older| {
+            let holds = older.slots.is_some_and(|(low, high)| low <= slot && slot <= high);
+            older.footer == FooterState::Missing && holds
+        });
+        older.for_each(|older| older.settled_at = older.settled_at.max(copy));
+        self.add_late(slot, &layout);
+        self.push_covered(slot, ballot, value_size, layout_bytes_max, Some(layout));
+    }
+
+    /// Notes the positions of a slot that is above all others.
+    fn add_next(&mut self, slot: Slot, layout: &Rc<SlotLayout>) {
+        if layout.is_relocated() {
+            self.add_late(slot, layout);
+        } else {
+            self.positions.push(slot, layout.clone());
+        }
+    }
+
+    /// Notes the positions of a slot, which may be below those of others.
+    fn add_late(&mut self, slot: Slot, layout: &Rc<SlotLayout>) {
+        if layout.is_relocated() {
+            self.relocated.insert(slot, layout.clone());
+        } else {
+            self.late.extend(layout.spans.iter().map(|span| ((span.log, span.first), slot)));
+        }
+    }
+
+    /// The latest entry of a slot, when its segment's index is in memory.
+    pub(crate) fn dense(&self, slot: Slot) -> Option<LocatedEntry> {
+        let found = self.latest.get(&slot)?;
+        let segment = self.segment(found.segment)?;
+        let entry = segment.entries[found.at as usize].clone();
+        Some(LocatedEntry { segment: found.segment, entry })
+    }
+
+    /// The slots in memory above `slot`, by slot.
+    pub(crate) fn dense_above(&self, slot: Slot) -> Vec<Slot> {
+        self.latest.range(slot.next()..).map(|(slot, _)| *slot).collect()
+    }
+
+    fn if_durable(&self, found: LocatedEntry, durable: u64) -> Lookup {
+        let last = self.segment(found.segment).map_or(0, |segment| {
+            let at = segment.entries.partition_point(|e| e.offset < found.entry.offset) as u64;
+            segment.first_sequence + at
+        });
+        if last <= durable { Lookup::Found(found) } else { Lookup::NotDurable }
+    }
+
+    /// Finds the entry that holds `slot`, which must not be behind the sequence `durable`.
+    ///
+    /// Only segments up to `upto` are searched by their footers. A lookup asks for one footer after
+    /// the other, from the newest on, and lowers `upto` each time, so that a segment that was ruled
+    /// out is not searched again. (There may be more of them than the cache has room for: to search
+    /// all of them again each time would never end.)
+    pub(crate) fn find_slot(
+        &self,
+        slot: Slot,
+        upto: u64,
+        durable: u64,
+        footers: &FooterCache,
+    ) -> Lookup {
+        if let Some(found) = self.dense(slot) {
+            return self.if_durable(found, durable);
+        }
+        let candidates = self.segments.iter().rev().filter(|segment| {
+            segment.number <= upto
+                && segment.is_found_by_footer()
+                && segment.slots.is_some_and(|(low, high)| low <= slot && slot <= high)
+        });
+        for segment in candidates {
+            match footers.peek(segment.number) {
+                None => return Lookup::NeedsFooter(segment.number),
+                Some(footer) => {
+                    if let Some(entry) = footer.by_slot(slot) {
+                        let entry = entry.clone();
+                        return Lookup::Found(LocatedEntry { segment: segment.number, entry });
+                    }
+                }
+            }
+        }
+        Lookup::Missing
+    }
+
+    /// Finds the entry with the record at `position` of `log`; otherwise as [`Index::find_slot`].
+    pub(crate) fn find_position(
+        &self,
+        log: LogId,
+        position: Position,
+        upto: u64,
+        durable: u64,
+        footers: &FooterCache,
+    ) -> Lookup {
+        if let Some(found) = self.relocated_at(log, position, durable) {
+            return found;
+        }
+        if let Some(found) = self.dense_at(log, position) {
+            return self.if_durable(found, durable);
+        }
+        let candidates = self.segments.iter().rev().filter(|segment| {
+            segment.number <= upto
+                && segment.is_found_by_footer()
+                && segment.positions.may_contain(log, position)
+        });
+        for segment in candidates {
+            match footers.peek(segment.number) {
+                None => return Lookup::NeedsFooter(segment.number),
+                Some(footer) => {
+                    if let Some(entry) = footer.by_position(log, position) {
+                        let entry = entry.clone();
+                        return Lookup::Found(LocatedEntry { segment: segment.number, entry });
+                    }
+                }
+            }
+        }
+        Lookup::Missing
+    }
+
+    /// The newest relocated copy of a record in the segments in memory. While it is not durable, an
+    /// older copy serves.
+    fn relocated_at(&self, log: LogId, position: Position, durable: u64) -> Option<Lookup> {
+        let holds = |layout: &SlotLayout| layout.span(log).is_some_and(|s| s.holds(log, position));
+        let slots = self.relocated.iter().rev().filter(|(_, layout)| holds(layout));
+        let copies = slots.filter_map(|(slot, _)| self.dense(*slot));
+        copies.map(|copy| self.if_durable(copy, durable)).find(|found| *found != Lookup::NotDurable)
+    }
+
+    fn dense_at(&self, log: LogId, position: Position) -> Option<LocatedEntry> {
+        let holds = |found: &LocatedEntry| found.entry.holds(log, position);
+        let found = self.positions.at(log, position).and_then(|slot| self.dense(slot));
+        found.filter(holds).or_else(|| {
+            let (_, slot) = self.late.range(..=(log, position)).next_back()?;
+            self.dense(*slot).filter(holds)
+        })
+    }
+
+    /// The slot that contains `position` of `log`, if the index in memory knows it.
+    pub(crate) fn slot_at(
+        &self,
+        log: LogId,
+        position: Position,
+        footers: &FooterCache,
+    ) -> PositionLookup {
+        match self.find_position(log, position, u64::MAX, u64::MAX, footers) {
+            Lookup::Found(found) => {
+                let span = found.entry.span(log).expect("the position was found in it");
+                PositionLookup::Slot { slot: found.entry.slot, first: span.first }
+            }
+            Lookup::NeedsFooter(_) => PositionLookup::OnDisk,
+            Lookup::NotDurable | Lookup::Missing => PositionLookup::Unknown,
+        }
+    }
+
+    /// A sealed segment whose footer can be written, when entries up to `durable` are durable.
+    ///
+    /// One that has lost its footer may hold slots that count as missing, because nothing says
+    /// where their records are. A footer would say that it does not hold them, and the copy would
+    /// be lost to everybody. So it waits until peers have sent those with kept records, from
+    /// `keep_from` on.
+    pub(crate) fn footer_candidate(
+        &self,
+        durable: u64,
+        missing: &MissingSlots,
+        keep_from: Slot,
+    ) -> Option<u64> {
+        let awaits = |segment: &Segment| {
+            if missing.last() < keep_from || segment.awaits.get() == missing.version() {
+                return missing.last() >= keep_from;
+            }
+            let is_awaited = |entry: &IndexEntry| {
+                entry.state == EntryState::Replaced
+                    && entry.slot >= keep_from.max(Slot(1))
+                    && missing.has(entry.slot)
+            };
+            let awaits = segment.entries.iter().any(is_awaited);
+            segment.awaits.set(if awaits { missing.version() } else { 0 });
+            awaits
+        };
+        let ready = |segment: &&Segment| {
+            segment.sealed
+                && segment.footer == FooterState::Missing
+                && segment.pending == 0
+                && segment.count > 0
+                && segment.settled_at <= durable
+                && segment.last_sequence() <= durable
+                && !awaits(segment)
+        };
+        self.segments.iter().find(ready).map(|segment| segment.number)
+    }
+
+    /// The footer of the segment is on disk: its entries leave memory.
+    pub(crate) fn footer_written(&mut self, number: u64) -> LoadedFooter {
+        let segment = self.segment_mut(number).expect("the index names it");
+        segment.footer = FooterState::Written;
+        let entries = std::mem::take(&mut segment.entries);
+        segment.positions.settle();
+        for entry in &entries {
+            if self.latest.get(&entry.slot).is_some_and(|found| found.segment == number) {
+                self.latest.remove(&entry.slot);
+            }
+        }
+        if !self.late.is_empty() {
+            self.late.retain(|_, slot| self.latest.contains_key(slot));
+        }
+        self.relocated.retain(|slot, _| self.latest.contains_key(slot));
+        // `positions` may still contain slots that have left; they are not found any more.
+        let first = self.latest.range(self.snapshot.next()..).next();
+        let left = first.map_or(self.applied, |(slot, _)| Slot(slot.0 - 1));
+        self.positions.forget_through(left.min(self.applied));
+        LoadedFooter::new(entries)
+    }
+
+    /// Newer entries hold what is needed of this segment, whose footer is damaged: lookups pass it
+    /// over. They would fail there also for what older segments hold.
+    pub(crate) fn supersede(&mut self, number: u64) {
+        if let Some(segment) = self.segment_mut(number) {
+            segment.superseded = true;
+        }
+    }
+
+    /// Fills the active segment, which is empty, from its footer on disk (recovery). `applied`: the
+    /// ranges of slots that the footer lists as applied.
+    pub(crate) fn add_summary(&mut self, summary: SegmentSummary, applied: &[(Slot, Slot)]) {
+        self.ballot_max = self.ballot_max.max(summary.ballot_max);
+        self.active_mut().fill(summary);
+        self.slot_max = self.slot_max.max(self.active().slot_max);
+        self.next_sequence += u64::from(self.active().count);
+        // Earlier segments may have no footer (it was damaged, or its write was incomplete). An
+        // entry there must not be taken for the slot's value again. (One that a checkpoint covers
+        // is settled already, and has the same value.)
+        for (first, last) in applied {
+            let held = self.latest.range(*first..=*last).map(|(slot, entry)| (*slot, *entry));
+            let mut older: Vec<(Slot, EntryRef)> = held.collect();
+            older.retain(|(_, entry)| self.is_pending(*entry));
+            for (slot, entry) in older {
+                self.latest.remove(&slot);
+                self.settle(entry, None);
+            }
+        }
+    }
+
+    fn is_pending(&self, entry: EntryRef) -> bool {
+        let segment = self.segment(entry.segment);
+        segment.is_some_and(|s| s.entries[entry.at as usize].state == EntryState::Pending)
+    }
+
+    /// A checkpoint covers the slots up to `applied`, and those up to `snapshot` are covered by a
+    /// snapshot that was received (recovery). `layouts`, by slot: the layouts of those that are in
+    /// segments in memory.
+    pub(crate) fn cover(
+        &mut self,
+        applied: Slot,
+        snapshot: Slot,
+        layouts: Vec<(Slot, Rc<SlotLayout>)>,
+    ) {
+        for (slot, layout) in layouts {
+            if slot <= snapshot {
+                self.add_late(slot, &layout);
+            } else {
+                self.add_next(slot, &layout);
+            }
+        }
+        (self.applied, self.snapshot) = (applied, snapshot);
+        self.slot_max = self.slot_max.max(applied);
+    }
+
+    /// The last segment that begins at or below `sequence`, with the checksum of the header before
+    /// its first entry. Both bind a checkpoint to this log.
+    pub(crate) fn link_at(&self, sequence: u64) -> (&Segment, Checksum) {
+        let begins = |segment: &Segment| segment.first_sequence <= sequence;
+        let at = self.segments.partition_point(begins).saturating_sub(1);
+        let segment = &self.segments[at];
+        (segment, self.header_before(segment.number))
+    }
+
+    /// The checksum of the header before the first entry of a segment.
+    pub(crate) fn header_before(&self, number: u64) -> Checksum {
+        let before = number.checked_sub(1).and_then(|before| self.segment(before));
+        before.map_or(self.before, |before| before.last)
+    }
+
+    /// The highest ballot of an entry that was in the log since it was opened.
+    pub(crate) fn ballot_max(&self) -> Ballot {
+        self.ballot_max
+    }
+
+    /// Forgets the first segment, which is sealed, with its footer on disk.
+    ///
+    /// # Panics
+    /// When it is the active one, or its entries are in memory.
+    pub(crate) fn remove_first(&mut self) -> Segment {
+        assert!(self.segments.len() > 1, "the active segment is never removed");
+        let first = self.segments.pop_front().expect("there is a segment");
+        assert_eq!(first.footer, FooterState::Written, "its entries have left memory");
+        self.before = first.last;
+        first
+    }
+}

@@ -1,0 +1,6 @@
+//! Reads of entries while the log runs, with their caches and limits.
+
+pub(crate) mod footer_cache;
+pub(crate) mod read_ahead;
+pub(crate) mod reads;
+pub(crate) mod scan_throttle;

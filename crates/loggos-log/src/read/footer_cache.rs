@@ -1,0 +1,111 @@
+//! The index footers that were read or written most recently, for reads in sealed segments.
+
+use std::cell::OnceCell;
+use std::cmp::Reverse;
+use std::rc::Rc;
+
+use loggos_base::{LogId, Position, Slot};
+
+use crate::index::entry::{EntryState, IndexEntry};
+
+/// A footer in memory: the applied entries, found by slot and by position.
+#[derive(Debug)]
+pub(crate) struct LoadedFooter {
+    /// Sorted by slot, for binary search.
+    applied: Vec<IndexEntry>,
+    /// The indexes of those with relocated records, which other entries may hold too.
+    relocated: Vec<usize>,
+    /// The first position of each other entry in each log, by log and position, with the entry's
+    /// index in `applied`. Made by the first search.
+    firsts: OnceCell<Vec<(LogId, Position, u32)>>,
+}
+
+impl LoadedFooter {
+    pub(crate) fn new(entries: Vec<IndexEntry>) -> LoadedFooter {
+        let mut applied = entries;
+        applied.retain(|entry| entry.state == EntryState::Applied);
+        // Of two entries of a slot, the later one may be the repair of the other.
+        applied.sort_unstable_by_key(|entry| (entry.slot, Reverse(entry.offset)));
+        applied.dedup_by_key(|entry| entry.slot);
+        let relocated = (0..applied.len()).filter(|at| applied[*at].is_relocated()).collect();
+        LoadedFooter { applied, relocated, firsts: OnceCell::new() }
+    }
+
+    fn firsts(&self) -> &[(LogId, Position, u32)] {
+        self.firsts.get_or_init(|| {
+            let spans = |(at, entry): (u32, &IndexEntry)| {
+                let spans: Vec<_> = entry.spans().map(|span| (span.log, span.first, at)).collect();
+                spans
+            };
+            let appended = (0..).zip(&self.applied).filter(|(_, entry)| !entry.is_relocated());
+            let mut firsts: Vec<_> = appended.flat_map(spans).collect();
+            firsts.sort_unstable();
+            firsts
+        })
+    }
+
+    pub(crate) fn by_slot(&self, slot: Slot) -> Option<&IndexEntry> {
+        let at = self.applied.binary_search_by_key(&slot, |entry| entry.slot).ok()?;
+        Some(&self.applied[at])
+    }
+
+    /// The entry with the newest copy of a record.
+    pub(crate) fn by_position(&self, log: LogId, position: Position) -> Option<&IndexEntry> {
+        let mut relocated = self.relocated.iter().rev().map(|at| &self.applied[*at]);
+        if let Some(entry) = relocated.find(|entry| entry.holds(log, position)) {
+            return Some(entry);
+        }
+        // Spans of a log do not overlap: only the last one that starts at or before it can contain
+        // it.
+        let firsts = self.firsts();
+        let end = firsts.partition_point(|(of, first, _)| (*of, *first) <= (log, position));
+        let (_, _, at) = firsts[..end].last()?;
+        let entry = &self.applied[*at as usize];
+        entry.holds(log, position).then_some(entry)
+    }
+}
+
+/// The least recently used footer is evicted first.
+#[derive(Debug)]
+pub(crate) struct FooterCache {
+    footers_max: usize,
+    evicted_count: u64,
+    /// By segment, the most recently used last.
+    footers: Vec<(u64, Rc<LoadedFooter>)>,
+}
+
+impl FooterCache {
+    pub(crate) fn new(footers_max: usize) -> FooterCache {
+        FooterCache { footers_max, evicted_count: 0, footers: Vec::new() }
+    }
+
+    pub(crate) fn evicted_count(&self) -> u64 {
+        self.evicted_count
+    }
+
+    /// The footer of a segment. Does not count as a use.
+    pub(crate) fn peek(&self, segment: u64) -> Option<&Rc<LoadedFooter>> {
+        self.footers.iter().find(|(number, _)| *number == segment).map(|(_, footer)| footer)
+    }
+
+    /// The footer of a segment is used.
+    pub(crate) fn mark_used(&mut self, segment: u64) {
+        if let Some(at) = self.footers.iter().position(|(number, _)| *number == segment) {
+            let found = self.footers.remove(at);
+            self.footers.push(found);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, segment: u64) {
+        self.footers.retain(|(number, _)| *number != segment);
+    }
+
+    pub(crate) fn insert(&mut self, segment: u64, footer: Rc<LoadedFooter>) {
+        self.remove(segment);
+        if self.footers.len() == self.footers_max {
+            self.footers.remove(0);
+            self.evicted_count += 1;
+        }
+        self.footers.push((segment, footer));
+    }
+}

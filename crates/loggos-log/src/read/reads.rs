@@ -1,0 +1,546 @@
+//! Reads by slot and by position while the log runs. A read finds its segment by the summary in
+//! memory, then its entry by the footer (cached, or read from the disk), and verifies the entry
+//! against its header, its location and its checksums.
+
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use loggos_base::limits::KIB;
+use loggos_base::sectors::entry_size;
+use loggos_base::{Batch, BlockBuf, Instant, LogId, Position, Slot};
+use loggos_io::{Disk, DiskError, DiskEvent, FileId, FileOptions};
+
+use super::footer_cache::{FooterCache, LoadedFooter};
+use super::read_ahead::ReadAhead;
+use crate::error::{Damage, ReadError};
+use crate::format::footer;
+use crate::format::headers::{BlockLocation, EntryHeader, EntryKind};
+use crate::index::entry::IndexEntry;
+use crate::index::segment::FooterState;
+use crate::index::table::{LocatedEntry, Lookup};
+use crate::options::ReadLimits;
+use crate::repair::damage::REPAIR_HANDLE;
+use crate::shared::{Op, Shared};
+use crate::space::resource_retry::ResourceRetry;
+use crate::types::{LogEvent, ReadEntry, ReadHandle};
+
+/// A slot whose entry, or the index footer that lists it, could not be read.
+pub(crate) struct FailedRead {
+    pub segment: u64,
+    pub slot: Slot,
+    pub error: ReadError,
+}
+
+/// The most lookups of one read in one segment. It needs three: to open the file, to read the
+/// footer, and to read the entry. More mean that reads evict each other's files and footers.
+const LOOKUPS_MAX: u32 = 64;
+/// A read fails when its segment could not be opened so many times because too many files are open.
+pub(crate) const OPEN_ATTEMPTS_MAX: u32 = 6;
+
+/// No further entry that was read ahead is verified in a turn after so many bytes: appends wait
+/// meanwhile.
+const READ_AHEAD_BYTES_PER_TURN: usize = 128 * KIB;
+
+/// Why a read is rejected at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotStored {
+    /// The slot is not in the log, or the position has not been applied.
+    #[error("the log does not contain it")]
+    Missing,
+    /// Its write has not completed. The caller still has the value in memory.
+    #[error("it is not durable yet")]
+    NotDurable,
+    /// The limit of reads in flight is reached: ask again later.
+    #[error("too many reads are in flight")]
+    Busy,
+}
+
+/// What a read asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadTarget {
+    Slot(Slot),
+    Position(LogId, Position),
+}
+
+struct PendingRead {
+    target: ReadTarget,
+    /// The newest segment that has not been ruled out.
+    upto: u64,
+    /// Lookups in that segment.
+    lookups: u32,
+    /// The entry that is being read.
+    entry: Option<LocatedEntry>,
+}
+
+/// The reads in flight, and the footers and files that are kept for the next ones.
+pub(crate) struct Reader {
+    limits: ReadLimits,
+    reads: HashMap<ReadHandle, PendingRead>,
+    footers: FooterCache,
+    ahead: ReadAhead,
+    /// By segment: the reads that wait for its file to be opened, or its footer to be read.
+    waiting: HashMap<u64, Vec<ReadHandle>>,
+    /// The indexed segments whose file is open, the most recently used last.
+    files: Vec<u64>,
+    /// Segments that could not be opened because too many files are open. Their reads are in
+    /// `waiting`.
+    unopened: Vec<u64>,
+    /// How often each of them was tried.
+    attempts: HashMap<u64, u32>,
+    /// When they are tried again.
+    reopen_at: Option<Instant>,
+    retry: ResourceRetry,
+    rejected_count: u64,
+    closed_count: u64,
+}
+
+impl Reader {
+    pub(crate) fn new(limits: ReadLimits) -> Reader {
+        Reader {
+            limits,
+            reads: HashMap::new(),
+            footers: FooterCache::new(limits.footers_cached_max),
+            ahead: ReadAhead::default(),
+            waiting: HashMap::new(),
+            files: Vec::new(),
+            unopened: Vec::new(),
+            attempts: HashMap::new(),
+            reopen_at: None,
+            retry: ResourceRetry::default(),
+            rejected_count: 0,
+            closed_count: 0,
+        }
+    }
+
+    pub(crate) fn footers(&self) -> &FooterCache {
+        &self.footers
+    }
+
+    pub(crate) fn footers_mut(&mut self) -> &mut FooterCache {
+        &mut self.footers
+    }
+
+    /// Reads rejected because too many were in flight.
+    pub(crate) fn rejected_count(&self) -> u64 {
+        self.rejected_count
+    }
+
+    /// Files closed to make room for others.
+    pub(crate) fn closed_count(&self) -> u64 {
+        self.closed_count
+    }
+
+    /// Chunks that were read ahead.
+    pub(crate) fn chunk_count(&self) -> u64 {
+        self.ahead.chunks_started()
+    }
+
+    pub(crate) fn retry(&self) -> &ResourceRetry {
+        &self.retry
+    }
+
+    // ---- open files -------------------------------------------------------------------------
+
+    /// Keeps the footer that was just written, for those who read near the tail.
+    pub(crate) fn keep_footer<D: Disk>(
+        &mut self,
+        segment: u64,
+        footer: LoadedFooter,
+        shared: &mut Shared,
+        disk: &mut D,
+    ) {
+        self.footers.insert(segment, Rc::new(footer));
+        self.note_open_file(segment, shared, disk);
+    }
+
+    fn is_in_use(&self, segment: u64) -> bool {
+        let reads = |read: &PendingRead| read.entry.as_ref().is_some_and(|e| e.segment == segment);
+        self.waiting.contains_key(&segment)
+            || self.ahead.is_reading(segment)
+            || self.reads.values().any(reads)
+    }
+
+    /// The file of an indexed segment is open. Closes the least recently used one if there are too
+    /// many.
+    fn note_open_file<D: Disk>(&mut self, segment: u64, shared: &mut Shared, disk: &mut D) {
+        self.files.push(segment);
+        if self.files.len() > self.limits.files_cached_max {
+            // Files with an operation in flight stay open. There are at most as many as reads.
+            self.close_unused(shared, disk);
+        }
+    }
+
+    /// Closes the least recently used file that is not in use. Returns whether there was one.
+    fn close_unused<D: Disk>(&mut self, shared: &mut Shared, disk: &mut D) -> bool {
+        let unused = self.files.iter().position(|number| !self.is_in_use(*number));
+        if let Some(at) = unused {
+            let number = self.files.remove(at);
+            let file = shared.index.segment_mut(number).and_then(|segment| segment.file.take());
+            disk.close(file.expect("a file in the list is open"));
+            self.closed_count += 1;
+        }
+        unused.is_some()
+    }
+
+    /// Forgets a segment that is about to be removed, and closes its file. Returns `false` while a
+    /// read uses it.
+    pub(crate) fn forget<D: Disk>(
+        &mut self,
+        number: u64,
+        shared: &mut Shared,
+        disk: &mut D,
+    ) -> bool {
+        if self.is_in_use(number) {
+            return false;
+        }
+        self.footers.remove(number);
+        self.files.retain(|open| *open != number);
+        if let Some(file) = shared.index.segment_mut(number).and_then(|s| s.file.take()) {
+            disk.close(file);
+        }
+        true
+    }
+
+    /// Too many files are open: closes one for the caller. Returns when the caller may retry: at
+    /// once, or `later` when no file could be closed.
+    pub(crate) fn release_file<D: Disk>(
+        &mut self,
+        now: Instant,
+        later: Instant,
+        shared: &mut Shared,
+        disk: &mut D,
+    ) -> Instant {
+        if self.close_unused(shared, disk) { now } else { later }
+    }
+
+    fn mark_used(&mut self, segment: u64) {
+        if let Some(at) = self.files.iter().position(|number| *number == segment) {
+            let number = self.files.remove(at);
+            self.files.push(number);
+        }
+    }
+
+    /// When there is something to do although nothing completes.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.reopen_deadline().into_iter().chain(self.ahead.deadline()).min()
+    }
+
+    /// When segments that could not be opened are tried again.
+    fn reopen_deadline(&self) -> Option<Instant> {
+        self.reopen_at.filter(|_| !self.unopened.is_empty())
+    }
+
+    /// Opens again what could not be opened, if it is time.
+    pub(crate) fn reopen<D: Disk>(&mut self, now: Instant, shared: &mut Shared, disk: &mut D) {
+        if self.reopen_deadline().is_none_or(|at| at > now) {
+            return;
+        }
+        for number in std::mem::take(&mut self.unopened) {
+            let path = shared.segment_path(number);
+            disk.open_async(shared.start(Op::OpenFile(number)), &path, FileOptions::Read);
+        }
+    }
+
+    // ---- reads ------------------------------------------------------------------------------
+
+    fn lookup(&self, target: ReadTarget, upto: u64, shared: &Shared) -> Lookup {
+        let (index, durable, footers) = (&shared.index, shared.durable, &self.footers);
+        match target {
+            ReadTarget::Slot(slot) => index.find_slot(slot, upto, durable, footers),
+            ReadTarget::Position(log, at) => index.find_position(log, at, upto, durable, footers),
+        }
+    }
+
+    /// Starts a read, which ends in [`LogEvent::Read`].
+    ///
+    /// # Panics
+    /// When the handle belongs to a read in flight.
+    pub(crate) fn start<D: Disk>(
+        &mut self,
+        handle: ReadHandle,
+        target: ReadTarget,
+        shared: &mut Shared,
+        disk: &mut D,
+    ) -> Result<(), NotStored> {
+        match self.lookup(target, u64::MAX, shared) {
+            Lookup::Missing => return Err(NotStored::Missing),
+            Lookup::NotDurable => return Err(NotStored::NotDurable),
+            _ if self.reads.len() >= self.limits.reads_max => {
+                self.rejected_count += 1;
+                return Err(NotStored::Busy);
+            }
+            Lookup::Found(_) | Lookup::NeedsFooter(_) => {}
+        }
+        let read = PendingRead { target, upto: u64::MAX, lookups: 0, entry: None };
+        let older = self.reads.insert(handle, read);
+        assert!(older.is_none(), "a read handle is in flight at most once");
+        let ended = self.advance(handle, shared, disk);
+        assert!(ended.is_none(), "the lookup above has found it");
+        Ok(())
+    }
+
+    /// Starts the next operation of a read, or returns the error with which it ends.
+    fn advance<D: Disk>(
+        &mut self,
+        handle: ReadHandle,
+        shared: &mut Shared,
+        disk: &mut D,
+    ) -> Option<ReadError> {
+        let read = self.reads.get_mut(&handle).expect("the read is in flight");
+        read.lookups += 1;
+        if read.lookups > LOOKUPS_MAX {
+            return Some(ReadError::Io("reads evict each other's index footers".into()));
+        }
+        let (target, upto) = (read.target, read.upto);
+        let (number, entry) = match self.lookup(target, upto, shared) {
+            Lookup::Found(entry) => (entry.segment, Some(entry)),
+            Lookup::NeedsFooter(number) => (number, None),
+            Lookup::Missing | Lookup::NotDurable => return Some(ReadError::Missing),
+        };
+        let read = self.reads.get_mut(&handle).expect("the read is in flight");
+        if number < upto {
+            (read.upto, read.lookups) = (number, 0);
+        }
+        if let Some(waiting) = self.waiting.get_mut(&number) {
+            // Another read has asked for the file or the footer.
+            waiting.push(handle);
+            return None;
+        }
+        let segment = shared.index.segment(number).expect("the index names it");
+        let Some(file) = segment.file else {
+            self.waiting.insert(number, vec![handle]);
+            let path = shared.segment_path(number);
+            disk.open_async(shared.start(Op::OpenFile(number)), &path, FileOptions::Read);
+            return None;
+        };
+        let (op, offset, size) = match entry {
+            Some(found) => {
+                let size = entry_size(found.entry.value_size as usize);
+                let offset = u64::from(found.entry.offset);
+                read.entry = Some(found);
+                (Op::ReadEntry(handle), offset, size)
+            }
+            None => {
+                self.waiting.insert(number, vec![handle]);
+                let offset = segment.footer_offset(shared.options.segment_bytes);
+                (Op::LoadFooter(number), offset, segment.footer_bytes as usize)
+            }
+        };
+        self.mark_used(number);
+        // A repair must see what the disk holds now.
+        let may_scan = op == Op::ReadEntry(handle) && handle != REPAIR_HANDLE;
+        if !may_scan
+            || !self.ahead.take(handle, (number, offset..offset + size as u64), shared, disk)
+        {
+            disk.read(shared.start(op), file, offset, shared.buffer(size), size);
+        }
+        None
+    }
+
+    /// Ends reads whose entries were read ahead, and adds them to `out`.
+    pub(crate) fn poll<D: Disk>(
+        &mut self,
+        now: Instant,
+        appended_bytes: u64,
+        shared: &mut Shared,
+        disk: &mut D,
+        out: &mut Vec<LogEvent>,
+    ) {
+        self.ahead.note_appended(now, appended_bytes);
+        let mut bytes = 0;
+        while bytes < READ_AHEAD_BYTES_PER_TURN
+            && let Some((handle, buffer)) = self.ahead.next_ready(now, shared, disk)
+        {
+            let found = self.reads[&handle].entry.as_ref().expect("its entry was located");
+            let size = entry_size(found.entry.value_size as usize);
+            bytes += size;
+            if let Some(Ok(entry)) = buffer.map(|buffer| verify(found, buffer, size, shared)) {
+                self.reads.remove(&handle);
+                out.push(LogEvent::Read { handle, result: Ok(entry) });
+            } else {
+                let file = shared.index.segment(found.segment).and_then(|segment| segment.file);
+                let (file, offset) = (file.expect("this read uses it"), found.entry.offset.into());
+                let token = shared.start(Op::ReadEntry(handle));
+                disk.read(token, file, offset, shared.buffer(size), size);
+            }
+        }
+        self.ahead.expire(now);
+    }
+
+    /// Takes the completion of an operation of reads, and adds the reads that have ended to `out`.
+    /// Returns what could not be read.
+    pub(crate) fn on_completion<D: Disk>(
+        &mut self,
+        now: Instant,
+        op: Op,
+        event: DiskEvent,
+        shared: &mut Shared,
+        disk: &mut D,
+        out: &mut Vec<LogEvent>,
+    ) -> Vec<FailedRead> {
+        let mut failed = Vec::new();
+        if let (Op::OpenFile(number), Err(error)) = (op, &event.result)
+            && error.is_out_of_files()
+            && self.postpone(now, number, error, shared, disk)
+        {
+            return failed;
+        }
+        let (number, loaded) = match op {
+            Op::ReadEntry(handle) => {
+                let result = self.finish_entry(handle, event, shared);
+                let read = self.reads.remove(&handle).expect("the read is in flight");
+                if let Err(error) = &result {
+                    let LocatedEntry { segment, entry } = read.entry.expect("it was located");
+                    failed.push(FailedRead { segment, slot: entry.slot, error: error.clone() });
+                }
+                out.push(LogEvent::Read { handle, result });
+                return failed;
+            }
+            Op::ReadChunk(id) => {
+                self.ahead.on_chunk(id, event);
+                return failed;
+            }
+            Op::OpenFile(number) => (number, self.finish_open(number, event, shared, disk)),
+            Op::LoadFooter(number) => (number, self.finish_footer(number, event, shared)),
+            _ => unreachable!("the operation is not one of a read"),
+        };
+        let waiting = self.waiting.remove(&number).expect("a read waits for it");
+        for handle in waiting {
+            let ended = match &loaded {
+                Ok(()) => self.advance(handle, shared, disk),
+                Err(error) => Some(error.clone()),
+            };
+            if let Some(error) = ended {
+                let read = self.reads.remove(&handle).expect("the read is in flight");
+                if let (Op::LoadFooter(segment), ReadTarget::Slot(slot)) = (op, read.target) {
+                    failed.push(FailedRead { segment, slot, error: error.clone() });
+                }
+                out.push(LogEvent::Read { handle, result: Err(error) });
+            }
+        }
+        failed
+    }
+
+    /// Too many files are open: closes one, and opens the segment then, or later. Returns `false`
+    /// when it was tried often enough.
+    fn postpone<D: Disk>(
+        &mut self,
+        now: Instant,
+        number: u64,
+        error: &DiskError,
+        shared: &mut Shared,
+        disk: &mut D,
+    ) -> bool {
+        let attempts = self.attempts.entry(number).or_default();
+        *attempts += 1;
+        if *attempts >= OPEN_ATTEMPTS_MAX {
+            return false;
+        }
+        let later = self.retry.failed(now, &"reading old records", error);
+        self.reopen_at = Some(self.release_file(now, later, shared, disk));
+        self.unopened.push(number);
+        true
+    }
+
+    fn finish_open<D: Disk>(
+        &mut self,
+        number: u64,
+        event: DiskEvent,
+        shared: &mut Shared,
+        disk: &mut D,
+    ) -> Result<(), ReadError> {
+        self.attempts.remove(&number);
+        if event.result.is_ok() {
+            self.retry.succeeded(&"reading old records");
+        }
+        let id = event.result.map_err(|error| ReadError::Io(error.to_string()))?;
+        let segment = shared.index.segment_mut(number).expect("the index names it");
+        assert_eq!(segment.footer, FooterState::Written, "others are open already");
+        segment.file = Some(FileId(id));
+        self.note_open_file(number, shared, disk);
+        Ok(())
+    }
+
+    fn finish_footer(
+        &mut self,
+        number: u64,
+        event: DiskEvent,
+        shared: &Shared,
+    ) -> Result<(), ReadError> {
+        let done = event.result.map_err(|error| ReadError::Io(error.to_string()))?;
+        let buffer = event.buffer.expect("a read returns its buffer");
+        let segment = shared.index.segment(number).expect("the index names it");
+        let size = segment.footer_bytes as usize;
+        let decoded = if done as usize == size {
+            footer::decode(&buffer[..size], &shared.location(number))
+        } else {
+            Err(format!("only {done} of {size} bytes could be read"))
+        };
+        let (_, entries) = decoded.map_err(|why| {
+            let offset = segment.footer_offset(shared.options.segment_bytes);
+            ReadError::Damaged(Damage::new(&shared.segment_path(number), offset, None, why))
+        })?;
+        self.footers.insert(number, Rc::new(LoadedFooter::new(entries)));
+        Ok(())
+    }
+
+    fn finish_entry(
+        &mut self,
+        handle: ReadHandle,
+        event: DiskEvent,
+        shared: &Shared,
+    ) -> Result<ReadEntry, ReadError> {
+        let read = self.reads.get(&handle).expect("the read is in flight");
+        let found = read.entry.as_ref().expect("its entry was located");
+        let done = event.result.map_err(|error| ReadError::Io(error.to_string()))?;
+        let buffer = event.buffer.expect("a read returns its buffer");
+        verify(found, buffer, done as usize, shared)
+    }
+}
+
+/// The entry that was `found`, if the first `length` bytes of `buffer` hold it.
+fn verify(
+    found: &LocatedEntry,
+    buffer: BlockBuf,
+    length: usize,
+    shared: &Shared,
+) -> Result<ReadEntry, ReadError> {
+    let LocatedEntry { segment, entry } = found;
+    let location = shared.location(*segment);
+    let batch = open_entry(buffer, length, &location, entry).map_err(|why| {
+        let (name, offset) = (shared.segment_path(*segment), u64::from(entry.offset));
+        ReadError::Damaged(Damage::new(&name, offset, Some(entry.slot), why))
+    })?;
+    let (slot, ballot, layout) = (entry.slot, entry.ballot, entry.layout());
+    Ok(ReadEntry { slot, ballot, layout, batch })
+}
+
+/// Verifies the entry in the first `length` bytes of `buffer` and turns it into a batch, without
+/// copying the value.
+pub(crate) fn open_entry(
+    buffer: BlockBuf,
+    length: usize,
+    location: &BlockLocation,
+    entry: &IndexEntry,
+) -> Result<Batch, String> {
+    let bytes = &buffer[..length];
+    let (header, _) = EntryHeader::decode(bytes)?;
+    header.check_at(location, u64::from(entry.offset))?;
+    if header.kind != EntryKind::Value
+        || (header.slot, header.ballot, header.value_size)
+            != (entry.slot, entry.ballot, entry.value_size)
+    {
+        let (slot, ballot) = (header.slot, header.ballot);
+        return Err(format!("the index lists another entry than slot {slot} at ballot {ballot}"));
+    }
+    let is_as_written = header.is_as_written(bytes);
+    if !is_as_written {
+        header.check_value(bytes)?;
+    }
+    match header.value_size as usize {
+        0 => Ok(Batch::noop()),
+        size if is_as_written => Ok(Batch::of_entry(buffer, size, header.value_checksum)),
+        // Only what stands around the value has changed. It is made anew, for whoever is sent this.
+        size => Ok(Batch::seal(buffer, size)),
+    }
+}

@@ -1,0 +1,88 @@
+//! Slows scans down while the log is written, so that commits keep their latency.
+//!
+//! Owned by `read_ahead.rs`, so it covers readers of old records, peers that catch up or fetch what
+//! a snapshot covers, and the compaction.
+//!
+//! Guarantee: every scan may go faster than the log grows, so it reaches the tail. Nothing is
+//! slowed down while nothing is appended, so also not while a quorum waits for a peer to catch up.
+
+use std::time::Duration;
+
+use loggos_base::Instant;
+use loggos_base::limits::MIB;
+
+/// Scans yield for so long after an append.
+const YIELD_AFTER_APPEND: Duration = Duration::from_millis(20);
+/// A scan that was late may make up for so much time.
+const BURST: Duration = Duration::from_millis(2);
+/// For each byte that is appended a scan may read so many, whatever the rate.
+const BYTES_PER_APPENDED: u64 = 3;
+/// How much of that can be saved up.
+const CREDIT_BYTES_MAX: i64 = 4 * MIB as i64;
+
+/// When the scans of a log may go on.
+#[derive(Debug, Default)]
+pub(crate) struct ScanThrottle {
+    appended_bytes: u64,
+    yields_until: Instant,
+    /// What appends have earned and scans have not read.
+    credit_bytes: i64,
+    /// When the rate permits the next entry.
+    paced_at: Instant,
+}
+
+impl ScanThrottle {
+    /// So many bytes were appended since the log was opened, and there are so many `scans`.
+    pub(crate) fn note_appended(&mut self, now: Instant, appended_bytes: u64, scans: usize) {
+        let grown = appended_bytes - std::mem::replace(&mut self.appended_bytes, appended_bytes);
+        if grown > 0 {
+            self.yields_until = now + YIELD_AFTER_APPEND;
+            let earned = grown * BYTES_PER_APPENDED * scans as u64;
+            self.credit_bytes = (self.credit_bytes + earned as i64).min(CREDIT_BYTES_MAX);
+        }
+    }
+
+    pub(crate) fn is_yielding(&self, now: Instant) -> bool {
+        now < self.yields_until
+    }
+
+    /// When the next entry may be served.
+    pub(crate) fn next_at(&self) -> Instant {
+        if self.credit_bytes > 0 { Instant(0) } else { self.paced_at.min(self.yields_until) }
+    }
+
+    /// An entry of so many `bytes` was served.
+    pub(crate) fn note_served(&mut self, now: Instant, bytes: u64, bytes_per_s: u64) {
+        self.credit_bytes = (self.credit_bytes - bytes as i64).max(-CREDIT_BYTES_MAX);
+        let earliest = Instant(now.0.saturating_sub(BURST.as_nanos() as u64));
+        let takes = Duration::from_nanos(bytes * 1_000_000_000 / bytes_per_s);
+        self.paced_at = self.paced_at.clamp(earliest, now) + takes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The megabytes that scans get in a second, of 1,000 that they ask for, at a rate of 50.
+    fn served(appended_mb_per_s: u64, scans: usize) -> u64 {
+        let (mut throttle, mut bytes) = (ScanThrottle::default(), 0);
+        for step in 1..=100_000 {
+            let now = Instant(step * 10_000);
+            throttle.note_appended(now, step * appended_mb_per_s * 10, scans);
+            if throttle.next_at() <= now {
+                throttle.note_served(now, 10_000, 50_000_000);
+                bytes += 10_000;
+            }
+        }
+        bytes / 1_000_000
+    }
+
+    #[test]
+    fn scans_yield_to_appends_and_still_gain_on_them() {
+        assert_eq!(served(0, 1), 1000);
+        assert_eq!(served(1, 4), 50);
+        assert_eq!(served(100, 1), 300);
+        assert_eq!(served(100, 2), 600);
+    }
+}

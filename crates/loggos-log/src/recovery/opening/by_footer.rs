@@ -1,0 +1,154 @@
+//! Segments that a start takes over by their index footers, without reading every entry.
+//!
+//! Guarantee: that happens only where the footer continues the chain and the next segment's header
+//! or the own last entry confirms it, so every entry was durable when the footer was written.
+
+use loggos_base::Checksum;
+use loggos_base::limits::BLOCK_SIZE;
+use loggos_io::Storage;
+
+use super::Recovery;
+use super::segments::{FoundIndex, FoundSegment};
+use crate::error::LogError;
+use crate::format::footer::{self, Trailer};
+use crate::format::headers::{BlockLocation, EntryHeader, GENERATION_FIRST, SegmentHeader};
+use crate::index::entry::IndexEntry;
+use crate::index::segment::{SegmentSummary, applied_ranges};
+use crate::recovery::scan::{
+    Chain, ChainEnd, EndKind, FoundFooter, SegmentReader, generation_of, header_at, read_footer,
+};
+
+impl<S: Storage> Recovery<'_, S> {
+    /// Takes over the segment, whose header continues the chain, without reading its entries, if
+    /// both its footer and the next segment confirm them. The footer alone is not enough: one from
+    /// another life of this log may be intact, and list other entries.
+    pub(super) fn take_by_footer(
+        &mut self,
+        reader: &mut SegmentReader,
+        location: &BlockLocation,
+    ) -> Result<Option<ChainEnd>, LogError> {
+        if self.options.verify_at_start {
+            Ok(None)
+        } else {
+            self.take_linked(reader, location, false)
+        }
+    }
+
+    /// As [`Recovery::take_by_footer`], whatever the options say. With `by_last_entry`, that may
+    /// confirm the footer instead of the next segment, which may be damaged too, or not begun.
+    fn take_linked(
+        &mut self,
+        reader: &mut SegmentReader,
+        location: &BlockLocation,
+        by_last_entry: bool,
+    ) -> Result<Option<ChainEnd>, LogError> {
+        let number = location.segment;
+        if number >= self.last_segment() {
+            return Ok(None);
+        }
+        let FoundFooter::Valid(trailer, entries) = read_footer(reader, self.storage, location)
+        else {
+            return Ok(None);
+        };
+        let Ok(tail) = footer::tail_of(&trailer, &entries, reader.length) else {
+            return Ok(None);
+        };
+        let next = Chain {
+            sequence: self.chain.sequence + u64::from(trailer.count),
+            previous: trailer.last,
+            chosen: self.chain.chosen.max(trailer.chosen_max),
+        };
+        let linked = trailer.first_sequence == self.chain.sequence
+            && (self.header_of(number + 1)?.is_some_and(|header| next.continues_in(&header))
+                || (by_last_entry && self.last_checksum(reader, &entries) == Some(trailer.last)));
+        if !linked {
+            return Ok(None);
+        }
+        self.add_by_footer(location, &trailer, &entries, true, self.chain);
+        self.chain = next;
+        let why = "the segment ends with its index footer".to_owned();
+        Ok(Some(ChainEnd { offset: tail, slot: None, why, kind: EndKind::Empty }))
+    }
+
+    /// The checksum of the last entry's header, which binds all before it, if it is intact.
+    fn last_checksum(
+        &mut self,
+        reader: &mut SegmentReader,
+        entries: &[IndexEntry],
+    ) -> Option<Checksum> {
+        let block = reader.at(self.storage, entries.last()?.offset.into(), BLOCK_SIZE).ok()?;
+        EntryHeader::decode(block).ok().map(|(_, checksum)| checksum)
+    }
+
+    /// Scans a segment entry by entry. If some are damaged that its footer lists, and the node has
+    /// peers, it is taken over by the footer all the same: the scrub finds the damage again, and
+    /// the peers have the entries.
+    pub(super) fn scan_or_take(
+        &mut self,
+        reader: &mut SegmentReader,
+        location: &BlockLocation,
+    ) -> Result<ChainEnd, LogError> {
+        let chain = self.chain;
+        let result = self.scan_segment(reader, location);
+        if self.options.has_peers && matches!(result, Err(LogError::Corrupt(_))) {
+            self.chain = chain;
+            if let Some(end) = self.take_linked(reader, location, true)? {
+                return Ok(end);
+            }
+        }
+        result
+    }
+
+    /// Takes over the next segment, whose header is damaged, if its footer and the segment behind
+    /// it confirm its entries, and the node has peers. (The others may have entries that are
+    /// damaged too.)
+    pub(super) fn take_without_header(
+        &mut self,
+        reader: &mut SegmentReader,
+    ) -> Result<Option<ChainEnd>, LogError> {
+        let number = self.found.last().map_or(self.start.segment, |found| found.number + 1);
+        let location = self.options.location(number, GENERATION_FIRST);
+        if self.options.has_peers { self.take_linked(reader, &location, false) } else { Ok(None) }
+    }
+
+    /// The header of a segment, if the segment exists and its header is valid.
+    pub(super) fn header_of(&mut self, number: u64) -> Result<Option<SegmentHeader>, LogError> {
+        if number > self.last_segment() {
+            return Ok(None);
+        }
+        let mut reader = self.reader(number)?;
+        reader.read_ahead = BLOCK_SIZE;
+        let block = match reader.at(self.storage, 0, BLOCK_SIZE) {
+            Err(_) if self.options.has_peers => return Ok(None),
+            block => block?,
+        };
+        let location = self.options.location(number, generation_of(block));
+        Ok(header_at(block, &location, self.options.segment_bytes))
+    }
+
+    /// Adds a segment with a footer. `start`: the chain before it.
+    pub(super) fn add_by_footer(
+        &mut self,
+        location: &BlockLocation,
+        trailer: &Trailer,
+        entries: &[IndexEntry],
+        unread: bool,
+        start: Chain,
+    ) {
+        let tail = footer::tail_of(trailer, entries, self.options.segment_bytes);
+        let tail = tail.expect("checked against the segment before");
+        let summary = SegmentSummary::of(entries, tail, trailer.size() as u32);
+        self.applied = self.applied.max(trailer.applied);
+        self.ballot_max = self.ballot_max.max(summary.ballot_max);
+        self.found.push(FoundSegment {
+            number: location.segment,
+            generation: location.generation,
+            first_sequence: start.sequence,
+            previous: start.previous,
+            entries: Vec::new(),
+            footer: Some(FoundIndex { summary, applied: applied_ranges(entries), unread }),
+            tail,
+            last: trailer.last,
+        });
+    }
+}

@@ -1,0 +1,40 @@
+//! What a start has found in each segment.
+
+use loggos_base::{Ballot, Checksum, Slot};
+
+use crate::index::segment::SegmentSummary;
+
+/// A segment of the chain.
+pub(crate) struct FoundSegment {
+    pub number: u64,
+    pub generation: u32,
+    pub first_sequence: u64,
+    /// The checksum of the header before its first entry.
+    pub previous: Checksum,
+    /// Its entries; empty when there is a footer.
+    pub entries: Vec<FoundEntry>,
+    pub footer: Option<FoundIndex>,
+    /// Where its entries end.
+    pub tail: u64,
+    /// The checksum of its last entry's header.
+    pub last: Checksum,
+}
+
+/// The index footer of a segment.
+pub(crate) struct FoundIndex {
+    pub summary: SegmentSummary,
+    /// The slots that it lists as applied, in ranges.
+    pub applied: Vec<(Slot, Slot)>,
+    /// The entries have not been read.
+    pub unread: bool,
+}
+
+/// What the index needs of an entry.
+pub(crate) struct FoundEntry {
+    /// 0: a sync entry.
+    pub slot: Slot,
+    pub ballot: Ballot,
+    pub value_size: u32,
+    pub layout_bytes_max: u32,
+    pub chosen: Slot,
+}

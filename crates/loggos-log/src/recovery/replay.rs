@@ -1,0 +1,166 @@
+//! Replay at start: hands the batch of every chosen slot to the state machine, in order, and
+//! verifies each again. So the state machine is built, and the index learns the positions.
+
+use std::rc::Rc;
+
+use loggos_base::sectors::entry_size;
+use loggos_base::{Ballot, Batch, Slot, SlotLayout};
+use loggos_io::{FileOptions, Storage};
+
+use super::scan::{FoundFooter, SegmentReader, read_footer};
+use crate::error::{Damage, LogError};
+use crate::format::slot_layouts::{describe, fits};
+use crate::index::table::{LocatedEntry, Lookup};
+use crate::read::footer_cache::{FooterCache, LoadedFooter};
+use crate::read::reads::open_entry;
+use crate::shared::Shared;
+
+/// Applies the batch of a chosen slot, and returns where its records are.
+pub(crate) type ReplayVisitor<'a> =
+    dyn FnMut(Slot, Ballot, &Batch) -> Result<Rc<SlotLayout>, String> + 'a;
+
+/// Replays the slots above the applied one, up to `through`. Returns the bytes of their entries.
+pub(crate) fn replay<S: Storage>(
+    storage: &mut S,
+    shared: &mut Shared,
+    footers: &mut FooterCache,
+    through: Slot,
+    visitor: &mut ReplayVisitor<'_>,
+) -> Result<u64, LogError> {
+    let (reader, opened) = (None, false);
+    let mut replay = Replay { storage, shared, footers, through, reader, opened, bytes: 0 };
+    let result = replay.run(visitor);
+    replay.close();
+    result.map(|()| replay.bytes)
+}
+
+struct Replay<'a, S: Storage> {
+    storage: &'a mut S,
+    shared: &'a mut Shared,
+    footers: &'a mut FooterCache,
+    through: Slot,
+    /// The segment that is being read: slots mostly come in the order of the log.
+    reader: Option<(u64, SegmentReader)>,
+    /// Its file was opened for the replay, and is closed with it.
+    opened: bool,
+    bytes: u64,
+}
+
+impl<S: Storage> Replay<'_, S> {
+    fn run(&mut self, visitor: &mut ReplayVisitor<'_>) -> Result<(), LogError> {
+        let mut slot = self.shared.index.applied();
+        while slot < self.through {
+            slot = slot.next();
+            self.replay_slot(slot, visitor)?;
+        }
+        Ok(())
+    }
+
+    fn close(&mut self) {
+        if let Some((_, reader)) = self.reader.take()
+            && self.opened
+        {
+            self.storage.close(reader.file);
+        }
+    }
+
+    /// Makes this segment the one that is being read.
+    fn open(&mut self, number: u64) -> Result<(), LogError> {
+        if self.reader.as_ref().is_some_and(|(open, _)| *open == number) {
+            return Ok(());
+        }
+        self.close();
+        let name = self.shared.segment_path(number);
+        let open = self.shared.index.segment(number).and_then(|segment| segment.file);
+        let file = match open {
+            Some(file) => file,
+            None => {
+                let opening = LogError::io(format!("opening {name}"));
+                self.storage.open(&name, FileOptions::Read).map_err(opening)?
+            }
+        };
+        self.opened = open.is_none();
+        let options = &self.shared.options;
+        let mut reader = SegmentReader::new(file, name, options.segment_bytes, &options.pool);
+        reader.unread_is_damage = options.has_peers;
+        self.reader = Some((number, reader));
+        Ok(())
+    }
+
+    fn replay_slot(&mut self, slot: Slot, visitor: &mut ReplayVisitor<'_>) -> Result<(), LogError> {
+        let LocatedEntry { segment, entry } = self.locate(slot)?;
+        let location = self.shared.location(segment);
+        let offset = u64::from(entry.offset);
+        let size = entry_size(entry.value_size as usize);
+        let mut buffer = self.shared.buffer(size);
+        self.open(segment)?;
+        let (_, reader) = self.reader.as_mut().expect("opened above");
+        let bytes = match reader.at(self.storage, offset, size) {
+            Err(error) if self.shared.options.has_peers => {
+                let name = self.shared.segment_path(segment);
+                let damage = Damage::new(&name, offset, Some(slot), error.to_string());
+                return Err(LogError::Corrupt(damage));
+            }
+            bytes => bytes?,
+        };
+        let read = bytes.len();
+        buffer[..read].copy_from_slice(bytes);
+        let corrupt = |why| LogError::Corrupt(Damage::new(&reader.name, offset, Some(slot), why));
+        let batch = open_entry(buffer, read, &location, &entry).map_err(corrupt)?;
+        self.bytes += size as u64;
+        let refused = |why| LogError::Refused { slot, why };
+        let layout = visitor(slot, entry.ballot, &batch).map_err(refused)?;
+        if let Some(recorded) = entry.layout() {
+            if recorded != layout {
+                let (replayed, recorded) = (describe(&layout), describe(&recorded));
+                let why = format!("the replay gave {replayed}; the index footer says {recorded}");
+                return Err(corrupt(why));
+            }
+            self.shared.index.set_applied(slot);
+        } else {
+            fits(&layout, entry.layout_bytes_max).map_err(refused)?;
+            self.shared.index.set_layout(slot, layout);
+        }
+        Ok(())
+    }
+
+    fn locate(&mut self, slot: Slot) -> Result<LocatedEntry, LogError> {
+        let mut upto = u64::MAX;
+        loop {
+            match self.shared.index.find_slot(slot, upto, u64::MAX, self.footers) {
+                Lookup::Found(found) => {
+                    // So that the footers of the segments ahead evict others.
+                    self.footers.mark_used(found.segment);
+                    return Ok(found);
+                }
+                Lookup::NeedsFooter(number) => {
+                    upto = number;
+                    self.load_footer(number)?;
+                }
+                Lookup::NotDurable | Lookup::Missing => {
+                    let chosen = self.through;
+                    let why =
+                        format!("the slot is missing, though everything up to {chosen} is chosen");
+                    let folder = &self.shared.folder;
+                    return Err(LogError::Corrupt(Damage::new(folder, 0, Some(slot), why)));
+                }
+            }
+        }
+    }
+
+    fn load_footer(&mut self, number: u64) -> Result<(), LogError> {
+        let location = self.shared.location(number);
+        self.open(number)?;
+        let (_, reader) = self.reader.as_mut().expect("opened above");
+        let why = match read_footer(reader, self.storage, &location) {
+            FoundFooter::Valid(_, entries) => {
+                self.footers.insert(number, Rc::new(LoadedFooter::new(entries)));
+                return Ok(());
+            }
+            FoundFooter::None => "the index footer has vanished".to_owned(),
+            FoundFooter::Damaged(why) => why,
+            FoundFooter::Unread(error) => return Err(error),
+        };
+        Err(LogError::Corrupt(Damage::new(&reader.name, 0, None, why)))
+    }
+}

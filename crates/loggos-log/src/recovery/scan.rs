@@ -1,0 +1,602 @@
+//! Scans the chain of entries on disk, and searches behind its end for evidence of damage. Used by
+//! recovery and by inspect; changes nothing.
+//!
+//! The chain ends at the first place where no entry follows that continues it. Whether that is a
+//! torn tail or damage depends on what is there, and on what is behind.
+//!
+//! What is there: a device writes sectors whole, so an incomplete write leaves sectors as they were
+//! written, and blank ones ([`EndKind::Torn`]). The header is one sector, with checksums of all
+//! others. Anything else (a sector that is neither, or that cannot be read) was written and has
+//! changed since ([`EndKind::Damaged`]).
+//!
+//! What is behind: each header records which sequence was acknowledged as durable when it was
+//! written. If any header behind the end records the missing sequence, or a later one, then the
+//! missing entry was durable, and this is damage, whatever it looks like. If none does, a torn or
+//! blank end was part of the writes in flight, of which any sector may have reached the disk or
+//! not.
+//!
+//! In a recycled segment a sector that still has its old content counts as blank, here and wherever
+//! this file speaks of zeros (`old_sectors.rs`).
+//!
+//! Only the first missing entry is checked in this way: nothing behind an entry that was never
+//! durable was ever acknowledged.
+
+use loggos_base::limits::{BLOCK_SIZE, ENTRY_HEADER_SIZE, MIB, SECTOR_SIZE};
+use loggos_base::memory::BUFFER_BYTES_MAX;
+use loggos_base::sectors::EntryIntegrity;
+use loggos_base::{BlockBuf, BlockPool, Checksum, Slot};
+use loggos_io::{FileId, Storage};
+
+use crate::error::LogError;
+use crate::format::footer::{self, Trailer};
+use crate::format::headers::{
+    BlockLocation, EntryHeader, EntryKind, GENERATION_FIRST, SegmentHeader, check_location,
+    is_zero, value_digest,
+};
+use crate::format::old_sectors::OldSectors;
+use crate::index::entry::IndexEntry;
+use crate::options::{WRITE_BYTES_MAX, WRITES_UNACKNOWLEDGED_MAX};
+use crate::write::promise::LogStart;
+
+/// How much is read at once during a scan.
+pub(crate) const READ_AHEAD_BYTES: usize = MIB;
+
+/// Where an unreadable block counts as damage, the read is repeated so often: damage may cost the
+/// vote, and a device with a short fault has lost nothing.
+pub(crate) const UNREADABLE_RETRIES: u32 = 4;
+
+/// Reads a segment's file forwards, through a window.
+pub(crate) struct SegmentReader {
+    pub file: FileId,
+    pub name: String,
+    pub length: u64,
+    /// The least that is read at once. Callers who need single blocks lower it.
+    pub read_ahead: usize,
+    /// A block that cannot be read counts as damage, and is no error.
+    pub unread_is_damage: bool,
+    /// A checkpoint proves the entries up to this sequence durable, and covers the slots up to this
+    /// one. Where peers have their values, a damaged one does not end the chain, nor does a
+    /// flipped bit in its header.
+    pub repairable: (u64, Slot),
+    /// The slots of such entries that a scan has passed; `None` for a sync entry.
+    pub damaged: Vec<Option<Slot>>,
+    buffer: BlockBuf,
+    start: u64,
+    filled: usize,
+}
+
+impl SegmentReader {
+    pub(crate) fn new(file: FileId, name: String, length: u64, pool: &BlockPool) -> SegmentReader {
+        // Reads end with the file: a small one needs no more than its size.
+        let window = usize::try_from(length).unwrap_or(usize::MAX).min(BUFFER_BYTES_MAX);
+        let buffer = pool.take(window);
+        let read_ahead = READ_AHEAD_BYTES;
+        let (unread_is_damage, start, filled) = (false, 0, 0);
+        SegmentReader {
+            file,
+            name,
+            length,
+            read_ahead,
+            unread_is_damage,
+            repairable: (0, Slot::NONE),
+            damaged: Vec::new(),
+            buffer,
+            start,
+            filled,
+        }
+    }
+
+    /// The `length` bytes at `offset` (whole blocks); fewer only at the end of the file.
+    pub(crate) fn at<S: Storage>(
+        &mut self,
+        storage: &mut S,
+        offset: u64,
+        length: usize,
+    ) -> Result<&[u8], LogError> {
+        let end = offset + length as u64;
+        if offset < self.start || end > self.start + self.filled as u64 {
+            let left = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
+            let wanted = length.clamp(self.read_ahead, BUFFER_BYTES_MAX).min(left);
+            self.start = offset;
+            self.filled = 0;
+            if wanted == 0 {
+                return Ok(&[]);
+            }
+            let mut read = storage.read_at(self.file, offset, &mut self.buffer, wanted);
+            let retries =
+                if self.unread_is_damage { UNREADABLE_RETRIES } else { u32::from(wanted > length) };
+            for _ in 0..retries {
+                if read.is_ok() {
+                    break;
+                }
+                // The unreadable block may be behind the requested ones, in a footer for example.
+                self.read_ahead = BLOCK_SIZE;
+                read = storage.read_at(self.file, offset, &mut self.buffer, length);
+            }
+            let reading = || format!("reading {} at {offset}", self.name);
+            self.filled = read.map_err(|error| LogError::io(reading())(error))?;
+        }
+        let from = (offset - self.start) as usize;
+        let to = (from + length).min(self.filled);
+        Ok(&self.buffer[from.min(to)..to])
+    }
+
+    /// What the segment held before, if it is recycled.
+    fn old_sectors<S: Storage>(&mut self, storage: &mut S) -> Result<OldSectors, LogError> {
+        let segment_bytes = self.length;
+        let measuring = LogError::io(format!("measuring {}", self.name));
+        let file_bytes = storage.len(self.file).map_err(measuring)?;
+        if !OldSectors::fits(file_bytes, segment_bytes) {
+            return Ok(OldSectors::default());
+        }
+        let (mut table, unread_is_damage) = (Vec::new(), self.unread_is_damage);
+        self.length = file_bytes;
+        let read = (segment_bytes..file_bytes).step_by(BLOCK_SIZE).try_for_each(|offset| {
+            match self.at(storage, offset, BLOCK_SIZE) {
+                // Then the old sectors that it lists look damaged.
+                Err(_) if unread_is_damage => table.extend([0; BLOCK_SIZE]),
+                block => table.extend_from_slice(block?),
+            }
+            Ok(())
+        });
+        self.length = segment_bytes;
+        if file_bytes > segment_bytes {
+            self.filled = 0;
+        }
+        read.map(|()| OldSectors::from_bytes(table))
+    }
+}
+
+/// A place in the chain of entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Chain {
+    /// The sequence of the next entry.
+    pub sequence: u64,
+    /// The checksum of the last header.
+    pub previous: Checksum,
+    /// The highest chosen watermark so far.
+    pub chosen: Slot,
+}
+
+impl Chain {
+    /// The place before the first entry of a log.
+    pub(crate) fn start_of(log: &LogStart) -> Chain {
+        Chain { sequence: log.sequence, previous: log.previous, chosen: log.trimmed }
+    }
+
+    /// Whether the segment with this header comes next.
+    pub(crate) fn continues_in(&self, header: &SegmentHeader) -> bool {
+        (header.first_sequence, header.previous) == (self.sequence, self.previous)
+    }
+
+    /// Checks that this entry comes next.
+    pub(crate) fn check_next(&self, header: &EntryHeader) -> Result<(), String> {
+        if (header.sequence, header.previous) == (self.sequence, self.previous) {
+            return Ok(());
+        }
+        let (found, wanted, previous) = (header.sequence, self.sequence, self.previous);
+        Err(format!(
+            "entry {found} does not continue the chain (entry {wanted} after header {previous})"
+        ))
+    }
+}
+
+/// Where the chain ends, and why no entry follows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ChainEnd {
+    pub offset: u64,
+    pub slot: Option<Slot>,
+    pub why: String,
+    pub kind: EndKind,
+}
+
+/// What is at the end of the chain, the worst last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum EndKind {
+    /// Zeros, or the end of the segment.
+    Empty,
+    /// An incomplete write; or the remains of an older generation, or of a footer.
+    Torn,
+    /// It was written, and has changed since.
+    Damaged,
+}
+
+/// Scans the entries from the offset `from` on while they continue the chain, up to the one before
+/// the sequence `until`: nothing is read behind that. A scan from the segment's start knows where
+/// the segment is full and no further entry can be.
+pub(crate) fn scan_entries<S: Storage>(
+    reader: &mut SegmentReader,
+    storage: &mut S,
+    location: &BlockLocation,
+    from: u64,
+    until: u64,
+    chain: &mut Chain,
+    visit: &mut dyn FnMut(&EntryHeader, &[u8]),
+) -> Result<ChainEnd, LogError> {
+    use EndKind::{Damaged, Empty, Torn};
+    let mut offset = from;
+    let unread_is_damage = reader.unread_is_damage;
+    let (old, (sequence_max, slot_max)) = (reader.old_sectors(storage)?, reader.repairable);
+    let (mut count, mut room) = (0, 0);
+    let is_whole = from == BLOCK_SIZE as u64;
+    loop {
+        let end = |slot, why: String, kind| Ok(ChainEnd { offset, slot, why, kind });
+        let is_full =
+            is_whole && !footer::has_room(offset, count, room, (BLOCK_SIZE, 0), reader.length);
+        if chain.sequence >= until {
+            return end(None, "the next segment continues the chain".into(), Empty);
+        }
+        let block = match reader.at(storage, offset, BLOCK_SIZE) {
+            Err(error) if unread_is_damage => {
+                let kind = if is_full { Torn } else { Damaged };
+                return end(None, error.to_string(), kind);
+            }
+            block => block?,
+        };
+        if block.len() < BLOCK_SIZE {
+            return end(None, "the segment ends here".into(), Empty);
+        }
+        let continuing = |(header, _): &(EntryHeader, Checksum)| {
+            !is_full && header.check_at(location, offset).and(chain.check_next(header)).is_ok()
+        };
+        let intact = EntryHeader::decode(block).ok().filter(continuing);
+        let flipped = || {
+            let found =
+                (chain.sequence <= sequence_max).then(|| EntryHeader::decode_flipped(block));
+            found?.filter(continuing).filter(|(header, _)| header.slot <= slot_max)
+        };
+        let Some((header, checksum)) = intact.or_else(flipped) else {
+            return Ok(end_at(block, (location, offset), is_full, chain, &old));
+        };
+        let slot = (header.kind == EntryKind::Value).then_some(header.slot);
+        let size = header.entry_size();
+        let is_repairable = header.sequence <= sequence_max && header.slot <= slot_max;
+        let entry = match reader.at(storage, offset, size) {
+            Err(error) if unread_is_damage => return end(slot, error.to_string(), Damaged),
+            entry => entry?,
+        };
+        let is_old = |start: usize, sector: &[u8]| old.contains(offset + start as u64, sector);
+        let is_intact = match header.verify_value(entry, &is_old) {
+            EntryIntegrity::Intact => intact.is_some(),
+            _ if is_repairable && entry.len() == size => false,
+            EntryIntegrity::Torn(why) => return end(slot, why, Torn),
+            EntryIntegrity::Damaged(why) => return end(slot, why, Damaged),
+        };
+        let value = &entry[ENTRY_HEADER_SIZE..][..header.value_size as usize];
+        if is_intact && header.value_digest != 0 && header.value_digest != value_digest(value) {
+            return end(slot, "an old sector has the checksum of the new one".into(), Torn);
+        }
+        visit(&header, value);
+        reader.damaged.extend((!is_intact).then_some(slot));
+        (count, room) = (count + 1, room + u64::from(header.layout_bytes_max));
+        chain.sequence += 1;
+        chain.previous = checksum;
+        chain.chosen = chain.chosen.max(header.chosen);
+        offset += size as u64;
+    }
+}
+
+/// Classifies a `block` that does not continue the chain. `is_full`: no entry fits there.
+fn end_at(
+    block: &[u8],
+    (location, offset): (&BlockLocation, u64),
+    is_full: bool,
+    chain: &Chain,
+    old: &OldSectors,
+) -> ChainEnd {
+    let end = |slot, why: &str, kind| ChainEnd { offset, slot, why: why.to_owned(), kind };
+    if is_unwritten(block, offset, old) {
+        let why = if is_zero(block) { "the block is all zeros" } else { "the block is old" };
+        return end(None, why, EndKind::Empty);
+    }
+    if is_full {
+        // A footer can begin here. It is derived from the entries, so a torn one is no loss.
+        return end(None, "the segment is full", EndKind::Torn);
+    }
+    if is_unwritten(&block[..SECTOR_SIZE], offset, old) {
+        return end(None, "the header's sector is blank", EndKind::Torn);
+    }
+    let header = match EntryHeader::decode(block) {
+        Ok((header, _)) => header,
+        Err(why) => return end(None, &why, EndKind::Damaged),
+    };
+    let checked = header.check_at(location, offset).and(chain.check_next(&header));
+    let why = checked.expect_err("it does not continue the chain");
+    let is_stale = header.is_older_generation_of(location);
+    let slot = (header.kind == EntryKind::Value).then_some(header.slot);
+    end(slot, &why, if is_stale { EndKind::Torn } else { EndKind::Damaged })
+}
+
+/// Whether each sector of these `bytes` at `offset` is zero or old.
+fn is_unwritten(bytes: &[u8], offset: u64, old: &OldSectors) -> bool {
+    let mut sectors = (offset..).step_by(SECTOR_SIZE).zip(bytes.chunks(SECTOR_SIZE));
+    sectors.all(|(offset, sector)| is_zero(sector) || old.contains(offset, sector))
+}
+
+/// The footer at the end of a segment.
+pub(crate) enum FoundFooter {
+    /// There are zeros, or entries.
+    None,
+    /// It begins like a footer, but is not intact.
+    Damaged(String),
+    /// It cannot be read, so it may list entries that are missing. Only a next segment that
+    /// continues the chain behind the entries shows that it does not.
+    Unread(LogError),
+    Valid(Trailer, Vec<IndexEntry>),
+}
+
+/// Reads and verifies the footer of a segment.
+pub(crate) fn read_footer<S: Storage>(
+    reader: &mut SegmentReader,
+    storage: &mut S,
+    location: &BlockLocation,
+) -> FoundFooter {
+    find_footer(reader, storage, location).unwrap_or_else(FoundFooter::Unread)
+}
+
+fn find_footer<S: Storage>(
+    reader: &mut SegmentReader,
+    storage: &mut S,
+    location: &BlockLocation,
+) -> Result<FoundFooter, LogError> {
+    let Some(last) = reader.length.checked_sub(BLOCK_SIZE as u64) else {
+        return Ok(FoundFooter::None);
+    };
+    let block = reader.at(storage, last, BLOCK_SIZE)?;
+    if is_zero(block) {
+        return Ok(FoundFooter::None);
+    }
+    let Some(size) = footer::stated_size(block) else {
+        return Ok(FoundFooter::Damaged("the index footer's last block is damaged".into()));
+    };
+    let Some(offset) = reader.length.checked_sub(size as u64) else {
+        return Ok(FoundFooter::Damaged("the index footer is larger than its segment".into()));
+    };
+    let bytes = reader.at(storage, offset, size)?;
+    Ok(match footer::decode(bytes, location) {
+        Ok((trailer, entries)) => FoundFooter::Valid(trailer, entries),
+        Err(why) => FoundFooter::Damaged(why),
+    })
+}
+
+/// What one segment contains behind the end of the chain.
+#[derive(Debug, Default)]
+pub(crate) struct Leftovers {
+    /// The first proof that the missing entry was durable.
+    pub proof: Option<String>,
+    /// The segment has an intact index footer.
+    pub sealed: bool,
+    /// The blocks that are not zero or cannot be read: offset and length of each contiguous range.
+    pub ranges: Vec<(u64, u64)>,
+}
+
+/// How much is read of a segment in which the writes in flight may have ended: as much as they
+/// take, with the first write that records what they contained (see [`is_blank`]).
+const IN_FLIGHT_BYTES: u64 = ((WRITES_UNACKNOWLEDGED_MAX + 1) * WRITE_BYTES_MAX) as u64;
+/// In how many segments those writes can be: each is in one.
+const IN_FLIGHT_SEGMENTS: u64 = WRITES_UNACKNOWLEDGED_MAX as u64 + 1;
+
+/// Whether a segment behind the end of the chain needs no further look: every block in which
+/// something could be is read, and is zero. `distance`: how many segments it is behind the one in
+/// which the chain ends (from 1; that segment itself has 0).
+///
+/// A node may have thousands of preallocated segments, and no start should read them whole. The
+/// writer determines what can be where. A write is in one segment and has at most
+/// [`WRITE_BYTES_MAX`]. Writes follow each other without a gap, and the first one of a segment
+/// begins with the segment's first block. The next write but one starts only when the first is
+/// acknowledged ([`WRITES_UNACKNOWLEDGED_MAX`]). A footer is written only into segments whose
+/// entries are all durable. (A version that lowers these bounds must read as far as the logs of
+/// this one go.)
+///
+/// Let W1 be the write with the missing entry, and W2, W3, … the writes after it. The chain goes up
+/// to the missing entry. So W1 is in segment 0 (by distance) or at the start of segment 1; W2 is in
+/// 0, in 1, or at the start of 2; W3 is in 0, in 1, behind W2 in 2, or at the start of 3.
+///
+/// - The missing entry was never acknowledged. Then W3 was never started, and the remains of W1 and
+///   W2, which must be truncated, are in segments 0 and 1 or in the first `WRITE_BYTES_MAX` bytes
+///   of 2. All of these blocks are read. Example: W1 fills segment 1 and is lost; W2, at the start
+///   of segment 2, has reached the disk except for its header. If W2 were left there, its entries
+///   could be taken for entries again when the same W1 has been written once more.
+/// - It was acknowledged, and is damaged. Then W3 and every later write record that in each header.
+///   Segments 0 and 1 are read whole; 2 and 3 at least as far as W3 can go (12 MiB); later ones in
+///   their first block, where a segment that was begun has its header, and in their last one, where
+///   a full segment has its footer. A segment with anything but zeros there is read whole. So
+///   damage passes for a torn tail only if, besides the missing entry, all of this has turned to
+///   zeros: W3, everything else in segments 0 and 1 and in those 12 MiB, and the first and last
+///   block of every segment after them. (Read whole, the later segments would show the damage even
+///   then, as far as anything is left in them; a hole of that size cannot be distinguished from the
+///   loss of everything behind it.)
+///
+/// In the blocks that are not read there was no write in flight. Whatever is there is damage of
+/// blank space, or a misdirected write. It is found and truncated when the log's end comes near.
+/// Until then no scan comes there, and then nothing continues the chain that was not written for
+/// this very location and after this very entry.
+pub(crate) fn is_blank<S: Storage>(
+    reader: &mut SegmentReader,
+    storage: &mut S,
+    distance: u64,
+) -> Result<bool, LogError> {
+    let bytes = match distance {
+        0 | 1 => return Ok(false),
+        2..=IN_FLIGHT_SEGMENTS => IN_FLIGHT_BYTES,
+        _ => BLOCK_SIZE as u64,
+    };
+    // A recycled segment has zeros in its first and its last block too.
+    let is_near = distance <= IN_FLIGHT_SEGMENTS;
+    let old = if is_near { reader.old_sectors(storage)? } else { OldSectors::default() };
+    let bytes = bytes.min(reader.length);
+    let last = reader.length.saturating_sub(BLOCK_SIZE as u64);
+    reader.read_ahead = BLOCK_SIZE;
+    let mut blank = true;
+    let mut offset = 0;
+    while blank && offset < bytes {
+        let length = (READ_AHEAD_BYTES as u64).min(bytes - offset);
+        blank = is_unwritten_at(reader, storage, offset, length as usize, &old)?;
+        offset += length;
+    }
+    blank = blank && is_unwritten_at(reader, storage, last, BLOCK_SIZE, &old)?;
+    reader.read_ahead = READ_AHEAD_BYTES;
+    Ok(blank)
+}
+
+fn is_unwritten_at<S: Storage>(
+    reader: &mut SegmentReader,
+    storage: &mut S,
+    offset: u64,
+    length: usize,
+    old: &OldSectors,
+) -> Result<bool, LogError> {
+    let unread_is_damage = reader.unread_is_damage;
+    match reader.at(storage, offset, length) {
+        Err(_) if unread_is_damage => Ok(false),
+        block => Ok(is_unwritten(block?, offset, old)),
+    }
+}
+
+/// Examines every block of the segment from the offset `from` on. `missing`: the sequence at which
+/// the chain has ended.
+///
+/// Each block is checked alone, since behind damage it is unknown where entries start. A client
+/// could store a forged header in a record. Bound to this segment, offset and generation, it could
+/// at worst make a torn tail look like damage, never the other way round.
+pub(crate) fn scan_behind<S: Storage>(
+    reader: &mut SegmentReader,
+    storage: &mut S,
+    location: &BlockLocation,
+    from: u64,
+    missing: u64,
+) -> Result<Leftovers, LogError> {
+    let (mut found, old) = (Leftovers::default(), reader.old_sectors(storage)?);
+    let block_size = BLOCK_SIZE as u64;
+    let mut offset = from;
+    while offset < reader.length {
+        let name = reader.name.clone();
+        let unread_is_damage = reader.unread_is_damage;
+        let block = match reader.at(storage, offset, BLOCK_SIZE) {
+            Err(_) if unread_is_damage => None,
+            block => Some(block?),
+        };
+        if block.is_none_or(|block| !is_unwritten(block, offset, &old)) {
+            if let Some(block) = block
+                && found.proof.is_none()
+            {
+                found.proof = proof_in(block, location, offset, missing)
+                    .map(|what| format!("{what} at offset {offset} of {name}"));
+            }
+            match found.ranges.last_mut() {
+                Some((start, length)) if *start + *length == offset => *length += block_size,
+                _ => found.ranges.push((offset, block_size)),
+            }
+        }
+        offset += block_size;
+    }
+    let footer = match find_footer(reader, storage, location) {
+        Err(_) if reader.unread_is_damage => FoundFooter::None,
+        footer => footer?,
+    };
+    if let FoundFooter::Valid(trailer, _) = footer
+        && trailer.first_sequence + u64::from(trailer.count) > missing
+    {
+        found.sealed = true;
+        found.proof.get_or_insert_with(|| format!("the index footer of {}", reader.name));
+    }
+    Ok(found)
+}
+
+/// The header in this block, if it proves that the entry `missing` was durable.
+fn proof_in(block: &[u8], location: &BlockLocation, offset: u64, missing: u64) -> Option<String> {
+    if offset == 0 {
+        let header = SegmentHeader::decode(block).ok()?;
+        check_location(&header.location, location).ok()?;
+        return (header.durable_sequence >= missing).then(|| "the segment header".to_owned());
+    }
+    let (header, _) = EntryHeader::decode(block).ok()?;
+    header.check_at(location, offset).ok()?;
+    (header.durable_sequence >= missing).then(|| format!("entry {}", header.sequence))
+}
+
+/// The header of a segment at this location with this length, if its first block contains one.
+pub(crate) fn header_at(
+    block: &[u8],
+    location: &BlockLocation,
+    length: u64,
+) -> Option<SegmentHeader> {
+    let header = SegmentHeader::decode(block).ok()?;
+    let fits = check_location(&header.location, location).is_ok() && header.segment_bytes == length;
+    fits.then_some(header)
+}
+
+/// The generation in the segment's header, if it has a valid one.
+pub(crate) fn generation_of(block: &[u8]) -> u32 {
+    SegmentHeader::decode(block).map_or(GENERATION_FIRST, |header| header.location.generation)
+}
+
+/// The first block of a segment.
+pub(crate) enum SegmentStart {
+    /// It continues the chain.
+    Continues,
+    /// The segment was never begun.
+    Empty,
+    /// It contains no valid header. `true`: the header's sector is blank, and only the rest of the
+    /// block is not.
+    Invalid(String, bool),
+    /// Its header is valid, but another entry comes next.
+    Gap(String),
+    /// Its header is valid, but of another directory, group or size: the file is not of this log.
+    Foreign(String),
+}
+
+/// Classifies the first block of a segment with this location and length.
+pub(crate) fn check_start(
+    block: &[u8],
+    location: &BlockLocation,
+    length: u64,
+    chain: &Chain,
+) -> SegmentStart {
+    if block.len() == BLOCK_SIZE && is_zero(block) {
+        return SegmentStart::Empty;
+    }
+    let header = match SegmentHeader::decode(block) {
+        Ok(header) => header,
+        Err(why) => {
+            let blank = block.len() == BLOCK_SIZE && is_zero(&block[..SECTOR_SIZE]);
+            return SegmentStart::Invalid(why, blank);
+        }
+    };
+    let found = header.location;
+    if (found.incarnation, found.group, found.segment)
+        != (location.incarnation, location.group, location.segment)
+    {
+        return SegmentStart::Foreign(check_location(&found, location).expect_err("they differ"));
+    }
+    if header.segment_bytes != length {
+        let stated = header.segment_bytes;
+        let why = format!("its header says {stated} bytes, but it has {length}");
+        return SegmentStart::Foreign(why);
+    }
+    if !chain.continues_in(&header) {
+        let (found, wanted) = (header.first_sequence, chain.sequence);
+        let why = format!("the segment begins with entry {found}, but entry {wanted} comes next");
+        return SegmentStart::Gap(why);
+    }
+    SegmentStart::Continues
+}
+
+/// Classifies a segment without a valid header. `blank`: the header's sector is zero.
+///
+/// The header is written together with the segment's first entry. If the header of either is blank,
+/// that write was not durable, whatever is in the place of the other.
+pub(crate) fn classify_invalid_start<S: Storage>(
+    reader: &mut SegmentReader,
+    storage: &mut S,
+    blank: bool,
+) -> Result<EndKind, LogError> {
+    let unread_is_damage = reader.unread_is_damage;
+    let is_torn = blank
+        || match reader.at(storage, BLOCK_SIZE as u64, BLOCK_SIZE) {
+            Err(_) if unread_is_damage => false,
+            // A file that ends before this block shows nothing of what was there.
+            block => block?.get(..SECTOR_SIZE).is_some_and(is_zero),
+        };
+    Ok(if is_torn { EndKind::Torn } else { EndKind::Damaged })
+}

@@ -1,0 +1,141 @@
+//! The record of what a start has truncated at the log's end: a file in the group's folder that
+//! exists until the node has recovered from its peers what may be missing (`paxos/truncation.rs`
+//! has the rule and its proof).
+//!
+//! Recovery writes it, durably, *before* it truncates anything ([`write`]). Crash example for that
+//! order: damage is truncated, and the power fails; the next start finds a log that ends cleanly,
+//! and would vote. Every start reads the record ([`find`]); it is removed when the protocol says so
+//! ([`remove`]).
+//!
+//! The name alone counts: a record that cannot be read means that the vote is lost. A new record is
+//! written beside the old one and renamed, so that the record of a tear is never half of one of
+//! damage.
+
+use loggos_base::BlockPool;
+use loggos_base::limits::BLOCK_SIZE;
+use loggos_io::{FileOptions, Storage};
+
+use crate::error::LogError;
+use crate::format::block_header::{CHECKSUM_AT, Owner, TRUNCATION_BLOCK};
+use crate::format::described_file::{self, get_text, put_text};
+use crate::format::headers::{get_u32, join, put_u32};
+use crate::options::LogOptions;
+
+/// The file's name within the group's folder.
+pub(crate) const TRUNCATION_FILE: &str = "cut";
+pub(crate) const TRUNCATION_TEMPORARY: &str = "cut.tmp";
+const TEXT_AT: usize = 28;
+
+/// Why the log's end was truncated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TruncationKind {
+    /// The write was incomplete, so it was never acknowledged.
+    Torn,
+    /// The entries were damaged, and may have been acknowledged.
+    Damaged,
+}
+
+/// What was truncated and is not recovered yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TruncationRecord {
+    /// Whether acknowledged entries may be missing.
+    pub kind: TruncationKind,
+    /// What, and where, for people.
+    pub what: String,
+}
+
+fn encode(owner: &Owner, record: &TruncationRecord, block: &mut [u8]) {
+    TRUNCATION_BLOCK.encode(owner, block, |out| {
+        put_u32(out, 20, u32::from(record.kind == TruncationKind::Damaged));
+        put_text(out, TEXT_AT, CHECKSUM_AT, &record.what);
+    });
+}
+
+fn decode(owner: &Owner, bytes: &[u8]) -> Result<TruncationRecord, String> {
+    let (found, bytes) = TRUNCATION_BLOCK.decode(bytes)?;
+    TRUNCATION_BLOCK.check_owner(&found, owner)?;
+    let kind = match get_u32(bytes, 20) {
+        0 => TruncationKind::Torn,
+        _ => TruncationKind::Damaged,
+    };
+    Ok(TruncationRecord { kind, what: get_text(bytes, TEXT_AT)? })
+}
+
+/// Writes the record, durably, in place of an older one.
+///
+/// # Errors
+/// The record may not survive: nothing may be truncated.
+pub(crate) fn write<S: Storage>(
+    storage: &mut S,
+    folder: &str,
+    options: &LogOptions,
+    record: &TruncationRecord,
+) -> Result<(), LogError> {
+    let (name, temporary) = (join(folder, TRUNCATION_FILE), join(folder, TRUNCATION_TEMPORARY));
+    let writing = || LogError::io(format!("writing {name}"));
+    let names = storage.list(folder).map_err(LogError::io(format!("listing {folder}")))?;
+    if names.iter().any(|name| name == TRUNCATION_TEMPORARY) {
+        storage.remove(&temporary).map_err(writing())?;
+    }
+    let file = storage.open(&temporary, FileOptions::CreateNew).map_err(writing())?;
+    let mut block = options.pool.take(BLOCK_SIZE);
+    encode(&Owner::of(options), record, &mut block);
+    let written = storage.write_at(file, 0, &block, BLOCK_SIZE);
+    let written = written.and_then(|()| storage.sync(file));
+    storage.close(file);
+    written.and_then(|()| storage.rename(&temporary, &name)).map_err(writing())?;
+    storage.sync_folder(folder).map_err(LogError::io(format!("flushing {folder}")))
+}
+
+/// The record, if it is among the names of the folder.
+pub(crate) fn find<S: Storage>(
+    storage: &mut S,
+    folder: &str,
+    names: &[String],
+    owner: &Owner,
+    pool: &BlockPool,
+) -> Option<TruncationRecord> {
+    if !names.iter().any(|name| name == TRUNCATION_FILE) {
+        return None;
+    }
+    let name = join(folder, TRUNCATION_FILE);
+    let read = described_file::read(storage, &name, pool, |block| decode(owner, block));
+    let unknown = |why| TruncationRecord {
+        kind: TruncationKind::Damaged,
+        what: format!("unknown entries, since the record of the truncation is damaged: {why}"),
+    };
+    Some(read.unwrap_or_else(unknown))
+}
+
+/// Removes the record, durably.
+///
+/// # Errors
+/// The record may still exist: fatal for the process, and the next start finds out.
+pub(crate) fn remove<S: Storage>(storage: &mut S, folder: &str) -> Result<(), LogError> {
+    described_file::remove(storage, folder, TRUNCATION_FILE)
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::{GroupId, IncarnationTag, NodeId};
+
+    use super::*;
+
+    const OWNER: Owner =
+        Owner { incarnation: IncarnationTag(9), group: GroupId(1), node: NodeId(2) };
+
+    #[test]
+    fn truncation_record_round_trip() {
+        for kind in [TruncationKind::Torn, TruncationKind::Damaged] {
+            let mut block = vec![0xff; BLOCK_SIZE];
+            let record = TruncationRecord { kind, what: "segment-1 at offset 4096".to_owned() };
+            encode(&OWNER, &record, &mut block);
+            assert_eq!(decode(&OWNER, &block), Ok(record));
+            for byte in 0..BLOCK_SIZE {
+                block[byte] ^= 0x10;
+                assert!(decode(&OWNER, &block).is_err(), "byte {byte}");
+                block[byte] ^= 0x10;
+            }
+        }
+    }
+}

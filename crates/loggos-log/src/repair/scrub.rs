@@ -1,0 +1,581 @@
+//! Verifies in the background what a start has not read: every entry of every segment that the
+//! start took over by its footer is checked against its header, its location, the chain, and the
+//! footer. Then it goes round for ever: each full segment is verified again within
+//! [`crate::LogOptions::scrub_interval`], one at a time.
+//!
+//! So damage of durable entries is found as surely as by a start that reads everything, only later.
+//! A damaged entry is never served meanwhile, because every read verifies what it reads.
+//!
+//! If the node has peers, the scrub goes on behind a damaged entry, whose size the footer says, and
+//! the slot is repaired (`repair.rs`). So are all slots of a segment whose footer is damaged. A
+//! segment's header says nothing that is not in memory, and is written again. Otherwise the process
+//! ends as a start that reads everything would have; [`crate::Log`] first writes a corruption flag
+//! (`corruption_flag.rs`), so that the next start remembers the damage.
+//!
+//! The newest segments come first: readers and peers most likely ask for them.
+//!
+//! The scrub is throttled so that it does not disturb commits. One small read is in flight, and
+//! after it comes a pause as long as its bytes take at this log's share of what all logs of the
+//! process may read.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::time::Duration;
+
+use loggos_base::limits::{BLOCK_SIZE, KIB};
+use loggos_base::sectors::entry_size;
+use loggos_base::{Instant, Slot};
+use loggos_io::{Disk, DiskEvent, FileId, FileOptions, Sync, WritePart};
+use tracing::{info, warn};
+
+use crate::error::{Damage, LogFailure};
+use crate::format::footer;
+use crate::format::headers::{BlockLocation, EntryHeader, EntryKind, SegmentHeader, segment_name};
+use crate::index::entry::{EntryState, IndexEntry};
+use crate::read::reads::Reader;
+use crate::recovery::scan::{Chain, SegmentStart, UNREADABLE_RETRIES, check_start};
+use crate::shared::{Op, Shared};
+use crate::space::resource_retry::ResourceRetry;
+
+/// How much is read at once; at least one whole entry.
+pub(crate) const CHUNK_BYTES: usize = 128 * KIB;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ScrubStage {
+    Open,
+    Footer,
+    Entries,
+    /// The segment's header was damaged.
+    RewriteHeader,
+}
+
+/// The longest pause between two segments of a round.
+const ROUND_PAUSE_MAX: Duration = Duration::from_secs(3600);
+
+/// The segment that is being verified.
+struct SegmentScrub {
+    number: u64,
+    /// The start has not read it.
+    is_unread: bool,
+    stage: ScrubStage,
+    file: Option<FileId>,
+    /// The footer's rows. `None` when the footer was damaged since the start.
+    rows: Option<Vec<IndexEntry>>,
+    /// Then: the slots of the entries so far.
+    slots: Vec<Slot>,
+    /// How often the read of the footer was repeated.
+    footer_retries: u32,
+    chain: Chain,
+    /// The offset of the next entry, or 0 for the segment's header.
+    offset: u64,
+    /// How many bytes must be read there to have the next entry whole.
+    needed: usize,
+    /// The last read has failed: no more than that is read at once, to find the bad place.
+    is_careful: bool,
+    /// The checksum of the last header is known. It is not behind a damaged entry.
+    is_linked: bool,
+    /// The size of the read in flight.
+    requested: usize,
+}
+
+impl SegmentScrub {
+    fn new((number, is_unread): (u64, bool), shared: &Shared) -> SegmentScrub {
+        let segment = shared.index.segment(number).expect("the index names it");
+        let chain = Chain {
+            sequence: segment.first_sequence,
+            previous: shared.index.header_before(number),
+            chosen: Slot::NONE,
+        };
+        SegmentScrub {
+            number,
+            is_unread,
+            stage: ScrubStage::Open,
+            file: None,
+            rows: None,
+            slots: Vec::new(),
+            footer_retries: 0,
+            chain,
+            offset: 0,
+            needed: BLOCK_SIZE,
+            is_careful: false,
+            is_linked: true,
+            requested: 0,
+        }
+    }
+}
+
+/// Damage behind which the log goes on, since the node has peers.
+pub(crate) enum Finding {
+    /// An entry, with the slot that it holds, if any; or a segment's header that is written again.
+    Entry { slot: Option<Slot>, damage: Damage },
+    /// The footer of a segment whose entries are intact, and have these slots.
+    Footer { segment: u64, slots: Vec<Slot> },
+}
+
+/// Why the scrub, and the log with it, ends.
+pub(crate) enum ScrubError {
+    /// An entry or a segment's header is damaged.
+    Damaged(Damage),
+    /// A read has failed, which is as fatal as at a start.
+    Unreadable(LogFailure),
+}
+
+/// What is to be verified.
+#[derive(Default)]
+pub(crate) struct Scrubber {
+    /// The segments that the start has not read, by number; the last one comes next.
+    queue: VecDeque<u64>,
+    /// The segments whose footer a read could not load. They come before all others.
+    suspects: BTreeSet<u64>,
+    /// The segment of the present round that was verified last.
+    round_last: u64,
+    /// When the next one comes.
+    round_at: Option<Instant>,
+    current: Option<SegmentScrub>,
+    /// What was found since the caller asked last.
+    findings: Vec<Finding>,
+    in_flight: bool,
+    pause_until: Option<Instant>,
+    retry: ResourceRetry,
+    verified: u64,
+}
+
+/// What the last read has shown.
+enum Progress {
+    /// There is more to read.
+    More,
+    /// Every entry of the segment is as it was written.
+    Verified,
+    Damaged(Damage),
+}
+
+impl Scrubber {
+    /// `unread`: the segments that the start has not read, by number.
+    pub(crate) fn new(unread: VecDeque<u64>) -> Scrubber {
+        Scrubber { queue: unread, ..Scrubber::default() }
+    }
+
+    /// How many of the segments that the start has not read are not verified yet.
+    pub(crate) fn unverified(&self) -> u64 {
+        let is_unread = self.current.as_ref().is_some_and(|current| current.is_unread);
+        self.queue.len() as u64 + u64::from(is_unread)
+    }
+
+    /// Forgets a segment that is about to be removed. Returns `false` while it is being verified.
+    pub(crate) fn forget(&mut self, number: u64) -> bool {
+        self.queue.retain(|queued| *queued != number);
+        self.suspects.remove(&number);
+        self.current.as_ref().is_none_or(|current| current.number != number)
+    }
+
+    /// Verifies this full segment next.
+    pub(crate) fn verify_soon(&mut self, number: u64) {
+        self.suspects.insert(number);
+    }
+
+    /// What was found since the last call.
+    pub(crate) fn take_findings(&mut self) -> Vec<Finding> {
+        std::mem::take(&mut self.findings)
+    }
+
+    /// How many segments are verified.
+    pub(crate) fn verified(&self) -> u64 {
+        self.verified
+    }
+
+    pub(crate) fn retry(&self) -> &ResourceRetry {
+        &self.retry
+    }
+
+    /// When the pause ends.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        let is_at_work =
+            self.current.is_some() || !self.queue.is_empty() || !self.suspects.is_empty();
+        // The pause after the last read holds the next round up, too. Were it left out, the node
+        // would take turn after turn until it is over.
+        let round_at = self.round_at.map(|at| self.pause_until.map_or(at, |pause| pause.max(at)));
+        let next = if is_at_work { self.pause_until } else { round_at };
+        next.filter(|_| !self.in_flight)
+    }
+
+    /// The next segment of the round, if it is time: the first full one after the last.
+    fn next_of_round(&mut self, now: Instant, shared: &Shared) -> Option<u64> {
+        let interval = shared.options.scrub_interval?;
+        let is_due = self.round_at.is_some_and(|at| at <= now);
+        if self.round_at.is_some() && !is_due {
+            return None;
+        }
+        let count = u32::try_from(shared.index.indexed_count()).unwrap_or(u32::MAX);
+        self.round_at = Some(now + (interval / count.max(1)).min(ROUND_PAUSE_MAX));
+        let full = || {
+            let segments = shared.index.segments().iter();
+            segments.filter(|segment| segment.is_found_by_footer())
+        };
+        let next =
+            full().find(|segment| segment.number > self.round_last).or_else(|| full().next());
+        let number = next.filter(|_| is_due)?.number;
+        self.round_last = number;
+        Some(number)
+    }
+
+    /// Starts the next read, if it is time.
+    pub(crate) fn advance<D: Disk>(&mut self, now: Instant, shared: &mut Shared, disk: &mut D) {
+        if self.in_flight || self.pause_until.is_some_and(|until| until > now) {
+            return;
+        }
+        self.pause_until = None;
+        if self.current.is_none() {
+            let suspect = self.suspects.pop_first().map(|number| (number, false));
+            let unread = suspect.or_else(|| self.queue.pop_back().map(|number| (number, true)));
+            let next = unread.or_else(|| Some((self.next_of_round(now, shared)?, false)));
+            let Some(next) = next else { return };
+            self.current = Some(SegmentScrub::new(next, shared));
+        }
+        let current = self.current.as_mut().expect("set above");
+        self.in_flight = true;
+        let token = shared.start(Op::Scrub);
+        let segment = shared.index.segment(current.number).expect("the index names it");
+        let file = current.file.unwrap_or(FileId(u32::MAX));
+        let (offset, size) = match current.stage {
+            ScrubStage::Open => {
+                let path = shared.segment_path(current.number);
+                return disk.open_async(token, &path, FileOptions::ReadWrite);
+            }
+            ScrubStage::Footer => {
+                let offset = segment.footer_offset(shared.options.segment_bytes);
+                (offset, segment.footer_bytes as usize)
+            }
+            ScrubStage::RewriteHeader => {
+                let parts = vec![current.header(shared)];
+                return disk.write(token, file, 0, parts, Sync::Durable);
+            }
+            ScrubStage::Entries => {
+                let left = usize::try_from(segment.tail - current.offset).unwrap_or(CHUNK_BYTES);
+                let chunk = if current.is_careful { 0 } else { CHUNK_BYTES.min(left) };
+                (current.offset, chunk.max(current.needed))
+            }
+        };
+        current.requested = size;
+        disk.read(token, file, offset, shared.buffer(size), size);
+    }
+
+    /// Takes the completion of a read, or of opening a segment. With `may_repair`, peers can make
+    /// damaged entries good: see [`Scrubber::take_findings`].
+    ///
+    /// # Errors
+    /// The log must end. The segment's file is closed, since the process may have no other one
+    /// left.
+    pub(crate) fn on_completion<D: Disk>(
+        &mut self,
+        now: Instant,
+        event: DiskEvent,
+        may_repair: bool,
+        shared: &mut Shared,
+        reader: &mut Reader,
+        disk: &mut D,
+    ) -> Result<(), ScrubError> {
+        self.in_flight = false;
+        let mut current = self.current.take().expect("a read belongs to a segment");
+        let doing = format!("verifying {}", segment_name(current.number));
+        let (done, unread) = match event.result {
+            Ok(done) => (done, None),
+            Err(error) if error.is_out_of_files() => {
+                let later = self.retry.failed(now, &doing, &error);
+                self.pause_until = Some(reader.release_file(now, later, shared, disk));
+                self.current = Some(current);
+                return Ok(());
+            }
+            Err(error)
+                if may_repair
+                    && matches!(current.stage, ScrubStage::Footer | ScrubStage::Entries) =>
+            {
+                (0, Some(error.to_string()))
+            }
+            Err(error) => {
+                if let Some(file) = current.file {
+                    disk.close(file);
+                }
+                return Err(ScrubError::Unreadable(LogFailure::failed(&doing, &error)));
+            }
+        };
+        if current.stage == ScrubStage::Open {
+            self.retry.succeeded(&doing);
+            (current.file, current.stage) = (Some(FileId(done)), ScrubStage::Footer);
+            self.current = Some(current);
+            return Ok(());
+        }
+        if current.stage == ScrubStage::RewriteHeader {
+            warn!(segment = current.number, "a damaged segment header is written again");
+            (current.stage, current.offset) = (ScrubStage::Entries, BLOCK_SIZE as u64);
+            self.current = Some(current);
+            return Ok(());
+        }
+        self.pause_until = Some(now + shared.options.scrub_pause(current.requested));
+        let length = (done as usize).min(current.requested);
+        let bytes = event.buffer.as_ref().map_or(&[][..], |buffer| &buffer[..length]);
+        let progress = match (current.stage, unread) {
+            (ScrubStage::Entries, None) => {
+                let damaged = may_repair.then_some(&mut self.findings);
+                current.check_entries(bytes, damaged, shared)
+            }
+            (ScrubStage::Entries, Some(why)) => {
+                current.pass_over_unread(why, &mut self.findings, shared)
+            }
+            // Without the footer no damaged entry can be passed, and the node would stop at one.
+            (_, Some(_)) if current.footer_retries < UNREADABLE_RETRIES => {
+                current.footer_retries += 1;
+                Progress::More
+            }
+            _ => {
+                current.check_footer(bytes, shared);
+                Progress::More
+            }
+        };
+        match progress {
+            Progress::More => self.current = Some(current),
+            Progress::Verified => {
+                disk.close(current.file.expect("the first step opens it"));
+                self.verified += 1;
+                self.suspects.remove(&current.number);
+                if may_repair && current.rows.is_none() {
+                    let SegmentScrub { number: segment, slots, .. } = current;
+                    self.findings.push(Finding::Footer { segment, slots });
+                }
+                if self.queue.is_empty() && current.is_unread {
+                    let segments = self.verified;
+                    info!(segments, "verified all segments that the start had not read");
+                }
+            }
+            Progress::Damaged(damage) => {
+                disk.close(current.file.expect("the first step opens it"));
+                return Err(ScrubError::Damaged(damage));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl SegmentScrub {
+    fn check_footer(&mut self, bytes: &[u8], shared: &Shared) {
+        let segment = shared.index.segment(self.number).expect("the index names it");
+        self.stage = ScrubStage::Entries;
+        match footer::decode(bytes, &shared.location(self.number)) {
+            Ok((_, rows)) if rows.len() == segment.count as usize => self.rows = Some(rows),
+            Ok(_) => {}
+            // A footer is derived from the entries. They show whether anything is lost.
+            Err(why) => warn!(segment = self.number, %why, "an index footer is damaged"),
+        }
+    }
+
+    /// What the footer says of the next entry, if it is intact.
+    fn next_row(&self, shared: &Shared) -> Option<&IndexEntry> {
+        let segment = shared.index.segment(self.number).expect("the index names it");
+        let at = (self.chain.sequence - segment.first_sequence) as usize;
+        self.rows.as_ref().map(|rows| &rows[at])
+    }
+
+    /// Goes on behind the next entry, which is damaged.
+    ///
+    /// # Errors
+    /// Its size is not known, since the footer is damaged too: returns `why`.
+    fn pass_over(&mut self, why: String, shared: &Shared) -> Result<Finding, String> {
+        let Some(row) = self.next_row(shared) else { return Err(why) };
+        let slot = (row.state == EntryState::Applied).then_some(row.slot);
+        let size = entry_size(row.value_size as usize) as u64;
+        let damage = Damage::new(&shared.segment_path(self.number), self.offset, slot, why);
+        self.offset += size;
+        self.chain.sequence += 1;
+        (self.is_linked, self.is_careful, self.needed) = (false, false, BLOCK_SIZE);
+        Ok(Finding::Entry { slot, damage })
+    }
+
+    /// The segment's header is damaged: it is written again.
+    fn rewrite_header(&mut self, why: String, shared: &Shared) -> Finding {
+        (self.stage, self.is_careful, self.needed) = (ScrubStage::RewriteHeader, false, BLOCK_SIZE);
+        let damage = Damage::new(&shared.segment_path(self.number), 0, None, why);
+        Finding::Entry { slot: None, damage }
+    }
+
+    /// The segment's header, as it was but for the durable watermark.
+    fn header(&self, shared: &Shared) -> WritePart {
+        let segment = shared.index.segment(self.number).expect("the index names it");
+        let header = SegmentHeader {
+            location: shared.location(self.number),
+            segment_bytes: shared.options.segment_bytes,
+            first_sequence: segment.first_sequence,
+            // It has an index footer, so everything before it is durable.
+            durable_sequence: segment.first_sequence - 1,
+            previous: shared.index.header_before(self.number),
+        };
+        let mut block = shared.buffer(BLOCK_SIZE);
+        header.encode(&mut block);
+        WritePart::Buffer(Rc::new(block), BLOCK_SIZE)
+    }
+
+    /// The last read has failed. Reads less next time, or goes on behind the entry if only that was
+    /// read.
+    fn pass_over_unread(
+        &mut self,
+        why: String,
+        damaged: &mut Vec<Finding>,
+        shared: &Shared,
+    ) -> Progress {
+        let row = self.next_row(shared).filter(|_| self.offset > 0);
+        // Without a footer, the header has said how long the entry is, if that could be read.
+        let unknown = if self.is_careful { self.needed } else { BLOCK_SIZE };
+        let next = row.map_or(unknown, |row| entry_size(row.value_size as usize));
+        if self.requested > next {
+            (self.is_careful, self.needed) = (true, next);
+            return Progress::More;
+        }
+        if self.offset == 0 {
+            damaged.push(self.rewrite_header(why, shared));
+            return Progress::More;
+        }
+        match self.pass_over(why, shared) {
+            Ok(entry) => damaged.push(entry),
+            Err(why) => {
+                let name = shared.segment_path(self.number);
+                return Progress::Damaged(Damage::new(&name, self.offset, None, why));
+            }
+        }
+        self.end(shared).unwrap_or(Progress::More)
+    }
+
+    /// What the whole segment has shown, once every entry was looked at.
+    fn end(&self, shared: &Shared) -> Option<Progress> {
+        let segment = shared.index.segment(self.number).expect("the index names it");
+        if self.chain.sequence < segment.first_sequence + u64::from(segment.count) {
+            return None;
+        }
+        let is_last = !self.is_linked || self.chain.previous == segment.last;
+        if is_last && self.offset == segment.tail {
+            return Some(Progress::Verified);
+        }
+        let why = "the entries are not those that the index footer lists".to_owned();
+        let name = shared.segment_path(self.number);
+        Some(Progress::Damaged(Damage::new(&name, self.offset, None, why)))
+    }
+
+    /// Verifies the whole entries in `bytes`, which were read at `offset`. `repairable`: damaged
+    /// ones are added to it, if peers can make them good.
+    fn check_entries(
+        &mut self,
+        bytes: &[u8],
+        mut repairable: Option<&mut Vec<Finding>>,
+        shared: &Shared,
+    ) -> Progress {
+        let segment = shared.index.segment(self.number).expect("the index names it");
+        let location = shared.location(self.number);
+        let name = shared.segment_path(self.number);
+        let damaged = |offset, slot, why| Progress::Damaged(Damage::new(&name, offset, slot, why));
+        let mut rest = bytes;
+        if self.offset == 0 {
+            let Some((block, behind)) = rest.split_at_checked(BLOCK_SIZE) else {
+                return damaged(0, None, "the segment is cut off".into());
+            };
+            let start = check_start(block, &location, shared.options.segment_bytes, &self.chain);
+            let why = match start {
+                SegmentStart::Continues => None,
+                SegmentStart::Empty => Some("the header is all zeros".to_owned()),
+                SegmentStart::Invalid(why, _) => Some(why),
+                // A header of another place is valid: something worse has happened.
+                SegmentStart::Gap(why) | SegmentStart::Foreign(why) => {
+                    return damaged(0, None, why);
+                }
+            };
+            match (why, &mut repairable) {
+                (None, _) => {}
+                (Some(why), None) => return damaged(0, None, why),
+                (Some(why), Some(repairable)) => {
+                    repairable.push(self.rewrite_header(why, shared));
+                    return Progress::More;
+                }
+            }
+            (rest, self.offset) = (behind, BLOCK_SIZE as u64);
+        }
+        loop {
+            if let Some(end) = self.end(shared) {
+                return end;
+            }
+            if bytes.is_empty() {
+                return damaged(self.offset, None, "the segment is cut off".into());
+            }
+            if rest.is_empty() {
+                self.needed = BLOCK_SIZE;
+                return Progress::More;
+            }
+            let row = self.next_row(shared);
+            match check_entry(rest, &location, self.offset, (&self.chain, self.is_linked), row) {
+                Ok(CheckedEntry::Whole { size, slot, chain }) => {
+                    self.slots.extend(slot.filter(|_| self.rows.is_none()));
+                    rest = &rest[size..];
+                    self.offset += size as u64;
+                    (self.chain, self.is_linked, self.is_careful) = (chain, true, false);
+                }
+                Ok(CheckedEntry::Needs(size)) => {
+                    // So much was read and no entry verified: the file ends here.
+                    let is_cut = rest.len() == bytes.len() && size <= self.requested;
+                    if is_cut || self.offset + size as u64 > segment.tail {
+                        let why = "the entry extends beyond the end of its segment".to_owned();
+                        return damaged(self.offset, None, why);
+                    }
+                    self.needed = size;
+                    return Progress::More;
+                }
+                Err((slot, why)) => {
+                    let Some(repairable) = &mut repairable else {
+                        return damaged(self.offset, slot, why);
+                    };
+                    let begin = self.offset;
+                    match self.pass_over(why, shared) {
+                        Ok(entry) => repairable.push(entry),
+                        Err(why) => return damaged(self.offset, slot, why),
+                    }
+                    rest = rest.get((self.offset - begin) as usize..).unwrap_or_default();
+                }
+            }
+        }
+    }
+}
+
+enum CheckedEntry {
+    Whole {
+        size: usize,
+        /// `None` for a sync entry.
+        slot: Option<Slot>,
+        /// Where the chain stands behind it.
+        chain: Chain,
+    },
+    /// The entry has so many bytes, and fewer were read.
+    Needs(usize),
+}
+
+/// Verifies the entry at the start of `bytes`, which continues the `chain` if that `is_linked`.
+/// `Err`: what is wrong, and with which slot.
+fn check_entry(
+    bytes: &[u8],
+    location: &BlockLocation,
+    offset: u64,
+    (chain, is_linked): (&Chain, bool),
+    row: Option<&IndexEntry>,
+) -> Result<CheckedEntry, (Option<Slot>, String)> {
+    let listed = row.map(|row| row.slot).filter(|slot| *slot > Slot::NONE);
+    let (header, checksum) = EntryHeader::decode(bytes).map_err(|why| (listed, why))?;
+    let slot = (header.kind == EntryKind::Value).then_some(header.slot);
+    header.check_at(location, offset).map_err(|why| (slot, why))?;
+    let previous = if is_linked { chain.previous } else { header.previous };
+    Chain { previous, ..*chain }.check_next(&header).map_err(|why| (slot, why))?;
+    let row_slot = slot.unwrap_or(Slot::NONE);
+    let found = (row_slot, header.ballot, header.value_size, offset);
+    if row.is_some_and(|r| (r.slot, r.ballot, r.value_size, u64::from(r.offset)) != found) {
+        return Err((slot, "the index footer lists another entry here".into()));
+    }
+    let size = entry_size(header.value_size as usize);
+    if size > bytes.len() {
+        return Ok(CheckedEntry::Needs(size));
+    }
+    header.check_value(bytes).map_err(|why| (slot, why))?;
+    let chain = Chain { sequence: chain.sequence + 1, previous: checksum, chosen: chain.chosen };
+    Ok(CheckedEntry::Whole { size, slot, chain })
+}

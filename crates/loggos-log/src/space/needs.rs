@@ -1,0 +1,170 @@
+//! Checkpoints, snapshots, and the disk space that they free: the part of [`Log`] that
+//! `node/upkeep/checkpoints.rs` and `node/catch_up/snapshots.rs` use.
+//!
+//! Guarantee: a slot leaves the log only when the node has said that it has no kept record, and
+//! both checkpoints cover it (`reclaim.rs`).
+
+use loggos_base::Slot;
+
+use crate::format::footer::FOOTER_BYTES_MAX;
+use crate::{ConfirmedSlots, Log, LogOptions};
+
+impl Log {
+    // ---- checkpoints ------------------------------------------------------------------------
+
+    /// Bytes of entries that were appended since the log was opened, or replayed then.
+    fn bytes(&self) -> u64 {
+        self.writer.appended_bytes() + self.replayed_bytes
+    }
+
+    /// Whether it is time for [`Log::begin_checkpoint`]: the log has grown enough since the last
+    /// one, or a new one would free space.
+    pub fn checkpoint_due(&self) -> bool {
+        let applied = self.shared.index.applied();
+        self.failure.is_none()
+            && (self.checkpointer.is_due(self.bytes(), applied, &self.shared.options)
+                || self.checkpoint_frees_space()
+                || self.checkpoint_covers_damage())
+    }
+
+    /// Whether a checkpoint of the present state would let segments go.
+    pub fn checkpoint_frees_space(&self) -> bool {
+        self.failure.is_none()
+            && self.reclaimer.wants_checkpoint()
+            && self.checkpointer.may_free_space(&self.shared.options)
+    }
+
+    /// Whether a checkpoint is damaged; or a start would apply a slot whose entry is damaged, and a
+    /// checkpoint spares it that.
+    pub fn checkpoint_covers_damage(&self) -> bool {
+        (self.checkpointer.has_damage() || self.repairs.last_lost() > self.covered())
+            && self.checkpointer.may_free_space(&self.shared.options)
+    }
+
+    /// Whether a checkpoint would record slots that a restart might not find otherwise. It is
+    /// written even if the options ask for no checkpoints.
+    pub fn checkpoint_records_slots(&self) -> bool {
+        self.failure.is_none() && !self.unrecorded().is_empty() && self.checkpointer.may_begin()
+    }
+
+    /// Whether a checkpoint must not be postponed any longer: a start would have too much to
+    /// replay.
+    pub fn checkpoint_overdue(&self) -> bool {
+        let applied = self.shared.index.applied();
+        self.failure.is_none()
+            && self.checkpointer.is_overdue(self.bytes(), applied, &self.shared.options)
+    }
+
+    /// Whether a checkpoint before a clean stop saves the next start time, and is written soon.
+    pub fn checkpoint_worthwhile_at_stop(&self) -> bool {
+        let applied = self.shared.index.applied();
+        self.failure.is_none()
+            && self.checkpointer.is_worthwhile_at_stop(self.bytes(), applied, &self.shared.options)
+    }
+
+    /// Whether a checkpoint is being written.
+    pub fn is_writing_checkpoint(&self) -> bool {
+        self.checkpointer.is_writing()
+    }
+
+    /// Begins a checkpoint of the last applied slot: [`Log::write_checkpoint`] follows. To be
+    /// called between turns, when [`Log::checkpoint_due`].
+    ///
+    /// # Panics
+    /// When a checkpoint is being written.
+    pub fn begin_checkpoint(&mut self, slot: Slot) {
+        let kind = (false, &ConfirmedSlots::new());
+        self.checkpointer.begin(slot, kind, self.bytes(), &self.shared);
+    }
+
+    /// Takes the state after the slot of that checkpoint, and writes it in the background. Later
+    /// slots may have been applied meanwhile.
+    ///
+    /// # Panics
+    /// When no checkpoint was begun.
+    pub fn write_checkpoint(&mut self, state: Vec<u8>) {
+        self.checkpointer.set_state(state);
+    }
+
+    // ---- snapshots --------------------------------------------------------------------------
+
+    /// Writes a received `state`, the one after `slot`, to both checkpoints. Ends in
+    /// [`crate::LogEvent::SnapshotDurable`]; [`Log::skip_through`] follows, unless the slot has
+    /// been applied meanwhile. Returns whether the state can be written.
+    ///
+    /// Each copy is renamed over an older checkpoint, so a crash leaves the log either as it was,
+    /// or with the snapshot. Promises and entries are not touched. A start from the snapshot finds
+    /// what was accepted above its slot, as from any checkpoint.
+    ///
+    /// `confirmed`: the slots up to there of which the log holds the chosen value, not applied,
+    /// with the layouts that other replicas have recorded. These entries may be among the copies
+    /// that make up an accept quorum, so they must not count as replaced at any moment.
+    ///
+    /// # Panics
+    /// When a checkpoint is being written.
+    pub fn write_snapshot(
+        &mut self,
+        slot: Slot,
+        state: Vec<u8>,
+        confirmed: &ConfirmedSlots,
+    ) -> bool {
+        self.checkpointer.begin(slot, (true, confirmed), self.bytes(), &self.shared);
+        self.checkpointer.set_state(state)
+    }
+
+    // ---- space ------------------------------------------------------------------------------
+
+    /// The slots up to here are applied, and in both checkpoints, which are known to be intact; or
+    /// they are gone from the log. The node will never apply them again. So it needs those of them
+    /// alone that have kept records.
+    ///
+    /// What is gone counts because a start knows only one of the checkpoints. In an idle cluster
+    /// nothing asks for another one, and the other members would keep these slots for ever.
+    pub fn covered(&self) -> Slot {
+        let covered = self.checkpointer.coverage().map_or(Slot::NONE, |coverage| coverage.slot);
+        covered.max(self.promises.log_start().trimmed).min(self.shared.index.applied())
+    }
+
+    /// The slots up to here may be gone from the log; every later one is in it.
+    pub fn trimmed(&self) -> Slot {
+        self.promises.log_start().trimmed.max(self.missing.last())
+    }
+
+    /// The highest slot that must go for the entries to take no more than so many `bytes`; 0 if
+    /// they do. It looks at every segment.
+    pub fn last_slot_beyond(&self, bytes: u64) -> Slot {
+        // A segment also ends when its footer is full, early if its slots have many logs.
+        // The rest of it takes space all the same.
+        let LogOptions { segment_bytes, entry_bytes_max, .. } = self.shared.options;
+        let unused_max = (entry_bytes_max + FOOTER_BYTES_MAX) as u64;
+        let mut taken = 0;
+        let beyond = self.shared.index.segments().iter().rev().skip_while(|segment| {
+            let has_ended_early = segment.sealed && segment.tail + unused_max < segment_bytes;
+            taken += if has_ended_early { segment_bytes } else { segment.tail };
+            taken <= bytes
+        });
+        beyond.map(|segment| segment.slot_max).max().unwrap_or_default()
+    }
+
+    /// Whether relocated records may be appended. On a full disk they may take half of the reserve:
+    /// one old record must not keep it full, and trims need the other half.
+    pub fn has_room_for_copies(&self) -> bool {
+        let (active, last) = (self.shared.index.active(), self.allocator.last_segment());
+        let is_half_free = !active.sealed && active.tail * 2 < self.shared.options.segment_bytes;
+        self.has_room() || last > active.number || (last == active.number && is_half_free)
+    }
+
+    /// Says what must stay in the log, so that the segments before may be removed. In the present
+    /// state, every record that is still kept is in the slot `keep_from` or a later one. For every
+    /// other member, [`Log::covered`] is at least `covered_by_all`.
+    pub fn set_needs(&mut self, keep_from: Slot, covered_by_all: Slot) {
+        // A start applies what no checkpoint covers, needed or not.
+        self.repairs.forget_before(keep_from.min(self.covered().next()));
+        self.reclaimer.set_needs(keep_from, covered_by_all);
+    }
+
+    /// The members have changed: whether another replica can repair this log from now on.
+    pub fn set_has_peers(&mut self, has_peers: bool) {
+        self.shared.options.has_peers = has_peers;
+    }
+}

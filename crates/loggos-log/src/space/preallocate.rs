@@ -1,0 +1,690 @@
+//! Preallocates segments in the background: creates each under a temporary name, reserves it, fills
+//! it with zeros, flushes and renames it, and flushes the folder. So an append never changes file
+//! metadata, and a half-made segment is never mistaken for a whole one.
+//!
+//! If the file of a dead segment is at hand, that is used instead, without zeros (`recycle.rs`).
+//!
+//! The filling is throttled so that it does not disturb commits: one small chunk is in flight, and
+//! a pause follows each, unless the log has used more bytes than were filled since. Then the
+//! filling goes on at once, to keep up with the log. Every flush of the disk waits for the chunk in
+//! flight, so a large chunk makes a slow commit (measured with three replicas on one disk and 256
+//! appends in flight: chunks of 1 MiB gave a p99 of 2.1 ms, chunks of 256 KiB 1.3 ms).
+//!
+//! Zeros are for speed only. A reserved block that is not filled reads as zeros too, and a durable
+//! write to it is as durable, but it changes the file's metadata (measured: 4 KiB in 120 us instead
+//! of 80 us). So the filling ends early where it costs more than it saves: when the log's writes
+//! are large (everything would be written twice, to save a time per write that hardly matters), and
+//! when the log is about to run out of segments, since entries would have to wait.
+//!
+//! Where the disk is the bottleneck, filling costs a busy log nearly half of its throughput:
+//! everything is written twice, and every flush waits for both. So the log fills a larger reserve
+//! ([`LogOptions::preallocate_bytes`]) while it is idle, at a gentle pace. The next append stops
+//! that, and a burst then writes to what was filled before.
+//!
+//! A disk counts as full while there is still space for checkpoints ([`space_reserve`]): without
+//! new ones, trimming a small log would free nothing.
+//!
+//! `format --preallocate-bytes` can make thousands of segments, so only the next ones are kept
+//! open. Each time the log moves on to one of them, another one is opened behind the others, long
+//! before the log needs it.
+
+use std::collections::VecDeque;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use loggos_base::limits::{BLOCK_SIZE, KIB, MIB};
+use loggos_base::{BlockBuf, Instant};
+use loggos_io::{Disk, DiskError, DiskEvent, FileId, FileOptions, Sync, WritePart};
+use tracing::{debug, warn};
+
+use super::recycle::{DeadSegments, Recycling, RecyclingStep};
+use super::resource_retry::ResourceRetry;
+use crate::error::LogFailure;
+use crate::format::headers::{segment_name, segment_temporary};
+use crate::index::segment::Segment;
+use crate::options::{FREE_SEGMENTS_MIN, LogOptions, PREALLOCATE_PAUSE, PREALLOCATED_SEGMENTS_MAX};
+use crate::read::reads::Reader;
+use crate::shared::{Op, Shared};
+
+/// The chunk that is filled while there is time.
+const FILL_BYTES: usize = 64 * KIB;
+/// The chunk when the filling has fallen behind the log.
+const FILL_BYTES_BEHIND: usize = 256 * KIB;
+/// The chunk while entries wait, or soon will, for a segment that cannot be used before it is
+/// filled.
+const FILL_BYTES_URGENT: usize = MIB;
+/// The log is idle when nothing was appended for so long and no write was in flight. A client that
+/// appends one record after the other does not leave such a gap, however slow the disk is.
+const IDLE_AFTER: Duration = Duration::from_millis(250);
+/// How long the reserve does not grow after the disk had too little free space.
+const FREE_SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How many preallocated segments are kept open. The log moves on to the next one at once, and has
+/// the time of a whole segment until it needs the one that is opened then. Two, since a few large
+/// entries fill a small segment.
+pub(crate) const SPARES_OPEN_MAX: u64 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AllocationStage {
+    /// A dead segment gets the temporary name.
+    Adopt,
+    Open,
+    Recycle,
+    /// The dead segment is of no use, and makes way for a new file.
+    Discard,
+    Reserve,
+    Fill,
+    Flush,
+    Rename,
+    SyncFolder,
+}
+
+/// The segment that is being made.
+struct Allocation {
+    number: u64,
+    stage: AllocationStage,
+    file: Option<FileId>,
+    recycling: Option<Recycling>,
+    filled: u64,
+    /// The whole file is reserved, so it can be used as it is.
+    reserved: bool,
+    /// The size of the chunk in flight.
+    chunk: usize,
+    /// The pause after that chunk.
+    pause: Duration,
+    /// How much had been appended to the log when this began, or when it last was for the idle
+    /// reserve.
+    appended_at_start: u64,
+}
+
+impl Allocation {
+    fn new(number: u64, appended_at_start: u64) -> Allocation {
+        Allocation {
+            number,
+            stage: AllocationStage::Open,
+            file: None,
+            recycling: None,
+            filled: 0,
+            reserved: false,
+            chunk: 0,
+            pause: PREALLOCATE_PAUSE,
+            appended_at_start,
+        }
+    }
+
+    fn recycling(&mut self) -> &mut Recycling {
+        self.recycling.as_mut().expect("this stage belongs to a recycling")
+    }
+
+    /// Whether the log uses more bytes than are filled meanwhile.
+    fn is_behind(&self, appended: u64) -> bool {
+        let used = appended - self.appended_at_start;
+        used + used / 4 > self.filled
+    }
+}
+
+/// Why another segment is needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Demand {
+    None,
+    /// For the reserve that is filled while the log is idle.
+    IdleReserve,
+    /// For the spare segments that always exist.
+    Spare,
+    /// Entries wait for it, or soon will.
+    Urgent,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FillPriority {
+    Background,
+    Behind,
+    Urgent,
+}
+
+impl FillPriority {
+    fn chunk(self) -> usize {
+        match self {
+            FillPriority::Background => FILL_BYTES,
+            FillPriority::Behind => FILL_BYTES_BEHIND,
+            FillPriority::Urgent => FILL_BYTES_URGENT,
+        }
+    }
+}
+
+/// What the log is doing in this turn.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogActivity {
+    /// Bytes appended since the log was opened.
+    pub appended_bytes: u64,
+    /// A write is in flight or queued.
+    pub is_writing: bool,
+    pub write_bytes_mean: usize,
+    /// The size of the last checkpoint.
+    pub checkpoint_bytes: u64,
+    /// A damaged entry was found since the log was opened.
+    pub has_damage: bool,
+}
+
+/// How many bytes no segment may take: for two checkpoints, which may have grown.
+fn space_reserve(checkpoint_bytes: u64, segment_bytes: u64) -> u64 {
+    (checkpoint_bytes * 4).max(segment_bytes / 8)
+}
+
+/// Knows since when the log is idle, as far as it was asked.
+#[derive(Clone, Copy, Debug, Default)]
+struct IdleDetector {
+    appended: u64,
+    was_writing: bool,
+    since: Option<Instant>,
+}
+
+impl IdleDetector {
+    /// The idle time begins when the last write has ended.
+    fn update(&mut self, now: Instant, activity: LogActivity) -> Instant {
+        let LogActivity { appended_bytes: appended, is_writing, .. } = activity;
+        let was_active = appended != self.appended || is_writing || self.was_writing;
+        let since = self.since.filter(|_| !was_active).unwrap_or(now);
+        *self = IdleDetector { appended, was_writing: is_writing, since: Some(since) };
+        since
+    }
+}
+
+/// The segments behind the active one, and the one that is being made.
+pub(crate) struct SegmentAllocator {
+    last_segment: u64,
+    /// The next segments behind the active one, as far as they are open.
+    spares: VecDeque<(u64, FileId)>,
+    /// The highest segment that is open, was open, or is being opened.
+    opened_through: u64,
+    /// That segment is being opened.
+    is_opening: bool,
+    /// Opening it has failed for lack of files. It is tried again then.
+    reopen_at: Option<Instant>,
+    open_retry: ResourceRetry,
+    allocation: Option<Allocation>,
+    in_flight: bool,
+    zeros: Option<Rc<BlockBuf>>,
+    /// The next step waits until then, unless it is urgent.
+    pause_until: Option<Instant>,
+    /// The last attempt has met a full disk, or could open no file.
+    is_full: bool,
+    retry: ResourceRetry,
+    full_count: u64,
+    unfilled_bytes: u64,
+    recycled: u64,
+    idle: IdleDetector,
+    /// When the reserve may grow again, if the log stays idle.
+    reserve_at: Option<Instant>,
+    /// The disk had no space for the reserve until then.
+    no_space_until: Option<Instant>,
+    /// The disk cannot tell its free space, so there is no reserve.
+    no_reserve: bool,
+}
+
+impl SegmentAllocator {
+    /// `spares`: the next segments behind the `active` one, by number, which are open. Segments up
+    /// to `last_segment` exist.
+    pub(crate) fn new(
+        active: u64,
+        last_segment: u64,
+        spares: VecDeque<(u64, FileId)>,
+    ) -> SegmentAllocator {
+        let opened_through = spares.back().map_or(active, |(number, _)| *number);
+        assert!(opened_through <= last_segment, "an open segment exists");
+        SegmentAllocator {
+            last_segment,
+            spares,
+            opened_through,
+            is_opening: false,
+            reopen_at: None,
+            open_retry: ResourceRetry::default(),
+            allocation: None,
+            in_flight: false,
+            zeros: None,
+            pause_until: None,
+            is_full: false,
+            retry: ResourceRetry::default(),
+            full_count: 0,
+            unfilled_bytes: 0,
+            recycled: 0,
+            idle: IdleDetector::default(),
+            reserve_at: None,
+            no_space_until: None,
+            no_reserve: false,
+        }
+    }
+
+    /// The highest segment that exists.
+    pub(crate) fn last_segment(&self) -> u64 {
+        self.last_segment
+    }
+
+    /// Whether the last attempt has met a full disk, or could open no file.
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    pub(crate) fn full_count(&self) -> u64 {
+        self.full_count
+    }
+
+    pub(crate) fn retries(&self) -> [&ResourceRetry; 2] {
+        [&self.retry, &self.open_retry]
+    }
+
+    /// Bytes of segments that were reserved and not filled with zeros.
+    pub(crate) fn unfilled_bytes(&self) -> u64 {
+        self.unfilled_bytes
+    }
+
+    /// How many dead segments were used again.
+    pub(crate) fn recycled(&self) -> u64 {
+        self.recycled
+    }
+
+    /// The file of a preallocated segment, if it is open. Otherwise it is passed on once it is.
+    pub(crate) fn take(&mut self, number: u64) -> Option<FileId> {
+        let (front, file) = *self.spares.front()?;
+        assert!(front >= number, "segments are taken in order");
+        (front == number).then(|| {
+            self.spares.pop_front();
+            file
+        })
+    }
+
+    /// Keeps an open segment until the log needs it.
+    pub(crate) fn keep(&mut self, number: u64, file: FileId) {
+        self.spares.push_back((number, file));
+    }
+
+    /// When a pause ends.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        let paused = self.pause_until.filter(|_| self.allocation.is_some() && !self.in_flight);
+        // The reserve waits for both.
+        let step_at = self.reserve_at.max(paused);
+        step_at.into_iter().chain(self.reopen_at).min()
+    }
+
+    // ---- opening what exists ----------------------------------------------------------------
+
+    /// Opens the next preallocated segment, if fewer are open than should be.
+    pub(crate) fn open_next<D: Disk>(&mut self, now: Instant, shared: &mut Shared, disk: &mut D) {
+        let next = self.opened_through + 1;
+        let wanted_through = shared.index.active().number + SPARES_OPEN_MAX;
+        if self.is_opening || next > self.last_segment || next > wanted_through {
+            return;
+        }
+        if self.reopen_at.is_some_and(|at| at > now) {
+            return;
+        }
+        self.reopen_at = None;
+        (self.opened_through, self.is_opening) = (next, true);
+        let path = shared.segment_path(next);
+        disk.open_async(shared.start(Op::OpenSpare), &path, FileOptions::ReadWrite);
+    }
+
+    /// A segment is open, or could not be opened. Returns it for the log.
+    pub(crate) fn on_open<D: Disk>(
+        &mut self,
+        now: Instant,
+        event: DiskEvent,
+        shared: &mut Shared,
+        reader: &mut Reader,
+        disk: &mut D,
+    ) -> Result<Option<(u64, FileId)>, LogFailure> {
+        let number = self.opened_through;
+        self.is_opening = false;
+        let doing = format!("opening {}", segment_name(number));
+        match event.result {
+            Ok(file) => {
+                self.open_retry.succeeded(&"opening preallocated segments");
+                Ok(Some((number, FileId(file))))
+            }
+            Err(error) if error.is_out_of_files() => {
+                self.opened_through = number - 1;
+                let later = self.open_retry.failed(now, &doing, &error);
+                self.reopen_at = Some(reader.release_file(now, later, shared, disk));
+                Ok(None)
+            }
+            Err(error) => Err(LogFailure::failed(&doing, &error)),
+        }
+    }
+
+    // ---- making new ones --------------------------------------------------------------------
+
+    /// Starts the next step, if it is time.
+    pub(crate) fn advance<D: Disk>(
+        &mut self,
+        now: Instant,
+        activity: LogActivity,
+        dead: &mut DeadSegments,
+        shared: &mut Shared,
+        disk: &mut D,
+    ) {
+        self.open_next(now, shared, disk);
+        let idle_since = self.idle.update(now, activity);
+        self.reserve_at = None;
+        if self.in_flight {
+            return;
+        }
+        let demand = self.demand(shared.index.active(), &shared.options);
+        let is_time = match demand {
+            Demand::None => false,
+            Demand::IdleReserve => self.may_grow_reserve(now, idle_since, &shared.options, disk),
+            Demand::Spare | Demand::Urgent => true,
+        };
+        if !is_time {
+            self.zeros = None;
+            return;
+        }
+        let (number, appended) = (self.last_segment + 1, activity.appended_bytes);
+        let allocation = self.allocation.get_or_insert_with(|| Allocation::new(number, appended));
+        allocation.pause = PREALLOCATE_PAUSE;
+        if demand == Demand::IdleReserve {
+            allocation.appended_at_start = appended;
+            allocation.pause = shared.options.preallocate_pause;
+        }
+        let is_behind = allocation.is_behind(appended);
+        let priority = match demand {
+            Demand::Urgent => FillPriority::Urgent,
+            _ if is_behind => FillPriority::Behind,
+            _ => FillPriority::Background,
+        };
+        let skips_pause = !self.is_full && priority != FillPriority::Background;
+        if self.pause_until.is_some_and(|until| until > now) && !skips_pause {
+            return;
+        }
+        let needs_file =
+            allocation.stage == AllocationStage::Open && allocation.recycling.is_none();
+        let lacks_space =
+            needs_file && !has_space(activity.checkpoint_bytes, &shared.options, disk);
+        // A new file is ready sooner.
+        let may_recycle = lacks_space || (needs_file && demand != Demand::Urgent);
+        if may_recycle && let Some(dead) = dead.take() {
+            allocation.recycling = Some(Recycling::new(dead, activity.has_damage, &shared.options));
+            allocation.stage = AllocationStage::Adopt;
+        } else if lacks_space {
+            let source = io::ErrorKind::StorageFull.into();
+            let error = DiskError { what: "the rest is for checkpoints".to_owned(), source };
+            return self.wait(now, "preallocating segments", &error, shared, None, disk);
+        }
+        let is_costly =
+            is_behind && activity.write_bytes_mean >= shared.options.fill_write_bytes_max;
+        let ends_early = priority == FillPriority::Urgent || is_costly;
+        if allocation.stage == AllocationStage::Fill && allocation.reserved && ends_early {
+            allocation.stage = AllocationStage::Flush;
+            self.unfilled_bytes += shared.options.segment_bytes - allocation.filled;
+        }
+        self.pause_until = None;
+        self.in_flight = true;
+        self.start_step(priority.chunk(), shared, disk);
+    }
+
+    /// Whether the idle reserve may grow now. If not, `reserve_at` says when to ask again.
+    fn may_grow_reserve<D: Disk>(
+        &mut self,
+        now: Instant,
+        idle_since: Instant,
+        options: &LogOptions,
+        disk: &mut D,
+    ) -> bool {
+        if self.no_reserve {
+            return false;
+        }
+        let idle_at = Some(idle_since + IDLE_AFTER);
+        let at = idle_at.max(self.pause_until).max(self.no_space_until);
+        if at.is_some_and(|at| at > now) {
+            self.reserve_at = at;
+            return false;
+        }
+        if self.allocation.is_some() {
+            return true;
+        }
+        let free_bytes_min = FREE_SEGMENTS_MIN.saturating_mul(options.segment_bytes);
+        match disk.free_bytes() {
+            Ok(free_bytes) if free_bytes >= free_bytes_min => return true,
+            Ok(free_bytes) => {
+                debug!(free_bytes, free_bytes_min, "no disk space to preallocate more segments");
+                self.no_space_until = Some(now + FREE_SPACE_CHECK_INTERVAL);
+                self.reserve_at = self.no_space_until;
+            }
+            Err(error) => {
+                warn!(
+                    %error,
+                    "cannot read the free disk space: no segments are preallocated while idle"
+                );
+                self.no_reserve = true;
+            }
+        }
+        false
+    }
+
+    /// Why another segment is needed behind the `active` one.
+    fn demand(&self, active: &Segment, options: &LogOptions) -> Demand {
+        let is_half_full = active.tail * 2 > options.segment_bytes;
+        let none_left = self.last_segment <= active.number;
+        let is_missing = active.number > self.last_segment;
+        // As `format` counts them: the active one is included.
+        let reserve =
+            (options.preallocate_bytes / options.segment_bytes).min(PREALLOCATED_SEGMENTS_MAX);
+        match self.last_segment.saturating_sub(active.number) {
+            _ if is_missing || (none_left && (is_half_full || active.sealed)) => Demand::Urgent,
+            ahead if ahead < options.spare_segments as u64 => Demand::Spare,
+            ahead if ahead + 1 < reserve => Demand::IdleReserve,
+            _ => Demand::None,
+        }
+    }
+
+    fn start_step<D: Disk>(&mut self, chunk: usize, shared: &mut Shared, disk: &mut D) {
+        let allocation = self.allocation.as_mut().expect("a step belongs to an allocation");
+        let temporary = shared.path(&segment_temporary(allocation.number));
+        let file = allocation.file.unwrap_or(FileId(u32::MAX));
+        if allocation.stage == AllocationStage::Recycle {
+            return allocation.recycling().start(file, chunk, shared, disk);
+        }
+        let token = shared.start(Op::Preallocate);
+        match allocation.stage {
+            AllocationStage::Adopt => {
+                let dead = shared.segment_path(allocation.recycling().dead());
+                disk.rename_async(token, &dead, &temporary);
+            }
+            AllocationStage::Open if allocation.recycling.is_some() => {
+                disk.open_async(token, &temporary, FileOptions::ReadWrite);
+            }
+            AllocationStage::Open => disk.open_async(token, &temporary, FileOptions::CreateNew),
+            AllocationStage::Recycle => unreachable!("it has tokens of its own"),
+            AllocationStage::Discard => disk.remove_async(token, &temporary),
+            AllocationStage::Reserve => disk.allocate(token, file, shared.options.segment_bytes),
+            AllocationStage::Fill => {
+                let left = shared.options.segment_bytes - allocation.filled;
+                allocation.chunk = chunk.min(usize::try_from(left).unwrap_or(chunk));
+                let zeros = self.zeros.get_or_insert_with(|| {
+                    let mut zeros = shared.buffer(FILL_BYTES_URGENT);
+                    zeros.fill(0);
+                    Rc::new(zeros)
+                });
+                let parts = vec![WritePart::Buffer(zeros.clone(), allocation.chunk)];
+                disk.write(token, file, allocation.filled, parts, Sync::Cached);
+            }
+            AllocationStage::Flush => disk.flush(token, file),
+            AllocationStage::Rename => {
+                disk.rename_async(token, &temporary, &shared.segment_path(allocation.number));
+            }
+            AllocationStage::SyncFolder => disk.sync_folder_async(token, &shared.folder),
+        }
+    }
+
+    /// Takes the completion of a step. Returns the segment for the log when it is ready and comes
+    /// next.
+    ///
+    /// # Errors
+    /// The step has failed for another reason than a lack of space or files.
+    pub(crate) fn on_step<D: Disk>(
+        &mut self,
+        now: Instant,
+        event: DiskEvent,
+        shared: &mut Shared,
+        reader: &mut Reader,
+        disk: &mut D,
+    ) -> Result<Option<(u64, FileId)>, LogFailure> {
+        self.in_flight = false;
+        let allocation = self.allocation.as_mut().expect("a step belongs to an allocation");
+        let doing = format!("preallocating {}", segment_name(allocation.number));
+        allocation.reserved |= allocation.stage == AllocationStage::Reserve && event.result.is_ok();
+        let done = match (allocation.stage, event.result) {
+            (_, Ok(done)) => done,
+            // Some file systems cannot reserve. The filling does it then.
+            (AllocationStage::Reserve, Err(error))
+                if error.source.kind() == io::ErrorKind::Unsupported =>
+            {
+                0
+            }
+            // Somebody has removed the dead segment.
+            (AllocationStage::Adopt, Err(error))
+                if error.source.kind() == io::ErrorKind::NotFound =>
+            {
+                self.allocation = None;
+                return Ok(None);
+            }
+            // Nothing was done: not even the folder to be flushed was opened.
+            (_, Err(error)) if error.is_out_of_files() => {
+                self.wait(now, &doing, &error, shared, Some(reader), disk);
+                return Ok(None);
+            }
+            // A failed flush is never repeated: what it has lost is unknown.
+            (AllocationStage::Flush | AllocationStage::SyncFolder, Err(error)) => {
+                return Err(LogFailure::failed(&doing, &error));
+            }
+            (_, Err(error)) if error.is_full() => {
+                self.wait(now, &doing, &error, shared, Some(reader), disk);
+                return Ok(None);
+            }
+            (_, Err(error)) => return Err(LogFailure::failed(&doing, &error)),
+        };
+        match allocation.stage {
+            AllocationStage::Adopt => allocation.stage = AllocationStage::Open,
+            AllocationStage::Open => {
+                allocation.file = Some(FileId(done));
+                allocation.stage = match allocation.recycling {
+                    Some(_) => AllocationStage::Recycle,
+                    None => AllocationStage::Reserve,
+                };
+            }
+            AllocationStage::Recycle => unreachable!("it has tokens of its own"),
+            AllocationStage::Discard => self.allocation = None,
+            AllocationStage::Reserve => {
+                allocation.stage = AllocationStage::Fill;
+                // There is space again; if not, the filling finds out.
+                self.is_full = false;
+            }
+            AllocationStage::Fill => {
+                // Nothing here is acknowledged, so a short write goes on from where it ended.
+                let whole = done as usize / BLOCK_SIZE * BLOCK_SIZE;
+                if whole == 0 {
+                    return Err(LogFailure::short(&doing, done, allocation.chunk as u32));
+                }
+                allocation.filled += whole as u64;
+                self.pause_until = Some(now + allocation.pause);
+                if allocation.filled == shared.options.segment_bytes {
+                    allocation.stage = AllocationStage::Flush;
+                    self.pause_until = None;
+                }
+            }
+            AllocationStage::Flush => allocation.stage = AllocationStage::Rename,
+            AllocationStage::Rename => {
+                allocation.stage = AllocationStage::SyncFolder;
+            }
+            AllocationStage::SyncFolder => {
+                return Ok(self.finish(now, shared, disk));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes the completion of a transfer at this `offset` of the file that is being recycled.
+    ///
+    /// # Errors
+    /// As [`Recycling::on_completion`].
+    pub(crate) fn on_recycling<D: Disk>(
+        &mut self,
+        now: Instant,
+        (offset, event): (u64, DiskEvent),
+        options: &LogOptions,
+        disk: &mut D,
+    ) -> Result<(), LogFailure> {
+        let allocation = self.allocation.as_mut().expect("a step belongs to an allocation");
+        let recycling = allocation.recycling();
+        let Some(step) = recycling.on_completion(offset, event, options)? else { return Ok(()) };
+        (self.in_flight, self.is_full) = (false, false);
+        match step {
+            RecyclingStep::Continue => {
+                allocation.filled = recycling.recorded_bytes();
+                self.pause_until = Some(now + allocation.pause);
+            }
+            RecyclingStep::Done => allocation.stage = AllocationStage::Flush,
+            RecyclingStep::Unusable(why) => {
+                warn!(segment = recycling.dead(), why, "cannot recycle a dead segment");
+                disk.close(allocation.file.take().expect("it was being read"));
+                allocation.stage = AllocationStage::Discard;
+            }
+        }
+        Ok(())
+    }
+
+    /// A step has met a full disk or a lack of open files: it is repeated later.
+    fn wait<D: Disk>(
+        &mut self,
+        now: Instant,
+        doing: &str,
+        error: &DiskError,
+        shared: &mut Shared,
+        reader: Option<&mut Reader>,
+        disk: &mut D,
+    ) {
+        let mut retry_at = self.retry.failed(now, &doing, error);
+        if self.demand(shared.index.active(), &shared.options) != Demand::IdleReserve {
+            if let Some(reader) = reader.filter(|_| error.is_out_of_files()) {
+                retry_at = reader.release_file(now, retry_at, shared, disk);
+            }
+            if retry_at > now {
+                self.is_full = true;
+                self.full_count += 1;
+            }
+        }
+        // For the idle reserve no file is closed, and no append is rejected.
+        self.pause_until = Some(retry_at);
+    }
+
+    /// The segment is durable under its name.
+    fn finish<D: Disk>(
+        &mut self,
+        now: Instant,
+        shared: &mut Shared,
+        disk: &mut D,
+    ) -> Option<(u64, FileId)> {
+        let allocation = self.allocation.take().expect("a step belongs to an allocation");
+        let (number, file) = (allocation.number, allocation.file.expect("the first step opens it"));
+        self.last_segment = number;
+        self.recycled += u64::from(allocation.recycling.is_some());
+        self.is_full = false;
+        self.retry.succeeded(&"preallocating segments");
+        let comes_next = number == self.opened_through + 1 && !self.is_opening;
+        if comes_next && number <= shared.index.active().number + SPARES_OPEN_MAX {
+            self.opened_through = number;
+            return Some((number, file));
+        }
+        // Others come first. It is opened again in its turn.
+        disk.close(file);
+        self.open_next(now, shared, disk);
+        None
+    }
+}
+
+/// Whether the disk has space for another segment, and for checkpoints besides. A disk that cannot
+/// tell is tried.
+fn has_space<D: Disk>(checkpoint_bytes: u64, options: &LogOptions, disk: &D) -> bool {
+    let needed = options.segment_bytes + space_reserve(checkpoint_bytes, options.segment_bytes);
+    disk.free_bytes().map_or(true, |free| free >= needed)
+}

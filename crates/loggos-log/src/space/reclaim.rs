@@ -1,0 +1,368 @@
+//! Gives disk space back: removes the segments at the beginning of the log that nobody needs any
+//! more.
+//!
+//! [`crate::Log`] owns it; the node says what is needed ([`Reclaimer::set_needs`]). A segment goes
+//! when all of this holds:
+//!
+//! - its index footer is on disk, so each of its entries is applied or replaced;
+//! - no slot in it has a record that is still kept;
+//! - both checkpoints are known to be intact, and cover its slots. So one of them may be damaged;
+//! - every member of the cluster holds its slots durably and covers them by two checkpoints of its
+//!   own, so nobody will ever ask for them; or more than [`LogOptions::held_bytes_max`] is kept for
+//!   members that may ask. A member that is down keeps no more space in use than that: when it
+//!   comes back, it gets a snapshot.
+//!
+//! The checkpoints may be older than the trim that has freed the segment: so a full disk gets space
+//! without a new one. A start from such a checkpoint counts the records as kept until it has
+//! applied the trim again. A read of them fails meanwhile, as it does afterwards.
+//!
+//! The steps, each durable before the next one:
+//!
+//! 1. the promise file says in both copies that the log begins behind the segment, and promises the
+//!    ballots of its entries (`promise.rs`);
+//! 2. the segment leaves the index, once no read and no scrub uses it;
+//! 3. its file is removed, unless it is kept to be recycled (`recycle.rs`);
+//! 4. the folder is flushed.
+//!
+//! A crash after step 1 leaves segments from before the start of the log. The next start removes
+//! them. Crash example for the order: the file is removed first, and the power fails; the log then
+//! seems to have lost a segment, and the start is refused.
+
+use std::collections::VecDeque;
+use std::io;
+use std::time::Duration;
+
+use loggos_base::{Instant, Slot};
+use loggos_io::{Disk, DiskEvent};
+use tracing::info;
+
+use super::recycle::DeadSegments;
+use super::resource_retry::ResourceRetry;
+use crate::error::LogFailure;
+use crate::format::checkpoint::Coverage;
+use crate::index::segment::FooterState;
+#[cfg(doc)]
+use crate::options::LogOptions;
+use crate::read::reads::Reader;
+use crate::repair::scrub::Scrubber;
+use crate::shared::{Op, Shared};
+use crate::write::checkpointer::Checkpointer;
+use crate::write::promise::{LogStart, PromiseWriter};
+
+/// What may go is worked out at most once in this time: the state may change with every slot.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// Dead slots get checkpoints after this time, however few they are; later if those are large, so
+/// that their cost stays within [`LATE_COST_BYTES_PER_S`].
+const UNCOVERED_WAIT_MIN: Duration = Duration::from_secs(5);
+const LATE_COST_BYTES_PER_S: u64 = 1 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RemovalStep {
+    /// Removing the first file of the queue.
+    File,
+    /// Making the removals durable.
+    Folder,
+}
+
+/// The parts of a log that may use a segment, or decide over its removal.
+pub(crate) struct SegmentUsers<'a> {
+    pub promises: &'a mut PromiseWriter,
+    pub checkpointer: &'a Checkpointer,
+    pub scrubber: &'a mut Scrubber,
+    pub reader: &'a mut Reader,
+}
+
+/// Removes segments, one at a time.
+#[derive(Default)]
+pub(crate) struct Reclaimer {
+    /// In the present state, no slot up to here has a record that is still kept.
+    dead_through: Slot,
+    /// Every member covers the slots up to here by two checkpoints.
+    covered_by_all: Slot,
+    /// What decides over removals may have changed.
+    must_look: bool,
+    /// It is not worked out before then.
+    look_at: Option<Instant>,
+    /// Newer checkpoints would free segments.
+    wants_checkpoint: bool,
+    /// A dead slot that the checkpoints do not cover, and when they must; `None`: by now.
+    uncovered: Option<(Slot, Option<Instant>)>,
+    /// How many of the first segments have no record that is kept.
+    needless: u64,
+    /// How many of those stay only because another member may ask for their slots.
+    held: u64,
+    dead: DeadSegments,
+    /// The files that are to be removed, by number.
+    removing: VecDeque<u64>,
+    in_flight: Option<RemovalStep>,
+    /// Files were removed, and the folder is not flushed since.
+    must_sync: bool,
+    pause_until: Option<Instant>,
+    retry: ResourceRetry,
+    removed: u64,
+}
+
+impl Reclaimer {
+    /// `segments`: the files that a start has found. Those before the `start` of the log go.
+    pub(crate) fn new(mut segments: Vec<u64>, start: LogStart) -> Reclaimer {
+        segments.retain(|number| *number < start.segment);
+        Reclaimer { removing: segments.into(), ..Reclaimer::default() }
+    }
+
+    /// The files that can be recycled.
+    pub(crate) fn dead_mut(&mut self) -> &mut DeadSegments {
+        &mut self.dead
+    }
+
+    /// How many files have left the log, and still take space.
+    pub(crate) fn dead_count(&self) -> u64 {
+        self.dead.count() + self.removing.len() as u64
+    }
+
+    /// What must stay: in the present state every record that is still kept is in the slot
+    /// `keep_from` or a later one, and every other member covers the slots up to `covered_by_all`
+    /// by two checkpoints of its own.
+    pub(crate) fn set_needs(&mut self, keep_from: Slot, covered_by_all: Slot) {
+        let dead_through = Slot(keep_from.0.saturating_sub(1));
+        if (dead_through, covered_by_all) != (self.dead_through, self.covered_by_all) {
+            (self.dead_through, self.covered_by_all) = (dead_through, covered_by_all);
+            self.must_look = true;
+        }
+    }
+
+    /// In the present state every record that is still kept is in this slot or a later one.
+    pub(crate) fn keep_from(&self) -> Slot {
+        self.dead_through.next()
+    }
+
+    /// A checkpoint or an index footer is on disk. Whether another checkpoint is wanted is worked
+    /// out anew.
+    pub(crate) fn note_progress(&mut self) {
+        (self.must_look, self.wants_checkpoint) = (true, false);
+    }
+
+    /// Whether checkpoints of the present state would free segments.
+    pub(crate) fn wants_checkpoint(&self) -> bool {
+        self.wants_checkpoint
+    }
+
+    /// How many segments were removed since the log was opened.
+    pub(crate) fn removed(&self) -> u64 {
+        self.removed
+    }
+
+    /// How many of the first segments have no record that is kept, and are not removed yet.
+    pub(crate) fn needless(&self) -> u64 {
+        self.needless
+    }
+
+    /// How many segments stay only because another member may ask for their slots.
+    pub(crate) fn held(&self) -> u64 {
+        self.held
+    }
+
+    pub(crate) fn retry(&self) -> &ResourceRetry {
+        &self.retry
+    }
+
+    /// When [`Reclaimer::advance`] has something to do although nothing completes.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        let look_at = self.look_at.filter(|_| self.must_look);
+        let cover_at = self.uncovered.and_then(|(_, at)| at);
+        let step_at = self.pause_until.max(look_at).or(cover_at);
+        step_at.filter(|_| self.in_flight.is_none()).into_iter().chain(self.dead.deadline()).min()
+    }
+
+    /// Starts the next step, if there is one. `appended_bytes`: since the log was opened.
+    pub(crate) fn advance<D: Disk>(
+        &mut self,
+        now: Instant,
+        appended_bytes: u64,
+        users: SegmentUsers<'_>,
+        shared: &mut Shared,
+        disk: &mut D,
+    ) {
+        self.removing.extend(self.dead.release(now, appended_bytes, &shared.options, disk));
+        if self.in_flight.is_some() || self.pause_until.is_some_and(|until| until > now) {
+            return;
+        }
+        self.pause_until = None;
+        let SegmentUsers { promises, checkpointer, scrubber, reader } = users;
+        let start = promises.log_start();
+        if let Some((_, cover_at)) = &mut self.uncovered {
+            self.must_look |= cover_at.take_if(|at| *at <= now).is_some();
+        }
+        if self.must_look && self.look_at.is_none_or(|at| at <= now) {
+            self.look_at = Some(now + LOOK_INTERVAL);
+            if !promises.is_moving_start() {
+                self.must_look = false;
+                self.look(now, start, promises, checkpointer, shared);
+            }
+        }
+        while let Some(first) = shared.index.segments().front().map(|first| first.number)
+            && first < start.segment
+            && scrubber.forget(first)
+            && reader.forget(first, shared, disk)
+        {
+            shared.index.remove_first();
+            if !self.dead.keep(first, &shared.options, disk) {
+                self.removing.push_back(first);
+            }
+        }
+        let step = match self.removing.front() {
+            Some(number) => {
+                let path = shared.segment_path(*number);
+                disk.remove_async(shared.start(Op::Reclaim), &path);
+                RemovalStep::File
+            }
+            None if self.must_sync => {
+                disk.sync_folder_async(shared.start(Op::Reclaim), &shared.folder);
+                RemovalStep::Folder
+            }
+            None => return,
+        };
+        self.in_flight = Some(step);
+    }
+
+    /// Moves the start of the log over the segments that may go, and finds out what keeps others.
+    fn look(
+        &mut self,
+        now: Instant,
+        start: LogStart,
+        promises: &mut PromiseWriter,
+        checkpointer: &Checkpointer,
+        shared: &Shared,
+    ) {
+        let dead_through = self.dead_through;
+        let behind = |coverage: Option<Coverage>, covered_by_all: Slot| match coverage {
+            Some(Coverage { slot, segment }) => {
+                let slot = slot.min(dead_through).min(covered_by_all);
+                start_behind(start, Coverage { slot, segment }, shared)
+            }
+            None => start,
+        };
+        let coverage = checkpointer.coverage();
+        let without_members = behind(coverage, Slot::MAX).segment;
+        let held_max = shared.options.held_bytes_max / shared.options.segment_bytes;
+        let over_bound = coverage.map(|Coverage { slot, .. }| Coverage {
+            slot,
+            segment: without_members.saturating_sub(held_max),
+        });
+        let covered = behind(coverage, self.covered_by_all);
+        let over_bound = behind(over_bound, Slot::MAX);
+        let next = if over_bound.segment > covered.segment { over_bound } else { covered };
+        if next.segment > start.segment {
+            promises.queue_start(next, shared.index.ballot_max());
+        }
+        self.held = without_members - next.segment;
+        let (slot, segment) = (shared.index.applied(), shared.index.active().number);
+        let present = Coverage { slot, segment };
+        // As if every member had newer ones, too: each of them comes to the same conclusion.
+        let with_new_checkpoints = behind(Some(present), Slot::MAX).segment;
+        self.needless = with_new_checkpoints.max(without_members) - next.segment;
+        let covered = coverage.map_or(Slot::NONE, |coverage| coverage.slot).max(start.trimmed);
+        let freed = with_new_checkpoints.saturating_sub(without_members).max(held_by_peers(
+            covered,
+            dead_through,
+            shared,
+        ));
+        let freed_bytes = freed.saturating_mul(shared.options.segment_bytes);
+        let cost_bytes = checkpointer.cost_bytes(&shared.options);
+        let may_hold_peers = shared.options.has_peers && segment > LogStart::FIRST.segment;
+        let is_late = may_hold_peers && self.is_coverage_late(now, covered, cost_bytes);
+        self.wants_checkpoint = is_late || (freed_bytes > 0 && freed_bytes >= cost_bytes);
+    }
+
+    /// Whether a dead slot has been above `covered` for long. A single one can hold many segments
+    /// of a peer: one that was sent this slot first, and then all that it caught up with.
+    fn is_coverage_late(&mut self, now: Instant, covered: Slot, cost_bytes: u64) -> bool {
+        _ = self.uncovered.take_if(|(slot, _)| *slot <= covered);
+        if covered >= self.dead_through {
+            return false;
+        }
+        let wait = Duration::from_secs(cost_bytes / LATE_COST_BYTES_PER_S).max(UNCOVERED_WAIT_MIN);
+        self.uncovered.get_or_insert((self.dead_through, Some(now + wait))).1.is_none()
+    }
+
+    /// Takes the completion of a step.
+    ///
+    /// # Errors
+    /// The step has failed for another reason than a lack of space or files.
+    pub(crate) fn on_step(
+        &mut self,
+        now: Instant,
+        event: DiskEvent,
+        shared: &Shared,
+    ) -> Result<(), LogFailure> {
+        let step = self.in_flight.take().expect("a step was started");
+        let doing = match (step, self.removing.front()) {
+            (RemovalStep::File, Some(number)) => {
+                format!("removing {}", shared.segment_path(*number))
+            }
+            _ => format!("flushing {}", shared.folder),
+        };
+        match event.result {
+            Err(error)
+                if error.is_out_of_files() || (error.is_full() && step == RemovalStep::File) =>
+            {
+                self.pause_until = Some(self.retry.failed(now, &doing, &error));
+                return Ok(());
+            }
+            // It is gone, whoever has removed it.
+            Err(error) if error.source.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(LogFailure::failed(&doing, &error)),
+            Ok(_) => {}
+        }
+        self.retry.succeeded(&doing);
+        self.must_sync = step == RemovalStep::File;
+        if step == RemovalStep::File
+            && let Some(number) = self.removing.pop_front()
+        {
+            self.removed += 1;
+            info!(segment = number, folder = shared.folder, "removed a segment that nobody needs");
+        }
+        Ok(())
+    }
+}
+
+/// About how many segments the other members keep because this one's checkpoints cover only the
+/// slots up to `covered`.
+///
+/// That need not be what checkpoints would free here. Example: this member was sent the newest
+/// slots first, so its first segment has kept records, and all that it caught up with stands behind
+/// them. In an idle cluster it would never write a checkpoint, and the others would keep their
+/// segments for ever.
+fn held_by_peers(covered: Slot, dead_through: Slot, shared: &Shared) -> u64 {
+    if !shared.options.has_peers || covered >= dead_through {
+        return 0;
+    }
+    if covered < shared.index.snapshot() {
+        // These slots were never here, so nothing tells their size.
+        return u64::MAX;
+    }
+    let overlaps = |(low, high): &(Slot, Slot)| *low <= dead_through && covered < *high;
+    let slots = shared.index.segments().iter().filter_map(|segment| segment.slots);
+    // The first and the last one hold other slots too.
+    (slots.filter(overlaps).count() as u64).saturating_sub(1)
+}
+
+/// Where the log would begin without the segments that hold no slot above that of `needless`, and
+/// are before its segment.
+fn start_behind(start: LogStart, needless: Coverage, shared: &Shared) -> LogStart {
+    let mut next = start;
+    let segments = shared.index.segments().iter();
+    for segment in segments.skip_while(|segment| segment.number < start.segment) {
+        let is_dead = segment.footer == FooterState::Written && segment.slot_max <= needless.slot;
+        if !is_dead || segment.number >= needless.segment {
+            break;
+        }
+        next = LogStart {
+            segment: segment.number + 1,
+            sequence: segment.first_sequence + u64::from(segment.count),
+            previous: segment.last,
+            trimmed: next.trimmed.max(segment.slot_max),
+        };
+    }
+    // Segments of sync entries alone go with the next ones.
+    if next.trimmed > start.trimmed { next } else { start }
+}

@@ -1,0 +1,286 @@
+//! Recycling: the file of a dead segment becomes the next segment, and is not filled with zeros. A
+//! disk overwrites blocks about 1.4 times as fast as it writes fresh ones, and discards nothing.
+//!
+//! `reclaim.rs` keeps such files while the log is busy ([`DeadSegments`]). `preallocate.rs` takes
+//! one, and prepares it under a temporary name ([`Recycling`]):
+//!
+//! 1. it records what each sector holds ([`OldSectors`]). Large values are not read for that: their
+//!    entries have the checksums;
+//! 2. it writes that table behind the segment, and zeros where a start looks first: the segment's
+//!    header, its first entry, the end of its footer.
+//!
+//! Guarantee: all of that is durable before the file has its new name. Every header names its
+//! segment, and no number is used twice, so an old entry never continues the chain.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use loggos_base::Instant;
+use loggos_base::limits::{BLOCK_SIZE, ENTRY_HEADER_SIZE, KIB, MIB};
+use loggos_base::sectors::value_checksums;
+use loggos_io::{Disk, DiskEvent, FileId, Sync, WritePart};
+
+use crate::error::LogFailure;
+use crate::format::footer;
+use crate::format::headers::{GENERATION_FIRST, segment_name};
+use crate::format::old_sectors::OldSectors;
+use crate::options::{FREE_SEGMENTS_MIN, LogOptions};
+use crate::shared::{Op, Shared};
+
+const BLOCK: u64 = BLOCK_SIZE as u64;
+
+/// How often it is checked whether dead segments are worth keeping.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// They are not if the log takes more than so many intervals to fill one.
+const INTERVALS_PER_SEGMENT_MAX: u64 = 256;
+/// At each check a busy log removes this part of the files over its bound. A removal holds commits
+/// up, and a compaction can free hundreds of segments at once.
+const EXCESS_PARTS: u64 = 64;
+/// A segment with a larger footer has mostly small entries, and is read whole.
+const FOOTER_READ_BYTES: u64 = 256 * KIB as u64;
+/// The most reads of one step.
+const READS_MAX: usize = 16;
+/// The most bytes of one write.
+const WRITE_BYTES_MAX: usize = MIB;
+
+/// Files that are no part of the log any more, and wait to be recycled.
+#[derive(Debug, Default)]
+pub(crate) struct DeadSegments {
+    numbers: VecDeque<u64>,
+    check_at: Instant,
+    /// The bytes that had been appended at the last check.
+    appended_bytes: u64,
+}
+
+impl DeadSegments {
+    pub(crate) fn count(&self) -> u64 {
+        self.numbers.len() as u64
+    }
+
+    /// Keeps the file for now, unless space is short. Returns whether it does.
+    pub(crate) fn keep<D: Disk>(&mut self, number: u64, options: &LogOptions, disk: &D) -> bool {
+        let has_room = options.recycle_bytes_max > 0 && has_free_space(options, disk);
+        self.numbers.extend(has_room.then_some(number));
+        has_room
+    }
+
+    pub(crate) fn take(&mut self) -> Option<u64> {
+        self.numbers.pop_front()
+    }
+
+    /// When [`DeadSegments::release`] is due.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        (!self.numbers.is_empty()).then_some(self.check_at)
+    }
+
+    /// Returns the files that are to be removed: all if the log is nearly idle or space is short,
+    /// else some of those over the bound. `appended_bytes`: since the log was opened.
+    pub(crate) fn release<D: Disk>(
+        &mut self,
+        now: Instant,
+        appended_bytes: u64,
+        options: &LogOptions,
+        disk: &D,
+    ) -> VecDeque<u64> {
+        if now < self.check_at {
+            return VecDeque::new();
+        }
+        let grown = appended_bytes - std::mem::replace(&mut self.appended_bytes, appended_bytes);
+        self.check_at = now + CHECK_INTERVAL;
+        let is_busy = grown >= options.segment_bytes / INTERVALS_PER_SEGMENT_MAX;
+        let keeps = self.numbers.is_empty() || (is_busy && has_free_space(options, disk));
+        let excess = self.count().saturating_sub(options.recycle_bytes_max / options.segment_bytes);
+        let kept = if keeps { self.count() - excess.div_ceil(EXCESS_PARTS) } else { 0 };
+        self.numbers.split_off(kept as usize)
+    }
+}
+
+/// A disk that cannot tell counts as short of space.
+fn has_free_space<D: Disk>(options: &LogOptions, disk: &D) -> bool {
+    disk.free_bytes().is_ok_and(|free| free / options.segment_bytes >= FREE_SEGMENTS_MIN)
+}
+
+/// A value that is not read.
+#[derive(Clone, Debug)]
+struct LargeValue {
+    /// The offset of its entry.
+    entry: u64,
+    /// Where the checksums of its sectors are in the entry.
+    checksums: Range<usize>,
+}
+
+impl LargeValue {
+    /// The blocks that hold nothing else.
+    fn blocks(&self) -> Range<u64> {
+        self.entry + BLOCK..self.entry + self.checksums.start as u64 / BLOCK * BLOCK
+    }
+}
+
+#[derive(Debug)]
+enum Transfer {
+    Footer,
+    /// It begins with the checksums of this value, if there is one.
+    Read(Option<LargeValue>),
+    Write,
+}
+
+/// How a step of a recycling has ended.
+#[derive(Debug)]
+pub(crate) enum RecyclingStep {
+    /// More is to be read or written.
+    Continue,
+    /// The file is ready once it is flushed.
+    Done,
+    /// The file cannot be used, for this reason.
+    Unusable(String),
+}
+
+/// The preparation of one dead segment's file.
+#[derive(Debug)]
+pub(crate) struct Recycling {
+    /// The number that it had.
+    dead: u64,
+    table: OldSectors,
+    /// Those that are still ahead; `None` before the footer is read.
+    large_values: Option<VecDeque<LargeValue>>,
+    /// The sectors before this offset are recorded, or being read.
+    recorded: u64,
+    is_writing: bool,
+    /// By offset, with their sizes.
+    in_flight: BTreeMap<u64, (usize, Transfer)>,
+    unusable: Option<String>,
+}
+
+impl Recycling {
+    /// `has_damage`: the log has found some, so a value may differ from its checksums.
+    pub(crate) fn new(dead: u64, has_damage: bool, options: &LogOptions) -> Recycling {
+        Recycling {
+            dead,
+            table: OldSectors::new(options.segment_bytes),
+            large_values: has_damage.then(VecDeque::new),
+            recorded: 0,
+            is_writing: false,
+            in_flight: BTreeMap::new(),
+            unusable: None,
+        }
+    }
+
+    pub(crate) fn dead(&self) -> u64 {
+        self.dead
+    }
+
+    /// How many bytes of the segment are recorded.
+    pub(crate) fn recorded_bytes(&self) -> u64 {
+        self.recorded
+    }
+
+    /// Starts the next step, which reads about `chunk` bytes. The checksums of any value must fit.
+    pub(crate) fn start<D: Disk>(
+        &mut self,
+        file: FileId,
+        chunk: usize,
+        shared: &mut Shared,
+        disk: &mut D,
+    ) {
+        let segment_bytes = shared.options.segment_bytes;
+        if self.recorded == segment_bytes {
+            return self.write(file, shared, disk);
+        }
+        self.plan_reads(chunk as u64, segment_bytes);
+        for (&offset, &(size, _)) in &self.in_flight {
+            disk.read(shared.start(Op::Recycle(offset)), file, offset, shared.buffer(size), size);
+        }
+    }
+
+    fn plan_reads(&mut self, chunk: u64, segment_bytes: u64) {
+        let Some(values) = &mut self.large_values else {
+            let size = FOOTER_READ_BYTES.min(segment_bytes);
+            self.in_flight.insert(segment_bytes - size, (size as usize, Transfer::Footer));
+            return;
+        };
+        let mut bytes = 0;
+        while bytes < chunk && self.in_flight.len() < READS_MAX && self.recorded < segment_bytes {
+            let skips = values.front().is_some_and(|value| value.blocks().start == self.recorded);
+            let value = if skips { values.pop_front() } else { None };
+            let start = value.as_ref().map_or(self.recorded, |value| value.blocks().end);
+            let end = values.front().map_or(segment_bytes, |value| value.blocks().start);
+            let size = chunk.min(end - start);
+            self.in_flight.insert(start, (size as usize, Transfer::Read(value)));
+            (self.recorded, bytes) = (start + size, bytes + size);
+        }
+    }
+
+    fn write<D: Disk>(&mut self, file: FileId, shared: &mut Shared, disk: &mut D) {
+        self.is_writing = true;
+        let (end, zeros) = (shared.options.segment_bytes, [0; 2 * BLOCK_SIZE]);
+        let blank = [(0, &zeros[..]), (end - BLOCK, &zeros[..BLOCK_SIZE])];
+        let table =
+            (end..).step_by(WRITE_BYTES_MAX).zip(self.table.bytes().chunks(WRITE_BYTES_MAX));
+        for (offset, bytes) in blank.into_iter().chain(table) {
+            let mut buffer = shared.buffer(bytes.len());
+            buffer[..bytes.len()].copy_from_slice(bytes);
+            let parts = vec![WritePart::Buffer(Rc::new(buffer), bytes.len())];
+            disk.write(shared.start(Op::Recycle(offset)), file, offset, parts, Sync::Cached);
+            self.in_flight.insert(offset, (bytes.len(), Transfer::Write));
+        }
+    }
+
+    /// Takes the completion of the transfer at `offset`. `None`: the step has others in flight.
+    ///
+    /// # Errors
+    /// A write has failed for another reason than a lack of space.
+    pub(crate) fn on_completion(
+        &mut self,
+        offset: u64,
+        event: DiskEvent,
+        options: &LogOptions,
+    ) -> Result<Option<RecyclingStep>, LogFailure> {
+        let (size, transfer) = self.in_flight.remove(&offset).expect("it was started");
+        let bytes = event.buffer.as_ref().map_or(&[][..], |buffer| &buffer[..size]);
+        match (event.result, transfer) {
+            (Err(error), Transfer::Write) if !error.is_full() => {
+                let doing = format!("recycling {}", segment_name(self.dead));
+                return Err(LogFailure::failed(&doing, &error));
+            }
+            (Err(error), _) => self.unusable = Some(error.to_string()),
+            (Ok(done), _) if done as usize != size => {
+                self.unusable = Some(format!("{done} of {size} bytes were transferred"));
+            }
+            (Ok(_), Transfer::Footer) => {
+                self.large_values = Some(self.large_values(bytes, options).unwrap_or_default());
+            }
+            (Ok(_), Transfer::Read(value)) => self.record(offset, bytes, value),
+            (Ok(_), Transfer::Write) => {}
+        }
+        Ok(self.in_flight.is_empty().then(|| match self.unusable.take() {
+            Some(why) => RecyclingStep::Unusable(why),
+            None if self.is_writing => RecyclingStep::Done,
+            None => RecyclingStep::Continue,
+        }))
+    }
+
+    /// What the footer lists, if the `end` of the segment holds an intact one.
+    fn large_values(&self, end: &[u8], options: &LogOptions) -> Option<VecDeque<LargeValue>> {
+        let bytes = &end[end.len().checked_sub(footer::stated_size(end)?)?..];
+        let location = options.location(self.dead, GENERATION_FIRST);
+        let (trailer, entries) = footer::decode(bytes, &location).ok()?;
+        footer::tail_of(&trailer, &entries, options.segment_bytes).ok()?;
+        let large = entries.iter().filter_map(|entry| {
+            let checksums = value_checksums(entry.value_size as usize)?;
+            Some(LargeValue { entry: entry.offset.into(), checksums })
+        });
+        Some(large.collect())
+    }
+
+    fn record(&mut self, offset: u64, bytes: &[u8], value: Option<LargeValue>) {
+        if let Some(LargeValue { entry, checksums }) = value {
+            let checksums = &bytes[checksums.start % BLOCK_SIZE..][..checksums.len()];
+            if !self.table.add_checksums(entry + ENTRY_HEADER_SIZE as u64, checksums) {
+                self.unusable = Some("a sector of a value has the checksum of a header".to_owned());
+            }
+        }
+        self.table.add(offset, bytes);
+    }
+}

@@ -1,0 +1,462 @@
+//! Decides when a checkpoint is due, and writes it in the background. Owned by [`crate::Log`].
+//!
+//! `checkpoint.rs` has the format, and explains why the steps come in this order.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use loggos_base::limits::{BLOCK_SIZE, KIB, MIB, block_align};
+use loggos_base::{BlockBuf, Checksum, Instant, RunningChecksum, Slot};
+use loggos_io::{Disk, DiskEvent, FileId, FileOptions, Sync, WritePart};
+use tracing::{info, warn};
+
+use crate::error::LogFailure;
+use crate::format::block_header::Owner;
+use crate::format::checkpoint::{
+    CHECKPOINT_FILES, CHECKPOINT_STATE_BYTES_MAX, CHECKPOINT_TEMPORARY, CheckpointHeader, Coverage,
+    INDEX_BYTES_MAX,
+};
+use crate::format::checkpoint_index;
+use crate::format::headers::join;
+use crate::format::slot_layouts::ConfirmedSlots;
+use crate::index::unrecorded::UnrecordedSlots;
+use crate::options::LogOptions;
+use crate::read::reads::Reader;
+use crate::shared::{Op, Shared};
+use crate::space::resource_retry::ResourceRetry;
+
+/// So much of a written checkpoint's memory is freed in one turn. A GiB at once takes 0.1 s.
+const FREED_BYTES_MAX: usize = 4 * MIB;
+/// How much is written at once.
+const CHUNK_BYTES: usize = 256 * KIB;
+/// The pause after a chunk: 64 MB/s in the background.
+const CHUNK_PAUSE: Duration = Duration::from_millis(4);
+/// So much log is worth a checkpoint of up to half that size. Twenty times a GiB of keys would take
+/// a start minutes to replay, and twice that would lie dead on the disk.
+const COST_BYTES_MAX: u64 = 1024 * MIB as u64;
+/// A checkpoint is overdue when the log has grown by this many times what makes one due.
+const OVERDUE_FACTOR: u64 = 2;
+/// A clean stop takes a checkpoint when the log has grown by this much: replaying that takes longer
+/// than writing a checkpoint.
+const STOP_GROWTH_BYTES_MIN: u64 = 8 * MIB as u64;
+/// It does so only if the last checkpoint was not larger than this, which is written in an eighth
+/// of a second.
+const STOP_CHECKPOINT_BYTES_MAX: u64 = 8 * MIB as u64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CheckpointStage {
+    /// The node is encoding the state.
+    AwaitState,
+    /// The entries that it covers are not durable yet.
+    AwaitDurable,
+    Open,
+    /// The body, behind the block that the header will take.
+    WriteBody,
+    /// The header comes last, since it contains the checksum of the body.
+    WriteHeader,
+    Flush,
+    Rename,
+    SyncFolder,
+}
+
+/// The checkpoint that is being written.
+struct CheckpointWrite {
+    header: CheckpointHeader,
+    /// The state and the index.
+    body: Vec<u8>,
+    /// The checksum of the first `summed` bytes of the body. It is computed chunk by chunk, since
+    /// all at once would block the group's thread.
+    checksum: RunningChecksum,
+    summed: usize,
+    stage: CheckpointStage,
+    file: Option<FileId>,
+    /// Bytes of the body that are written, in whole blocks.
+    written: usize,
+    /// The size of the chunk in flight.
+    chunk: usize,
+    /// It is a snapshot that was received, of which both files get a copy.
+    is_snapshot: bool,
+    copies_left: u32,
+}
+
+impl CheckpointWrite {
+    fn path(&self, folder: &str) -> String {
+        join(folder, CHECKPOINT_FILES[(self.header.number % 2) as usize])
+    }
+
+    /// The other file gets the same content.
+    fn begin_copy(&mut self) {
+        self.header.number += 1;
+        (self.stage, self.file) = (CheckpointStage::Open, None);
+        (self.written, self.summed) = (0, 0);
+        self.checksum = RunningChecksum::default();
+    }
+
+    /// Fills `buffer` with the next chunk of the body.
+    fn fill(&mut self, buffer: &mut BlockBuf) {
+        let end = self.body.len().min(self.written + self.chunk);
+        let (bytes, zeros) = buffer[..self.chunk].split_at_mut(end - self.written);
+        bytes.copy_from_slice(&self.body[self.written..end]);
+        zeros.fill(0);
+        // After a short write, a part of the chunk is in the checksum already.
+        self.checksum.update(&self.body[self.summed..end]);
+        self.summed = end;
+    }
+}
+
+/// Writes checkpoints, one at a time.
+#[derive(Default)]
+pub(crate) struct Checkpointer {
+    /// The number of the last checkpoint that exists.
+    number: u64,
+    /// The two files, by the parity of the number, as far as they are known to be intact.
+    intact: [Option<Coverage>; 2],
+    /// Those that were found damaged while the log ran, until they are replaced.
+    damaged: [bool; 2],
+    /// The slots that arrived after a checkpoint had covered them.
+    pub unrecorded: UnrecordedSlots,
+    /// The slot of the last one that exists or was begun.
+    slot: Slot,
+    /// The size of the last one's file.
+    bytes: u64,
+    /// The log's size when the last one was begun.
+    log_bytes: u64,
+    /// The state was too large for the last one.
+    is_too_large: bool,
+    /// What is left of the memory of the last checkpoint.
+    spent: Vec<u8>,
+    current: Option<CheckpointWrite>,
+    in_flight: bool,
+    pause_until: Option<Instant>,
+    retry: ResourceRetry,
+    written: u64,
+}
+
+impl Checkpointer {
+    /// `last`: the checkpoint that the start has restored (`is_restored`), or the newest one that
+    /// exists. The next one does not replace it.
+    pub(crate) fn new(last: Option<&CheckpointHeader>, is_restored: bool) -> Checkpointer {
+        let number = last.map_or(0, |header| header.number);
+        let slot = last.map_or(Slot::NONE, |header| header.slot);
+        let bytes = last.map_or(0, CheckpointHeader::file_bytes);
+        let mut intact = [None, None];
+        intact[(number % 2) as usize] =
+            last.filter(|_| is_restored).map(CheckpointHeader::coverage);
+        Checkpointer { number, intact, slot, bytes, ..Checkpointer::default() }
+    }
+
+    /// What neither of the two checkpoints needs; `None` until both are known to be intact.
+    pub(crate) fn coverage(&self) -> Option<Coverage> {
+        let [first, second] = self.intact;
+        Some(first?.common(second?))
+    }
+
+    /// Whether this file should exist, and is not known to be damaged.
+    pub(crate) fn is_expected(&self, index: usize) -> bool {
+        let exists = self.number > 1 || (self.number, index) == (1, 1);
+        exists && !self.damaged[index]
+    }
+
+    /// This file is damaged: no segment goes until a new checkpoint has replaced it.
+    pub(crate) fn note_damaged(&mut self, index: usize) {
+        (self.intact[index], self.damaged[index]) = (None, true);
+    }
+
+    /// Whether a damaged file waits to be replaced.
+    pub(crate) fn has_damage(&self) -> bool {
+        self.damaged.contains(&true)
+    }
+
+    /// Whether the last checkpoint that exists or was begun covers the slot.
+    pub(crate) fn covers(&self, slot: Slot) -> bool {
+        slot <= self.slot
+    }
+
+    /// The size of the last checkpoint's file.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// When the pause ends.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.pause_until.filter(|_| self.current.is_some() && !self.in_flight)
+    }
+
+    pub(crate) fn is_writing(&self) -> bool {
+        self.current.is_some()
+    }
+
+    /// How many checkpoints were written since the log was opened.
+    pub(crate) fn written(&self) -> u64 {
+        self.written
+    }
+
+    pub(crate) fn retry(&self) -> &ResourceRetry {
+        &self.retry
+    }
+
+    // ---- when -------------------------------------------------------------------------------
+
+    /// Whether the log, with `log_bytes` now and `applied` slots, has grown enough since the last
+    /// checkpoint, so that checkpoints cost a small part of what the log costs.
+    pub(crate) fn is_due(&self, log_bytes: u64, applied: Slot, options: &LogOptions) -> bool {
+        self.has_grown_by_times(1, log_bytes, applied, options)
+    }
+
+    /// Whether a checkpoint may be begun that only frees space, whatever the log has grown by.
+    pub(crate) fn may_free_space(&self, options: &LogOptions) -> bool {
+        options.checkpoint_bytes_min.is_some() && self.may_begin()
+    }
+
+    /// Whether no checkpoint is being written, and the last state was small enough for one.
+    pub(crate) fn may_begin(&self) -> bool {
+        self.current.is_none() && !self.is_too_large
+    }
+
+    /// Whether a start would have too much to replay.
+    pub(crate) fn is_overdue(&self, log_bytes: u64, applied: Slot, options: &LogOptions) -> bool {
+        self.has_grown_by_times(OVERDUE_FACTOR, log_bytes, applied, options)
+    }
+
+    /// Whether a checkpoint before a clean stop saves the next start time, and is written soon.
+    pub(crate) fn is_worthwhile_at_stop(
+        &self,
+        log_bytes: u64,
+        applied: Slot,
+        options: &LogOptions,
+    ) -> bool {
+        options.checkpoint_bytes_min.is_some()
+            && self.bytes <= STOP_CHECKPOINT_BYTES_MAX
+            && self.has_grown_by(STOP_GROWTH_BYTES_MIN, log_bytes, applied)
+    }
+
+    /// How many bytes of log are worth one checkpoint.
+    pub(crate) fn cost_bytes(&self, options: &LogOptions) -> u64 {
+        let most = COST_BYTES_MAX.max(2 * self.bytes);
+        self.bytes.saturating_mul(options.checkpoint_factor).min(most)
+    }
+
+    fn has_grown_by_times(
+        &self,
+        times: u64,
+        log_bytes: u64,
+        applied: Slot,
+        options: &LogOptions,
+    ) -> bool {
+        let Some(bytes_min) = options.checkpoint_bytes_min else { return false };
+        let growth = bytes_min.max(self.cost_bytes(options));
+        self.has_grown_by(growth.saturating_mul(times), log_bytes, applied)
+    }
+
+    fn has_grown_by(&self, growth: u64, log_bytes: u64, applied: Slot) -> bool {
+        self.current.is_none() && applied > self.slot && log_bytes - self.log_bytes >= growth
+    }
+
+    // ---- writing one ------------------------------------------------------------------------
+
+    /// Begins a checkpoint of the state after `slot`. With `is_snapshot` the state was
+    /// received, and slots up to there are missing in the log: then both files get it, one after
+    /// the other, so that either of them is enough. Of the slots that are not applied the log holds
+    /// those that are `confirmed`. [`Checkpointer::set_state`] follows.
+    ///
+    /// # Panics
+    /// When one is being written.
+    pub(crate) fn begin(
+        &mut self,
+        slot: Slot,
+        (is_snapshot, confirmed): (bool, &ConfirmedSlots),
+        log_bytes: u64,
+        shared: &Shared,
+    ) {
+        assert!(self.current.is_none(), "one checkpoint is written at a time");
+        (self.log_bytes, self.slot) = (log_bytes, slot);
+        let mut body = Vec::new();
+        checkpoint_index::encode(&shared.index, confirmed, &mut body);
+        self.unrecorded.on_checkpoint_begun();
+        let header = CheckpointHeader {
+            owner: Owner::of(&shared.options),
+            number: self.number + 1,
+            slot,
+            // Every entry appended so far, which includes every applied slot.
+            sequence: shared.index.next_sequence() - 1,
+            // These three are known when the headers up to there are written.
+            segment: 0,
+            first_sequence: 0,
+            previous: Checksum(0),
+            state_bytes: 0,
+            index_bytes: body.len() as u64,
+            snapshot: if is_snapshot { slot } else { shared.index.snapshot() },
+            // Known when the body is written.
+            body: Checksum(0),
+        };
+        self.current = Some(CheckpointWrite {
+            header,
+            body,
+            checksum: RunningChecksum::default(),
+            summed: 0,
+            stage: CheckpointStage::AwaitState,
+            file: None,
+            written: 0,
+            chunk: 0,
+            is_snapshot,
+            copies_left: if is_snapshot { 2 } else { 1 },
+        });
+    }
+
+    /// The state of the checkpoint that was begun. Returns whether it can be written.
+    ///
+    /// # Panics
+    /// When no checkpoint waits for its state.
+    pub(crate) fn set_state(&mut self, mut state: Vec<u8>) -> bool {
+        let waiting = self.current.take_if(|current| current.stage == CheckpointStage::AwaitState);
+        let mut current = waiting.expect("a checkpoint was begun");
+        let (bytes, index_bytes) = (state.len(), current.body.len());
+        self.is_too_large = bytes > CHECKPOINT_STATE_BYTES_MAX || index_bytes > INDEX_BYTES_MAX;
+        if self.is_too_large {
+            warn!(bytes, index_bytes, "the state is too large for a checkpoint; none is written");
+            return false;
+        }
+        current.header.state_bytes = bytes as u64;
+        state.extend_from_slice(&current.body);
+        (current.body, current.stage) = (state, CheckpointStage::AwaitDurable);
+        self.current = Some(current);
+        true
+    }
+
+    /// Starts the next step, if it is time.
+    pub(crate) fn advance<D: Disk>(&mut self, now: Instant, shared: &mut Shared, disk: &mut D) {
+        self.spent.truncate(self.spent.len().saturating_sub(FREED_BYTES_MAX));
+        self.spent.shrink_to_fit();
+        if self.in_flight || self.pause_until.is_some_and(|until| until > now) {
+            return;
+        }
+        self.pause_until = None;
+        let Some(current) = &mut self.current else { return };
+        if current.stage == CheckpointStage::AwaitState {
+            return;
+        }
+        if current.stage == CheckpointStage::AwaitDurable {
+            let sequence = current.header.sequence;
+            if shared.durable < sequence {
+                return;
+            }
+            let (segment, previous) = shared.index.link_at(sequence);
+            current.header.segment = segment.number;
+            current.header.first_sequence = segment.first_sequence;
+            current.header.previous = previous;
+            current.stage = CheckpointStage::Open;
+        }
+        self.in_flight = true;
+        let token = shared.start(Op::Checkpoint);
+        let temporary = shared.path(CHECKPOINT_TEMPORARY);
+        let file = current.file.unwrap_or(FileId(u32::MAX));
+        match current.stage {
+            CheckpointStage::AwaitState | CheckpointStage::AwaitDurable => {
+                unreachable!("left above")
+            }
+            CheckpointStage::Open => disk.open_async(token, &temporary, FileOptions::CreateNew),
+            CheckpointStage::WriteBody => {
+                current.chunk = CHUNK_BYTES.min(block_align(current.body.len()) - current.written);
+                let mut buffer = shared.buffer(current.chunk);
+                current.fill(&mut buffer);
+                let parts = vec![WritePart::Buffer(Rc::new(buffer), current.chunk)];
+                let offset = (BLOCK_SIZE + current.written) as u64;
+                disk.write(token, file, offset, parts, Sync::Cached);
+            }
+            CheckpointStage::WriteHeader => {
+                current.chunk = BLOCK_SIZE;
+                let mut buffer = shared.buffer(BLOCK_SIZE);
+                current.header.encode(&mut buffer);
+                let parts = vec![WritePart::Buffer(Rc::new(buffer), BLOCK_SIZE)];
+                disk.write(token, file, 0, parts, Sync::Cached);
+            }
+            CheckpointStage::Flush => disk.flush(token, file),
+            CheckpointStage::Rename => {
+                disk.rename_async(token, &temporary, &current.path(&shared.folder));
+            }
+            CheckpointStage::SyncFolder => disk.sync_folder_async(token, &shared.folder),
+        }
+    }
+
+    /// Takes the completion of a step. Returns the slot of a received snapshot once both of its
+    /// copies are durable.
+    ///
+    /// # Errors
+    /// The step has failed for another reason than a lack of space or files.
+    pub(crate) fn on_step<D: Disk>(
+        &mut self,
+        now: Instant,
+        event: DiskEvent,
+        shared: &mut Shared,
+        reader: &mut Reader,
+        disk: &mut D,
+    ) -> Result<Option<Slot>, LogFailure> {
+        self.in_flight = false;
+        let current = self.current.as_mut().expect("a step belongs to a checkpoint");
+        let doing = format!("writing {}", current.path(&shared.folder));
+        let flushes = matches!(current.stage, CheckpointStage::Flush | CheckpointStage::SyncFolder);
+        let done = match event.result {
+            // Nothing was done and nothing depends on it: the step is repeated later. (A flush that
+            // fails is fatal, unless its folder could not even be opened.)
+            Err(error) if error.is_out_of_files() || (error.is_full() && !flushes) => {
+                let mut retry_at = self.retry.failed(now, &doing, &error);
+                if error.is_out_of_files() {
+                    retry_at = reader.release_file(now, retry_at, shared, disk);
+                }
+                self.pause_until = Some(retry_at);
+                return Ok(None);
+            }
+            Err(error) => return Err(LogFailure::failed(&doing, &error)),
+            Ok(done) => done,
+        };
+        match current.stage {
+            CheckpointStage::AwaitState | CheckpointStage::AwaitDurable => {
+                unreachable!("it has no operation in flight")
+            }
+            CheckpointStage::Open => {
+                (current.file, current.stage) = (Some(FileId(done)), CheckpointStage::WriteBody);
+            }
+            CheckpointStage::WriteBody => {
+                // Nothing is acknowledged yet, so a short write goes on from where it ended.
+                let whole = done as usize / BLOCK_SIZE * BLOCK_SIZE;
+                if whole == 0 {
+                    return Err(LogFailure::short(&doing, done, current.chunk as u32));
+                }
+                current.written += whole;
+                if current.written == block_align(current.body.len()) {
+                    assert_eq!(current.summed, current.body.len(), "the checksum is complete");
+                    current.header.body = std::mem::take(&mut current.checksum).finish();
+                    current.stage = CheckpointStage::WriteHeader;
+                } else {
+                    self.pause_until = Some(now + CHUNK_PAUSE);
+                }
+            }
+            CheckpointStage::WriteHeader if (done as usize) < BLOCK_SIZE => {
+                return Err(LogFailure::short(&doing, done, BLOCK_SIZE as u32));
+            }
+            CheckpointStage::WriteHeader => current.stage = CheckpointStage::Flush,
+            CheckpointStage::Flush => current.stage = CheckpointStage::Rename,
+            CheckpointStage::Rename => current.stage = CheckpointStage::SyncFolder,
+            CheckpointStage::SyncFolder => {
+                disk.close(current.file.expect("the first step opens it"));
+                let CheckpointHeader { number, slot, .. } = current.header;
+                (self.number, self.bytes) = (number, current.header.file_bytes());
+                self.intact[(number % 2) as usize] = Some(current.header.coverage());
+                self.damaged[(number % 2) as usize] = false;
+                self.unrecorded.on_checkpoint_durable((number % 2) as usize);
+                self.written += 1;
+                self.retry.succeeded(&doing);
+                info!(number, %slot, bytes = self.bytes, "checkpoint");
+                current.copies_left -= 1;
+                if current.copies_left > 0 {
+                    current.begin_copy();
+                } else {
+                    self.spent = std::mem::take(&mut current.body);
+                    let ended = self.current.take();
+                    return Ok(ended.filter(|ended| ended.is_snapshot).map(|_| slot));
+                }
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,114 @@
+//! A record of what the node did, for checkers outside: everything it applied, in order, and what
+//! it found on its disk when it started.
+//!
+//! Off in production. The simulator turns it on ([`crate::node::NodeOptions::audit`]) and takes
+//! what has gathered after every turn. So agreement is checked on what the node did, not on what it
+//! reports.
+
+use loggos_base::{Ballot, Checksum, Slot};
+use loggos_log::{LogRecovered, TruncationKind};
+use loggos_state::StateMachine;
+
+use crate::node::AppliedSlot;
+
+/// What a start has found on the disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecoveredState {
+    /// The highest promised ballot.
+    pub promised: Ballot,
+    /// Every slot up to here is chosen and in the log.
+    pub chosen: Slot,
+    /// The accepted values above `chosen`, by slot.
+    pub accepted: Vec<(Slot, Ballot, Checksum)>,
+    /// The number of entries in the log.
+    pub entries: u64,
+    /// Bytes of a torn tail that were cut.
+    pub torn_bytes: u64,
+    /// Whether the replica has a vote: no damage was cut.
+    pub votes: bool,
+    /// Whether anything was cut that has not been fetched from the peers yet.
+    pub cut: bool,
+    /// The number of damaged index footers.
+    pub footers_damaged: u32,
+    /// Whether one copy of the promise was repaired from the other.
+    pub promise_repaired: bool,
+    /// The slot of the restored checkpoint (0: none), and its state, encoded.
+    pub checkpoint: (Slot, Vec<u8>),
+}
+
+/// The record. Empty while it is off.
+#[derive(Debug, Default)]
+pub(crate) struct Audit {
+    is_on: bool,
+    recovered: RecoveredState,
+    /// Applied since the last [`Audit::take_applied`].
+    applied: Vec<AppliedSlot>,
+    /// The snapshots installed since then: the slot and the state after it, encoded.
+    installed: Vec<(Slot, Vec<u8>)>,
+}
+
+impl Audit {
+    pub(crate) fn new(is_on: bool) -> Audit {
+        Audit { is_on, ..Audit::default() }
+    }
+
+    /// A slot was applied.
+    pub(crate) fn on_applied(&mut self, applied: impl FnOnce() -> AppliedSlot) {
+        if self.is_on {
+            self.applied.push(applied());
+        }
+    }
+
+    /// A checkpoint was restored, and nothing has been replayed yet.
+    pub(crate) fn on_restored(&mut self, machine: &StateMachine) {
+        if self.is_on && machine.applied() > Slot::NONE {
+            self.recovered.checkpoint = (machine.applied(), machine.encode());
+        }
+    }
+
+    /// A snapshot has replaced the state.
+    pub(crate) fn on_installed(&mut self, machine: &StateMachine) {
+        if self.is_on {
+            self.installed.push((machine.applied(), machine.encode()));
+        }
+    }
+
+    /// The log is open.
+    pub(crate) fn on_recovered(&mut self, recovered: &LogRecovered) {
+        if !self.is_on {
+            return;
+        }
+        let checkpoint = std::mem::take(&mut self.recovered.checkpoint);
+        let accepted = recovered.accepted.iter();
+        self.recovered = RecoveredState {
+            promised: recovered.promised,
+            chosen: recovered.chosen,
+            accepted: accepted
+                .map(|(slot, ballot, batch)| (*slot, *ballot, batch.checksum()))
+                .collect(),
+            entries: recovered.entries,
+            torn_bytes: recovered.torn_bytes,
+            votes: recovered.truncation.as_ref().is_none_or(|cut| cut.kind == TruncationKind::Torn),
+            cut: recovered.truncation.is_some(),
+            footers_damaged: recovered.footers_damaged,
+            promise_repaired: recovered.promise_repaired,
+            checkpoint,
+        };
+    }
+
+    /// What the start has found.
+    pub(crate) fn recovered(&self) -> &RecoveredState {
+        &self.recovered
+    }
+
+    /// Moves what was applied since the last call, replayed slots included, to the end of
+    /// `applied`.
+    pub(crate) fn take_applied(&mut self, applied: &mut Vec<AppliedSlot>) {
+        applied.append(&mut self.applied);
+    }
+
+    /// The snapshots that were installed since the last call.
+    pub(crate) fn take_installed(&mut self) -> Vec<(Slot, Vec<u8>)> {
+        std::mem::take(&mut self.installed)
+    }
+}

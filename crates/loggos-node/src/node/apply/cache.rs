@@ -1,0 +1,170 @@
+//! The cache of recently applied slots. Readers near the tail and peers that lag a little are
+//! served from here, older slots from the log.
+//!
+//! Filled by [`super::applier`], in slot order. Its memory is bounded by the limit of
+//! [`SlotCache::new`], which counts what the batches keep alive, not only their values.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use loggos_base::{Ballot, Batch, LogId, Position, PositionIndex, Slot, SlotLayout};
+
+/// What a span costs in memory, its entry in the position index included, in bytes.
+const SPAN_COST: usize = 48;
+
+/// A slot that was applied to the state machine.
+#[derive(Clone, Debug)]
+pub struct AppliedSlot {
+    /// The number of the slot.
+    pub slot: Slot,
+    /// The ballot of the value in this replica's log.
+    pub ballot: Ballot,
+    /// The positions of its records, and which of its commands had no effect.
+    pub layout: Rc<SlotLayout>,
+    /// The value of the slot.
+    pub batch: Batch,
+}
+
+/// Consecutive slots, up to the last applied one.
+#[derive(Debug)]
+pub(crate) struct SlotCache {
+    slots: VecDeque<AppliedSlot>,
+    positions: PositionIndex,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl SlotCache {
+    /// Keeps at most `bytes_max` bytes of memory alive, but always the last slot.
+    pub(crate) fn new(bytes_max: usize) -> SlotCache {
+        SlotCache {
+            slots: VecDeque::new(),
+            positions: PositionIndex::default(),
+            bytes: 0,
+            bytes_max,
+        }
+    }
+
+    /// Adds the slot that was just applied, and evicts the oldest ones over the limit.
+    pub(crate) fn push(&mut self, applied: AppliedSlot) {
+        if let Some(last) = self.slots.back() {
+            assert_eq!(applied.slot, last.slot.next(), "slots are applied without a gap");
+        }
+        self.bytes += cost(&applied);
+        self.positions.push(applied.slot, applied.layout.clone());
+        self.slots.push_back(applied);
+        while self.bytes > self.bytes_max && self.slots.len() > 1 {
+            let oldest = self.slots.pop_front().expect("not empty");
+            self.bytes -= cost(&oldest);
+            self.positions.forget_through(oldest.slot);
+        }
+    }
+
+    /// The next slot does not follow the last one.
+    pub(crate) fn clear(&mut self) {
+        *self = SlotCache::new(self.bytes_max);
+    }
+
+    /// The slot, if it is cached.
+    pub(crate) fn slot(&self, slot: Slot) -> Option<&AppliedSlot> {
+        let first = self.slots.front()?.slot;
+        let index = slot.0.checked_sub(first.0)?;
+        self.slots.get(usize::try_from(index).ok()?)
+    }
+
+    /// The slots with records of `log`, from the one that holds the record at `position` on, each
+    /// with the position of its first record in that log. Empty if that record is not cached.
+    pub(crate) fn starting_at(
+        &self,
+        log: LogId,
+        position: Position,
+    ) -> impl Iterator<Item = (Position, &AppliedSlot)> {
+        let holds = |slot: Slot| {
+            let span = self.slot(slot)?.layout.span(log)?;
+            span.holds(log, position).then_some(())
+        };
+        let found = self.positions.at(log, position).and_then(holds);
+        let slots = found.into_iter().flat_map(move |()| self.positions.starting_at(log, position));
+        slots.filter_map(|(first, slot)| Some((first, self.slot(slot)?)))
+    }
+}
+
+fn cost(applied: &AppliedSlot) -> usize {
+    let spans = applied.layout.spans.len() * SPAN_COST;
+    applied.batch.memory_size() + size_of::<AppliedSlot>() + spans + applied.layout.refused.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::{BlockPool, NodeId, Span};
+
+    use super::*;
+
+    fn applied(slot: u64, first: u64, records: u32, batch: Batch) -> AppliedSlot {
+        let ballot = Ballot { round: 1, node: NodeId(1) };
+        let layout = Rc::new(SlotLayout::simple(Position(first), records));
+        AppliedSlot { slot: Slot(slot), ballot, layout, batch }
+    }
+
+    #[test]
+    fn finds_slots_and_positions_across_empty_slots() {
+        let mut cache = SlotCache::new(1 << 20);
+        assert_eq!(cache.starting_at(LogId(0), Position(0)).count(), 0);
+        for (slot, first, records) in [(5, 10, 3), (6, 13, 0), (7, 13, 0), (8, 13, 2), (9, 15, 0)] {
+            cache.push(applied(slot, first, records, Batch::noop()));
+        }
+        let found = |position| {
+            cache.starting_at(LogId(0), Position(position)).next().map(|(_, a)| a.slot.0)
+        };
+        assert_eq!(found(9), None);
+        assert_eq!((found(10), found(12)), (Some(5), Some(5)));
+        assert_eq!((found(13), found(14)), (Some(8), Some(8)));
+        assert_eq!(found(15), None);
+        assert_eq!(cache.slot(Slot(4)).map(|a| a.slot), None);
+        assert_eq!(cache.slot(Slot(9)).map(|a| a.slot), Some(Slot(9)));
+        assert_eq!(cache.slot(Slot(10)).map(|a| a.slot), None);
+    }
+
+    #[test]
+    fn finds_each_log_until_its_slots_are_evicted() {
+        let span = |log, first, records| Span { log: LogId(log), first: Position(first), records };
+        let mut cache = SlotCache::new(1 << 20);
+        let spans = [
+            vec![span(0, 0, 2), span(7, 0, 1)],
+            vec![span(3, 5, 1)],
+            vec![span(7, 1, 2)],
+            vec![span(0, 2, 1), span(3, 6, 4), span(7, 3, 1)],
+        ];
+        for (slot, spans) in (1..).zip(spans) {
+            let layout = Rc::new(SlotLayout { spans, ..SlotLayout::default() });
+            cache.push(AppliedSlot { layout, ..applied(slot, 0, 0, Batch::noop()) });
+        }
+        let found = |cache: &SlotCache, log, position| -> Vec<(u64, u64)> {
+            let found = cache.starting_at(LogId(log), Position(position));
+            found.map(|(first, applied)| (first.0, applied.slot.0)).collect()
+        };
+        assert_eq!(found(&cache, 7, 0), [(0, 1), (1, 3), (3, 4)]);
+        assert_eq!(found(&cache, 7, 2), [(1, 3), (3, 4)]);
+        assert_eq!(found(&cache, 3, 4), []);
+        assert_eq!(found(&cache, 0, 2), [(2, 4)]);
+        assert_eq!(found(&cache, 9, 0), []);
+        cache.bytes_max = 0;
+        cache.push(applied(5, 3, 1, Batch::noop()));
+        assert_eq!(found(&cache, 7, 3), []);
+        assert_eq!(cache.slots.len(), 1);
+    }
+
+    #[test]
+    fn evicts_oldest_over_the_limit() {
+        let pool = BlockPool::new(0);
+        let mut cache = SlotCache::new(10 * 4096);
+        for slot in 1..=100 {
+            cache.push(applied(slot, slot, 1, Batch::copy_of(&pool, b"value")));
+            assert!(pool.live_bytes() <= 10 * 4096);
+        }
+        assert!(cache.slot(Slot(100)).is_some());
+        assert!(cache.slot(Slot(80)).is_none());
+        cache.push(applied(101, 101, 1, Batch::copy_of(&pool, &[0; 1 << 20])));
+        assert!(cache.slot(Slot(101)).is_some() && cache.slot(Slot(100)).is_none());
+    }
+}

@@ -1,0 +1,6 @@
+//! Sending and receiving the slots and snapshots that a replica lacks.
+
+pub(crate) mod backfill;
+pub(crate) mod layout_table;
+pub(crate) mod log_reader;
+pub(crate) mod snapshots;

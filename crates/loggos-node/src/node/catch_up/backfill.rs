@@ -1,0 +1,191 @@
+//! Fetches applied slots that the log lacks and that have kept records, while the node takes part
+//! in everything else: the second part of a snapshot, and the repair of damaged entries.
+//!
+//! Owned by [`super::snapshots`]. The log knows what it lacks ([`Log::missing_from`]), also after a
+//! restart. The slots come in order, from any peer that has them, each with its layout: the state
+//! machine is past them, and cannot say again where their records are. A few are asked for at a
+//! time, and more when those are durable. So the appends of clients keep most of the disk, and
+//! nothing queues up.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use loggos_base::limits::MIB;
+use loggos_base::{Ballot, Batch, Instant, NodeId, Slot, SlotLayout};
+use loggos_log::{AppendId, Entry, Log, decode_layout, layout_bytes_max};
+use loggos_paxos::{Message, SnapshotMessage};
+use loggos_state::stated_counts;
+use tracing::{debug, info};
+
+use crate::node::peers::links::Peers;
+
+/// About so many bytes of values are asked for at a time.
+const FETCH_BYTES: usize = MIB;
+/// The most slots that are asked for at a time.
+const FETCH_SLOTS_MAX: u64 = 256;
+
+/// A slot that so many peers in a row did not send is passed over until the others are here.
+const ATTEMPTS_MAX: u32 = 4;
+/// The pause before slots that no peer had are asked for again.
+const ROUND_PAUSE: Duration = Duration::from_secs(5);
+
+/// What was asked for.
+#[derive(Clone, Copy, Debug)]
+struct Asked {
+    last: Slot,
+    /// Another peer is asked then.
+    deadline: Instant,
+}
+
+/// The fetching of slots that a snapshot covers.
+#[derive(Debug)]
+pub(crate) struct Backfill {
+    answer_timeout: Duration,
+    /// The peer that is asked, or was asked last.
+    source: Option<NodeId>,
+    asked: Option<Asked>,
+    /// The layout of the slot whose value comes next.
+    layout: Option<(Slot, Rc<SlotLayout>)>,
+    /// More is asked for when this is durable.
+    unwritten: Option<AppendId>,
+    /// Bytes of the last value.
+    typical_bytes: usize,
+    /// Peers in a row that did not answer.
+    attempts: u32,
+    /// No peer has the slot before this one.
+    from: Slot,
+    pause_until: Option<Instant>,
+    fetched: u64,
+}
+
+impl Backfill {
+    pub(crate) fn new(answer_timeout: Duration) -> Backfill {
+        Backfill {
+            answer_timeout,
+            source: None,
+            asked: None,
+            layout: None,
+            unwritten: None,
+            typical_bytes: 0,
+            attempts: 0,
+            from: Slot::NONE,
+            pause_until: None,
+            fetched: 0,
+        }
+    }
+
+    /// How many slots were fetched since the node started.
+    pub(crate) fn fetched(&self) -> u64 {
+        self.fetched
+    }
+
+    /// Whether slots have been asked for, or are being written.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.asked.is_some() || self.unwritten.is_some()
+    }
+
+    /// Asks for the next slots if it is time. In the present state no slot before `keep_from` has a
+    /// record that is kept.
+    pub(crate) fn advance(
+        &mut self,
+        now: Instant,
+        keep_from: Slot,
+        log: &mut Log,
+        peers: &mut Peers,
+    ) {
+        if self.pause_until.is_some_and(|until| until > now) {
+            return;
+        }
+        self.pause_until = None;
+        let Some((first, end)) = log.missing_from(keep_from.max(self.from)) else {
+            self.asked = None;
+            if self.from > Slot::NONE && log.missing_from(keep_from).is_some() {
+                self.pause_until = Some(now + ROUND_PAUSE);
+            }
+            self.from = Slot::NONE;
+            return;
+        };
+        match self.asked {
+            Some(asked) if asked.deadline > now => return,
+            Some(_) => {
+                self.source = peers.connected_after(self.source);
+                self.attempts += 1;
+                if self.attempts >= ATTEMPTS_MAX {
+                    (self.attempts, self.from, self.asked) = (0, first.next(), None);
+                    return log.note_unavailable(first);
+                }
+            }
+            None if self.unwritten.is_some() || !log.has_room() => return,
+            None => {}
+        }
+        let deadline = now + self.answer_timeout;
+        let source = self.source.filter(|source| peers.is_connected(*source));
+        self.source = source.or_else(|| peers.connected_after(self.source));
+        let count = (FETCH_BYTES / self.typical_bytes.max(1)) as u64;
+        let last = end.min(Slot(first.0 + count.clamp(1, FETCH_SLOTS_MAX) - 1));
+        self.asked = Some(Asked { last, deadline });
+        if let Some(source) = self.source {
+            let fetch = SnapshotMessage::FetchCovered { first, last };
+            peers.push(source, &Message::Snapshot(fetch));
+        }
+    }
+
+    /// The peer does not have what it was asked for: the next one is asked at once.
+    pub(crate) fn on_refused(&mut self, now: Instant, from: NodeId) {
+        if let Some(asked) = self.asked.as_mut().filter(|_| self.source == Some(from)) {
+            asked.deadline = now;
+        }
+    }
+
+    /// The layout of the next slot.
+    pub(crate) fn on_layout(&mut self, slot: Slot, layout: &Batch) {
+        self.layout = decode_layout(layout.value()).ok().map(|layout| (slot, Rc::new(layout)));
+    }
+
+    /// The layout of this slot, if its value comes next.
+    pub(crate) fn layout_of(&self, slot: Slot) -> Option<Rc<SlotLayout>> {
+        self.layout.as_ref().filter(|(of, _)| *of == slot).map(|(_, layout)| layout.clone())
+    }
+
+    /// A slot that a snapshot covers. `applied`: the last applied slot.
+    pub(crate) fn on_slot(
+        &mut self,
+        now: Instant,
+        (slot, ballot): (Slot, Ballot),
+        value: &Batch,
+        applied: Slot,
+        log: &mut Log,
+    ) {
+        let Some((_, layout)) = self.layout.take().filter(|(of, _)| *of == slot) else { return };
+        let (commands, logs) = stated_counts(value.value());
+        let layout_bytes_max = layout_bytes_max(commands, logs);
+        let entry = Entry { slot, ballot, chosen: applied, batch: value, layout_bytes_max };
+        match log.append_missing(entry, layout) {
+            Ok(append) => self.unwritten = Some(append),
+            // It was asked for twice.
+            Err(why) => return debug!(%slot, %why, "dropping a slot"),
+        }
+        self.fetched += 1;
+        self.attempts = 0;
+        self.typical_bytes = value.memory_size();
+        if let Some(asked) = &mut self.asked {
+            asked.deadline = now + self.answer_timeout;
+            if slot >= asked.last {
+                self.asked = None;
+            }
+        }
+        if log.missing_from(slot).is_none() {
+            info!(%slot, "every kept record is here again");
+        }
+    }
+
+    /// Every append up to `upto` is durable.
+    pub(crate) fn on_written(&mut self, upto: AppendId) {
+        _ = self.unwritten.take_if(|append| *append <= upto);
+    }
+
+    /// When [`Backfill::advance`] has something to do although nothing happens.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.asked.map(|asked| asked.deadline).or(self.pause_until)
+    }
+}

@@ -1,0 +1,172 @@
+//! Where the records of slots are whose values the log lacks, because a snapshot covers them.
+//!
+//! A replica asks for this before it installs a snapshot (`snapshots.rs`), and keeps it with its
+//! checkpoints until the values have come (`backfill.rs`). So whoever has a slot behind it, by
+//! applying it or by a snapshot, can say where its records are.
+//!
+//! Example for why that matters. Replica 1 has slot 7 chosen with 2, which lacks slot 6 and so has
+//! not applied it. 3 was away, and gets a snapshot from 1, which covers both. 1 is lost for good.
+//! Only 2 has the value of slot 7, and only 3 knows the state after it: by 3's table, 2 sees that
+//! it holds the chosen value, and where its records are. It goes on from 3's state, and 3 gets the
+//! value.
+//!
+//! Each slot has a ballot that is not below the one that chose its value. *A value that was
+//! accepted at that ballot or above is the chosen one*: from the ballot that chose it on, every
+//! proposal for the slot has this value (Lamport, *Paxos Made Simple*, section 2.2, P2b). What is
+//! recorded is the ballot at which the sender's log holds the value:
+//! - A leader that counts the acceptances of a quorum holds it at the ballot that they name.
+//! - A follower takes it as chosen if it holds it at the ballot of the leader that says so.
+//! - A value that is learnt comes with the ballot at which its source holds it.
+//!
+//! ```text
+//! a row: u64 slot, u64 round, u16 node, u32 bytes of the layout, the layout (`log::encode_layout`)
+//! ```
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use loggos_base::{Ballot, Checksum, NodeId, Slot, SlotLayout};
+use loggos_log::{decode_layout, encode_layout};
+use loggos_protocol::FieldWriter;
+
+const MAGIC: u32 = u32::from_le_bytes(*b"LgT1");
+const ROW_HEAD_BYTES: usize = 22;
+const CUT_OFF: &str = "the table of layouts is cut off";
+
+/// What is known of a chosen slot without its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ChosenSlot {
+    /// A value accepted at this ballot or above is the chosen one.
+    pub ballot: Ballot,
+    pub layout: Rc<SlotLayout>,
+}
+
+/// What is known of the chosen slots that the log lacks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LayoutTable {
+    slots: BTreeMap<Slot, ChosenSlot>,
+}
+
+impl LayoutTable {
+    pub(crate) fn get(&self, slot: Slot) -> Option<&ChosenSlot> {
+        self.slots.get(&slot)
+    }
+
+    /// Adds the rows that another replica has sent.
+    pub(crate) fn add_rows(&mut self, rows: &[u8]) -> Result<(), &'static str> {
+        let mut rest = rows;
+        while !rest.is_empty() {
+            let (slot, chosen, behind) = decode_row(rest)?;
+            self.slots.insert(slot, chosen);
+            rest = behind;
+        }
+        Ok(())
+    }
+
+    /// Adds what the other table knows.
+    pub(crate) fn merge(&mut self, other: &LayoutTable) {
+        self.slots.extend(other.slots.iter().map(|(slot, chosen)| (*slot, chosen.clone())));
+    }
+
+    /// Forgets the slots that the log holds, or that nobody needs.
+    pub(crate) fn retain(&mut self, is_missing: impl Fn(Slot) -> bool) {
+        self.slots.retain(|slot, _| is_missing(*slot));
+    }
+
+    // ---- in checkpoints ---------------------------------------------------------------------
+
+    /// Puts the table before the encoded state machine, if it is not empty: magic, u32 bytes of the
+    /// rows, the rows, and a checksum of all that.
+    pub(crate) fn encode_before(&self, machine: Vec<u8>) -> Vec<u8> {
+        if self.slots.is_empty() {
+            return machine;
+        }
+        let mut out = Vec::new();
+        out.put_u32(MAGIC);
+        out.put_u32(0);
+        self.slots.iter().for_each(|(slot, chosen)| put_row(*slot, chosen, &mut out));
+        let bytes = out.len() as u32 - 8;
+        out[4..8].copy_from_slice(&bytes.to_le_bytes());
+        out.put_u32(Checksum::of(&out).0);
+        out.extend_from_slice(&machine);
+        out
+    }
+
+    /// The table at the beginning of a checkpoint's state, and the rest of that.
+    pub(crate) fn decode(state: &[u8]) -> Result<(LayoutTable, &[u8]), &'static str> {
+        let mut table = LayoutTable::default();
+        if !state.starts_with(&MAGIC.to_le_bytes()) {
+            return Ok((table, state));
+        }
+        let (_, rest) = state.split_at(4);
+        let (bytes, rest) = rest.split_first_chunk().ok_or(CUT_OFF)?;
+        let size = u32::from_le_bytes(*bytes) as usize;
+        let (rows, rest) = rest.split_at_checked(size).ok_or(CUT_OFF)?;
+        let (checksum, rest) = rest.split_first_chunk().ok_or(CUT_OFF)?;
+        if Checksum::of(&state[..8 + size]).0.to_le_bytes() != *checksum {
+            return Err("the checksum of the table of layouts does not match");
+        }
+        table.add_rows(rows)?;
+        Ok((table, rest))
+    }
+}
+
+pub(crate) fn put_row(slot: Slot, chosen: &ChosenSlot, out: &mut Vec<u8>) {
+    let layout = encode_layout(&chosen.layout);
+    out.put_u64(slot.0);
+    out.put_u64(chosen.ballot.round);
+    out.put_u16(chosen.ballot.node.0);
+    out.put_u32(layout.len() as u32);
+    out.extend_from_slice(&layout);
+}
+
+fn decode_row(rows: &[u8]) -> Result<(Slot, ChosenSlot, &[u8]), &'static str> {
+    let (head, rest) = rows.split_first_chunk::<ROW_HEAD_BYTES>().ok_or(CUT_OFF)?;
+    let number = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("eight bytes"));
+    let node = NodeId(u16::from_le_bytes([head[16], head[17]]));
+    let size = u32::from_le_bytes([head[18], head[19], head[20], head[21]]) as usize;
+    let (layout, rest) = rest.split_at_checked(size).ok_or(CUT_OFF)?;
+    let (slot, ballot) = (Slot(number(0)), Ballot { round: number(8), node });
+    if slot > Slot::MAX {
+        return Err("the table of layouts names a slot over the limit");
+    }
+    let layout = Rc::new(decode_layout(layout)?);
+    Ok((slot, ChosenSlot { ballot, layout }, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::Position;
+
+    use super::*;
+
+    fn table() -> LayoutTable {
+        let row = |slot: u64| {
+            let ballot = Ballot { round: slot / 3, node: NodeId(2) };
+            let layout = Rc::new(SlotLayout::simple(Position(slot * 10), 3));
+            (Slot(slot), ChosenSlot { ballot, layout })
+        };
+        LayoutTable { slots: (4..9).map(row).collect() }
+    }
+
+    #[test]
+    fn stands_before_the_state() {
+        let table = table();
+        let state = table.encode_before(b"state".to_vec());
+        assert_eq!(LayoutTable::decode(&state), Ok((table, &b"state"[..])));
+        let without = LayoutTable::default();
+        assert_eq!(without.encode_before(b"state".to_vec()), b"state");
+        assert_eq!(LayoutTable::decode(b"state"), Ok((without, &b"state"[..])));
+    }
+
+    #[test]
+    fn damage_is_found() {
+        let bytes = table().encode_before(Vec::new());
+        for at in 4..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 4;
+            assert!(LayoutTable::decode(&flipped).is_err(), "byte {at}");
+            assert!(LayoutTable::decode(&bytes[..at]).is_err(), "cut at {at}");
+        }
+    }
+}

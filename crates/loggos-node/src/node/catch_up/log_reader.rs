@@ -1,0 +1,527 @@
+//! Reads of the log's files: slots for peers that catch up, and single slots for clients whose
+//! records are no longer cached.
+//!
+//! Owned by the node. Each peer has at most one stream of each kind, whose slots are sent in order.
+//! Slots that the cache has evicted are read ahead, several at a time. So a peer learns as fast as
+//! the disk reads, not one read after the other. What is read ahead is bounded in reads and in
+//! bytes.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::rc::Rc;
+
+use loggos_base::limits::KIB;
+use loggos_base::{Ballot, Batch, NodeId, Slot, SlotLayout};
+use loggos_io::Io;
+use loggos_log::{
+    LayoutLookup, Log, LogEvent, NotStored, ReadEntry, ReadError, ReadHandle, encode_layout,
+};
+use loggos_paxos::{Message, SnapshotMessage};
+use tracing::warn;
+
+use super::layout_table::{ChosenSlot, LayoutTable, put_row};
+use crate::node::apply::cache::SlotCache;
+use crate::node::peers::links::Peers;
+use crate::node::{NodeLimits, Reply, RequestHandle};
+
+/// For whom a slot is read.
+#[derive(Clone, Copy, Debug)]
+enum Reader {
+    Client(RequestHandle),
+    Peer(StreamKey),
+    /// The node itself, for its compaction.
+    Own,
+}
+
+/// What a stream is for: a peer may catch up, and fetch what its snapshot covers beside that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum StreamKind {
+    /// Chosen slots, which the peer applies.
+    Learn,
+    /// Slots that its snapshot covers, each with its layout.
+    Covered,
+    /// Where the records of slots are, without their values.
+    Layouts,
+}
+
+type StreamKey = (NodeId, StreamKind);
+
+/// What a slot's messages are made of.
+#[derive(Debug)]
+struct SlotContent {
+    ballot: Ballot,
+    layout: Option<Rc<SlotLayout>>,
+    batch: Batch,
+}
+
+/// A read for a peer's stream.
+#[derive(Debug)]
+struct StreamRead {
+    slot: Slot,
+    handle: ReadHandle,
+    /// What is to be sent, once the read has completed.
+    content: Option<SlotContent>,
+}
+
+/// The slots that are being sent to a peer.
+#[derive(Debug)]
+struct Stream {
+    /// The next slot to send.
+    next: Slot,
+    /// The last slot to send.
+    last: Slot,
+    /// The reads of `next` and of the slots after it, without a gap.
+    reads: VecDeque<StreamRead>,
+    /// Bytes that have been read and wait to be sent.
+    read_bytes: usize,
+    /// Bytes of the last read that completed.
+    typical_bytes: usize,
+}
+
+impl Stream {
+    /// The first slot that is neither sent nor being read.
+    fn unread(&self) -> Slot {
+        self.reads.back().map_or(self.next, |read| read.slot.next())
+    }
+
+    /// Whether another read may start. `in_flight`: reads for the peer, those of its earlier
+    /// streams included.
+    fn has_room(&self, in_flight: usize, limits: &NodeLimits) -> bool {
+        let done = self.reads.iter().filter(|read| read.content.is_some()).count();
+        done + in_flight < limits.peer_reads_max
+            && self.read_bytes + in_flight * self.typical_bytes < limits.peer_read_bytes_max
+    }
+
+    /// Takes the next slot, if it has been read.
+    fn take_read(&mut self) -> Option<SlotContent> {
+        let content = self.reads.front_mut()?.content.take()?;
+        self.reads.pop_front();
+        self.read_bytes -= content.batch.memory_size();
+        Some(content)
+    }
+}
+
+/// The layouts that are sent in one message have at least so many bytes, if there are more.
+const LAYOUTS_BYTES: usize = 16 * KIB;
+
+/// Where the slots for a peer come from, besides the disk.
+#[derive(Clone, Copy)]
+pub(crate) struct AppliedSlots<'a> {
+    pub cache: &'a SlotCache,
+    /// Of slots that the log lacks.
+    pub layouts: &'a LayoutTable,
+}
+
+impl Stream {
+    /// Where the records of the next slot are, if anybody here knows. `None`: the slot must be read
+    /// first.
+    fn take_layout(&mut self, log: &Log, applied: AppliedSlots<'_>) -> Option<Option<ChosenSlot>> {
+        let slot = self.next;
+        let known = |ballot, layout| Some(Some(ChosenSlot { ballot, layout }));
+        if let Some(SlotContent { ballot, layout, .. }) = self.take_read() {
+            return Some(layout.map(|layout| ChosenSlot { ballot, layout }));
+        }
+        if !self.reads.is_empty() {
+            return None;
+        }
+        if let Some(slot) = applied.cache.slot(slot) {
+            return known(slot.ballot, slot.layout.clone());
+        }
+        match log.layout_of(slot) {
+            LayoutLookup::Known(ballot, layout) => known(ballot, layout),
+            LayoutLookup::OnDisk => None,
+            LayoutLookup::Unknown => match log.layout_of_damaged(slot) {
+                LayoutLookup::Known(ballot, layout) => known(ballot, layout),
+                _ => Some(applied.layouts.get(slot).cloned()),
+            },
+        }
+    }
+}
+
+/// Queues a slot for a peer.
+fn push_slot(peers: &mut Peers, (to, kind): StreamKey, slot: Slot, content: SlotContent) {
+    let SlotContent { ballot, layout, batch: value } = content;
+    if kind == StreamKind::Learn {
+        return peers.push(to, &Message::Learn { slot, ballot, value });
+    }
+    let layout = encode_layout(&layout.expect("checked when it was read"));
+    let layout = Batch::copy_of(peers.pool(), &layout);
+    peers.push(to, &Message::Snapshot(SnapshotMessage::Layout { slot, layout }));
+    peers.push(to, &Message::Snapshot(SnapshotMessage::Slot { slot, ballot, value }));
+}
+
+/// The reads in flight and the peers' streams.
+#[derive(Debug, Default)]
+pub(crate) struct LogReader {
+    limits: NodeLimits,
+    queue_full: u64,
+    reads_full: u64,
+    /// By the handle of each read in flight.
+    readers: HashMap<ReadHandle, Reader>,
+    /// The number of reads in flight for each peer.
+    in_flight: BTreeMap<StreamKey, usize>,
+    last_handle: u64,
+    /// The node's own latest read, and its result once it has completed.
+    own: Option<(ReadHandle, Option<Result<ReadEntry, ReadError>>)>,
+    /// Ordered, because the order in which peers are served is visible outside: one seed must give
+    /// one run.
+    streams: BTreeMap<StreamKey, Stream>,
+}
+
+impl LogReader {
+    pub(crate) fn new(limits: NodeLimits) -> LogReader {
+        LogReader { limits, ..LogReader::default() }
+    }
+
+    /// How often a peer's send queue was full, and how often its reads were.
+    pub(crate) fn full_counts(&self) -> (u64, u64) {
+        (self.queue_full, self.reads_full)
+    }
+
+    /// A peer asks for these chosen slots. If they continue the peer's present stream, they are
+    /// added to it, and what is being read stays useful. Otherwise a new stream replaces it.
+    pub(crate) fn start_stream(&mut self, to: (NodeId, StreamKind), first: Slot, last: Slot) {
+        if let Some(stream) = self.streams.get_mut(&to)
+            && (stream.next..=stream.last.next()).contains(&first)
+        {
+            stream.last = stream.last.max(last);
+            return;
+        }
+        let typical_bytes = self.streams.get(&to).map_or(0, |stream| stream.typical_bytes);
+        let (next, reads, read_bytes) = (first, VecDeque::new(), 0);
+        self.streams.insert(to, Stream { next, last, reads, read_bytes, typical_bytes });
+    }
+
+    /// Begins a read for a client: [`Reply::Read`] follows.
+    pub(crate) fn begin_client_read(&mut self, handle: RequestHandle) -> ReadHandle {
+        self.begin(Reader::Client(handle))
+    }
+
+    /// Reads a slot for the node itself: [`LogReader::take_own`] has the result. That of an earlier
+    /// read is dropped.
+    pub(crate) fn read_own<I: Io>(
+        &mut self,
+        io: &mut I,
+        log: &mut Log,
+        slot: Slot,
+    ) -> Result<(), NotStored> {
+        let handle = self.begin(Reader::Own);
+        self.own = Some((handle, None));
+        log.read_slot(io, handle, slot).inspect_err(|_| self.abort(handle))
+    }
+
+    /// The result of [`LogReader::read_own`], once.
+    pub(crate) fn take_own(&mut self) -> Option<Result<ReadEntry, ReadError>> {
+        self.own.as_mut()?.1.take()
+    }
+
+    /// The log has rejected the read: it will not complete.
+    pub(crate) fn abort(&mut self, handle: ReadHandle) {
+        self.end(handle);
+    }
+
+    fn begin(&mut self, reader: Reader) -> ReadHandle {
+        if let Reader::Peer(to) = reader {
+            *self.in_flight.entry(to).or_default() += 1;
+        }
+        self.last_handle += 1;
+        let handle = ReadHandle(self.last_handle);
+        self.readers.insert(handle, reader);
+        handle
+    }
+
+    fn end(&mut self, handle: ReadHandle) -> Reader {
+        let reader = self.readers.remove(&handle).expect("every read has a reader");
+        if let Reader::Peer(to) = reader {
+            *self.in_flight.get_mut(&to).expect("counted when it began") -= 1;
+        }
+        reader
+    }
+
+    /// A read has completed. What was read for a peer is sent by the next [`LogReader::pump`].
+    pub(crate) fn on_read(
+        &mut self,
+        handle: ReadHandle,
+        result: Result<ReadEntry, ReadError>,
+        replies: &mut Vec<Reply>,
+    ) {
+        match self.end(handle) {
+            Reader::Client(request) => replies.push(Reply::Read { handle: request, result }),
+            Reader::Peer(to) => self.on_peer_read(to, handle, result),
+            Reader::Own => {
+                if let Some((_, own)) = self.own.as_mut().filter(|(latest, _)| *latest == handle) {
+                    *own = Some(result);
+                }
+            }
+        }
+    }
+
+    /// Ends the reads whose entries the log has read ahead.
+    pub(crate) fn poll<I: Io>(&mut self, io: &mut I, log: &mut Log, replies: &mut Vec<Reply>) {
+        let mut ended = Vec::new();
+        log.poll_reads(io.now(), io, &mut ended);
+        for event in ended {
+            let LogEvent::Read { handle, result } = event else { unreachable!("only reads end") };
+            self.on_read(handle, result, replies);
+        }
+    }
+
+    fn on_peer_read(
+        &mut self,
+        to: StreamKey,
+        handle: ReadHandle,
+        result: Result<ReadEntry, ReadError>,
+    ) {
+        // If the stream was replaced meanwhile, the result is dropped.
+        let Some(stream) = self.streams.get_mut(&to) else { return };
+        let Some(read) = stream.reads.iter_mut().find(|read| read.handle == handle) else { return };
+        match result {
+            Ok(ReadEntry { layout: None, .. }) if to.1 == StreamKind::Covered => {
+                self.streams.remove(&to);
+            }
+            Ok(ReadEntry { ballot, layout, batch, .. }) => {
+                let bytes = batch.memory_size();
+                read.content = Some(SlotContent { ballot, layout, batch });
+                stream.read_bytes += bytes;
+                stream.typical_bytes = bytes;
+            }
+            Err(error) => {
+                warn!(peer = %to.0, slot = %read.slot, %error, "cannot serve a slot from the log");
+                self.streams.remove(&to);
+            }
+        }
+    }
+
+    /// Queues as many slots as the peers' send queues take, and reads ahead what the cache has
+    /// evicted.
+    pub(crate) fn pump<I: Io>(
+        &mut self,
+        io: &mut I,
+        log: &mut Log,
+        applied: AppliedSlots<'_>,
+        peers: &mut Peers,
+    ) {
+        if self.streams.is_empty() {
+            return;
+        }
+        let busy: Vec<StreamKey> = self.streams.keys().copied().collect();
+        for to in busy {
+            let is_sent = match to.1 {
+                _ if !peers.is_connected(to.0) => true,
+                StreamKind::Layouts => self.send_layouts(to, log, applied, peers),
+                StreamKind::Learn | StreamKind::Covered => self.send(to, applied.cache, peers),
+            };
+            if is_sent {
+                self.streams.remove(&to);
+            } else if let Err((slot, error)) = self.read_ahead(to, io, log, applied.cache) {
+                warn!(peer = %to.0, %slot, %error, "cannot serve a slot from the log");
+                self.streams.remove(&to);
+            }
+        }
+    }
+
+    /// Sends what is read or cached. Returns whether that was the whole stream.
+    fn send(&mut self, to: StreamKey, cache: &SlotCache, peers: &mut Peers) -> bool {
+        let stream = self.streams.get_mut(&to).expect("the caller has found it");
+        while stream.next <= stream.last {
+            if peers.queued_memory_bytes(to.0) >= self.limits.peer_queue_bytes_max {
+                self.queue_full += 1;
+                return false;
+            }
+            let slot = stream.next;
+            let content = match stream.take_read() {
+                Some(content) => content,
+                None if !stream.reads.is_empty() => return false,
+                None => match cache.slot(slot) {
+                    Some(applied) => SlotContent {
+                        ballot: applied.ballot,
+                        layout: Some(applied.layout.clone()),
+                        batch: applied.batch.clone(),
+                    },
+                    None => return false,
+                },
+            };
+            push_slot(peers, to, slot, content);
+            stream.next = slot.next();
+        }
+        true
+    }
+
+    /// Sends where the records of the slots are, as far as that is in memory or has been read.
+    /// Leaves out what nobody here knows. Returns whether that was the whole stream.
+    fn send_layouts(
+        &mut self,
+        to: StreamKey,
+        log: &Log,
+        applied: AppliedSlots<'_>,
+        peers: &mut Peers,
+    ) -> bool {
+        let stream = self.streams.get_mut(&to).expect("the caller has found it");
+        while stream.next <= stream.last {
+            if peers.queued_memory_bytes(to.0) >= self.limits.peer_queue_bytes_max {
+                self.queue_full += 1;
+                return false;
+            }
+            let (first, mut rows) = (stream.next, Vec::new());
+            while stream.next <= stream.last && rows.len() < LAYOUTS_BYTES {
+                let Some(chosen) = stream.take_layout(log, applied) else { break };
+                chosen.iter().for_each(|chosen| put_row(stream.next, chosen, &mut rows));
+                stream.next = stream.next.next();
+            }
+            if stream.next == first {
+                return false;
+            }
+            let (last, layouts) = (Slot(stream.next.0 - 1), Batch::copy_of(peers.pool(), &rows));
+            let message = SnapshotMessage::Layouts { first, last, layouts };
+            peers.push(to.0, &Message::Snapshot(message));
+        }
+        true
+    }
+
+    /// Starts reads from the first slot that is neither sent nor being read, up to the cached ones.
+    fn read_ahead<I: Io>(
+        &mut self,
+        to: StreamKey,
+        io: &mut I,
+        log: &mut Log,
+        cache: &SlotCache,
+    ) -> Result<(), (Slot, NotStored)> {
+        loop {
+            let stream = self.streams.get(&to).expect("the caller has found it");
+            let slot = stream.unread();
+            if slot > stream.last || cache.slot(slot).is_some() {
+                return Ok(());
+            }
+            let in_flight = self.in_flight.get(&to).copied().unwrap_or_default();
+            if !stream.has_room(in_flight, &self.limits) {
+                self.reads_full += 1;
+                return Ok(());
+            }
+            let has_reads = !stream.reads.is_empty();
+            if has_reads && to.1 == StreamKind::Layouts {
+                // This one brings the layouts of those after it into memory.
+                return Ok(());
+            }
+            let handle = self.begin(Reader::Peer(to));
+            match log.read_slot(io, handle, slot) {
+                Ok(()) => {
+                    let stream = self.streams.get_mut(&to).expect("checked above");
+                    stream.reads.push_back(StreamRead { slot, handle, content: None });
+                }
+                Err(error) => {
+                    self.abort(handle);
+                    // It is tried again when the reads before it have completed.
+                    return if has_reads { Ok(()) } else { Err((slot, error)) };
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::BlockPool;
+    use loggos_base::limits::MIB;
+
+    use super::*;
+
+    const PEER: StreamKey = (NodeId(2), StreamKind::Learn);
+
+    /// A stream whose first three slots are being read.
+    fn reading(first: u64, last: u64) -> (LogReader, Vec<ReadHandle>) {
+        let mut reader = LogReader::default();
+        reader.start_stream(PEER, Slot(first), Slot(last));
+        let handles = (first..first + 3).map(|slot| read(&mut reader, slot)).collect();
+        (reader, handles)
+    }
+
+    /// Begins a read of the slot for the present stream.
+    fn read(reader: &mut LogReader, slot: u64) -> ReadHandle {
+        let handle = reader.begin(Reader::Peer(PEER));
+        let read = StreamRead { slot: Slot(slot), handle, content: None };
+        reader.streams.get_mut(&PEER).unwrap().reads.push_back(read);
+        handle
+    }
+
+    fn done(reader: &mut LogReader, handle: ReadHandle, slot: u64, bytes: usize) {
+        let batch = Batch::copy_of(&BlockPool::new(0), &vec![7; bytes]);
+        let read = ReadEntry { slot: Slot(slot), ballot: Ballot::NONE, layout: None, batch };
+        reader.on_read(handle, Ok(read), &mut Vec::new());
+    }
+
+    fn has_room(reader: &LogReader) -> bool {
+        reader.streams[&PEER].has_room(reader.in_flight[&PEER], &reader.limits)
+    }
+
+    fn next_read(reader: &mut LogReader) -> Option<Slot> {
+        let stream = reader.streams.get_mut(&PEER).unwrap();
+        let slot = stream.reads.front()?.slot;
+        stream.take_read().map(|_| slot)
+    }
+
+    #[test]
+    fn completed_reads_are_sent_in_order() {
+        let (mut reader, handles) = reading(5, 20);
+        done(&mut reader, handles[2], 7, 100);
+        done(&mut reader, handles[1], 6, 100);
+        assert_eq!(next_read(&mut reader), None);
+        done(&mut reader, handles[0], 5, 100);
+        let order: Vec<_> = (0..3).map(|_| next_read(&mut reader).unwrap().0).collect();
+        assert_eq!(order, [5, 6, 7]);
+        assert_eq!(reader.streams[&PEER].read_bytes, 0);
+    }
+
+    /// A peer repeats its request, or asks for more, while the slots are being read: they are not
+    /// read twice. If each request began a new stream, a disk slower than the requests would never
+    /// finish one.
+    #[test]
+    fn continued_request_keeps_its_reads() {
+        let (mut reader, handles) = reading(5, 20);
+        for (first, last) in [(5, 20), (7, 9), (21, 40)] {
+            reader.start_stream(PEER, Slot(first), Slot(last));
+            assert_eq!(reader.streams[&PEER].reads.len(), 3);
+        }
+        assert_eq!(reader.streams[&PEER].last, Slot(40));
+        // Slots before the stream, or after a gap, begin a new stream; reads of the old one are
+        // dropped.
+        for (first, last) in [(4, 99), (120, 150)] {
+            reader.start_stream(PEER, Slot(first), Slot(last));
+            let stream = &reader.streams[&PEER];
+            assert_eq!((stream.next.0, stream.last.0, stream.reads.len()), (first, last, 0));
+        }
+        done(&mut reader, handles[0], 5, 100);
+        assert_eq!(reader.streams[&PEER].read_bytes, 0);
+        assert_eq!(next_read(&mut reader), None);
+    }
+
+    #[test]
+    fn read_ahead_is_bounded_in_bytes() {
+        let (mut reader, handles) = reading(5, 2000);
+        assert!(has_room(&reader));
+        done(&mut reader, handles[1], 6, MIB + 1);
+        assert!(!has_room(&reader), "two more of that size are in flight");
+        done(&mut reader, handles[0], 5, 100);
+        assert!(has_room(&reader), "the last one was small");
+        assert_eq!(next_read(&mut reader), Some(Slot(5)));
+        for slot in 8..5 + NodeLimits::default().peer_reads_max as u64 + 1 {
+            assert!(has_room(&reader));
+            read(&mut reader, slot);
+        }
+        assert!(!has_room(&reader), "the number of reads is bounded, too");
+    }
+
+    /// A peer that asks for other slots each time has no more reads in flight than any other.
+    #[test]
+    fn reads_of_replaced_streams_are_counted() {
+        let mut reader = LogReader::default();
+        let mut handles = Vec::new();
+        for request in 0..NodeLimits::default().peer_reads_max as u64 {
+            reader.start_stream(PEER, Slot(1000 * request + 1), Slot(1000 * request + 100));
+            assert!(request == 0 || has_room(&reader), "{request}");
+            handles.push(read(&mut reader, 1000 * request + 1));
+        }
+        reader.start_stream(PEER, Slot(1), Slot(2));
+        assert!(!has_room(&reader));
+        done(&mut reader, handles[3], 3001, 100);
+        assert!(has_room(&reader), "one has completed, and was dropped");
+    }
+}

@@ -1,0 +1,618 @@
+//! Snapshots: what a replica gets that needs chosen slots which the other logs have dropped.
+//!
+//! Owned by the node. The core says which peer to ask ([`loggos_paxos::Core::snapshot_source`]).
+//! Any peer can answer, not only the leader. A snapshot has three parts:
+//!
+//! 1. The state after the last slot that the sender has applied, as in a checkpoint. The receiver
+//!    asks for one chunk after the other, with a pause between them, so that commits keep their
+//!    latency. Each frame has a checksum, and so has the state.
+//! 2. Where the kept records are of the slots that the state covers ([`super::layout_table`]). When
+//!    all of that has come and is valid, it is written to both checkpoints with the state
+//!    ([`loggos_log::Log::write_snapshot`]); only then the node goes on from it. Until then, and
+//!    after any crash before, the node is what it was.
+//! 3. Those records: see [`super::backfill`]. The node takes part in everything meanwhile, but
+//!    cannot serve them.
+//!
+//! A chunk that was lost is asked for again, of the same peer or of another one. A sender that does
+//! not have the state of that slot begins with another one. A state that is not newer than what the
+//! node has applied meanwhile is dropped.
+//!
+//! No part touches a promise, or what is accepted above the snapshot's slot.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use loggos_base::{Batch, Checksum, Founding, Instant, NodeId, Slot, SlotLayout};
+use loggos_log::{AppendId, CHECKPOINT_STATE_BYTES_MAX, ConfirmedSlots, Log};
+use loggos_paxos::{AcceptedSlot, Message, SnapshotMessage};
+use loggos_state::StateMachine;
+use tracing::{info, warn};
+
+use super::backfill::Backfill;
+use super::layout_table::LayoutTable;
+use crate::node::apply::applier::Applier;
+use crate::node::limits::SnapshotCounters;
+use crate::node::peers::links::Peers;
+
+/// The pause between two chunks: about 64 MB/s at most.
+const CHUNK_PAUSE: Duration = Duration::from_millis(1);
+/// A state that nobody asks for is dropped after this time.
+const STATE_KEPT: Duration = Duration::from_secs(10);
+/// A state is given up for a newer one after so many questions about accepted slots without an
+/// answer in a row.
+const QUESTIONS_MAX: u32 = 16;
+
+/// The layouts of more slots than this are not asked for before a snapshot is installed: of older
+/// ones, at least one other replica that has applied them must be left when their values are
+/// fetched.
+const LAYOUTS_MAX: u64 = 256 * 1024;
+
+/// The state that is being sent, for whoever asks.
+#[derive(Debug)]
+struct SentState {
+    slot: Slot,
+    /// The first slot with a record that this state keeps.
+    first_needed: Slot,
+    /// `None` while it is being encoded.
+    bytes: Option<Vec<u8>>,
+    until: Instant,
+}
+
+/// The state that is being received.
+#[derive(Debug)]
+struct ReceivedState {
+    slot: Slot,
+    /// Its size when all of it has come.
+    size: u64,
+    bytes: Vec<u8>,
+}
+
+#[derive(Debug, Default)]
+enum Stage {
+    #[default]
+    Idle,
+    /// A chunk is asked for at `ask_at`, again if that has been done before.
+    Receiving { state: Option<ReceivedState>, ask_at: Instant, is_asked: bool },
+    /// The state has come, and waits until it can be written.
+    Received { state: Box<CompleteState>, bytes: Vec<u8> },
+    /// Its checkpoints are being written.
+    Writing(Box<CompleteState>),
+}
+
+/// What the node has itself.
+#[derive(Clone, Copy)]
+pub(crate) struct OwnState<'a> {
+    pub applier: &'a Applier,
+    /// What it has accepted and not applied, while a complete state waits.
+    pub accepted: &'a [AcceptedSlot],
+    pub is_founded: bool,
+    /// Slots that the log lacks are fetched from here on.
+    pub fetch_from: Slot,
+}
+
+/// A state that was received and verified.
+#[derive(Debug)]
+pub(crate) struct CompleteState {
+    pub slot: Slot,
+    pub machine: StateMachine,
+    /// Where the records are of the slots that it covers and the node has not applied.
+    pub layouts: LayoutTable,
+    /// The first slot whose layout is awaited.
+    unlocated: Slot,
+    /// The slots that the log holds, not applied, with the chosen value.
+    pub confirmed: ConfirmedSlots,
+    /// What other replicas have said of slots that the log holds: the checksum of the chosen
+    /// value, and its layout.
+    known: BTreeMap<Slot, (Checksum, Rc<SlotLayout>)>,
+    asked: Option<NodeId>,
+    ask_at: Instant,
+    questions: u32,
+}
+
+impl CompleteState {
+    /// Asks for what must be known before the node can go on from the state: where the records are,
+    /// and which of the accepted slots hold the chosen value. Returns whether that is known.
+    fn prepare(
+        &mut self,
+        now: Instant,
+        source: Option<NodeId>,
+        accepted: &[AcceptedSlot],
+        answer_timeout: Duration,
+        peers: &mut Peers,
+    ) -> bool {
+        let question = if self.unlocated <= self.slot {
+            SnapshotMessage::FetchLayouts { first: self.unlocated, last: self.slot }
+        } else if let Some(slot) = self.confirm(accepted) {
+            SnapshotMessage::FetchCovered { first: slot, last: slot }
+        } else {
+            self.asked = None;
+            return true;
+        };
+        if self.ask_at <= now {
+            let known = self.known_to_answer(source).filter(|peer| peers.is_connected(*peer));
+            self.asked = known.or_else(|| peers.connected_after(self.asked));
+            self.questions += 1;
+            self.ask_at = now + answer_timeout;
+            if let Some(peer) = self.asked {
+                peers.push(peer, &Message::Snapshot(question));
+            }
+        }
+        false
+    }
+
+    /// Whom to ask next: the `source` of the state at first, then whoever has answered the last
+    /// question. Each peer that lacks the answer costs a timeout, and there may be a question for
+    /// each slot.
+    fn known_to_answer(&self, source: Option<NodeId>) -> Option<NodeId> {
+        self.asked.map_or(source, |asked| (self.questions == 0).then_some(asked))
+    }
+
+    /// Learns which of the `accepted` slots up to the state's hold the chosen value. They may be
+    /// among the copies that make up an accept quorum: were they replaced before others have sent
+    /// them again, the loss of one disk could lose an acknowledged record. Returns the first one of
+    /// which it is not known.
+    fn confirm(&mut self, accepted: &[AcceptedSlot]) -> Option<Slot> {
+        self.confirmed.clear();
+        let covered = self.machine.first_needed_slot()..=self.slot;
+        for held in accepted.iter().filter(|held| covered.contains(&held.slot)) {
+            let chosen = self.layouts.get(held.slot);
+            let layout = match (chosen, self.known.get(&held.slot)) {
+                (Some(chosen), _) if held.ballot >= chosen.ballot => &chosen.layout,
+                (_, Some((checksum, layout))) if *checksum == held.checksum => layout,
+                (_, Some(_)) => continue,
+                (_, None) => return Some(held.slot),
+            };
+            self.confirmed.insert(held.slot, layout.clone());
+        }
+        None
+    }
+
+    /// A peer says where the records of the slots from `first` to `last` are.
+    fn on_layouts(&mut self, ask_at: Instant, (first, last): (Slot, Slot), layouts: &[u8]) {
+        if first != self.unlocated || last < first {
+            return;
+        }
+        if let Err(why) = self.layouts.add_rows(layouts) {
+            return warn!(%first, %last, why, "dropping layouts");
+        }
+        self.unlocated = last.next();
+        (self.ask_at, self.questions) = (ask_at, 0);
+    }
+}
+
+/// What a node sends and receives of snapshots.
+#[derive(Debug)]
+pub(crate) struct Snapshots {
+    chunk_bytes: usize,
+    answer_timeout: Duration,
+    sent: Option<SentState>,
+    /// Who has asked for which state, from which byte on.
+    requests: Vec<(NodeId, Slot, u64)>,
+    stage: Stage,
+    /// Some peer can be asked for the next chunk.
+    has_source: bool,
+    backfill: Backfill,
+    counters: SnapshotCounters,
+}
+
+impl Snapshots {
+    /// A chunk that has not come after `answer_timeout` is asked for again.
+    pub(crate) fn new(chunk_bytes: usize, answer_timeout: Duration) -> Snapshots {
+        Snapshots {
+            chunk_bytes,
+            answer_timeout,
+            sent: None,
+            requests: Vec::new(),
+            stage: Stage::Idle,
+            has_source: false,
+            backfill: Backfill::new(answer_timeout),
+            counters: SnapshotCounters::default(),
+        }
+    }
+
+    pub(crate) fn counters(&self) -> SnapshotCounters {
+        SnapshotCounters { backfilled: self.backfill.fetched(), ..self.counters }
+    }
+
+    /// The slot of the snapshot that is being received, how many bytes of its state have come, and
+    /// how many it has.
+    pub(crate) fn progress(&self) -> Option<(Slot, u64, u64)> {
+        match &self.stage {
+            Stage::Idle | Stage::Receiving { state: None, .. } => None,
+            Stage::Receiving { state: Some(state), .. } => {
+                Some((state.slot, state.bytes.len() as u64, state.size))
+            }
+            Stage::Received { state, bytes } => {
+                Some((state.slot, bytes.len() as u64, bytes.len() as u64))
+            }
+            Stage::Writing(state) => Some((state.slot, 1, 1)),
+        }
+    }
+
+    // ---- sending ----------------------------------------------------------------------------
+
+    /// The first slot that must stay in the log: the first one that is `needed`, or the one after
+    /// the state that is being sent. Without the latter the receiver could need another snapshot
+    /// as soon as it has this one, for ever.
+    pub(crate) fn keep_from(&self, needed: Slot) -> Slot {
+        self.sent.as_ref().map_or(needed, |sent| needed.min(sent.slot.next()))
+    }
+
+    /// Whether [`Snapshots::answer`] has something to do.
+    pub(crate) fn has_requests(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
+    /// Sends the chunks that were asked for. If the state is not encoded yet, encodes a slice of
+    /// it, and the requests wait for the next turn.
+    pub(crate) fn answer(
+        &mut self,
+        now: Instant,
+        applier: &mut Applier,
+        founding: Option<&Founding>,
+        log: &Log,
+        peers: &mut Peers,
+    ) {
+        // A state that was begun is sent, however the log has changed since.
+        let mut is_fresh = self.sent.as_ref().is_some_and(|sent| sent.bytes.is_none());
+        for (to, slot, offset) in std::mem::take(&mut self.requests) {
+            let first_needed = applier.machine().first_needed_slot();
+            let has_wanted = self.sent.as_ref().is_some_and(|sent| match slot {
+                // Everything after it must still be in the log. So must its records, unless a newer
+                // state needs them too: the receiver may have to ask about them.
+                Slot::NONE => {
+                    sent.slot >= log.trimmed()
+                        && (sent.first_needed > log.trimmed() || sent.first_needed == first_needed)
+                }
+                wanted => sent.slot == wanted,
+            });
+            if !has_wanted && !is_fresh {
+                let slot = applier.machine().applied();
+                info!(peer = %to, %slot, "sending a snapshot");
+                applier.begin_snapshot();
+                self.sent = Some(SentState { slot, first_needed, bytes: None, until: now });
+                is_fresh = true;
+            }
+            let sent = self.sent.as_mut().expect("it was just made");
+            sent.until = now + STATE_KEPT;
+            if sent.bytes.is_none() {
+                sent.bytes = applier.encode_snapshot_slice(self.chunk_bytes);
+            }
+            let Some(bytes) = &sent.bytes else {
+                self.requests.push((to, Slot::NONE, 0));
+                continue;
+            };
+            let size = bytes.len() as u64;
+            let offset = if has_wanted && offset < size { offset } else { 0 };
+            let chunk = &bytes[offset as usize..];
+            let chunk = &chunk[..chunk.len().min(self.chunk_bytes)];
+            self.counters.sent += u64::from(offset + chunk.len() as u64 == size);
+            if let Some(founding) = founding.filter(|_| offset == 0) {
+                // The receiver may have been away since before the cluster was founded.
+                let founding = Batch::copy_of(peers.pool(), &founding.encode());
+                peers.push(to, &Message::Snapshot(SnapshotMessage::Founding(founding)));
+            }
+            let (slot, bytes) = (sent.slot, Batch::copy_of(peers.pool(), chunk));
+            let chunk = SnapshotMessage::Chunk { slot, size, offset, bytes };
+            peers.push(to, &Message::Snapshot(chunk));
+        }
+    }
+
+    // ---- receiving --------------------------------------------------------------------------
+
+    /// A peer asks for a chunk, or sends a part of a snapshot. `applied`: the last applied slot.
+    pub(crate) fn on_message(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        message: SnapshotMessage<Batch>,
+        applied: Slot,
+        log: &mut Log,
+    ) {
+        match message {
+            SnapshotMessage::Fetch { slot, offset } => {
+                self.requests.retain(|(node, ..)| *node != from);
+                self.requests.push((from, slot, offset));
+            }
+            SnapshotMessage::Chunk { slot, size, offset, bytes } if slot > applied => {
+                self.on_chunk(now, (slot, size), (offset, bytes.value()), applied);
+            }
+            SnapshotMessage::Chunk { .. } => self.counters.outdated += 1,
+            SnapshotMessage::Layouts { first, last, layouts } => {
+                if let Stage::Received { state, .. } = &mut self.stage {
+                    let is_last = last >= state.slot;
+                    let ask_at = if is_last { now } else { now + self.answer_timeout };
+                    state.on_layouts(ask_at, (first, last), layouts.value());
+                }
+            }
+            SnapshotMessage::Layout { slot, layout } => self.backfill.on_layout(slot, &layout),
+            SnapshotMessage::Slot { slot, ballot, value } => {
+                if let Stage::Received { state, .. } = &mut self.stage
+                    && let Some(layout) = self.backfill.layout_of(slot)
+                {
+                    state.known.insert(slot, (value.checksum(), layout));
+                    (state.ask_at, state.questions) = (now, 0);
+                }
+                self.backfill.on_slot(now, (slot, ballot), &value, applied, log);
+            }
+            _ => {}
+        }
+    }
+
+    /// A peer lacks slots that it was asked for.
+    pub(crate) fn on_refused(&mut self, now: Instant, from: NodeId) {
+        self.backfill.on_refused(now, from);
+    }
+
+    fn on_chunk(
+        &mut self,
+        now: Instant,
+        (slot, size): (Slot, u64),
+        (offset, chunk): (u64, &[u8]),
+        applied: Slot,
+    ) {
+        let Stage::Receiving { state, ask_at, is_asked } = &mut self.stage else { return };
+        let is_same = state.as_ref().is_some_and(|state| (state.slot, state.size) == (slot, size));
+        if !is_same {
+            if offset != 0 || size > CHECKPOINT_STATE_BYTES_MAX as u64 {
+                return;
+            }
+            self.counters.given_up += u64::from(state.is_some());
+            *state = Some(ReceivedState { slot, size, bytes: Vec::new() });
+        }
+        let received = state.as_mut().expect("set above");
+        let end = offset + chunk.len() as u64;
+        if offset != received.bytes.len() as u64 || chunk.is_empty() || end > size {
+            return;
+        }
+        received.bytes.extend_from_slice(chunk);
+        (*ask_at, *is_asked) = (now + CHUNK_PAUSE, false);
+        if end < size {
+            return;
+        }
+        let bytes = std::mem::take(&mut received.bytes);
+        self.stage = match Applier::decode(slot, &bytes) {
+            Ok(machine) => {
+                let state = CompleteState {
+                    slot,
+                    unlocated: first_to_locate(&machine, applied),
+                    machine,
+                    layouts: LayoutTable::default(),
+                    confirmed: ConfirmedSlots::new(),
+                    known: BTreeMap::new(),
+                    asked: None,
+                    ask_at: now,
+                    questions: 0,
+                };
+                Stage::Received { state: Box::new(state), bytes }
+            }
+            Err(error) => {
+                warn!(%slot, %error, "a snapshot is unusable; it is asked for again");
+                self.counters.given_up += 1;
+                let ask_at = now + self.answer_timeout;
+                Stage::Receiving { state: None, ask_at, is_asked: false }
+            }
+        };
+    }
+
+    /// Asks for what comes next if it is time, of `source` if the node needs a snapshot, and has a
+    /// complete state written once the node is founded.
+    pub(crate) fn advance(
+        &mut self,
+        now: Instant,
+        source: Option<NodeId>,
+        own: OwnState<'_>,
+        log: &mut Log,
+        peers: &mut Peers,
+    ) {
+        let applied = own.applier.machine().applied();
+        self.backfill.advance(now, own.fetch_from, log, peers);
+        self.has_source = source.is_some();
+        if self.sent.as_ref().is_some_and(|sent| sent.until <= now) {
+            self.sent = None;
+        }
+        match (&mut self.stage, source) {
+            (Stage::Idle, Some(_)) => {
+                self.stage = Stage::Receiving { state: None, ask_at: now, is_asked: false };
+            }
+            (Stage::Receiving { state, .. }, None) => {
+                // The source is away, or the slots have come from somebody else.
+                if state.as_ref().is_none_or(|state| state.slot <= applied) {
+                    self.counters.outdated += u64::from(state.is_some());
+                    self.stage = Stage::Idle;
+                }
+                return;
+            }
+            (Stage::Received { .. }, _) => {}
+            (Stage::Receiving { .. }, Some(_)) => {}
+            (Stage::Idle, None) | (Stage::Writing(_), _) => return,
+        }
+        if let Stage::Receiving { state, ask_at, is_asked } = &mut self.stage
+            && let Some(source) = source
+            && *ask_at <= now
+        {
+            let received = state.as_ref().map(|state| (state.slot, state.bytes.len() as u64));
+            let (slot, offset) = received.unwrap_or_default();
+            self.counters.resumed += u64::from(*is_asked && offset > 0);
+            (*ask_at, *is_asked) = (now + self.answer_timeout, true);
+            peers.push(source, &Message::Snapshot(SnapshotMessage::Fetch { slot, offset }));
+        }
+        let Stage::Received { state, .. } = &mut self.stage else { return };
+        if state.slot <= applied || state.questions > QUESTIONS_MAX {
+            self.counters.outdated += u64::from(state.slot <= applied);
+            self.counters.given_up += u64::from(state.slot > applied);
+            self.stage = Stage::Idle;
+        } else if state.prepare(now, source, own.accepted, self.answer_timeout, peers)
+            && own.is_founded
+            && !log.is_writing_checkpoint()
+        {
+            state.layouts.merge(own.applier.layouts());
+            self.write(log);
+        }
+    }
+
+    fn write(&mut self, log: &mut Log) {
+        self.stage = match std::mem::take(&mut self.stage) {
+            Stage::Received { state, bytes } => {
+                let bytes = state.layouts.encode_before(bytes);
+                if log.write_snapshot(state.slot, bytes, &state.confirmed) {
+                    Stage::Writing(state)
+                } else {
+                    Stage::Idle
+                }
+            }
+            other => other,
+        };
+    }
+
+    /// Whether missing slots have been asked for, or are being written.
+    pub(crate) fn is_fetching(&self) -> bool {
+        self.backfill.is_busy()
+    }
+
+    /// Whether a complete state waits: then [`Snapshots::advance`] must know what is accepted.
+    pub(crate) fn has_state(&self) -> bool {
+        matches!(self.stage, Stage::Received { .. })
+    }
+
+    /// Appends up to `upto` are durable.
+    pub(crate) fn on_written(&mut self, upto: AppendId) {
+        self.backfill.on_written(upto);
+    }
+
+    /// Both checkpoints hold the snapshot. Returns its state, unless the node has `applied` as much
+    /// meanwhile, or leads.
+    pub(crate) fn on_durable(
+        &mut self,
+        slot: Slot,
+        applied: Slot,
+        leads: bool,
+    ) -> Option<Box<CompleteState>> {
+        let is_newer = !leads && slot > applied;
+        let stage = std::mem::take(&mut self.stage);
+        let Stage::Writing(state) = stage else {
+            panic!("a snapshot that was written was received")
+        };
+        assert_eq!(state.slot, slot, "one snapshot is written at a time");
+        self.counters.installed += u64::from(is_newer);
+        self.counters.confirmed += if is_newer { state.confirmed.len() as u64 } else { 0 };
+        self.counters.outdated += u64::from(!is_newer);
+        _ = self.sent.take_if(|sent| is_newer && sent.bytes.is_none());
+        is_newer.then_some(state)
+    }
+
+    /// When [`Snapshots::advance`] has something to do although nothing happens.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let ask_at = match &self.stage {
+            Stage::Receiving { ask_at, .. } if self.has_source => Some(*ask_at),
+            Stage::Received { state, .. } if state.asked.is_some() => Some(state.ask_at),
+            _ => None,
+        };
+        let until = self.sent.as_ref().map(|sent| sent.until);
+        let until = self.has_requests().then_some(Instant(0)).or(until);
+        ask_at.into_iter().chain(until).chain(self.backfill.next_deadline()).min()
+    }
+}
+
+/// The first slot whose layout is needed, of those that the state covers: the first one with a kept
+/// record that this node has not applied.
+fn first_to_locate(machine: &StateMachine, applied: Slot) -> Slot {
+    let first_known = Slot(machine.applied().0.saturating_sub(LAYOUTS_MAX)).next();
+    machine.first_needed_slot().max(applied.next()).max(first_known)
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::Ballot;
+
+    use super::*;
+    use crate::node::catch_up::layout_table::{ChosenSlot, put_row};
+
+    fn ballot(round: u64) -> Ballot {
+        Ballot { round, node: NodeId(1) }
+    }
+
+    /// A state after slot 4, of which nothing else is known.
+    fn complete() -> CompleteState {
+        CompleteState {
+            slot: Slot(4),
+            machine: StateMachine::new(),
+            layouts: LayoutTable::default(),
+            unlocated: Slot(1),
+            confirmed: ConfirmedSlots::new(),
+            known: BTreeMap::new(),
+            asked: None,
+            ask_at: Instant(0),
+            questions: 0,
+        }
+    }
+
+    /// A copy counts as the chosen value only if that is proven: by its ballot, or by the value
+    /// that another replica has sent. While neither is, the snapshot waits.
+    #[test]
+    fn accepted_copies_are_confirmed_or_asked_for() {
+        let mut rows = Vec::new();
+        for (slot, round) in [(1, 2), (2, 5), (3, 5)] {
+            let chosen = ChosenSlot { ballot: ballot(round), layout: Rc::default() };
+            put_row(Slot(slot), &chosen, &mut rows);
+        }
+        let mut state = complete();
+        state.on_layouts(Instant(0), (Slot(2), Slot(4)), &rows);
+        assert_eq!(state.unlocated, Slot(1), "an answer to another question");
+        state.on_layouts(Instant(0), (Slot(1), Slot(4)), &rows);
+        assert_eq!(state.unlocated, Slot(5));
+        let accepted = [1, 2, 3, 4, 9].map(|slot| AcceptedSlot {
+            slot: Slot(slot),
+            ballot: ballot(3),
+            checksum: Checksum(slot as u32),
+        });
+        assert_eq!(state.confirm(&accepted), Some(Slot(2)), "accepted below the chosen ballot");
+        state.known.insert(Slot(2), (Checksum(2), Rc::default()));
+        state.known.insert(Slot(3), (Checksum(77), Rc::default()));
+        assert_eq!(state.confirm(&accepted), Some(Slot(4)), "nobody has said where it is");
+        state.known.insert(Slot(4), (Checksum(4), Rc::default()));
+        assert_eq!(state.confirm(&accepted), None);
+        let confirmed: Vec<u64> = state.confirmed.keys().map(|slot| slot.0).collect();
+        assert_eq!(confirmed, [1, 2, 4], "slot 3 has another value, and slot 9 is not covered");
+    }
+
+    /// Two of six peers had the slots, and each question went to the next one: 80 slots took more
+    /// than 25 s (simulator seed 8723).
+    #[test]
+    fn peer_that_answers_is_asked_again() {
+        let (mut state, source) = (complete(), Some(NodeId(2)));
+        assert_eq!(state.known_to_answer(source), source);
+        (state.asked, state.questions) = (Some(NodeId(3)), 1);
+        assert_eq!(state.known_to_answer(source), None, "it has not answered");
+        state.on_layouts(Instant(0), (Slot(1), Slot(4)), &[]);
+        assert_eq!(state.known_to_answer(source), Some(NodeId(3)));
+    }
+
+    /// The missing slots may come from a peer while the checkpoints are written.
+    #[test]
+    fn state_that_is_not_newer_is_dropped() {
+        let mut snapshots = Snapshots::new(512, Duration::from_secs(1));
+        for (applied, leads, is_installed) in
+            [(3, false, true), (4, false, false), (9, false, false), (3, true, false)]
+        {
+            snapshots.stage = Stage::Writing(Box::new(complete()));
+            let state = snapshots.on_durable(Slot(4), Slot(applied), leads);
+            assert_eq!(state.is_some(), is_installed, "applied {applied}, leads: {leads}");
+        }
+        assert_eq!((snapshots.counters.installed, snapshots.counters.outdated), (1, 3));
+    }
+
+    #[cfg(feature = "mutants")]
+    #[test]
+    fn mutants_are_caught() {
+        use loggos_mutants::{Mutant, is_caught};
+        let tests: [(Mutant, fn()); 2] = [
+            (Mutant::AnyCopyConfirmed, accepted_copies_are_confirmed_or_asked_for),
+            (Mutant::OldSnapshotInstalled, state_that_is_not_newer_is_dropped),
+        ];
+        for (mutant, test) in tests {
+            assert!(is_caught(mutant, test), "{mutant:?}");
+        }
+    }
+}

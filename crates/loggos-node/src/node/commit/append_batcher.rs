@@ -1,0 +1,166 @@
+//! Group commit on the leader: the open batch, and the requests that wait for each proposed slot.
+//!
+//! Owned by the node. Every handle pushed here comes back in exactly one [`Reply`]: when
+//! its slot is applied, or when this replica stops leading.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use loggos_base::{Batch, BlockPool, Instant, Slot};
+use loggos_state::{BatchBuilder, Command, CommandOutcome, command_size_max};
+
+use crate::node::{CommandFailure, Reply, RequestHandle};
+
+/// Lists of handles kept for reuse.
+const SPARE_LISTS_MAX: usize = 16;
+
+/// A batch that was proposed and is not applied yet.
+#[derive(Debug)]
+struct Proposed {
+    slot: Slot,
+    handles: Vec<RequestHandle>,
+}
+
+/// The open batch and the proposed ones.
+#[derive(Debug)]
+pub(crate) struct AppendBatcher {
+    builder: BatchBuilder,
+    append_bytes_max: usize,
+    value_bytes_max: usize,
+    /// When the first command entered the open batch.
+    open_since: Instant,
+    /// The requests in the open batch: one handle per command, in order.
+    handles: Vec<RequestHandle>,
+    /// The proposed batches, in the order of their slots.
+    proposed: VecDeque<Proposed>,
+    spare_lists: Vec<Vec<RequestHandle>>,
+}
+
+impl AppendBatcher {
+    /// An append has at most `append_bytes_max` bytes, a batch at most `value_bytes_max`.
+    pub(crate) fn new(
+        pool: BlockPool,
+        append_bytes_max: usize,
+        value_bytes_max: usize,
+    ) -> AppendBatcher {
+        AppendBatcher {
+            append_bytes_max,
+            value_bytes_max,
+            builder: BatchBuilder::new(pool),
+            open_since: Instant::default(),
+            handles: Vec::new(),
+            proposed: VecDeque::new(),
+            spare_lists: Vec::new(),
+        }
+    }
+
+    /// Whether the open batch takes an append of any permitted size.
+    pub(crate) fn has_room(&self) -> bool {
+        self.fits(self.append_bytes_max)
+    }
+
+    /// Whether the open batch takes a command with a block of this size.
+    pub(crate) fn fits(&self, block_bytes: usize) -> bool {
+        self.builder.size() + command_size_max(block_bytes) <= self.value_bytes_max
+            && self.builder.fits(block_bytes)
+    }
+
+    /// Whether the open batch is empty.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.builder.is_empty()
+    }
+
+    /// Whether the open batch is empty, and every proposed one is applied.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.is_empty() && self.proposed.is_empty()
+    }
+
+    /// The size of the open batch in bytes.
+    pub(crate) fn open_bytes(&self) -> usize {
+        self.builder.size()
+    }
+
+    /// When the first command entered the open batch. Meaningless while that is empty.
+    pub(crate) fn open_since(&self) -> Instant {
+        self.open_since
+    }
+
+    /// Adds a command to the open batch.
+    pub(crate) fn push(&mut self, now: Instant, handle: RequestHandle, command: &Command<'_>) {
+        if self.builder.is_empty() {
+            self.open_since = now;
+        }
+        self.builder.push(command);
+        self.handles.push(handle);
+    }
+
+    /// Seals the open batch, which is to be proposed for `slot`, at this log time and time of day.
+    pub(crate) fn seal(&mut self, slot: Slot, log_time_ms: u64, timestamp_ms: u64) -> Batch {
+        if let Some(last) = self.proposed.back() {
+            assert!(slot > last.slot, "slots are proposed in order");
+        }
+        let empty = self.spare_lists.pop().unwrap_or_default();
+        let handles = std::mem::replace(&mut self.handles, empty);
+        self.proposed.push_back(Proposed { slot, handles });
+        self.builder.seal_at(log_time_ms, timestamp_ms)
+    }
+
+    /// `slot` is applied: replies to the requests in it. `of_keys`: what key spaces have replied.
+    pub(crate) fn on_applied(
+        &mut self,
+        slot: Slot,
+        (outcomes, of_keys): (&[CommandOutcome], &[Bytes]),
+        replies: &mut Vec<Reply>,
+    ) {
+        let Some(oldest) = self.proposed.front() else {
+            return;
+        };
+        assert!(slot <= oldest.slot, "slots are applied in order, so none was skipped");
+        if slot < oldest.slot {
+            return;
+        }
+        let mut handles = self.proposed.pop_front().expect("checked above").handles;
+        assert_eq!(
+            handles.len(),
+            outcomes.len(),
+            "a leader's own value is applied as it was built"
+        );
+        let mut of_keys = of_keys.iter().cloned();
+        let asked = |(handle, _): &(RequestHandle, _)| *handle != RequestHandle::NOBODY;
+        for (handle, outcome) in handles.drain(..).zip(outcomes).filter(asked) {
+            replies.push(match outcome {
+                CommandOutcome::KeysChanged(_) => {
+                    Reply::Keys { handle, reply: of_keys.next().expect("each change has one") }
+                }
+                outcome => Reply::Command { handle, result: Ok(*outcome) },
+            });
+        }
+        if self.spare_lists.len() < SPARE_LISTS_MAX {
+            self.spare_lists.push(handles);
+        }
+    }
+
+    /// This replica has stopped leading. Commands in the open batch were never proposed, so they
+    /// certainly have no effect (`failure`). Proposed ones may still be chosen under another
+    /// leader.
+    pub(crate) fn fail_all(&mut self, failure: CommandFailure, replies: &mut Vec<Reply>) {
+        self.fail_proposed(replies);
+        replies.extend(
+            self.handles
+                .drain(..)
+                .filter(|handle| *handle != RequestHandle::NOBODY)
+                .map(|handle| Reply::Command { handle, result: Err(failure.clone()) }),
+        );
+        self.builder.clear();
+    }
+
+    /// As [`AppendBatcher::fail_all`], but keeps the open batch.
+    pub(crate) fn fail_proposed(&mut self, replies: &mut Vec<Reply>) {
+        for proposed in self.proposed.drain(..) {
+            let asked = |handle: &RequestHandle| *handle != RequestHandle::NOBODY;
+            replies.extend(proposed.handles.into_iter().filter(asked).map(|handle| {
+                Reply::Command { handle, result: Err(CommandFailure::OutcomeUnknown) }
+            }));
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! Changes of the members: which configuration follows from one, and when a leader may propose it.
+//!
+//! The node asks [`next_step`] for each request of an operator; nothing is remembered between two.
+//! Agreement needs none of this (`paxos/membership.rs`). These rules keep the group available, and
+//! its records on enough disks:
+//!
+//! - Members come and go as learners. So the voters of an epoch are members in the epochs before
+//!   and after it, and a former voter still sends what the new ones lack.
+//! - An epoch is *established* once an accept quorum of its voters holds, durably, every kept
+//!   record before it and that it has begun. Then each prepare quorum has one of them, and no
+//!   former voter is needed. Only then is a change done, and the next one proposed.
+//! - A learner gets its vote when it holds all that too, and is close behind the leader.
+//! - The voters that answer must be both quorums of the new configuration, the leader among them.
+//! - The feature level rises only while every member answers, and knows the new one.
+
+use loggos_base::limits::MEMBERS_MAX;
+use loggos_base::{Configuration, Epoch, Member, MemberChange, NodeId};
+
+/// A learner that has answered all but so many slots may become a voter.
+const LAG_SLOTS_MAX: u64 = 100;
+
+/// Why a change is not made, and what helps.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChangeRefusal {
+    #[error("the epoch is {0} by now: look at `loggos member list` again")]
+    EpochMoved(Epoch),
+    #[error("node {0} is no member: `loggos member list` shows who is")]
+    NoMember(NodeId),
+    #[error("the id {0} was used before: `loggos format --join` without --node takes a new one")]
+    IdUsed(NodeId),
+    #[error("node {0} was added as another kind of member: only a new node can take its place")]
+    OtherKind(NodeId),
+    #[error("a cluster has {MEMBERS_MAX} members at most: remove one first")]
+    TooMany,
+    #[error("node {0} still votes: demote it first")]
+    StillVotes(NodeId),
+    #[error("node {0} cannot take its own place")]
+    OwnPlace(NodeId),
+    #[error("no voter would be left that keeps the records: add or promote another one first")]
+    LastVoter,
+    #[error("witnesses alone would be an accept quorum: add a voter, or remove a witness first")]
+    TooManyWitnesses,
+    #[error("an accept quorum is from 2 to the number of voters, which is {0}")]
+    QuorumSize(usize),
+    #[error("node {0} does not answer, or does not know that feature level: upgrade it first")]
+    OldVersion(NodeId),
+    #[error("{answering} of the voters would answer, and {needed} must: start the others first")]
+    NoQuorum { answering: usize, needed: usize },
+}
+
+/// What the leader knows of a member, itself included.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MemberProgress {
+    /// It is connected, was heard lately, and has not lost its vote to damage.
+    pub answers: bool,
+    /// As [`crate::wire::Alive::held`] has it.
+    pub held: Epoch,
+    /// How many slots it is behind, once it has nothing to fetch.
+    pub lag: Option<u64>,
+    pub feature_level_max: u16,
+}
+
+/// What a leader does about a change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ChangeStep {
+    /// The change is in force, and the epoch is established.
+    Done,
+    Propose(Configuration),
+    /// The leader is to lose its vote, so this member must lead first.
+    Transfer(NodeId),
+    /// The present epoch is not established yet.
+    AwaitQuorum,
+    /// This learner must catch up.
+    AwaitLearner(NodeId),
+}
+
+/// What the `leader` of the configuration `current` does next about a change.
+///
+/// # Errors
+/// The change cannot be made as things are.
+pub(crate) fn next_step(
+    current: &Configuration,
+    (change, if_epoch): (&MemberChange, Option<Epoch>),
+    leader: NodeId,
+    progress: &impl Fn(NodeId) -> MemberProgress,
+) -> Result<ChangeStep, ChangeRefusal> {
+    let holds = |member: &&Member| progress(member.node).held >= current.epoch;
+    let is_established = current.voters().filter(holds).count() >= current.accept_quorum();
+    let mut next = changed(current, change)?;
+    if next == *current {
+        return Ok(if is_established { ChangeStep::Done } else { ChangeStep::AwaitQuorum });
+    }
+    if if_epoch.is_some_and(|epoch| epoch != current.epoch) {
+        return Err(ChangeRefusal::EpochMoved(current.epoch));
+    }
+    next.epoch.0 += 1;
+    let is_ready = |member: &&Member| {
+        let MemberProgress { answers, lag, .. } = progress(member.node);
+        answers && holds(member) && lag.is_some_and(|lag| lag <= LAG_SLOTS_MAX)
+    };
+    let is_new = |member: &&Member| current.voters().all(|voter| voter.node != member.node);
+    let promoted = next.voters().find(is_new);
+    if let Some(behind) = promoted.filter(|member| !is_ready(member)) {
+        return Ok(ChangeStep::AwaitLearner(behind.node));
+    }
+    let answers = |member: &&Member| progress(member.node).answers;
+    let answering = next.voters().filter(answers).count();
+    let needed = next.accept_quorum().max(next.prepare_quorum());
+    if answering < needed {
+        return Err(ChangeRefusal::NoQuorum { answering, needed });
+    }
+    let is_old = |member: &&Member| {
+        !answers(member) || !next.permits(progress(member.node).feature_level_max)
+    };
+    if next.feature_level > current.feature_level
+        && let Some(old) = next.members.iter().find(is_old)
+    {
+        return Err(ChangeRefusal::OldVersion(old.node));
+    }
+    if !is_established {
+        return Ok(ChangeStep::AwaitQuorum);
+    }
+    if next.member(leader).is_some_and(Member::may_lead) {
+        return Ok(ChangeStep::Propose(next));
+    }
+    let able = next.voters().filter(|member| member.may_lead() && !is_new(member));
+    match (able.filter(answers).max_by_key(is_ready), promoted) {
+        (Some(successor), _) => Ok(ChangeStep::Transfer(successor.node)),
+        // Only the newcomer can follow the leader, so both vote for a while.
+        (None, Some(promoted)) => {
+            let first = MemberChange::SetVotes { promote: Some(promoted.node), demote: None };
+            next_step(current, (&first, None), leader, progress)
+        }
+        (None, None) => Err(ChangeRefusal::LastVoter),
+    }
+}
+
+/// The configuration in which the change is true, still with the old epoch.
+fn changed(current: &Configuration, change: &MemberChange) -> Result<Configuration, ChangeRefusal> {
+    let mut next = current.clone();
+    match change {
+        MemberChange::Add(new) => add(&mut next, new)?,
+        MemberChange::SetVotes { promote: Some(node), demote } if *demote == Some(*node) => {
+            return Err(ChangeRefusal::OwnPlace(*node));
+        }
+        MemberChange::SetVotes { promote, demote } => {
+            if let Some(node) = promote {
+                member_mut(&mut next, *node)?.votes = true;
+            }
+            if let Some(node) = demote.filter(|node| current.member(*node).is_some()) {
+                member_mut(&mut next, node)?.votes = false;
+            }
+        }
+        MemberChange::Remove(node) => match current.member(*node) {
+            Some(member) if member.votes => return Err(ChangeRefusal::StillVotes(*node)),
+            Some(_) => next.remove(*node),
+            // It is removed already, or was only added to other groups.
+            None => {}
+        },
+        MemberChange::SetAddress(node, address) => {
+            member_mut(&mut next, *node)?.address.clone_from(address);
+        }
+        MemberChange::SetLease(ms) => next.lease_ms = (*ms < u8::MAX).then_some(*ms),
+        MemberChange::RaiseFeatureLevel(level) => {
+            next.feature_level = current.feature_level.max(*level)
+        }
+        MemberChange::SetAcceptQuorum(size) => {
+            let voters = current.voters().count();
+            // With one copy of an acknowledged record, the loss of one disk would lose it.
+            if *size == 1 || usize::from(*size) > voters {
+                return Err(ChangeRefusal::QuorumSize(voters));
+            }
+            next.accept_quorum_wanted = *size;
+        }
+    }
+    if !next.members.iter().any(Member::may_lead) {
+        return Err(ChangeRefusal::LastVoter);
+    }
+    let witnesses = next.voters().filter(|member| member.is_witness).count();
+    if witnesses >= next.accept_quorum().min(next.prepare_quorum()) {
+        return Err(ChangeRefusal::TooManyWitnesses);
+    }
+    Ok(next)
+}
+
+fn add(next: &mut Configuration, new: &Member) -> Result<(), ChangeRefusal> {
+    match next.member(new.node) {
+        Some(known) if known.incarnation != new.incarnation => Err(ChangeRefusal::IdUsed(new.node)),
+        Some(known) if known.is_witness != new.is_witness => {
+            Err(ChangeRefusal::OtherKind(new.node))
+        }
+        Some(_) => Ok(()),
+        None if next.has_removed(new.node) => Err(ChangeRefusal::IdUsed(new.node)),
+        None if next.members.len() == MEMBERS_MAX => Err(ChangeRefusal::TooMany),
+        None => {
+            next.members.push(Member { votes: false, ..new.clone() });
+            next.members.sort_unstable_by_key(|member| member.node);
+            Ok(())
+        }
+    }
+}
+
+fn member_mut(of: &mut Configuration, node: NodeId) -> Result<&mut Member, ChangeRefusal> {
+    of.members.iter_mut().find(|member| member.node == node).ok_or(ChangeRefusal::NoMember(node))
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::Incarnation;
+
+    use super::ChangeRefusal::*;
+    use super::*;
+
+    const EPOCH: Epoch = Epoch(5);
+
+    /// `role`: Voter, Learner, Witness, or a witness that has no vote yet (w).
+    fn member(node: u16, role: char) -> Member {
+        Member {
+            node: NodeId(node),
+            incarnation: Incarnation(node.into()),
+            votes: "VW".contains(role),
+            is_witness: "Ww".contains(role),
+            address: format!("host-{node}:1"),
+        }
+    }
+
+    /// What node 1 does. Members are well (.), down (x), old (o), lack records (r), or lag (l).
+    fn step(roles: &str, states: &str, change: MemberChange) -> Result<ChangeStep, ChangeRefusal> {
+        let members = (1..).zip(roles.chars()).map(|(node, role)| member(node, role)).collect();
+        let removed = vec![NodeId(9)];
+        let current = Configuration { epoch: EPOCH, members, removed, ..Configuration::default() };
+        let progress = |node: NodeId| {
+            let state = states.as_bytes()[usize::from(node.0) - 1];
+            let held = if b"xr".contains(&state) { Epoch(4) } else { EPOCH };
+            let lag = Some(LAG_SLOTS_MAX + u64::from(state == b'l'));
+            MemberProgress {
+                answers: state != b'x',
+                held,
+                lag,
+                feature_level_max: u16::from(state != b'o'),
+            }
+        };
+        next_step(&current, (&change, Some(EPOCH)), NodeId(1), &progress)
+    }
+
+    fn votes(promote: u16, demote: u16) -> MemberChange {
+        let node = |id: u16| (id > 0).then_some(NodeId(id));
+        MemberChange::SetVotes { promote: node(promote), demote: node(demote) }
+    }
+
+    fn proposed_voters(step: Result<ChangeStep, ChangeRefusal>) -> Vec<u16> {
+        let Ok(ChangeStep::Propose(next)) = step else { panic!("{step:?}") };
+        assert_eq!(next.epoch, Epoch(6));
+        next.voters().map(|member| member.node.0).collect()
+    }
+
+    #[test]
+    fn dead_voter_is_replaced_once_the_learner_has_caught_up() {
+        let add = MemberChange::Add(member(4, 'V'));
+        assert_eq!(proposed_voters(step("VVV", "..x", add)), [1, 2, 3]);
+        for states in ["..xx", "..xr", "..xl"] {
+            assert_eq!(step("VVVL", states, votes(4, 3)), Ok(ChangeStep::AwaitLearner(NodeId(4))));
+        }
+        assert_eq!(proposed_voters(step("VVVL", "..x.", votes(4, 3))), [1, 2, 4]);
+    }
+
+    #[test]
+    fn former_voter_stays_until_the_new_quorum_holds_everything() {
+        let remove = MemberChange::Remove(NodeId(3));
+        assert_eq!(step("VVLV", ".r.r", votes(4, 3)), Ok(ChangeStep::AwaitQuorum));
+        assert_eq!(step("VVLV", ".r.r", remove.clone()), Ok(ChangeStep::AwaitQuorum));
+        assert_eq!(step("VVLV", ".r..", votes(4, 3)), Ok(ChangeStep::Done));
+        assert_eq!(proposed_voters(step("VVLV", ".r..", remove)), [1, 2, 4]);
+    }
+
+    #[test]
+    fn leader_transfers_before_it_loses_its_vote() {
+        assert_eq!(step("VVV", "..l", votes(0, 1)), Ok(ChangeStep::Transfer(NodeId(2))));
+        assert_eq!(proposed_voters(step("VL", "..", votes(2, 1))), [1, 2]);
+    }
+
+    #[test]
+    fn harmful_changes_are_refused() {
+        let wiped = Member { incarnation: Incarnation(77), ..member(2, 'L') };
+        for (roles, states, change, refusal) in [
+            ("VVV", "..x", votes(0, 2), NoQuorum { answering: 1, needed: 2 }),
+            ("VVL", "..o", MemberChange::RaiseFeatureLevel(1), OldVersion(NodeId(3))),
+            ("VVV", "..x", MemberChange::RaiseFeatureLevel(1), OldVersion(NodeId(3))),
+            ("VW", "..", votes(0, 1), LastVoter),
+            ("VWw", "...", votes(3, 0), TooManyWitnesses),
+            ("VV", "..", votes(7, 0), NoMember(NodeId(7))),
+            ("VV", "..", votes(2, 2), OwnPlace(NodeId(2))),
+            ("VV", "..", MemberChange::Remove(NodeId(2)), StillVotes(NodeId(2))),
+            ("VV", "..", MemberChange::Add(wiped), IdUsed(NodeId(2))),
+            ("VV", "..", MemberChange::Add(member(9, 'L')), IdUsed(NodeId(9))),
+            ("VV", "..", MemberChange::Add(member(2, 'w')), OtherKind(NodeId(2))),
+            ("VVV", "...", MemberChange::SetAcceptQuorum(1), QuorumSize(3)),
+            ("VVV", "..x", MemberChange::SetAcceptQuorum(3), NoQuorum { answering: 2, needed: 3 }),
+        ] {
+            assert_eq!(step(roles, states, change), Err(refusal));
+        }
+    }
+
+    #[cfg(feature = "mutants")]
+    #[test]
+    fn feature_level_raised_early_is_caught() {
+        use loggos_mutants::{Mutant, is_caught};
+        assert!(is_caught(Mutant::FeatureLevelRaisedEarly, harmful_changes_are_refused));
+    }
+}

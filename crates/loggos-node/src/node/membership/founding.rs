@@ -1,0 +1,381 @@
+//! The founding of the cluster: what `loggos init` starts, and how a node learns as what its
+//! cluster was founded.
+//!
+//! [`crate::node::Node`] owns a [`ClusterFounding`] and hands it requests, values and, at the end
+//! of each turn, its connections. The founding is the value of slot 1 of group 0, chosen by
+//! ordinary Paxos. The other groups copy it ([`crate::node::Node::adopt_founding`]).
+//!
+//! Guarantee: a blank node never starts a founding by itself. It campaigns only after a request to
+//! found the cluster, once every member has answered, blank, with the same member list; or after it
+//! has accepted a founding, which it then only finishes. Otherwise a majority of wiped nodes would
+//! found the cluster again and assign position 0 a second time, while the node that holds the
+//! records is away.
+//!
+//! A promise or an acceptance counts only if it comes from a directory that the founding lists: see
+//! [`may_accept`].
+
+use loggos_base::{Batch, BlockPool, ClusterId, Founding, Instant, LogId, NodeId, Slot};
+use loggos_log::{IdentityError, RESOURCE_RETRY_INTERVAL};
+use loggos_paxos::Message;
+use loggos_state::{BatchBuilder, BatchView, Command, CommandKind};
+use tracing::{error, info, warn};
+
+use super::identity::NodeIdentity;
+use crate::node::peers::links::Peers;
+use crate::node::peers::peer_events::{PeerOrigin, PeerState};
+use crate::node::{InitFailure, Reply, RequestHandle};
+
+/// The slot whose value founds the cluster.
+pub(crate) const FOUNDING_SLOT: Slot = Slot(1);
+/// The most requests to found the cluster that wait.
+const WAITING_MAX: usize = 64;
+
+/// The part of one node in the founding of its cluster.
+#[derive(Debug)]
+pub(crate) struct ClusterFounding {
+    /// The cluster gets this id if it is founded from here.
+    fresh: ClusterId,
+    /// A request waits until every member has said who it is.
+    is_asking: bool,
+    /// What the members said of themselves may be outdated: all of them must be dialled again.
+    must_redial: bool,
+    /// The identity has changed: connections that it no longer permits must be closed.
+    must_enforce: bool,
+    waiting: Vec<(RequestHandle, Instant)>,
+    /// Chosen, and not yet written to the data directory.
+    chosen: Option<Founding>,
+    /// The disk was full, or no file could be opened: when to write it again.
+    retry_at: Option<Instant>,
+}
+
+impl ClusterFounding {
+    /// `chosen`: a founding that the log holds and the data directory lacks.
+    pub(crate) fn new(fresh: ClusterId, chosen: Option<Founding>) -> ClusterFounding {
+        ClusterFounding {
+            fresh,
+            is_asking: false,
+            must_redial: false,
+            must_enforce: false,
+            waiting: Vec::new(),
+            chosen,
+            retry_at: None,
+        }
+    }
+
+    /// The deadline of the first request, or of the next attempt to write the founding.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let requests = self.waiting.iter().map(|(_, deadline)| *deadline);
+        requests.chain(self.retry_at).min()
+    }
+
+    /// Founds the cluster, or finishes its founding: [`Reply::Founded`] follows by the deadline.
+    pub(crate) fn request(
+        &mut self,
+        identity: &NodeIdentity,
+        (handle, deadline): (RequestHandle, Instant),
+        replies: &mut Vec<Reply>,
+    ) {
+        if let Some(founding) = &identity.founding {
+            return replies.push(Reply::Founded { handle, result: Ok(founding.cluster) });
+        }
+        if self.waiting.len() >= WAITING_MAX {
+            let text = "too many requests to found the cluster are waiting".to_owned();
+            let result = Err(InitFailure { is_under_way: false, text });
+            return replies.push(Reply::Founded { handle, result });
+        }
+        self.waiting.push((handle, deadline));
+        if identity.pending.is_none() && !self.is_asking {
+            info!("asked to found the cluster: asking every member");
+            self.is_asking = true;
+            self.must_redial = true;
+        }
+    }
+
+    /// A blank node writes a value to its log. If that is a founding, the node finishes it, whoever
+    /// began it: returns whether it may campaign from now on.
+    pub(crate) fn on_entry(
+        &mut self,
+        identity: &mut NodeIdentity,
+        slot: Slot,
+        value: &Batch,
+    ) -> bool {
+        if slot != FOUNDING_SLOT {
+            self.must_enforce |= !std::mem::replace(&mut identity.is_used, true);
+            return false;
+        }
+        let Some(founding) = founding_of(value.value()) else { return false };
+        identity.pending = Some(founding);
+        self.must_enforce = true;
+        true
+    }
+
+    /// The value of [`FOUNDING_SLOT`] is chosen, and this node was blank.
+    pub(crate) fn on_chosen(&mut self, value: &Batch) {
+        self.chosen = founding_of(value.value());
+        if self.chosen.is_none() {
+            error!("the first value of the log does not found a cluster");
+        }
+    }
+
+    /// A member of the founded cluster says as what it was founded: this node was away, and the
+    /// slot that says so is gone.
+    pub(crate) fn learn(&mut self, identity: &NodeIdentity, founding: &Batch) {
+        let founding = Founding::decode(founding.value());
+        let lists_this_node =
+            |f: &Founding| identity.is_listed(f, identity.node, identity.incarnation);
+        self.chosen = self.chosen.take().or(founding.filter(lists_this_node));
+    }
+
+    /// The chosen founding, if it is to be written to the data directory now.
+    pub(crate) fn take_chosen(&mut self, now: Instant) -> Option<Founding> {
+        if self.retry_at.is_some_and(|at| at > now) {
+            return None;
+        }
+        self.chosen.take()
+    }
+
+    /// Whether the founding is chosen, and there is no room to write it down.
+    pub(crate) fn lacks_room(&self) -> bool {
+        self.retry_at.is_some()
+    }
+
+    /// There was no room for the founding: the node stays blank, and tries again.
+    pub(crate) fn retry_later(&mut self, now: Instant, founding: Founding, error: &IdentityError) {
+        self.chosen = Some(founding);
+        if self.retry_at.replace(now + RESOURCE_RETRY_INTERVAL).is_none() {
+            warn!(%error, "cannot write the founding yet: this node stays blank, and tries again");
+        }
+    }
+
+    /// Whether a chosen founding is not written yet. Until it is, only the first slot of the log
+    /// holds it: no checkpoint may replace that.
+    pub(crate) fn is_unwritten(&self) -> bool {
+        self.chosen.is_some()
+    }
+
+    /// Whether all members must be dialled again.
+    pub(crate) fn take_redial(&mut self) -> bool {
+        std::mem::take(&mut self.must_redial)
+    }
+
+    /// Whether connections that the identity no longer permits must be closed.
+    pub(crate) fn take_enforce(&mut self) -> bool {
+        std::mem::take(&mut self.must_enforce)
+    }
+
+    /// The cluster is founded, and that is durable.
+    pub(crate) fn on_founded(&mut self, cluster: ClusterId, replies: &mut Vec<Reply>) {
+        (self.is_asking, self.retry_at) = (false, None);
+        let waiting = self.waiting.drain(..);
+        replies.extend(waiting.map(|(handle, _)| Reply::Founded { handle, result: Ok(cluster) }));
+    }
+
+    /// Looks whether every member has answered as it must. If so, there is a founding to propose,
+    /// and the node may campaign at once: returns `true`.
+    pub(crate) fn try_begin(
+        &mut self,
+        identity: &mut NodeIdentity,
+        peers: &Peers,
+        replies: &mut Vec<Reply>,
+    ) -> bool {
+        if !self.is_asking {
+            return false;
+        }
+        let founding = match self.agree(identity, peers) {
+            Ok(Some(founding)) => founding,
+            Ok(None) => return false,
+            Err(text) => {
+                self.fail_waiting(&text, replies);
+                return false;
+            }
+        };
+        info!(cluster = %founding.cluster, "every member is blank: founding the cluster");
+        self.is_asking = false;
+        self.must_enforce = true;
+        identity.pending = Some(founding);
+        true
+    }
+
+    /// The founding that all members agree on; `None` while some have not answered.
+    fn agree(&self, identity: &NodeIdentity, peers: &Peers) -> Result<Option<Founding>, String> {
+        if identity.is_used {
+            let text = "this node holds entries of a cluster that was founded without its \
+                        knowledge: start that cluster's members, it learns from them";
+            return Err(text.to_owned());
+        }
+        let mut members = vec![(identity.node, identity.incarnation)];
+        let mut pending: Option<Founding> = None;
+        let mut is_complete = true;
+        for (id, address) in identity.members.iter().filter(|(id, _)| *id != identity.node) {
+            let member = format!("member {id} at {address}");
+            match peers.state(*id) {
+                // Goes on, so that a refusal of another member is reported at once.
+                PeerState::Waiting(_) => is_complete = false,
+                PeerState::Refused(why) => return Err(format!("{member}: {why}")),
+                // It knows this node as a member: this node learns the founding from it.
+                PeerState::Open(standing, _) if standing.cluster.is_some() => return Ok(None),
+                PeerState::Open(standing, _) if standing.is_used => {
+                    return Err(format!(
+                        "{member} holds entries of a cluster that was founded without its knowledge"
+                    ));
+                }
+                PeerState::Open(standing, accepted) => {
+                    members.push((*id, standing.incarnation));
+                    pending = pending.or_else(|| accepted.cloned());
+                }
+            }
+        }
+        if !is_complete {
+            return Ok(None);
+        }
+        members.sort_unstable();
+        let fresh = Founding { cluster: self.fresh, members };
+        if let Some(accepted) = &pending
+            && accepted.members != fresh.members
+        {
+            let text = "a founding was begun, and members were formatted again since: format all \
+                        of them again";
+            return Err(text.to_owned());
+        }
+        Ok(Some(pending.unwrap_or(fresh)))
+    }
+
+    /// Ends the requests whose deadline has passed.
+    pub(crate) fn expire(
+        &mut self,
+        now: Instant,
+        identity: &NodeIdentity,
+        peers: &Peers,
+        replies: &mut Vec<Reply>,
+    ) {
+        if !self.waiting.iter().any(|(_, deadline)| *deadline <= now) {
+            return;
+        }
+        let is_under_way = identity.pending.is_some();
+        let text = if is_under_way {
+            "the founding has begun, and no quorum has finished it yet: repeat `loggos init`"
+                .to_owned()
+        } else {
+            missing_members(identity, peers)
+        };
+        let (expired, left): (Vec<_>, Vec<_>) =
+            self.waiting.drain(..).partition(|(_, deadline)| *deadline <= now);
+        self.waiting = left;
+        for (handle, _) in expired {
+            let result = Err(InitFailure { is_under_way, text: text.clone() });
+            replies.push(Reply::Founded { handle, result });
+        }
+        self.is_asking &= !self.waiting.is_empty();
+    }
+
+    /// The founding cannot begin: nothing has been proposed.
+    fn fail_waiting(&mut self, text: &str, replies: &mut Vec<Reply>) {
+        warn!("the cluster is not founded: {text}");
+        self.is_asking = false;
+        for (handle, _) in self.waiting.drain(..) {
+            let result = Err(InitFailure { is_under_way: false, text: text.to_owned() });
+            replies.push(Reply::Founded { handle, result });
+        }
+    }
+}
+
+/// Every member must answer: names those that do not.
+fn missing_members(identity: &NodeIdentity, peers: &Peers) -> String {
+    let others = identity.members.iter().filter(|(id, _)| *id != identity.node);
+    let missing = others.filter_map(|(id, address)| match peers.state(*id) {
+        PeerState::Waiting(why) => {
+            Some(format!("member {id} at {address} does not answer ({why})"))
+        }
+        PeerState::Refused(why) => Some(format!("member {id} at {address}: {why}")),
+        PeerState::Open(standing, _) => standing.cluster.map(|cluster| {
+            format!(
+                "member {id} at {address} belongs to cluster {cluster} already, which this node \
+                 has not learnt yet"
+            )
+        }),
+    });
+    let missing: Vec<String> = missing.collect();
+    if missing.is_empty() {
+        "not every member has answered in time".to_owned()
+    } else {
+        missing.join("; ")
+    }
+}
+
+/// The founding in a value, if it is one.
+pub(crate) fn founding_of(value: &[u8]) -> Option<Founding> {
+    let batch = BatchView::parse(value).ok()?;
+    let found = batch.commands().find(|command| command.kind == CommandKind::Found)?;
+    Founding::decode(found.block)
+}
+
+/// A value with a founding or a configuration, encoded, as its only command.
+pub(crate) fn value_of(kind: CommandKind, block: &[u8], pool: &BlockPool) -> Batch {
+    let mut builder = BatchBuilder::new(pool.clone());
+    builder.push(&Command { kind, ..Command::append(LogId(0), 0, block) });
+    builder.seal(0)
+}
+
+/// Compares the founding in the data directory with the one in the log.
+///
+/// # Errors
+/// When they differ, or the log is that of a founded cluster and the data directory has no
+/// founding.
+pub(crate) fn check_founding(
+    identity: &NodeIdentity,
+    chosen: Slot,
+    replayed: Option<&Founding>,
+) -> Result<(), IdentityError> {
+    let why = match (&identity.founding, replayed) {
+        // `loggos recover` changes the id. The incarnations tell clusters apart as well.
+        (Some(known), Some(replayed)) if known.members != replayed.members => {
+            "it is not the one in the log"
+        }
+        (None, None) if chosen >= FOUNDING_SLOT => "it is missing, and the log is not blank",
+        _ => return Ok(()),
+    };
+    Err(IdentityError::FoundingDamaged(why.to_owned()))
+}
+
+/// Whether a message of a peer may reach the core. This decides whose promises and acceptances
+/// count: those of the directories that the founding or a configuration lists, and no others.
+///
+/// # Panics
+/// When the cluster is founded and a connection from another directory is open: the handshake, or
+/// the closing of connections at the founding, has failed.
+pub(crate) fn may_accept(
+    identity: &NodeIdentity,
+    from: NodeId,
+    origin: &PeerOrigin,
+    message: &Message<Batch>,
+) -> bool {
+    if !identity.is_member(from) {
+        // It was removed by a message that came with this one.
+        return false;
+    }
+    if identity.founding.is_some() {
+        let listed = identity.incarnation_of(from) == Some(origin.incarnation);
+        assert!(listed, "node {from} runs on {}, which is not its own", origin.incarnation);
+        return true;
+    }
+    if let Some(pending) = &identity.pending
+        && !origin.is_founded
+        && !identity.is_listed(pending, from, origin.incarnation)
+    {
+        return false;
+    }
+    let value = match message {
+        Message::Accept { slot: FOUNDING_SLOT, value, .. }
+        | Message::Learn { slot: FOUNDING_SLOT, value, .. }
+        | Message::AcceptedValue { slot: FOUNDING_SLOT, value, .. } => Some(value),
+        _ => None,
+    };
+    let lists_this_node = value.is_none_or(|value| {
+        founding_of(value.value())
+            .is_some_and(|f| identity.is_listed(&f, identity.node, identity.incarnation))
+    });
+    if !lists_this_node {
+        error!(%from, "rejecting a founding that does not list this directory");
+    }
+    lists_this_node
+}

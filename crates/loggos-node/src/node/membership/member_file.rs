@@ -1,0 +1,63 @@
+//! Keeps `identity.toml` right in the two things that a start needs before it has read its log:
+//! where to listen, and whether peers can repair damage.
+//!
+//! Owned by the node of group 0. Writing the file blocks, so no other change of the members does.
+
+use loggos_base::Instant;
+use loggos_io::Io;
+use loggos_log::{DataDir, IdentityError, RESOURCE_RETRY_INTERVAL, Reachability};
+use tracing::warn;
+
+use super::identity::NodeIdentity;
+use crate::node::options::NodeOptions;
+
+/// What the file says, and when to write it.
+#[derive(Debug)]
+pub(crate) struct MemberFile {
+    written: Reachability,
+    due_at: Option<Instant>,
+}
+
+fn reachability(identity: &NodeIdentity) -> Reachability {
+    let own = identity.members.iter().find(|(id, _)| *id == identity.node);
+    let address = own.map(|(_, address)| address.clone()).unwrap_or_default();
+    Reachability { address, has_peers: identity.members.len() > 1 }
+}
+
+impl MemberFile {
+    /// The options are still as the data directory has given them.
+    pub(crate) fn new(options: &NodeOptions) -> MemberFile {
+        let written =
+            options.reachability.clone().unwrap_or_else(|| reachability(&options.identity));
+        MemberFile { written, due_at: None }
+    }
+
+    pub(crate) fn on_members_changed(&mut self, identity: &NodeIdentity) {
+        self.due_at = (reachability(identity) != self.written).then_some(Instant(0));
+    }
+
+    /// Writes the file if that is due. To be called only when the log holds these members durably:
+    /// else a crash could leave a voter of three that knows no peer.
+    ///
+    /// # Errors
+    /// When the disk fails. Without room it is tried again later.
+    pub(crate) fn write_if_due<I: Io>(
+        &mut self,
+        io: &mut I,
+        identity: &NodeIdentity,
+    ) -> Result<(), IdentityError> {
+        if self.due_at.is_none_or(|at| at > io.now()) {
+            return Ok(());
+        }
+        match DataDir::set_reachability(io, reachability(identity)) {
+            Ok(()) => (self.written, self.due_at) = (reachability(identity), None),
+            Err(error) if error.is_shortage() => {
+                if self.due_at.replace(io.now() + RESOURCE_RETRY_INTERVAL) == Some(Instant(0)) {
+                    warn!(%error, "cannot write the members yet: it is tried again");
+                }
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,452 @@
+//! Connections to and from the other members: which one carries which messages.
+//!
+//! Owned by the node. Each pair of members has two connections. A node sends its messages on the
+//! one that it dialled, and receives on the one that its peer dialled. So every connection is
+//! one-way after its handshake, and a broken direction breaks nothing else. How a member is
+//! dialled: [`super::dial`].
+//!
+//! A message to a peer that is not connected is dropped. The core sends again what matters once the
+//! connection is established ([`loggos_paxos::Input::PeerConnected`]).
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use loggos_base::rng::Rng;
+use loggos_base::{Batch, BlockPool, Extent, GroupId, IdMap, Instant, NodeId};
+use loggos_io::{CloseReason, ConnId, Io, LookupId, Net, SendPart};
+use loggos_paxos::Message;
+use tracing::{debug, info, warn};
+
+use super::connection::{Received, Timing};
+use super::dial::Outbound;
+use super::member_clocks::MemberClocks;
+use super::member_coverage::{Holdings, MemberCoverage};
+use super::peer_durability::PeerDurability;
+use super::peer_events::{PeerEvent, PeerOrigin, PeerState};
+use crate::node::membership::identity::NodeIdentity;
+use crate::wire::{
+    Alive, FrameDecoder, FrameKind, HelloRole, Standing, WireError, decode_alive, decode_message,
+};
+
+/// A connection that a member dialled.
+#[derive(Debug)]
+struct Inbound {
+    node: NodeId,
+    standing: Standing,
+    feature_level_max: u16,
+    decoder: FrameDecoder,
+    received: Received,
+}
+
+/// All connections to and from the other members.
+#[derive(Debug)]
+pub(crate) struct Peers {
+    identity: NodeIdentity,
+    group: GroupId,
+    pool: BlockPool,
+    rng: Rng,
+    timing: Timing,
+    outbound: Vec<Outbound>,
+    inbound: IdMap<ConnId, Inbound>,
+    /// Connections with former members, until [`Peers::tick`] closes them.
+    closing: Vec<ConnId>,
+    durability: PeerDurability,
+    coverage: MemberCoverage,
+    clocks: MemberClocks,
+}
+
+impl Peers {
+    /// No member is connected; [`Peers::tick`] dials. `extent`: how far this node's disk has come.
+    pub(crate) fn new(
+        identity: NodeIdentity,
+        group: GroupId,
+        pool: BlockPool,
+        election_timeout: Duration,
+        seed: u64,
+        extent: Extent,
+    ) -> Peers {
+        let others = identity.members.iter().filter(|(id, _)| *id != identity.node);
+        let outbound: Vec<_> =
+            others.map(|(id, address)| Outbound::new(*id, address.clone())).collect();
+        let (timing, rng) = (Timing::of(election_timeout), Rng::new(seed));
+        let (inbound, durability) = (IdMap::default(), PeerDurability::new(identity.node, extent));
+        let coverage = MemberCoverage::new(outbound.iter().map(Outbound::id));
+        let clocks = MemberClocks::default();
+        Peers {
+            identity,
+            group,
+            pool,
+            rng,
+            timing,
+            outbound,
+            inbound,
+            closing: Vec::new(),
+            durability,
+            coverage,
+            clocks,
+        }
+    }
+
+    /// Where the memory of messages comes from.
+    pub(crate) fn pool(&self) -> &BlockPool {
+        &self.pool
+    }
+
+    /// Whether events of this connection belong here.
+    pub(crate) fn owns(&self, conn: ConnId) -> bool {
+        self.inbound.contains_key(&conn)
+            || self.outbound.iter().any(|peer| peer.owns(conn))
+            || self.closing.contains(&conn)
+    }
+
+    /// Takes over the members of this identity. Returns those that are not connected any more.
+    pub(crate) fn set_members(&mut self, identity: &NodeIdentity) -> Vec<NodeId> {
+        let Peers { outbound, inbound, closing, .. } = self;
+        let gone: Vec<_> =
+            outbound.extract_if(.., |peer| !peer.is_among(&identity.members)).collect();
+        closing.extend(gone.iter().flat_map(Outbound::conns));
+        closing.extend(
+            inbound.extract_if(|_, from| !identity.is_member(from.node)).map(|(conn, _)| conn),
+        );
+        for (id, address) in identity.members.iter().filter(|(id, _)| *id != identity.node) {
+            if outbound.iter().all(|peer| peer.id() != *id) {
+                outbound.push(Outbound::new(*id, address.clone()));
+            }
+        }
+        self.coverage.set_members(outbound.iter().map(Outbound::id));
+        self.durability.retain(|node| identity.is_member(node));
+        self.clocks.retain(|node| identity.is_member(node));
+        self.identity.clone_from(identity);
+        gone.iter().map(Outbound::id).collect()
+    }
+
+    /// The highest feature level that the member knows, by its present connection; 0 without one.
+    pub(crate) fn feature_level_max(&self, id: NodeId) -> u16 {
+        self.inbound.values().find(|from| from.node == id).map_or(0, |from| from.feature_level_max)
+    }
+
+    /// Whether the member is connected, and was heard within this time.
+    pub(crate) fn answers(&self, id: NodeId, now: Instant, within: Duration) -> bool {
+        self.peer(id).is_some_and(|peer| peer.is_open() && now.since(peer.heard_at()) < within)
+    }
+
+    /// How far the members' disks had come, as far as this node knows.
+    pub(crate) fn durability(&self) -> &PeerDurability {
+        &self.durability
+    }
+
+    /// What time of day it is for the other members.
+    pub(crate) fn clocks(&self) -> &MemberClocks {
+        &self.clocks
+    }
+
+    /// Which slots the members' checkpoints cover, as far as this node knows.
+    pub(crate) fn coverage(&self) -> &MemberCoverage {
+        &self.coverage
+    }
+
+    /// This node's disk has come so far, and holds this.
+    pub(crate) fn advance(&mut self, extent: Extent, holdings: Holdings) {
+        self.durability.advance(extent);
+        self.coverage.set_own(holdings);
+    }
+
+    fn peer(&self, id: NodeId) -> Option<&Outbound> {
+        self.outbound.iter().find(|peer| peer.id() == id)
+    }
+
+    fn peer_mut(&mut self, id: NodeId) -> &mut Outbound {
+        let peer = self.outbound.iter_mut().find(|peer| peer.id() == id);
+        peer.expect("only members connect")
+    }
+
+    fn owner_mut(&mut self, conn: ConnId) -> Option<&mut Outbound> {
+        self.outbound.iter_mut().find(|peer| peer.owns(conn))
+    }
+
+    /// Whether messages to the peer would be sent now.
+    pub(crate) fn is_connected(&self, id: NodeId) -> bool {
+        self.peer(id).is_some_and(Outbound::is_open)
+    }
+
+    /// The connected member after `id`, in a round; the first one after none.
+    pub(crate) fn connected_after(&self, id: Option<NodeId>) -> Option<NodeId> {
+        let at = self.outbound.iter().position(|peer| Some(peer.id()) == id);
+        let (before, after) = self.outbound.split_at(at.map_or(0, |at| at + 1));
+        after.iter().chain(before).find(|peer| peer.is_open()).map(Outbound::id)
+    }
+
+    /// Bytes that wait to be sent to the peer.
+    pub(crate) fn queued_bytes(&self, id: NodeId) -> usize {
+        let queue = self.peer(id).and_then(Outbound::queue);
+        queue.map_or(0, |queue| queue.queued_bytes())
+    }
+
+    /// Bytes of memory that the peer's send queue keeps alive.
+    pub(crate) fn queued_memory_bytes(&self, id: NodeId) -> usize {
+        let queue = self.peer(id).and_then(Outbound::queue);
+        queue.map_or(0, |queue| queue.memory_bytes())
+    }
+
+    /// What is known of the member since it was last dialled.
+    pub(crate) fn state(&self, id: NodeId) -> PeerState<'_> {
+        self.peer(id).map_or(PeerState::Waiting("it is not dialled"), Outbound::state)
+    }
+
+    /// Why the member and this node refuse each other, if they do.
+    pub(crate) fn refusal(&self, id: NodeId) -> Option<&str> {
+        match self.state(id) {
+            PeerState::Refused(why) => Some(why),
+            _ => None,
+        }
+    }
+
+    // ---- ending connections -----------------------------------------------------------------
+
+    /// Closes every connection that was dialled from here, and dials anew at once: what the peers
+    /// said of themselves may be outdated.
+    pub(crate) fn redial_all<I: Io>(&mut self, io: &mut I, events: &mut Vec<PeerEvent>) {
+        events.extend(self.outbound.iter_mut().filter_map(|peer| peer.restart(io)));
+    }
+
+    /// Sets the node's identity, and closes the connections that it does not permit.
+    pub(crate) fn enforce<I: Io>(
+        &mut self,
+        io: &mut I,
+        identity: NodeIdentity,
+        events: &mut Vec<PeerEvent>,
+    ) {
+        self.identity = identity;
+        let Peers { identity, outbound, rng, inbound, .. } = self;
+        events.extend(outbound.iter_mut().filter_map(|peer| peer.enforce(io, identity, rng)));
+        let permits = |peer: &Inbound| identity.check_standing(peer.node, &peer.standing).is_ok();
+        close_inbound_unless(io, inbound, permits, events);
+    }
+
+    /// Closes the connections that the known extents of the members' disks do not permit.
+    fn close_outdated<I: Io>(&mut self, io: &mut I, events: &mut Vec<PeerEvent>) {
+        if !self.durability.take_changed() {
+            return;
+        }
+        let Peers { durability, outbound, rng, inbound, .. } = self;
+        let closed =
+            outbound.iter_mut().filter_map(|peer| peer.close_outdated(io, durability, rng));
+        events.extend(closed);
+        let permits = |peer: &Inbound| !durability.is_outdated(peer.node, &peer.standing);
+        close_inbound_unless(io, inbound, permits, events);
+    }
+
+    // ---- sending ----------------------------------------------------------------------------
+
+    /// Queues a message; drops it if the peer is not connected.
+    pub(crate) fn push(&mut self, to: NodeId, message: &Message<Batch>) {
+        if let Some(peer) = self.outbound.iter_mut().find(|peer| peer.id() == to) {
+            peer.push(message, self.group);
+        }
+    }
+
+    /// Dials the members that are due, gives up what takes too long, and sends keepalives.
+    pub(crate) fn tick<I: Io>(&mut self, io: &mut I) {
+        self.closing.drain(..).for_each(|conn| Net::close(io, conn));
+        let Peers { group, timing, rng, inbound, durability, coverage, .. } = self;
+        for peer in &mut self.outbound {
+            let from = inbound.values().find(|inbound| inbound.node == peer.id());
+            let received = from.map(|inbound| inbound.received).unwrap_or_default();
+            peer.tick(io, *timing, received, (*group, &*durability, coverage.own()), rng);
+        }
+    }
+
+    /// When [`Peers::tick`] has something to do next.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.outbound.iter().map(|peer| peer.next_deadline(self.timing)).min()
+    }
+
+    /// Starts sending what is queued.
+    pub(crate) fn flush<I: Io>(&mut self, io: &mut I) {
+        self.outbound.iter_mut().for_each(|peer| peer.flush(io));
+    }
+
+    // ---- events -----------------------------------------------------------------------------
+
+    /// The member has completed the handshake on a connection that it dialled, and sends on no
+    /// other from now on. Returns the connection that this one replaces: it must be closed.
+    pub(crate) fn adopt(
+        &mut self,
+        now: Instant,
+        conn: ConnId,
+        (node, standing, feature_level_max): (NodeId, Standing, u16),
+        decoder: FrameDecoder,
+    ) -> Option<ConnId> {
+        let replaced = self.inbound.iter().find(|(_, old)| old.node == node).map(|(id, _)| *id);
+        if let Some(old) = replaced {
+            debug!(peer = %node, "the peer has replaced its connection");
+            self.inbound.remove(&old);
+        }
+        if self.identity.founding.is_some() {
+            self.durability.on_handshake(node, &standing);
+        }
+        let received = Received::default();
+        self.inbound.insert(conn, Inbound { node, standing, feature_level_max, decoder, received });
+        self.peer_mut(node).on_inbound(now);
+        replaced
+    }
+
+    /// A look-up that [`Peers::tick`] asked for has completed.
+    pub(crate) fn on_looked_up<I: Io>(
+        &mut self,
+        io: &mut I,
+        lookup: LookupId,
+        addresses: std::io::Result<Vec<SocketAddr>>,
+    ) {
+        if let Some(peer) = self.outbound.iter_mut().find(|peer| peer.awaits(lookup)) {
+            peer.on_looked_up(io, addresses, &mut self.rng);
+        }
+    }
+
+    /// A connection that [`Peers::tick`] asked for is open: begins the handshake.
+    pub(crate) fn on_connected<I: Io>(&mut self, io: &mut I, conn: ConnId) {
+        if let Some(peer) = self.outbound.iter_mut().find(|peer| peer.owns(conn)) {
+            let mut hello = self.identity.hello_to(peer.id(), self.group);
+            if let HelloRole::Peer { standing, .. } = &mut hello.role {
+                self.durability.fill(peer.id(), standing);
+            }
+            peer.on_connected(io, conn, &hello);
+        }
+    }
+
+    /// A send has completed.
+    pub(crate) fn on_sent(&mut self, conn: ConnId, parts: Vec<SendPart>) {
+        if let Some(peer) = self.owner_mut(conn) {
+            peer.on_sent(conn, parts);
+        }
+    }
+
+    /// Bytes have arrived on a connection that belongs here.
+    pub(crate) fn on_received<I: Io>(
+        &mut self,
+        io: &mut I,
+        conn: ConnId,
+        bytes: &[u8],
+        events: &mut Vec<PeerEvent>,
+    ) {
+        if self.inbound.contains_key(&conn) {
+            self.on_messages(io, conn, bytes, events);
+        } else {
+            let Peers { outbound, identity, pool, rng, durability, .. } = self;
+            if let Some(peer) = outbound.iter_mut().find(|peer| peer.owns(conn)) {
+                let known = (&*pool, &*identity, durability);
+                let event = peer.on_received(io, conn, bytes, known, rng);
+                if let Some(PeerEvent::Connected(_)) = event {
+                    // Its first keepalive goes before everything else.
+                    self.tick(io);
+                }
+                events.extend(event);
+            }
+        }
+        self.close_outdated(io, events);
+    }
+
+    /// Bytes have arrived on a connection that a member dialled.
+    fn on_messages<I: Io>(
+        &mut self,
+        io: &mut I,
+        conn: ConnId,
+        bytes: &[u8],
+        events: &mut Vec<PeerEvent>,
+    ) {
+        let now = io.now();
+        let inbound = self.inbound.get_mut(&conn).expect("the caller has checked");
+        let (node, incarnation) = (inbound.node, inbound.standing.incarnation);
+        let mut alive = None;
+        if let Err(error) = inbound.receive(self.group, bytes, &self.pool, events, &mut alive) {
+            warn!(peer = %node, %error, "closing a connection: protocol error");
+            Net::close(io, conn);
+            self.inbound.remove(&conn);
+            events.push(PeerEvent::Lost(node));
+        }
+        let known = self.identity.configuration.as_ref().and_then(|known| known.member(node));
+        if let Some(alive) = alive.as_ref().filter(|_| known.is_none_or(|member| member.votes)) {
+            self.clocks.record(now, node, alive.time_of_day_ms);
+        }
+        let peer = self.peer_mut(node);
+        peer.on_heard(now);
+        if let Some(alive) = alive {
+            peer.on_alive(now, &alive);
+            // Only a member that this node reaches counts: where that fails, another member's disk
+            // may be at the address.
+            let is_reached = peer.is_open();
+            if is_reached && self.identity.founding.is_some() {
+                self.durability.learn(&alive.extents);
+                self.durability.retain(|node| self.identity.is_member(node));
+                self.coverage.learn(node, incarnation, alive.covered);
+                self.coverage.learn_held(node, alive.held);
+            }
+        }
+    }
+
+    /// A connection that belongs here has ended.
+    pub(crate) fn on_closed(
+        &mut self,
+        now: Instant,
+        conn: ConnId,
+        reason: &CloseReason,
+        events: &mut Vec<PeerEvent>,
+    ) {
+        self.closing.retain(|other| *other != conn);
+        if let Some(inbound) = self.inbound.remove(&conn) {
+            info!(peer = %inbound.node, %reason, "the connection from the peer has ended");
+            events.push(PeerEvent::Lost(inbound.node));
+        } else if let Some(peer) = self.outbound.iter_mut().find(|peer| peer.owns(conn)) {
+            events.extend(peer.on_closed(now, conn, reason, &mut self.rng));
+        }
+    }
+}
+
+fn close_inbound_unless<I: Io>(
+    io: &mut I,
+    inbound: &mut IdMap<ConnId, Inbound>,
+    permits: impl Fn(&Inbound) -> bool,
+    events: &mut Vec<PeerEvent>,
+) {
+    inbound.retain(|conn, inbound| {
+        let stays = permits(inbound);
+        if !stays {
+            Net::close(io, *conn);
+            events.push(PeerEvent::Lost(inbound.node));
+        }
+        stays
+    });
+}
+
+impl Inbound {
+    /// Decodes what has arrived. `alive` is set to the last keepalive among the bytes, if there is
+    /// one.
+    fn receive(
+        &mut self,
+        group: GroupId,
+        bytes: &[u8],
+        pool: &BlockPool,
+        events: &mut Vec<PeerEvent>,
+        alive: &mut Option<Alive>,
+    ) -> Result<(), WireError> {
+        self.received.bytes += bytes.len() as u64;
+        let mut rest = bytes;
+        while let Some(frame) = self.decoder.next(&mut rest, pool)? {
+            if frame.group != group {
+                let why = "it is for another group";
+                return Err(WireError::Malformed { kind: frame.kind, why });
+            }
+            if frame.kind == FrameKind::Alive {
+                let reported = decode_alive(&frame)?;
+                self.received.conn = reported.line;
+                *alive = Some(reported);
+                continue;
+            }
+            let message = decode_message(frame, pool)?;
+            let Standing { cluster, incarnation, .. } = self.standing;
+            let origin = PeerOrigin { incarnation, is_founded: cluster.is_some() };
+            events.push(PeerEvent::Message(self.node, origin, message));
+        }
+        Ok(())
+    }
+}

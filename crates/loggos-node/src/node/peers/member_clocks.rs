@@ -1,0 +1,104 @@
+//! What time of day it is, as far as the members agree.
+//!
+//! Owned by [`super::links::Peers`]. Each member reports its time of day with its keepalives. The
+//! leader dates records by its own clock while that is within [`OFF_MAX`] of the quorum's, and by
+//! the quorum's otherwise. So one host whose clock jumps neither misdates records nor decides how
+//! old they are.
+//!
+//! The quorum's time of day is the lowest among the members of the accept quorum whose clocks are
+//! highest: no minority can advance it, and none can hold it back.
+
+use std::time::Duration;
+
+use loggos_base::{Instant, NodeId};
+
+/// A clock that is further off than this does not date records.
+const OFF_MAX: Duration = Duration::from_secs(5);
+/// A report that is older than this does not count: the member's clock may have been set since.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(30);
+
+/// What time of day a member has reported.
+#[derive(Clone, Copy, Debug)]
+struct Report {
+    node: NodeId,
+    time_of_day_ms: u64,
+    heard_at: Instant,
+}
+
+/// The latest reports of the other members.
+#[derive(Debug, Default)]
+pub(crate) struct MemberClocks {
+    reports: Vec<Report>,
+}
+
+impl MemberClocks {
+    /// A member reports its time of day.
+    pub(crate) fn record(&mut self, now: Instant, node: NodeId, time_of_day_ms: u64) {
+        self.reports.retain(|report| report.node != node);
+        self.reports.push(Report { node, time_of_day_ms, heard_at: now });
+    }
+
+    /// Forgets the nodes that are no members.
+    pub(crate) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
+        self.reports.retain(|report| is_member(report.node));
+    }
+
+    /// The time of day by the clocks of a quorum, of which this node's shows `own_ms`. `None`: too
+    /// few members have reported lately.
+    pub(crate) fn quorum_ms(&self, now: Instant, own_ms: u64, quorum: usize) -> Option<u64> {
+        let age = |report: &Report| now.since(report.heard_at);
+        let recent = self.reports.iter().filter(|report| age(report) <= REPORT_AGE_MAX);
+        let present = recent
+            .map(|report| report.time_of_day_ms.saturating_add(age(report).as_millis() as u64));
+        let mut clocks: Vec<u64> = present.chain([own_ms]).collect();
+        clocks.sort_unstable();
+        clocks.len().checked_sub(quorum).map(|at| clocks[at])
+    }
+
+    /// The time of day for records that arrive now: see the module.
+    pub(crate) fn timestamp_ms(&self, now: Instant, own_ms: u64, quorum: usize) -> u64 {
+        let agreed = self.quorum_ms(now, own_ms, quorum);
+        let is_off = |agreed: &u64| u128::from(agreed.abs_diff(own_ms)) > OFF_MAX.as_millis();
+        agreed.filter(is_off).unwrap_or(own_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY_MS: u64 = 24 * 3600 * 1000;
+
+    fn clocks(of_others: &[u64]) -> MemberClocks {
+        let mut clocks = MemberClocks::default();
+        for (node, time_of_day_ms) in (2..).map(NodeId).zip(of_others) {
+            clocks.record(Instant(0), node, *time_of_day_ms);
+        }
+        clocks
+    }
+
+    #[test]
+    fn one_clock_decides_nothing() {
+        let (now, right) = (Instant(0), 100 * DAY_MS);
+        for wrong in [right + 9 * DAY_MS, right - 9 * DAY_MS] {
+            // This node's clock, or another one's.
+            assert_eq!(clocks(&[right, right]).quorum_ms(now, wrong, 2), Some(right));
+            assert_eq!(clocks(&[right, right]).timestamp_ms(now, wrong, 2), right);
+            assert_eq!(clocks(&[right, wrong]).quorum_ms(now, right, 2), Some(right));
+            assert_eq!(clocks(&[right, wrong]).timestamp_ms(now, right, 2), right);
+            let five = clocks(&[right, wrong, right, wrong]);
+            assert_eq!(five.quorum_ms(now, right, 3), Some(right));
+        }
+        assert_eq!(clocks(&[right, right]).timestamp_ms(now, right + 4000, 2), right + 4000);
+    }
+
+    #[test]
+    fn reports_advance_and_expire() {
+        let clocks = clocks(&[50_000]);
+        let at = |s| Instant(0) + Duration::from_secs(s);
+        assert_eq!(clocks.quorum_ms(at(10), 900_000, 2), Some(60_000));
+        assert_eq!(clocks.quorum_ms(at(31), 900_000, 2), None);
+        assert_eq!(clocks.timestamp_ms(at(31), 900_000, 2), 900_000);
+        assert_eq!(MemberClocks::default().quorum_ms(at(0), 7, 1), Some(7));
+    }
+}

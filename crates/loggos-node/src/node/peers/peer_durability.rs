@@ -1,0 +1,237 @@
+//! What the members remember of each other's disks, so that an older copy of a disk is refused.
+//!
+//! Owned by [`super::links::Peers`]. Example: somebody restores yesterday's disk image of a member.
+//! The directory is the member's own, but it lacks promises and acceptances that leaders have
+//! counted since. If the member were let in, it could help to elect a leader that knows nothing of
+//! them, and acknowledged records would be lost.
+//!
+//! So each member reports to the others how far its disk has come ([`Extent`]), four times in an
+//! election timeout and with each handshake. The others pass it on to each other: what one of them
+//! has heard is not lost with it. A member that starts with less than is remembered of its earlier
+//! lives is refused by its peers. It learns that from the refusal, and from then on talks to
+//! nobody, not even to members that remember nothing.
+//!
+//! The extents with which lives *began* are compared: an older copy that was let in somewhere
+//! grows, too. Each life has a random number of its own, so that a late handshake is not held
+//! against its sender.
+//!
+//! A node that has cut a torn write has lost nothing that it had reported. One that has cut damage
+//! counts that as a loss in its promise file before it cuts. So neither is refused. (A device that
+//! loses what it had flushed and leaves it blank looks like a torn write, and is detected here.)
+//!
+//! # What cannot be proved
+//!
+//! The processes remember this, not the disks. If no member is up and reachable that has seen the
+//! later state or heard of it, an older copy is taken for the member. So it is if the copy was made
+//! after the member's last report, a fourth of an election timeout before. Never restore an older
+//! copy.
+
+use loggos_base::{Extent, NodeId};
+use tracing::error;
+
+use crate::wire::{RefuseReason, Standing};
+
+/// The remedy for a member that runs from an older copy.
+const REMEDY: &str = "it runs from an older copy of its disk, or the disk has lost what it had \
+                      written: put back the disk as it was last, or give its place to a new node \
+                      with `loggos member replace`";
+
+/// How far the members' disks had come, as far as one node knows.
+#[derive(Debug)]
+pub(crate) struct PeerDurability {
+    node: NodeId,
+    /// This node's disk when this life began, and now.
+    initial: Extent,
+    current: Extent,
+    /// The other members' disks.
+    others: Vec<(NodeId, Extent)>,
+    /// A peer remembers more of this node than its disk holds.
+    runs_from_older_copy: bool,
+    /// Something was learnt that may end a connection.
+    has_changed: bool,
+}
+
+/// Whether a life that began with `initial` lacks what an earlier life had reported.
+fn is_overtaken(initial: &Extent, known: &Extent) -> bool {
+    known.life != 0 && known.life != initial.life && initial.lacks(known)
+}
+
+impl PeerDurability {
+    pub(crate) fn new(node: NodeId, initial: Extent) -> PeerDurability {
+        PeerDurability {
+            node,
+            initial,
+            current: initial,
+            others: Vec::new(),
+            runs_from_older_copy: false,
+            has_changed: false,
+        }
+    }
+
+    /// This node's disk has come so far.
+    pub(crate) fn advance(&mut self, current: Extent) {
+        self.current = current;
+    }
+
+    /// How far this node's disk had come when this life began.
+    pub(crate) fn initial(&self) -> Extent {
+        self.initial
+    }
+
+    /// How far the member's disk had come; the default if nothing is known.
+    pub(crate) fn known(&self, node: NodeId) -> Extent {
+        let known = self.others.iter().find(|(known, _)| *known == node);
+        known.map_or(Extent::default(), |(_, extent)| *extent)
+    }
+
+    /// Adds the extents to what this node says of itself in a handshake with a member.
+    pub(crate) fn fill(&self, to: NodeId, standing: &mut Standing) {
+        (standing.holds, standing.remembers) = (self.initial, self.known(to));
+    }
+
+    /// Whether a member with this standing may be let in, and whether this node may talk to it.
+    pub(crate) fn check(
+        &self,
+        node: NodeId,
+        theirs: &Standing,
+    ) -> Result<(), (RefuseReason, String)> {
+        let known = self.known(node);
+        if self.runs_from_older_copy || is_overtaken(&self.initial, &theirs.remembers) {
+            let text = format!("node {} holds less than it had told: {REMEDY}", self.node);
+            return Err((RefuseReason::RunsFromOlderCopy, text));
+        }
+        if is_overtaken(&theirs.holds, &known) {
+            let Extent { promises, entries, .. } = theirs.holds;
+            let text = format!(
+                "node {node} holds {promises} promises and {entries} entries of its log, and had \
+                 told of {} and {}: {REMEDY}",
+                known.promises, known.entries
+            );
+            return Err((RefuseReason::OlderCopy, text));
+        }
+        Ok(())
+    }
+
+    /// A connection with the member is established; it had this standing.
+    pub(crate) fn on_handshake(&mut self, node: NodeId, theirs: &Standing) {
+        self.learn_one(node, theirs.holds);
+    }
+
+    /// A member reports the extents that it knows.
+    pub(crate) fn learn(&mut self, extents: &[(NodeId, Extent)]) {
+        extents.iter().for_each(|(node, extent)| self.learn_one(*node, *extent));
+    }
+
+    fn learn_one(&mut self, node: NodeId, reported: Extent) {
+        if reported.life == 0 {
+            return;
+        }
+        if node == self.node {
+            if is_overtaken(&self.initial, &reported) {
+                self.on_refused();
+            }
+            return;
+        }
+        match self.others.iter_mut().find(|(known, _)| *known == node) {
+            None => self.others.push((node, reported)),
+            // An outdated report, or an older copy: what is known stays.
+            Some((_, known)) if reported.lacks(known) => {}
+            Some((_, known)) => {
+                self.has_changed |= known.life != reported.life;
+                *known = reported;
+            }
+        }
+    }
+
+    /// Forgets the nodes that are no members.
+    pub(crate) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
+        self.others.retain(|(node, _)| is_member(*node));
+    }
+
+    /// A peer refuses this node because it remembers more of it.
+    pub(crate) fn on_refused(&mut self) {
+        if !std::mem::replace(&mut self.runs_from_older_copy, true) {
+            self.has_changed = true;
+            error!("this node holds less than it had told its peers: {REMEDY}");
+        }
+    }
+
+    /// Whether [`PeerDurability::is_outdated`] may have changed since the last call.
+    pub(crate) fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
+    }
+
+    /// Whether a connection with a member of this standing must end. Either the member has
+    /// restarted, or is an older copy, which the next handshake shows; or this node is one.
+    pub(crate) fn is_outdated(&self, node: NodeId, theirs: &Standing) -> bool {
+        self.runs_from_older_copy || is_overtaken(&theirs.holds, &self.known(node))
+    }
+
+    /// The extents that this node reports to the members.
+    pub(crate) fn report(&self) -> Vec<(NodeId, Extent)> {
+        self.others.iter().copied().chain([(self.node, self.current)]).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(life: u64, entries: u64) -> Extent {
+        Extent { life, losses: 0, promises: 3, entries }
+    }
+
+    fn standing(holds: Extent) -> Standing {
+        Standing { holds, ..Standing::default() }
+    }
+
+    fn reason(durability: &PeerDurability, node: u16, theirs: &Standing) -> Option<RefuseReason> {
+        durability.check(NodeId(node), theirs).err().map(|(reason, _)| reason)
+    }
+
+    #[test]
+    fn refuses_only_older_copies() {
+        let mut durability = PeerDurability::new(NodeId(1), at(1, 50));
+        durability.on_handshake(NodeId(2), &standing(at(20, 100)));
+        durability.learn(&[(NodeId(2), at(20, 130)), (NodeId(3), at(30, 70))]);
+        assert_eq!(
+            reason(&durability, 2, &standing(at(20, 100))),
+            None,
+            "a late handshake of the same life"
+        );
+        assert_eq!(reason(&durability, 2, &standing(at(21, 130))), None);
+        let older = standing(at(21, 129));
+        assert_eq!(reason(&durability, 2, &older), Some(RefuseReason::OlderCopy));
+        assert_eq!(reason(&durability, 3, &standing(at(31, 60))), Some(RefuseReason::OlderCopy));
+        // Damage was cut, and counted as a loss before.
+        let cut = Extent { losses: 1, ..at(21, 90) };
+        assert_eq!(reason(&durability, 2, &standing(cut)), None);
+    }
+
+    #[test]
+    fn older_copy_talks_to_nobody() {
+        let mut older = PeerDurability::new(NodeId(2), at(21, 40));
+        let knows = Standing { remembers: at(20, 41), ..standing(at(1, 1)) };
+        let refused = Some(RefuseReason::RunsFromOlderCopy);
+        assert_eq!(reason(&older, 1, &knows), refused);
+        let ignorant = standing(at(3, 1));
+        assert_eq!(reason(&older, 3, &ignorant), None);
+        older.learn(&[(NodeId(2), at(20, 41))]);
+        assert!(older.take_changed() && older.is_outdated(NodeId(3), &ignorant));
+        assert_eq!(reason(&older, 3, &ignorant), refused);
+    }
+
+    /// Node 3 has let an older copy in, and learns later what that lacks.
+    #[test]
+    fn late_report_ends_the_connection() {
+        let mut durability = PeerDurability::new(NodeId(3), at(3, 1));
+        let older = standing(at(21, 40));
+        durability.on_handshake(NodeId(2), &older);
+        durability.take_changed();
+        durability.learn(&[(NodeId(2), at(21, 45)), (NodeId(2), at(20, 90))]);
+        assert!(durability.take_changed() && durability.is_outdated(NodeId(2), &older));
+        // An outdated report of the copy does not replace what is known.
+        durability.learn(&[(NodeId(2), at(21, 60))]);
+        assert_eq!(durability.known(NodeId(2)), at(20, 90));
+    }
+}

@@ -1,0 +1,42 @@
+//! What [`super::links`] reports of the members: events of their connections, and what each member
+//! has said of itself.
+
+use loggos_base::{Batch, Founding, Incarnation, NodeId};
+use loggos_paxos::Message;
+
+use crate::wire::Standing;
+
+/// What happens on the peers' connections.
+#[derive(Debug)]
+pub(crate) enum PeerEvent {
+    /// Messages can be sent to the peer. What was sent before may be lost.
+    Connected(NodeId),
+    /// The connection on which messages were sent to the peer has ended.
+    Disconnected(NodeId),
+    /// The connection on which the peer sent has ended.
+    Lost(NodeId),
+    /// A peer says that this node was removed from the cluster.
+    Removed,
+    /// A message has arrived.
+    Message(NodeId, PeerOrigin, Message<Batch>),
+}
+
+/// The data directory from which a member runs, as it said in the handshake.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PeerOrigin {
+    /// The incarnation of the directory.
+    pub(crate) incarnation: Incarnation,
+    /// The member knows the founding of its cluster.
+    pub(crate) is_founded: bool,
+}
+
+/// What is known of a member since it was last dialled.
+#[derive(Debug)]
+pub(crate) enum PeerState<'a> {
+    /// No reply yet, with the reason as far as it is known.
+    Waiting(&'a str),
+    /// The member refuses this node, or this node the member: why.
+    Refused(&'a str),
+    /// Connected: what the member said of itself, and the founding that it has accepted.
+    Open(Standing, Option<&'a Founding>),
+}

@@ -1,0 +1,7 @@
+//! Background work: checkpoints, segment compaction, retention, and the passing of time.
+
+pub(crate) mod checkpoints;
+pub(crate) mod compaction;
+pub(crate) mod log_time;
+pub(crate) mod retention;
+pub(crate) mod ticker;

@@ -1,0 +1,377 @@
+//! Compaction: the leader proposes the oldest kept records once more, so that the segments in which
+//! they stand among trimmed ones can go.
+//!
+//! Owned by the node. The copies are chosen like any value (`state/relocation.rs`), and the
+//! log only ever loses its beginning. So recovery, snapshots, the scrub and repairs need no second
+//! kind of file, and a crash or a new leader at any moment loses nothing but work.
+//!
+//! A *pass* begins when the log takes 1.5 times the bytes of its kept records, and a slack. It ends
+//! when that is down to 1.25 times, or when everything has moved once. It works in *rounds*
+//! ([`round`]): read a few megabytes of records, sort them by log and position, propose them. A log
+//! that has begun to move goes on to its tail, so its records stay together.
+//!
+//! Logs that are being trimmed take more than their bytes with nothing dead between them. To copy
+//! them would add to the log what their trims are about to free, and so call for the next pass. So
+//! a pass ends at 1.44 times where it meets one, and only notes in which slot it begins. Its
+//! records move where the log is over 1.75 times, and only those that are in the way.
+//!
+//! A slot that no member can read stops the compaction, until an operator abandons it. Then a pass
+//! goes past that slot, and puts a marked record without a body at each lost position.
+//!
+//! Guarantee: one read or one proposal is under way at a time, at [`BYTES_PER_S`] unless the log
+//! nears twice its records' size. But for a new leader's first two, a pass copies each record once,
+//! after at least a sixteenth of the kept bytes was appended or trimmed.
+
+mod round;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tracing::{debug, info, warn};
+
+use crate::node::catch_up::log_reader::LogReader;
+use crate::node::limits::CompactionCounters;
+use crate::node::options::NodeOptions;
+use loggos_base::limits::MIB;
+use loggos_base::{Batch, Instant, LogId, Slot};
+use loggos_io::Io;
+use loggos_log::{Log, NotStored};
+use loggos_state::{BatchBuilder, StateMachine};
+
+use round::{Horizons, MovingLog, Round, ScanStep, first_unscanned};
+
+/// How many bytes per second are read and proposed, together, while space is not short.
+const BYTES_PER_S: u64 = 64 * MIB as u64;
+/// The most logs whose size is added up in one turn.
+const LOGS_PER_TURN_MAX: usize = 1024;
+/// The least slack, in segments: the first and the last one are in use in part.
+const SLACK_SEGMENTS_MIN: u64 = 4;
+/// The pause before a read is tried again for which the log had no room.
+const BUSY_PAUSE: Duration = Duration::from_millis(10);
+
+// How far the log is over the size of its records, in sixteenths of that and eighths of the slack.
+const EXCESS_TO_END: u64 = 4;
+const EXCESS_TO_END_TRIMMED: u64 = 7;
+const EXCESS_TO_BEGIN: u64 = 8;
+const EXCESS_TO_HURRY: u64 = 12;
+
+#[derive(Debug, Default)]
+enum CompactionStep {
+    #[default]
+    Idle,
+    /// Adds up the kept bytes; these `logs` are left.
+    Measuring {
+        logs: Vec<LogId>,
+        bytes: u64,
+    },
+    Scanning(Round),
+    /// Waits for the slot at the round's cursor.
+    Reading(Round),
+    Proposing(Round),
+}
+
+#[derive(Debug)]
+struct Pass {
+    /// The last applied slot when it began.
+    last: Slot,
+    /// The logs that have begun to move.
+    moving: BTreeMap<LogId, MovingLog>,
+    /// The kept bytes when it began.
+    live_bytes: u64,
+    /// Bytes of the entries that were proposed.
+    written_bytes: u64,
+}
+
+/// The compaction of a group, as far as this replica leads it.
+#[derive(Debug)]
+pub(crate) struct Compaction {
+    slack_bytes: u64,
+    slack_bytes_min: u64,
+    round_bytes: usize,
+    value_bytes_max: usize,
+    /// How often the sizes are compared.
+    interval: Duration,
+    builder: BatchBuilder,
+    step: CompactionStep,
+    pass: Option<Pass>,
+    /// The present pass, or the last one, has dealt with the logs that begin below this slot.
+    scanned: Slot,
+    /// Nothing is done before then, nor before this slot is applied.
+    resume_at: Instant,
+    proposed: Slot,
+    live_bytes: u64,
+    measure_at: Instant,
+    /// How much more than `live_bytes` the last whole pass has written. Without it, records that
+    /// cannot be packed as tightly as estimated would be copied for ever.
+    overhead_bytes: u64,
+    /// That counts while at least so many bytes are kept.
+    overhead_live_bytes_min: u64,
+    /// A pass has ended since this replica leads. The first one tells nothing of the overhead: it
+    /// may finish what another leader has begun, and then copy those records once more.
+    has_passed: bool,
+    is_urgent: bool,
+    /// The lost slots that an operator has given up.
+    abandoned: BTreeSet<Slot>,
+    counters: CompactionCounters,
+}
+
+impl Compaction {
+    pub(crate) fn new(options: &NodeOptions) -> Compaction {
+        let slack_bytes_min = SLACK_SEGMENTS_MIN * options.log.segment_bytes;
+        Compaction {
+            slack_bytes: options.compaction_slack_bytes.max(slack_bytes_min),
+            slack_bytes_min,
+            round_bytes: options.compaction_round_bytes,
+            value_bytes_max: options.value_bytes_max(),
+            interval: options.paxos.election_timeout,
+            builder: BatchBuilder::new(options.pool.clone()),
+            step: CompactionStep::Idle,
+            pass: None,
+            scanned: Slot::NONE,
+            resume_at: Instant::default(),
+            proposed: Slot::NONE,
+            live_bytes: 0,
+            measure_at: Instant::default(),
+            overhead_bytes: 0,
+            overhead_live_bytes_min: 0,
+            has_passed: false,
+            is_urgent: false,
+            abandoned: BTreeSet::new(),
+            counters: CompactionCounters::default(),
+        }
+    }
+
+    pub(crate) fn counters(&self) -> CompactionCounters {
+        self.counters
+    }
+
+    /// Whether a pass is under way.
+    pub(crate) fn is_running(&self) -> bool {
+        self.pass.is_some()
+    }
+
+    /// This replica has stopped leading. The state tells the next leader where to go on.
+    pub(crate) fn stop(&mut self) {
+        self.counters.interrupted += u64::from(self.pass.take().is_some());
+        (self.step, self.proposed) = (CompactionStep::Idle, Slot::NONE);
+        (self.has_passed, self.scanned) = (false, Slot::NONE);
+        self.abandoned.clear();
+    }
+
+    /// The records of this slot may be replaced, if it still cannot be read when its turn comes.
+    pub(crate) fn abandon(&mut self, slot: Slot) {
+        if self.abandoned.insert(slot) {
+            self.scanned = Slot::NONE;
+            warn!(%slot, "an operator gives up the records of a lost slot");
+        }
+    }
+
+    /// When [`Compaction::advance`] has something to do, where `applied` is the last applied slot.
+    pub(crate) fn next_deadline(&self, applied: Slot) -> Option<Instant> {
+        let waits = applied < self.proposed || matches!(self.step, CompactionStep::Reading(_));
+        (!waits).then_some(self.resume_at)
+    }
+
+    /// Takes one step, if it is time. To be called while this replica may propose: the returned
+    /// value must be proposed for `next_slot`.
+    pub(crate) fn advance<I: Io>(
+        &mut self,
+        io: &mut I,
+        next_slot: Slot,
+        machine: &StateMachine,
+        (log, reader): (&mut Log, &mut LogReader),
+    ) -> Option<Batch> {
+        let now = io.now();
+        if now < self.resume_at || machine.applied() < self.proposed {
+            return None;
+        }
+        let mut value = None;
+        self.step = match std::mem::take(&mut self.step) {
+            CompactionStep::Idle if self.measure_at <= now => {
+                self.begin_measuring(now, machine, log)
+            }
+            CompactionStep::Idle => self.begin_round(now, machine, log),
+            CompactionStep::Measuring { mut logs, mut bytes } => {
+                let some = logs.drain(logs.len().saturating_sub(LOGS_PER_TURN_MAX)..);
+                bytes += some.map(|log| machine.logs().live_bytes(log)).sum::<u64>();
+                if logs.is_empty() {
+                    (self.live_bytes, self.measure_at) = (bytes, now + self.interval);
+                    self.begin_round(now, machine, log)
+                } else {
+                    CompactionStep::Measuring { logs, bytes }
+                }
+            }
+            CompactionStep::Scanning(round) => self.scan(io, round, machine, (log, reader)),
+            CompactionStep::Reading(round) => self.take_read(now, round, reader),
+            CompactionStep::Proposing(_) if !log.has_room_for_copies() => self.pause(now),
+            CompactionStep::Proposing(mut round) => {
+                value = self.next_value(now, next_slot, &mut round, machine);
+                value.as_ref().map_or(CompactionStep::Idle, |_| CompactionStep::Proposing(round))
+            }
+        };
+        value
+    }
+
+    // ---- when, and how far ------------------------------------------------------------------
+
+    /// The highest slot that must go for the log to be within this excess.
+    fn last_slot_over(&self, excess: u64, live_bytes: u64, log: &Log) -> Slot {
+        let slack = if log.has_room() { self.slack_bytes } else { self.slack_bytes_min };
+        let has_overhead = live_bytes >= self.overhead_live_bytes_min;
+        let needed = live_bytes + if has_overhead { self.overhead_bytes } else { 0 };
+        let allowed = ((needed / 4 + slack / 2).saturating_mul(excess) / 4).saturating_add(needed);
+        log.last_slot_beyond(allowed).max(self.abandoned.last().copied().unwrap_or_default())
+    }
+
+    fn pause(&mut self, now: Instant) -> CompactionStep {
+        self.resume_at = now + self.interval;
+        CompactionStep::Idle
+    }
+
+    /// So many bytes were read or proposed.
+    fn throttle(&mut self, now: Instant, bytes: usize) {
+        if !self.is_urgent {
+            self.resume_at = now + Duration::from_nanos(bytes as u64 * 1_000_000_000 / BYTES_PER_S);
+        }
+    }
+
+    fn begin_measuring(
+        &mut self,
+        now: Instant,
+        machine: &StateMachine,
+        log: &Log,
+    ) -> CompactionStep {
+        let is_small = self.last_slot_over(EXCESS_TO_BEGIN, 0, log) < machine.first_needed_slot();
+        if is_small && self.pass.is_none() {
+            return self.pause(now);
+        }
+        CompactionStep::Measuring { logs: machine.logs().ids(), bytes: 0 }
+    }
+
+    /// Begins the next round, and a pass if that is due; or ends the pass.
+    fn begin_round(&mut self, now: Instant, machine: &StateMachine, log: &Log) -> CompactionStep {
+        let (first, live_bytes) = (machine.first_needed_slot(), self.live_bytes);
+        let over = |excess| self.last_slot_over(excess, live_bytes, log).min(machine.applied());
+        let [usual, trimmed, to_begin, to_hurry] =
+            [EXCESS_TO_END, EXCESS_TO_END_TRIMMED, EXCESS_TO_BEGIN, EXCESS_TO_HURRY].map(over);
+        // A sixth more of the records, and the same slack.
+        let copy_trimmed =
+            self.last_slot_over(EXCESS_TO_BEGIN, live_bytes * 7 / 6, log).min(trimmed);
+        let is_due = first_unscanned(machine, self.scanned) <= to_begin || first <= copy_trimmed;
+        if !log.has_room_for_copies() || (self.pass.is_none() && !is_due) {
+            return self.pause(now);
+        }
+        self.is_urgent = first <= to_hurry;
+        let pass = self.pass.get_or_insert_with(|| {
+            info!(%first, live_bytes, "compacting the log");
+            self.scanned = Slot::NONE;
+            Pass { last: machine.applied(), moving: BTreeMap::new(), live_bytes, written_bytes: 0 }
+        });
+        let [usual, trimmed, copy_trimmed] =
+            [usual, trimmed, copy_trimmed].map(|horizon| horizon.min(pass.last));
+        let horizons = Horizons { usual, trimmed, copy_trimmed };
+        if let Some(round) = Round::begin(machine, &pass.moving, horizons, self.scanned) {
+            return CompactionStep::Scanning(round);
+        }
+        info!(%first, written_bytes = pass.written_bytes, "compacted the log");
+        if std::mem::replace(&mut self.has_passed, true) && first > pass.last {
+            let live_bytes = live_bytes.max(pass.live_bytes);
+            self.overhead_live_bytes_min = live_bytes - live_bytes / 4;
+            self.overhead_bytes = pass.written_bytes.saturating_sub(live_bytes);
+        }
+        self.counters.passes += 1;
+        self.pass = None;
+        self.pause(now)
+    }
+
+    // ---- a round ----------------------------------------------------------------------------
+
+    fn scan<I: Io>(
+        &mut self,
+        io: &mut I,
+        mut round: Round,
+        machine: &StateMachine,
+        (log, reader): (&mut Log, &mut LogReader),
+    ) -> CompactionStep {
+        let now = io.now();
+        match round.scan(machine, log, self.round_bytes) {
+            ScanStep::Continue => CompactionStep::Scanning(round),
+            ScanStep::Done => self.end_scan(round),
+            ScanStep::Read(slot) => match reader.read_own(io, log, slot) {
+                Ok(()) => CompactionStep::Reading(round),
+                Err(NotStored::Busy | NotStored::NotDurable) => {
+                    self.resume_at = now + BUSY_PAUSE;
+                    CompactionStep::Scanning(round)
+                }
+                Err(NotStored::Missing) => self.end_early(now, round, "the slot has gone"),
+            },
+            ScanStep::Missing => {
+                let (slot, logs) = (round.cursor(), machine.logs());
+                let (lost, may_replace) =
+                    (log.unavailable().get(&slot), self.abandoned.contains(&slot));
+                if lost.is_some_and(|layout| round.pass_lost(layout, may_replace, logs)) {
+                    CompactionStep::Scanning(round)
+                } else {
+                    self.end_early(now, round, "the log lacks the slot")
+                }
+            }
+        }
+    }
+
+    fn take_read(
+        &mut self,
+        now: Instant,
+        mut round: Round,
+        reader: &mut LogReader,
+    ) -> CompactionStep {
+        match reader.take_own() {
+            None => CompactionStep::Reading(round),
+            Some(Ok(entry)) => {
+                let Some(layout) = &entry.layout else {
+                    return self.end_early(now, round, "its layout is not known");
+                };
+                self.counters.slot_read_max = self.counters.slot_read_max.max(round.cursor().0);
+                round.collect(layout, entry.batch.value());
+                self.throttle(now, entry.batch.entry_size());
+                CompactionStep::Scanning(round)
+            }
+            Some(Err(error)) => self.end_early(now, round, &error.to_string()),
+        }
+    }
+
+    /// The next slot cannot be read. The log reports and repairs damage by itself, so the round
+    /// ends before that slot, and a later one tries again.
+    fn end_early(&mut self, now: Instant, round: Round, why: &str) -> CompactionStep {
+        debug!(slot = %round.cursor(), why, "the compaction waits");
+        self.counters.waits += 1;
+        self.resume_at = now + self.interval;
+        self.end_scan(round)
+    }
+
+    fn end_scan(&mut self, mut round: Round) -> CompactionStep {
+        self.scanned = round.scanned();
+        self.pass.as_mut().expect("a round belongs to a pass").moving = round.end_scan();
+        CompactionStep::Proposing(round)
+    }
+
+    fn next_value(
+        &mut self,
+        now: Instant,
+        slot: Slot,
+        round: &mut Round,
+        machine: &StateMachine,
+    ) -> Option<Batch> {
+        round.fill(&mut self.builder, self.value_bytes_max);
+        if self.builder.is_empty() {
+            return None;
+        }
+        self.counters.records += u64::from(self.builder.records());
+        let value = self.builder.seal(machine.time_ms());
+        let bytes = value.entry_size();
+        self.pass.as_mut().expect("a round belongs to a pass").written_bytes += bytes as u64;
+        self.counters.bytes += bytes as u64;
+        self.proposed = slot;
+        self.throttle(now, bytes);
+        Some(value)
+    }
+}

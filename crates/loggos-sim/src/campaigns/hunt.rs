@@ -1,0 +1,210 @@
+//! Mutants: known bugs, each of which the simulator must detect within a budget of seeds.
+//!
+//! Called by `loggos sim --mutants`, in builds with the feature `mutants`. A mutant of the core
+//! that no seed detects is left to the explorer: connections keep their order, so no cluster loses
+//! one message and delivers the next. If a mutant survives both, a fault or a check is missing.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use loggos_mutants::{Mutant, hits, plant};
+
+use crate::explore::explore;
+use crate::explore::mutants::bounds;
+use crate::plan::{Focus, Limits};
+use crate::run::run;
+
+/// A mutant that the explorer finds for certain gets no more seeds than these.
+const SEEDS_BEFORE_EXPLORER: u64 = 64;
+
+/// What has detected a mutant.
+#[derive(Clone, Debug)]
+pub enum Detection {
+    /// The run of this seed, with its violation.
+    Seed(u64, String),
+    /// The explorer, after so many worlds.
+    Explorer(usize, String),
+}
+
+/// The result for one mutant.
+#[derive(Clone, Debug)]
+pub struct Hunt {
+    pub mutant: Mutant,
+    /// How many seeds were run.
+    pub seeds: u64,
+    /// How often the bug has changed a decision.
+    pub decisions: u64,
+    pub caught: Option<Detection>,
+}
+
+/// The test that detects a mutant which no simulated cluster can show.
+pub fn left_to_test(mutant: Mutant) -> Option<&'static str> {
+    match mutant {
+        // Segments are not used again yet, so no block holds an entry of an older use.
+        Mutant::StaleGenerationAccepted => Some("log::tests::mutants"),
+        // A slot in two segments of which the first alone has lost its footer: one world in
+        // thousands.
+        Mutant::OlderValueAfterFooterLoss => Some("log::tests::mutants"),
+        // Writes in flight that fill one segment and begin another, of which a power loss loses the
+        // first.
+        Mutant::SparesTakenForBlank => Some("log::tests::mutants"),
+        // Bit rot in an acknowledged last entry of a recycled segment: 260 seeds did not show it.
+        Mutant::DamageTakenForOldSector => Some("log::tests::mutants"),
+        // No simulated client ends its records in their checksums.
+        Mutant::OldSectorTakenForNew => Some("log::tests::mutants"),
+        // Whole footers of another life of the log come to no disk of the simulator; and a log that
+        // has lost its end, on a disk that may be damaged, is taken out whether the node sees it or
+        // not.
+        Mutant::FooterWithoutChain | Mutant::CheckpointAheadIgnored => Some("log::tests::mutants"),
+        // A damaged checkpoint beside a trimmed log takes a node out, whether that is right or not.
+        // And the core promises each ballot by itself, so that no promise is in entries alone.
+        Mutant::OneCheckpointSuffices | Mutant::PromiseTrimmedAway => Some("log::tests::mutants"),
+        // Slots that trickle for longer than a bound while a quorum needs the one before them.
+        // Where traffic is light, one append is in flight, so none follows the missing slot.
+        Mutant::ResendOnSilenceOnly => Some("paxos::core::tests::replication"),
+        // The missing slots must come from a peer that was away while the snapshot is written; and
+        // a copy must be accepted that another leader's value has replaced.
+        Mutant::OldSnapshotInstalled | Mutant::AnyCopyConfirmed => Some("node::snapshots::tests"),
+        // A leader proposes copies only when it has applied those before them. So a gap takes a
+        // value that outlives its leader, behind a whole lap of the next one.
+        Mutant::RelocatedBehindGap => Some("state_machine::relocation::tests"),
+        // The leadership ends with the epoch. So the later slot must have its quorum first, and a
+        // leader of the next epoch must have chosen another value for it meanwhile.
+        Mutant::ProposesBehindConfiguration => Some("paxos::core::tests::replication"),
+        // Only those clusters have TLS and tokens.
+        Mutant::MemberIdUnchecked
+        | Mutant::TokenCheckedAtProposalOnly
+        | Mutant::AppendScopeUnchecked
+        | Mutant::ReadScopeUnchecked
+        | Mutant::RevokedTokenServed
+        | Mutant::QuotaPerConnection => Some("sim::access"),
+        // All simulated nodes are of one version.
+        Mutant::FeatureLevelRaisedEarly => Some("node::changes::tests"),
+        // A client whose read gets no answer asks again, and hundreds of seeds see no harm.
+        Mutant::ConfirmedReadDropped => Some("paxos::read_index::tests"),
+        // The member gets a snapshot, which costs it time and nothing else.
+        Mutant::MemberLeftBehind => Some("node::member_coverage::tests"),
+        // Both copies of a promise are damaged: that takes a node out, whatever it does.
+        Mutant::DamagedPromiseTakenForNone => Some("log::tests::mutants"),
+        // A start with the flag finds the damage also without it, unless it is in what no start
+        // reads.
+        Mutant::CorruptionFlagIgnored => Some("log::tests::mutants"),
+        _ => None,
+    }
+}
+
+/// The focus for a mutant that needs hundreds of seeds without one.
+fn focus_for(mutant: Mutant) -> Option<Focus> {
+    match mutant {
+        Mutant::ClientQueueUnbounded => Some(Focus::FullQueues),
+        Mutant::ConfiguredWhenProposed
+        | Mutant::NewQuorumNotAsked
+        | Mutant::ReadsWhileEpochEnds
+        | Mutant::LearnerCounted
+        | Mutant::ConfigurationForgotten
+        | Mutant::SnapshotWithoutEpoch
+        | Mutant::ChangeDoneAtOnce
+        | Mutant::HeldBeforeDurable
+        | Mutant::WitnessDropsEarly => Some(Focus::Members),
+        Mutant::CutForgottenEarly => Some(Focus::LostVotes),
+        Mutant::StopWithoutTransfer => Some(Focus::Stops),
+        Mutant::ReleaseOfLaterLeases => Some(Focus::Transfers),
+        _ => None,
+    }
+}
+
+/// Runs seeds with one mutant from `first` on, until one has a violation.
+pub fn hunt(mutant: Mutant, first: u64, budget: u64, limits: &Limits) -> Hunt {
+    let mut hunt = Hunt { mutant, seeds: 0, decisions: 0, caught: None };
+    let focus = limits.focus.or(focus_for(mutant));
+    let limits = Limits { mutant: Some(mutant), focus, ..limits.clone() };
+    let budget = if bounds(mutant).is_some() { budget.min(SEEDS_BEFORE_EXPLORER) } else { budget };
+    for seed in first..first.saturating_add(budget) {
+        let report = run(seed, &limits);
+        hunt.seeds += 1;
+        hunt.decisions += hits();
+        if let Some(finding) = report.violation {
+            hunt.caught = Some(Detection::Seed(seed, finding.violation.to_string()));
+            break;
+        }
+    }
+    if let Some(bounds) = bounds(mutant).filter(|_| hunt.caught.is_none()) {
+        plant(Some(mutant));
+        let report = explore(&bounds, &mut |_| {});
+        hunt.decisions += hits();
+        let caught =
+            |found: crate::explore::Violation| Detection::Explorer(report.worlds, found.what);
+        hunt.caught = report.violation.map(caught);
+    }
+    plant(None);
+    hunt
+}
+
+/// Hunts several mutants on `threads` threads, and calls `done` for each result.
+pub fn hunt_all(
+    mutants: &[Mutant],
+    first: u64,
+    budget: u64,
+    threads: usize,
+    limits: &Limits,
+    done: &(dyn Fn(&Hunt) + Sync),
+) -> Vec<Hunt> {
+    let next = AtomicUsize::new(0);
+    let hunts = Mutex::new(Vec::new());
+    let worker = || {
+        while let Some(mutant) = mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let hunt = hunt(*mutant, first, budget, limits);
+            done(&hunt);
+            hunts.lock().expect("no hunter panics while it adds").push(hunt);
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..threads.max(1) {
+            scope.spawn(worker);
+        }
+    });
+    let mut hunts = hunts.into_inner().expect("no hunter panics while it adds");
+    hunts.sort_by_key(|hunt| hunt.mutant);
+    hunts
+}
+
+/// Leaves `count` of them, drawn by `seed`.
+pub fn draw(mutants: &mut Vec<Mutant>, count: usize, seed: u64) {
+    let mut rng = loggos_base::rng::Rng::new(seed);
+    while mutants.len() > count {
+        mutants.swap_remove(rng.below(mutants.len() as u64) as usize);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SAMPLE: usize = 3;
+    /// Ten times what the rarest mutant has needed: worlds change with the code.
+    const BUDGET: u64 = 1000;
+
+    /// A test, so that one build serves it and the tests to which mutants are left.
+    #[test]
+    fn sample_drawn_by_the_commit_is_caught() {
+        // `tools/hunt-mutants` sets it.
+        let commit = std::env::var("LOGGOS_COMMIT").unwrap_or_else(|_| "0".to_owned());
+        let mut sample = Mutant::ALL.to_vec();
+        sample.retain(|mutant| left_to_test(*mutant).is_none());
+        draw(&mut sample, SAMPLE, u64::from_str_radix(&commit, 16).unwrap());
+        assert_caught(&sample);
+    }
+
+    /// The first seeds that use keys find most of them.
+    #[test]
+    fn mutants_of_key_spaces_are_caught() {
+        assert_caught(&Vec::from_iter(Mutant::ALL.iter().copied().filter(|of| of.family() == 11)));
+    }
+
+    fn assert_caught(mutants: &[Mutant]) {
+        for hunt in hunt_all(mutants, 1, BUDGET, SAMPLE, &Limits::default(), &|_| {}) {
+            println!("{}: {} seeds", hunt.mutant.name(), hunt.seeds);
+            assert!(hunt.caught.is_some() && hunt.decisions > 0, "{hunt:?}");
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! What happens in one run: the founding, faults, the operator, and the phases.
+
+pub(crate) mod faults;
+pub(crate) mod founding;
+pub(crate) mod operator;
+pub(crate) mod phases;
+pub(crate) mod scenarios;
+pub(crate) mod simulator;

@@ -1,0 +1,179 @@
+//! The injectors of faults. Each has a random stream of its own, so that a run without one of them
+//! is what it would be if it did not exist.
+//!
+//! The simulator lets an injector strike when its event is due ([`Faults::strike`]), and carries
+//! out the later steps of faults ([`Faults::step`]). A strike draws all of its randomness before it
+//! looks at whether its class is left out: so leaving out a class does not change the others.
+
+mod disks;
+mod moves;
+mod nemesis;
+mod newer_version;
+mod silent_failures;
+pub(crate) mod stops;
+mod targeted;
+pub(crate) mod wrong_disks;
+
+use std::time::Duration;
+
+use crate::checks::Violation;
+use crate::machines::cluster::{Cluster, FaultStep, Injector, Phase, SimEvent};
+use crate::parts::fault_class::Fault;
+use crate::plan::{CONSTANT_FAULTS, Plan};
+use loggos_base::rng::Rng;
+use moves::Moves;
+use nemesis::Nemesis;
+use newer_version::NewerVersion;
+use silent_failures::SilentFailures;
+use stops::CleanStops;
+use targeted::TargetedFaults;
+
+pub(crate) use targeted::start_waits_until;
+
+/// What a strike has drawn.
+#[derive(Clone, Copy, Debug)]
+struct Strike {
+    class: Fault,
+    /// It strikes the leader instead of `node`, if there is one.
+    is_aimed: bool,
+    node: usize,
+    other: usize,
+    client: usize,
+    /// How long the fault lasts.
+    span: Duration,
+    /// More randomness, for whatever the class needs.
+    more: u64,
+}
+
+/// Owns the injectors, and lets them act.
+pub(crate) struct Faults {
+    nemesis: Nemesis,
+    stops: CleanStops,
+    moves: Moves,
+    pub silent_failures: SilentFailures,
+    pub targeted: TargetedFaults,
+    pub newer_version: NewerVersion,
+}
+
+impl Faults {
+    pub(crate) fn new(plan: &Plan) -> Faults {
+        Faults {
+            nemesis: Nemesis::new(plan),
+            stops: CleanStops::new(plan),
+            moves: Moves::new(plan),
+            silent_failures: SilentFailures::new(plan),
+            targeted: TargetedFaults::new(plan),
+            newer_version: NewerVersion::default(),
+        }
+    }
+
+    /// Schedules the first strikes, except for the aimed ones and newer versions.
+    pub(crate) fn begin(&self, cluster: &mut Cluster) {
+        let first = cluster.plan().strike_every;
+        cluster.after(first, SimEvent::Strike(Injector::Nemesis));
+        for (fault, injector) in [
+            (Fault::StoppedCleanly, Injector::CleanStops),
+            (Fault::FlowSilenced, Injector::SilentFailures),
+            (Fault::NodeMoved, Injector::Moves),
+        ] {
+            if cluster.has_drawn(fault) {
+                cluster.after(first, SimEvent::Strike(injector));
+            }
+        }
+    }
+
+    /// Schedules the first aimed strike and the newer version, and counts the faults that hold
+    /// during the whole run.
+    pub(crate) fn begin_targeted(&self, cluster: &mut Cluster) {
+        newer_version::schedule(cluster);
+        for fault in CONSTANT_FAULTS {
+            cluster.count(*fault, u64::from(cluster.plan().faults.has(*fault)));
+        }
+        if targeted::has_any(cluster.plan()) {
+            let first = cluster.plan().strike_every;
+            cluster.after(first, SimEvent::Strike(Injector::Targeted));
+        }
+    }
+
+    /// An injector strikes. `is_founded` tells whether every node belongs to the cluster.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub(crate) fn strike(
+        &mut self,
+        cluster: &mut Cluster,
+        injector: Injector,
+        is_founded: bool,
+    ) -> Result<(), Violation> {
+        if injector == Injector::NewerVersion {
+            return self.newer_version.strike(cluster);
+        }
+        if cluster.phase() != Phase::Safety {
+            return Ok(());
+        }
+        match injector {
+            Injector::Nemesis => self.nemesis.strike(cluster, is_founded)?,
+            Injector::CleanStops => self.stops.strike(cluster),
+            Injector::Moves => self.moves.strike(cluster),
+            Injector::SilentFailures => self.silent_failures.strike(cluster),
+            Injector::Targeted => self.targeted.strike(cluster)?,
+            Injector::NewerVersion => unreachable!("handled above"),
+        }
+        Ok(())
+    }
+
+    /// Carries out a later step of a fault.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub(crate) fn step(&mut self, cluster: &mut Cluster, step: FaultStep) -> Result<(), Violation> {
+        let is_safety = cluster.phase() == Phase::Safety;
+        match step {
+            FaultStep::End(target) => cluster.apply_faults(target),
+            FaultStep::Flap { from, to, is_cut, left } => {
+                nemesis::flap(cluster, (from, to), is_cut, left);
+            }
+            FaultStep::ResetMidFrame { tries } => nemesis::reset_mid_frame(cluster, tries),
+            FaultStep::RepeatStop(node) => stops::repeat_stop(cluster, node),
+            FaultStep::ResumeClient(client) => {
+                // It may have been paused again, or lost its power, for longer.
+                let until = cluster.clients()[client].paused_until();
+                if until.is_some_and(|until| until <= cluster.now()) {
+                    cluster.resume_client(client)?;
+                }
+            }
+            FaultStep::ResumeNode(node) => {
+                // It may have been restarted and paused again meanwhile.
+                let until = cluster.node(node).turns().paused_until();
+                if until.is_some_and(|until| until <= cluster.now()) {
+                    cluster.resume_node(node);
+                }
+            }
+            FaultStep::RestoreOwnDisks(nodes) => wrong_disks::restore_own(cluster, &nodes),
+            // The rest belongs to the safety phase.
+            _ if !is_safety => {}
+            FaultStep::Heal(pairs) => {
+                pairs.into_iter().for_each(|(from, to)| cluster.heal_cut(from, to));
+            }
+            FaultStep::IsolateWithFollower { leader, follower, span } => {
+                nemesis::isolate_with_follower(cluster, leader, follower, span);
+            }
+            FaultStep::CrashLeader { leader: node, span } => {
+                cluster.stop_node(node, true, span);
+            }
+            FaultStep::StopNode { node, power_lost, span } => {
+                cluster.stop_node(node, power_lost, span);
+            }
+            FaultStep::RequestTransfer(target) => self.targeted.request_transfers(cluster, target),
+            FaultStep::RestoreOldCopy { node, copy } => {
+                disks::restore_old_copy(cluster, node, copy);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Draws the time until an injector's next strike.
+fn draw_interval(rng: &mut Rng, mean: Duration) -> Duration {
+    rng.between(mean / 4, mean * 7 / 4)
+}

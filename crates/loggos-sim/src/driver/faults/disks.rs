@@ -1,0 +1,324 @@
+//! Faults of disks: errors, slowness, no room, lies, and latent corruption.
+//!
+//! Errors, slowness and full disks may strike every node. Lies and corruption strike only a
+//! minority that was drawn at the begin: they may take a node out for good, and a quorum must be
+//! left.
+//!
+//! Some lies leave a disk that is consistent and late: a write that was acknowledged and not
+//! stored, a zeroed block, an old copy. No single node can find them. Where every peer runs and
+//! remembers more, the peers refuse the node (`wrong_disks`); elsewhere a node that starts with
+//! less than it had acknowledged is taken out and counted. All other corruption must be found: such
+//! a node does not start, or starts without a vote, and the scrub does not pass over what the start
+//! has not read.
+
+use std::time::Duration;
+
+use loggos_base::Instant;
+use loggos_base::rng::Rng;
+use loggos_log::format::classify::{FileKind, is_trimmed};
+use loggos_testkit::disk::{DiskCopy, OpFault, OpKind, Region};
+
+use super::{Strike, wrong_disks};
+use crate::machines::cluster::{Cluster, FaultStep, FaultTarget, SimEvent};
+use crate::machines::node::file_of_group;
+use crate::parts::fault_class::Fault;
+
+/// The classes that a strike chooses from. A repeated class strikes more often.
+pub(super) const STRIKES: &[Fault] = &[
+    Fault::DiskSlow,
+    Fault::DiskStall,
+    Fault::DiskFull,
+    Fault::DiskFull,
+    Fault::DiskWriteFails,
+    Fault::DiskWriteShort,
+    Fault::DiskWriteFull,
+    Fault::DiskFlushFails,
+    Fault::DiskReadFails,
+    Fault::DiskNameFails,
+    Fault::DiskNameFails,
+    Fault::DiskNameFull,
+    Fault::DiskNoFile,
+    Fault::DiskNoFile,
+    Fault::DiskWriteLost,
+    Fault::DiskWriteLost,
+    Fault::DiskWriteLost,
+    Fault::DiskWriteMisdirected,
+    Fault::DiskWriteMisdirected,
+    Fault::DiskWriteMisdirected,
+    Fault::DamageFlip,
+    Fault::DamageFlip,
+    Fault::DamageFlip,
+    Fault::DamageFlip,
+    Fault::DamageFlip,
+    Fault::DamagePromise,
+    Fault::DamagePromise,
+    Fault::DamageFooters,
+    Fault::DamageFooters,
+    Fault::DamageFooters,
+    Fault::DamageUnreadable,
+    Fault::DamageZeroed,
+    Fault::DiskWiped,
+    Fault::DiskOldCopy,
+    Fault::DiskOldCopy,
+    Fault::DiskOldCopy,
+    Fault::DiskOldCopy,
+    Fault::DiskOldCopy,
+    Fault::DiskOldCopy,
+    Fault::DamageSealed,
+    Fault::DamageSealed,
+    Fault::CheckpointDamaged,
+    Fault::CheckpointLost,
+    Fault::CheckpointStale,
+    Fault::CheckpointStale,
+];
+
+/// The least age of a copy that the peers are to refuse.
+const OLD_COPY_AGE_MIN: Duration = Duration::from_millis(500);
+/// When an old copy is tried again that cannot be put in yet.
+const OLD_COPY_RETRY: Duration = Duration::from_millis(100);
+
+/// The regions that corruption strikes, the rare ones more often.
+const REGIONS: [Region; 18] = [
+    Region::Padding,
+    Region::Header,
+    Region::Footer,
+    Region::Payload,
+    Region::Tail,
+    Region::Footer,
+    Region::Padding,
+    Region::Promise,
+    Region::Payload,
+    Region::SegmentHeader,
+    Region::Footer,
+    Region::SegmentHeader,
+    Region::Header,
+    Region::Footer,
+    Region::Tail,
+    Region::Blank,
+    Region::Footer,
+    Region::Identity,
+];
+
+/// Whether the class strikes corruptible disks only.
+fn is_corruption(fault: Fault) -> bool {
+    matches!(
+        fault,
+        Fault::DiskWriteLost
+            | Fault::DiskWriteMisdirected
+            | Fault::DamageFlip
+            | Fault::DamagePromise
+            | Fault::DamageFooters
+            | Fault::DamageSealed
+            | Fault::DamageUnreadable
+            | Fault::DamageZeroed
+            | Fault::DiskWiped
+    )
+}
+
+/// The failure of a single operation, if that is the class.
+fn single_failure(fault: Fault, skip: u32) -> Option<(OpKind, OpFault)> {
+    match fault {
+        Fault::DiskWriteFails => Some((OpKind::Write, OpFault::Error)),
+        Fault::DiskWriteShort => Some((OpKind::Write, OpFault::Short(512 * skip))),
+        Fault::DiskWriteFull => Some((OpKind::Write, OpFault::Full)),
+        Fault::DiskFlushFails => Some((OpKind::Flush, OpFault::Error)),
+        Fault::DiskReadFails => Some((OpKind::Read, OpFault::Error)),
+        Fault::DiskNameFails => Some((OpKind::Name, OpFault::Error)),
+        Fault::DiskNameFull => Some((OpKind::Name, OpFault::Full)),
+        Fault::DiskNoFile => Some((OpKind::Name, OpFault::NoFile)),
+        _ => None,
+    }
+}
+
+/// Strikes a disk. Returns whether there was anything to strike.
+pub(super) fn strike(cluster: &mut Cluster, strike: &Strike) -> bool {
+    let Strike { class: fault, node, span, more, .. } = *strike;
+    let until = Instant((cluster.now() + span).0);
+    let rng = &mut Rng::new(more);
+    let skip = rng.below(6) as u32;
+    let near = cluster.corruptible_near(node).filter(|_| is_corruption(fault));
+    let node = near.unwrap_or(node);
+    if cluster.node(node).wrong_disk().is_some() {
+        // That disk is replaced soon, so nothing would come of it.
+        return false;
+    }
+    let disk = cluster.node_mut(node).disk_mut();
+    if let Some((kind, failure)) = single_failure(fault, skip) {
+        // The node opens a file again and again, so that may fail several times.
+        let times = if failure == OpFault::NoFile { 1 + rng.below(4) } else { 1 };
+        (0..times).for_each(|_| disk.inject(kind, skip, failure));
+        return true;
+    }
+    match fault {
+        Fault::DiskSlow => disk.slow_down(until),
+        Fault::DiskStall => disk.stand_still(until),
+        Fault::DiskFull => {
+            let used = disk.used_bytes();
+            let room = rng.below(5).saturating_sub(2) * cluster.plan().log.segment_bytes;
+            // The preallocated segments last for a while.
+            cluster.begin_fault(FaultTarget::Capacity(node), span * 3, used + room);
+        }
+        Fault::CheckpointDamaged | Fault::CheckpointLost | Fault::CheckpointStale => {
+            return strike_checkpoint(cluster, fault, node, span, rng);
+        }
+        Fault::DiskOldCopy => keep_copy(cluster, node, span),
+        _ if !cluster.is_corruptible(node) => return false,
+        _ => return corrupt(cluster, fault, node, span, rng),
+    }
+    true
+}
+
+fn corrupt(
+    cluster: &mut Cluster,
+    fault: Fault,
+    node: usize,
+    span: Duration,
+    rng: &mut Rng,
+) -> bool {
+    // Not every disk has every region, so they are tried in a drawn order.
+    let first = rng.below(REGIONS.len() as u64) as usize;
+    let regions = REGIONS.iter().cycle().skip(first).take(REGIONS.len()).copied();
+    // Mostly one bit; sometimes several in different regions.
+    let flips = [1, 1, 2, 3, 6][rng.below(5) as usize];
+    let skip = [0, 0, 1, 3][rng.below(4) as usize];
+    let disk = cluster.node_mut(node).disk_mut();
+    // To write over corrupted blocks is no mistake of the node.
+    disk.set_check_overwrites(false);
+    // The regions with single flipped bits, if nothing worse was done.
+    let mut flipped = Vec::new();
+    let has_struck = match fault {
+        Fault::DiskWriteLost => {
+            disk.inject(OpKind::Write, skip, OpFault::Lost);
+            true
+        }
+        Fault::DiskWriteMisdirected => {
+            disk.inject(OpKind::Write, skip, OpFault::Misdirected);
+            true
+        }
+        Fault::DamageFlip => {
+            let struck = regions.filter(|region| disk.flip_bit(*region, rng).is_some());
+            flipped.extend(struck.take(flips));
+            !flipped.is_empty()
+        }
+        Fault::DamagePromise => disk.flip_bits(Region::Promise, 100, rng) > 1,
+        Fault::DamageSealed if rng.below(4) == 0 => disk.make_sealed_unreadable(rng).is_some(),
+        Fault::DamageSealed => disk.flip_sealed(rng).is_some(),
+        Fault::DamageFooters => {
+            flipped.push(Region::Footer);
+            disk.flip_bits(Region::Footer, 50, rng) > 0
+        }
+        Fault::DamageUnreadable => {
+            regions.filter_map(|region| disk.make_unreadable(region, rng)).next().is_some()
+        }
+        Fault::DamageZeroed => {
+            regions.filter_map(|region| disk.zero_block(region, rng)).next().is_some()
+        }
+        Fault::DiskWiped => {
+            cluster.stop_node(node, true, span);
+            cluster.node_mut(node).disk_mut().wipe();
+            true
+        }
+        _ => unreachable!("every class of corruption is handled"),
+    };
+    if !has_struck {
+        return false;
+    }
+    if fault == Fault::DamageSealed {
+        cluster.node_mut(node).disk_health_mut().note_sealed_damage();
+    } else {
+        cluster.node_mut(node).note_damage(&flipped);
+    }
+    let is_lie = matches!(fault, Fault::DiskWriteLost | Fault::DiskWriteMisdirected);
+    if is_lie || matches!(fault, Fault::DiskWiped | Fault::DamageZeroed) {
+        cluster.node_mut(node).disk_health_mut().note_lie();
+    }
+    // The node finds corruption when it reads the block, which is often at its next start. A sealed
+    // segment is verified after the next start, or by a scrub that goes round. A lie needs a write
+    // first.
+    let (scrub, timeout) =
+        (cluster.plan().log.scrub_interval, cluster.plan().core.election_timeout);
+    let needs_start = fault == Fault::DamageSealed && scrub.is_none();
+    // A scrub that goes round this fast is mostly left to find it.
+    let one_in = if scrub.is_some_and(|interval| interval <= timeout) { 8 } else { 2 };
+    let stop = FaultStep::StopNode { node, power_lost: rng.below(2) == 0, span };
+    if is_lie || needs_start || rng.below(one_in) == 0 {
+        let delay = if is_lie { span } else { Duration::ZERO };
+        cluster.after(delay, SimEvent::FaultStep(stop));
+    }
+    true
+}
+
+/// Strikes a checkpoint. As long as a log is whole, checkpoints only save time, so no node may lose
+/// anything by it: every node is struck, and its disk still counts as sound. A log without its
+/// first segments needs a checkpoint, so there this is corruption.
+fn strike_checkpoint(
+    cluster: &mut Cluster,
+    fault: Fault,
+    node: usize,
+    span: Duration,
+    rng: &mut Rng,
+) -> bool {
+    let is_needed = needs_checkpoints(cluster, node);
+    if is_needed && !cluster.is_corruptible(node) {
+        return false;
+    }
+    let disk = cluster.node_mut(node).disk_mut();
+    let has_struck = match fault {
+        Fault::CheckpointLost => disk.lose_checkpoint(rng),
+        Fault::CheckpointStale => disk.stale_checkpoint(rng),
+        _ if rng.below(4) == 0 => disk.zero_block(Region::Checkpoint, rng).is_some(),
+        _ => disk.flip_bits(Region::Checkpoint, [10, 100][rng.below(2) as usize], rng) > 0,
+    };
+    if has_struck {
+        cluster.node_mut(node).forget_stop_checkpoints();
+        if is_needed {
+            cluster.node_mut(node).note_damage(&[]);
+        }
+        // The node stops at once: it takes its checkpoints for intact, and might drop segments that
+        // only they cover. Where it has dropped some already, a scrub gets the time of a round.
+        let delay = cluster.plan().log.scrub_interval.filter(|_| is_needed).unwrap_or_default();
+        let stop = FaultStep::StopNode { node, power_lost: rng.below(2) == 0, span };
+        cluster.after(delay, SimEvent::FaultStep(stop));
+    }
+    has_struck
+}
+
+/// Whether the disk has a log without its first segments, or without what a snapshot covers.
+fn needs_checkpoints(cluster: &Cluster, node: usize) -> bool {
+    if cluster.node(node).disk_health().has_snapshot() {
+        return true;
+    }
+    let disk = cluster.node(node).disk();
+    (0..cluster.plan().groups).any(|group| {
+        let name = file_of_group(disk, group, FileKind::Promise);
+        name.and_then(|name| disk.durable_bytes(&name).ok()).is_some_and(|file| is_trimmed(&file))
+    })
+}
+
+/// Keeps a copy of the disk, and puts it back after a while.
+fn keep_copy(cluster: &mut Cluster, node: usize, span: Duration) {
+    let copy = Box::new(cluster.node(node).disk().save_copy());
+    // The peers can refuse a copy only if much is missing from it.
+    let is_corruptible = cluster.is_corruptible(node);
+    let age = if is_corruptible { span } else { span * 2 + OLD_COPY_AGE_MIN };
+    cluster.after(age, SimEvent::FaultStep(FaultStep::RestoreOldCopy { node, copy }));
+}
+
+/// Puts an old copy in: for a while if all peers remember more, or for good on a corruptible disk.
+/// Elsewhere it waits until the peers do.
+pub(super) fn restore_old_copy(cluster: &mut Cluster, node: usize, copy: Box<DiskCopy>) {
+    let has_wrong_disk = cluster.node(node).wrong_disk().is_some();
+    if !has_wrong_disk && wrong_disks::put_in_older_copy(cluster, node, &copy) {
+        return;
+    }
+    if has_wrong_disk || !cluster.is_corruptible(node) {
+        let again = FaultStep::RestoreOldCopy { node, copy };
+        return cluster.after(OLD_COPY_RETRY, SimEvent::FaultStep(again));
+    }
+    cluster.stop_node(node, true, Duration::from_millis(5));
+    let struck = cluster.node_mut(node);
+    struck.note_damage(&[]);
+    struck.disk_health_mut().note_lie();
+    struck.disk_mut().set_check_overwrites(false);
+    struck.disk_mut().restore_copy(&copy);
+}

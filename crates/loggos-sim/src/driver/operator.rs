@@ -1,0 +1,271 @@
+//! An operator who changes the members again and again, as `loggos member` does, while faults
+//! strike. Crashes and cuts are also aimed at the moments after a proposal.
+//!
+//! It asks every node that believes to lead, so changes compete. With one group it leaves
+//! some half done, and begins others. It rests while only a quorum is healed.
+//!
+//! In plans with the focus `replacement` it waits until the log has lost its first slots, replaces
+//! each founder in turn, and then cuts the power of all nodes.
+//!
+//! Properties, beside those of `checks/epochs.rs`: the last change ends once all nodes are healed;
+//! and only a node that was removed stops as removed.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use loggos_base::rng::Rng;
+use loggos_base::{Configuration, Member, MemberChange, NodeId};
+use loggos_log::DataDir;
+use loggos_node::node::{ChangeRefusal, ChangeStep, Rejection};
+use loggos_paxos::Role;
+
+use crate::checks::Violation;
+use crate::machines::cluster::{Cluster, FaultStep, Phase, SimEvent, pairs};
+use crate::machines::node::{DownReason, Process, SimNode};
+use crate::parts::coverage::Branch;
+use crate::parts::fault_class::Fault;
+use crate::parts::host::{HostId, address_of, name_of};
+use crate::parts::time::Time;
+use crate::plan::{Plan, Stream};
+
+/// The longest pause between two requests.
+const ASK_INTERVAL_MAX: Duration = Duration::from_millis(40);
+
+/// A change is left half done after one request in so many.
+const ABANDON_ONE_IN: u64 = 40;
+
+pub(crate) struct Operator {
+    rng: Rng,
+    /// The nodes that were made to join.
+    spares: Vec<Member>,
+    /// What is left of the present change: each step for each group.
+    steps: VecDeque<(MemberChange, usize)>,
+    /// How many founders it has begun to replace; `None` once the power has been cut.
+    replaced: Option<usize>,
+}
+
+impl Operator {
+    pub(crate) fn new(plan: &Plan) -> Operator {
+        let rng = Rng::new(Stream::Members.seed(plan.seed, 2));
+        Operator { rng, spares: Vec::new(), steps: VecDeque::new(), replaced: Some(0) }
+    }
+
+    /// The step that is not done yet, if there is one.
+    pub(crate) fn pending(&self) -> Option<&MemberChange> {
+        self.steps.front().map(|(step, _)| step)
+    }
+
+    /// The cluster is founded: the other nodes are told so, as by `format --join`, and start.
+    pub(crate) fn begin(&mut self, cluster: &mut Cluster) {
+        if !cluster.plan().faults.has(Fault::MembersChanged) {
+            return;
+        }
+        let founding =
+            cluster.nodes().iter().find_map(|node| node.process()?.group(0).node().founding());
+        let founding = founding.expect("it is founded").clone();
+        for index in cluster.plan().founders()..cluster.plan().nodes {
+            let spare = cluster.node_mut(index);
+            DataDir::adopt(spare.disk_mut(), &founding).expect("no fault has struck its disk");
+            let mut identity = DataDir::load(spare.disk_mut()).expect("it is formatted");
+            spare.set_down(DownReason::Stopped);
+            self.spares.push(Member {
+                node: identity.node,
+                incarnation: identity.incarnation,
+                votes: true,
+                is_witness: false,
+                address: identity.members.pop().expect("it is the last one").address,
+            });
+            cluster.after(Duration::ZERO, SimEvent::StartNode(index));
+        }
+        cluster.after(Duration::ZERO, SimEvent::ChangeMembers);
+    }
+
+    /// Asks for the next step.
+    ///
+    /// # Errors
+    /// When a leader goes on too early.
+    pub(crate) fn act(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
+        let pause = self.rng.between(Duration::ZERO, ASK_INTERVAL_MAX);
+        cluster.after(pause, SimEvent::ChangeMembers);
+        match cluster.phase() {
+            Phase::Safety => self.choose(cluster),
+            Phase::Settling => {}
+            Phase::Liveness | Phase::Over => return Ok(()),
+        }
+        (0..cluster.plan().nodes).try_for_each(|node| self.ask(cluster, node))
+    }
+
+    /// Draws another change, if the last one has ended or is left.
+    fn choose(&mut self, cluster: &mut Cluster) {
+        let (groups, is_careful) = (cluster.plan().groups, cluster.plan().keeps_three_voters());
+        let replaces = cluster.plan().environment.replaces_founders;
+        if !self.steps.is_empty() {
+            if groups > 1 || is_careful || replaces || self.rng.below(ABANDON_ONE_IN) > 0 {
+                return;
+            }
+            cluster.hit(Branch::ChangeAbandoned);
+        }
+        let steps = if replaces {
+            self.replace_next_founder(cluster)
+        } else {
+            self.draw(&cluster.checkers()[0].epochs().newest().configuration, is_careful)
+        };
+        let in_groups = |step: MemberChange| (0..groups).map(move |group| (step.clone(), group));
+        self.steps = steps.into_iter().flat_map(in_groups).collect();
+    }
+
+    /// The steps that replace the next founder. After the last one, all nodes lose power.
+    fn replace_next_founder(&mut self, cluster: &mut Cluster) -> Vec<MemberChange> {
+        let Some(replaced) = self.replaced else { return Vec::new() };
+        let mut groups =
+            cluster.nodes().iter().filter_map(SimNode::process).flat_map(Process::groups);
+        let has_trimmed = groups.any(|group| group.node().log_stats().removed_segments > 0);
+        let is_late = cluster.now().since(Time::default()) > cluster.plan().safety / 2;
+        if replaced == 0 && !has_trimmed && !is_late {
+            return Vec::new();
+        }
+        if let Some(new) = self.spares.get(replaced) {
+            self.replaced = Some(replaced + 1);
+            return MemberChange::steps_to_replace(cluster.node(replaced).id(), new.clone());
+        }
+        self.replaced = None;
+        cluster.hit(Branch::FoundersReplaced);
+        for node in 0..cluster.plan().nodes {
+            let span = self.rng.between(Duration::ZERO, cluster.plan().core.election_timeout);
+            cluster.stop_node(node, true, span);
+        }
+        Vec::new()
+    }
+
+    /// A `careful` change leaves three voters at least, no witness, and majorities.
+    fn draw(&mut self, current: &Configuration, is_careful: bool) -> Vec<MemberChange> {
+        let rng = &mut self.rng;
+        let [one, other] =
+            [(); 2].map(|()| &current.members[rng.below(current.members.len() as u64) as usize]);
+        let is_unused =
+            |of: &&Member| current.member(of.node).is_none() && !current.has_removed(of.node);
+        let new = self.spares.iter().find(is_unused).map(|spare| Member {
+            votes: is_careful || rng.below(4) > 0,
+            is_witness: !is_careful && rng.below(4) == 0,
+            ..spare.clone()
+        });
+        let may_shrink = !is_careful || current.voters().count() > 3;
+        let votes = |promote, demote| vec![MemberChange::SetVotes { promote, demote }];
+        match (rng.below(12), new) {
+            (0 | 1, Some(new)) => MemberChange::steps_to_add(new),
+            (2, Some(new)) => MemberChange::steps_to_replace(one.node, new),
+            (3, _) if may_shrink && current.members.len() > 2 => {
+                MemberChange::steps_to_remove(one.node)
+            }
+            (4, _) if may_shrink => votes(None, Some(one.node)),
+            (5..=7, _) if !other.votes => votes(Some(other.node), Some(one.node)),
+            (8, _) if !is_careful => vec![MemberChange::SetAcceptQuorum(rng.below(4) as u8)],
+            (9, _) => {
+                let host = HostId(one.node.0 - 1);
+                let is_named = one.address == name_of(host);
+                let address = if is_named { address_of(host).to_string() } else { name_of(host) };
+                vec![MemberChange::SetAddress(one.node, address)]
+            }
+            _ if !one.votes => votes(Some(one.node), None),
+            (10, _) => vec![MemberChange::SetLease(rng.below(256) as u8)],
+            _ => Vec::new(),
+        }
+    }
+
+    /// Asks this node, if it believes to lead.
+    fn ask(&mut self, cluster: &mut Cluster, index: usize) -> Result<(), Violation> {
+        let Some((step, group)) = self.steps.front().cloned() else { return Ok(()) };
+        let (now, newest) =
+            (cluster.now(), cluster.checkers()[group].epochs().newest().configuration.clone());
+        let asked = cluster.node_mut(index);
+        let (id, clock, is_paused) = (asked.id(), asked.clock_time(now), asked.turns().is_paused());
+        let Some(process) = asked.process_mut().filter(|_| !is_paused) else { return Ok(()) };
+        let node = process.group_mut(group).node_mut();
+        if node.role() != Role::Leader || node.is_blank() {
+            return Ok(());
+        }
+        let (epoch, answer) = (node.epoch(), node.change_members(clock, &step, None));
+        cluster.schedule_turn(index, now);
+        match answer {
+            Ok(ChangeStep::Propose(next)) => {
+                cluster.hit(Fault::MembersChanged);
+                cluster.epochs_mut(group).check_established(id, epoch)?;
+                cluster.epochs_mut(group).note_proposed(next);
+                self.strike(cluster, index);
+            }
+            // A server confirms a read first, so it gives no such answer.
+            _ if epoch < newest.epoch => {}
+            Ok(ChangeStep::Done) => {
+                cluster.epochs_mut(group).check_established(id, epoch)?;
+                cluster.hit(branch_of(&step));
+                cluster.count(Branch::WitnessVotes, newest.voters().any(|of| of.is_witness).into());
+                self.steps.pop_front();
+            }
+            Err(Rejection::Change(ChangeRefusal::NoQuorum { .. })) => {}
+            Err(Rejection::Change(_)) => {
+                cluster.hit(Branch::ChangeRefused);
+                self.steps.clear();
+            }
+            Ok(_) | Err(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Sometimes strikes while the configuration is chosen, or the next epoch elects its leader.
+    fn strike(&mut self, cluster: &mut Cluster, leader: usize) {
+        let (rng, plan) = (&mut self.rng, cluster.plan());
+        let (nodes, how, sides) = (plan.nodes, rng.below(12), rng.next_u64());
+        let round = plan.net.latency_max + plan.disk_timing.write.1;
+        let soon = rng.between(Duration::ZERO, round * 4);
+        let span = rng.between(Duration::ZERO, plan.core.election_timeout * 4);
+        if how > 3 || cluster.phase() != Phase::Safety {
+            return;
+        }
+        cluster.hit(Branch::ChangeStruck);
+        match how {
+            // Others accept it, and the leader does not hear of that.
+            0 => {
+                _ = cluster.cut(
+                    pairs(nodes, |from, to| to == leader || from == leader && sides >> to & 1 == 0),
+                    span,
+                )
+            }
+            _ => {
+                for node in (0..nodes).filter(|node| *node == leader || how == 1) {
+                    let stop = FaultStep::StopNode { node, power_lost: true, span };
+                    cluster.after(soon, SimEvent::FaultStep(stop));
+                }
+            }
+        }
+    }
+}
+
+fn branch_of(step: &MemberChange) -> Branch {
+    match step {
+        MemberChange::Add(_) => Branch::MemberAdded,
+        MemberChange::SetVotes { .. } => Branch::VotesMoved,
+        MemberChange::Remove(_) => Branch::MemberRemoved,
+        MemberChange::SetAddress(..) => Branch::AddressSet,
+        MemberChange::SetAcceptQuorum(_) => Branch::QuorumSet,
+        MemberChange::SetLease(_) => Branch::LeaseSet,
+        MemberChange::RaiseFeatureLevel(_) => unreachable!("all nodes are of one version"),
+    }
+}
+
+/// A node has stopped as removed from this group.
+///
+/// # Errors
+/// When it is not.
+pub(crate) fn on_removed(
+    cluster: &mut Cluster,
+    index: usize,
+    group: usize,
+) -> Result<(), Violation> {
+    let id: NodeId = cluster.node(index).id();
+    cluster.end_process(index, DownReason::Stopped, false);
+    cluster.hit(Branch::RemovedStopped);
+    if cluster.checkers()[group].epochs().newest().configuration.has_removed(id) {
+        return Ok(());
+    }
+    Err(Violation::new("epochs", format!("node {id} stops as removed from group {group}")))
+}

@@ -1,0 +1,301 @@
+//! The settling phase: all nodes are healed, clocks drift within their bound, and a packet is lost
+//! now and then. Clients ask for nothing. (Slots are chosen all the same, since the log's time goes
+//! on.)
+//!
+//! Properties, of all nodes but those whose disks were damaged: within [`settling_bound`] of the
+//! last time that the slowest of them came closer to the others,
+//!
+//! - all run, vote, have verified their logs, and have applied the same slots with the same result;
+//! - none keeps more segments than its records need, but for a few;
+//! - the slots that are needed take at most twice the kept records, and the compaction's slack;
+//! - each group has one leader, which all of them follow, for [`STABLE_TIMEOUTS`] election
+//!   timeouts;
+//! - with several groups that leader is the preferred one, unless its disk was damaged.
+//!
+//! With several groups all nodes start again before, because failed transfers are remembered: a
+//! preferred leader that has failed often would not get its leadership back for hundreds of
+//! election timeouts (`paxos/transfer.rs`). With one group they do so in half of the runs. In the
+//! others a node that was left paused, stalled or cut off must recover by itself.
+
+use std::time::Duration;
+
+use loggos_base::limits::BLOCK_SIZE;
+use loggos_base::{MemberChange, NodeId, Slot};
+use loggos_paxos::Role;
+
+use super::{liveness_bound, unverified_segments};
+use crate::checks::Violation;
+use crate::machines::clock::RATE_TRUE;
+use crate::machines::cluster::{Cluster, FaultTarget, Phase};
+use crate::machines::node::{DownReason, Process, SimNode};
+use crate::parts::coverage::Check;
+use crate::parts::time::Time;
+use crate::plan::{Plan, Stream};
+
+/// A cluster at rest does not change for so many election timeouts.
+const STABLE_TIMEOUTS: u32 = 6;
+/// Election timeouts until the preferred leader leads. The first leader waits for ten. The first
+/// transfer fails while the preferred leader is bound by leases that it may have granted before its
+/// start; then the next one waits twice as long. Each transfer takes up to five.
+const PREFERRED_TIMEOUTS: u32 = 10 + 5 + 20 + 5;
+/// Packets lost per million. A lost packet arrives a fifth of a second later: see
+/// [`tolerates_loss`].
+const LOSS_PPM: u64 = 1_000;
+
+#[derive(Debug)]
+pub(super) struct Settling {
+    since: Time,
+    /// The fewest slots that the slowest node has lacked so far.
+    behind_min: u64,
+    /// Of each group: the last slot when this phase began, and how far a compaction has read.
+    compacted: Vec<(Slot, Slot)>,
+    /// The leader of each group, and since when these lead.
+    leaders: Option<(Vec<NodeId>, Time)>,
+    /// What was missing at the last check.
+    missing: String,
+}
+
+/// How long the cluster may take to come to rest.
+fn settling_bound(plan: &Plan) -> Duration {
+    let preferred = if plan.groups > 1 { PREFERRED_TIMEOUTS } else { 0 };
+    liveness_bound(plan) + plan.core.election_timeout * (preferred + STABLE_TIMEOUTS)
+}
+
+/// Whether heartbeats arrive within an election timeout although a packet is lost.
+fn tolerates_loss(plan: &Plan) -> bool {
+    plan.core.election_timeout - plan.core.heartbeat_interval * 2 > Duration::from_millis(250)
+}
+
+/// Whether all nodes start again first.
+fn restarts(plan: &Plan) -> bool {
+    plan.groups > 1 || Stream::Settling.rng(plan.seed).below(2) == 0
+}
+
+impl Settling {
+    /// Heals all nodes, and perhaps starts them again.
+    pub(super) fn begin(cluster: &mut Cluster) -> Settling {
+        cluster.set_phase(Phase::Settling);
+        let restarts = restarts(cluster.plan());
+        cluster.heal_cuts(|_, _| true);
+        if tolerates_loss(cluster.plan()) {
+            cluster.set_packet_loss(LOSS_PPM);
+        }
+        let bound = u64::from(cluster.plan().core.clock_drift_ppm_max);
+        for node in 0..cluster.plan().nodes {
+            // A node that was left without power gets it back, one whose disk has lied does not.
+            let healed = cluster.node_mut(node);
+            if *healed.down() == DownReason::Evicted && !healed.disk_health().has_lied() {
+                healed.set_down(DownReason::Stopped);
+            }
+            if restarts {
+                cluster.stop_node(node, true, Duration::from_millis(10));
+            }
+            cluster.heal_node(node);
+            let rate = RATE_TRUE - bound + cluster.rng().below(2 * bound + 1);
+            cluster.begin_lasting_fault(FaultTarget::Clock(node), rate);
+        }
+        let compacted = cluster
+            .checkers()
+            .iter()
+            .map(|checker| (Slot(checker.slots() as u64), Slot::NONE))
+            .collect();
+        let (since, behind_min) = (cluster.now(), u64::MAX);
+        Settling { since, behind_min, compacted, leaders: None, missing: String::new() }
+    }
+
+    /// Returns whether the cluster is at rest. `pending`: what the operator still waits for.
+    ///
+    /// # Errors
+    /// When that takes too long.
+    pub(super) fn check(
+        &mut self,
+        cluster: &mut Cluster,
+        pending: Option<&MemberChange>,
+    ) -> Result<bool, Violation> {
+        let now = cluster.now();
+        // With tiny limits, a node that lacks much fetches it slot by slot from a slow disk; and a
+        // long log takes long to verify.
+        let behind = slots_behind(cluster) + unverified_segments(undamaged(cluster));
+        if behind < self.behind_min {
+            (self.behind_min, self.since) = (behind, now);
+        }
+        // A node that refuses its damaged disk never catches up, so a change may wait in vain.
+        let is_lost = |node: &SimNode| node.disk_health().is_damaged() && !node.is_running();
+        let pending = pending.filter(|_| !cluster.nodes().iter().any(is_lost));
+        match pending.map_or_else(|| find_leaders(cluster), |step| Err(format!("{step:?} waits"))) {
+            Ok(leaders) => match &self.leaders {
+                Some((before, _)) if *before == leaders => {}
+                _ => self.leaders = Some((leaders, now)),
+            },
+            Err(missing) => (self.leaders, self.missing) = (None, missing),
+        }
+        let stable = cluster.plan().core.election_timeout * STABLE_TIMEOUTS;
+        if self.leaders.as_ref().is_some_and(|(_, since)| now.since(*since) >= stable) {
+            match [check_equal, check_segments, check_space]
+                .iter()
+                .try_for_each(|check| check(cluster))
+            {
+                Ok(()) => {
+                    cluster.hit(Check::RestReached);
+                    let is_unaided = !restarts(cluster.plan());
+                    cluster.count(Check::RestWithoutRestart, u64::from(is_unaided));
+                    let has_preferred = cluster.plan().groups > 1;
+                    cluster.count(Check::PreferredLeads, u64::from(has_preferred));
+                    return Ok(true);
+                }
+                Err(missing) => self.missing = missing,
+            }
+            self.note_compaction(cluster);
+        }
+        let bound = settling_bound(cluster.plan());
+        if now.since(self.since) > bound {
+            let text = format!("within {bound:?}: {}; ", self.missing);
+            return Err(Violation::new("rest", text + &cluster.describe_nodes()));
+        }
+        Ok(false)
+    }
+
+    /// A compaction reads slot by slot too, and with a tiny cache each may cost dozens of footers.
+    /// It has its time as long as it advances; but only over the old slots, so that this ends.
+    fn note_compaction(&mut self, cluster: &Cluster) {
+        for (_, process) in undamaged_running(cluster) {
+            for (group, (last, reached)) in process.groups().iter().zip(&mut self.compacted) {
+                let read = Slot(group.node().counters().compaction.slot_read_max).min(*last);
+                if read > *reached {
+                    (*reached, self.since) = (read, cluster.now());
+                }
+            }
+        }
+    }
+}
+
+fn undamaged(cluster: &Cluster) -> impl Iterator<Item = &SimNode> {
+    cluster
+        .nodes()
+        .iter()
+        .filter(|node| !node.disk_health().is_damaged() && cluster.is_member(node))
+}
+
+fn undamaged_running(cluster: &Cluster) -> impl Iterator<Item = (&SimNode, &Process)> {
+    undamaged(cluster).filter_map(|node| Some((node, node.process()?)))
+}
+
+/// The leader of each group, if all nodes agree on it, or what is wrong.
+fn find_leaders(cluster: &Cluster) -> Result<Vec<NodeId>, String> {
+    for node in undamaged(cluster) {
+        let is_ready = |process: &Process| {
+            let mut groups = process.groups().iter().map(|group| group.node());
+            groups.all(|node| !node.has_lost_vote() && node.log_stats().unverified_segments == 0)
+        };
+        if !node.process().is_some_and(is_ready) {
+            return Err(format!("node {} is down, has no vote, or verifies", node.id()));
+        }
+    }
+    (0..cluster.plan().groups).map(|group| find_leader(cluster, group)).collect()
+}
+
+fn find_leader(cluster: &Cluster, group: usize) -> Result<NodeId, String> {
+    let mut found = None;
+    for (node, process) in undamaged_running(cluster) {
+        let leader = match process.group(group).node().role() {
+            Role::Leader => node.id(),
+            Role::Follower { leader: Some(leader) } => leader,
+            _ => return Err(format!("node {} knows no leader of group {group}", node.id())),
+        };
+        if *found.get_or_insert(leader) != leader {
+            return Err(format!("node {} follows {leader} in group {group}", node.id()));
+        }
+    }
+    let leader = found.ok_or("every disk was damaged")?;
+    let process = cluster.node(usize::from(leader.0) - 1).process();
+    if !process.is_some_and(|process| process.group(group).node().role() == Role::Leader) {
+        return Err(format!("node {leader} does not lead group {group}"));
+    }
+    let members = &cluster.checkers()[group].epochs().newest().configuration.members;
+    let able: Vec<_> = members.iter().filter(|member| member.may_lead()).collect();
+    let preferred = cluster.node(usize::from(able[group % able.len()].node.0) - 1);
+    let has_preferred = cluster.plan().groups > 1 && !preferred.disk_health().is_damaged();
+    if has_preferred && leader != preferred.id() {
+        let text = format!("node {leader} leads group {group}");
+        return Err(format!("{text}, where node {} is preferred", preferred.id()));
+    }
+    Ok(leader)
+}
+
+/// Whether the logs have dropped the segments that nobody needs, as far as that is worth a
+/// checkpoint. While a node is away for good, the others keep theirs for it.
+fn check_segments(cluster: &Cluster) -> Result<(), String> {
+    let is_away = |node: &SimNode| {
+        node.disk_health().is_damaged() || !node.is_running() && cluster.is_member(node)
+    };
+    let log = &cluster.plan().log;
+    if log.checkpoint_bytes_min.is_none() || cluster.nodes().iter().any(is_away) {
+        return Ok(());
+    }
+    for (node, process) in undamaged_running(cluster) {
+        for group in process.groups() {
+            let stats = group.node().log_stats();
+            let worth = stats.checkpoint_bytes * log.checkpoint_factor + 2 * log.segment_bytes;
+            // The slots that carry the log's time fill tiny segments, so some are still recycled.
+            let dead = stats.dead_segments.saturating_sub(log.recycled_segments_max);
+            let count = stats.needless_segments + dead;
+            if count * log.segment_bytes > worth {
+                return Err(format!("node {} keeps {count} segments for nothing", node.id()));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether the leaders have compacted their logs.
+fn check_space(cluster: &Cluster) -> Result<(), String> {
+    let log = &cluster.plan().log;
+    for (node, process) in undamaged_running(cluster) {
+        let groups = process.groups().iter().zip(cluster.checkers());
+        for (group, checker) in groups.filter(|(group, _)| group.node().role() == Role::Leader) {
+            let (needed, live) = checker.needed_and_live_bytes(group.node());
+            // A block at most for each entry of copies, and those are half full at least.
+            let entry_bytes = log.entry_bytes_max.min(log.compaction_round_bytes) / 2;
+            let padding = live * BLOCK_SIZE as u64 / entry_bytes as u64;
+            if needed > 2 * live + padding + log.compaction_slack_segments * log.segment_bytes {
+                return Err(format!("node {} needs {needed} bytes of log for {live}", node.id()));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// How many slots the slowest node lacks.
+fn slots_behind(cluster: &Cluster) -> u64 {
+    let lacked = |(_, process): (&SimNode, &Process)| {
+        let groups = process.groups().iter().zip(cluster.checkers());
+        let lacked = groups.map(|(group, checker)| {
+            let behind =
+                (checker.slots() as u64).saturating_sub(group.node().watermarks().applied.0);
+            behind + group.node().missing_slots()
+        });
+        lacked.max().unwrap_or(0)
+    };
+    undamaged_running(cluster).map(lacked).max().unwrap_or(0)
+}
+
+/// Whether all nodes have applied the same slots with the same result, or what differs.
+fn check_equal(cluster: &Cluster) -> Result<(), String> {
+    for (group, checker) in cluster.checkers().iter().enumerate() {
+        let chosen = Slot(checker.slots() as u64);
+        let mut first = None;
+        for (node, process) in undamaged_running(cluster) {
+            let server = process.group(group).node();
+            let state = (server.watermarks().applied, server.state_hash());
+            if !server.holds_all_records() {
+                let text = format!("node {} lacks {} slots", node.id(), server.missing_slots());
+                return Err(format!("{text} of group {group}, or has not recorded late ones"));
+            }
+            if state.0 < chosen || *first.get_or_insert(state) != state {
+                let text = format!("node {} has {state:?} in group {group}", node.id());
+                return Err(format!("{text}, others {first:?}, chosen {chosen}"));
+            }
+        }
+    }
+    Ok(())
+}

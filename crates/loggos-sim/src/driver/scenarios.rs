@@ -1,0 +1,227 @@
+//! Scenarios: one thing goes wrong for long and nothing else, so that more than safety can be
+//! required. `plan::scenario` has their plans and their times.
+//!
+//! - *The leader's disk is slow for good* ([`Fault::LeaderDiskSlow`]): within a few election
+//!   timeouts it does not lead any more, and soon the median append takes no longer than twice what
+//!   it took before, and a little.
+//! - *All disks are full for long* ([`Fault::AllDisksFull`]): once the last one is full, the
+//!   leadership does not change and reads go on. A replica whose disk was full before the others
+//!   cannot learn what they have chosen since; it says so, and clients turn to another one. The
+//!   liveness phase, with room again, requires that appends go on.
+//! - *The leader dies when a replica far behind returns* ([`Fault::SecondFailure`]): see
+//!   `second_failure`.
+
+mod second_failure;
+
+use std::time::Duration;
+
+use crate::checks::Violation;
+use crate::machines::cluster::{Cluster, Phase, SimEvent};
+use crate::parts::coverage::{Branch, Check};
+use crate::parts::fault_class::Fault;
+use crate::parts::history::{Kind, Operation};
+use crate::parts::time::Time;
+use crate::plan::scenario;
+use loggos_base::Instant;
+use loggos_node::wire::ReadLevel;
+use loggos_paxos::Role;
+use second_failure::SecondFailure;
+
+/// After so many election timeouts appends are as fast as before.
+const QUICK_TIMEOUTS: u32 = 3;
+/// What the median append may take longer besides: the time to see that a write is late.
+const LATENCY_BESIDES: Duration = Duration::from_millis(8);
+/// What a read may take besides election timeouts: some wait for records that do not come.
+const READ_BESIDES: Duration = Duration::from_millis(400);
+/// A replica refuses a read after so many election timeouts, and a client may meet so many of them.
+const REFUSED_TIMEOUTS: u32 = 5;
+const REFUSALS_MAX: u32 = 2;
+
+const NAME: &str = "giving way";
+
+/// The scenario of the run, if it has one.
+#[derive(Debug, Default)]
+pub(crate) enum Scenario {
+    #[default]
+    None,
+    /// It begins at its first event.
+    Pending(Fault),
+    /// Since `since`, this node's disk is slow. It was the leader.
+    SlowDisk {
+        node: usize,
+        since: Time,
+    },
+    /// The disks fill up. So often the last one was not full yet.
+    FillingDisks {
+        looks: u32,
+    },
+    /// No disk has room since then. There had been so many elections.
+    FullDisks {
+        since: Time,
+        elections: u64,
+    },
+    SecondFailure(SecondFailure),
+}
+
+impl Scenario {
+    /// The scenario of the cluster's plan.
+    pub(crate) fn new(cluster: &mut Cluster) -> Scenario {
+        let plan = cluster.plan();
+        let class = scenario::class_of(plan.seed).filter(|class| plan.faults.has(*class));
+        let first = scenario::begins_after(plan);
+        cluster.after(first, SimEvent::Scenario);
+        class.map_or(Scenario::None, Scenario::Pending)
+    }
+
+    /// The next step is due.
+    ///
+    /// # Errors
+    /// When the cluster does not do what the scenario requires.
+    pub(crate) fn step(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
+        if cluster.phase() != Phase::Safety {
+            return Ok(());
+        }
+        *self = match std::mem::take(self) {
+            Scenario::None => Scenario::None,
+            Scenario::Pending(Fault::LeaderDiskSlow) => slow_leader_down(cluster),
+            Scenario::Pending(Fault::SecondFailure) => {
+                Scenario::SecondFailure(SecondFailure::default().step(cluster)?)
+            }
+            Scenario::Pending(_) => fill_disks(cluster),
+            Scenario::SlowDisk { node, since } => check_slow_leader(cluster, node, since)?,
+            Scenario::FillingDisks { looks } => await_full_disks(cluster, looks + 1),
+            Scenario::FullDisks { since, elections } => {
+                check_full_disks(cluster, since, elections)?
+            }
+            Scenario::SecondFailure(scene) => Scenario::SecondFailure(scene.step(cluster)?),
+        };
+        Ok(())
+    }
+}
+
+/// Begins the liveness phase: nothing more happens before it.
+fn end(cluster: &mut Cluster) -> Scenario {
+    cluster.after(Duration::ZERO, SimEvent::Phase);
+    Scenario::None
+}
+
+// ---- a slow leader ------------------------------------------------------------------------------
+
+fn slow_leader_down(cluster: &mut Cluster) -> Scenario {
+    let Some(leader) = cluster.leader() else { return Scenario::None };
+    cluster.node_mut(leader).disk_mut().slow_down(Instant(u64::MAX));
+    cluster.hit(Fault::LeaderDiskSlow);
+    cluster.after(scenario::transfer_bound(cluster.plan()), SimEvent::Scenario);
+    Scenario::SlowDisk { node: leader, since: cluster.now() }
+}
+
+fn check_slow_leader(
+    cluster: &mut Cluster,
+    node: usize,
+    slow_since: Time,
+) -> Result<Scenario, Violation> {
+    let now = cluster.now();
+    let slow = cluster.node(node);
+    let process = slow.process().expect("only its disk has a fault");
+    if process.group(0).node().role() == Role::Leader {
+        let since = now.since(slow_since);
+        let text = format!("node {} still leads {since:?} after its disk got slow", slow.id());
+        return Err(Violation::new(NAME, text));
+    }
+    let quick_from = slow_since + cluster.plan().core.election_timeout * QUICK_TIMEOUTS;
+    let before_from = Time(slow_since.0.saturating_sub(now.since(quick_from).as_nanos() as u64));
+    let before = median_append(cluster, before_from, slow_since);
+    let after = median_append(cluster, quick_from, now);
+    if let (Some(before), Some(after)) = (before, after)
+        && after > before * 2 + LATENCY_BESIDES
+    {
+        let text = format!("the median append takes {after:?} after the leader's disk got slow");
+        return Err(Violation::new(NAME, format!("{text}; before, {before:?}")));
+    }
+    cluster.hit(Check::SlowLeaderChecked);
+    Ok(end(cluster))
+}
+
+fn operations(cluster: &Cluster) -> impl Iterator<Item = &Operation> {
+    cluster.checkers().iter().flat_map(|checker| &checker.history().operations)
+}
+
+/// The median time of the appends that were invoked and acknowledged within these times.
+pub(crate) fn median_append(cluster: &Cluster, from: Time, to: Time) -> Option<Duration> {
+    let took = |operation: &Operation| {
+        let at = operation.acknowledged()?;
+        let is_within = operation.invoked >= from && at <= to;
+        let is_append = matches!(operation.kind, Kind::Append { .. });
+        (is_within && is_append).then(|| at.since(operation.invoked))
+    };
+    let mut times: Vec<Duration> = operations(cluster).filter_map(took).collect();
+    times.sort_unstable();
+    times.get(times.len() / 2).copied()
+}
+
+// ---- full disks ---------------------------------------------------------------------------------
+
+fn fill_disks(cluster: &mut Cluster) -> Scenario {
+    if cluster.leader().is_none() {
+        return Scenario::None;
+    }
+    for node in 0..cluster.plan().nodes {
+        // Somebody else also takes what a compaction frees: a member with room should lead.
+        cluster.node_mut(node).disk_mut().set_capacity(0);
+    }
+    cluster.hit(Fault::AllDisksFull);
+    cluster.after(scenario::full_disks_look(cluster.plan()), SimEvent::Scenario);
+    Scenario::FillingDisks { looks: 0 }
+}
+
+/// Waits until every group has noticed that its disk is full.
+fn await_full_disks(cluster: &mut Cluster, looks: u32) -> Scenario {
+    let running = cluster.nodes().iter().filter_map(|node| node.process());
+    let all_full =
+        running.flat_map(|process| process.groups()).all(|group| group.node().is_disk_full());
+    let plan = cluster.plan();
+    if all_full {
+        let elections = cluster.coverage().get(Branch::Elected);
+        cluster.after(scenario::full_disks_watch(plan), SimEvent::Scenario);
+        return Scenario::FullDisks { since: cluster.now(), elections };
+    }
+    if looks == scenario::FULL_LOOKS_MAX {
+        return end(cluster);
+    }
+    cluster.after(scenario::full_disks_look(plan), SimEvent::Scenario);
+    Scenario::FillingDisks { looks }
+}
+
+fn check_full_disks(
+    cluster: &mut Cluster,
+    full_since: Time,
+    elections: u64,
+) -> Result<Scenario, Violation> {
+    let elected = cluster.coverage().get(Branch::Elected) - elections;
+    if elected > 0 {
+        let text = format!("{elected} leaders were elected while no disk had room");
+        return Err(Violation::new(NAME, text));
+    }
+    let is_linearizable = |operation: &&Operation| match operation.kind {
+        Kind::Read { level, .. } | Kind::Tail { level, .. } => level != ReadLevel::Local,
+        Kind::Append { .. } => false,
+    };
+    // Reads without a reply count with the time that they have waited by now.
+    let now = cluster.now();
+    let waited = |operation: &Operation| {
+        let until = operation.acknowledged().unwrap_or(now);
+        (operation.invoked >= full_since).then(|| until.since(operation.invoked))
+    };
+    let longest = operations(cluster).filter(is_linearizable).filter_map(waited).max();
+    let timeouts = 1 + REFUSED_TIMEOUTS * REFUSALS_MAX;
+    let bound = cluster.plan().core.election_timeout * timeouts + READ_BESIDES;
+    if longest.is_none_or(|longest| longest > bound) {
+        let text = format!("a read took {longest:?} while no disk had room, over {bound:?}; ");
+        return Err(Violation::new(NAME, text + &cluster.describe_nodes()));
+    }
+    cluster.hit(Check::FullDisksChecked);
+    for node in 0..cluster.plan().nodes {
+        cluster.node_mut(node).disk_mut().set_capacity(u64::MAX);
+    }
+    Ok(end(cluster))
+}

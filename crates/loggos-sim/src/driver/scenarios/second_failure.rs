@@ -1,0 +1,203 @@
+//! The scenario of a second failure: while one of three replicas is away, the others choose far
+//! more slots than they keep for it. At the moment of its return the leader dies. Clients append
+//! all the time, and the disk that the replica learns from reads more slowly than it writes.
+//!
+//! Properties:
+//!
+//! - *Two of three replicas are a working cluster, though one of them is behind*: an append that is
+//!   made after the failure is acknowledged within a few election timeouts and a second. In one run
+//!   of three the disk reads so slowly that the gap is not filled meanwhile; but not if the replica
+//!   has so little room above its gap that the appends in flight fill it, since then nothing can be
+//!   chosen before the gap is filled.
+//! - *Catching up is faster than production*: a while later, only a fraction of the gap is left.
+
+use std::time::Duration;
+
+use loggos_base::Slot;
+use loggos_base::limits::KIB;
+
+use crate::checks::Violation;
+use crate::machines::cluster::{Cluster, SimEvent};
+use crate::parts::coverage::Check;
+use crate::parts::fault_class::Fault;
+use crate::parts::history::{Kind, Operation};
+use crate::parts::time::Time;
+use crate::plan::Plan;
+use crate::plan::scenario::{AWAY_MAX, CATCH_UP_MAX, progress_bound};
+
+const NAME: &str = "second failure";
+
+/// The replica stays away until it lacks so many slots more than the others keep for it.
+const BEHIND_SLOTS: u64 = 200;
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// The part of the gap that may be left after the catch-up.
+const LEFT_DIVISOR: u64 = 4;
+/// How many times longer than a durable write a read takes, at least and at most.
+const READ_FACTORS: (u32, u32) = (5, 10);
+/// What a batch of one append holds besides the record.
+const BATCH_BYTES_MORE: usize = KIB;
+/// The dead leader does not return before the liveness phase.
+const FOR_GOOD: Duration = Duration::from_secs(3600);
+
+/// How far the scenario is.
+#[derive(Debug, Default)]
+pub(crate) enum SecondFailure {
+    #[default]
+    NotStarted,
+    /// The replica is away. It knew these slots as chosen.
+    Away {
+        follower: usize,
+        since: Time,
+        knew: Slot,
+    },
+    /// The replica is back and lacks so many slots, and the leader is dead.
+    Failed {
+        follower: usize,
+        at: Time,
+        lacked: u64,
+        fills_gap: bool,
+    },
+    /// Appends go on, and the replica catches up.
+    CatchingUp {
+        follower: usize,
+        since: Time,
+        lacked: u64,
+    },
+    Over,
+}
+
+impl SecondFailure {
+    /// Goes on with the scenario.
+    ///
+    /// # Errors
+    /// When a property does not hold.
+    pub(crate) fn step(self, cluster: &mut Cluster) -> Result<SecondFailure, Violation> {
+        let next = match self {
+            SecondFailure::NotStarted => leave_one_behind(cluster),
+            SecondFailure::Away { follower, since, knew } => {
+                await_gap(cluster, follower, since, knew)
+            }
+            SecondFailure::Failed { follower, at, lacked, fills_gap } => {
+                await_append(cluster, follower, at, lacked, fills_gap)?
+            }
+            SecondFailure::CatchingUp { follower, since, lacked } => {
+                await_catch_up(cluster, follower, since, lacked)?
+            }
+            SecondFailure::Over => SecondFailure::Over,
+        };
+        if matches!(next, SecondFailure::Over) {
+            let (least, most) = cluster.plan().disk_timing.read;
+            for node in 0..cluster.plan().nodes {
+                cluster.node_mut(node).disk_mut().set_read_time(least, most);
+            }
+            super::end(cluster);
+        } else {
+            cluster.after(CHECK_INTERVAL, SimEvent::Scenario);
+        }
+        Ok(next)
+    }
+}
+
+/// What a node knows to be chosen, if it runs.
+fn chosen_at(cluster: &Cluster, node: usize) -> Option<Slot> {
+    Some(cluster.node(node).process()?.group(0).node().watermarks().chosen)
+}
+
+fn leave_one_behind(cluster: &mut Cluster) -> SecondFailure {
+    let Some(leader) = cluster.leader() else { return SecondFailure::Over };
+    let follower = (leader + 1 + cluster.rng().below(2) as usize) % 3;
+    let Some(knew) = chosen_at(cluster, follower) else { return SecondFailure::Over };
+    cluster.stop_node(follower, false, FOR_GOOD);
+    SecondFailure::Away { follower, since: cluster.now(), knew }
+}
+
+fn await_gap(cluster: &mut Cluster, follower: usize, since: Time, knew: Slot) -> SecondFailure {
+    let lacked = (cluster.slots() as u64).saturating_sub(knew.0);
+    let is_far = lacked >= cluster.plan().core.retained_slots_max + BEHIND_SLOTS;
+    match cluster.leader() {
+        Some(leader) if is_far => {
+            let other = (0..3).find(|node| *node != leader && *node != follower);
+            let fills_gap = slow_reads_down(cluster, other.expect("there are three"));
+            cluster.after(Duration::ZERO, SimEvent::StartNode(follower));
+            cluster.stop_node(leader, false, FOR_GOOD);
+            cluster.hit(Fault::SecondFailure);
+            SecondFailure::Failed { follower, at: cluster.now(), lacked, fills_gap }
+        }
+        _ if cluster.now().since(since) > AWAY_MAX => SecondFailure::Over,
+        _ => SecondFailure::Away { follower, since, knew },
+    }
+}
+
+/// From now on a read takes many times as long as a durable write, or longer than a fetch waits.
+/// Returns whether the gap is filled in time all the same.
+fn slow_reads_down(cluster: &mut Cluster, node: usize) -> bool {
+    let timing = cluster.plan().disk_timing;
+    let (durable, fetch_wait) =
+        (timing.write.1 + timing.flush.1, cluster.plan().core.resend_timeout);
+    let fills_gap = cluster.rng().below(6) > 0 || !has_room_above_gap(cluster.plan());
+    let (least, most) = if fills_gap {
+        (durable * READ_FACTORS.0, durable * READ_FACTORS.1)
+    } else {
+        (fetch_wait, fetch_wait * 2)
+    };
+    cluster.node_mut(node).disk_mut().set_read_time(least, most);
+    fills_gap
+}
+
+/// Whether a replica with a gap always accepts another append. Above the gap it may hold what was
+/// in flight when it left and when the leader died: each time no more than the clients have in
+/// flight.
+fn has_room_above_gap(plan: &Plan) -> bool {
+    let batch = plan.workload.record_bytes_max + BATCH_BYTES_MORE;
+    let in_flight = plan.clients * plan.workload.inflight * batch;
+    plan.core.accept_ahead_bytes_max >= in_flight * 2 + batch
+}
+
+fn await_append(
+    cluster: &mut Cluster,
+    follower: usize,
+    at: Time,
+    lacked: u64,
+    fills_gap: bool,
+) -> Result<SecondFailure, Violation> {
+    let is_new = |operation: &Operation| {
+        let is_append = matches!(operation.kind, Kind::Append { .. });
+        is_append && operation.invoked >= at && operation.acknowledged().is_some()
+    };
+    let now = cluster.now();
+    if cluster.checkers()[0].history().operations.iter().rev().any(is_new) {
+        return Ok(if fills_gap {
+            SecondFailure::CatchingUp { follower, since: now, lacked }
+        } else {
+            SecondFailure::Over
+        });
+    }
+    let took = now.since(at);
+    if took > progress_bound(cluster.plan()) {
+        let id = cluster.node(follower).id();
+        let text = format!("no append for {took:?} since the leader died");
+        let text = format!("{text}; node {id} is back and lacked {lacked} slots");
+        return Err(Violation::new(NAME, text));
+    }
+    Ok(SecondFailure::Failed { follower, at, lacked, fills_gap })
+}
+
+fn await_catch_up(
+    cluster: &mut Cluster,
+    follower: usize,
+    since: Time,
+    lacked: u64,
+) -> Result<SecondFailure, Violation> {
+    let Some(knows) = chosen_at(cluster, follower) else { return Ok(SecondFailure::Over) };
+    let left = (cluster.slots() as u64).saturating_sub(knows.0);
+    if left <= lacked / LEFT_DIVISOR {
+        cluster.hit(Check::LagShrunk);
+        return Ok(SecondFailure::Over);
+    }
+    if cluster.now().since(since) > CATCH_UP_MAX {
+        let id = cluster.node(follower).id();
+        let text = format!("node {id} lacked {lacked} slots, and {CATCH_UP_MAX:?} after appends");
+        return Err(Violation::new(NAME, format!("{text} went on it lacks {left}")));
+    }
+    Ok(SecondFailure::CatchingUp { follower, since, lacked })
+}

@@ -1,0 +1,670 @@
+//! A simulated client: the protocol half of the client library over the simulated network.
+//!
+//! The cluster steps it ([`SimClient::step`]) and hands it the events of its connection. It keeps
+//! several operations in flight, follows hints to the leader, reconnects, and notes everything in
+//! the history. Appends go through the library's queue, in a session, and are repeated until they
+//! are answered; without sessions only after a reply that says that they had no effect.
+
+pub(crate) mod checklist;
+mod follower;
+mod habits;
+mod logs;
+mod replies;
+mod requests;
+mod session;
+
+pub(crate) use logs::log_name;
+pub(crate) use session::fence_at;
+
+use std::time::Duration;
+
+use checklist::{Checklist, Demand, log_of_checklist};
+use follower::Follower;
+use habits::Habits;
+use logs::KnownLogs;
+use session::SessionQueue;
+
+use super::network::{Chunk, Port};
+use crate::parts::coverage::{Check, Coverage};
+use crate::parts::fault_class::Fault;
+use crate::parts::history::{History, Kind, Outcome};
+use crate::parts::host::{HostId, address_of};
+use crate::parts::time::Time;
+use crate::plan::{Plan, Workload};
+use loggos_base::rng::Rng;
+use loggos_base::{ClusterDigest, GroupId, LogId, NodeId, Position, Sequence, SessionId};
+use loggos_client::ClientConnection;
+use loggos_io::{ConnId, Event, SendPart};
+use loggos_node::wire::ReadLevel;
+
+/// A dial or handshake that takes longer is given up.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The pause before the next node is tried.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
+/// The pause before an operation is repeated that had no effect.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// The longest pause between two operations of a client at ease.
+pub(crate) const EASE_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// A client that has lost its power goes on under another number, since it has forgotten its
+/// appends.
+const NUMBER_STEP: u16 = 100;
+
+/// An operation in flight, or waiting to be repeated.
+#[derive(Debug)]
+struct Call {
+    /// Its index in the history.
+    index: usize,
+    /// It is not repeated before.
+    not_before: Time,
+    /// When it was last sent.
+    sent_at: Time,
+    tries: u32,
+    /// It is an append in the queue of the session.
+    queued: bool,
+    /// The entry of the checklist that it is for.
+    demand: Option<Demand>,
+}
+
+/// What a request is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tag {
+    /// The operation of this process.
+    Process(usize),
+    /// A session, by its nonce.
+    Session(u128),
+    /// An append of the session.
+    Append(SessionId, Sequence),
+    /// The creation of the log with this index.
+    Create(usize),
+    /// The creation of a log for the checklist of this number.
+    CreateForChecklist(usize),
+    Follow,
+    TransferLeadership,
+    /// A log of another group, which this group must not know.
+    ForeignLog,
+    CloseSession(SessionId),
+    /// The repetition of an append that was answered.
+    Repeated(SessionId, Sequence),
+    DeleteLog(LogId),
+    SetRetention(LogId),
+    /// The trimming of a log to this position.
+    Trim(LogId, Position),
+    /// The log with this index, by its name.
+    FindLog(usize, LogsQuery),
+    /// So many logs at most.
+    ListLogs(u32, LogsQuery),
+}
+
+/// When a client has asked for logs, and how fresh the reply must be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct LogsQuery {
+    level: ReadLevel,
+    invoked: Time,
+}
+
+/// A logical process of the client: one operation at a time.
+#[derive(Debug)]
+struct Slot {
+    /// The next operation does not start before.
+    next_at: Time,
+    call: Option<Call>,
+    /// When the reply is late; `None` while the call waits to be sent.
+    deadline: Option<Time>,
+}
+
+impl Slot {
+    fn new(next_at: Time) -> Slot {
+        Slot { next_at, call: None, deadline: None }
+    }
+
+    /// Whether its append is in the queue of the session.
+    fn is_queued(&self) -> bool {
+        self.call.as_ref().is_some_and(|call| call.queued)
+    }
+}
+
+struct Link {
+    conn: ConnId,
+    target: usize,
+    protocol: ClientConnection<Tag>,
+    since: Time,
+    /// When it last received something.
+    heard: Time,
+    sending: bool,
+    connected: bool,
+}
+
+/// What a client needs for a step.
+pub(crate) struct Context<'a> {
+    pub now: Time,
+    /// Where it notes what it saw.
+    pub history: &'a mut History,
+    pub coverage: &'a mut Coverage,
+}
+
+/// The location of a client in the cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClientLocation {
+    pub host: HostId,
+    pub cluster: ClusterDigest,
+    pub group: GroupId,
+    pub group_count: u16,
+    pub nodes: usize,
+}
+
+pub(crate) struct SimClient {
+    /// Its number, which its records carry.
+    id: u16,
+    location: ClientLocation,
+    workload: Workload,
+    rng: Rng,
+    port: Port,
+    link: Option<Link>,
+    reconnect_at: Time,
+    /// The node to connect to next.
+    target: usize,
+    /// It knows a better node, and moves there once nothing is in flight.
+    moving: bool,
+    slots: Vec<Slot>,
+    next_value: u32,
+    operations_left: u64,
+    logs: KnownLogs,
+    /// A log is being created on this connection.
+    creating: bool,
+    create_at: Time,
+    /// The appends of its session, if the workload has sessions.
+    session: Option<SessionQueue>,
+    follower: Option<Follower>,
+    follow_at: Time,
+    /// Where a follower with a goal has come to. The next one goes on from there, as the library's
+    /// does: connections may last for fewer records than the checklist demands.
+    followed_to: Option<(LogId, Position, Position)>,
+    /// When it next asks for a log of another group.
+    foreign_at: Time,
+    /// When it next asks for a leadership transfer, and to which node.
+    transfer_at: Time,
+    transfer_to: Option<NodeId>,
+    habits: Habits,
+    /// While it is paused: the events that wait for it.
+    paused: Option<Vec<Event<Chunk>>>,
+    /// When the last of its pauses so far ends.
+    paused_until: Time,
+    /// The network has flipped a bit on its connection: it or the server may find errors.
+    is_corrupted: bool,
+    /// The first thing that no correct server does.
+    complaint: Option<String>,
+    acknowledged: u64,
+    checklist: Checklist,
+}
+
+impl SimClient {
+    /// The client with this index.
+    pub(crate) fn new(
+        index: usize,
+        location: ClientLocation,
+        workload: Workload,
+        operations_max: u64,
+        seed: u64,
+    ) -> SimClient {
+        let mut rng = Rng::new(seed);
+        // Clients differ in patience, and some only read, from whatever node they are connected to:
+        // these would get the stale replies.
+        let mut workload = workload;
+        workload.timeout = workload.timeout * [1, 1, 2, 6][rng.below(4) as usize] / 2;
+        if workload.append_percent < 100 && index > 0 && rng.below(3) == 0 {
+            workload.append_percent = 0;
+        }
+        SimClient {
+            id: index as u16 + 1,
+            location,
+            target: rng.below(location.nodes as u64) as usize,
+            slots: (0..workload.inflight).map(|_| Slot::new(Time::default())).collect(),
+            rng,
+            port: Port::new(location.host),
+            link: None,
+            reconnect_at: Time::default(),
+            moving: false,
+            next_value: 1,
+            operations_left: operations_max,
+            logs: KnownLogs::new(&workload, location.group, location.group_count),
+            creating: false,
+            create_at: Time::default(),
+            session: SessionQueue::new(&workload, u128::from(seed) << 64 | (index as u128 + 1)),
+            follower: None,
+            follow_at: Time::default(),
+            followed_to: None,
+            foreign_at: Time::default(),
+            transfer_at: Time::default(),
+            transfer_to: None,
+            workload,
+            habits: Habits::none(),
+            paused: None,
+            paused_until: Time::default(),
+            is_corrupted: false,
+            complaint: None,
+            acknowledged: 0,
+            checklist: Checklist::default(),
+        }
+    }
+
+    /// Gives the client with this index the habits that the plan has for it.
+    pub(crate) fn set_habits(&mut self, plan: &Plan, index: usize) {
+        self.habits = Habits::of(plan, index, self.session.is_some());
+    }
+
+    pub(crate) fn port_mut(&mut self) -> &mut Port {
+        &mut self.port
+    }
+
+    /// Takes the first thing that no correct server does.
+    pub(crate) fn take_complaint(&mut self) -> Option<String> {
+        self.complaint.take()
+    }
+
+    /// How many appends were acknowledged.
+    pub(crate) fn acknowledged(&self) -> u64 {
+        self.acknowledged
+    }
+
+    /// Whether an append waits for its answer.
+    pub(crate) fn is_appending(&self, history: &History) -> bool {
+        let mut calls = self.slots.iter().filter_map(|slot| slot.call.as_ref());
+        calls.any(|call| matches!(history.operations[call.index].kind, Kind::Append { .. }))
+    }
+
+    /// Whether a node has accepted it on this connection.
+    pub(crate) fn is_served_by(&self, conn: ConnId) -> bool {
+        self.link.as_ref().is_some_and(|link| link.conn == conn && link.protocol.is_ready())
+    }
+
+    /// Changes its workload, and ends its habits.
+    pub(crate) fn set_workload(&mut self, workload: Workload, operations_max: u64) {
+        let inflight = self.workload.inflight.min(workload.inflight);
+        self.workload = Workload { inflight, ..workload };
+        self.operations_left = operations_max;
+        self.habits.stop();
+    }
+
+    /// Asks for the leadership of this node, as soon as it can.
+    pub(crate) fn request_transfer(&mut self, node: usize) {
+        self.transfer_to = Some(NodeId(node as u16 + 1));
+    }
+
+    /// Begins a new checklist.
+    pub(crate) fn begin_checklist(&mut self, appends: usize) {
+        self.checklist.begin(appends);
+        // A follower without credit would never reach the goal of the checklist.
+        if let (Some(follower), Some(link)) = (&mut self.follower, &mut self.link) {
+            follower.stop(&mut link.protocol);
+        }
+    }
+
+    /// Whether it does little, because its checklist is done.
+    fn is_at_ease(&self) -> bool {
+        self.workload.eases_off && self.checklist.missing().is_empty()
+    }
+
+    /// What is left of its checklist.
+    pub(crate) fn missing(&self) -> &[Demand] {
+        self.checklist.missing()
+    }
+
+    /// The name of the log that it creates for its checklist of this number.
+    fn log_of_checklist(&self, number: usize) -> String {
+        log_of_checklist(self.id, number, self.location.group, self.location.group_count)
+    }
+
+    // ---- its host ---------------------------------------------------------------------------
+
+    /// Stops the client until then, or until an earlier pause ends, whichever is later. Returns
+    /// whether it was running.
+    pub(crate) fn pause(&mut self, until: Time) -> bool {
+        let was_running = self.paused.is_none();
+        self.paused.get_or_insert_default();
+        self.paused_until = self.paused_until.max(until);
+        was_running
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.paused.is_some()
+    }
+
+    /// When a paused client may go on.
+    pub(crate) fn paused_until(&self) -> Option<Time> {
+        self.is_paused().then_some(self.paused_until)
+    }
+
+    /// Lets a paused client go on, and returns the events that have waited for it.
+    pub(crate) fn resume(&mut self) -> Option<Vec<Event<Chunk>>> {
+        let waiting = self.paused.take()?;
+        self.note_push_due(None);
+        Some(waiting)
+    }
+
+    /// Keeps the event if the client is paused, and returns it otherwise.
+    pub(crate) fn hold(&mut self, event: Event<Chunk>) -> Option<Event<Chunk>> {
+        match &mut self.paused {
+            Some(waiting) => {
+                waiting.push(event);
+                None
+            }
+            None => Some(event),
+        }
+    }
+
+    pub(crate) fn set_corrupted(&mut self, is_corrupted: bool) {
+        self.is_corrupted = is_corrupted;
+    }
+
+    /// Its host has lost power: it forgets everything, and goes on as another client.
+    pub(crate) fn lose_power(&mut self, context: &mut Context<'_>) {
+        for slot in 0..self.slots.len() {
+            if self.slots[slot].call.is_some() {
+                self.end_call(slot, context.now, context);
+            }
+        }
+        (self.link, self.follower) = (None, None);
+        self.habits.forget_pause();
+        (self.moving, self.creating) = (false, false);
+        if let Some(waiting) = &mut self.paused {
+            waiting.clear();
+        }
+        self.port.reset();
+        self.session = SessionQueue::draw(&self.workload, self.habits.rng());
+        self.logs = KnownLogs::new(&self.workload, self.location.group, self.location.group_count);
+        (self.id, self.next_value) = (self.id + NUMBER_STEP, 1);
+    }
+
+    // ---- steps ------------------------------------------------------------------------------
+
+    /// Does what is due, and returns when it wants to be called again.
+    pub(crate) fn step(&mut self, context: &mut Context<'_>) -> Time {
+        let now = context.now;
+        self.give_up_late(context);
+        self.give_up_appends(context);
+        self.act_by_habit(context);
+        self.end_session(context);
+        // The appends of the session are repeated on the next connection.
+        let is_free = |slot: &Slot| slot.deadline.is_none() || slot.is_queued();
+        let must_move = self.moving && self.slots.iter().all(is_free);
+        if must_move {
+            self.disconnect(context);
+        }
+        if self.link.is_none() && self.reconnect_at <= now {
+            self.connect(now);
+        }
+        self.create_logs(now);
+        self.submit(context);
+        self.submit_others(context);
+        self.send_appends(context);
+        self.flush();
+        self.next_step(now)
+    }
+
+    fn next_step(&self, now: Time) -> Time {
+        let mut next = (now + Duration::from_secs(1)).min(self.habits.next_at());
+        if let Some(link) = &self.link
+            && !link.protocol.is_ready()
+        {
+            next = next.min(link.since + HANDSHAKE_TIMEOUT);
+        } else if self.link.is_none() {
+            next = next.min(self.reconnect_at);
+        }
+        if self.link.is_some() {
+            let rewind_at = self.session.as_ref().and_then(SessionQueue::rewind_at);
+            let credit_at = self.follower.as_ref().and_then(Follower::credit_at);
+            let others = [rewind_at, Some(self.create_at), Some(self.follow_at), credit_at];
+            for due in others.into_iter().flatten().filter(|due| *due > now) {
+                next = next.min(due);
+            }
+        }
+        for slot in &self.slots {
+            let due = match (&slot.call, slot.deadline) {
+                (_, Some(deadline)) => deadline,
+                (Some(call), None) => call.not_before,
+                (None, None) => slot.next_at,
+            };
+            // What is due already waits for the connection.
+            if due > now {
+                next = next.min(due);
+            }
+        }
+        next.max(now + Duration::from_micros(100))
+    }
+
+    // ---- connections ------------------------------------------------------------------------
+
+    fn connect(&mut self, now: Time) {
+        let target = self.target;
+        let conn = self.port.connect(address_of(HostId(target as u16)));
+        // Half of the clients name their cluster.
+        let cluster = Some(self.location.cluster).filter(|_| self.id.is_multiple_of(2));
+        // With room for repetitions while the first try is in flight.
+        let inflight = 4 * self.slots.len() + 8;
+        let protocol = ClientConnection::of_group(cluster, self.location.group, inflight);
+        self.logs.begin_connection();
+        self.creating = false;
+        self.link = Some(Link {
+            conn,
+            target,
+            protocol,
+            since: now,
+            heard: now,
+            sending: false,
+            connected: false,
+        });
+    }
+
+    /// Drops the connection, if there is one, and turns to the node `to`, if one is given. Returns
+    /// whether there was one.
+    pub(crate) fn drop_connection(&mut self, to: Option<usize>, context: &mut Context<'_>) -> bool {
+        let was_connected = self.link.is_some();
+        self.disconnect(context);
+        self.target = to.unwrap_or(self.target);
+        was_connected
+    }
+
+    fn disconnect(&mut self, context: &mut Context<'_>) {
+        if let Some(link) = &self.link {
+            let conn = link.conn;
+            self.port.close(conn);
+        }
+        self.on_disconnected(context);
+    }
+
+    /// The connection has ended. The outcome of what was in flight is unknown.
+    fn on_disconnected(&mut self, context: &mut Context<'_>) {
+        let now = context.now;
+        let Some(mut link) = self.link.take() else { return };
+        let open: Vec<Tag> = link.protocol.drain().collect();
+        for tag in open {
+            // A process that has given up before has gone on already.
+            if let Tag::Process(slot) = tag
+                && self.slots[slot].deadline.is_some()
+            {
+                self.end_call(slot, now, context);
+            }
+        }
+        self.follower = None;
+        self.habits.forget_pause();
+        self.session_disconnected(context);
+        if !self.moving {
+            self.target = self.rng.below(self.location.nodes as u64) as usize;
+        }
+        self.moving = false;
+        self.reconnect_at = now + self.rng.between(Duration::ZERO, RECONNECT_PAUSE * 2);
+    }
+
+    /// Disconnects when a reply or the handshake is late.
+    fn give_up_late(&mut self, context: &mut Context<'_>) {
+        let now = context.now;
+        let Some(link) = &self.link else { return };
+        let handshake = !link.protocol.is_ready() && now.since(link.since) >= HANDSHAKE_TIMEOUT;
+        let late = |slot: &Slot| slot.deadline.is_some_and(|due| due <= now) && !slot.is_queued();
+        // Nothing else is sent before the log is known, or while the window is full of requests
+        // that no process waits for: the client stayed with a node without power (seeds 941, 2343).
+        let is_full = link.protocol.is_ready() && !link.protocol.can_submit();
+        let is_waiting = self.creating || is_full;
+        let is_silent = is_waiting && now.since(link.heard) >= self.workload.timeout;
+        if handshake || is_silent || self.slots.iter().any(late) {
+            self.disconnect(context);
+        }
+    }
+
+    /// Ends the call with the outcome in the history, and plans the next operation of the process.
+    fn end_call(&mut self, slot: usize, now: Time, context: &mut Context<'_>) {
+        let think_max = if self.is_at_ease() { EASE_PAUSE_MAX } else { self.workload.think_max };
+        let pause = self.rng.between(Duration::ZERO, think_max);
+        let call = self.slots[slot].call.take().expect("only a call ends");
+        let operation = &context.history.operations[call.index];
+        if matches!(operation.kind, Kind::Append { .. }) {
+            context.coverage.hit(match operation.outcome {
+                Outcome::Ok(_) => Check::AppendAcked,
+                Outcome::Failed(_) => Check::AppendFailed,
+                Outcome::Unknown => Check::AppendUnknown,
+            });
+        }
+        self.slots[slot] = Slot::new(now + pause);
+    }
+
+    fn on_leader_hint(&mut self, leader: Option<NodeId>, target: usize) {
+        let follows = self.rng.below(4) > 0;
+        if let Some(leader) = leader.map(|id| usize::from(id.0) - 1)
+            && leader != target
+            && follows
+        {
+            self.target = leader;
+            self.moving = true;
+        }
+    }
+
+    /// The node knows no leader: sometimes the client turns to another one. It does not change its
+    /// mind while it waits for hundreds of replies, or it would stay for ever.
+    fn maybe_leave(&mut self, target: usize) {
+        if !self.moving && self.rng.below(4) == 0 {
+            self.target = self.rng.below(self.location.nodes as u64) as usize;
+            self.moving = self.target != target;
+        }
+    }
+
+    /// The node cannot help: the client turns to another one.
+    fn leave(&mut self, target: usize) {
+        if !self.moving && self.location.nodes > 1 {
+            let others = self.rng.below(self.location.nodes as u64 - 1) as usize;
+            self.target = (target + 1 + others) % self.location.nodes;
+            self.moving = true;
+        }
+    }
+
+    // ---- events -----------------------------------------------------------------------------
+
+    /// Takes an event. The caller steps the client afterwards.
+    pub(crate) fn on_event(&mut self, event: Event<Chunk>, context: &mut Context<'_>) {
+        self.port.delivered(&event);
+        match event {
+            Event::Connected { conn } => {
+                if let Some(link) = self.link.as_mut().filter(|link| link.conn == conn) {
+                    link.connected = true;
+                }
+            }
+            Event::Sent { conn, .. } => {
+                if let Some(link) = self.link.as_mut().filter(|link| link.conn == conn) {
+                    link.sending = false;
+                }
+            }
+            Event::Received { conn, chunk } => {
+                if self.link.as_ref().is_some_and(|link| link.conn == conn) {
+                    self.receive(&chunk, context);
+                    self.pause_reading(context);
+                }
+            }
+            Event::Closed { conn, .. } => {
+                if self.link.as_ref().is_some_and(|link| link.conn == conn) {
+                    self.on_disconnected(context);
+                }
+            }
+            Event::Disk(_)
+            | Event::Accepted { .. }
+            | Event::Migrated { .. }
+            | Event::LookedUp { .. }
+            | Event::Woken => {
+                unreachable!("a client neither uses a disk nor listens, and looks up no names")
+            }
+        }
+    }
+
+    /// A slow reader takes no more bytes for a while.
+    pub(crate) fn pause_reading(&mut self, context: &mut Context<'_>) {
+        let Some(link) = &self.link else { return };
+        if self.habits.pause_reading(context.now) {
+            self.port.pause(link.conn);
+            context.coverage.hit(Fault::ClientReadsSlowly);
+        }
+    }
+
+    fn flush(&mut self) {
+        let Some(link) = &mut self.link else { return };
+        if link.connected && !link.sending && link.protocol.output_size() > 0 {
+            link.sending = true;
+            let (conn, bytes) = (link.conn, link.protocol.take_output(Vec::new()));
+            self.port.send(conn, vec![SendPart::Bytes(bytes)]);
+        }
+    }
+
+    // ---- what it waits for ------------------------------------------------------------------
+
+    /// What its follower waits for, if the node may send more.
+    pub(crate) fn awaited_push(&self) -> Option<AwaitedPush> {
+        let link = self.link.as_ref()?;
+        let (log, next) = self.follower.as_ref()?.awaits()?;
+        Some(AwaitedPush {
+            node: link.target,
+            conn: link.conn,
+            connected_at: link.since,
+            log,
+            next,
+        })
+    }
+
+    /// Notes whether the node could send more at `now`. Returns since when it could.
+    pub(crate) fn note_push_due(&mut self, due: Option<Time>) -> Option<Time> {
+        self.follower.as_mut()?.note_push_due(due)
+    }
+
+    /// The linearizable read or tail that has waited longest for its reply, unless requests wait to
+    /// be sent.
+    pub(crate) fn awaited_read(&self, history: &History) -> Option<AwaitedRead> {
+        let link = self.link.as_ref()?;
+        if link.sending || link.protocol.output_size() > 0 {
+            return None;
+        }
+        let is_read = |call: &&Call| match history.operations[call.index].kind {
+            Kind::Read { level, .. } | Kind::Tail { level, .. } => level != ReadLevel::Local,
+            Kind::Append { .. } => false,
+        };
+        let sent = self.slots.iter().filter(|slot| slot.deadline.is_some());
+        let reads = sent.filter_map(|slot| slot.call.as_ref()).filter(is_read);
+        let sent_at = reads.map(|call| call.sent_at).min()?;
+        let (node, conn, connected_at) = (link.target, link.conn, link.since);
+        Some(AwaitedRead { node, conn, connected_at, sent_at })
+    }
+}
+
+/// A read that was sent and not answered.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AwaitedRead {
+    pub node: usize,
+    pub conn: ConnId,
+    pub connected_at: Time,
+    pub sent_at: Time,
+}
+
+/// The next record for a follower that has credit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AwaitedPush {
+    pub node: usize,
+    pub conn: ConnId,
+    pub connected_at: Time,
+    pub log: LogId,
+    pub next: Position,
+}

@@ -1,0 +1,445 @@
+//! The simulated cluster: nodes, clients and the network between them on one queue of events, and
+//! the checkers that watch them.
+//!
+//! The simulator owns it, takes the events from its queue and decides what happens. Faults,
+//! scenarios and phases reach the machines only through the methods here. `nodes` has those for
+//! nodes, `clients` those for clients and deliveries.
+
+mod active_faults;
+mod clients;
+pub(crate) mod event;
+mod holdings;
+mod nodes;
+mod refusals;
+mod votes;
+
+pub(crate) use event::{FaultStep, FaultTarget, Injector, SimEvent};
+pub(crate) use nodes::RESTART_MAX;
+
+use std::time::Duration;
+
+use active_faults::{ActiveFaults, UNTIL_HEALED};
+
+use super::client::{ClientLocation, SimClient};
+use super::clock::RATE_TRUE;
+use super::library::LibraryClients;
+use super::network::{Blackhole, NetEvent, Network};
+use super::node::{CLUSTER, SimNode};
+use crate::checks::bounds::Bounds;
+use crate::checks::{Checker, Epochs, Violation};
+use crate::parts::coverage::{Counter, Coverage};
+use crate::parts::fault_class::Fault;
+use crate::parts::history::History;
+use crate::parts::host::HostId;
+use crate::parts::time::{Schedule, Time};
+use crate::parts::trace::Trace;
+use crate::plan::{Plan, Stream};
+use loggos_base::rng::Rng;
+use loggos_base::{Checksum, ClusterDigest, GroupId, LogId};
+use loggos_node::node::AppliedSlot;
+use loggos_paxos::Role;
+
+/// The phases of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// Nearly everything may fail.
+    Safety,
+    /// A quorum is healed, and must make progress.
+    Liveness,
+    /// All nodes are healed, and must come to rest.
+    Settling,
+    Over,
+}
+
+pub(crate) struct Cluster {
+    plan: Plan,
+    schedule: Schedule<SimEvent>,
+    network: Network,
+    nodes: Vec<SimNode>,
+    /// The nodes whose disks may lie and be corrupted: a minority.
+    corruptible: Vec<bool>,
+    clients: Vec<SimClient>,
+    /// Of each client: the time and the number of its next turn.
+    client_turns: Vec<(Time, u64)>,
+    library: LibraryClients,
+    /// The checker of each group.
+    checkers: Vec<Checker>,
+    bounds: Bounds,
+    faults: ActiveFaults,
+    phase: Phase,
+    coverage: Coverage,
+    trace: Trace,
+    /// For everything that no other stream decides.
+    rng: Rng,
+    // Kept for reuse:
+    applied: Vec<AppliedSlot>,
+    sent: Vec<u8>,
+}
+
+impl Cluster {
+    /// The cluster of a plan. Its nodes start within the first moments.
+    pub(crate) fn new(plan: Plan) -> Cluster {
+        let seed = plan.seed;
+        let mut rng = Stream::Hosts.rng(seed);
+        let corruptible = draw_corruptible(&plan, &mut rng);
+        let nodes = (0..plan.nodes).map(|index| SimNode::new(&plan, index, &mut rng)).collect();
+        let mut schedule = Schedule::default();
+        for node in 0..plan.nodes {
+            let delay = rng.between(Duration::ZERO, Duration::from_millis(50));
+            schedule.after(delay, SimEvent::StartNode(node));
+        }
+        let (net, names) = (Stream::Net.seed(seed, 0), Stream::Names.seed(seed, 2));
+        let mut network = Network::new(plan.net.clone(), plan.nodes, plan.hosts(), net, names);
+        network.set_lookup_faults(plan.faults);
+        Cluster {
+            schedule,
+            network,
+            nodes,
+            corruptible,
+            clients: make_clients(&plan),
+            client_turns: vec![(Time::default(), 0); plan.clients],
+            library: LibraryClients::new(&plan),
+            checkers: (0..plan.groups).map(|group| Checker::new(&plan, group)).collect(),
+            bounds: Bounds::of(&plan),
+            faults: ActiveFaults::default(),
+            phase: Phase::Safety,
+            coverage: Coverage::default(),
+            trace: Trace::new(plan.hosts()),
+            rng,
+            applied: Vec::new(),
+            sent: Vec::new(),
+            plan,
+        }
+    }
+
+    pub(crate) fn plan(&self) -> &Plan {
+        &self.plan
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    pub(crate) fn set_phase(&mut self, phase: Phase) {
+        self.phase = phase;
+    }
+
+    pub(crate) fn rng(&mut self) -> &mut Rng {
+        &mut self.rng
+    }
+
+    // ---- events -----------------------------------------------------------------------------
+
+    pub(crate) fn now(&self) -> Time {
+        self.schedule.now()
+    }
+
+    pub(crate) fn after(&mut self, delay: Duration, event: SimEvent) {
+        self.schedule.after(delay, event);
+    }
+
+    pub(crate) fn at(&mut self, at: Time, event: SimEvent) {
+        self.schedule.at(at, event);
+    }
+
+    /// Takes the next event, and moves the time to it.
+    pub(crate) fn next_event(&mut self) -> Option<SimEvent> {
+        self.schedule.pop()
+    }
+
+    pub(crate) fn next_event_at(&self) -> Option<Time> {
+        self.schedule.next_at()
+    }
+
+    /// Moves the time on to `now`, before which no event is due.
+    pub(crate) fn pass_until(&mut self, now: Time) {
+        self.schedule.pass_until(now);
+    }
+
+    pub(crate) fn on_net_event(&mut self, event: NetEvent) {
+        self.network.on_event(&mut self.schedule, event, &mut self.coverage);
+    }
+
+    // ---- what a run reports -----------------------------------------------------------------
+
+    pub(crate) fn hit(&mut self, counter: impl Into<Counter>) {
+        self.coverage.hit(counter);
+    }
+
+    pub(crate) fn count(&mut self, counter: impl Into<Counter>, count: u64) {
+        self.coverage.add(counter, count);
+    }
+
+    pub(crate) fn coverage(&self) -> &Coverage {
+        &self.coverage
+    }
+
+    /// The coverage of the whole run, with the counters of nodes, disks and network.
+    pub(crate) fn take_coverage(&mut self) -> Coverage {
+        self.nodes.iter_mut().for_each(|node| node.add_counters(&mut self.coverage));
+        self.coverage.merge(&self.network.take_coverage());
+        std::mem::take(&mut self.coverage)
+    }
+
+    pub(crate) fn note(&mut self, host: HostId, what: &'static str, numbers: [u64; 3]) {
+        self.trace.add(self.schedule.now(), host, what, numbers);
+    }
+
+    pub(crate) fn trace(&self) -> &Trace {
+        &self.trace
+    }
+
+    pub(crate) fn checkers(&self) -> &[Checker] {
+        &self.checkers
+    }
+
+    pub(crate) fn epochs_mut(&mut self, group: usize) -> &mut Epochs {
+        self.checkers[group].epochs_mut()
+    }
+
+    /// No replica of the group may apply this value.
+    pub(crate) fn forbid_value(&mut self, group: usize, value: Checksum) {
+        self.checkers[group].forbid(value);
+    }
+
+    /// The number of slots chosen so far.
+    pub(crate) fn slots(&self) -> usize {
+        self.checkers.iter().map(Checker::slots).sum()
+    }
+
+    /// The number of operations that clients have invoked.
+    pub(crate) fn operations(&self) -> usize {
+        self.checkers.iter().map(|checker| checker.history().operations.len()).sum()
+    }
+
+    /// The history of all groups, with the numbers of logs as clients know them.
+    pub(crate) fn take_history(&mut self) -> History {
+        let in_sessions = self.checkers[0].history().in_sessions;
+        let mut whole = History { in_sessions, ..History::default() };
+        for (group, checker) in (0..).map(GroupId).zip(&mut self.checkers) {
+            for mut operation in checker.history_mut().operations.drain(..) {
+                operation.log = LogId::of_group(group, operation.log);
+                whole.operations.push(operation);
+            }
+        }
+        whole.operations.sort_by_key(|operation| operation.invoked);
+        whole
+    }
+
+    /// Checks the whole run.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub(crate) fn check_end(&mut self) -> Result<(), Violation> {
+        self.inspect_disks()?;
+        let clocks = self.nodes.iter().flat_map(|node| node.clock().unreliable_spans());
+        let mut clocks: Vec<(Time, Time)> = clocks.collect();
+        clocks.sort_unstable();
+        let coverage = &mut self.coverage;
+        self.checkers.iter_mut().try_for_each(|checker| checker.end(&clocks, coverage))
+    }
+
+    // ---- faults -----------------------------------------------------------------------------
+
+    /// Counts a strike, and returns whether this fault may strike now.
+    pub(crate) fn may_strike(&mut self, fault: Fault) -> bool {
+        self.faults.count_strike() <= self.plan.strikes_max && self.plan.faults.has(fault)
+    }
+
+    /// Whether the plan has the fault, be it left out by the limits.
+    pub(crate) fn has_drawn(&self, fault: Fault) -> bool {
+        self.plan.drawn.union(self.plan.faults).has(fault)
+    }
+
+    /// A node that leads, the one with the highest ballot if there are several. It is that of one
+    /// group, the same during the whole run.
+    pub(crate) fn leader(&self) -> Option<usize> {
+        let group = self.leading_group();
+        let ballot = |node: &usize| {
+            let node = self.nodes[*node].process()?.group(group).node();
+            (node.role() == Role::Leader).then(|| node.watermarks().promised)
+        };
+        (0..self.plan.nodes).filter(|node| ballot(node).is_some()).max_by_key(ballot)
+    }
+
+    /// The group whose leader faults are aimed at.
+    pub(crate) fn leading_group(&self) -> usize {
+        (self.plan.seed % self.plan.groups as u64) as usize
+    }
+
+    /// Whether this node's disk may lie and be corrupted.
+    pub(crate) fn is_corruptible(&self, node: usize) -> bool {
+        self.corruptible[node]
+    }
+
+    /// The node itself if its disk may be corrupted, or else the next one whose disk may.
+    pub(crate) fn corruptible_near(&self, node: usize) -> Option<usize> {
+        let nodes = self.plan.nodes;
+        (0..nodes).map(|step| (node + step) % nodes).find(|node| self.corruptible[*node])
+    }
+
+    /// Cuts these directions for a while. Returns whether there are any.
+    pub(crate) fn cut(&mut self, pairs: Vec<(HostId, HostId)>, span: Duration) -> bool {
+        let pairs: Vec<_> = pairs.into_iter().filter(|(from, to)| from != to).collect();
+        if pairs.is_empty() {
+            return false;
+        }
+        pairs.iter().for_each(|(from, to)| self.cut_until_healed(*from, *to));
+        self.after(span, SimEvent::FaultStep(FaultStep::Heal(pairs)));
+        true
+    }
+
+    /// Cuts a direction until it is healed.
+    pub(crate) fn cut_until_healed(&mut self, from: HostId, to: HostId) {
+        self.network.cut(from, to);
+        self.faults.add_cut(from, to);
+    }
+
+    /// Heals a cut, if it is still in force.
+    pub(crate) fn heal_cut(&mut self, from: HostId, to: HostId) {
+        if self.faults.remove_cut(from, to) {
+            self.network.heal(&mut self.schedule, from, to);
+        }
+    }
+
+    /// Heals the cuts that `heals` selects.
+    pub(crate) fn heal_cuts(&mut self, heals: impl Fn(HostId, HostId) -> bool) {
+        for (from, to) in self.faults.take_cuts() {
+            if heals(from, to) {
+                self.network.heal(&mut self.schedule, from, to);
+            } else {
+                self.faults.add_cut(from, to);
+            }
+        }
+    }
+
+    /// Begins a fault of this amount, which ends after the span.
+    pub(crate) fn begin_fault(&mut self, target: FaultTarget, span: Duration, amount: u64) {
+        self.faults.begin(target, self.schedule.now() + span, amount);
+        self.after(span, SimEvent::FaultStep(FaultStep::End(target)));
+        self.apply_faults(target);
+    }
+
+    /// Begins a fault that lasts until the target is healed.
+    pub(crate) fn begin_lasting_fault(&mut self, target: FaultTarget, amount: u64) {
+        self.faults.begin(target, UNTIL_HEALED, amount);
+        self.apply_faults(target);
+    }
+
+    /// Ends every fault on the target.
+    pub(crate) fn end_faults(&mut self, target: FaultTarget) {
+        self.faults.heal(target);
+        self.apply_faults(target);
+    }
+
+    /// Sets the target to what the faults in force make of it.
+    pub(crate) fn apply_faults(&mut self, target: FaultTarget) {
+        let now = self.now();
+        let amount = self.faults.amount(target, now);
+        match target {
+            FaultTarget::Link(from, to) => {
+                self.network.set_extra_latency(from, to, Duration::from_nanos(amount.unwrap_or(0)));
+            }
+            FaultTarget::Clock(node) => {
+                self.nodes[node].clock_mut().set_rate(now, amount.unwrap_or(RATE_TRUE));
+                self.schedule_turn(node, now);
+            }
+            FaultTarget::Capacity(node) => {
+                self.nodes[node].disk_mut().set_capacity(amount.unwrap_or(u64::MAX));
+            }
+        }
+    }
+
+    /// Delays the next TimeoutNow message, and slows its link.
+    pub(crate) fn delay_next_transfer(&mut self, delay: Duration) {
+        self.faults.delay_next_transfer(delay);
+    }
+
+    /// Resets a connection; with `mid_frame`, within the bytes in transit. Returns whether there
+    /// was one.
+    pub(crate) fn reset_connection(&mut self, mid_frame: bool) -> bool {
+        self.network.reset_connection(&mut self.schedule, mid_frame)
+    }
+
+    /// From now on a connection delivers nothing towards some ends, and reports nothing.
+    pub(crate) fn silence_connection(
+        &mut self,
+        key: u64,
+        blackhole: Blackhole,
+        towards: [bool; 2],
+    ) {
+        self.network.silence(key, blackhole, towards);
+    }
+
+    /// Moves a node to another address. Returns its new subnet.
+    pub(crate) fn move_node(&mut self, node: usize) -> u8 {
+        self.network.move_host(&mut self.schedule, self.nodes[node].host())
+    }
+
+    /// Ends packet loss, refused attempts, failing look-ups and the limits of links.
+    pub(crate) fn calm_network(&mut self) {
+        self.network.stop_faults();
+    }
+
+    pub(crate) fn set_packet_loss(&mut self, ppm: u64) {
+        self.network.set_loss(ppm);
+    }
+
+    pub(crate) fn network(&self) -> &Network {
+        &self.network
+    }
+
+    /// Whether both directions between two hosts pass without extra latency.
+    pub(crate) fn is_connected(&self, a: HostId, b: HostId) -> bool {
+        self.network.is_clear(a, b) && self.network.is_clear(b, a)
+    }
+}
+
+/// Every ordered pair of hosts that `is_apart` separates.
+pub(crate) fn pairs(
+    hosts: usize,
+    is_apart: impl Fn(usize, usize) -> bool,
+) -> Vec<(HostId, HostId)> {
+    let all = (0..hosts).flat_map(|from| (0..hosts).map(move |to| (from, to)));
+    all.filter(|(from, to)| is_apart(*from, *to))
+        .map(|(from, to)| (HostId(from as u16), HostId(to as u16)))
+        .collect()
+}
+
+/// Draws the nodes whose disks may lie and be corrupted: always a minority.
+fn draw_corruptible(plan: &Plan, rng: &mut Rng) -> Vec<bool> {
+    if plan.faults.has(Fault::MembersChanged) {
+        // One node is a minority in every epoch only where three voters stay.
+        return (0..plan.nodes).map(|node| node == 0 && plan.keeps_three_voters()).collect();
+    }
+    let nodes = plan.nodes;
+    let mut chosen = vec![false; nodes];
+    let count = ((nodes as u64 - 1) / 2).min(rng.below(4).max(plan.environment.corruptible_min));
+    for _ in 0..count {
+        chosen[rng.below(nodes as u64) as usize] = true;
+    }
+    chosen
+}
+
+fn make_clients(plan: &Plan) -> Vec<SimClient> {
+    let make = |index: usize| {
+        let location = ClientLocation {
+            host: HostId((plan.nodes + index) as u16),
+            cluster: ClusterDigest::of_name(CLUSTER),
+            group: GroupId((index % plan.groups) as u16),
+            group_count: plan.groups as u16,
+            nodes: plan.nodes,
+        };
+        let seed = Stream::Client.seed(plan.seed, index);
+        let workload = plan.workload.clone();
+        let mut client = SimClient::new(index, location, workload, plan.operations_max, seed);
+        // While all disks are full one client must read: the others may wait for their appends.
+        if index == 1 && plan.faults.has(Fault::AllDisksFull) {
+            let workload = crate::plan::Workload { append_percent: 0, ..plan.workload.clone() };
+            client.set_workload(workload, u64::MAX);
+        }
+        client.set_habits(plan, index);
+        client
+    };
+    (0..plan.clients).map(make).collect()
+}

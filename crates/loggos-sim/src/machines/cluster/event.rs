@@ -1,0 +1,122 @@
+//! Everything that can be due in a run. One queue orders all of it.
+
+use std::time::Duration;
+
+use loggos_testkit::disk::DiskCopy;
+
+use crate::machines::network::NetEvent;
+use crate::parts::host::HostId;
+
+/// An event of the queue. Nodes and clients go by their index.
+#[derive(Debug)]
+pub(crate) enum SimEvent {
+    Network(NetEvent),
+    /// A node takes the turn with this number, unless another one has replaced it.
+    NodeTurn {
+        node: usize,
+        number: u64,
+    },
+    /// What a node has sent in a turn leaves its host, if that process still runs.
+    NodeOutput {
+        node: usize,
+        start: u64,
+    },
+    StartNode(usize),
+    /// A client acts, unless another turn has replaced this one.
+    ClientTurn {
+        client: usize,
+        number: u64,
+    },
+    /// An operator asks a node to found the cluster.
+    InitCluster,
+    /// An operator goes on to change the members.
+    ChangeMembers,
+    /// An injector strikes next.
+    Strike(Injector),
+    FaultStep(FaultStep),
+    /// Connections that silently failed are looked at.
+    CheckSilentFailures,
+    /// The scenario goes on.
+    Scenario,
+    CheckStandstill,
+    /// The phase ends, or its progress is looked at.
+    Phase,
+}
+
+impl From<NetEvent> for SimEvent {
+    fn from(event: NetEvent) -> SimEvent {
+        SimEvent::Network(event)
+    }
+}
+
+/// What injects faults, each with random times of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Injector {
+    Nemesis,
+    CleanStops,
+    NewerVersion,
+    Moves,
+    SilentFailures,
+    Targeted,
+}
+
+/// A later step of a fault: most often its end.
+#[derive(Debug)]
+pub(crate) enum FaultStep {
+    /// These directions pass again.
+    Heal(Vec<(HostId, HostId)>),
+    /// One of the overlapping faults on this target ends.
+    End(FaultTarget),
+    /// A flapping link changes once more, and then `left` times.
+    Flap {
+        from: HostId,
+        to: HostId,
+        is_cut: bool,
+        left: u32,
+    },
+    /// The second step of a succession: the leader keeps a single follower, which is behind.
+    IsolateWithFollower {
+        leader: usize,
+        follower: usize,
+        span: Duration,
+    },
+    /// The last step of a succession: the leader loses power.
+    CrashLeader {
+        leader: usize,
+        span: Duration,
+    },
+    StopNode {
+        node: usize,
+        power_lost: bool,
+        span: Duration,
+    },
+    /// A node that is stopping is asked to stop once more.
+    RepeatStop(usize),
+    /// Clients ask for this leader.
+    RequestTransfer(usize),
+    ResumeNode(usize),
+    /// Resets a connection within a frame. Tries again, so many times, until one has bytes in
+    /// transit.
+    ResetMidFrame {
+        tries: u32,
+    },
+    /// Nodes on wrong disks get their own back.
+    RestoreOwnDisks(Vec<usize>),
+    ResumeClient(usize),
+    /// A disk is replaced by this older copy of it.
+    RestoreOldCopy {
+        node: usize,
+        copy: Box<DiskCopy>,
+    },
+}
+
+/// What a fault of limited duration affects. Its amount is a number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FaultTarget {
+    /// The extra latency in nanoseconds from one host to another.
+    Link(HostId, HostId),
+    /// The rate of a node's clock.
+    Clock(usize),
+    /// The capacity of a node's disk in bytes.
+    Capacity(usize),
+}

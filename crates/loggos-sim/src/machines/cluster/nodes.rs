@@ -1,0 +1,551 @@
+//! The nodes of the cluster: starts and stops, turns, output, and the checks after each of them.
+
+use std::time::Duration;
+
+use loggos_base::{Ballot, GroupId, Instant, NodeId, Slot};
+use loggos_log::LogError;
+use loggos_node::node::{NodeFailure, RecoveredState};
+use loggos_paxos::Role;
+
+use super::event::{FaultStep, FaultTarget, SimEvent};
+use super::{Cluster, holdings, votes};
+use crate::checks::{Checker, SentMessages, Violation, connections, inspected};
+use crate::machines::network::NetCommand;
+use crate::machines::node::{DownReason, GroupServer, SimNode, corruption_flags};
+use crate::parts::coverage::{Branch, Check};
+use crate::parts::fault_class::Fault;
+use crate::parts::host::HostId;
+use crate::parts::time::Time;
+use crate::parts::trace::digest;
+
+/// The time from an event's arrival to the turn that handles it, which is the time to wake a
+/// thread.
+const WAKE_MIN: Duration = Duration::from_micros(2);
+const WAKE_MAX: Duration = Duration::from_micros(60);
+/// The longest time until a node that has stopped by itself is started again.
+pub(crate) const RESTART_MAX: Duration = Duration::from_secs(2);
+
+impl Cluster {
+    pub(crate) fn nodes(&self) -> &[SimNode] {
+        &self.nodes
+    }
+
+    pub(crate) fn node(&self, node: usize) -> &SimNode {
+        &self.nodes[node]
+    }
+
+    pub(crate) fn node_mut(&mut self, node: usize) -> &mut SimNode {
+        &mut self.nodes[node]
+    }
+
+    /// The state of each node, for the text of a violation.
+    pub(crate) fn describe_nodes(&self) -> String {
+        let mut text = String::new();
+        for node in &self.nodes {
+            let state = match node.process() {
+                None => format!("{:?}", node.down()),
+                Some(process) => {
+                    let servers = process.groups().iter().map(GroupServer::node);
+                    let states = servers.map(|n| (n.role(), n.watermarks(), n.reads_waiting()));
+                    format!("{:?}", states.collect::<Vec<_>>())
+                }
+            };
+            text.push_str(&format!("node {}: {state}; ", node.id()));
+        }
+        text
+    }
+
+    /// Whether a node started without its vote in any group, and was not seen with it since.
+    pub(crate) fn is_voteless(&self, node: usize) -> bool {
+        let id = self.nodes[node].id();
+        self.checkers.iter().any(|checker| checker.is_voteless(id))
+    }
+
+    /// Whether a node is a member of every group, by the newest configurations.
+    pub(crate) fn is_member(&self, node: &SimNode) -> bool {
+        self.checkers
+            .iter()
+            .all(|of| of.epochs().newest().configuration.member(node.id()).is_some())
+    }
+
+    /// Whether a node runs and lacks its vote in any group.
+    pub(crate) fn has_lost_vote(&self, node: usize) -> bool {
+        let process = self.nodes[node].process().into_iter();
+        process.flat_map(|process| process.groups()).any(|group| group.node().has_lost_vote())
+    }
+
+    // ---- stops and pauses -------------------------------------------------------------------
+
+    /// Stops a running node, and starts it again after the span. Returns whether it was running.
+    pub(crate) fn stop_node(&mut self, node: usize, power_lost: bool, span: Duration) -> bool {
+        let is_running = self.nodes[node].is_running();
+        if is_running {
+            self.end_process(node, DownReason::Stopped, power_lost);
+            self.after(span, SimEvent::StartNode(node));
+        }
+        is_running
+    }
+
+    /// Ends the process of a node, with or without a loss of power.
+    pub(crate) fn end_process(&mut self, node: usize, reason: DownReason, power_lost: bool) {
+        let host = self.nodes[node].host();
+        if power_lost {
+            self.network.power_lost(&mut self.schedule, host);
+        } else {
+            self.network.process_ended(&mut self.schedule, host);
+        }
+        self.nodes[node].end(reason, power_lost, &mut self.rng);
+    }
+
+    /// The power of a node has failed during its start.
+    pub(crate) fn power_off_host(&mut self, node: usize) {
+        self.network.power_lost(&mut self.schedule, self.nodes[node].host());
+    }
+
+    /// Pauses a running node. Returns whether it was running.
+    pub(crate) fn pause_node(&mut self, node: usize, span: Duration) -> bool {
+        if !self.nodes[node].is_running() || self.nodes[node].turns().is_paused() {
+            return false;
+        }
+        self.pause_node_until(node, self.now() + span);
+        self.after(span, SimEvent::FaultStep(FaultStep::ResumeNode(node)));
+        true
+    }
+
+    pub(crate) fn pause_node_until(&mut self, node: usize, until: Time) {
+        self.nodes[node].turns_mut().pause(until);
+        self.network.set_paused(&mut self.schedule, self.nodes[node].host(), true);
+    }
+
+    pub(crate) fn resume_node(&mut self, node: usize) {
+        if self.nodes[node].turns_mut().resume() {
+            self.network.set_paused(&mut self.schedule, self.nodes[node].host(), false);
+            self.schedule_turn(node, self.now());
+        }
+    }
+
+    /// Heals everything that is wrong with the node and its links, except for cuts.
+    pub(crate) fn heal_node(&mut self, node: usize) {
+        let now = self.now();
+        self.end_faults(FaultTarget::Clock(node));
+        let disk = self.nodes[node].disk_mut();
+        disk.forget_injected();
+        disk.speed_up(Instant(now.0));
+        self.end_faults(FaultTarget::Capacity(node));
+        self.resume_node(node);
+        self.schedule_turn(node, now);
+        self.after(Duration::ZERO, SimEvent::StartNode(node));
+        for other in 0..self.plan.hosts() {
+            let (node, other) = (HostId(node as u16), HostId(other as u16));
+            self.end_faults(FaultTarget::Link(node, other));
+            self.end_faults(FaultTarget::Link(other, node));
+        }
+    }
+
+    // ---- starts -----------------------------------------------------------------------------
+
+    /// Starts the process of a node.
+    ///
+    /// # Errors
+    /// Why it does not run.
+    pub(crate) fn start_process(&mut self, node: usize) -> Result<(), DownReason> {
+        let now = self.now();
+        let starting = &mut self.nodes[node];
+        self.network.power_on(&mut self.schedule, starting.host());
+        let result = starting.start(&self.plan, now, &mut self.rng);
+        let flags = starting.disk_health().corruption_flags_at_start();
+        let flagged = flags.iter().filter(|is_flagged| **is_flagged).count();
+        self.coverage.add(Branch::StartedFlagged, flagged as u64);
+        let numbers = [starting.starts(), u64::from(result.is_ok()), 0];
+        self.trace.add(now, starting.host(), "start", numbers);
+        result
+    }
+
+    /// Checks what a node has recovered from its disk. Returns that, or `None` if the disk has lied
+    /// so that the node must not go on.
+    ///
+    /// # Errors
+    /// When the node lacks something and votes, or the other way round.
+    pub(crate) fn check_recovery(
+        &mut self,
+        node: usize,
+    ) -> Result<Option<Vec<RecoveredState>>, Violation> {
+        let recovery = |text: String| Err(Violation::new("recovery", text));
+        let started = &self.nodes[node];
+        let (id, health) = (started.id(), started.disk_health());
+        let process = started.process().expect("it has just started");
+        let found: Vec<RecoveredState> =
+            process.groups().iter().map(|group| group.node().recovered().clone()).collect();
+        let (is_damaged, has_lied) = (health.is_damaged(), health.has_lied());
+        // A disk that fails reads costs the vote as well. And a truncation costs it until the node
+        // has recovered what it lost, also over further starts.
+        let is_sound = !health.is_harmed()
+            && !self.checkers.iter().any(|checker| checker.is_voteless(id))
+            && !started.has_disk_failed();
+        for (group, found) in found.iter().enumerate() {
+            self.coverage.add(Branch::StartedVoteless, u64::from(!found.votes));
+            if !found.votes && is_sound {
+                return recovery(format!("node {id} starts without a vote on a sound disk"));
+            }
+            if !found.votes {
+                // It has truncated what was damaged.
+                self.nodes[node].disk_health_mut().forget_segment_damage(group);
+            }
+        }
+        self.check_corruption_flags(node)?;
+        let durable = self.nodes[node].durable_entries();
+        let misses = |((checker, found), durable): ((&Checker, &RecoveredState), &u64)| {
+            let forgets = is_damaged && !checker.holds_sent(id, found);
+            forgets || found.votes && found.entries < *durable
+        };
+        if self.checkers.iter().zip(&found).zip(durable).any(misses) {
+            if !has_lied {
+                return recovery(format!("node {id} goes on without {durable:?}: {found:?}"));
+            }
+            // Nothing on the disk shows that something is missing, so no protocol can survive it.
+            self.coverage.hit(Branch::DiskLied);
+            self.end_process(node, DownReason::Evicted, true);
+            return Ok(None);
+        }
+        for (group, found) in found.iter().enumerate() {
+            self.nodes[node].set_durable_entry(group, found.entries);
+        }
+        let is_restart = self.nodes[node].starts() > 1;
+        let coverage = &mut self.coverage;
+        coverage.add(Branch::DamageSurvived, u64::from(is_damaged));
+        coverage.add(Branch::Reopened, u64::from(is_restart));
+        for (checker, found) in self.checkers.iter_mut().zip(&found) {
+            checker.recovered(id, found, coverage)?;
+            coverage.add(Branch::TornTailCut, u64::from(found.torn_bytes > 0));
+            coverage.add(Branch::PromiseRepaired, u64::from(found.promise_repaired));
+            coverage.add(Branch::FooterDamaged, u64::from(found.footers_damaged));
+            coverage.add(Branch::AcceptedRecovered, found.accepted.len() as u64);
+            coverage.add(Branch::CheckpointUsed, u64::from(found.checkpoint.0 > Slot::NONE));
+        }
+        Ok(Some(found))
+    }
+
+    /// A node without peers that has found damage while it ran opens again only once nothing is
+    /// damaged. With peers, the scrub finds it again.
+    fn check_corruption_flags(&mut self, node: usize) -> Result<(), Violation> {
+        let started = &self.nodes[node];
+        let health = started.disk_health();
+        let flags = corruption_flags(started.disk(), self.plan.groups);
+        for (group, is_flagged) in flags.into_iter().enumerate() {
+            if !health.corruption_flags_at_start()[group] {
+                continue;
+            }
+            if let Some(damage) =
+                health.segment_damage(started.disk(), group).filter(|_| self.plan.nodes == 1)
+            {
+                let text = format!("node {} had found damage, and opens over it", started.id());
+                return Err(Violation::new("corruption flag", format!("{text}: {damage}")));
+            }
+            self.coverage.add(Branch::CorruptionFlagRemoved, u64::from(!is_flagged));
+        }
+        Ok(())
+    }
+
+    /// A started node listens and takes its first turn.
+    pub(crate) fn listen(&mut self, node: usize) {
+        self.network.set_listening(self.nodes[node].host(), true);
+    }
+
+    /// A node refuses what it finds on its disk. It may do so only after a fault.
+    ///
+    /// # Errors
+    /// When it must survive all that has happened to the disk.
+    pub(crate) fn check_refused_start(&mut self, node: usize, why: &str) -> Result<(), Violation> {
+        let refusing = &self.nodes[node];
+        let health = refusing.disk_health();
+        let has_lost_promise =
+            health.is_promise_damaged_running() && why.contains("both copies of the promise");
+        if health.is_harmed() || has_lost_promise {
+            self.coverage.hit(Branch::DamageFound);
+            return Ok(());
+        }
+        if refusing.has_disk_failed() {
+            // The next start may find a disk that works.
+            self.restart_soon(node, RESTART_MAX);
+            return Ok(());
+        }
+        let text = format!("node {} refuses a disk that it must survive: {why}", refusing.id());
+        Err(Violation::new("recovery", text))
+    }
+
+    /// Starts a node again as a supervisor does, within this time.
+    pub(crate) fn restart_soon(&mut self, node: usize, within: Duration) {
+        let delay = self.rng.between(Duration::ZERO, within);
+        self.after(delay, SimEvent::StartNode(node));
+    }
+
+    // ---- turns ------------------------------------------------------------------------------
+
+    /// Lets a node take a turn at `at`, unless one is due before.
+    pub(crate) fn schedule_turn(&mut self, node: usize, at: Time) {
+        if !self.nodes[node].is_running() {
+            return;
+        }
+        if let Some((at, number)) = self.nodes[node].turns_mut().plan(at) {
+            self.schedule.at(at, SimEvent::NodeTurn { node, number });
+        }
+    }
+
+    /// Lets a node take its turn soon, since an event has arrived for it.
+    pub(super) fn wake_node(&mut self, node: usize) {
+        let wake = self.rng.between(WAKE_MIN, WAKE_MAX);
+        self.schedule_turn(node, self.now() + wake);
+    }
+
+    /// Schedules the next turn after the one that a node has just had.
+    pub(crate) fn schedule_next_turn(&mut self, node: usize) {
+        let now = self.now();
+        let next = self.nodes[node].next_turn_at(now).max(now + WAKE_MIN);
+        self.schedule_turn(node, next);
+    }
+
+    /// A process has ended itself in a turn. It may do so only after a fault of its disk.
+    ///
+    /// # Errors
+    /// When it must survive all that has happened to the disk.
+    pub(crate) fn check_failure(
+        &mut self,
+        node: usize,
+        failure: &NodeFailure,
+    ) -> Result<(), Violation> {
+        let failed = &mut self.nodes[node];
+        let health = failed.disk_health();
+        let (is_harmed, has_errors) = (health.is_harmed(), health.has_errors(failed.disk()));
+        let is_corrupt = matches!(failure, NodeFailure::Open(LogError::Corrupt(_)));
+        if is_harmed && is_corrupt && !health.is_beyond_repair() && self.plan.nodes > 1 {
+            let text = format!("node {} stops for what its peers have: {failure}", failed.id());
+            return Err(Violation::new("repair", text));
+        }
+        if is_harmed && is_corrupt {
+            // The scrub has found what a start that verifies everything would have refused.
+            failed.set_down(DownReason::Refused(failure.to_string()));
+            self.coverage.hit(Branch::ScrubFoundDamage);
+            self.coverage.hit(Branch::DamageFound);
+            let is_flagged = corruption_flags(failed.disk(), self.plan.groups).contains(&true);
+            self.coverage.add(Branch::CorruptionFlagWritten, u64::from(is_flagged));
+            if !is_flagged && !failed.has_disk_failed() {
+                let text = format!("node {} leaves no corruption flag for {failure}", failed.id());
+                return Err(Violation::new("corruption flag", text));
+            }
+        } else if !is_harmed && !has_errors {
+            let text = format!("node {} stops for what it must survive: {failure}", failed.id());
+            return Err(Violation::new("recovery", text));
+        }
+        self.restart_soon(node, RESTART_MAX);
+        Ok(())
+    }
+
+    /// Hands what a node has done to the checkers.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub(crate) fn observe_node(&mut self, node: usize) -> Result<(), Violation> {
+        (0..self.plan.groups).try_for_each(|group| self.observe_group(node, group))
+    }
+
+    fn observe_group(&mut self, node: usize, group: usize) -> Result<(), Violation> {
+        let now = self.schedule.now();
+        let (coverage, checker) = (&mut self.coverage, &mut self.checkers[group]);
+        let observed = &mut self.nodes[node];
+        let (id, host) = (observed.id(), observed.host());
+        let process = observed.process_mut().expect("only a running node is observed");
+        let migrated = std::mem::take(&mut process.io_mut().migrated);
+        coverage.add(Branch::ConnectionMigrated, migrated);
+        let served = process.group_mut(group);
+        served.node_mut().take_applied(&mut self.applied);
+        let mut installed = served.node_mut().take_installed().into_iter().peekable();
+        for applied in self.applied.drain(..) {
+            if let Some((slot, state)) = installed.next_if(|(slot, _)| *slot < applied.slot) {
+                checker.installed(id, slot, &state, coverage)?;
+            }
+            let records = u64::from(applied.layout.records());
+            let numbers = [applied.slot.0, applied.ballot.round, records];
+            self.trace.add(now, host, "applied", numbers);
+            checker.applied(now, id, &applied, coverage)?;
+        }
+        installed.try_for_each(|(slot, state)| checker.installed(id, slot, &state, coverage))?;
+        let watermarks = served.node().watermarks();
+        if served.is_comparison_due(watermarks.applied) {
+            coverage.hit(Check::StateCompared);
+            checker.check_state(id, watermarks.applied, &served.node().state())?;
+        }
+        checker.check_watermarks(id, watermarks)?;
+        connections::check(id, served.node())?;
+        let gauges = served.server().gauges();
+        self.bounds.check(id, &gauges)?;
+        let progress = served.observe_progress(now, &gauges, coverage);
+        let holder = (id, watermarks.promised, served.node().epoch());
+        let (granted, lease) = (served.node().granted(), served.node().lease_until());
+        if let Some((before, role)) = served.observe_role(now) {
+            let number = match role {
+                Role::Follower { leader } => leader.map_or(0, |id| u64::from(id.0)),
+                Role::Candidate => 100,
+                Role::Leader => 101,
+            };
+            self.trace.add(
+                now,
+                host,
+                "role",
+                [number, watermarks.promised.round, watermarks.chosen.0],
+            );
+            coverage.add(Branch::Elected, u64::from(role == Role::Leader));
+            coverage.add(Branch::SteppedDown, u64::from(before == Role::Leader));
+            let has_failed = before == Role::Candidate && role != Role::Leader;
+            coverage.add(Branch::CandidateFailed, u64::from(has_failed));
+        }
+        if served.node().snapshot_progress().is_some_and(|(_, received, size)| received == size) {
+            observed.disk_health_mut().note_snapshot();
+        }
+        observed.set_durable_entry(group, progress.durable_entry);
+        if progress.has_damage {
+            observed.disk_health_mut().forget_segment_damage(group);
+        }
+        let health = observed.disk_health();
+        if progress.is_verified && health.is_damaged() {
+            if let Some(damage) = health.segment_damage(observed.disk(), group) {
+                let text = format!("node {id} reports that all is verified, over {damage}");
+                return Err(Violation::new("scrub", text));
+            }
+            coverage.add(Check::ScrubChecked, u64::from(progress.scrubbed > 0));
+        }
+        holdings::check(observed, group, &self.plan, coverage)?;
+        let nodes = &self.nodes;
+        votes::check_witness(nodes, node, group, checker)?;
+        let clock = |id: NodeId| nodes[usize::from(id.0) - 1].clock_time(now);
+        let is_unreliable = |id: NodeId| nodes[usize::from(id.0) - 1].clock().is_unreliable(now);
+        if let Some(granted) = granted {
+            checker.leases_mut().granted(id, granted, &clock);
+        }
+        match lease.filter(|until| clock(id) < *until && !is_unreliable(id)) {
+            Some(_) => {
+                let voters = checker.epochs().newest();
+                checker.leases().held(holder, voters, &clock, &is_unreliable, coverage)
+            }
+            None => Ok(()),
+        }
+    }
+
+    // ---- output -----------------------------------------------------------------------------
+
+    /// Carries out what a node has asked of the network, and checks what it sends.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub(crate) fn send_output(&mut self, node: usize) -> Result<(), Violation> {
+        let now = self.now();
+        for group in 0..self.plan.groups {
+            let (sender, checker) = (&self.nodes[node], &mut self.checkers[group]);
+            votes::check_regained_vote(sender, group, checker, &mut self.coverage)?;
+        }
+        let sender = &mut self.nodes[node];
+        let (id, host, clock) = (sender.id(), sender.host(), sender.clock_time(now));
+        let process = sender.process_mut().expect("only a running node sends");
+        let groups = process.groups().iter();
+        let promised: Vec<Ballot> =
+            groups.map(|group| group.node().watermarks().promised).collect();
+        let mut first_acceptances: Vec<(usize, Ballot)> = Vec::new();
+        for command in process.io_mut().port.take_commands() {
+            match &command {
+                NetCommand::Send(conn, parts) => {
+                    self.sent.clear();
+                    parts.iter().for_each(|part| self.sent.extend_from_slice(part.bytes()));
+                    let numbers = [conn.0, self.sent.len() as u64, digest(&self.sent)];
+                    self.trace.add(now, host, "send", numbers);
+                    if let Some(to) = self.network.dialled(*conn) {
+                        let group = self.group_of(node, *conn);
+                        let link = (*conn, NodeId(to.0 + 1));
+                        let SentMessages { timeout_now, first_acceptance } = self.checkers[group]
+                            .sent(
+                            id,
+                            (now, clock),
+                            link,
+                            &self.sent,
+                            &mut self.coverage,
+                        )?;
+                        first_acceptances.extend(first_acceptance.map(|ballot| (group, ballot)));
+                        if timeout_now {
+                            self.note_timeout_now(node, group, to);
+                        }
+                    }
+                }
+                NetCommand::Close(conn) => self.check_close(id, *conn)?,
+                _ => {}
+            }
+            self.network.command(&mut self.schedule, host, command);
+        }
+        for (group, ballot) in first_acceptances {
+            votes::check_promise_file(&self.nodes[node], group, ballot, &mut self.coverage)?;
+        }
+        let mut checkers = self.checkers.iter().zip(promised);
+        checkers.try_for_each(|(checker, promised)| checker.check_promised(id, promised))
+    }
+
+    /// Carries out what a node on a wrong disk has asked of the network. The checkers do not hold
+    /// it against the node that it seems to be.
+    pub(crate) fn send_unchecked_output(&mut self, node: usize) {
+        let host = self.nodes[node].host();
+        let Some(process) = self.nodes[node].process_mut() else { return };
+        for command in process.io_mut().port.take_commands() {
+            self.network.command(&mut self.schedule, host, command);
+        }
+    }
+
+    fn group_of(&self, node: usize, conn: loggos_io::ConnId) -> usize {
+        let process = self.nodes[node].process().expect("only a running node sends");
+        let GroupId(group) = process.io().owner(conn);
+        usize::from(group)
+    }
+
+    /// A leader asks another node to take over. A strike may have ordered that this message is
+    /// late.
+    fn note_timeout_now(&mut self, node: usize, group: usize, to: HostId) {
+        let process = self.nodes[node].process_mut().expect("only a running node sends");
+        process.group_mut(group).note_timeout_now();
+        let Some(delay) = self.faults.take_transfer_delay() else { return };
+        let link = FaultTarget::Link(HostId(node as u16), to);
+        // At once, since the message itself is to be late.
+        self.faults.begin(link, self.schedule.now() + delay * 2, delay.as_nanos() as u64);
+        self.network.set_extra_latency(HostId(node as u16), to, delay);
+        self.after(delay * 2, SimEvent::FaultStep(FaultStep::End(link)));
+        self.coverage.hit(Fault::TransferDelayed);
+    }
+
+    // ---- the end ----------------------------------------------------------------------------
+
+    /// Stops all nodes, and inspects every disk that was not damaged.
+    pub(super) fn inspect_disks(&mut self) -> Result<(), Violation> {
+        for node in &mut self.nodes {
+            node.end(DownReason::Stopped, false, &mut self.rng);
+            node.disk_mut().forget_injected();
+            if !node.disk_health().is_damaged() {
+                self.coverage.hit(Check::Inspected);
+                let checkers = &self.checkers;
+                let chosen = |group: GroupId, slot| checkers[usize::from(group.0)].checksum(slot);
+                inspected::check(node.id(), node.disk_mut(), &chosen)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that these nodes find the records that clients got acknowledged.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub(crate) fn check_stored(&mut self, nodes: &[usize]) -> Result<(), Violation> {
+        let nodes = nodes.iter().map(|node| &self.nodes[*node]);
+        let sound = nodes.filter(|node| !node.disk_health().is_damaged());
+        for process in sound.filter_map(SimNode::process) {
+            for (group, checker) in process.groups().iter().zip(&self.checkers) {
+                if !group.node().is_witness() {
+                    checker.check_stored(group.node(), &mut self.coverage)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,146 @@
+//! Errors that nodes return to clients without a decision of the log, and replies and pushes that
+//! are late: each must have a cause.
+//!
+//! - A node refuses as *not the leader* only if it did not lead during the whole connection; an
+//!   outcome is unknown only if the node has lost its leadership since; *disk full*, *corrupted*
+//!   and *not founded* need a disk or a start like that; *trimmed* needs a trim to that position.
+//! - A linearizable read does not miss a log that exists.
+//! - Unless something delays it, a follower with credit is sent the next record within [`PUSH_MAX`]
+//!   of its application.
+//! - Unless something delays it, a linearizable read is answered within [`read_max`], be it with an
+//!   error: a node gives it up if no leader confirms it.
+
+use std::time::Duration;
+
+use loggos_base::{Instant, LogId};
+use loggos_node::server::ServerLimits;
+use loggos_node::wire::{ErrorCode, ReadLevel};
+use loggos_testkit::disk::counts;
+
+use crate::checks::{Violation, is_decided_by_slots};
+use crate::machines::node::{SimNode, error_count};
+use crate::parts::fault_class::Fault;
+use crate::parts::history::{ObservedReply, Request};
+use crate::parts::time::Time;
+use crate::plan::Plan;
+
+/// Far more than a disk read and a send take.
+pub(super) const PUSH_MAX: Duration = Duration::from_secs(3);
+
+/// A node gives a linearizable read up after so many election timeouts (`paxos/read_index.rs`).
+const READ_TIMEOUTS: u32 = 5;
+/// Far more than the longest long poll of a client (300 ms) and the ways there and back.
+const READ_BESIDES: Duration = Duration::from_millis(800);
+
+/// What the check needs to know beside the node.
+pub(super) struct RefusalContext {
+    pub group: usize,
+    /// Whether the log of the request exists, if it names one.
+    pub has_log: bool,
+    /// Whether the log has ever begun at the position that the error names.
+    pub was_first: bool,
+    /// The followers that nodes accept.
+    pub followers_max: usize,
+}
+
+/// Checks the error code of a reply from this node. Returns whether there was something to check.
+///
+/// # Errors
+/// When the error has no cause.
+pub(super) fn check(
+    reply: &ObservedReply,
+    code: ErrorCode,
+    node: &SimNode,
+    context: &RefusalContext,
+) -> Result<bool, Violation> {
+    let is_command = !matches!(reply.request, Request::Read(..) | Request::Follow(_));
+    if is_command && is_decided_by_slots(code) {
+        return Ok(false);
+    }
+    // A reply from before a restart, or from another disk, cannot be checked any more.
+    let Some(process) = node.process().filter(|_| node.wrong_disk().is_none()) else {
+        return Ok(false);
+    };
+    let group = context.group;
+    let tenure = process.group(group).tenure();
+    if tenure.started > reply.since {
+        return Ok(false);
+    }
+    let disk = node.disk();
+    // Without another open file the log has no room either.
+    let causes = [counts::FULL, counts::FULL_RESERVED, counts::NO_FILE];
+    let had_no_room =
+        disk.was_limited() || causes.iter().any(|cause| disk.counters().get(cause) > 0);
+    let has_cause = match code {
+        ErrorCode::NotLeader => tenure.leads_since.is_none_or(|since| since >= reply.since),
+        ErrorCode::OutcomeUnknown => tenure.lost_at.is_some_and(|at| at >= reply.since),
+        ErrorCode::DiskFull => had_no_room,
+        ErrorCode::Corrupted => node.disk_health().is_damaged() || error_count(disk) > 0,
+        ErrorCode::NotFounded => tenure.was_blank,
+        ErrorCode::NoSuchLog => match reply.request {
+            // Only the first group has a log 0.
+            Request::Read(log, ReadLevel::ReadIndex) if group == 0 || log != LogId(0) => {
+                !context.has_log
+            }
+            // Weaker reads may be older than the log.
+            _ => true,
+        },
+        ErrorCode::Unavailable => !is_command,
+        ErrorCode::LimitReached => {
+            matches!(reply.request, Request::Follow(_))
+                && context.followers_max < ServerLimits::default().followers_max
+        }
+        ErrorCode::Trimmed => context.was_first,
+        ErrorCode::Overloaded => true,
+        _ => false,
+    };
+    if has_cause {
+        return Ok(true);
+    }
+    let ObservedReply { request, since, at, .. } = reply;
+    let text = format!("node {} replies {code:?} to {request:?} at {at}", node.id());
+    let text = format!("{text}, on a connection of {since}, without a cause: {tenure:?}");
+    Err(Violation::new("refusals", text))
+}
+
+/// How long a linearizable read may take. One more election timeout is for clocks that drift.
+pub(super) fn read_max(plan: &Plan) -> Duration {
+    plan.core.election_timeout * (READ_TIMEOUTS + 1) + READ_BESIDES
+}
+
+/// Whether hosts and links are as fast as the clients need, all the time.
+pub(super) fn has_fast_hosts(plan: &Plan) -> bool {
+    let slow = [Fault::NoMercy, Fault::HostSlow, Fault::LinkNarrow];
+    plan.net.loss_ppm == 0 && !slow.iter().any(|fault| plan.faults.has(*fault))
+}
+
+/// Whether the node has run and read its clients since `sent_at`, and neither reads its disk for
+/// them nor has replies for them. Then it has answered what arrived before, but for reads that
+/// wait.
+pub(super) fn has_no_replies(node: &SimNode, group: usize, sent_at: Time, now: Time) -> bool {
+    let Some(process) = node.process() else { return false };
+    let served = process.group(group);
+    let gauges = served.server().gauges();
+    let is_doubted = |(since, until): (Time, Time)| since <= now && until > sent_at;
+    gauges.disk_reads == 0
+        && gauges.client_bytes_max == 0
+        && served.has_read_clients_since(sent_at)
+        && node.turns().was_running_since(sent_at)
+        && !node.clock().unreliable_spans().any(is_doubted)
+}
+
+/// Whether nothing but the network could delay a push of the group on a connection of `since`.
+pub(super) fn is_prompt(node: &SimNode, group: usize, since: Time, now: Time) -> bool {
+    let Some(process) = node.process() else { return false };
+    let served = process.group(group);
+    // A node that applies back pressure does not read the credit of clients. And the client of an
+    // earlier process learns of its end much later.
+    let serves = served.tenure().started < since
+        && !process.is_stopping()
+        && served.server().gauges().backpressured_clients == 0;
+    serves
+        && node.wrong_disk().is_none()
+        && !node.turns().is_paused()
+        && !node.clock().is_unreliable(now)
+        && node.disk().is_prompt(Instant(now.0))
+}

@@ -1,0 +1,270 @@
+//! Clients that run the client library itself, unchanged, as tasks of a `tokio` runtime in
+//! simulated time.
+//!
+//! The simulator runs its events within that runtime, whose clock is paused: once no task can go
+//! on, it advances to the next event or timer. Its timers have a resolution of a millisecond, so a
+//! task learns of an event up to that much later. The same seed gives the same run.
+
+mod keys;
+mod network;
+mod workload;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use self::network::{HostNet, SimTransport};
+use self::workload::{Report, Reports};
+use super::client::checklist::Demand;
+use super::client::log_name;
+use super::network::{Chunk, NetCommand};
+use super::node::CLUSTER;
+use crate::checks::Violation;
+use crate::parts::coverage::{Check, Coverage};
+use crate::parts::fault_class::Fault;
+use crate::parts::history::History;
+use crate::parts::host::{HostId, address_of, name_of};
+use crate::parts::time::Time;
+use crate::plan::{Plan, Stream};
+use loggos_base::GroupId;
+use loggos_base::rng::Rng;
+use loggos_client::{Client, ClientError, ClientOptions};
+use loggos_io::Event;
+
+/// What a client needs to run.
+#[derive(Clone, Debug)]
+struct ClientSetup {
+    /// Its number, which its records carry.
+    id: u16,
+    seed: u64,
+    net: Arc<HostNet>,
+    targets: Vec<String>,
+    /// The nodes with these addresses.
+    target_nodes: Vec<usize>,
+    group: GroupId,
+    group_count: u16,
+    /// The log that it uses; `None`: `default`.
+    log: Option<String>,
+    /// The writers of this log show fencing tokens.
+    fenced: bool,
+    /// Not with large records: a follower that begins with the first one would delay all replies on
+    /// the connection for longer than the client waits.
+    follows: bool,
+    /// The checklist includes a follower. Not where nodes accept few of them.
+    must_follow: bool,
+    uses_keys: bool,
+    /// The runtime's time at the begin of the run.
+    began: Option<Instant>,
+    exactly_once: bool,
+    session_timeout: Duration,
+    operation_timeout: Duration,
+    workers: u32,
+    think_max: Duration,
+    records_max: u64,
+    record_bytes_max: usize,
+}
+
+impl ClientSetup {
+    /// The simulated time, as of the last millisecond.
+    fn now(&self) -> Time {
+        let began = self.began.expect("only tasks ask");
+        Time(began.elapsed().as_nanos() as u64)
+    }
+
+    async fn connect(&self) -> Result<Client, ClientError> {
+        let options = ClientOptions {
+            cluster: Some(CLUSTER.to_owned()).filter(|_| self.id.is_multiple_of(2)),
+            exactly_once: self.exactly_once,
+            session_timeout: self.session_timeout,
+            operation_timeout: self.operation_timeout,
+            transport: Arc::new(SimTransport(self.net.clone())),
+            client_id: Some(u128::from(self.seed) << 64 | u128::from(self.id)),
+            ..ClientOptions::default()
+        };
+        Client::connect(self.targets.clone(), options).await
+    }
+}
+
+/// One host with one client.
+#[derive(Debug)]
+struct LibraryClient {
+    setup: ClientSetup,
+    host: HostId,
+    reports: Arc<Reports>,
+    /// The index in the history of each operation.
+    operations: Vec<usize>,
+}
+
+#[derive(Debug)]
+pub(crate) struct LibraryClients {
+    clients: Vec<LibraryClient>,
+    /// Notified when a task has reported something or uses the network.
+    wake: Arc<Notify>,
+}
+
+impl LibraryClients {
+    /// The library clients of a plan. Their hosts are the last ones.
+    pub(crate) fn new(plan: &Plan) -> LibraryClients {
+        let wake = Arc::new(Notify::new());
+        let clients = (0..plan.library_clients).map(|index| {
+            let host = HostId((plan.nodes + plan.clients + index) as u16);
+            let seed = Stream::Library.seed(plan.seed, 1 + index);
+            let setup = draw_setup(plan, index, HostNet::new(host, wake.clone()), seed);
+            let reports = Arc::new(Reports::new(wake.clone()));
+            LibraryClient { setup, host, reports, operations: Vec::new() }
+        });
+        LibraryClients { clients: clients.collect(), wake }
+    }
+
+    pub(crate) fn on_event(&self, index: usize, event: Event<Chunk>) {
+        self.clients[index].setup.net.on_event(event);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.clients.is_empty()
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.clients.len()
+    }
+
+    /// Notified when a task has reported something or uses the network.
+    pub(crate) fn wake(&self) -> Arc<Notify> {
+        self.wake.clone()
+    }
+
+    /// Spawns the tasks of all clients. The run begins at `began`, in the runtime's time.
+    pub(crate) fn spawn(&self, began: Instant) {
+        for client in &self.clients {
+            let mut setup = ClientSetup { began: Some(began), ..client.setup.clone() };
+            let reports = client.reports.clone();
+            tokio::spawn(async move {
+                let client = workload::connect(&mut setup, &reports).await;
+                if setup.uses_keys {
+                    keys::start(&client, &setup, &reports).await;
+                }
+                workload::run(client, setup, reports).await;
+            });
+        }
+    }
+
+    pub(crate) fn host(&self, index: usize) -> HostId {
+        self.clients[index].host
+    }
+
+    pub(crate) fn group(&self, index: usize) -> usize {
+        usize::from(self.clients[index].setup.group.0)
+    }
+
+    /// What this client asks of the network.
+    pub(crate) fn take_commands(&self, index: usize) -> Vec<NetCommand> {
+        self.clients[index].setup.net.take_commands()
+    }
+
+    /// Writes what this client has reported into the history of its group. Returns whether there
+    /// was anything.
+    ///
+    /// # Errors
+    /// What no correct library does.
+    pub(crate) fn write_reports(
+        &mut self,
+        index: usize,
+        now: Time,
+        history: &mut History,
+        coverage: &mut Coverage,
+    ) -> Result<bool, Violation> {
+        let client = &mut self.clients[index];
+        let id = u32::from(client.setup.id);
+        let reports = client.reports.take();
+        let is_any = !reports.is_empty();
+        for report in reports {
+            match report {
+                Report::Invoked { worker, log, kind } => {
+                    let operation = history.invoke(id * 1000 + worker, now, log, kind);
+                    client.operations.push(operation);
+                }
+                Report::Ended { operation, outcome } => {
+                    let ended = &mut history.operations[client.operations[operation]];
+                    outcome.write(now, &mut ended.kind, &mut ended.outcome);
+                    coverage.hit(Check::LibraryCall);
+                }
+                Report::Keys(call) => history.key_calls.push(*call),
+                Report::Trimmed { log, first } => history.told_trims.push((log, first)),
+                Report::Complaint(text) => {
+                    return Err(Violation::new("library", format!("client {id}: {text}")));
+                }
+            }
+        }
+        Ok(is_any)
+    }
+
+    /// Permits new operations, or ends them.
+    pub(crate) fn set_going(&self, goes_on: bool) {
+        for client in &self.clients {
+            client.reports.goes_on.store(goes_on, Ordering::Relaxed);
+        }
+    }
+
+    /// Begins new checklists, except for a client that cannot know any healed node: it has never
+    /// been connected, and has no address of one.
+    pub(crate) fn begin_checklists(&mut self, appends: usize, healed: &[usize]) {
+        for client in &self.clients {
+            let targets = &client.setup.target_nodes;
+            if client.reports.has_connected() || targets.iter().any(|node| healed.contains(node)) {
+                client.reports.begin_checklist(appends, client.setup.must_follow);
+            }
+        }
+        self.set_going(true);
+    }
+
+    /// What is left of each checklist.
+    pub(crate) fn missing(&self) -> Vec<Vec<Demand>> {
+        self.clients.iter().map(|client| client.reports.missing()).collect()
+    }
+}
+
+fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup {
+    let rng = &mut Rng::new(seed);
+    let name = if plan.named { |host| name_of(host) } else { |host| address_of(host).to_string() };
+    let mut target_nodes: Vec<usize> = (0..plan.nodes).collect();
+    // One address is enough: the members tell the others.
+    target_nodes.rotate_left(rng.below(plan.nodes as u64) as usize);
+    target_nodes.truncate(1 + rng.below(plan.nodes as u64) as usize);
+    let targets = target_nodes.iter().map(|node| name(HostId(*node as u16))).collect();
+    let group = GroupId((index % plan.groups) as u16);
+    let log = rng.below(1 + plan.workload.logs as u64) as usize;
+    let is_default = log == 0 && group == GroupId(0);
+    let (workload, limits) = (&plan.workload, &plan.environment.limits.server);
+    let follows = !plan.faults.has(Fault::LargeRecords);
+    // A follower stays with a node that sends records, however far behind that is.
+    let may_lag = plan.faults.has(Fault::LeaderDiskSlow);
+    let takes_all = limits.followers_max >= plan.clients + plan.library_clients;
+    ClientSetup {
+        id: (plan.clients + index + 1) as u16,
+        seed,
+        net: Arc::new(net),
+        targets,
+        target_nodes,
+        group,
+        group_count: plan.groups as u16,
+        follows,
+        must_follow: follows && takes_all && !may_lag,
+        fenced: workload.fenced_log && !is_default && log == workload.logs,
+        // All clients of a run do, or none.
+        uses_keys: Rng::new(Stream::Library.seed(plan.seed, 9)).below(3) > 0,
+        began: None,
+        log: (!is_default).then(|| log_name(log, group, plan.groups as u16)),
+        exactly_once: workload.session_timeout.is_some(),
+        session_timeout: workload.session_timeout.unwrap_or(Duration::from_secs(60)),
+        // Enough for two connections, two handshakes and the operation, where all is far away.
+        operation_timeout: Duration::from_millis([800, 2_000, 5_000][rng.below(3) as usize])
+            .max((plan.net.latency_max + plan.net.distance_max) * 16),
+        workers: 1 + rng.below(3) as u32,
+        think_max: Duration::from_millis([20, 50, 200][rng.below(3) as usize]),
+        records_max: workload.records_max,
+        record_bytes_max: workload.record_bytes_max,
+    }
+}

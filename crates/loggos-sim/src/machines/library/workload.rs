@@ -1,0 +1,489 @@
+//! The tasks of a library client: appends, reads, tails and a follower, through the public calls.
+//!
+//! Each task reports an operation before its call and after it ([`Reports`]). Whether a failed call
+//! had an effect is left to the checkers. The entries of a checklist come first. Properties:
+//!
+//! - Each call returns within its `operation_timeout`, whatever happens to the cluster.
+//! - No call is refused with a code that nothing explains ([`is_explained`]).
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use loggos_base::rng::Rng;
+use loggos_base::{LogConfig, LogId, Position};
+use loggos_client::{
+    AppendError, AppendOptions, AsRecord, Client, ClientError, NewRecord, ReadLevel, ReadOptions,
+    RecordBatch,
+};
+use loggos_node::wire::ErrorCode;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::ClientSetup;
+use crate::machines::client::checklist::{Checklist, Demand, POLL_WAIT_MS, log_of_checklist};
+use crate::machines::client::{EASE_PAUSE_MAX, fence_at};
+use crate::parts::history::{KeyCall, Kind, Outcome};
+use crate::parts::record::{Record, ValueId};
+use crate::parts::time::Time;
+
+/// A call that takes longer than its time and this has hung.
+const GRACE: Duration = Duration::from_millis(50);
+/// Between two attempts to connect, or to create a log.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The most records asked for in one read.
+const READ_RECORDS_MAX: u64 = 40;
+
+#[derive(Debug)]
+pub(super) enum Report {
+    /// An operation begins. Its number is the next one of this client.
+    Invoked {
+        worker: u32,
+        log: LogId,
+        kind: Kind,
+    },
+    Ended {
+        operation: usize,
+        outcome: Ended,
+    },
+    /// A reader or the follower was told that the log begins here.
+    Trimmed {
+        log: LogId,
+        first: Position,
+    },
+    /// A call of a key space has ended.
+    Keys(Box<KeyCall>),
+    /// Something that no correct library does.
+    Complaint(String),
+}
+
+/// How a call ended.
+#[derive(Clone, Debug)]
+pub(super) enum Ended {
+    Appended(Position),
+    TailMoved(Position),
+    NoEffect,
+    Unknown,
+    Read { values: Vec<Record>, tail: Position },
+    Tail(Position),
+}
+
+/// The checklist of the client.
+#[derive(Debug, Default)]
+struct Wanted {
+    list: Checklist,
+    /// The follower has received all records below.
+    followed: Position,
+    /// Where the follower must get to: behind the first append of the checklist.
+    goal: Option<Position>,
+}
+
+impl Wanted {
+    fn look_at_follower(&mut self) {
+        if self.goal.is_some_and(|goal| goal <= self.followed) {
+            self.list.done(Demand::Follow);
+        }
+    }
+}
+
+/// What the tasks of one client share with the simulator.
+#[derive(Debug)]
+pub(super) struct Reports {
+    list: Mutex<(usize, Vec<Report>)>,
+    wake: Arc<Notify>,
+    pub(super) goes_on: AtomicBool,
+    wanted: Mutex<Wanted>,
+    next_value: AtomicU64,
+    connected: AtomicBool,
+}
+
+impl Reports {
+    pub(super) fn new(wake: Arc<Notify>) -> Reports {
+        Reports {
+            list: Mutex::default(),
+            wake,
+            goes_on: AtomicBool::new(true),
+            wanted: Mutex::default(),
+            next_value: AtomicU64::new(1),
+            connected: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn take(&self) -> Vec<Report> {
+        std::mem::take(&mut self.list.lock().expect("one thread").1)
+    }
+
+    pub(super) fn push(&self, report: Report) {
+        self.list.lock().expect("one thread").1.push(report);
+        self.wake.notify_one();
+    }
+
+    fn invoke(&self, worker: u32, log: LogId, kind: Kind) -> usize {
+        let operation = {
+            let list = &mut *self.list.lock().expect("one thread");
+            list.0 += 1;
+            list.0 - 1
+        };
+        self.push(Report::Invoked { worker, log, kind });
+        operation
+    }
+
+    /// Returns whether it has succeeded.
+    fn end(&self, operation: usize, outcome: Ended) -> bool {
+        let succeeded = !matches!(outcome, Ended::NoEffect | Ended::Unknown | Ended::TailMoved(_));
+        self.push(Report::Ended { operation, outcome });
+        succeeded
+    }
+
+    /// A call has failed. `level`: that of a read.
+    fn check_error(&self, error: &ClientError, level: Option<ReadLevel>) {
+        if let ClientError::Server { code, text } = error {
+            self.check_code(*code, level, text);
+        }
+    }
+
+    /// The cluster has refused a call with this code.
+    fn check_code(&self, code: ErrorCode, level: Option<ReadLevel>, text: &str) {
+        if !is_explained(code, level) {
+            let text = format!("a call is refused without a cause: {code:?} ({text})");
+            self.push(Report::Complaint(text));
+        }
+    }
+
+    /// The record `wanted` is said to be trimmed, and the log to begin at `first`.
+    fn note_trimmed(&self, log: LogId, wanted: Position, first: Position) {
+        self.push(if first <= wanted {
+            Report::Complaint(format!("record {wanted} is said to be trimmed, up to {first}"))
+        } else {
+            Report::Trimmed { log, first }
+        });
+    }
+
+    /// Whether the client was ever connected, and so knows all nodes.
+    pub(super) fn has_connected(&self) -> bool {
+        self.connected.load(Ordering::Relaxed)
+    }
+
+    fn wanted(&self) -> MutexGuard<'_, Wanted> {
+        self.wanted.lock().expect("one thread")
+    }
+
+    pub(super) fn begin_checklist(&self, appends: usize, must_follow: bool) {
+        let mut wanted = self.wanted();
+        wanted.list.begin(appends);
+        if !must_follow {
+            wanted.list.done(Demand::Follow);
+        }
+        wanted.goal = None;
+    }
+
+    pub(super) fn missing(&self) -> Vec<Demand> {
+        self.wanted().list.missing().to_vec()
+    }
+
+    /// The next entry of the checklist for a worker. The first worker creates the log.
+    fn next_demand(&self, worker: u32, rng: &mut Rng) -> Option<Demand> {
+        let wanted = self.wanted();
+        if worker == 0 && wanted.list.wants(Demand::CreateLog) {
+            Some(Demand::CreateLog)
+        } else {
+            wanted.list.draw(rng)
+        }
+    }
+
+    fn has_appended(&self, end: Position) {
+        let mut wanted = self.wanted();
+        if wanted.list.wants(Demand::Follow) {
+            wanted.goal.get_or_insert(end);
+            wanted.look_at_follower();
+        }
+    }
+
+    fn has_followed(&self, next: Position) {
+        let mut wanted = self.wanted();
+        wanted.followed = next;
+        wanted.look_at_follower();
+    }
+}
+
+/// Whether the cluster may refuse a call with this code. The client keeps to all limits, and nobody
+/// deletes its log. `level`: that of a read.
+fn is_explained(code: ErrorCode, level: Option<ReadLevel>) -> bool {
+    match code {
+        ErrorCode::BadRequest | ErrorCode::Unsupported | ErrorCode::TooLarge => false,
+        // Weaker reads may be older than the log.
+        ErrorCode::NoSuchLog => matches!(level, Some(ReadLevel::Local | ReadLevel::Lease)),
+        _ => true,
+    }
+}
+
+#[derive(Debug)]
+struct Log {
+    client: Client,
+    /// Its number within the group.
+    number: LogId,
+    tail_seen: AtomicU64,
+}
+
+/// Tries until a node answers.
+pub(super) async fn connect(setup: &mut ClientSetup, reports: &Reports) -> Client {
+    let client = loop {
+        match setup.connect().await {
+            Ok(client) => break client,
+            // The cluster is not founded yet, or no node replies.
+            Err(_) => sleep(RETRY_PAUSE).await,
+        }
+        // A real client draws where it begins. With its fixed id this one would spend every try on
+        // the same dead nodes.
+        setup.targets.rotate_left(1);
+    };
+    reports.connected.store(true, Ordering::Relaxed);
+    client
+}
+
+/// Creates the log and runs the workers.
+pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports>) {
+    let log = loop {
+        let Some(name) = &setup.log else { break LogId::of_group(setup.group, LogId(0)) };
+        match client.create_log(&LogConfig::named(name)).await {
+            Ok(log) => break log,
+            Err(_) => sleep(RETRY_PAUSE).await,
+        }
+    };
+    let number = log.within_group();
+    let log = Arc::new(Log { client: client.of_log(log), number, tail_seen: AtomicU64::new(0) });
+    for worker in 0..setup.workers {
+        let rng = Rng::new(setup.seed ^ u64::from(worker + 1) << 32);
+        let (setup, log, reports) = (setup.clone(), log.clone(), reports.clone());
+        tokio::spawn(work(worker, setup, log, reports, rng));
+    }
+    if setup.follows {
+        follow(setup.workers, &setup, &log, &reports).await;
+    }
+}
+
+/// One operation after the other.
+async fn work(worker: u32, setup: ClientSetup, log: Arc<Log>, reports: Arc<Reports>, mut rng: Rng) {
+    let limit = setup.operation_timeout + GRACE;
+    loop {
+        // Where a node reads its disk for one client at a time, a client that never rests starves
+        // the others: seed 357.
+        let is_at_ease = reports.wanted().list.is_done();
+        let think_max = if is_at_ease { EASE_PAUSE_MAX } else { setup.think_max };
+        sleep(rng.between(Duration::ZERO, think_max)).await;
+        if !reports.goes_on.load(Ordering::Relaxed) {
+            continue;
+        }
+        let wanted = reports.next_demand(worker, &mut rng);
+        let demand = wanted.unwrap_or_else(|| match rng.below(4) {
+            0 => Demand::Read(pick_level(&mut rng)),
+            1 => Demand::Tail,
+            _ => Demand::Append,
+        });
+        let call = async {
+            match demand {
+                Demand::Read(_) | Demand::LongPoll => {
+                    read(worker, demand, &log, &reports, &mut rng).await
+                }
+                Demand::Tail => tail(worker, &log, &reports, &mut rng).await,
+                Demand::CreateLog => create_log(&setup, &log, &reports).await,
+                Demand::Append | Demand::Follow => {
+                    append(worker, &setup, &log, &reports, &mut rng).await
+                }
+            }
+        };
+        match timeout(limit, call).await {
+            Ok(true) => reports.wanted().list.done(demand),
+            Ok(false) => {}
+            Err(_) => {
+                let text = format!("{demand:?} did not return within {limit:?}");
+                return reports.push(Report::Complaint(text));
+            }
+        }
+    }
+}
+
+// Each of these returns whether it has succeeded.
+
+async fn create_log(setup: &ClientSetup, log: &Log, reports: &Reports) -> bool {
+    let number = reports.wanted().list.number();
+    let name = log_of_checklist(setup.id, number, setup.group, setup.group_count);
+    match log.client.create_log(&LogConfig::named(&name)).await {
+        Ok(_) | Err(ClientError::Server { code: ErrorCode::LimitReached, .. }) => true,
+        Err(error) => {
+            reports.check_error(&error, None);
+            false
+        }
+    }
+}
+
+async fn append(
+    worker: u32,
+    setup: &ClientSetup,
+    log: &Log,
+    reports: &Reports,
+    rng: &mut Rng,
+) -> bool {
+    let records = 1 + rng.below(setup.records_max) as u32;
+    let size = 1 + rng.below(setup.record_bytes_max as u64) as usize;
+    let number = reports.next_value.fetch_add(u64::from(records), Ordering::Relaxed) as u32;
+    let first = ValueId { client: setup.id, number };
+    let seen = log.tail_seen.load(Ordering::Relaxed);
+    let if_tail = (rng.below(10) == 0).then_some(Position(seen));
+    let fence = setup.fenced.then(|| fence_at(setup.now()));
+    let (position, moved_to) = (None, None);
+    let kind = Kind::Append { first, records, size, if_tail, fence, position, moved_to };
+    let value = |index| ValueId { number: first.number + index, ..first };
+    let records: Vec<NewRecord> =
+        (0..records).map(|index| value(index).sized(size).to_append()).collect();
+    let operation = reports.invoke(worker, log.number, kind);
+    let options = AppendOptions { if_tail, fence };
+    let ended = match log.client.append_if(options, &records).await {
+        Ok(appended) => {
+            let end = appended.first.plus(u64::from(appended.count));
+            log.tail_seen.fetch_max(end.0, Ordering::Relaxed);
+            reports.has_appended(end);
+            Ended::Appended(appended.first)
+        }
+        Err(AppendError::TailMoved { tail }) => {
+            log.tail_seen.fetch_max(tail.0, Ordering::Relaxed);
+            Ended::TailMoved(tail)
+        }
+        Err(AppendError::Rejected { code, text }) => {
+            reports.check_code(code, None, &text);
+            Ended::NoEffect
+        }
+        Err(error) if error.had_no_effect() => Ended::NoEffect,
+        Err(_) => Ended::Unknown,
+    };
+    reports.end(operation, ended)
+}
+
+fn pick_level(rng: &mut Rng) -> ReadLevel {
+    [ReadLevel::Local, ReadLevel::ReadIndex, ReadLevel::Lease][rng.below(3) as usize]
+}
+
+async fn read(worker: u32, demand: Demand, log: &Log, reports: &Reports, rng: &mut Rng) -> bool {
+    let seen = log.tail_seen.load(Ordering::Relaxed);
+    let wait_ms = rng.below(2) * rng.below(300);
+    let (from, level, wait_ms) = match demand {
+        Demand::Read(level) if rng.below(3) == 0 => (rng.below(seen + 1), level, wait_ms),
+        Demand::Read(level) => (seen.saturating_sub(rng.below(20)), level, wait_ms),
+        _ => (seen, ReadLevel::ReadIndex, u64::from(POLL_WAIT_MS)),
+    };
+    let (from, tail, wait) = (Position(from), Position(0), Duration::from_millis(wait_ms));
+    let records_max = 1 + rng.below(READ_RECORDS_MAX) as u32;
+    let kind = Kind::Read { from, records_max, level, values: Vec::new(), tail };
+    let operation = reports.invoke(worker, log.number, kind);
+    let options = ReadOptions { level, records_max, wait, ..ReadOptions::default() };
+    let ended = match log.client.read(from, options).await {
+        Ok(batch) => match values_of(&batch) {
+            Some(values) => Ended::Read { values, tail: batch.tail() },
+            None => {
+                reports.push(Report::Complaint(format!("a foreign record near {from}")));
+                return false;
+            }
+        },
+        Err(ClientError::Trimmed { first }) => {
+            reports.note_trimmed(log.number, from, first);
+            // Others may have appended, and trimmed more than this client has seen.
+            log.tail_seen.fetch_max(first.0, Ordering::Relaxed);
+            Ended::NoEffect
+        }
+        Err(error) => {
+            reports.check_error(&error, Some(level));
+            Ended::NoEffect
+        }
+    };
+    reports.end(operation, ended)
+}
+
+async fn tail(worker: u32, log: &Log, reports: &Reports, rng: &mut Rng) -> bool {
+    let level = pick_level(rng);
+    let operation = reports.invoke(worker, log.number, Kind::Tail { level, tail: Position(0) });
+    let ended = match log.client.tail(level).await {
+        Ok(tail) => {
+            log.tail_seen.fetch_max(tail.0, Ordering::Relaxed);
+            Ended::Tail(tail)
+        }
+        Err(error) => {
+            reports.check_error(&error, Some(level));
+            Ended::NoEffect
+        }
+    };
+    reports.end(operation, ended)
+}
+
+fn values_of(batch: &RecordBatch) -> Option<Vec<Record>> {
+    batch.iter().map(|record| Record::read(&record.as_record())).collect()
+}
+
+/// Follows the log from its first record on, over what is trimmed.
+async fn follow(worker: u32, setup: &ClientSetup, log: &Log, reports: &Reports) {
+    let mut follower = log.client.follow(Position(0));
+    let mut next = Position(0);
+    loop {
+        let records = match follower.next_batch().await {
+            Ok(records) => records,
+            Err(ClientError::Trimmed { first }) => {
+                reports.note_trimmed(log.number, next, first);
+                next = first;
+                reports.has_followed(next);
+                follower = log.client.follow(next);
+                continue;
+            }
+            // No node has replied within the operation's time-out. The follower goes on from there.
+            Err(_) => {
+                sleep(setup.think_max + RETRY_PAUSE).await;
+                continue;
+            }
+        };
+        let first = records[0].position;
+        let values = records.iter().map(|record| Record::read(&record.as_record()));
+        let values: Option<Vec<Record>> = values.collect();
+        let Some(values) = values.filter(|_| first == next) else {
+            let text = format!("a follower gets records from {first}, where {next} comes next");
+            return reports.push(Report::Complaint(text));
+        };
+        next = next.plus(values.len() as u64);
+        reports.has_followed(next);
+        let (level, records_max) = (ReadLevel::Local, values.len() as u32);
+        let kind = Kind::Read { from: first, records_max, level, values: Vec::new(), tail: next };
+        let operation = reports.invoke(worker, log.number, kind);
+        reports.end(operation, Ended::Read { values, tail: next });
+    }
+}
+
+impl Ended {
+    /// Writes the result into the operation of the history.
+    pub(super) fn write(self, now: Time, kind: &mut Kind, outcome: &mut Outcome) {
+        *outcome = match self {
+            Ended::Appended(_) | Ended::Read { .. } | Ended::Tail(_) => Outcome::Ok(now),
+            Ended::TailMoved(_) | Ended::NoEffect => Outcome::Failed(now),
+            Ended::Unknown => Outcome::Unknown,
+        };
+        match (self, kind) {
+            (Ended::Appended(first), Kind::Append { position, .. }) => *position = Some(first),
+            (Ended::TailMoved(to), Kind::Append { moved_to, .. }) => *moved_to = Some(to),
+            (Ended::Read { values: read, tail: told }, Kind::Read { values, tail, .. }) => {
+                (*values, *tail) = (read, told);
+            }
+            (Ended::Tail(told), Kind::Tail { tail, .. }) => *tail = told,
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_log_needs_a_weak_read() {
+        assert!(is_explained(ErrorCode::NoSuchLog, Some(ReadLevel::Local)));
+        assert!(!is_explained(ErrorCode::NoSuchLog, Some(ReadLevel::ReadIndex)));
+        assert!(!is_explained(ErrorCode::NoSuchLog, None));
+        assert!(!is_explained(ErrorCode::BadRequest, Some(ReadLevel::Local)));
+        assert!(is_explained(ErrorCode::Unavailable, None));
+    }
+}

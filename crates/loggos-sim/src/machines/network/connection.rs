@@ -1,0 +1,84 @@
+//! A connection in transit: its two ends, and what is on its way to each of them.
+
+use std::collections::VecDeque;
+
+use loggos_io::{ConnId, SendPart};
+
+use super::{Blackhole, Chunk};
+use crate::parts::host::HostId;
+use crate::parts::time::Time;
+
+#[derive(Debug)]
+pub(super) enum Transmission {
+    Bytes(Chunk),
+    /// The other end was closed.
+    End,
+    /// The other end is gone.
+    Reset,
+}
+
+#[derive(Debug)]
+pub(super) struct End {
+    pub(super) host: HostId,
+    pub(super) conn: ConnId,
+    /// The application holds it, and knows of no end.
+    pub(super) open: bool,
+    pub(super) paused: bool,
+    /// Its host has lost power, and nothing tells the other end.
+    pub(super) ghost: bool,
+}
+
+/// One direction: what is sent to the end with the same index.
+#[derive(Debug, Default)]
+pub(super) struct Pipe {
+    pub(super) unsent: VecDeque<u8>,
+    /// Returned to the sender once all of it was sent.
+    pub(super) parts: Option<Vec<SendPart>>,
+    pub(super) in_transit: VecDeque<(Time, Transmission)>,
+    /// It has arrived, and the host does not read.
+    pub(super) waiting: VecDeque<Transmission>,
+    /// Bytes sent and not acknowledged.
+    pub(super) inflight: usize,
+    /// Of these, received while acknowledgements could not pass.
+    pub(super) unacknowledged: usize,
+    /// Since when nothing gets through.
+    pub(super) held_since: Option<Time>,
+    /// An arrival is scheduled.
+    pub(super) armed: bool,
+    /// An end or a reset has been queued: nothing follows it.
+    pub(super) ended: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Conn {
+    /// The dialling end, then the accepting one.
+    pub(super) ends: [End; 2],
+    pub(super) pipes: [Pipe; 2],
+    pub(super) connected: bool,
+    /// The dialled address was that of the host.
+    pub(super) is_there: bool,
+    /// Towards each end, what happens to the bytes if nothing is delivered any more.
+    pub(super) blackholes: [Option<Blackhole>; 2],
+}
+
+impl Transmission {
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Transmission::Bytes(bytes) => bytes.len(),
+            Transmission::End | Transmission::Reset => 0,
+        }
+    }
+}
+
+/// Keeps the first `keep` bytes that are in transit.
+pub(super) fn cut_after(in_transit: &mut VecDeque<(Time, Transmission)>, mut keep: usize) {
+    for (_, transmission) in in_transit.iter_mut() {
+        if let Transmission::Bytes(bytes) = transmission {
+            bytes.truncate(keep);
+            keep -= bytes.len().min(keep);
+        }
+    }
+    in_transit.retain(
+        |(_, transmission)| !matches!(transmission, Transmission::Bytes(bytes) if bytes.is_empty()),
+    );
+}

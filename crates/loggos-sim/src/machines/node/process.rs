@@ -1,0 +1,469 @@
+//! The process of a node while it runs: one production server for each group, over the node's
+//! simulated `io`.
+//!
+//! [`super::SimNode`] starts it, gives it turns and ends it. [`GroupServer`] remembers what was
+//! last observed of its server, so that every change is counted and checked once.
+
+use std::time::Duration;
+
+use loggos_base::{BlockPool, GroupId, Slot};
+use loggos_io::{Event, Io, Wait};
+use loggos_log::LogStats;
+use loggos_node::node::{Holdings, Node, NodeFailure};
+use loggos_node::server::{Gauges, Server, StopStage, Turn};
+use loggos_node::wire::status::{ResourceStatus, SessionsStatus};
+use loggos_paxos::Role;
+
+use crate::machines::clock::NodeClock;
+use crate::machines::network::Chunk;
+use crate::machines::sim_io::SimIo;
+use crate::mutants;
+use crate::parts::coverage::{Branch, Coverage};
+use crate::parts::time::Time;
+
+/// A process that was asked to stop.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StopRequest {
+    /// How long the node stays down afterwards.
+    pub down_for: Duration,
+    /// A second request came, which cuts transfer and checkpoint short.
+    pub is_repeated: bool,
+}
+
+pub(crate) struct Process {
+    pub(super) groups: Vec<GroupServer>,
+    pub(super) io: SimIo,
+    stop: Option<StopRequest>,
+}
+
+impl Process {
+    pub(super) fn new(groups: Vec<GroupServer>, io: SimIo) -> Process {
+        Process { groups, io, stop: None }
+    }
+
+    pub(crate) fn groups(&self) -> &[GroupServer] {
+        &self.groups
+    }
+
+    pub(crate) fn group(&self, group: usize) -> &GroupServer {
+        &self.groups[group]
+    }
+
+    pub(crate) fn group_mut(&mut self, group: usize) -> &mut GroupServer {
+        &mut self.groups[group]
+    }
+
+    pub(crate) fn io(&self) -> &SimIo {
+        &self.io
+    }
+
+    pub(crate) fn io_mut(&mut self) -> &mut SimIo {
+        &mut self.io
+    }
+
+    pub(crate) fn stop_request(&self) -> Option<StopRequest> {
+        self.stop
+    }
+
+    /// Whether it was asked to stop.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stop.is_some()
+    }
+
+    /// Asks every group to stop, as a signal does. `in_touch` tells for each group whether another
+    /// node could take over its leadership.
+    pub(crate) fn request_stop(&mut self, now: Time, down_for: Duration, in_touch: &[bool]) {
+        self.stop = Some(StopRequest { down_for, is_repeated: false });
+        for (group, in_touch) in self.groups.iter_mut().zip(in_touch) {
+            let leads = group.node().role() == Role::Leader;
+            group.led_at_stop = leads.then_some(LedAtStop { at: now, in_touch: *in_touch });
+            group.sent_timeout_now = false;
+        }
+        self.wake_groups();
+    }
+
+    /// Asks a process that is stopping once more. Returns whether it is.
+    pub(crate) fn repeat_stop(&mut self) -> bool {
+        let Some(stop) = &mut self.stop else { return false };
+        stop.is_repeated = true;
+        self.wake_groups();
+        true
+    }
+
+    fn wake_groups(&mut self) {
+        self.io.woken.extend((0..self.groups.len()).map(|group| GroupId(group as u16)));
+    }
+
+    /// Whether every group has left its loop after a stop request.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.groups.iter().all(GroupServer::has_left)
+    }
+
+    /// Gives each group one turn, beginning with the group `first`.
+    pub(super) fn turn(
+        &mut self,
+        now: Time,
+        clock: &NodeClock,
+        first: usize,
+        events: &mut Vec<Event<Chunk>>,
+    ) -> Result<(), NodeFailure> {
+        self.io.begin_turn(now, clock.read(now));
+        let count = self.groups.len();
+        for group in (0..count).map(|step| (first + step) % count) {
+            let _span = tracing::info_span!("group", id = group).entered();
+            self.io.group = GroupId(group as u16);
+            let served = &mut self.groups[group];
+            if served.has_left() {
+                // Its thread has ended, so what arrives for it is lost.
+                self.io.turn(Wait::No, events).map_err(NodeFailure::Ring)?;
+                events.clear();
+                continue;
+            }
+            let applied = served.node().watermarks().applied;
+            let turn = served.server.turn(&mut self.io, Wait::No, events)?;
+            served.observe_stop(turn, applied);
+        }
+        self.share_founding();
+        self.io.end_turn(now);
+        Ok(())
+    }
+
+    /// The thread of the first group tells the others how the cluster was founded.
+    fn share_founding(&mut self) {
+        if !self.groups.iter().any(|served| served.node().is_blank()) {
+            return;
+        }
+        let Some(founding) = self.groups[0].node().founding().cloned() else { return };
+        for (group, served) in (0..).map(GroupId).zip(&mut self.groups) {
+            if served.node().is_blank() && !served.has_left() {
+                self.io.group = group;
+                served.server.node_mut().adopt_founding(&mut self.io, founding.clone());
+            }
+        }
+    }
+
+    /// When the next turn is due although nothing arrives.
+    pub(super) fn next_turn_at(&self, now: Time, clock: &NodeClock) -> Time {
+        let disk = self.io.disk.next_completion_at().map(|at| Time(at.0));
+        let serving = self.groups.iter().filter(|group| !group.has_left());
+        let waits = serving.map(|group| group.server.wait(clock.read(now)));
+        let due = waits.map(|wait| match wait {
+            Wait::No => now,
+            Wait::AtMost(span) => now + clock.true_time(span),
+        });
+        // A connection has moved to a group that had its turn already.
+        let migrated = (!self.io.inbox.is_empty()).then_some(now);
+        due.chain(disk).chain(migrated).min().expect("a process that runs waits for something")
+    }
+}
+
+/// How far a group is that was asked to stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StopProgress {
+    /// It serves: there was no request, or it has not seen it yet.
+    Serving,
+    /// It transfers its leadership, if it has one.
+    Transferring,
+    /// It serves until a checkpoint of this slot, or of a later one, is written.
+    Checkpointing(Slot),
+    /// It has left its loop without a checkpoint.
+    LeftPlain,
+    /// It has left its loop after that checkpoint was written.
+    LeftCheckpointed(Slot),
+    /// It has left its loop before the checkpoint was written.
+    LeftCutShort,
+}
+
+/// The leadership of a group at the moment of a stop request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LedAtStop {
+    pub at: Time,
+    /// Another node followed it and was in touch with it.
+    pub in_touch: bool,
+}
+
+/// When a group's server led.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaderTenure {
+    /// The start of the process.
+    pub started: Time,
+    /// It did not belong to a founded cluster at its start.
+    pub was_blank: bool,
+    pub leads_since: Option<Time>,
+    pub lost_at: Option<Time>,
+}
+
+impl LeaderTenure {
+    fn observe(&mut self, now: Time, leads: bool) {
+        if self.leads_since.is_some() && !leads {
+            self.lost_at = Some(now);
+        }
+        self.leads_since = leads.then_some(now);
+    }
+}
+
+/// What a turn has changed in a group's log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogProgress {
+    /// The last entry that the disk has acknowledged.
+    pub durable_entry: u64,
+    /// Segments that the scrub has verified since the last observation.
+    pub scrubbed: u64,
+    /// Every segment is verified.
+    pub is_verified: bool,
+    /// Damaged entries were found, to be repaired.
+    pub has_damage: bool,
+}
+
+/// Slots between two comparisons of a replica's state with the model's: encoding the state costs as
+/// much as a checkpoint.
+const COMPARE_INTERVAL_SLOTS: u64 = 32;
+
+/// The server of one group.
+pub(crate) struct GroupServer {
+    server: Server,
+    tenure: LeaderTenure,
+    /// When it last did not read a client.
+    backpressured_at: Option<Time>,
+    stop: StopProgress,
+    led_at_stop: Option<LedAtStop>,
+    /// It has sent a TimeoutNow since the stop request.
+    sent_timeout_now: bool,
+    // As last observed:
+    role: Role,
+    log_stats: LogStats,
+    compared: Slot,
+    sessions: SessionsStatus,
+    /// What it reports of its disk, and whether it holds all its records.
+    report: (Holdings, bool),
+}
+
+impl GroupServer {
+    pub(super) fn new(server: Server, now: Time) -> GroupServer {
+        let node = server.node();
+        let was_blank = node.is_blank();
+        GroupServer {
+            tenure: LeaderTenure { started: now, was_blank, leads_since: None, lost_at: None },
+            backpressured_at: None,
+            stop: StopProgress::Serving,
+            led_at_stop: None,
+            sent_timeout_now: false,
+            role: node.role(),
+            log_stats: LogStats { segments: node.log_stats().segments, ..LogStats::default() },
+            compared: Slot::NONE,
+            sessions: SessionsStatus::default(),
+            report: (node.holdings(), node.holds_all_records()),
+            server,
+        }
+    }
+
+    pub(crate) fn server(&self) -> &Server {
+        &self.server
+    }
+
+    pub(crate) fn node(&self) -> &Node {
+        self.server.node()
+    }
+
+    pub(crate) fn node_mut(&mut self) -> &mut Node {
+        self.server.node_mut()
+    }
+
+    pub(crate) fn tenure(&self) -> LeaderTenure {
+        self.tenure
+    }
+
+    /// Whether it has read from all clients since then.
+    pub(crate) fn has_read_clients_since(&self, since: Time) -> bool {
+        self.backpressured_at.is_none_or(|at| at < since)
+    }
+
+    pub(crate) fn stop_progress(&self) -> StopProgress {
+        self.stop
+    }
+
+    pub(crate) fn led_at_stop(&self) -> Option<LedAtStop> {
+        self.led_at_stop
+    }
+
+    pub(crate) fn sent_timeout_now(&self) -> bool {
+        self.sent_timeout_now
+    }
+
+    pub(crate) fn note_timeout_now(&mut self) {
+        self.sent_timeout_now = true;
+    }
+
+    /// Whether it has left its loop after a stop request.
+    pub(crate) fn has_left(&self) -> bool {
+        use StopProgress::{Checkpointing, Serving, Transferring};
+        !matches!(self.stop, Serving | Transferring | Checkpointing(_))
+    }
+
+    /// Whether it has applied enough slots since the last comparison of its state with the model's.
+    pub(crate) fn is_comparison_due(&mut self, applied: Slot) -> bool {
+        let is_due = applied.0 >= self.compared.0 + COMPARE_INTERVAL_SLOTS;
+        if is_due {
+            self.compared = applied;
+        }
+        is_due
+    }
+
+    /// Whether what it reports of its disk has changed since the last call.
+    pub(crate) fn observe_report(&mut self) -> bool {
+        let report = (self.node().holdings(), self.node().holds_all_records());
+        std::mem::replace(&mut self.report, report) != report
+    }
+
+    /// The roles before and after a change since the last call.
+    pub(crate) fn observe_role(&mut self, now: Time) -> Option<(Role, Role)> {
+        let role = self.node().role();
+        if role == self.role {
+            return None;
+        }
+        self.tenure.observe(now, role == Role::Leader);
+        Some((std::mem::replace(&mut self.role, role), role))
+    }
+
+    /// Counts what sessions, clients and the log did since the last call.
+    pub(crate) fn observe_progress(
+        &mut self,
+        now: Time,
+        gauges: &Gauges,
+        coverage: &mut Coverage,
+    ) -> LogProgress {
+        let sessions = self.node().sessions_status();
+        let before = std::mem::replace(&mut self.sessions, sessions);
+        if gauges.backpressured_clients > 0 {
+            self.backpressured_at = Some(now);
+        }
+        let stats = self.node().log_stats();
+        let last = std::mem::replace(&mut self.log_stats, stats);
+        let scrubbed = stats.verified_segments - last.verified_segments;
+        for (branch, count) in [
+            (Branch::SessionFound, sessions.found - before.found),
+            (Branch::SessionRefused, sessions.refused - before.refused),
+            (Branch::SessionExpired, sessions.expired - before.expired),
+            (Branch::SessionEvicted, sessions.evicted - before.evicted),
+            (Branch::SessionRepeated, sessions.repeated - before.repeated),
+            (Branch::SessionForgotten, sessions.forgotten - before.forgotten),
+            (Branch::BackPressure, u64::from(gauges.backpressured_clients > 0)),
+            (Branch::ReadFromDisk, u64::from(gauges.disk_reads > 0)),
+            (Branch::SegmentRolled, stats.segments.saturating_sub(last.segments)),
+            (Branch::CheckpointWritten, stats.checkpoints - last.checkpoints),
+            (Branch::SegmentScrubbed, scrubbed),
+            (Branch::DamagedEntryFound, stats.damaged_entries - last.damaged_entries),
+            (Branch::DamagedFooterFound, stats.damaged_footers - last.damaged_footers),
+            (Branch::DamagedCopyFound, stats.damaged_copies - last.damaged_copies),
+            (Branch::DamagedSlotRepaired, stats.repaired_slots - last.repaired_slots),
+        ] {
+            coverage.add(branch, count);
+        }
+        let is_verified = stats.unverified_segments == 0;
+        let has_damage = stats.damaged_entries > 0;
+        LogProgress { durable_entry: stats.durable_entry, scrubbed, is_verified, has_damage }
+    }
+
+    /// Follows a stop after a turn, before which the group had applied `applied`.
+    fn observe_stop(&mut self, turn: Turn, applied: Slot) {
+        let is_writing = self.node().is_writing_checkpoint();
+        self.stop = match (turn, self.stop) {
+            (Turn::Continue, StopProgress::Serving | StopProgress::Transferring) => {
+                match self.server.stop_stage() {
+                    StopStage::Transferring(_) => StopProgress::Transferring,
+                    StopStage::Checkpointing(_) => StopProgress::Checkpointing(applied),
+                    StopStage::Serving | StopStage::Leaving => self.stop,
+                }
+            }
+            (Turn::Continue, stop) => stop,
+            (Turn::Stop, StopProgress::Checkpointing(_)) if is_writing => {
+                StopProgress::LeftCutShort
+            }
+            (Turn::Stop, StopProgress::Checkpointing(slot)) => StopProgress::LeftCheckpointed(slot),
+            (Turn::Stop, _) => StopProgress::LeftPlain,
+        };
+    }
+
+    /// Adds the product's own counters. Called once, when the process ends.
+    pub(super) fn count_product_counters(&self, coverage: &mut Coverage) {
+        let (node, server) = (self.node(), self.server.counters());
+        let (core, own, log) = (node.core_counters(), node.counters(), node.log_stats());
+        let has_come = node.snapshot_progress().map(|(_, received, size)| received == size);
+        let snapshots = own.snapshots;
+        for (branch, count) in [
+            (Branch::GaveUpQuorumLost, core.stepped_down_quorum_lost),
+            (Branch::GaveUpStalled, core.stepped_down_disk_stalled),
+            (Branch::TransferredDiskFull, core.transferred_disk_full),
+            (Branch::TransferredDiskSlow, core.transferred_disk_slow),
+            (Branch::EvictedRetained, core.evicted_retained),
+            (Branch::RejectedDiskBehind, core.rejected_disk_behind),
+            (Branch::RejectedAhead, core.rejected_ahead),
+            (Branch::BlockedFull, core.blocked_full),
+            (Branch::BlockedBeyond, core.blocked_beyond),
+            (Branch::BlockedProbing, core.blocked_probing),
+            (Branch::RecoveryAskedAgain, core.recovery_asked_again),
+            (Branch::RecoveryStuck, core.recovery_stuck),
+            (Branch::RecoveryLearntPrefix, core.recovery_learnt_prefix),
+            (Branch::FetchExpired, core.fetches_expired),
+            (Branch::FetchNextPeer, core.fetches_next_peer),
+            (Branch::ReadsRestarted, core.reads_restarted),
+            (Branch::ReadsExpired, core.reads_expired),
+            (Branch::ReadsRefused, core.reads_refused + own.round_reads_refused),
+            (Branch::TransferBusy, core.transfers_busy),
+            (Branch::TransferDisconnected, core.transfers_disconnected),
+            (Branch::TransferDeclined, core.transfers_declined),
+            (Branch::TransferFailed, core.transfers_failed),
+            (Branch::TransferNotLeading, own.transfers_not_leading),
+            (Branch::TransfersFull, own.transfers_refused),
+            (Branch::ConfirmingFull, own.confirming_reads_refused),
+            (Branch::PeerQueueFull, own.peer_queue_full),
+            (Branch::PeerReadsFull, own.peer_reads_full),
+            (Branch::SessionWindowFull, node.sessions_status().window_full),
+            (Branch::StartedByFooter, log.started_by_footer),
+            (Branch::SegmentRemoved, log.removed_segments),
+            (Branch::SegmentRecycled, log.recycled_segments),
+            (Branch::StartedByScan, log.started_by_scan),
+            (Branch::CheckpointPassedOver, log.checkpoints_passed_over),
+            (Branch::ShortageMet, log.resource_waits),
+            (Branch::ShortageOver, log.resource_waits_over),
+            (Branch::SecondWrite, log.second_writes),
+            (Branch::FooterEvicted, log.footers_evicted),
+            (Branch::FileEvicted, log.files_evicted),
+            (Branch::LogReadsFull, log.reads_refused),
+            (Branch::WaitingReadsFull, server.waiting_reads_refused),
+            (Branch::FollowersFull, server.followers_refused),
+            (Branch::DiskReadsFull, server.disk_reads_refused),
+            (Branch::ClientHeldBack, server.clients_held_back),
+            (Branch::SnapshotSent, snapshots.sent),
+            (Branch::SnapshotInstalled, snapshots.installed),
+            (Branch::CopyConfirmed, snapshots.confirmed),
+            (Branch::SnapshotResumed, snapshots.resumed),
+            (Branch::SnapshotGivenUp, snapshots.given_up),
+            (Branch::SnapshotOutdated, snapshots.outdated),
+            (Branch::SlotBackfilled, snapshots.backfilled),
+            (Branch::ChunkReadAhead, log.chunks_read_ahead),
+            (Branch::RecordRelocated, own.compaction.records),
+            (Branch::CompactionEnded, own.compaction.passes),
+            (Branch::CompactionInterrupted, own.compaction.interrupted),
+            (Branch::CompactionInterrupted, u64::from(node.compaction_status().running)),
+            (Branch::CompactionWaited, own.compaction.waits),
+            (Branch::EndedReceiving, u64::from(has_come == Some(false))),
+            (Branch::EndedInstalling, u64::from(has_come == Some(true))),
+            (Branch::EndedBackfilling, u64::from(node.missing_slots() > 0)),
+        ] {
+            coverage.add(branch, count);
+        }
+    }
+}
+
+/// Makes the server of a group that was opened.
+pub(super) fn serve(
+    node: Node,
+    pool: BlockPool,
+    limits: loggos_node::server::ServerLimits,
+    now: Time,
+    clock: &NodeClock,
+) -> GroupServer {
+    let server = Server::new(node, pool, clock.read(now), ResourceStatus::default);
+    GroupServer::new(server.with_limits(mutants::options::server(limits)), now)
+}

@@ -1,0 +1,210 @@
+//! The `io` of one simulated host: its disk, its port to the network and its clock.
+//!
+//! The production server runs on it unchanged. [`SimIo`] decides nothing: it queues what the node
+//! asks of the network, which the cluster carries out after the turn, and hands out at the next
+//! turn what was delivered.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+
+use loggos_base::{BlockBuf, GroupId, Instant};
+use loggos_io::{
+    Clock, ConnId, Disk, Event, FileId, FileOptions, Io, LookupId, MIGRATION_BYTES_MAX, Net,
+    SendPart, Sync, Token, Wait, WritePart,
+};
+use loggos_log::group_of_token;
+use loggos_testkit::disk::SimDisk;
+
+use super::network::{Chunk, Port, group_of_lookup};
+use crate::parts::time::Time;
+
+/// The time of day at which every run begins, in milliseconds since 1970.
+const TIME_OF_DAY_MS: u64 = 1_700_000_000_000;
+
+/// The `io` of all groups of a node. Each group takes turns of its own with it, and gets its own
+/// events ([`SimIo::group`]).
+pub(crate) struct SimIo {
+    pub disk: SimDisk,
+    pub port: Port,
+    /// Events that were delivered and not yet handed out.
+    pub inbox: Vec<Event<Chunk>>,
+    /// Groups that get [`Event::Woken`] in their next turn.
+    pub woken: BTreeSet<GroupId>,
+    /// The group whose turn it is.
+    pub group: GroupId,
+    /// How many connections have migrated from one group to another. The owner resets it.
+    pub migrated: u64,
+    /// The connections that do not belong to the first group, closed ones included: commands for
+    /// them may still be waiting.
+    owners: BTreeMap<ConnId, GroupId>,
+    now: Instant,
+    time_of_day_ms: u64,
+    /// How far the host's time of day is off, in milliseconds.
+    pub time_of_day_offset_ms: i64,
+}
+
+impl SimIo {
+    pub(crate) fn new(disk: SimDisk, port: Port, now: Instant) -> SimIo {
+        let (inbox, woken, owners) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+        let (group, migrated) = (GroupId(0), 0);
+        let (time_of_day_ms, time_of_day_offset_ms) = (TIME_OF_DAY_MS, 0);
+        SimIo {
+            disk,
+            port,
+            inbox,
+            woken,
+            group,
+            migrated,
+            owners,
+            now,
+            time_of_day_ms,
+            time_of_day_offset_ms,
+        }
+    }
+
+    /// Begins a turn: sets the clock, and takes the disk's completions.
+    pub(crate) fn begin_turn(&mut self, world: Time, now: Instant) {
+        self.now = now;
+        let time_of_day_ms = TIME_OF_DAY_MS + world.0 / 1_000_000;
+        self.time_of_day_ms = time_of_day_ms.saturating_add_signed(self.time_of_day_offset_ms);
+        while let Some(event) = self.disk.pop_completed(Instant(world.0)) {
+            self.inbox.push(Event::Disk(event));
+        }
+    }
+
+    pub(crate) fn owner(&self, conn: ConnId) -> GroupId {
+        self.owners.get(&conn).copied().unwrap_or_default()
+    }
+
+    fn owner_of(&self, event: &Event<Chunk>) -> GroupId {
+        match event {
+            Event::Disk(event) => group_of_token(event.token),
+            Event::Accepted { conn, .. }
+            | Event::Migrated { conn, .. }
+            | Event::Connected { conn }
+            | Event::Received { conn, .. }
+            | Event::Sent { conn, .. }
+            | Event::Closed { conn, .. } => self.owner(*conn),
+            Event::LookedUp { lookup, .. } => group_of_lookup(*lookup),
+            Event::Woken => self.group,
+        }
+    }
+
+    /// Ends a turn: starts the disk operations that were queued in it.
+    pub(crate) fn end_turn(&mut self, world: Time) {
+        self.disk.submit(Instant(world.0));
+    }
+}
+
+impl Io for SimIo {
+    fn turn(&mut self, _: Wait, events: &mut Vec<Event<Chunk>>) -> io::Result<()> {
+        let (mut inbox, first) = (std::mem::take(&mut self.inbox), events.len());
+        events.extend(inbox.extract_if(.., |event| self.owner_of(event) == self.group));
+        self.inbox = inbox;
+        events[first..].iter().for_each(|event| self.port.delivered(event));
+        if self.woken.remove(&self.group) {
+            events.push(Event::Woken);
+        }
+        Ok(())
+    }
+}
+
+impl Clock for SimIo {
+    fn now(&self) -> Instant {
+        self.now
+    }
+
+    fn measure(&self) -> Instant {
+        self.now
+    }
+
+    fn time_of_day_ms(&self) -> u64 {
+        self.time_of_day_ms
+    }
+}
+
+impl Net for SimIo {
+    type Chunk = Chunk;
+
+    fn listen(&mut self, address: SocketAddr) -> io::Result<SocketAddr> {
+        Ok(address)
+    }
+    fn look_up(&mut self, name: &str) -> LookupId {
+        self.port.look_up(self.group, name)
+    }
+    fn connect(&mut self, address: SocketAddr) -> ConnId {
+        let conn = self.port.connect(address);
+        if self.group != GroupId(0) {
+            self.owners.insert(conn, self.group);
+        }
+        conn
+    }
+    fn send(&mut self, conn: ConnId, parts: Vec<SendPart>) {
+        assert!(parts.len() <= SimIo::SEND_PARTS_MAX, "{} parts in one send", parts.len());
+        self.port.send(conn, parts);
+    }
+    fn pause(&mut self, conn: ConnId) {
+        self.port.pause(conn);
+    }
+    fn resume(&mut self, conn: ConnId) {
+        self.port.resume(conn);
+    }
+    fn migrate(&mut self, conn: ConnId, group: GroupId, received: Vec<u8>) {
+        let Some(from) = self.port.accepted_from(conn) else { return };
+        if received.len() > MIGRATION_BYTES_MAX {
+            return self.port.close(conn);
+        }
+        self.owners.insert(conn, group);
+        self.migrated += 1;
+        // What was received since then follows it.
+        let is_of_it = |event: &Event<Chunk>| match event {
+            Event::Received { conn: of, .. } | Event::Closed { conn: of, .. } => *of == conn,
+            _ => false,
+        };
+        let at = self.inbox.iter().position(is_of_it).unwrap_or(self.inbox.len());
+        self.inbox.insert(at, Event::Migrated { conn, from, received });
+    }
+    fn close(&mut self, conn: ConnId) {
+        self.port.close(conn);
+    }
+}
+
+loggos_io::delegate_storage!(SimIo, disk);
+
+impl Disk for SimIo {
+    fn read(&mut self, token: Token, file: FileId, offset: u64, buffer: BlockBuf, length: usize) {
+        self.disk.read(token, file, offset, buffer, length);
+    }
+    fn write(
+        &mut self,
+        token: Token,
+        file: FileId,
+        offset: u64,
+        parts: Vec<WritePart>,
+        sync: Sync,
+    ) {
+        self.disk.write(token, file, offset, parts, sync);
+    }
+    fn allocate(&mut self, token: Token, file: FileId, length: u64) {
+        self.disk.allocate(token, file, length);
+    }
+    fn flush(&mut self, token: Token, file: FileId) {
+        self.disk.flush(token, file);
+    }
+    fn open_async(&mut self, token: Token, name: &str, options: FileOptions) {
+        self.disk.open_async(token, name, options);
+    }
+    fn rename_async(&mut self, token: Token, from: &str, to: &str) {
+        self.disk.rename_async(token, from, to);
+    }
+    fn remove_async(&mut self, token: Token, name: &str) {
+        self.disk.remove_async(token, name);
+    }
+    fn free_bytes(&self) -> io::Result<u64> {
+        self.disk.free_bytes()
+    }
+    fn sync_folder_async(&mut self, token: Token, folder: &str) {
+        self.disk.sync_folder_async(token, folder);
+    }
+}

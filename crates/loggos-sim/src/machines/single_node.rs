@@ -1,0 +1,55 @@
+//! The running servers of a cluster of one, on simulated `io`: for fuzzing and for tests by hand.
+
+use std::net::SocketAddr;
+
+use loggos_base::limits::KIB;
+use loggos_base::{BlockPool, ClusterId, Founding, GroupId, Incarnation, Instant, NodeId};
+use loggos_log::{DataDir, FormatRequest, Member};
+use loggos_node::node::{Node, NodeIdentity, NodeOptions};
+use loggos_node::server::Server;
+use loggos_node::wire::status::ResourceStatus;
+use loggos_testkit::disk::{DiskOptions, SimDisk};
+
+use super::network::Port;
+use super::sim_io::SimIo;
+use crate::parts::host::HostId;
+
+pub(crate) fn address() -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, 1], 7101))
+}
+
+/// Formats a founded cluster of one, and starts the server of each group at time 1.
+pub(crate) fn start(group_count: u16) -> (Vec<Server>, SimIo) {
+    let mut disk = SimDisk::new(1, DiskOptions::default());
+    let node = NodeId(1);
+    let request = FormatRequest {
+        cluster: "single".to_owned(),
+        incarnation: Incarnation(7),
+        node,
+        members: vec![Member { node, address: address().to_string() }],
+        group_count,
+        segment_bytes: 64 * KIB as u64,
+        entry_bytes_max: 16 * KIB,
+        preallocate_bytes: 0,
+    };
+    DataDir::format(&mut disk, &request).expect("an empty disk can be formatted");
+    let mut io = SimIo::new(disk, Port::new(HostId(0)), Instant(1));
+    let found = DataDir::load(&mut io).expect("a formatted directory is loaded");
+    let members = vec![(node, found.incarnation)];
+    let founding = Some(Founding { cluster: ClusterId(1), members });
+    let identity = NodeIdentity { founding, ..NodeIdentity::of_disk(&found) };
+    let servers = (0..group_count).map(GroupId).map(|group| {
+        let pool = BlockPool::new(1 << 20);
+        let options = NodeOptions::new(identity.clone(), pool.clone(), 1);
+        let mut options = options.for_group(group);
+        options.log.segment_bytes = 64 * KIB as u64;
+        options.log.entry_bytes_max = 16 * KIB;
+        options.log.spare_segments = 1;
+        options.cache_bytes_max = 64 * KIB;
+        options.append_bytes_max = 8 * KIB;
+        io.group = group;
+        let node = Node::open(&mut io, options).expect("a formatted log is opened");
+        Server::new(node, pool, Instant(1), ResourceStatus::default)
+    });
+    (servers.collect(), io)
+}

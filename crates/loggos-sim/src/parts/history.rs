@@ -1,0 +1,283 @@
+//! The history: what clients asked for and what they saw, for the checkers and for external ones.
+//!
+//! `loggos sim --history FILE` writes it, one JSON object for each operation ([`History::write`]).
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+
+use loggos_base::{FenceToken, LogId, Position, Sequence, SessionId};
+use loggos_client::kv::{
+    self, Change, KeyRange, KvError, Range, RangeResult, Rejection, Replied, Revision,
+};
+use loggos_node::wire::ReadLevel;
+use serde_json::{Value, json};
+
+use super::record::{Record, ValueId};
+use super::time::Time;
+use crate::model::Decision;
+
+/// A log, the position of the first record of a read, and when its records arrived: how many, and
+/// the time of day in milliseconds.
+pub(crate) type ReadTimestamps = (LogId, Position, Vec<(u32, u64)>);
+
+/// What a client has asked of a key space, and was told.
+#[derive(Clone, Debug)]
+pub enum KeyExchange {
+    Change(Change, Result<Replied<kv::Outcome>, KvError>),
+    /// A range, and whether it was read linearizably.
+    Read(Range, bool, Replied<RangeResult>),
+    /// A page of a watch that had come up to this revision.
+    Events(KeyRange, Revision, Result<Replied<Vec<kv::Event>>, Rejection>),
+}
+
+/// One call, with the times of its begin and its end.
+#[derive(Clone, Debug)]
+pub struct KeyCall {
+    pub invoked: Time,
+    pub returned: Time,
+    pub exchange: KeyExchange,
+}
+
+impl KeyCall {
+    /// The slot at which it has taken its place in the order of all calls, if it has one.
+    pub fn slot(&self) -> Option<u64> {
+        match &self.exchange {
+            KeyExchange::Change(_, Ok(Replied { header, .. }))
+            | KeyExchange::Read(_, true, Replied { header, .. }) => Some(header.slot),
+            _ => None,
+        }
+    }
+}
+
+/// How an operation ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// There is no reply, or the client has given up: it may have an effect, now or later.
+    Unknown,
+    Ok(Time),
+    Failed(Time),
+}
+
+/// An operation and its result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// An append of `records` records of `size` bytes, `first` and its successors.
+    Append {
+        first: ValueId,
+        records: u32,
+        /// The size of each. (A record has [`super::record::NAME_SIZE`] bytes at least.)
+        size: usize,
+        /// The condition that the tail is at this position.
+        if_tail: Option<Position>,
+        fence: Option<FenceToken>,
+        /// The position of the first record, if it was acknowledged.
+        position: Option<Position>,
+        /// The tail, if the condition did not hold.
+        moved_to: Option<Position>,
+    },
+    Read {
+        from: Position,
+        records_max: u32,
+        level: ReadLevel,
+        values: Vec<Record>,
+        tail: Position,
+    },
+    Tail {
+        level: ReadLevel,
+        tail: Position,
+    },
+}
+
+/// One operation of a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Operation {
+    /// A logical client: its operations follow one another.
+    pub process: u32,
+    pub log: LogId,
+    /// Before the client sent the first byte.
+    pub invoked: Time,
+    pub outcome: Outcome,
+    pub kind: Kind,
+}
+
+impl Operation {
+    pub fn acknowledged(&self) -> Option<Time> {
+        match self.outcome {
+            Outcome::Ok(at) => Some(at),
+            _ => None,
+        }
+    }
+}
+
+/// A request of a client, by what identifies it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Request {
+    /// An append of a session.
+    Append(SessionId, Sequence),
+    /// An append without a session, by its first record.
+    Plain(ValueId),
+    /// A new session, by its nonce.
+    OpenSession(u128),
+    CloseSession(SessionId),
+    CreateLog(String),
+    DeleteLog(LogId),
+    Trim(LogId, Position),
+    SetRetention(LogId),
+    /// A read of a log or of its tail.
+    Read(LogId, ReadLevel),
+    Follow(LogId),
+}
+
+/// A reply as a client has observed it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ObservedReply {
+    pub request: Request,
+    pub node: usize,
+    /// The begin of the connection, which is before the request.
+    pub since: Time,
+    pub at: Time,
+    pub decided: Decision,
+}
+
+/// A log as a node describes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedLog {
+    /// Its number within the group.
+    pub log: LogId,
+    pub name: String,
+    pub record_bytes_max: u32,
+}
+
+/// A request for the logs of a group, and the reply.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listing {
+    pub level: ReadLevel,
+    pub invoked: Time,
+    pub returned: Time,
+    /// The log of this name was asked for; `None`: the first logs by name.
+    pub name: Option<String>,
+    /// The most logs that were asked for.
+    pub logs_max: usize,
+    /// The logs of the reply, by name.
+    pub logs: Vec<ListedLog>,
+}
+
+/// The history of one group's clients.
+#[derive(Clone, Debug, Default)]
+pub struct History {
+    /// In the order of invocation.
+    pub operations: Vec<Operation>,
+    /// Acknowledged trims: when, and the first position that was kept.
+    pub trims: Vec<(Time, LogId, Position)>,
+    /// The calls of clients that use keys.
+    pub key_calls: Vec<KeyCall>,
+    /// What followers of the library were told of trims: the first position that is kept. The
+    /// checker has not looked at it yet.
+    pub told_trims: Vec<(LogId, Position)>,
+    /// What clients were told of the group's logs.
+    pub listings: Vec<Listing>,
+    /// Timestamps that the checker has not looked at yet.
+    pub timestamps: Vec<ReadTimestamps>,
+    /// Replies that the checker has not checked yet.
+    pub replies: Vec<ObservedReply>,
+    /// Whether clients append in sessions. Then the appends of each client take effect in the order
+    /// of their invocation.
+    pub in_sessions: bool,
+}
+
+impl History {
+    /// Adds an operation that begins now, and returns its index.
+    pub(crate) fn invoke(&mut self, process: u32, now: Time, log: LogId, kind: Kind) -> usize {
+        let outcome = Outcome::Unknown;
+        self.operations.push(Operation { process, log, invoked: now, outcome, kind });
+        self.operations.len() - 1
+    }
+
+    pub fn of_log(&self, log: LogId) -> impl Iterator<Item = &Operation> {
+        self.operations.iter().filter(move |operation| operation.log == log)
+    }
+
+    pub fn logs(&self) -> BTreeSet<LogId> {
+        self.operations.iter().map(|operation| operation.log).collect()
+    }
+
+    /// Writes one JSON object a line.
+    ///
+    /// # Errors
+    /// What the writer says.
+    pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
+        for operation in &self.operations {
+            for line in operation.lines() {
+                writeln!(out, "{line}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Operation {
+    fn lines(&self) -> Vec<Value> {
+        let (returned, ok) = match self.outcome {
+            Outcome::Ok(at) => (Some(at.0), Some(true)),
+            Outcome::Failed(at) => (Some(at.0), Some(false)),
+            Outcome::Unknown => (None, None),
+        };
+        let line = |op: &str, more: Value| {
+            let mut line = json!({ "process": self.process, "op": op, "log": self.log.0,
+                "invoke_ns": self.invoked.0, "return_ns": returned, "ok": ok });
+            for (key, value) in more.as_object().into_iter().flatten() {
+                line[key] = value.clone();
+            }
+            line
+        };
+        match &self.kind {
+            Kind::Append { first, records, position, .. } => (0..*records)
+                .map(|index| {
+                    let value = ValueId { number: first.number + index, ..*first };
+                    let offset = position.map(|position| position.0 + u64::from(index));
+                    line("append", json!({ "value": value.to_string(), "offset": offset }))
+                })
+                .collect(),
+            Kind::Read { from, values, tail, level, .. } => {
+                let end = from.0 + values.len() as u64;
+                let values: Vec<String> =
+                    values.iter().map(|record| record.value.to_string()).collect();
+                let more = json!({ "offset": from.0, "to": null, "values": values,
+                    "eof": end >= tail.0, "level": level_name(*level) });
+                vec![line("read", more)]
+            }
+            Kind::Tail { tail, level } => {
+                let more = json!({ "offset": tail.0, "level": level_name(*level) });
+                vec![line("tail", more)]
+            }
+        }
+    }
+}
+
+fn level_name(level: ReadLevel) -> &'static str {
+    match level {
+        ReadLevel::Local => "local",
+        ReadLevel::ReadIndex => "read-index",
+        ReadLevel::Lease => "lease",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_lines_have_the_documented_format() {
+        let mut history = History::default();
+        let first = ValueId { client: 1, number: 7 };
+        let (if_tail, fence, position, moved_to) = (None, None, None, None);
+        let kind = Kind::Append { first, records: 1, size: 4, if_tail, fence, position, moved_to };
+        history.invoke(1, Time(10), LogId(3), kind);
+        let mut out = Vec::new();
+        history.write(&mut out).unwrap();
+        let line: Value = serde_json::from_slice(&out).unwrap();
+        let expected = json!({ "process": 1, "op": "append", "log": 3, "value": "c1-7",
+            "offset": null, "invoke_ns": 10, "return_ns": null, "ok": null });
+        assert_eq!(line, expected);
+    }
+}

@@ -1,0 +1,163 @@
+//! The records that clients append. A record names itself, and every byte of it can be checked.
+//!
+//! A record begins with its client and its number; pseudo-random bytes follow, which depend on both
+//! and on the length. So a record that was cut, joined with another, shifted or corrupted does not
+//! parse; one that was cut to its name shows by its length ([`Record`]).
+//!
+//! Some records have an envelope, which counts towards their length: their name again, as the key,
+//! and their number as the timestamp.
+
+use std::fmt;
+
+use loggos_base::records::{KEY_HEADER, RecordParts};
+use loggos_base::rng::Rng;
+use loggos_client::NewRecord;
+
+/// The client of a record and its number there. Unique in a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ValueId {
+    pub client: u16,
+    /// Its number among the client's records.
+    pub number: u32,
+}
+
+/// The size of a record's name, and so the least size of a record.
+pub(crate) const NAME_SIZE: usize = 6;
+/// The size of an envelope with a timestamp and a key of [`NAME_SIZE`] bytes.
+const ENVELOPE_SIZE: usize = 6 + 8 + (4 + KEY_HEADER.len()) + (4 + NAME_SIZE);
+
+impl fmt::Display for ValueId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "c{}-{}", self.client, self.number)
+    }
+}
+
+impl ValueId {
+    /// The record of this value with `size` bytes, or with as many as its name takes.
+    pub(crate) fn sized(self, size: usize) -> Record {
+        Record { value: self, size: size.max(NAME_SIZE) as u32 }
+    }
+}
+
+/// A record, as checkers compare it. It determines the bytes, and they determine it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Record {
+    pub value: ValueId,
+    /// How long it is in bytes, with its envelope.
+    pub size: u32,
+}
+
+impl fmt::Debug for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.value, self.size)
+    }
+}
+
+impl Record {
+    /// Whether it has headers and a timestamp.
+    fn has_envelope(self) -> bool {
+        self.value.number % 4 == 3 && self.size as usize >= ENVELOPE_SIZE + NAME_SIZE
+    }
+
+    fn body(self) -> Vec<u8> {
+        let envelope_size = if self.has_envelope() { ENVELOPE_SIZE } else { 0 };
+        let size = self.size as usize - envelope_size;
+        let ValueId { client, number } = self.value;
+        let mut bytes = Vec::with_capacity(size + 8);
+        bytes.extend_from_slice(&client.to_le_bytes());
+        bytes.extend_from_slice(&number.to_le_bytes());
+        let mut content = self.content();
+        while bytes.len() < size {
+            bytes.extend_from_slice(&content.next_u64().to_le_bytes());
+        }
+        bytes.truncate(size);
+        bytes
+    }
+
+    /// The record as its client appends it.
+    pub(crate) fn to_append(self) -> NewRecord {
+        let body = self.body();
+        if !self.has_envelope() {
+            return NewRecord::new(body);
+        }
+        let name = body[..NAME_SIZE].to_vec();
+        NewRecord::new(body).with_key(name).with_timestamp_ms(self.value.number.into())
+    }
+
+    /// Reads a record back; `None` if no client makes such a record.
+    pub fn read(parts: &RecordParts<'_>) -> Option<Record> {
+        let (name, rest) = parts.body.split_first_chunk::<NAME_SIZE>()?;
+        let (client, number) = name.split_first_chunk::<2>()?;
+        let client = u16::from_le_bytes(*client);
+        let number = u32::from_le_bytes(number.try_into().ok()?);
+        let value = ValueId { client, number };
+        let record = Record { value, size: u32::try_from(parts.size()).ok()? };
+        let envelope_is_right = if record.has_envelope() {
+            parts.client_timestamp_ms == Some(number.into())
+                && parts.headers.iter().eq([(KEY_HEADER, &name[..])])
+        } else {
+            parts.size() == parts.body.len()
+        };
+        let mut content = record.content();
+        let (words, tail) = rest.as_chunks::<8>();
+        let is_content = words.iter().all(|word| u64::from_le_bytes(*word) == content.next_u64())
+            && content.next_u64().to_le_bytes().starts_with(tail);
+        (envelope_is_right && is_content).then_some(record)
+    }
+
+    /// What follows behind the name.
+    fn content(self) -> Rng {
+        let ValueId { client, number } = self.value;
+        let name = u64::from(client) << 32 | u64::from(number);
+        // Mixed once: neighbours' streams must not be one stream, a step apart.
+        Rng::new(Rng::new(name << 16 ^ u64::from(self.size)).next_u64())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_client::AsRecord;
+
+    use super::*;
+
+    const VALUE: ValueId = ValueId { client: 3, number: 41 };
+
+    fn read(body: &[u8]) -> Option<Record> {
+        Record::read(&RecordParts::plain(body))
+    }
+
+    #[test]
+    fn records_parse_back_and_show_damage() {
+        for number in [41, 43] {
+            for size in [0, 1, 6, 7, 14, 15, 20, 36, 37, 300] {
+                let record = ValueId { number, ..VALUE }.sized(size);
+                let sent = record.to_append();
+                let parts = sent.as_record();
+                assert_eq!(parts.size(), size.max(NAME_SIZE));
+                assert_eq!(parts.client_timestamp_ms.is_some(), number == 43 && size >= 37);
+                assert_eq!(Record::read(&parts), Some(record));
+                for index in 0..parts.body.len() {
+                    let mut bad = parts.body.to_vec();
+                    bad[index] ^= 1;
+                    let bad = RecordParts { body: &bad, ..parts };
+                    assert_ne!(Record::read(&bad), Some(record), "byte {index}");
+                }
+                let lost = RecordParts { client_timestamp_ms: None, ..parts };
+                assert!(lost == parts || Record::read(&lost).is_none());
+            }
+        }
+    }
+
+    #[test]
+    fn rejects_cut_joined_and_shifted_records() {
+        let bytes = VALUE.sized(40).body();
+        for size in NAME_SIZE + 1..40 {
+            assert_eq!(read(&bytes[..size]), None, "cut to {size} bytes");
+        }
+        assert_ne!(read(&bytes[..NAME_SIZE]), Some(VALUE.sized(40)));
+        let next = ValueId { number: 42, ..VALUE }.sized(40).body();
+        assert_eq!(read(&[&bytes[..20], &next[20..]].concat()), None);
+        assert_eq!(read(&[&bytes[..], &next[..]].concat()), None);
+        assert_eq!(read(&[&bytes[..10], &bytes[9..39]].concat()), None);
+    }
+}

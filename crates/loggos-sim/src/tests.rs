@@ -1,0 +1,6 @@
+//! Tests that run the production server in small simulated worlds of their own.
+
+mod access;
+mod conformance;
+mod full_disk;
+mod groups;

@@ -1,0 +1,10 @@
+//! The commands that operate a cluster.
+
+pub(crate) mod backup;
+pub(crate) mod cert;
+pub(crate) mod init;
+pub(crate) mod members;
+pub(crate) mod membership;
+pub(crate) mod status;
+pub(crate) mod tokens;
+pub(crate) mod transfer_leader;

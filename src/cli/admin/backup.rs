@@ -1,0 +1,146 @@
+//! `loggos backup` and `loggos restore`: progress, reports and exit codes around `backup/`.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use loggos_base::LogId;
+use loggos_client::LogStatus;
+use serde::Serialize;
+use serde_json::json;
+
+use super::status::write_rows;
+use crate::backup::{
+    BackupError, Point, RestorePlan, RestoreTarget, Store, load_points, take_point,
+};
+use crate::cli::args::{BackupArgs, RestoreArgs, TargetArgs};
+use crate::cli::client::logs::utc;
+use crate::cli::client::targets::connect;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::node::format::make_folder;
+use crate::cli::output::Output;
+
+/// Between two lines that say how far it is.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Counts bytes, tells of them, and waits while they come faster than `bytes_per_s`.
+fn progress(done: &'static str, bytes_per_s: u64) -> impl FnMut(u64) {
+    let (began, mut total, mut due) = (Instant::now(), 0, PROGRESS_INTERVAL);
+    move |bytes| {
+        total += bytes;
+        let (took, permitted) = (began.elapsed(), total as f64 / bytes_per_s as f64);
+        std::thread::sleep(Duration::from_secs_f64(permitted).saturating_sub(took));
+        if took >= due {
+            due = took + PROGRESS_INTERVAL;
+            note!("{} s: {} MB {done}", took.as_secs(), total / 1_000_000);
+        }
+    }
+}
+
+/// For a failure that has changed nothing.
+fn failed(error: BackupError) -> CliError {
+    let exit = match error {
+        BackupError::Damaged { .. } | BackupError::MissingRecord(..) => Exit::Found,
+        BackupError::NewerVersion(_) => Exit::NewerVersion,
+        _ => Exit::Failed,
+    };
+    CliError::new(exit, error)
+}
+
+/// What is told of a point.
+#[derive(Debug, Serialize)]
+struct PointReport {
+    point: usize,
+    /// Of each group that has logs.
+    slots: BTreeMap<u16, u64>,
+    ended_ms: u64,
+    logs: usize,
+    records: u64,
+    bytes: u64,
+}
+
+impl PointReport {
+    fn of(point: &Point) -> PointReport {
+        let slots = point.logs.iter().filter_map(|log| Some((LogId(log.log).group().0, log.slot?)));
+        PointReport {
+            point: point.number,
+            slots: slots.collect(),
+            ended_ms: point.ended_ms,
+            logs: point.logs.len(),
+            records: point.objects.iter().map(|object| object.records).sum(),
+            bytes: point.objects.iter().map(|object| object.bytes).sum(),
+        }
+    }
+
+    fn line(&self) -> String {
+        let PointReport { point, slots, logs, records, bytes, .. } = self;
+        let slots = slots.values().map(u64::to_string).collect::<Vec<_>>().join(", ");
+        let (time, new) = (utc(self.ended_ms), format!("{records} new records, {bytes} bytes"));
+        format!("point {point} of {time}, at slot {slots}: {logs} logs, {new}")
+    }
+}
+
+/// Adds a point to a set.
+pub(crate) fn backup(args: &BackupArgs) -> Result<(), CliError> {
+    let store = Store::at(&args.to).map_err(CliError::usage)?;
+    let client = connect(&args.target)?;
+    if let Some(folder) = store.folder() {
+        make_folder(folder).map_err(|error| CliError::usage(format!("{}: {error}", args.to)))?;
+    }
+    let point =
+        take_point(&client, &store, progress("copied", args.bytes_per_s)).map_err(failed)?;
+    let (report, mut output) = (PointReport::of(&point), Output::stdout());
+    output.set_effect(format!("point {} is written", point.number));
+    if args.json {
+        output.json(&report)?
+    } else {
+        output.line(&report.line())?
+    }
+    output.flush()
+}
+
+/// Verifies a set, and restores it unless that is all that was asked for.
+pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
+    let store = Store::at(&args.from).map_err(CliError::usage)?;
+    let points = load_points(&store, args.point).map_err(failed)?;
+    let until_ms = args.until.map(|time| time.to_ms(crate::cli::args::now_ms()));
+    let plan = RestorePlan::new(&store, &points, until_ms).map_err(failed)?;
+    let target = (!args.check).then(|| {
+        let (target, credentials) = (args.target.clone(), args.credentials.clone());
+        let client = connect(&TargetArgs { target, timeout: args.timeout, credentials })?;
+        RestoreTarget::new(client, &plan, args.resume).map_err(failed)
+    });
+    let target = target.transpose()?;
+    let logs = plan.verify(progress("verified", u64::MAX)).map_err(failed)?;
+    let mut output = Output::stdout();
+    if let Some(target) = target {
+        target.restore(&plan, &logs, progress("restored", u64::MAX)).map_err(|error| {
+            CliError::unknown(format!("{error}; a part may be restored: repeat this with --resume"))
+        })?;
+        output.set_effect("the set is restored".to_owned());
+    }
+    report(&mut output, &points, &logs, args.json)?;
+    output.flush()
+}
+
+fn report(
+    output: &mut Output,
+    points: &[Point],
+    logs: &[LogStatus],
+    json: bool,
+) -> Result<(), CliError> {
+    let points: Vec<_> = points.iter().map(PointReport::of).collect();
+    if json {
+        let logs = logs
+            .iter()
+            .map(|log| json!({ "name": log.name, "first": log.first, "tail": log.tail }));
+        return output.json(&json!({ "points": points, "logs": logs.collect::<Vec<_>>() }));
+    }
+    points.iter().try_for_each(|point| output.line(&point.line()))?;
+    let mut rows = vec![["log", "first", "tail"].map(str::to_owned)];
+    rows.extend(
+        logs.iter().map(|log| [log.name.clone(), log.first.to_string(), log.tail.to_string()]),
+    );
+    let mut text = "\n".to_owned();
+    write_rows(&rows, &mut text);
+    output.write(text.as_bytes())
+}

@@ -1,0 +1,77 @@
+//! `loggos cert`: a certificate authority in a folder, and the certificates that it issues.
+
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use loggos_base::NodeId;
+use loggos_security::{Authority, Issued, KeyKind, Validity};
+use loggos_tls::{Certificates, Role, TlsFiles};
+
+use crate::cli::args::{CertCommand, IssueArgs, now_ms};
+use crate::cli::error::CliError;
+use crate::cli::options::{OptionsError, is_plain_name};
+use crate::cli::output::Output;
+
+/// X.509 has four digits for the year: this is the beginning of 9000.
+const VALID_FROM_MS_MAX: u64 = 221_845_392_000_000;
+
+/// Makes the files, and prints their paths.
+pub(crate) fn run(command: &CertCommand) -> Result<(), CliError> {
+    match command {
+        CertCommand::Ca { cluster, dir, days } => {
+            if !is_plain_name(cluster) {
+                return Err(CliError::usage(OptionsError::ClusterName(cluster.clone())));
+            }
+            if let Some(old) =
+                ["ca.pem", "ca.key"].map(|name| dir.join(name)).iter().find(|of| of.exists())
+            {
+                return Err(CliError::usage(format!(
+                    "{} exists: give another --dir",
+                    old.display()
+                )));
+            }
+            let authority = Authority::generate(cluster, KeyKind::EcdsaP256);
+            let issued = authority.and_then(|own| own.certificate(Validity::days(*days, None)));
+            write(&issued.map_err(CliError::failed)?, dir, "ca")
+        }
+        CertCommand::Node { node, issue: args } => {
+            issue(Role::Node(NodeId(*node)), &format!("node-{node}"), args)
+        }
+        CertCommand::Client { name, issue: args } if is_plain_name(name) => {
+            issue(Role::Client(name.clone()), &format!("client-{name}"), args)
+        }
+        CertCommand::Client { .. } => {
+            Err(CliError::usage("a client's name has 1 to 64 letters, digits, `.`, `-` or `_`"))
+        }
+    }
+}
+
+fn issue(role: Role, name: &str, args: &IssueArgs) -> Result<(), CliError> {
+    let ca = args.dir.join("ca.pem");
+    let files = TlsFiles { ca: ca.clone(), own: Some((ca, args.dir.join("ca.key"))) };
+    let wrong =
+        |why: String| CliError::usage(format!("{why}; `loggos cert ca` makes an authority"));
+    let pem = files.read().map_err(|error| wrong(error.to_string()))?;
+    let own =
+        Certificates::parse(&files, &pem).map_err(|error| wrong(error.to_string()))?.subject();
+    let own = own.filter(|own| own.role == Role::Authority);
+    let own = own.ok_or_else(|| wrong(format!("{} names no cluster", files.ca.display())))?;
+    let key = pem.own.map(|(_, key)| key).unwrap_or_default();
+    let authority = Authority::of_key(&own.cluster, &String::from_utf8_lossy(&key));
+    let authority = authority.map_err(|error| wrong(error.to_string()))?;
+    let from_ms = args.valid_from.map(|time| time.to_ms(now_ms()).min(VALID_FROM_MS_MAX));
+    let validity =
+        Validity::days(args.days, from_ms.map(|ms| UNIX_EPOCH + Duration::from_millis(ms)));
+    let issued = authority.issue(role, &args.hosts, validity);
+    write(&issued.map_err(|error| CliError::usage(format!("--host: {error}")))?, &args.dir, name)
+}
+
+fn write(issued: &Issued, folder: &Path, name: &str) -> Result<(), CliError> {
+    let written = std::fs::create_dir_all(folder).and_then(|()| issued.write(folder, name));
+    let (certificate, key) =
+        written.map_err(|error| CliError::failed(format!("{}: {error}", folder.display())))?;
+    let mut output = Output::stdout();
+    output.set_effect(format!("{} is written", certificate.display()));
+    output.line(&format!("{}\n{}", certificate.display(), key.display()))?;
+    output.flush()
+}

@@ -1,0 +1,313 @@
+//! `loggos member` and `loggos cluster`: lists and changes the members of a running cluster.
+//! And `serve --join-as`, by which a new node asks for that itself.
+//!
+//! The client library takes the steps; here they are chosen, and their progress is shown.
+
+use std::fs::File;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use loggos_base::{Epoch, GroupId, Member, MemberChange, NodeId};
+use loggos_client::blocking::Client;
+use loggos_client::{ChangeOptions, ClientError, ClientOptions, ClusterStatus, GroupStatus};
+use loggos_log::Identity;
+use loggos_node::wire::status::{MemberRole, MemberStatus};
+use serde::Serialize;
+use tracing::{error, info, warn};
+
+use super::members::Member as NamedMember;
+use super::status::write_rows;
+use crate::cli::args::{ChangeArgs, ClusterCommand, MemberCommand};
+use crate::cli::client::targets::connect;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::options::JoinOptions;
+use crate::cli::output::Output;
+
+/// Between two lines that say what a change waits for.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A member that is further behind catches up. The members answer one after the other, so some
+/// slots are chosen between their answers.
+const LAG_SLOTS_MAX: u64 = 1024;
+
+/// How often a node asks to join, and the pause after each failure.
+const JOIN_ATTEMPTS_MAX: u32 = 600;
+const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Made once the node has joined. Else each start would undo a later `member demote`.
+const JOINED: &str = "JOINED";
+
+/// Runs a command of `loggos member`.
+pub(crate) fn run(command: &MemberCommand) -> Result<(), CliError> {
+    let votes = |promote: Option<u16>, demote: Option<u16>| {
+        Ok(vec![MemberChange::SetVotes {
+            promote: promote.map(NodeId),
+            demote: demote.map(NodeId),
+        }])
+    };
+    match command {
+        MemberCommand::List { target, json } => list(&connect(target)?, Output::stdout(), *json),
+        MemberCommand::Add { new, role, change: args } => change(args, |client| {
+            Ok(MemberChange::steps_to_add(identify(client, new, role.role())?))
+        }),
+        MemberCommand::Remove(old) => {
+            change(&old.change, |_| Ok(MemberChange::steps_to_remove(NodeId(old.node))))
+        }
+        MemberCommand::Replace { old, with, role } => change(&old.change, |client| {
+            let new = identify(client, with, role.role())?;
+            Ok(MemberChange::steps_to_replace(NodeId(old.node), new))
+        }),
+        MemberCommand::Promote(one) => change(&one.change, |_| votes(Some(one.node), None)),
+        MemberCommand::Demote(one) => change(&one.change, |_| votes(None, Some(one.node))),
+        MemberCommand::SetAddress { moved, change: args } => change(args, |client| {
+            let Member { node, address, .. } = identify(client, moved, MemberRole::Voter)?;
+            Ok(vec![MemberChange::SetAddress(node, address)])
+        }),
+    }
+}
+
+/// Runs a command of `loggos cluster`.
+pub(crate) fn run_cluster(command: &ClusterCommand) -> Result<(), CliError> {
+    match command {
+        ClusterCommand::Set { accept_quorum, lease_ms, change: args } => {
+            let steps = [
+                accept_quorum.map(MemberChange::SetAcceptQuorum),
+                lease_ms.map(MemberChange::SetLease),
+            ];
+            change(args, |_| Ok(steps.into_iter().flatten().collect()))
+        }
+        ClusterCommand::Upgrade { finalize: false, change: args } => {
+            list(&connect(&args.target)?, Output::stdout(), args.json)
+        }
+        ClusterCommand::Upgrade { finalize: true, change: args } => change(args, |client| {
+            let level = Listing::ask(client)?.feature_level_max();
+            Ok(vec![MemberChange::RaiseFeatureLevel(level)])
+        }),
+    }
+}
+
+fn identify(client: &Client, named: &NamedMember, role: MemberRole) -> Result<Member, CliError> {
+    let NamedMember { node, address } = named;
+    client.identify(*node, &address.to_string(), role).map_err(|error| match error {
+        ClientError::Unavailable { why } => CliError::failed(format!(
+            "node {node} does not answer at {address} ({why}): start `loggos serve` there first"
+        )),
+        other => CliError::failed(other),
+    })
+}
+
+fn change(
+    args: &ChangeArgs,
+    steps: impl FnOnce(&Client) -> Result<Vec<MemberChange>, CliError>,
+) -> Result<(), CliError> {
+    let client = connect(&args.target)?;
+    let options = ChangeOptions { if_epoch: args.if_epoch.map(Epoch), wait: args.wait };
+    let (began, mut lines) = (Instant::now(), 0);
+    let on_wait = |group: GroupId, text: &str| {
+        if began.elapsed() >= PROGRESS_INTERVAL * (lines + 1) {
+            lines += 1;
+            note!("{} s, group {group}: {text}", began.elapsed().as_secs());
+        }
+    };
+    client.change_members(&steps(&client)?, options, on_wait).map_err(|error| {
+        match CliError::operation(&error) {
+            CliError { exit: Exit::Unknown, message } => {
+                CliError::unknown(format!("{message}; repeat the command to finish it"))
+            }
+            refused => refused,
+        }
+    })?;
+    let mut output = Output::stdout();
+    output.set_effect("the change is done".to_owned());
+    list(&client, output, args.json).map_err(|error| {
+        CliError::unknown(format!("the change is done, and cannot be shown: {error}"))
+    })
+}
+
+/// What `member list --json` prints: the configuration of group 0.
+#[derive(Debug, Serialize)]
+struct Listing {
+    epoch: u32,
+    accept_quorum: usize,
+    prepare_quorum: usize,
+    feature_level: u16,
+    lease_ms: Option<u8>,
+    members: Vec<ListedMember>,
+    /// Groups with other members or quorums: a change is under way, or was cut short.
+    groups_differing: Vec<u16>,
+}
+
+#[derive(Debug, Serialize)]
+struct ListedMember {
+    node: u16,
+    address: String,
+    role: MemberRole,
+    state: &'static str,
+    /// In the group where it is furthest behind.
+    lag: Option<u64>,
+    version: Option<String>,
+    feature_level_max: Option<u16>,
+}
+
+impl Listing {
+    fn ask(client: &Client) -> Result<Listing, CliError> {
+        let status = client.cluster_status().map_err(CliError::failed)?;
+        Listing::of(&status).ok_or_else(|| CliError::failed("no member answers"))
+    }
+
+    /// The highest feature level that any member knows.
+    fn feature_level_max(&self) -> u16 {
+        self.members.iter().filter_map(|member| member.feature_level_max).max().unwrap_or(0)
+    }
+
+    fn of(status: &ClusterStatus) -> Option<Listing> {
+        let configuration = |group: &GroupStatus| {
+            let newest = group.newest()?;
+            let members = newest.members.iter().map(|of| (of.id, of.role, of.address.clone()));
+            Some((
+                newest.accept_quorum,
+                newest.feature_level,
+                newest.lease_ms,
+                members.collect::<Vec<_>>(),
+            ))
+        };
+        let differs = |group: &&GroupStatus| configuration(group) != configuration(&status.first);
+        let newest = status.first.newest()?;
+        Some(Listing {
+            epoch: newest.epoch,
+            accept_quorum: newest.accept_quorum,
+            prepare_quorum: newest.prepare_quorum,
+            feature_level: newest.feature_level,
+            lease_ms: newest.lease_ms,
+            members: newest.members.iter().map(|member| ListedMember::of(member, status)).collect(),
+            groups_differing: status
+                .groups
+                .iter()
+                .filter(differs)
+                .filter_map(|of| of.group)
+                .collect(),
+        })
+    }
+
+    fn text(&self) -> String {
+        let mut rows =
+            vec![["node", "address", "role", "state", "lag", "version"].map(str::to_owned)];
+        rows.extend(self.members.iter().map(|member| {
+            let ListedMember { node, address, role, state, lag, .. } = member;
+            let version = member.version.clone().unwrap_or_else(|| "-".to_owned());
+            let lag = lag.map_or("-".to_owned(), |lag| lag.to_string());
+            [
+                node.to_string(),
+                address.clone(),
+                role.name().to_owned(),
+                (*state).to_owned(),
+                lag,
+                version,
+            ]
+        }));
+        let mut text = String::new();
+        write_rows(&rows, &mut text);
+        let Listing { epoch, accept_quorum, prepare_quorum, groups_differing, .. } = self;
+        let voters = self.members.iter().filter(|of| of.role != MemberRole::Learner).count();
+        text.push_str(&format!(
+            "\nepoch {epoch}: an append needs {accept_quorum} of {voters} voters, an election \
+             {prepare_quorum}"
+        ));
+        text.push_str(&format!("; feature level {}", self.feature_level));
+        text.extend(self.lease_ms.map(|ms| format!("; leases of {ms} ms")));
+        if self.feature_level_max() > self.feature_level {
+            text.push_str("\nwhen all members are upgraded: `loggos cluster upgrade --finalize`");
+        }
+        if !groups_differing.is_empty() {
+            text.push_str(&format!(
+                "\ngroups {groups_differing:?} differ from group 0: repeat the last change"
+            ));
+        }
+        text
+    }
+}
+
+impl ListedMember {
+    fn of(member: &MemberStatus, cluster: &ClusterStatus) -> ListedMember {
+        let all = cluster.all_groups().iter().flat_map(|group| &group.nodes);
+        let reports = all.filter(|report| report.node == member.id);
+        let answers = || reports.clone().filter_map(|report| report.status.as_ref());
+        let lag = reports.clone().filter_map(|report| report.lag).max();
+        let state = if lag.is_none() || member.refused.is_some() {
+            "unreachable"
+        } else if answers().any(|of| of.vote_lost || of.damage.unrepaired_slots > 0) {
+            "repairing"
+        } else if lag > Some(LAG_SLOTS_MAX) || answers().any(|of| of.snapshot.is_some()) {
+            "catching-up"
+        } else {
+            "ok"
+        };
+        ListedMember {
+            node: member.id,
+            address: member.address.clone(),
+            role: member.role,
+            state,
+            lag,
+            version: answers().next().map(|of| of.version.clone()),
+            feature_level_max: answers().next().map(|of| of.feature_level_max),
+        }
+    }
+}
+
+fn list(client: &Client, mut output: Output, json: bool) -> Result<(), CliError> {
+    let listing = Listing::ask(client)?;
+    if json {
+        output.json(&listing)?
+    } else {
+        output.line(&listing.text())?
+    }
+    output.flush()
+}
+
+/// Has the cluster add this node, on a thread that ends when that is done.
+pub(crate) fn join_in_background(
+    identity: &Identity,
+    data: &Path,
+    join: JoinOptions,
+    options: ClientOptions,
+) -> Result<(), CliError> {
+    let (identity, joined) = (identity.clone(), data.join(JOINED));
+    if joined.exists() {
+        info!("this node has joined before, and does not ask again");
+        return Ok(());
+    }
+    let attempts = move || {
+        for attempt in 0..JOIN_ATTEMPTS_MAX {
+            match try_to_join(&identity, join, options.clone()) {
+                Ok(()) => {
+                    if let Err(error) = File::create(&joined).and_then(|file| file.sync_all()) {
+                        warn!(%error, "the next start will ask to join again");
+                    }
+                    return info!(role = join.role.name(), "this node is a member");
+                }
+                // The node itself may not listen yet.
+                Err(_) if attempt == 0 => {}
+                Err(error) => warn!(%error, "this node has not joined yet"),
+            }
+            std::thread::sleep(JOIN_RETRY_INTERVAL);
+        }
+        error!("this node stops asking to join: add it with `loggos member add`");
+    };
+    let thread = std::thread::Builder::new().name("loggos-join".to_owned()).spawn(attempts);
+    thread.map(drop).map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))
+}
+
+fn try_to_join(
+    identity: &Identity,
+    join: JoinOptions,
+    options: ClientOptions,
+) -> Result<(), ClientError> {
+    let targets = identity.members.iter().map(|member| member.address.clone());
+    let client = Client::connect(targets, options)?;
+    let own = client.identify(identity.node, identity.address(), join.role)?;
+    let steps = match join.replaces {
+        Some(old) => MemberChange::steps_to_replace(old, own),
+        None => MemberChange::steps_to_add(own),
+    };
+    client.change_members(&steps, ChangeOptions::default(), |_, _| {})
+}

@@ -1,0 +1,494 @@
+//! `loggos status`: asks every member and puts the answers side by side.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+
+use loggos_client::{
+    ClusterStatus, GroupStatus, MemberReport, NodeStatus, QuorumState, QuorumStatus,
+};
+use loggos_node::wire::status::{
+    DamageStatus, IoBackend, MemberRole, RoleStatus, SnapshotStatus, SpaceHeldStatus,
+};
+
+use crate::cli::args::StatusArgs;
+use crate::cli::client::abandon::{command_for, describe, lost_records};
+use crate::cli::client::targets::connect_to_blank;
+use crate::cli::error::CliError;
+use crate::cli::node::backend::POSIX_COST;
+use crate::cli::output::Output;
+
+/// Asks every member and prints how the cluster is.
+pub(crate) fn run(args: &StatusArgs) -> Result<(), CliError> {
+    let client = connect_to_blank(&args.target)?;
+    let status = client.cluster_status().map_err(CliError::usage)?;
+    let mut output = Output::stdout();
+    if args.json {
+        output.json(&status)?;
+    } else if args.stages {
+        status.all_groups().iter().try_for_each(|group| output.write(stages(group).as_bytes()))?;
+    } else {
+        output.write(table(&status).as_bytes())?;
+    }
+    output.flush()
+}
+
+const COLUMNS: [&str; 12] = [
+    "node", "address", "role", "ballot", "epoch", "chosen", "applied", "durable", "trimmed", "lag",
+    "lease", "contact",
+];
+
+fn table(cluster: &ClusterStatus) -> String {
+    let groups = cluster.all_groups();
+    let leader_of = |status: &GroupStatus| {
+        status.leader.map_or("none known".to_owned(), |leader| format!("node {leader}"))
+    };
+    let mut text = String::new();
+    if let [status] = groups {
+        text = format!("cluster {}, leader {}\n", cluster.cluster, leader_of(status));
+        if let Some(id) = cluster_id(status) {
+            text.push_str(&format!("id {id}\n"));
+        }
+        text.push('\n');
+        let mut rows = vec![COLUMNS.map(str::to_owned)];
+        rows.extend(status.nodes.iter().map(|node| row(node, status)));
+        write_rows(&rows, &mut text);
+    } else {
+        text.push_str(&format!("cluster {}, {} groups\n\n", cluster.cluster, groups.len()));
+        let with_group = |group: String, cells: [String; 12]| -> [String; 13] {
+            let cells: Vec<String> = std::iter::once(group).chain(cells).collect();
+            cells.try_into().expect("one more than a row has")
+        };
+        let mut rows = vec![with_group("group".to_owned(), COLUMNS.map(str::to_owned))];
+        for status in groups {
+            let group = status.group.unwrap_or(0).to_string();
+            let of_group = status.nodes.iter().map(|node| row(node, status));
+            rows.extend(of_group.map(|cells| with_group(group.clone(), cells)));
+        }
+        write_rows(&rows, &mut text);
+    }
+    write_quorums(groups, &mut text);
+    for (node, status) in answers(groups) {
+        if status.disk_full {
+            let what = "its disk is full, so it takes no appends until there is room";
+            text.push_str(&format!("\n{node}: {what}\n"));
+        }
+        if let Some(SpaceHeldStatus { by, from_slot, bytes }) = status.space_held {
+            text.push_str(&format!(
+                "\n{node}: keeps {} MiB that no record needs, because node {by} may ask for slots \
+                 from {from_slot} on\n",
+                bytes >> 20,
+            ));
+        }
+    }
+    for (node, status) in answers(&groups[..groups.len().min(1)]) {
+        if let Some(warning) =
+            status.resources.certificate.as_ref().and_then(|of| of.warning.as_ref())
+        {
+            text.push_str(&format!("\n{node}: {warning}\n"));
+        }
+    }
+    write_snapshots(groups, &mut text);
+    write_damage(groups, &mut text);
+    groups.iter().for_each(|group| write_lost(group, &mut text));
+    // A node that is away is away for all of its groups.
+    let mut told = BTreeSet::new();
+    for node in groups.iter().flat_map(|group| &group.nodes) {
+        if let Some(error) = node.error.as_ref().filter(|_| told.insert(node.node)) {
+            text.push_str(&format!("\nnode {} does not answer: {error}\n", node.node));
+        }
+    }
+    write_standing(groups, &mut text);
+    write_differences(groups, &mut text);
+    write_backends(groups, &mut text);
+    text
+}
+
+/// What tells a group from others in a text, where there are several: `, group 2`.
+fn of_group(group: &GroupStatus) -> String {
+    group.group.map_or(String::new(), |group| format!(", group {group}"))
+}
+
+/// The nodes that answer, for each group: how to call each, and its status.
+fn answers(groups: &[GroupStatus]) -> impl Iterator<Item = (String, &NodeStatus)> {
+    groups.iter().flat_map(|group| {
+        group.nodes.iter().filter_map(move |node| {
+            let status = node.status.as_ref()?;
+            Some((format!("node {}{}", node.node, of_group(group)), status))
+        })
+    })
+}
+
+/// How many members have a vote, and what to do when some have none. Groups of which the same is
+/// true share a line.
+fn write_quorums(groups: &[GroupStatus], text: &mut String) {
+    let mut lines: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    // That nodes are blank is said elsewhere.
+    for group in groups.iter().filter(|group| group.quorum.state != QuorumState::Blank) {
+        let number = group.group.unwrap_or(0).to_string();
+        lines.entry(describe_quorum(group)).or_default().push(number);
+    }
+    for (line, of) in &lines {
+        let of_groups =
+            if lines.len() > 1 { format!("group {}: ", of.join(", ")) } else { String::new() };
+        text.push_str(&format!("\n{of_groups}{line}\n"));
+    }
+}
+
+fn describe_quorum(group: &GroupStatus) -> String {
+    let QuorumStatus { state, members, voting, failures_survivable, .. } = &group.quorum;
+    let left = match (state, failures_survivable) {
+        (QuorumState::Lost, _) => "appends wait".to_owned(),
+        (QuorumState::VotesLost, _) if group.leader.is_none() => "appends wait".to_owned(),
+        (_, 0) => "no other member may fail".to_owned(),
+        (_, 1) => "1 more member may fail".to_owned(),
+        (_, more) => format!("{more} more members may fail"),
+    };
+    let mut line = format!("quorum {}: {voting} of {members} votes, {left}", state.name());
+    for step in quorum_steps(group) {
+        line.push_str("; ");
+        line.push_str(&step);
+    }
+    line
+}
+
+/// Which nodes to start, and what gives the others their votes back.
+fn quorum_steps(group: &GroupStatus) -> Vec<String> {
+    let QuorumStatus { state, voting, majority, to_start, to_repair, .. } = &group.quorum;
+    let list = |nodes: &[u16]| nodes.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
+    let mut steps = Vec::new();
+    if !to_start.is_empty() {
+        steps.push(format!("start node {}", list(to_start)));
+    }
+    if !to_repair.is_empty() {
+        let nodes = list(to_repair);
+        steps.push(match group.leader {
+            Some(leader) if *state == QuorumState::VotesLost => {
+                format!("keep node {leader} running until node {nodes} votes again")
+            }
+            None if voting + to_start.len() < *majority => {
+                format!("repair node {nodes}: see votes-lost in docs/failure-modes.md")
+            }
+            _ => format!("node {nodes} gets its vote back from the others"),
+        });
+    }
+    steps
+}
+
+/// The nodes that receive a snapshot.
+fn write_snapshots(groups: &[GroupStatus], text: &mut String) {
+    for (node, status) in answers(groups) {
+        let Some(snapshot) = status.snapshot else { continue };
+        let SnapshotStatus { state_bytes, received_bytes, missing_slots } = snapshot;
+        text.push_str(&format!("\n{node}: receives a snapshot, "));
+        text.push_str(&match state_bytes {
+            0 if missing_slots == 0 => "and writes the checkpoints that complete it\n".to_owned(),
+            0 => format!("and lacks the old records of {missing_slots} slots\n"),
+            _ => format!("{received_bytes} of {state_bytes} bytes of the state so far\n"),
+        });
+    }
+}
+
+/// The nodes that have found damage in their logs.
+fn write_damage(groups: &[GroupStatus], text: &mut String) {
+    for (node, status) in answers(groups) {
+        let DamageStatus { found, unrepaired_slots, repaired_slots, .. } = status.damage;
+        if found == 0 {
+            continue;
+        }
+        text.push_str(&format!(
+            "\n{node}: found {found} damaged places since it started; {repaired_slots} slots \
+             were repaired from its peers, {unrepaired_slots} wait for that; look at its disk\n"
+        ));
+    }
+}
+
+/// The records that no member that answers can read.
+fn write_lost(group: &GroupStatus, text: &mut String) {
+    let lost = lost_records(group);
+    if lost.is_empty() {
+        return;
+    }
+    text.push_str("\nno member that answers has these records:\n");
+    lost.iter().for_each(|lost| text.push_str(&format!("  {}\n", describe(lost))));
+    let command = command_for(group, &lost);
+    text.push_str(&format!("start the members that are down, or give them up: {command}\n"));
+}
+
+/// The nodes that run without io_uring.
+fn write_backends(groups: &[GroupStatus], text: &mut String) {
+    let known = groups.iter().flat_map(|group| &group.nodes).filter_map(|n| n.status.as_ref());
+    let posix = known.filter(|status| status.resources.io == Some(IoBackend::Posix));
+    let nodes: BTreeSet<u16> = posix.map(|status| status.node).collect();
+    if !nodes.is_empty() {
+        let nodes: Vec<String> = nodes.iter().map(u16::to_string).collect();
+        let nodes = nodes.join(", ");
+        text.push_str(&format!("\nwithout io_uring (--io posix): node {nodes}; {POSIX_COST}\n"));
+    }
+}
+
+fn cluster_id(status: &GroupStatus) -> Option<&String> {
+    let known = status.nodes.iter().filter_map(|node| node.status.as_ref());
+    known.filter_map(|status| status.cluster_id.as_ref()).next()
+}
+
+/// Who is not yet part of the cluster, and who refuses whom.
+fn write_standing(groups: &[GroupStatus], text: &mut String) {
+    let Some(group) = groups.first() else { return };
+    let known = || group.nodes.iter().filter_map(|node| node.status.as_ref());
+    let blank: Vec<String> = known()
+        .filter(|status| status.role == RoleStatus::Blank)
+        .map(|status| status.node.to_string())
+        .collect();
+    if !blank.is_empty() {
+        let advice = match cluster_id(group) {
+            None => "the cluster is not yet founded: run `loggos init`",
+            Some(_) => {
+                "not part of the cluster: see what its peers say, or wait until it has learnt"
+            }
+        };
+        text.push_str(&format!("\nblank: node {}; {advice}\n", blank.join(", ")));
+    }
+    for status in known() {
+        for member in &status.members {
+            if let Some(why) = &member.refused {
+                text.push_str(&format!("\nnodes {} and {}: {why}\n", status.node, member.id));
+            }
+        }
+    }
+}
+
+/// Whose state differs from that of others, in each group.
+fn write_differences(groups: &[GroupStatus], text: &mut String) {
+    for group in groups {
+        let known = group.nodes.iter().filter_map(|node| node.status.as_ref());
+        let pairs = known.flat_map(|status| {
+            let differs = status.state.differs.iter();
+            differs.map(|other| {
+                let pair = (status.node.min(other.node), status.node.max(other.node));
+                (pair, other.slot)
+            })
+        });
+        let pairs: BTreeMap<(u16, u16), u64> = pairs.collect();
+        let of_group = of_group(group);
+        for ((one, other), slot) in pairs {
+            text.push_str(&format!(
+                "\nnodes {one} and {other}{of_group}: their states differ after slot {slot}; see \
+                 exit code 9 in docs/failure-modes.md\n"
+            ));
+        }
+    }
+}
+
+/// Where the time goes on each node that answers.
+fn stages(status: &GroupStatus) -> String {
+    let mut text = String::new();
+    let us = |us: f64| format!("{us:.1}");
+    let of_group = of_group(status);
+    let answers = status.nodes.iter().filter_map(|node| node.status.as_ref());
+    for status in answers {
+        let role = role_of(status);
+        writeln!(text, "node {}{of_group}, {role}", status.node)
+            .expect("writing to a string does not fail");
+        let head = ["stage", "count", "p50 us", "p90", "p99", "p99.9", "max", "mean"];
+        let mut rows = vec![head.map(str::to_owned)];
+        rows.extend(status.stages.iter().filter(|stage| stage.count > 0).map(|stage| {
+            let [p50, p90, p99] = [stage.us_p50, stage.us_p90, stage.us_p99].map(us);
+            let [p999, max, mean] = [stage.us_p999, stage.us_max, stage.us_mean].map(us);
+            [stage.stage.clone(), stage.count.to_string(), p50, p90, p99, p999, max, mean]
+        }));
+        write_rows(&rows, &mut text);
+        text.push('\n');
+    }
+    text
+}
+
+pub(crate) fn write_rows<const N: usize>(rows: &[[String; N]], text: &mut String) {
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
+    let widths: Vec<_> = (0..N).map(|column| width(column).unwrap_or(0)).collect();
+    for row in rows {
+        let mut line = String::new();
+        for (cell, width) in row.iter().zip(&widths) {
+            write!(line, "{cell:<width$}  ").expect("writing to a string does not fail");
+        }
+        text.push_str(line.trim_end());
+        text.push('\n');
+    }
+}
+
+fn row(node: &MemberReport, cluster: &GroupStatus) -> [String; 12] {
+    let none = || "-".to_owned();
+    let Some(status) = &node.status else {
+        let mut row = [(); 12].map(|()| none());
+        row[0] = node.node.to_string();
+        row[1] = node.address.clone();
+        row[2] = "unreachable".to_owned();
+        row[11] = contact(node.node, cluster).unwrap_or_else(none);
+        return row;
+    };
+    [
+        node.node.to_string(),
+        node.address.clone(),
+        role_of(status),
+        format!("{}.{}", status.ballot.round, status.ballot.node),
+        status.epoch.to_string(),
+        status.chosen.to_string(),
+        status.applied.to_string(),
+        status.durable.to_string(),
+        status.trimmed.to_string(),
+        node.lag.map_or_else(none, |lag| lag.to_string()),
+        status.lease.map_or_else(none, |lease| format!("{} ms", lease.remaining_ms)),
+        contact(node.node, cluster).unwrap_or_else(none),
+    ]
+}
+
+/// How long ago the leader (or, without one, anybody) last heard from `node`.
+fn contact(node: u16, cluster: &GroupStatus) -> Option<String> {
+    let asked = cluster.nodes.iter().filter(|other| other.node != node);
+    let heard = |other: &MemberReport| {
+        let members = &other.status.as_ref()?.members;
+        let ago_ms = members.iter().find(|member| member.id == node)?.last_contact_ms?;
+        Some((Some(other.node) != cluster.leader, ago_ms))
+    };
+    asked.filter_map(heard).min().map(|(_, ago_ms)| format!("{ago_ms} ms"))
+}
+
+/// What the node is, and whether it has no vote.
+fn role_of(status: &NodeStatus) -> String {
+    let role = format!("{:?}", status.role).to_lowercase();
+    let own = status.members.iter().find(|member| member.id == status.node).map(|own| own.role);
+    let role =
+        own.filter(|own| *own != MemberRole::Voter).map_or(role, |own| own.name().to_owned());
+    if status.vote_lost { format!("{role}, no vote") } else { role }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::NodeId;
+    use loggos_node::wire::status::{BallotStatus, MemberStatus, ResourceStatus, RoleStatus};
+
+    use super::*;
+
+    fn status(node: u16, chosen: u64, leader: Option<u16>) -> NodeStatus {
+        NodeStatus {
+            cluster: "demo".into(),
+            node,
+            role: if leader == Some(node) { RoleStatus::Leader } else { RoleStatus::Follower },
+            leader,
+            ballot: BallotStatus { round: 3, node: 2 },
+            chosen,
+            applied: chosen,
+            members: (1..=3)
+                .map(|id| MemberStatus {
+                    id,
+                    last_contact_ms: (id != node).then(|| u64::from(10 * node + id)),
+                    ..Default::default()
+                })
+                .collect(),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn answers_are_merged_and_silence_is_shown() {
+        let address = |node: u16| format!("h{node}:1");
+        let answers = vec![
+            (NodeId(1), address(1), Ok(status(1, 90, Some(2)))),
+            (NodeId(2), address(2), Ok(status(2, 100, Some(2)))),
+            (NodeId(3), address(3), Err("refused".into())),
+        ];
+        let text = table(&ClusterStatus::of_answers(vec![answers.clone()]));
+        let lines: Vec<_> = text.lines().collect();
+        assert_eq!(lines[0], "cluster demo, leader node 2");
+        let cells = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+        assert_eq!(cells(lines[2]), COLUMNS);
+        assert_eq!(cells(lines[3])[2..6], ["follower", "3.2", "0", "90"]);
+        // The leader's word on when it last heard from nodes 1 and 3.
+        assert!(lines[3].ends_with("21 ms") && lines[5].ends_with("23 ms"), "{text}");
+        assert!(text.contains("node 3 does not answer: refused"), "{text}");
+        let quorum = "\nquorum degraded: 2 of 3 votes, no other member may fail; start node 3\n";
+        assert!(text.contains(quorum), "{text}");
+
+        let text = table(&ClusterStatus::of_answers(vec![answers.clone(), answers]));
+        let lines: Vec<_> = text.lines().collect();
+        assert_eq!((lines[0], lines.len()), ("cluster demo, 2 groups", 13), "{text}");
+        assert_eq!(cells(lines[6])[..4], ["1", "1", "h1:1", "follower"]);
+        assert_eq!(text.matches("node 3 does not answer").count(), 1);
+    }
+
+    #[test]
+    fn lost_votes_have_a_name_and_a_remedy() {
+        // Which nodes have lost their votes, which are down, and who leads.
+        let line = |damaged: &[u16], down: &[u16], leader: Option<u16>| {
+            let answer = |node: u16| {
+                let vote_lost = damaged.contains(&node);
+                let status = NodeStatus { vote_lost, ..status(node, 9, leader) };
+                let answer = if down.contains(&node) { Err("gone".to_owned()) } else { Ok(status) };
+                (NodeId(node), format!("h{node}:1"), answer)
+            };
+            let answers = (1..=3).map(answer).collect();
+            let text = table(&ClusterStatus::of_answers(vec![answers]));
+            text.lines().find(|line| line.starts_with("quorum")).expect("it is shown").to_owned()
+        };
+        assert_eq!(line(&[], &[], Some(1)), "quorum healthy: 3 of 3 votes, 1 more member may fail");
+        assert_eq!(
+            line(&[2], &[], Some(1)),
+            "quorum degraded: 2 of 3 votes, no other member may fail; node 2 gets its vote back \
+             from the others"
+        );
+        assert_eq!(
+            line(&[2, 3], &[], Some(1)),
+            "quorum votes-lost: 1 of 3 votes, no other member may fail; keep node 1 running until \
+             node 2, 3 votes again"
+        );
+        assert_eq!(
+            line(&[2], &[3], None),
+            "quorum votes-lost: 1 of 3 votes, appends wait; start node 3; node 2 gets its vote \
+             back from the others"
+        );
+        assert_eq!(
+            line(&[2, 3], &[], None),
+            "quorum votes-lost: 1 of 3 votes, appends wait; repair node 2, 3: see votes-lost in \
+             docs/failure-modes.md"
+        );
+        assert_eq!(
+            line(&[], &[2, 3], None),
+            "quorum lost: 1 of 3 votes, appends wait; start node 2, 3"
+        );
+    }
+
+    #[test]
+    fn a_full_disk_and_an_empty_follower_are_shown() {
+        let address = |node: u16| format!("h{node}:1");
+        let mut empty = status(1, 100, Some(2));
+        (empty.applied, empty.durable) = (0, 0);
+        let space_held = Some(SpaceHeldStatus { by: 3, from_slot: 41, bytes: 192 << 20 });
+        let snapshot =
+            Some(SnapshotStatus { state_bytes: 90, received_bytes: 30, ..Default::default() });
+        let full = NodeStatus { disk_full: true, space_held, snapshot, ..status(2, 100, Some(2)) };
+        let answers = vec![(NodeId(1), address(1), Ok(empty)), (NodeId(2), address(2), Ok(full))];
+        let status = ClusterStatus::of_answers(vec![answers]);
+        let lags: Vec<_> = status.first.nodes.iter().map(|node| node.lag).collect();
+        assert_eq!(lags, [Some(100), Some(0)]);
+        let text = table(&status);
+        assert_eq!(text.matches("disk is full").count(), 1, "{text}");
+        assert!(text.contains("\nnode 2: its disk is full"), "{text}");
+        assert!(text.contains("\nnode 2: keeps 192 MiB"), "{text}");
+        assert!(text.contains("because node 3 may ask for slots from 41 on"), "{text}");
+        assert!(text.contains("node 2: receives a snapshot, 30 of 90 bytes"), "{text}");
+    }
+
+    #[test]
+    fn nodes_without_io_uring_are_named_once() {
+        let answer = |node: u16, io| {
+            let resources = ResourceStatus { io, ..Default::default() };
+            let status = NodeStatus { resources, ..status(node, 5, None) };
+            (NodeId(node), format!("h{node}:1"), Ok(status))
+        };
+        let [uring, posix] = [IoBackend::Uring, IoBackend::Posix].map(Some);
+        let answers = || vec![answer(1, posix), answer(2, uring), answer(3, posix)];
+        let text = table(&ClusterStatus::of_answers(vec![answers(), answers()]));
+        assert!(text.contains("\nwithout io_uring (--io posix): node 1, 3; "), "{text}");
+        let text = table(&ClusterStatus::of_answers(vec![vec![answer(1, uring), answer(2, None)]]));
+        assert!(!text.contains("io_uring"), "{text}");
+    }
+}

@@ -1,0 +1,174 @@
+//! `loggos token` and `loggos audit`: who may do what, and who has done what.
+
+use std::collections::VecDeque;
+
+use loggos_base::{Action, GroupId, LogId, Position, Token};
+use loggos_client::blocking::Client;
+use loggos_client::{ClientError, ReadLevel, ReadOptions};
+use loggos_security::random_secret;
+use serde_json::{Value, json};
+
+use super::status::write_rows;
+use crate::cli::args::{AuditArgs, CreateTokenArgs, TokenCommand, now_ms};
+use crate::cli::client::logs::utc;
+use crate::cli::client::targets::connect;
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+
+/// Creates, lists or revokes tokens.
+pub(crate) fn run(command: &TokenCommand) -> Result<(), CliError> {
+    let mut output = Output::stdout();
+    match command {
+        TokenCommand::Generate => {
+            output.line(random_secret().map_err(CliError::failed)?.expose())?
+        }
+        TokenCommand::Create(args) => create(&mut output, args)?,
+        TokenCommand::List { target, json } => {
+            let tokens = connect(target)?.list_tokens().map_err(CliError::failed)?;
+            if *json {
+                tokens.iter().try_for_each(|token| output.json(token))?;
+            } else {
+                output.write(table(&tokens).as_bytes())?;
+            }
+        }
+        TokenCommand::Revoke { name, target } => {
+            let revoked = connect(target)?.revoke_token(name);
+            if !revoked.map_err(|error| CliError::operation(&error))? {
+                return Err(CliError::failed(format!("there is no token {name:?}")));
+            }
+        }
+    }
+    output.flush()
+}
+
+fn create(output: &mut Output, args: &CreateTokenArgs) -> Result<(), CliError> {
+    let token = Token {
+        name: args.name.clone(),
+        actions: Action::ALL.into_iter().filter(|action| args.allow.contains(action)).collect(),
+        logs: args.logs.clone(),
+        basins: args.basins.clone(),
+        expires_ms: args.expires_in.map(|s| now_ms().saturating_add(s.saturating_mul(1000))),
+        quota: args.quota.quota(),
+        s2_scope: None,
+    };
+    token.validate().map_err(CliError::usage)?;
+    match (token.has(Action::Admin), token.logs.is_empty() && token.basins.is_empty()) {
+        (true, false) => {
+            return Err(CliError::usage("`admin` holds everywhere: give no --log or --basin"));
+        }
+        (false, true) if !token.actions.is_empty() => {
+            return Err(CliError::usage("say where, with --log or --basin: '*' is all of them"));
+        }
+        _ => {}
+    }
+    let client = connect(&args.target)?;
+    let secret = client.create_token(&token).map_err(|error| CliError::operation(&error))?;
+    output.set_effect(format!("there is a token {:?} whose secret is lost: revoke it", token.name));
+    if client.status().is_ok_and(|status| !status.security.requires_token) {
+        note!("loggos: the cluster asks nobody for a token until it runs with --root-token-file");
+    }
+    if args.json {
+        let mut object = json!(token);
+        object["secret"] = secret.expose().into();
+        return output.json(&object);
+    }
+    output.line(secret.expose())
+}
+
+fn table(tokens: &[Token]) -> String {
+    let list = |items: &[String]| if items.is_empty() { "-".to_owned() } else { items.join(",") };
+    let row = |token: &Token| {
+        let actions = token.actions.iter().map(|action| action.name());
+        let actions = actions.chain(token.s2_scope.as_ref().map(|_| "s2-scope")).map(str::to_owned);
+        let quota = json!(token.quota);
+        let limits = quota.as_object().into_iter().flatten().filter(|(_, limit)| !limit.is_null());
+        [
+            token.name.clone(),
+            list(&Vec::from_iter(actions)),
+            list(&token.logs),
+            list(&token.basins),
+            token.expires_ms.map_or("never".to_owned(), utc),
+            list(&Vec::from_iter(limits.map(|(name, limit)| format!("{name}={limit}")))),
+        ]
+    };
+    let head = ["name", "allow", "logs", "basins", "expires", "limits"].map(str::to_owned);
+    let mut text = String::new();
+    write_rows(&Vec::from_iter([head].into_iter().chain(tokens.iter().map(row))), &mut text);
+    text
+}
+
+/// What is left to print of the audit log of one group.
+struct AuditReader {
+    client: Client,
+    next: Position,
+    tail: Position,
+    /// Each with its time.
+    entries: VecDeque<(u64, Value)>,
+}
+
+impl AuditReader {
+    fn open(
+        client: &Client,
+        name: &str,
+        since_ms: u64,
+    ) -> Result<Option<AuditReader>, ClientError> {
+        let Some(log) = client.find_log(name, ReadLevel::ReadIndex)? else { return Ok(None) };
+        let client = client.of_log(LogId(log.log));
+        let next = client.find_time(since_ms, ReadLevel::ReadIndex)?;
+        Ok(Some(AuditReader { client, next, tail: Position(log.tail), entries: VecDeque::new() }))
+    }
+
+    /// Reads on, unless an entry is at hand or none is left.
+    fn fill(&mut self) -> Result<(), ClientError> {
+        while self.entries.is_empty() && self.next < self.tail {
+            let batch = match self.client.read(self.next, ReadOptions::default()) {
+                Err(ClientError::Trimmed { first }) if first > self.next => {
+                    self.next = first;
+                    continue;
+                }
+                result => result?,
+            };
+            self.next = if batch.is_empty() { self.tail } else { batch.next() };
+            self.entries.extend(batch.iter().map(|record| {
+                let entry = serde_json::from_slice(&record.bytes).ok().filter(Value::is_object);
+                (record.timestamp_ms, entry.unwrap_or_else(|| json!({"action": "unreadable"})))
+            }));
+        }
+        Ok(())
+    }
+}
+
+/// Prints the audit logs of all groups, by time.
+pub(crate) fn audit(args: &AuditArgs) -> Result<(), CliError> {
+    let (client, mut output) = (connect(&args.target)?, Output::stdout());
+    let since_ms = args.since.map_or(0, |time| time.to_ms(now_ms()));
+    let groups = client.group_count().map_err(CliError::failed)?;
+    let names = (0..groups).map(|group| Token::audit_log(GroupId(group), groups));
+    let readers = names.filter_map(|name| AuditReader::open(&client, &name, since_ms).transpose());
+    let mut readers: Vec<AuditReader> =
+        readers.collect::<Result<_, _>>().map_err(CliError::failed)?;
+    loop {
+        readers.iter_mut().try_for_each(AuditReader::fill).map_err(CliError::failed)?;
+        readers.retain(|reader| !reader.entries.is_empty());
+        let oldest = readers.iter_mut().min_by_key(|reader| reader.entries[0].0);
+        let Some((time_ms, mut entry)) = oldest.and_then(|reader| reader.entries.pop_front())
+        else {
+            return output.flush();
+        };
+        if args.json {
+            entry["timestamp_ms"] = time_ms.into();
+            output.json(&entry)?;
+        } else {
+            output.line(&describe(time_ms, &entry))?;
+        }
+    }
+}
+
+/// One line, whatever a client has put into a name.
+fn describe(time_ms: u64, entry: &Value) -> String {
+    let [by, from, action, subject] = ["by", "from", "action", "subject"]
+        .map(|field| entry[field].as_str().unwrap_or("-").escape_debug());
+    let detail = Some(&entry["detail"]).filter(|detail| !detail.is_null());
+    let detail = detail.map_or(String::new(), |detail| format!("  {detail}"));
+    format!("{}  {by}  {from}  {action}  {subject}{detail}", utc(time_ms))
+}

@@ -1,0 +1,254 @@
+//! `loggos kv`: reads, changes and watches the keys of a key space.
+
+use std::io::Read;
+use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
+
+use loggos_client::kv::{
+    Compare, Delete, Field, KeyRange, KeySpace, KeyValue, KvError, LeaseId, Op, OpResult, Put,
+    Range, Relation, Revision, Settings, Txn,
+};
+use loggos_gateway::{SnapshotLine, key_json};
+use loggos_protocol::kv::VALUE_BYTES_MAX;
+use serde_json::json;
+
+use super::targets::with_key_space;
+use crate::cli::args::{KvCommand, SpaceArgs};
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+
+/// A snapshot is imported in transactions of so many keys, and bytes, at most.
+const IMPORT_KEYS_MAX: usize = 256;
+const IMPORT_BYTES_MAX: usize = VALUE_BYTES_MAX;
+
+impl From<KvError> for CliError {
+    fn from(error: KvError) -> CliError {
+        if error.had_no_effect() { CliError::failed(error) } else { CliError::unknown(error) }
+    }
+}
+
+fn space_of(command: &KvCommand) -> &SpaceArgs {
+    match command {
+        KvCommand::Put { at, .. }
+        | KvCommand::Get { at, .. }
+        | KvCommand::Del { at, .. }
+        | KvCommand::Watch { at, .. }
+        | KvCommand::Txn { at, .. }
+        | KvCommand::Compact { at, .. }
+        | KvCommand::Space { at, .. }
+        | KvCommand::Import { at, .. } => at,
+    }
+}
+
+/// Runs the command that is named.
+pub(crate) fn run(command: &KvCommand) -> Result<(), CliError> {
+    with_key_space(space_of(command), async |space| {
+        let mut output = Output::stdout();
+        run_in(command, &space, &mut output).await?;
+        output.flush()
+    })
+}
+
+async fn run_in(
+    command: &KvCommand,
+    space: &KeySpace,
+    output: &mut Output,
+) -> Result<(), CliError> {
+    let mut done = |effect: &str, number: u64| {
+        output.set_effect(effect.to_owned());
+        output.line(&number.to_string())
+    };
+    match command {
+        KvCommand::Put { key, value, ttl, .. } => {
+            let value = value.clone().map_or_else(read_value, |value| Ok(value.into_vec()))?;
+            let mut put = Put::new(key.clone().into_vec(), value);
+            if let Some(ttl) = ttl {
+                put = put.with_lease(space.grant(LeaseId::NONE, *ttl).await?.value.id);
+            }
+            done("the key is put", space.txn(Txn::of(put)).await?.header.revision.0)
+        }
+        KvCommand::Del { keys, .. } => {
+            done("the keys are deleted", space.delete(keys.range()).await?)
+        }
+        KvCommand::Compact { revision, .. } => {
+            let to = revision.map_or(space.status().await?.header.revision, Revision);
+            space.compact(to).await?;
+            done("the history is compacted", to.0)
+        }
+        KvCommand::Import { file, .. } => done("the keys are put", import(space, file).await?),
+        KvCommand::Get { keys, revision, level, json, .. } => {
+            let range =
+                Range { revision: Revision(revision.unwrap_or(0)), ..Range::new(keys.range()) };
+            match &space.with_level((*level).into()).range(range).await?.value.kvs[..] {
+                [] if !keys.prefix => Err(CliError::failed("the key does not exist")),
+                [kv] if !keys.prefix && !json => output.write(&[&kv.value[..], b"\n"].concat()),
+                kvs => kvs.iter().try_for_each(|kv| print(output, kv, *json)),
+            }
+        }
+        KvCommand::Watch { keys, from, json, .. } => {
+            watch(space, keys.range(), *from, *json, output).await
+        }
+        KvCommand::Txn { conditions, then, otherwise, .. } => {
+            let ops = |texts: &[String]| {
+                texts.iter().map(|text| parse_op(text)).collect::<Result<_, _>>()
+            };
+            let compares =
+                conditions.iter().map(|text| parse_compare(text)).collect::<Result<_, _>>()?;
+            txn(space, Txn { compares, success: ops(then)?, failure: ops(otherwise)? }, output)
+                .await
+        }
+        KvCommand::Space { quota_bytes, history_revisions, .. } => {
+            let (quota_bytes, history) =
+                (quota_bytes.map(|of| of.0), history_revisions.map(|of| of.0));
+            configure(space, quota_bytes, history, output).await
+        }
+    }
+}
+
+fn read_value() -> Result<Vec<u8>, CliError> {
+    let mut value = Vec::new();
+    let read = std::io::stdin().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value);
+    read.map(|_| value).map_err(|error| CliError::failed(format!("standard input: {error}")))
+}
+
+/// `KEY=VALUE`, or the key alone where it is deleted.
+fn print(output: &mut Output, kv: &KeyValue, as_json: bool) -> Result<(), CliError> {
+    if as_json {
+        return output.json(&key_json(kv));
+    }
+    let between: &[u8] = if kv.is_tombstone() { b"" } else { b"=" };
+    output.write(&[&kv.key[..], between, &kv.value, b"\n"].concat())
+}
+
+async fn watch(
+    space: &KeySpace,
+    keys: KeyRange,
+    from: Option<u64>,
+    as_json: bool,
+    output: &mut Output,
+) -> Result<(), CliError> {
+    let from = from.map_or(space.status().await?.header.revision.next(), Revision);
+    let mut watch = space.watch(keys, from);
+    while !output.is_closed() {
+        for event in watch.progress().await?.value {
+            if !as_json {
+                let kind = if event.kv.is_tombstone() { "del" } else { "put" };
+                output.write(format!("{} {kind} ", event.kv.mod_revision).as_bytes())?;
+            }
+            print(output, &event.kv, as_json)?;
+        }
+        output.flush()?;
+    }
+    Ok(())
+}
+
+fn parse_compare(text: &str) -> Result<Compare, CliError> {
+    use Relation::{Equal, Greater, Less, NotEqual};
+    let parsed = || {
+        let (name, rest) = text.split_once('(')?;
+        let (key, rest) = rest.split_once(')')?;
+        let signs = [("=", Equal), ("!=", NotEqual), ("<", Less), (">", Greater)];
+        let (value, relation) =
+            signs.into_iter().find_map(|(sign, of)| Some((rest.strip_prefix(sign)?, of)))?;
+        let field = match name {
+            "value" => Field::Value(value.to_owned().into()),
+            "version" => Field::Version(value.parse().ok()?),
+            "create" => Field::CreateRevision(Revision(value.parse().ok()?)),
+            "mod" => Field::ModRevision(Revision(value.parse().ok()?)),
+            _ => return None,
+        };
+        Some(Compare { keys: KeyRange::key(key.to_owned()), relation, field })
+    };
+    parsed().ok_or_else(|| {
+        CliError::usage(format!(
+            "{text:?} is no condition, such as `value(KEY)=blue` or `version(KEY)>0`"
+        ))
+    })
+}
+
+fn parse_op(text: &str) -> Result<Op, CliError> {
+    let words: Vec<String> = text.splitn(3, ' ').map(str::to_owned).collect();
+    match &words[..] {
+        [verb, key, value] if verb == "put" => Ok(Put::new(key.clone(), value.clone()).into()),
+        [verb, key] if verb == "get" => Ok(Range::new(KeyRange::key(key.clone())).into()),
+        [verb, key] if verb == "del" => Ok(Delete::new(KeyRange::key(key.clone())).into()),
+        _ => {
+            Err(CliError::usage(format!("{text:?} is not `put KEY VALUE`, `get KEY` or `del KEY`")))
+        }
+    }
+}
+
+/// Prints which branch was taken, the revision, and the keys that were read.
+async fn txn(space: &KeySpace, txn: Txn, output: &mut Output) -> Result<(), CliError> {
+    let (writes, has_else) = (txn.writes(), !txn.failure.is_empty());
+    let done = space.txn(txn).await?;
+    if !done.value.succeeded && !has_else {
+        return Err(CliError::failed("a condition does not hold"));
+    }
+    if writes {
+        output.set_effect("the transaction is done".to_owned());
+    }
+    let branch = if done.value.succeeded { "then" } else { "else" };
+    output.line(&format!("{branch} {}", done.header.revision))?;
+    for result in &done.value.results {
+        if let OpResult::Range(found) = result {
+            found.kvs.iter().try_for_each(|kv| print(output, kv, false))?;
+        }
+    }
+    Ok(())
+}
+
+/// A setting that is given as none goes back to its default.
+async fn configure(
+    space: &KeySpace,
+    quota_bytes: Option<Option<u64>>,
+    history: Option<Option<u64>>,
+    output: &mut Output,
+) -> Result<(), CliError> {
+    if quota_bytes.is_some() || history.is_some() {
+        let (now, default) = (space.status().await?.value.settings, Settings::default());
+        let quota_bytes =
+            quota_bytes.map_or(now.quota_bytes, |of| of.unwrap_or(default.quota_bytes));
+        let history_revisions = history.map_or(now.history_revisions, Option::unwrap_or_default);
+        space.configure(Settings { quota_bytes, history_revisions }).await?;
+        output.set_effect("the settings are changed".to_owned());
+    }
+    let replied = space.status().await?;
+    let status = replied.value;
+    output.json(&json!({
+        "revision": replied.header.revision.0,
+        "compacted": status.compacted.0,
+        "keys": status.keys,
+        "leases": status.leases,
+        "bytes": status.bytes,
+        "alarm": status.has_alarm,
+        "quota_bytes": status.settings.quota_bytes,
+        "history_revisions": status.settings.history_revisions,
+    }))
+}
+
+/// Returns how many keys it has put.
+async fn import(space: &KeySpace, file: &Path) -> Result<u64, CliError> {
+    let name = file.display();
+    let bytes = std::fs::read(file).map_err(|error| CliError::usage(format!("{name}: {error}")))?;
+    let puts = SnapshotLine::decode_all(&bytes)
+        .ok_or_else(|| CliError::usage(format!("{name} is no whole snapshot of Loggos")))?;
+    let mut puts = puts.into_iter().filter(|put| put.lease == Some(LeaseId::NONE)).peekable();
+    let mut count = 0;
+    while puts.peek().is_some() {
+        let (mut txn, mut bytes) = (Txn::default(), 0);
+        while let Some(put) = puts.next_if(|put| {
+            bytes += put.key.len() + put.value.as_ref().map_or(0, |value| value.len());
+            txn.success.is_empty()
+                || (txn.success.len() < IMPORT_KEYS_MAX && bytes <= IMPORT_BYTES_MAX)
+        }) {
+            txn.success.push(put.into());
+        }
+        let after_some = |error| match count {
+            0 => CliError::from(error),
+            _ => CliError::unknown(format!("{error}, after {count} keys were put")),
+        };
+        count += space.txn(txn).await.map_err(after_some)?.value.results.len() as u64;
+    }
+    Ok(count)
+}

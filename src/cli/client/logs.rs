@@ -1,0 +1,216 @@
+//! `loggos log` and `loggos trim`: the logs of a cluster.
+
+use loggos_base::{FenceToken, LogId, Position};
+use loggos_client::blocking::Client;
+use loggos_client::{ClientError, LogConfig, LogStatus, ReadLevel, ReadOptions, Retention};
+use loggos_loadgen::report::bytes;
+use serde_json::{Value, json};
+
+use super::append::describe;
+use super::targets::{connect, connect_to_stay, find_log, select_log};
+use crate::cli::args::{FenceArgs, LogArgs, LogCommand, TrimArgs};
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+
+/// Trims a log, and prints from which position on it is kept.
+pub(crate) fn trim(args: &TrimArgs) -> Result<(), CliError> {
+    let mut output = Output::stdout();
+    let client = select_log(connect(&args.target)?, &args.log)?;
+    let trimmed = client.trim(Position(args.before), args.fence.map(FenceToken));
+    let first = trimmed.map_err(|error| CliError::operation(&error))?;
+    output.set_effect(format!("the log keeps its records from position {first} on"));
+    if args.json {
+        let name = &args.log.name;
+        output.json(&json!({ "log": client.log().0, "name": name, "first": first.0 }))?;
+    } else {
+        output.line(&first.to_string())?;
+    }
+    output.flush()
+}
+
+/// Creates, lists, shows, changes, deletes or fences logs.
+pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
+    let mut output = Output::stdout();
+    match &args.command {
+        LogCommand::List { target, json } => {
+            let client = connect_to_stay(target)?;
+            let logs = client.list_logs(ReadLevel::ReadIndex).map_err(CliError::failed)?;
+            print(&mut output, &logs, *json)?;
+        }
+        LogCommand::Create { name, target, record_bytes_max, retention } => {
+            let retention = retention.apply(Retention::default());
+            let (name, record_bytes_max) = (name.clone(), *record_bytes_max);
+            let config = LogConfig { name, record_bytes_max, retention };
+            if let Err(fault) = config.validate() {
+                return Err(CliError::usage(fault));
+            }
+            let created = connect(target)?.create_log(&config);
+            let log = created.map_err(|error| CliError::operation(&error))?;
+            output.set_effect(format!("there is a log {:?} now", config.name));
+            output.line(&log.to_string())?;
+        }
+        LogCommand::Set { name, target, retention, json } => {
+            let client = connect(target)?;
+            let found = find_log(&client, name)?;
+            let retention = retention.apply(found.retention);
+            let set = client.of_log(LogId(found.log)).set_retention(retention);
+            set.map_err(|error| CliError::operation(&error))?;
+            output.set_effect(format!("the retention of the log {name:?} is changed"));
+            print(&mut output, &[LogStatus { retention, ..found }], *json)?;
+        }
+        LogCommand::Show { name, target, json } => {
+            let client = connect_to_stay(target)?;
+            let found = find_log(&client, name)?;
+            let ages = Ages::of(&client, &found)?;
+            if *json {
+                output.json(&ages.add_to(to_json(&found)?))?;
+            } else {
+                print(&mut output, std::slice::from_ref(&found), false)?;
+                output.write(details(&found, &ages).as_bytes())?;
+            }
+        }
+        LogCommand::Fence(args) => fence(&mut output, args)?,
+        LogCommand::Abandon(args) => super::abandon::run(&mut output, args)?,
+        LogCommand::Delete { name, target } => {
+            let client = connect(target)?;
+            let found = find_log(&client, name)?;
+            let deleted = client.delete_log(LogId(found.log));
+            deleted.map_err(|error| CliError::operation(&error))?;
+        }
+    }
+    output.flush()
+}
+
+/// One log. A fence that was never raised is null.
+fn to_json(log: &LogStatus) -> Result<Value, CliError> {
+    let mut value = serde_json::to_value(log).map_err(CliError::failed)?;
+    if log.fence == 0 {
+        value["fence"] = Value::Null;
+    }
+    Ok(value)
+}
+
+/// When the oldest and the newest record of a log arrived, in milliseconds since 1970.
+struct Ages {
+    oldest_ms: Option<u64>,
+    newest_ms: Option<u64>,
+}
+
+impl Ages {
+    fn of(client: &Client, log: &LogStatus) -> Result<Ages, CliError> {
+        let client = client.of_log(LogId(log.log));
+        let arrived = |position| {
+            let options = ReadOptions { records_max: 1, ..ReadOptions::default() };
+            match client.read(Position(position), options) {
+                Ok(batch) => Ok(batch.iter().next().map(|record| record.timestamp_ms)),
+                // It was there a moment ago.
+                Err(ClientError::Trimmed { .. }) => Ok(None),
+                Err(error) => Err(CliError::failed(error)),
+            }
+        };
+        if log.first == log.tail {
+            return Ok(Ages { oldest_ms: None, newest_ms: None });
+        }
+        Ok(Ages { oldest_ms: arrived(log.first)?, newest_ms: arrived(log.tail - 1)? })
+    }
+
+    fn add_to(&self, mut log: Value) -> Value {
+        log["oldest_ms"] = self.oldest_ms.into();
+        log["newest_ms"] = self.newest_ms.into();
+        log
+    }
+}
+
+/// What `log show` prints below the row of the log.
+fn details(log: &LogStatus, ages: &Ages) -> String {
+    let time = |ms: Option<u64>| ms.map_or("-".to_owned(), utc);
+    let (size, oldest, newest) =
+        (bytes(log.bytes as f64), time(ages.oldest_ms), time(ages.newest_ms));
+    format!("\nsize           {size}\noldest record  {oldest}\nnewest record  {newest}\n")
+}
+
+/// A time in milliseconds since 1970, as in RFC 3339.
+pub(crate) fn utc(ms: u64) -> String {
+    const DAY_S: u64 = 24 * 3600;
+    const DAYS_OF_400_YEARS: u64 = 146_097;
+    let (seconds, ms) = (ms / 1000, ms % 1000);
+    let (days, second) = (seconds / DAY_S, seconds % DAY_S);
+    // Counted from a 1st of March, so that a leap day is the last day of its year. There are 719468
+    // days from that of the year 0 to 1970.
+    let days = days + 719_468;
+    let (era, day) = (days / DAYS_OF_400_YEARS, days % DAYS_OF_400_YEARS);
+    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
+    let day = day - (365 * year + year / 4 - year / 100);
+    // The months from March on have 153 days in each five.
+    let month = (5 * day + 2) / 153;
+    let day = day - (153 * month + 2) / 5 + 1;
+    let month = if month < 10 { month + 3 } else { month - 9 };
+    let year = year + 400 * era + u64::from(month <= 2);
+    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
+    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
+}
+
+/// Raises the fence of a log, and prints its tail from then on.
+fn fence(output: &mut Output, args: &FenceArgs) -> Result<(), CliError> {
+    let client = select_log(connect(&args.target)?, &args.log)?;
+    let token = FenceToken(args.token);
+    let tail = client.fence(token).map_err(|error| describe(&error))?;
+    output.set_effect(format!("the log has taken the token {token}"));
+    if args.json {
+        let name = &args.log.name;
+        return output.json(&json!({
+            "log": client.log().0, "name": name, "tail": tail.0, "fence": token.0,
+        }));
+    }
+    output.line(&tail.to_string())
+}
+
+fn print(output: &mut Output, logs: &[LogStatus], as_json: bool) -> Result<(), CliError> {
+    if as_json {
+        for log in logs {
+            output.json(&to_json(log)?)?;
+        }
+        return Ok(());
+    }
+    let (first, tail) = ("first position", "next position");
+    output.line(&format!("{:>8}  {first:>16}  {tail:>16}  {:>12}  name", "log", "fence"))?;
+    for LogStatus { log, name, first, tail, fence, .. } in logs {
+        let fence = if *fence == 0 { "-".to_owned() } else { fence.to_string() };
+        output.line(&format!("{log:>8}  {first:>16}  {tail:>16}  {fence:>12}  {name}"))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fence_that_was_never_raised_is_null() {
+        let log = |fence| LogStatus { log: 3, fence, ..LogStatus::default() };
+        assert_eq!(to_json(&log(0)).unwrap()["fence"], Value::Null);
+        assert_eq!(to_json(&log(7)).unwrap()["fence"], 7);
+    }
+
+    #[test]
+    fn times_are_in_utc() {
+        assert_eq!(utc(0), "1970-01-01T00:00:00.000Z");
+        assert_eq!(utc(951_827_696_789), "2000-02-29T12:34:56.789Z");
+        assert_eq!(utc(951_868_800_000), "2000-03-01T00:00:00.000Z");
+        assert_eq!(utc(1_700_000_000_001), "2023-11-14T22:13:20.001Z");
+        assert_eq!(utc(4_107_542_399_999), "2100-02-28T23:59:59.999Z");
+        assert_eq!(utc(4_107_542_400_000), "2100-03-01T00:00:00.000Z");
+    }
+
+    #[test]
+    fn size_and_ages_are_shown() {
+        let log = LogStatus { bytes: 12_345, ..LogStatus::default() };
+        let ages = Ages { oldest_ms: Some(0), newest_ms: None };
+        let text = details(&log, &ages);
+        assert!(text.contains("size           12.3 kB\n"), "{text}");
+        assert!(text.contains("oldest record  1970-01-01T00:00:00.000Z\n"), "{text}");
+        assert!(text.ends_with("newest record  -\n"), "{text}");
+        let json = ages.add_to(to_json(&log).unwrap());
+        assert_eq!((&json["oldest_ms"], &json["newest_ms"]), (&0.into(), &Value::Null));
+    }
+}

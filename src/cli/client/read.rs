@@ -1,0 +1,166 @@
+//! `loggos read` and `loggos tail`.
+
+use std::time::Duration;
+
+use loggos_base::Position;
+use loggos_base::limits::{APPEND_RECORDS_MAX, MIB};
+use loggos_client::{
+    AsRecord, ClientError, ErrorCode, LogStatus, ReadOptions, Record, RecordBatch, RecordParts,
+};
+use loggos_loadgen::workload::ReadLevel;
+use serde::Serialize;
+use serde_json::json;
+
+use super::printed::{PrintedHeader, PrintedValue, printed_headers};
+use super::targets::{connect_to_stay, missing_log, select_log};
+use crate::cli::args::{ReadArgs, TailArgs};
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+
+/// How long a node may hold an answer while nothing is appended.
+const FOLLOW_WAIT: Duration = Duration::from_secs(1);
+
+/// Runs `loggos read`. Following ends quietly soon after the reader of standard output has gone,
+/// also while nothing is appended.
+pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
+    let (from, to) = args.range()?;
+    let client = select_log(connect_to_stay(&args.target)?, &args.log)?;
+    let mut output = Output::stdout();
+    let mut next = match args.since {
+        None => from,
+        Some(time) => {
+            let found = client.find_time(time.to_ms(crate::cli::args::now_ms()), args.level.into());
+            found.map_err(|error| describe(&error, args.level))?
+        }
+    };
+    // Without --from, it begins with the oldest record that is kept.
+    let mut skips_trimmed = args.skip_trimmed || args.from.is_none();
+    // Ends at `to`, at the tail unless it is followed, or with an error.
+    while to.is_none_or(|to| next < to) && !(args.follow && output.is_closed()) {
+        let wanted = to.map_or(u64::MAX, |to| to.0 - next.0).min(APPEND_RECORDS_MAX as u64);
+        let options = ReadOptions {
+            level: args.level.into(),
+            records_max: wanted as u32,
+            bytes_max: MIB as u32,
+            wait: if args.follow { FOLLOW_WAIT } else { Duration::ZERO },
+        };
+        let batch = match client.read(next, options) {
+            Err(ClientError::Trimmed { first }) if skips_trimmed && first > next => {
+                next = first;
+                continue;
+            }
+            result => result.map_err(|error| describe(&error, args.level))?,
+        };
+        skips_trimmed = args.skip_trimmed;
+        print(&mut output, &batch, to, args.json)?;
+        output.flush()?;
+        next = batch.next().max(next);
+        if !args.follow && (batch.is_empty() || next >= batch.tail()) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn print(
+    output: &mut Output,
+    batch: &RecordBatch,
+    to: Option<Position>,
+    as_json: bool,
+) -> Result<(), CliError> {
+    let in_range = |record: &Record| to.is_none_or(|to| record.position < to);
+    for record in batch.iter().take_while(in_range) {
+        if as_json {
+            output.json(&PrintedRecord::new(&record))?;
+        } else {
+            output.write(&record.bytes)?;
+            output.write(b"\n")?;
+        }
+    }
+    Ok(())
+}
+
+/// A line of `read --json`.
+#[derive(Serialize)]
+struct PrintedRecord<'a> {
+    position: u64,
+    timestamp_ms: u64,
+    client_timestamp_ms: Option<u64>,
+    headers: Vec<PrintedHeader<'a>>,
+    #[serde(flatten)]
+    value: PrintedValue<'a>,
+}
+
+impl<'a> PrintedRecord<'a> {
+    fn new(record: &'a Record) -> PrintedRecord<'a> {
+        let RecordParts { headers, client_timestamp_ms, body } = record.as_record();
+        PrintedRecord {
+            position: record.position.0,
+            timestamp_ms: record.timestamp_ms,
+            client_timestamp_ms,
+            headers: printed_headers(headers),
+            value: PrintedValue::new(body),
+        }
+    }
+}
+
+/// Prints where the next record of a log will stand.
+pub(crate) fn tail(args: &TailArgs) -> Result<(), CliError> {
+    let client = select_log(connect_to_stay(&args.target)?, &args.log)?;
+    let mut output = Output::stdout();
+    if args.json {
+        let name = &args.log.name;
+        let found = client.find_log(name, args.level.into());
+        let found = found.map_err(|error| describe(&error, args.level))?;
+        let LogStatus { log, first, tail, .. } = found.ok_or_else(|| missing_log(name))?;
+        output.json(&json!({ "log": log, "name": name, "first": first, "tail": tail }))?;
+    } else {
+        let tail = client.tail(args.level.into()).map_err(|error| describe(&error, args.level))?;
+        output.line(&tail.to_string())?;
+    }
+    output.flush()
+}
+
+fn describe(error: &ClientError, level: ReadLevel) -> CliError {
+    if let ClientError::Trimmed { first } = error {
+        return CliError::failed(format!("{error}; read --from {first}, or with --skip-trimmed"));
+    }
+    let unsupported = matches!(error, ClientError::Server { code: ErrorCode::Unsupported, .. });
+    if unsupported {
+        CliError::failed(format!(
+            "the cluster does not offer --level {} ({error}); try another level",
+            level.as_str()
+        ))
+    } else {
+        CliError::failed(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_client::Headers;
+
+    use super::*;
+
+    #[test]
+    fn json_keeps_every_byte() {
+        let json = |bytes: &'static [u8], headers: Headers, client_timestamp_ms| {
+            let (position, timestamp_ms, bytes) = (Position(7), 1_700_000_000_000, bytes.into());
+            let record = Record { position, bytes, timestamp_ms, headers, client_timestamp_ms };
+            serde_json::to_string(&PrintedRecord::new(&record)).unwrap()
+        };
+        assert_eq!(
+            json("t\"\n".as_bytes(), Headers::default(), None),
+            r#"{"position":7,"timestamp_ms":1700000000000,"client_timestamp_ms":null,"headers":[],"#
+                .to_owned() + r#""value":"t\"\n"}"#
+        );
+        let headers = [("key", &b"k"[..]), ("b", &b"\xff"[..])].into_iter().collect();
+        assert_eq!(
+            json(b"\xff\x00", headers, Some(5)),
+            r#"{"position":7,"timestamp_ms":1700000000000,"client_timestamp_ms":5,"headers":"#
+                .to_owned()
+                + r#"[{"name":"key","value":"k"},{"name":"b","value_hex":"ff"}],"#
+                + r#""value_hex":"ff00"}"#
+        );
+    }
+}

@@ -1,0 +1,136 @@
+//! Connecting to the cluster that `--target` names, and to the log that `--log` names.
+//!
+//! Used by every command that is a client. A failure says what is wrong with the flag, and nothing
+//! has happened then.
+
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use loggos_base::{DEFAULT_LOG_NAME, LogId};
+use loggos_client::blocking::Client;
+use loggos_client::kv::KeySpace;
+use loggos_client::{ClientError, ClientOptions, LogStatus, ReadLevel};
+
+use crate::cli::admin::members::HostPort;
+use crate::cli::args::{LogNameArgs, SpaceArgs, TargetArgs};
+use crate::cli::error::CliError;
+
+/// Connects to the cluster that the flags name.
+///
+/// # Errors
+/// Exit 2 when no node can be reached or all refuse.
+pub(crate) fn connect(args: &TargetArgs) -> Result<Client, CliError> {
+    connect_with(args, |options| options)
+}
+
+/// As [`connect`], also where the cluster is not founded yet.
+pub(crate) fn connect_to_blank(args: &TargetArgs) -> Result<Client, CliError> {
+    // Whoever is asked to found the cluster is silent until every member has answered it.
+    let stall_timeout = args.timeout;
+    connect_with(args, |options| ClientOptions { allow_blank: true, stall_timeout, ..options })
+}
+
+/// As [`connect`], but stays with the nodes that the flags name: their replicas are read.
+pub(crate) fn connect_to_stay(args: &TargetArgs) -> Result<Client, CliError> {
+    connect_with(args, |options| ClientOptions { pin_to_targets: true, ..options })
+}
+
+fn connect_with(
+    args: &TargetArgs,
+    adjust: impl FnOnce(ClientOptions) -> ClientOptions,
+) -> Result<Client, CliError> {
+    let targets = args.target.iter().map(ToString::to_string);
+    Client::connect(targets, adjust(options_of(args)?))
+        .map_err(|error| unreachable_targets(args, &error))
+}
+
+/// What the flags say of the client, if the targets have addresses.
+fn options_of(args: &TargetArgs) -> Result<ClientOptions, CliError> {
+    let options = args.credentials.load()?.client_options();
+    look_up(&args.target, args.timeout)?;
+    Ok(ClientOptions { operation_timeout: args.timeout, ..options })
+}
+
+/// Runs `work` with the key space that the flags name, on an event loop that also renews leases.
+///
+/// # Errors
+/// As [`connect`], and those of `work`.
+pub(crate) fn with_key_space<T>(
+    args: &SpaceArgs,
+    work: impl AsyncFnOnce(KeySpace) -> Result<T, CliError>,
+) -> Result<T, CliError> {
+    let options = options_of(&args.target)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| CliError::failed(format!("no event loop: {error}")))?.block_on(async {
+        let targets = args.target.target.iter().map(ToString::to_string);
+        let client = loggos_client::Client::connect(targets, options).await;
+        let client = client.map_err(|error| unreachable_targets(&args.target, &error))?;
+        work(KeySpace::open(&client, &args.space).await.map_err(CliError::usage)?).await
+    })
+}
+
+fn unreachable_targets(args: &TargetArgs, error: &ClientError) -> CliError {
+    let targets: Vec<_> = args.target.iter().map(ToString::to_string).collect();
+    CliError::usage(format!(
+        "no connection to {}: {error}; are the nodes running, and is --target right?",
+        targets.join(", ")
+    ))
+}
+
+/// A client of the log that the flags name.
+///
+/// # Errors
+/// Exit 3 when there is none.
+pub(crate) fn select_log(client: Client, log: &LogNameArgs) -> Result<Client, CliError> {
+    if log.name == DEFAULT_LOG_NAME {
+        return Ok(client);
+    }
+    let found = find_log(&client, &log.name)?;
+    Ok(client.of_log(LogId(found.log)))
+}
+
+/// The log of this name.
+///
+/// # Errors
+/// Exit 3 when there is none.
+pub(crate) fn find_log(client: &Client, name: &str) -> Result<LogStatus, CliError> {
+    let found = client.find_log(name, ReadLevel::ReadIndex).map_err(CliError::failed)?;
+    found.ok_or_else(|| missing_log(name))
+}
+
+/// The error for a log that does not exist.
+pub(crate) fn missing_log(name: &str) -> CliError {
+    CliError::failed(format!("there is no log {name:?}; `loggos log create {name}` makes one"))
+}
+
+/// Fails when no target's name can be resolved. The client would try for as long as it may, since
+/// names of a cluster come and go; in a command's flag such a name is a slip. A resolver that does
+/// not answer in time is left to the client.
+///
+/// # Errors
+/// Exit 2, with the resolver's words on each target.
+pub(crate) fn look_up(targets: &[HostPort], timeout: Duration) -> Result<(), CliError> {
+    let (answer, answers) = mpsc::channel();
+    let owned = targets.to_vec();
+    // The thread may outlive this call: a look-up cannot be ended.
+    let asks = move || {
+        let found = owned.iter().map(|target| target.resolve_all().map(drop));
+        found.take_while(|found| answer.send(found.clone()).is_ok()).for_each(drop);
+    };
+    let thread = std::thread::Builder::new().name("loggos-targets".to_owned()).spawn(asks);
+    thread.map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))?;
+    let deadline = Instant::now() + timeout;
+    let mut failures = Vec::new();
+    loop {
+        match answers.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+            Ok(Err(error)) => failures.push(error.to_string()),
+            Ok(Ok(())) | Err(RecvTimeoutError::Timeout) => return Ok(()),
+            Err(RecvTimeoutError::Disconnected) => {
+                return Err(CliError::usage(format!(
+                    "{}; is --target right?",
+                    failures.join("; ")
+                )));
+            }
+        }
+    }
+}

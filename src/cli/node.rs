@@ -1,0 +1,13 @@
+//! The commands that run on a host or work on its data directory.
+
+pub(crate) mod backend;
+pub(crate) mod doctor;
+pub(crate) mod format;
+pub(crate) mod gateway;
+pub(crate) mod inspect;
+pub(crate) mod listen;
+pub(crate) mod recover;
+pub(crate) mod resources;
+pub(crate) mod security;
+pub(crate) mod serve;
+pub(crate) mod settings;

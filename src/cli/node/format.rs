@@ -1,0 +1,139 @@
+//! `loggos format`: makes a node's data directory, once.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use loggos_base::memory::BUFFER_BYTES_MAX;
+use loggos_base::{ClusterId, Founding, Incarnation, NodeId};
+use loggos_client::{ClientOptions, ReadLevel};
+use loggos_log::{DataDir, FormatRequest, Member};
+use loggos_node::wire::NodeStatus;
+use loggos_sys::shared::{DirectStorage, lock_data_dir, random_u128};
+use loggos_sys::uring::host::require_real_disk;
+
+use crate::cli::admin::members::{self, HostPort, MemberList};
+use crate::cli::args::{FormatArgs, TargetArgs};
+use crate::cli::client::targets::connect;
+use crate::cli::error::CliError;
+use crate::cli::options::FormatOptions;
+use crate::cli::output::Output;
+
+/// Makes the folder and those above it that are missing, durably.
+///
+/// A folder's name is safe once the folder above it has been flushed. Without that a power cut
+/// after `format` takes the whole directory with it, though everything in it was flushed, and a
+/// vote that this node has given by then.
+pub(crate) fn make_folder(path: &Path) -> io::Result<()> {
+    let missing = path.ancestors().take_while(|folder| !exists(folder)).count();
+    std::fs::create_dir_all(path)?;
+    let path = path.canonicalize()?;
+    for folder in path.ancestors().skip(1).take(missing) {
+        File::open(folder)?.sync_all()?;
+    }
+    // One that was there may have been made a moment ago, and not flushed either; a mount point has
+    // not.
+    match path.parent() {
+        Some(parent) if missing == 0 && device(parent)? == device(&path)? => {
+            match File::open(parent) {
+                // Whoever made it there had more rights than we have.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+                parent => parent?.sync_all(),
+            }
+        }
+        _ => Ok(()),
+    }
+}
+
+fn device(folder: &Path) -> io::Result<u64> {
+    Ok(std::fs::metadata(folder)?.dev())
+}
+
+/// Whether a folder is there; the empty path is where we are.
+fn exists(folder: &Path) -> bool {
+    folder.as_os_str().is_empty() || folder.exists()
+}
+
+/// Makes a founder's directory, or that of a node which is to join.
+pub(crate) fn run(args: FormatArgs) -> Result<(), CliError> {
+    let Some(address) = &args.address else { return make(&args.options()?, None) };
+    let (options, founding) = ask_cluster(&args, address)?;
+    make(&options, Some(founding))?;
+    let mut output = Output::stdout();
+    output.set_effect(format!("node {} is formatted", options.node));
+    output.line(&format!("{}={address}", options.node))?;
+    output.flush()
+}
+
+/// What a new node must have in common with the members of a running cluster.
+fn ask_cluster(
+    args: &FormatArgs,
+    address: &HostPort,
+) -> Result<(FormatOptions, Founding), CliError> {
+    let timeout = ClientOptions::default().operation_timeout;
+    let credentials = args.credentials.clone();
+    let client = connect(&TargetArgs { target: args.join.clone(), timeout, credentials })?;
+    // After a linearizable read the node knows the newest members.
+    client.tail(ReadLevel::ReadIndex).map_err(CliError::failed)?;
+    let status = client.status().map_err(CliError::failed)?;
+    let unused = status.next_node.ok_or_else(|| CliError::failed("every id was used"))?;
+    let node = args.node.unwrap_or(unused);
+    if status.founders.contains_key(&node) || status.members.iter().any(|member| member.id == node)
+    {
+        return Err(CliError::usage(format!("the id {node} was used before: {unused} is free")));
+    }
+    let MemberList(mut members) = format!("{node}={address}").parse().map_err(CliError::usage)?;
+    for member in &status.members {
+        let address = member.address.parse().map_err(CliError::failed)?;
+        members.push(members::Member { node: NodeId(member.id), address });
+    }
+    let options = FormatOptions {
+        data: args.data.clone(),
+        cluster: status.cluster.clone(),
+        node: NodeId(node),
+        members: MemberList(members),
+        groups: client.group_count().map_err(CliError::failed)?,
+        segment_bytes: status.segment_bytes,
+        preallocate_bytes: args.preallocate_bytes,
+    };
+    let founding = founding_of(&status)
+        .ok_or_else(|| CliError::failed("the cluster does not tell how it was founded"))?;
+    Ok((options.validate().map_err(CliError::failed)?, founding))
+}
+
+fn founding_of(status: &NodeStatus) -> Option<Founding> {
+    let number = |text: &str| u128::from_str_radix(text, 16).ok();
+    let founders = status.founders.iter();
+    let members = founders.map(|(node, at)| Some((NodeId(*node), Incarnation(number(at)?))));
+    let cluster = ClusterId(number(status.cluster_id.as_ref()?)?);
+    Founding::decode(&Founding { cluster, members: members.collect::<Option<_>>()? }.encode())
+}
+
+/// Makes the directory if it is not there, and the member in it.
+fn make(options: &FormatOptions, founding: Option<Founding>) -> Result<(), CliError> {
+    let data = options.data.display();
+    let cannot = |error: &dyn std::fmt::Display| CliError::usage(format!("{data}: {error}"));
+    make_folder(&options.data).map_err(|error| cannot(&error))?;
+    let filesystem = require_real_disk(&options.data).map_err(CliError::usage)?;
+    if let Some(warning) = filesystem.warning() {
+        note!("warning: {data}: {warning}");
+    }
+    let _lock = lock_data_dir(&options.data).map_err(CliError::usage)?;
+    let mut storage = DirectStorage::new(&options.data).map_err(|error| cannot(&error))?;
+    let members = options.members.0.iter();
+    let request = FormatRequest {
+        cluster: options.cluster.clone(),
+        incarnation: Incarnation(random_u128().map_err(|error| cannot(&error))?),
+        node: options.node,
+        members: members
+            .map(|member| Member { node: member.node, address: member.address.to_string() })
+            .collect(),
+        group_count: options.groups,
+        segment_bytes: options.segment_bytes,
+        entry_bytes_max: BUFFER_BYTES_MAX,
+        preallocate_bytes: options.preallocate_bytes,
+    };
+    DataDir::format_for(&mut storage, &request, founding).map_err(|error| cannot(&error))?;
+    Ok(())
+}

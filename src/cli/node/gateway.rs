@@ -1,0 +1,150 @@
+//! HTTP for the cluster: `loggos gateway`, and `serve --http` or `--etcd`, which embed the same
+//! gateways in the node's process.
+//!
+//! The gateway has threads of its own and speaks to the node as every client does.
+
+use std::net::TcpListener;
+use std::time::Duration;
+
+use loggos_client::ClientOptions;
+use loggos_gateway::{Api, Gateway, GatewayOptions, HttpsOptions};
+use loggos_log::Identity;
+use loggos_security::{Credentials, Reloader};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use tracing::info;
+
+use super::listen::ListenAddress;
+use super::security::{NodeSecurity, check_exposure};
+use crate::cli::args::GatewayArgs;
+use crate::cli::client::targets::look_up;
+use crate::cli::error::CliError;
+use crate::cli::options::GatewayAddresses;
+
+/// How long the names of the targets may take to be looked up, before the gateway starts without.
+const LOOK_UP_MAX: Duration = Duration::from_secs(5);
+/// Of the process's files, the gateway of a node takes one in so many for its clients, at most.
+const FILES_SHARE: u64 = 8;
+
+/// Runs a gateway by itself until a signal asks it to stop.
+pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
+    let cannot = |error| CliError::failed(format!("cannot watch for signals: {error}"));
+    let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM]).map_err(cannot)?;
+    let files = args.credentials.tls_files()?;
+    let serves_https = files.as_ref().is_some_and(|files| files.own.is_some());
+    if args.tls_verify_clients && !serves_https {
+        return Err(CliError::usage("--tls-verify-clients needs --tls-cert"));
+    }
+    let reloader =
+        files.map(|files| Reloader::start(files, None)).transpose().map_err(CliError::usage)?;
+    let certificates = reloader.as_ref().map(|reloader| reloader.certificates().clone());
+    let (is_required, verifies_clients) = (!args.allow_plain_http, args.tls_verify_clients);
+    let https = certificates.clone().filter(|_| serves_https);
+    let https =
+        https.map(|certificates| HttpsOptions { certificates, is_required, verifies_clients });
+    let credentials = Credentials {
+        certificates,
+        cluster: args.cluster.clone(),
+        token: args.credentials.token()?,
+    };
+    let has = (serves_https && is_required, credentials.token.is_some());
+    let addresses = GatewayAddresses::new(args.http.clone(), args.etcd.clone());
+    check_exposure(exposed(&addresses)?, has, args.require_auth)?;
+    look_up(&args.target, LOOK_UP_MAX)?;
+    let options = GatewayOptions {
+        targets: args.target.iter().map(ToString::to_string).collect(),
+        client: client_options(&credentials),
+        https,
+        ..GatewayOptions::default()
+    };
+    let gateways = start(listen(&addresses)?, &options)?;
+    for signal in signals.forever() {
+        if signal != SIGHUP {
+            info!(signal, "asked to stop");
+            break;
+        }
+        reloader.iter().for_each(Reloader::reload);
+    }
+    gateways.iter().for_each(|gateway| gateway.stop_handle().stop());
+    gateways.into_iter().for_each(Gateway::wait);
+    Ok(())
+}
+
+fn client_options(credentials: &Credentials) -> ClientOptions {
+    ClientOptions { cluster: credentials.cluster.clone(), ..credentials.client_options() }
+}
+
+/// An address, if other hosts reach it.
+///
+/// # Errors
+/// Exit 2 when it cannot be resolved.
+pub(crate) fn exposed(gateways: &GatewayAddresses) -> Result<Option<String>, CliError> {
+    for (_, at) in &gateways.0 {
+        let addresses = at.resolve_all().map_err(CliError::usage)?;
+        if addresses.iter().any(|address| !address.ip().is_loopback()) {
+            return Ok(Some(at.to_string()));
+        }
+    }
+    Ok(None)
+}
+
+/// Takes the addresses, before anything else is started that would have to end for want of it.
+///
+/// # Errors
+/// Exit 2 when the address cannot be used.
+pub(crate) fn listen(gateways: &GatewayAddresses) -> Result<Vec<(Api, TcpListener)>, CliError> {
+    let mut listeners = Vec::new();
+    for (api, at) in &gateways.0 {
+        let flag = if *api == Api::Etcd { "--etcd" } else { "--http" };
+        let bound = TcpListener::bind(&at.resolve_all().map_err(CliError::usage)?[..]);
+        let cannot = |error| format!("cannot serve HTTP on {at}: {error}; give another {flag}");
+        listeners.push((*api, bound.map_err(cannot).map_err(CliError::usage)?));
+    }
+    Ok(listeners)
+}
+
+/// Starts the gateways of a node that listens at `node` for its clients.
+pub(crate) fn start_beside_node(
+    listeners: Vec<(Api, TcpListener)>,
+    node: &ListenAddress,
+    identity: &Identity,
+    security: &NodeSecurity,
+    connections_max: usize,
+) -> Result<Vec<Gateway>, CliError> {
+    let own = node.reached_at();
+    let others = identity.members.iter().filter(|member| member.node != identity.node);
+    let targets = std::iter::once(own.clone()).chain(others.map(|member| member.address.clone()));
+    let options = GatewayOptions {
+        targets: targets.collect(),
+        client: client_options(&security.credentials()),
+        https: security.https(),
+        quota: security.access().quota,
+        own_node: Some(own),
+        connections_max: (connections_max / listeners.len().max(1)).max(1),
+        ..GatewayOptions::default()
+    };
+    start(listeners, &options)
+}
+
+/// How many clients the gateway of a node takes, in a process that may open so many files.
+pub(crate) fn connections_within(files: u64) -> usize {
+    let share = usize::try_from(files / FILES_SHARE).unwrap_or(usize::MAX);
+    share.clamp(1, loggos_gateway::CONNECTIONS_MAX)
+}
+
+fn start(
+    listeners: Vec<(Api, TcpListener)>,
+    options: &GatewayOptions,
+) -> Result<Vec<Gateway>, CliError> {
+    let start = |(api, listener)| {
+        let gateway = Gateway::start(listener, GatewayOptions { api, ..options.clone() });
+        let gateway = gateway
+            .map_err(|error| CliError::failed(format!("cannot start the HTTP gateway: {error}")))?;
+        match api {
+            Api::Http => info!(http = %gateway.address(), "serving HTTP"),
+            Api::Etcd => info!(etcd = %gateway.address(), "serving the API of etcd"),
+        }
+        Ok(gateway)
+    };
+    listeners.into_iter().map(start).collect()
+}

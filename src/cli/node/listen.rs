@@ -1,0 +1,241 @@
+//! Where a node listens: at the address that it is told, or at its own member address.
+//!
+//! Used by `serve`. The member address may be a name, and a name may be unknown, wrong or without
+//! an answer for a while; no start waits for that. Where the name means an address of this host,
+//! that is where the node listens; otherwise at the same port of all addresses of the host, and it
+//! says so.
+
+use std::fmt;
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use loggos_io::Net;
+use loggos_log::Identity;
+use tracing::warn;
+
+use crate::cli::admin::members::HostPort;
+use crate::cli::error::CliError;
+
+/// How long an address in use is tried before it is refused.
+const IN_USE_MAX: Duration = Duration::from_secs(5);
+/// After so long it is said what is waited for.
+const IN_USE_TOLD: Duration = Duration::from_millis(300);
+/// The pause between two attempts.
+const IN_USE_RETRY: Duration = Duration::from_millis(10);
+/// How long the look-up of the own name may take.
+const LOOK_UP_MAX: Duration = Duration::from_secs(2);
+
+/// Where a node listens for connections.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ListenAddress {
+    /// At exactly these addresses, one of them, or not at all.
+    Fixed(HostPort, Vec<SocketAddr>),
+    /// Where this name of the node leads, or else everywhere.
+    Named(HostPort),
+}
+
+impl ListenAddress {
+    /// What the flag says, or the node's entry in the list of members.
+    ///
+    /// # Errors
+    /// When the flag names what cannot be found, or the node is in no list.
+    pub(crate) fn of(
+        flag: Option<&HostPort>,
+        identity: &Identity,
+    ) -> Result<ListenAddress, CliError> {
+        if let Some(told) = flag {
+            let addresses = told.resolve_all().map_err(CliError::usage)?;
+            return Ok(ListenAddress::Fixed(told.clone(), addresses));
+        }
+        let address: HostPort = identity.address().parse().map_err(CliError::usage)?;
+        Ok(match address.literal() {
+            Some(literal) => ListenAddress::Fixed(address, vec![literal]),
+            None => ListenAddress::Named(address),
+        })
+    }
+
+    /// Whether only this host reaches the node. A name is not looked up for that.
+    pub(crate) fn is_loopback(&self) -> bool {
+        match self {
+            ListenAddress::Fixed(_, addresses) => addresses.iter().all(|of| of.ip().is_loopback()),
+            ListenAddress::Named(name) => name.to_string().starts_with("localhost:"),
+        }
+    }
+
+    /// Where the process itself reaches the node.
+    pub(crate) fn reached_at(&self) -> String {
+        match self {
+            ListenAddress::Fixed(_, addresses) => match addresses.first() {
+                Some(address) if address.ip().is_unspecified() => {
+                    let own: IpAddr = match address {
+                        SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+                        SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+                    };
+                    SocketAddr::new(own, address.port()).to_string()
+                }
+                Some(address) => address.to_string(),
+                None => self.to_string(),
+            },
+            ListenAddress::Named(name) => name.to_string(),
+        }
+    }
+
+    /// Starts listening.
+    ///
+    /// # Errors
+    /// When no address will do.
+    pub(crate) fn start<N: Net>(&self, net: &mut N) -> Result<SocketAddr, CliError> {
+        match self {
+            ListenAddress::Fixed(_, addresses) => first_free(net, addresses),
+            ListenAddress::Named(name) => match look_up(name) {
+                Ok(addresses) => match first_bindable(net, &addresses) {
+                    Some(listening) => listening,
+                    None => everywhere(net, name, "means no address of this host"),
+                },
+                Err(why) => everywhere(net, name, &format!("cannot be resolved ({why})")),
+            },
+        }
+    }
+}
+
+impl fmt::Display for ListenAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ListenAddress::Fixed(address, _) | ListenAddress::Named(address) => {
+                fmt::Display::fmt(address, f)
+            }
+        }
+    }
+}
+
+/// All addresses of a name, in bounded time: the thread that asks may hang for as long as it likes.
+fn look_up(name: &HostPort) -> Result<Vec<SocketAddr>, String> {
+    let (answer, answers) = mpsc::channel();
+    let owned = name.clone();
+    let asks = move || {
+        // Nobody waits any more when it took too long.
+        drop(answer.send(owned.resolve_all().map_err(|error| error.to_string())));
+    };
+    let thread = std::thread::Builder::new().name("loggos-own-name".to_owned()).spawn(asks);
+    thread.map_err(|error| format!("cannot start a thread: {error}"))?;
+    answers.recv_timeout(LOOK_UP_MAX).unwrap_or_else(|_| Err("no answer in time".to_owned()))
+}
+
+/// Listens at the first address that is one of this host's; `None`: there is none.
+fn first_bindable<N: Net>(
+    net: &mut N,
+    addresses: &[SocketAddr],
+) -> Option<Result<SocketAddr, CliError>> {
+    let attempts = addresses.iter().map(|address| listen(net, *address));
+    attempts.into_iter().find_map(|attempt| match attempt {
+        Err((_, error)) if error.kind() == ErrorKind::AddrNotAvailable => None,
+        Err((address, error)) => Some(Err(refused(address, &error))),
+        Ok(listening) => Some(Ok(listening)),
+    })
+}
+
+fn first_free<N: Net>(net: &mut N, addresses: &[SocketAddr]) -> Result<SocketAddr, CliError> {
+    let mut last = Err(CliError::usage("there is no address to listen on"));
+    for address in addresses {
+        match listen(net, *address) {
+            Ok(listening) => return Ok(listening),
+            Err((address, error)) => last = Err(refused(address, &error)),
+        }
+    }
+    last
+}
+
+fn everywhere<N: Net>(net: &mut N, name: &HostPort, why: &str) -> Result<SocketAddr, CliError> {
+    let port = name.port();
+    warn!(
+        "this node's own name {name} {why}: listening on port {port} of all addresses; --listen \
+         says where else"
+    );
+    let addresses: [SocketAddr; 2] =
+        [(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()];
+    first_free(net, &addresses)
+}
+
+fn refused(address: SocketAddr, error: &std::io::Error) -> CliError {
+    CliError::usage(format!(
+        "cannot listen on {address}: {error}; is another node running, or --listen wrong?"
+    ))
+}
+
+/// Listens on `address`. One in use is tried again for a while: the kernel takes a killed
+/// process's ring down, and with it the listening socket, some time after the process is gone.
+fn listen<N: Net>(
+    net: &mut N,
+    address: SocketAddr,
+) -> Result<SocketAddr, (SocketAddr, std::io::Error)> {
+    let started = Instant::now();
+    let mut told = false;
+    loop {
+        match net.listen(address) {
+            Err(error)
+                if error.kind() == ErrorKind::AddrInUse && started.elapsed() < IN_USE_MAX =>
+            {
+                if !told && started.elapsed() >= IN_USE_TOLD {
+                    told = true;
+                    warn!(
+                        "{address} is in use: trying for {IN_USE_MAX:?}, in case a process that \
+                         has just ended still holds it"
+                    );
+                }
+                // Nothing tells when an address becomes free; trying again is the only wait.
+                std::thread::sleep(IN_USE_RETRY);
+            }
+            result => return result.map_err(|error| (address, error)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU16, Ordering};
+
+    use loggos_sys::posix::{Posix, PosixOptions};
+
+    use super::*;
+
+    fn net() -> Posix {
+        Posix::new(None, PosixOptions::default()).expect("it works everywhere")
+    }
+
+    /// Below those that the kernel gives out: a look-up may take seconds, and other tests connect
+    /// meanwhile. Each is given out once.
+    fn free_port() -> u16 {
+        static GIVEN: AtomicU16 = AtomicU16::new(0);
+        let first = 20_000 + (std::process::id() % 10_000) as u16;
+        let mut tried = (0..1_000).map(|_| first + GIVEN.fetch_add(1, Ordering::Relaxed));
+        let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
+        tried.find(is_free).expect("a port is free")
+    }
+
+    #[test]
+    fn unknown_own_name_listens_everywhere() {
+        let port = free_port();
+        let place = ListenAddress::Named(format!("no-such-host.invalid:{port}").parse().unwrap());
+        let listening = place.start(&mut net()).expect("it listens all the same");
+        assert!(listening.ip().is_unspecified(), "{listening}");
+        assert_eq!(listening.port(), port);
+    }
+
+    #[test]
+    fn known_own_name_listens_there() {
+        let place = ListenAddress::Named(format!("localhost:{}", free_port()).parse().unwrap());
+        let listening = place.start(&mut net()).expect("it listens");
+        assert!(listening.ip().is_loopback(), "{listening}");
+    }
+
+    #[test]
+    fn foreign_address_is_refused_unless_it_is_a_name() {
+        // Of a range that is kept for documentation: no host has it.
+        let foreign: SocketAddr = format!("192.0.2.1:{}", free_port()).parse().unwrap();
+        let told = ListenAddress::Fixed(foreign.to_string().parse().unwrap(), vec![foreign]);
+        assert!(told.start(&mut net()).is_err());
+        assert!(first_bindable(&mut net(), &[foreign]).is_none());
+    }
+}

@@ -1,0 +1,180 @@
+//! `loggos recover`: lets the survivors of a cluster go on after a quorum is lost for good.
+//!
+//! It reads their logs, and writes the decision and a new cluster id beside each. The rest happens
+//! when they start: all of them together run phase 1, and choose a configuration without the others
+//! (`paxos/membership.rs`).
+//!
+//! Guarantee: the decision is written nowhere unless every directory fits it. An abandoned member
+//! that comes back has the old id, and is refused.
+
+use std::path::Path;
+
+use loggos_base::{Abandonment, BlockPool, ClusterId, Founding, GroupId, LogId, NodeId};
+use loggos_io::Clock;
+use loggos_log::{DataDir, Identity};
+use loggos_node::node::{Node, NodeOptions};
+use loggos_sys::posix::{Posix, PosixOptions};
+use loggos_sys::shared::{DirLock, lock_data_dir, random_u128};
+use serde::Serialize;
+use serde_json::json;
+
+use super::serve::{describe, identity_exit};
+use crate::cli::admin::status::write_rows;
+use crate::cli::args::RecoverArgs;
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+
+const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps what is below its highest \
+                       tail above, and what a survivor has accepted beyond. Positions from there \
+                       on may be given out a second time, fencing tokens may go back, and so may \
+                       trims. Never start an abandoned member again.";
+
+/// How far a log is known as chosen on one survivor.
+#[derive(Debug, Serialize)]
+struct LogPositions {
+    name: String,
+    node: u16,
+    first: u64,
+    tail: u64,
+}
+
+/// A data directory that is locked, and was read.
+struct Survivor {
+    io: Posix,
+    _lock: DirLock,
+    identity: Identity,
+    founding: Founding,
+    /// The members of any of its groups.
+    members: Vec<NodeId>,
+    is_witness: bool,
+    logs: Vec<LogPositions>,
+}
+
+impl Survivor {
+    fn open(data: &Path) -> Result<Survivor, CliError> {
+        let mut io = Posix::new(Some(data), PosixOptions::default()).map_err(CliError::usage)?;
+        let identity =
+            DataDir::load(&mut io).map_err(|error| CliError::new(identity_exit(&error), error))?;
+        let _lock = lock_data_dir(data).map_err(CliError::usage)?;
+        let blank = || CliError::failed("it is blank: abandon this member too");
+        let founding = identity.founding.clone().ok_or_else(blank)?;
+        let (mut members, mut is_witness, mut logs) = (Vec::new(), false, Vec::new());
+        for group in (0..identity.group_count).map(GroupId) {
+            let options = NodeOptions::of_disk(&identity, group, BlockPool::new(0), 0);
+            let node = Node::open(&mut io, options).and_then(|node| node.check().map(|()| node));
+            let node = node.map_err(|failure| describe(&failure))?;
+            if !node.is_admitted() {
+                return Err(CliError::failed(format!(
+                    "it has not finished joining group {group}: abandon this member too"
+                )));
+            }
+            members.extend(node.status(io.now()).members.iter().map(|member| NodeId(member.id)));
+            is_witness |= node.is_witness();
+            // Log 0 exists in group 0 only.
+            let all =
+                node.logs().by_name_after("").filter(|(log, _)| *log != LogId(0) || group.0 == 0);
+            logs.extend(all.map(|(_, log)| LogPositions {
+                name: log.config.name.clone(),
+                node: identity.node.0,
+                first: log.first.0,
+                tail: log.tail.0,
+            }));
+        }
+        Ok(Survivor { io, _lock, identity, founding, members, is_witness, logs })
+    }
+}
+
+/// Checks the directories, writes the decision, and reports.
+pub(crate) fn run(args: &RecoverArgs) -> Result<(), CliError> {
+    let open = |data: &Path| {
+        Survivor::open(data)
+            .map_err(|error| CliError::new(error.exit, format!("{}: {error}", data.display())))
+    };
+    let mut here = args.data.iter().map(|data| open(data)).collect::<Result<Vec<_>, _>>()?;
+    let decision = decide(args, &here).map_err(CliError::failed)?;
+    // A repetition finishes what was begun.
+    let begun = here.iter().find(|of| of.identity.abandonment == decision);
+    let cluster = match args.cluster_id.or(begun.map(|of| of.founding.cluster)) {
+        Some(cluster) => cluster,
+        None => ClusterId(random_u128().map_err(CliError::failed)?),
+    };
+    if here.iter().any(|of| of.identity.abandonment != decision && of.founding.cluster == cluster) {
+        return Err(CliError::usage(
+            "--cluster-id is the old id: give the one that `recover` printed",
+        ));
+    }
+    for survivor in here.iter_mut().filter(|_| !args.dry_run) {
+        let founding = Founding { cluster, ..survivor.founding.clone() };
+        DataDir::write_founding(&mut survivor.io, &founding, &decision).map_err(|error| {
+            CliError::unknown(format!("node {}: {error}; repeat this", survivor.identity.node))
+        })?;
+    }
+    report(args, &decision, cluster, &here)
+}
+
+fn decide(args: &RecoverArgs, here: &[Survivor]) -> Result<Abandonment, String> {
+    let sorted = |mut nodes: Vec<u16>| {
+        nodes.sort_unstable();
+        nodes.dedup();
+        nodes.into_iter().map(NodeId).collect::<Vec<_>>()
+    };
+    let local = here.iter().map(|of| of.identity.node.0);
+    let survivors = sorted(local.chain(args.survivors.iter().copied()).collect());
+    let decision = Abandonment { abandoned: sorted(args.abandon_members.clone()), survivors };
+    let members: Vec<NodeId> = here.iter().flat_map(|of| of.members.iter().copied()).collect();
+    let is_unnamed =
+        |node: &&NodeId| !decision.abandoned.contains(node) && !decision.survivors.contains(node);
+    let is_repeated = here.iter().any(|of| of.identity.abandonment == decision);
+    if here.iter().any(|of| of.founding.members != here[0].founding.members) {
+        Err("the directories belong to different clusters".to_owned())
+    } else if decision.concerns(&decision.survivors) {
+        Err("a node cannot both survive and be abandoned".to_owned())
+    } else if let Some(node) = members.iter().find(is_unnamed) {
+        Err(format!(
+            "node {node} is a member too: name it with --data, --survivors or --abandon-members"
+        ))
+    } else if !decision.concerns(&members) && !is_repeated {
+        Err("none of --abandon-members is a member".to_owned())
+    } else if here.len() == decision.survivors.len() && here.iter().all(|of| of.is_witness) {
+        Err("witnesses do not have the records: a voter or a learner must survive".to_owned())
+    } else {
+        Ok(decision)
+    }
+}
+
+fn report(
+    args: &RecoverArgs,
+    decision: &Abandonment,
+    cluster: ClusterId,
+    here: &[Survivor],
+) -> Result<(), CliError> {
+    let mut logs: Vec<_> = here.iter().flat_map(|of| &of.logs).collect();
+    logs.sort_by_key(|log| (&log.name, log.node));
+    let mut output = Output::stdout();
+    if !args.dry_run {
+        output.set_effect(format!("the cluster goes on as {cluster}"));
+    }
+    if args.json {
+        output.json(
+            &json!({ "cluster_id": (!args.dry_run).then(|| cluster.to_string()), "logs": logs }),
+        )?;
+    } else {
+        let mut rows = vec![["log", "node", "first", "tail"].map(str::to_owned)];
+        rows.extend(logs.iter().map(|LogPositions { name, node, first, tail }| {
+            [name.clone(), node.to_string(), first.to_string(), tail.to_string()]
+        }));
+        let mut text = String::new();
+        write_rows(&rows, &mut text);
+        output.write(text.as_bytes())?;
+    }
+    output.flush()?;
+    note!("{WARNING}");
+    if args.dry_run {
+        note!("No member was abandoned: this was a dry run.");
+    } else if here.len() < decision.survivors.len() {
+        note!("Run this on each other survivor, with --cluster-id {cluster}. Then start them all.");
+    } else {
+        note!("The cluster's id is {cluster} now. Start all survivors, and restart their clients.");
+    }
+    Ok(())
+}

@@ -1,0 +1,57 @@
+//! What the process of a node uses, and what is left of its disk: for its status.
+
+use std::path::PathBuf;
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use loggos_loadgen::local::rss_bytes_max;
+use loggos_node::wire::status::ResourceStatus;
+use loggos_security::certificate_status;
+use loggos_tls::Certificates;
+
+use super::backend::Backend;
+
+const DISK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The free and the total bytes of the data directory's file system, as last seen.
+static DISK_BYTES: Mutex<Option<(u64, u64)>> = Mutex::new(None);
+
+static CERTIFICATES: OnceLock<Certificates> = OnceLock::new();
+
+/// From now on the status tells when they expire.
+pub(crate) fn watch_certificates(certificates: &Certificates) {
+    CERTIFICATES.get_or_init(|| certificates.clone());
+}
+
+/// Looks at the disk until the process ends. A group's thread must not: the call may hang.
+pub(crate) fn watch_disk(data: PathBuf) -> std::io::Result<()> {
+    let watch = move || {
+        loop {
+            // The status has no figures while the file system gives none.
+            let found = rustix::fs::statvfs(&data).ok();
+            let bytes = found.map(|of| (of.f_bavail * of.f_frsize, of.f_blocks * of.f_frsize));
+            *DISK_BYTES.lock().unwrap_or_else(PoisonError::into_inner) = bytes;
+            std::thread::sleep(DISK_INTERVAL);
+        }
+    };
+    std::thread::Builder::new().name("loggos-space".to_owned()).spawn(watch).map(drop)
+}
+
+/// What this process has used so far.
+pub(crate) fn status<B: Backend>() -> ResourceStatus {
+    let cpu = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let (disk_free_bytes, disk_bytes) =
+        DISK_BYTES.lock().unwrap_or_else(PoisonError::into_inner).unzip();
+    ResourceStatus {
+        io: Some(B::NAME),
+        process_id: std::process::id(),
+        cpu_us: cpu.tv_sec as u64 * 1_000_000 + cpu.tv_nsec as u64 / 1_000,
+        rss_bytes_max: rss_bytes_max(&status).unwrap_or(0),
+        log_lines_dropped: crate::cli::stderr::lines_dropped(),
+        disk_free_bytes,
+        disk_bytes,
+        certificate: CERTIFICATES.get().and_then(certificate_status),
+        ..ResourceStatus::default()
+    }
+}

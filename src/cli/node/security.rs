@@ -1,0 +1,186 @@
+//! From the flags and files of TLS and tokens to what a command shows, and what a node asks for.
+//!
+//! Guarantee: no message here quotes a file that holds a secret.
+
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use loggos_base::{GroupId, Secret};
+use loggos_gateway::HttpsOptions;
+use loggos_log::Identity;
+use loggos_node::server::{AccessOptions, hash_secret};
+use loggos_security::{Credentials, Reloader, TlsMode, TlsOptions};
+use loggos_tls::{Certificates, Destination, TlsFiles};
+use tracing::warn;
+
+use crate::cli::args::{CredentialArgs, NodeSecurityArgs};
+use crate::cli::error::CliError;
+
+const TOKEN_FILE_BYTES_MAX: u64 = 4096;
+/// A root token is chosen by the operator. Only a fast hash and a short delay guard it.
+const ROOT_TOKEN_BYTES_MIN: usize = 32;
+
+/// The tokens in a file, a line each; at least one.
+fn read_tokens(path: &Path) -> Result<Vec<Secret>, CliError> {
+    let wrong = |why: String| CliError::usage(format!("{}: {why}", path.display()));
+    let mut text = String::new();
+    let file = File::open(path).map_err(|error| wrong(error.to_string()))?;
+    let read = file.take(TOKEN_FILE_BYTES_MAX).read_to_string(&mut text);
+    let lines = text.lines().filter(|line| !line.trim().is_empty());
+    let tokens: Option<Vec<Secret>> = lines.map(Secret::new).collect();
+    let is_whole = read.map_err(|error| wrong(error.to_string()))? < TOKEN_FILE_BYTES_MAX as usize;
+    let tokens = tokens.filter(|tokens| is_whole && !tokens.is_empty());
+    tokens.ok_or_else(|| {
+        wrong("it holds no token: one line of up to 256 visible characters".to_owned())
+    })
+}
+
+/// The flag, or else the variable.
+fn path_of(flag: &Option<PathBuf>, variable: &str) -> Option<PathBuf> {
+    flag.clone()
+        .or_else(|| std::env::var_os(variable).filter(|path| !path.is_empty()).map(Into::into))
+}
+
+impl CredentialArgs {
+    /// The files of TLS, if it is to be used.
+    pub(crate) fn tls_files(&self) -> Result<Option<TlsFiles>, CliError> {
+        let own =
+            (path_of(&self.tls_cert, "LOGGOS_TLS_CERT"), path_of(&self.tls_key, "LOGGOS_TLS_KEY"));
+        match (path_of(&self.tls_ca, "LOGGOS_TLS_CA"), own) {
+            (None, (None, None)) => Ok(None),
+            (Some(ca), (own, key)) if own.is_some() == key.is_some() => {
+                Ok(Some(TlsFiles { ca, own: own.zip(key) }))
+            }
+            _ => Err(CliError::usage("--tls-cert and --tls-key go together, and with --tls-ca")),
+        }
+    }
+
+    pub(crate) fn token(&self) -> Result<Option<Secret>, CliError> {
+        if let Some(path) = path_of(&self.token_file, "LOGGOS_TOKEN_FILE") {
+            return Ok(read_tokens(&path)?.into_iter().next());
+        }
+        let text = std::env::var_os("LOGGOS_TOKEN").filter(|text| !text.is_empty());
+        let wrong = || CliError::usage("LOGGOS_TOKEN is no token: up to 256 visible characters");
+        text.map(|text| text.to_str().and_then(Secret::new).ok_or_else(wrong)).transpose()
+    }
+
+    /// Reads the files that the flags and the environment name.
+    ///
+    /// # Errors
+    /// Exit 2, with the file that is wrong.
+    pub(crate) fn load(&self) -> Result<Credentials, CliError> {
+        let certificates = self.tls_files()?.as_ref().map(Certificates::load).transpose();
+        let certificates = certificates.map_err(CliError::usage)?;
+        Ok(Credentials { certificates, cluster: None, token: self.token()? })
+    }
+}
+
+/// Warns of a port that other hosts reach, unless it requires both TLS and tokens.
+///
+/// # Errors
+/// Exit 2 instead, at any address, with `--require-auth`.
+pub(crate) fn check_exposure(
+    exposed: Option<String>,
+    (has_tls, has_tokens): (bool, bool),
+    require_auth: bool,
+) -> Result<(), CliError> {
+    let (lacks, risk) = match (has_tls, has_tokens) {
+        (true, true) => return Ok(()),
+        (true, false) => ("tokens", "whoever reaches it can do everything"),
+        (false, true) => ("TLS", "whoever reaches it can read tokens, or claim to be a member"),
+        (false, false) => ("TLS or tokens", "whoever reaches it can do everything"),
+    };
+    if require_auth {
+        return Err(CliError::usage(format!("--require-auth, but it would not require {lacks}")));
+    }
+    if let Some(address) = exposed {
+        warn!("{address} does not require {lacks}: {risk}; see docs/security.md");
+    }
+    Ok(())
+}
+
+/// What a node trusts, shows and asks for.
+pub(crate) struct NodeSecurity {
+    args: NodeSecurityArgs,
+    cluster: String,
+    reloader: Option<Reloader>,
+    root: Vec<Secret>,
+}
+
+impl NodeSecurity {
+    /// Reads the files. `exposed` is an address of the node that other hosts reach.
+    ///
+    /// # Errors
+    /// Exit 2 when a file is wrong, or the other members would not accept the certificate.
+    pub(crate) fn load(
+        args: &NodeSecurityArgs,
+        identity: &Identity,
+        exposed: Option<String>,
+    ) -> Result<NodeSecurity, CliError> {
+        let (cluster, own) =
+            (identity.cluster.clone(), args.tls_cert.clone().zip(args.tls_key.clone()));
+        let member = Destination::Member(cluster.clone(), identity.node);
+        let reloader =
+            args.tls_ca.clone().map(|ca| Reloader::start(TlsFiles { ca, own }, Some(member)));
+        let reloader = reloader.transpose().map_err(CliError::usage)?;
+        let root =
+            args.root_token_file.as_deref().map(read_tokens).transpose()?.unwrap_or_default();
+        if root.iter().any(|secret| secret.expose().len() < ROOT_TOKEN_BYTES_MIN) {
+            let least = format!("a root token has at least {ROOT_TOKEN_BYTES_MIN} characters");
+            return Err(CliError::usage(format!("{least}: `loggos token generate` makes one")));
+        }
+        for path in args.root_token_file.iter().chain(&args.tls_key) {
+            if path.metadata().is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
+                warn!("every user of this host can read {}: chmod o-r", path.display());
+            }
+        }
+        let security = NodeSecurity { args: args.clone(), cluster, reloader, root };
+        let has = (security.requires_tls(), !security.root.is_empty());
+        check_exposure(exposed, has, args.require_auth).map(|()| security)
+    }
+
+    fn requires_tls(&self) -> bool {
+        self.reloader.is_some() && self.args.tls_mode == TlsMode::Require
+    }
+
+    pub(crate) fn reloader(&self) -> Option<&Reloader> {
+        self.reloader.as_ref()
+    }
+
+    fn certificates(&self) -> Option<Certificates> {
+        self.reloader().map(|reloader| reloader.certificates().clone())
+    }
+
+    /// For the server of each group.
+    pub(crate) fn access(&self) -> AccessOptions {
+        AccessOptions {
+            root: self.root.iter().map(hash_secret).collect(),
+            requires_tls: self.requires_tls(),
+            requires_client_certificate: self.args.tls_verify_clients,
+            quota: self.args.quota.quota(),
+        }
+    }
+
+    /// For the thread of a group.
+    pub(crate) fn tls(&self, group: GroupId, group_count: u16) -> Option<TlsOptions> {
+        let (mode, cluster) = (self.args.tls_mode, self.cluster.clone());
+        Some(TlsOptions { certificates: self.certificates()?, mode, cluster, group, group_count })
+    }
+
+    /// For the embedded gateway.
+    pub(crate) fn https(&self) -> Option<HttpsOptions> {
+        let (is_required, verifies_clients) = (self.requires_tls(), self.args.tls_verify_clients);
+        Some(HttpsOptions { certificates: self.certificates()?, is_required, verifies_clients })
+    }
+
+    /// For the process's own clients, which dial as the node does.
+    pub(crate) fn credentials(&self) -> Credentials {
+        Credentials {
+            certificates: self.certificates().filter(|_| self.args.tls_mode != TlsMode::Allow),
+            cluster: Some(self.cluster.clone()),
+            token: self.root.first().cloned(),
+        }
+    }
+}

@@ -1,0 +1,610 @@
+//! `loggos bench`: the cluster, the baseline, the run, the report.
+
+mod ramp;
+mod roles;
+mod steal;
+mod sweep;
+mod watch;
+
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use crate::cli::args::{BenchArgs, BenchRole};
+use crate::cli::client::targets::look_up;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::node::backend;
+use crate::cli::node::doctor::BASELINE_TIME;
+use crate::cli::options::preallocate_bytes_default;
+use crate::cli::output::Output;
+use loggos_base::{Action, GroupId, Secret, Token};
+use loggos_client::blocking::Client;
+use loggos_client::{ChangeOptions, ClientOptions, MemberChange};
+use loggos_loadgen::agents::{self, AgentError};
+use loggos_loadgen::bench::{self, RunError};
+use loggos_loadgen::histogram::write_interval_log;
+use loggos_loadgen::http::{self, Protocol};
+use loggos_loadgen::local::{LEADER_TIMEOUT, LocalCluster, LocalError, LocalOptions};
+use loggos_loadgen::logs::LogsError;
+use loggos_loadgen::null::{self, NullProcess};
+use loggos_loadgen::report::{
+    BaselineReport, BatchingReport, ClusterReport, DURABILITY_FSYNC, DURABILITY_NULL,
+    DURABILITY_UNKNOWN, HostReport, Report, ResourcesReport, WorkloadReport, bytes, count,
+};
+use loggos_loadgen::run::{RunOptions, RunResult};
+use loggos_loadgen::worker_pool::WorkerPoolError;
+use loggos_loadgen::workload::Workload;
+use loggos_node::wire::status::{IoBackend, StageStatus};
+use loggos_security::Credentials;
+use loggos_sys::uring::baseline::HardwareBaseline;
+use loggos_sys::uring::host::{filesystem_of, probe, require_real_disk};
+use watch::Watch;
+
+/// How long a question for a node's counters may take.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Between two tries to give a group its leader.
+const LEADER_RETRY: Duration = Duration::from_millis(10);
+/// Files that are open besides the followers' sockets, at most.
+const FILES_BESIDES: usize = 2048;
+/// The commit that this was built from, where the build knew.
+const COMMIT: &str = match option_env!("LOGGOS_COMMIT") {
+    Some(commit) => commit,
+    None => "unknown",
+};
+
+/// Measures a cluster and prints the report.
+pub(crate) fn run(args: &BenchArgs) -> Result<(), CliError> {
+    match &args.role {
+        Some(BenchRole::Null(role)) => return roles::null(role),
+        Some(BenchRole::Agent(role)) => return roles::agent(role),
+        Some(BenchRole::Janitor(role)) => return roles::janitor(role),
+        None => {}
+    }
+    let workloads = args.workloads()?;
+    let stop = watch_signals()?;
+    permit_files(args.follow);
+    // Before anything slow: a file that cannot be written is known at once.
+    let histogram = args.histogram.as_deref().map(create).transpose()?;
+    let folder = folder(args)?;
+    let io = backend::choose(args.io, |why| note!("{why}"));
+    let floor = measure_baseline(args, folder.as_deref(), io)?;
+    interrupted(&stop)?;
+
+    let target = start_target(args, folder.as_deref(), io, &stop)?;
+    let knows_nodes = args.protocol == Protocol::Native || args.target.is_empty();
+    let mut credentials = match &target {
+        Target::Local(cluster) => cluster.credentials().clone(),
+        Target::Null(_) => Credentials::default(),
+        Target::Elsewhere(_) => args.credentials.load()?,
+    };
+    let client = knows_nodes.then(|| connect(&target.addresses(), &credentials)).transpose()?;
+    if let Some(client) = client.as_ref().filter(|_| args.local_tokens) {
+        credentials.token = Some(create_token(client)?);
+    }
+    if let Some((size, client)) = args.accept_quorum.zip(client.as_ref()) {
+        let steps = [MemberChange::SetAcceptQuorum(size)];
+        client
+            .change_members(&steps, ChangeOptions::default(), |_, _| {})
+            .map_err(CliError::usage)?;
+    }
+    let host = host_report(folder.as_deref(), io);
+    let mut bench = Bench { args, target, credentials, client, floor, host, histogram, stop };
+    let result = match (args.ramp, &workloads[..]) {
+        (true, [workload]) => ramp::run(&bench, workload),
+        _ => sweep::run(&bench, &workloads),
+    };
+    if let (Err(_), Target::Local(cluster)) = (&result, &mut bench.target) {
+        // A node that has died says more than what its clients saw of it.
+        cluster.check().map_err(|error| describe_local(&error))?;
+    }
+    let stopped = bench.target.stop();
+    result?;
+    if let Some(path) = stopped? {
+        note!("data and logs are kept in {}", path.display());
+    }
+    Ok(())
+}
+
+/// The cluster that is measured.
+enum Target {
+    /// One that the bench has started itself.
+    Local(LocalCluster),
+    /// Nothing but the load generator.
+    Null(NullProcess),
+    /// A running cluster, by addresses.
+    Elsewhere(Vec<String>),
+}
+
+impl Target {
+    fn addresses(&self) -> Vec<String> {
+        match self {
+            Target::Local(cluster) => cluster.addresses(),
+            Target::Null(server) => vec![server.address().to_owned()],
+            Target::Elsewhere(addresses) => addresses.clone(),
+        }
+    }
+
+    fn cluster(&self) -> Option<&LocalCluster> {
+        match self {
+            Target::Local(cluster) => Some(cluster),
+            Target::Null(_) | Target::Elsewhere(_) => None,
+        }
+    }
+
+    /// Stops what was started; where its data is, if that is kept.
+    fn stop(self) -> Result<Option<PathBuf>, CliError> {
+        match self {
+            Target::Local(cluster) => cluster.stop().map_err(|error| describe_local(&error)),
+            Target::Null(_) | Target::Elsewhere(_) => Ok(None),
+        }
+    }
+}
+
+fn start_target(
+    args: &BenchArgs,
+    folder: Option<&Path>,
+    io: IoBackend,
+    stop: &AtomicBool,
+) -> Result<Target, CliError> {
+    if args.null {
+        let server = NullProcess::start(&own_executable()?).map_err(CliError::failed)?;
+        return Ok(Target::Null(server));
+    }
+    match folder {
+        Some(folder) if args.target.is_empty() => {
+            start_cluster(args, folder, io, stop).map(Target::Local)
+        }
+        _ => {
+            look_up(&args.target, STATUS_TIMEOUT)?;
+            Ok(Target::Elsewhere(args.target.iter().map(ToString::to_string).collect()))
+        }
+    }
+}
+
+/// For the load: the root token would be spared the check of each command.
+fn create_token(client: &Client) -> Result<Secret, CliError> {
+    let (actions, all) = (vec![Action::Append, Action::Read, Action::Manage], vec!["*".to_owned()]);
+    let token = Token {
+        name: "bench".to_owned(),
+        actions,
+        logs: all.clone(),
+        basins: all,
+        ..Token::default()
+    };
+    client.create_token(&token).map_err(CliError::failed)
+}
+
+fn connect(addresses: &[String], credentials: &Credentials) -> Result<Client, CliError> {
+    let options =
+        ClientOptions { operation_timeout: STATUS_TIMEOUT, ..credentials.client_options() };
+    Client::connect(addresses.to_vec(), options).map_err(|error| {
+        let targets = addresses.join(", ");
+        CliError::usage(format!("no connection to {targets}: {error}; are the nodes running?"))
+    })
+}
+
+/// What all runs of one command share.
+struct Bench<'a> {
+    args: &'a BenchArgs,
+    target: Target,
+    /// What the load shows.
+    credentials: Credentials,
+    /// None where only gateways were named.
+    client: Option<Client>,
+    floor: Option<HardwareBaseline>,
+    host: HostReport,
+    /// Where the latencies of the one run go.
+    histogram: Option<(PathBuf, File)>,
+    stop: Arc<AtomicBool>,
+}
+
+impl Bench<'_> {
+    /// As [`Bench::measure`], where a part of a run is of no use.
+    fn measure_whole(&self, workload: &Workload) -> Result<Report, CliError> {
+        let report = self.measure(workload)?;
+        interrupted(&self.stop)?;
+        Ok(report)
+    }
+
+    /// Runs `workload` and reports what was found, until it was interrupted if it was.
+    fn measure(&self, workload: &Workload) -> Result<Report, CliError> {
+        let measured = self.run_load(workload)?;
+        warn_of_losses(&measured.run, workload);
+        if let Some((path, file)) = &self.histogram {
+            write_histogram(path, file, &measured.run)?;
+        }
+        Ok(self.report(workload, measured))
+    }
+
+    /// Where and how reports are printed.
+    fn output(&self) -> Output {
+        let mut output = Output::stdout();
+        if !self.args.target.is_empty() {
+            output.set_effect("the load was appended".to_owned());
+        }
+        output
+    }
+
+    fn generate(&self, workload: &Workload, watch: &mut Watch<'_>) -> Result<RunResult, CliError> {
+        let mut options = RunOptions {
+            workload: workload.clone(),
+            addresses: self.target.addresses(),
+            credentials: self.credentials.clone(),
+            cpus: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
+            io: self.host.io,
+            history: self.args.history.clone(),
+        };
+        let agents: Vec<String> = self.args.agents.iter().map(ToString::to_string).collect();
+        if self.args.protocol != Protocol::Native {
+            options.addresses =
+                self.target.cluster().map_or(options.addresses, LocalCluster::gateways);
+            http::run(&options, self.args.protocol, watch, &self.stop).map_err(|error| {
+                CliError::usage(format!("the gateways {}: {error}", options.addresses.join(", ")))
+            })
+        } else if agents.is_empty() {
+            bench::run(&options, watch, &self.stop).map_err(describe_run)
+        } else {
+            agents::run(&options, &agents, watch, &self.stop).map_err(describe_agents)
+        }
+    }
+
+    fn run_load(&self, workload: &Workload) -> Result<Measured, CliError> {
+        let client = self.client.as_ref();
+        let nodes = client.and_then(|client| client.members().ok()).map_or(0, |all| all.len());
+        let groups = client.map_or(Ok(0), Client::group_count).map_err(CliError::failed)?;
+        let mut watch = Watch::new(client, groups, self.target.cluster(), workload);
+        let run = self.generate(workload, &mut watch);
+        watch.end();
+        if !matches!(&run, Ok(run) if run.measured > Duration::ZERO) {
+            interrupted(&self.stop)?;
+        }
+        let run = run?;
+        // Of several groups the first one's leader, as an example of them.
+        let leader = watch.after.as_ref().and_then(|after| after.leaders.as_ref()?.first());
+        let is_null = leader.is_some_and(|status| status.cluster == null::CLUSTER_NAME);
+        let stages = leader.filter(|_| !is_null).map(|status| status.stages.clone());
+        let io = leader.and_then(|status| status.resources.io);
+        let (batching, server_cpu_s, server_rss_bytes_max) = match (watch.before, watch.after) {
+            (Some(before), Some(after)) => (
+                before.batching_until(&after).filter(|_| !is_null),
+                before.cpu_s_until(&after),
+                after.usage.map(|usage| usage.rss_bytes_max),
+            ),
+            _ => (None, None, None),
+        };
+        let is_null = is_null || self.args.null;
+        Ok(Measured {
+            run,
+            is_null,
+            nodes,
+            groups,
+            batching,
+            stages,
+            io,
+            server_cpu_s,
+            server_rss_bytes_max,
+        })
+    }
+
+    fn report(&self, workload: &Workload, measured: Measured) -> Report {
+        let nodes = match &self.target {
+            _ if measured.is_null => 0,
+            Target::Local(_) => usize::from(self.args.local),
+            _ => measured.nodes,
+        };
+        let durability = match self.client {
+            None => DURABILITY_UNKNOWN,
+            _ if measured.is_null => DURABILITY_NULL,
+            _ => DURABILITY_FSYNC,
+        };
+        let local = self.args.target.is_empty();
+        let preallocate_bytes = self.target.cluster().map(LocalCluster::preallocate_bytes);
+        let run = measured.run;
+        let mut load = WorkloadReport::from(workload);
+        load.protocol = self.args.protocol.name();
+        load.duration_s = run.measured.as_secs_f64();
+        Report {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            commit: COMMIT.to_owned(),
+            host: self.host.clone(),
+            cluster: ClusterReport {
+                nodes,
+                groups: measured.groups.into(),
+                local,
+                durability,
+                preallocate_bytes,
+                io: measured.io,
+            },
+            workload: load,
+            interrupted: self.stop.load(Ordering::Relaxed),
+            batching: measured.batching,
+            floor: self.floor.as_ref().map(|floor| {
+                let parts = BaselineReport {
+                    durable_write_us_p50: floor.durable_write.us_p50,
+                    round_trip_us_p50: floor.round_trip.us_p50,
+                    durable_bytes_per_s: floor.durable_bytes_per_s,
+                    fresh_bytes_per_s: floor.fresh_bytes_per_s,
+                    shared_write_us_p50: floor.shared.durable_write.us_p50,
+                    shared_bytes_per_s: floor.shared.durable_bytes_per_s,
+                    ..BaselineReport::default()
+                };
+                parts.of_cluster(nodes)
+            }),
+            resources: ResourcesReport::new(
+                measured.server_cpu_s,
+                measured.server_rss_bytes_max,
+                run.cpu.as_secs_f64(),
+                (&run.appends, run.reads.as_ref()),
+                run.measured.as_secs_f64(),
+            ),
+            appends: run.appends,
+            reads: run.reads,
+            follow: run.follow,
+            stages: measured.stages,
+            pace: run.pace,
+            agents: run.agents,
+        }
+    }
+}
+
+/// A run of which nothing was acknowledged has failed.
+fn verdict(report: &Report) -> Result<(), CliError> {
+    let reads = report.reads.as_ref();
+    if report.appends.ok + reads.map_or(0, |reads| reads.ok) > 0 {
+        return Ok(());
+    }
+    // What was answered in the measured phase was due before it: there are no latencies.
+    let answered_per_s = report.appends.per_s + reads.map_or(0.0, |reads| reads.per_s);
+    Err(CliError::failed(match report.pace {
+        Some(pace) if answered_per_s > 0.0 => format!(
+            "nothing that was due in the measured phase was sent in time: the cluster took {} of \
+             {} operations/s and was busy with those due before; lower --rate",
+            count(answered_per_s),
+            count(pace.offered_per_s)
+        ),
+        _ => "nothing was acknowledged; see the errors above".to_owned(),
+    }))
+}
+
+/// Permits this process, and so the nodes that it starts, the sockets that `followers` need, as
+/// far as the host does.
+fn permit_files(followers: usize) {
+    let limit = getrlimit(Resource::Nofile);
+    let wanted = (followers + FILES_BESIDES) as u64;
+    if limit.current.is_some_and(|current| current < wanted) {
+        let current = limit.maximum.map_or(Some(wanted), |maximum| Some(wanted.min(maximum)));
+        if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
+            tracing::warn!(%error, wanted, "the limit of open files stays below what is needed");
+        }
+    }
+}
+
+/// A flag that Ctrl-C and a request to end set; the second one ends the process at once.
+fn watch_signals() -> Result<Arc<AtomicBool>, CliError> {
+    let stop = Arc::new(AtomicBool::new(false));
+    let cannot = |error| CliError::failed(format!("cannot watch for signals: {error}"));
+    for signal in [SIGHUP, SIGINT, SIGTERM] {
+        let code = 128 + signal;
+        // In this order: the first signal only sets the flag. The kernel ends the nodes then.
+        signal_hook::flag::register_conditional_shutdown(signal, code, Arc::clone(&stop))
+            .map_err(cannot)?;
+        signal_hook::flag::register(signal, Arc::clone(&stop)).map_err(cannot)?;
+    }
+    Ok(stop)
+}
+
+fn interrupted(stop: &AtomicBool) -> Result<(), CliError> {
+    if stop.load(Ordering::Relaxed) {
+        Err(CliError::failed("interrupted; there is no report"))
+    } else {
+        Ok(())
+    }
+}
+
+fn create(path: &Path) -> Result<(PathBuf, File), CliError> {
+    match File::create(path) {
+        Ok(file) => Ok((path.to_owned(), file)),
+        Err(error) => Err(CliError::usage(format!("{}: {error}", path.display()))),
+    }
+}
+
+/// The folder on a real disk for the embedded cluster's data and the baseline, if one is needed.
+fn folder(args: &BenchArgs) -> Result<Option<PathBuf>, CliError> {
+    if let Some(data) = &args.data {
+        if !data.is_dir() {
+            let data = data.display();
+            return Err(CliError::usage(format!(
+                "--data {data} is not a directory; make it first"
+            )));
+        }
+        require_real_disk(data).map_err(CliError::usage)?;
+        return Ok(Some(data.clone()));
+    }
+    if args.null && !args.floor {
+        return Ok(None);
+    }
+    if !args.target.is_empty() {
+        return if args.floor {
+            Err(CliError::usage(
+                "--floor with --target needs --data: a folder on the disk that the nodes use",
+            ))
+        } else {
+            Ok(None)
+        };
+    }
+    let is_real = |path: &PathBuf| filesystem_of(path).is_ok_and(|found| !found.in_memory);
+    let candidates = [std::env::temp_dir(), PathBuf::from(".")];
+    candidates.into_iter().find(is_real).map(Some).ok_or_else(|| {
+        CliError::usage("no real disk under the temporary folder or here; name one with --data DIR")
+    })
+}
+
+fn measure_baseline(
+    args: &BenchArgs,
+    folder: Option<&Path>,
+    io: IoBackend,
+) -> Result<Option<HardwareBaseline>, CliError> {
+    let Some(folder) = folder.filter(|_| args.floor) else { return Ok(None) };
+    note!("measuring the baseline in {} …", folder.display());
+    let floor = backend::measure_baseline(io, folder, BASELINE_TIME).map_err(|error| {
+        CliError::usage(format!("the baseline cannot be measured: {error}; see `loggos doctor`"))
+    })?;
+    if let Some(warning) = floor.warning() {
+        note!("warning: {warning}");
+    }
+    Ok(Some(floor))
+}
+
+fn own_executable() -> Result<PathBuf, CliError> {
+    std::env::current_exe()
+        .map_err(|error| CliError::failed(format!("the own executable is unknown: {error}")))
+}
+
+fn start_cluster(
+    args: &BenchArgs,
+    folder: &Path,
+    io: IoBackend,
+    stop: &AtomicBool,
+) -> Result<LocalCluster, CliError> {
+    let executable = own_executable()?;
+    let nodes = usize::from(args.local);
+    let noun = if nodes == 1 { "node" } else { "nodes" };
+    let parent = folder.to_owned();
+    let (groups, keep_data) = (args.groups, args.keep_data);
+    let preallocate_bytes = match args.preallocate_bytes {
+        Some(bytes) => bytes,
+        None => {
+            let free_bytes = filesystem_of(folder).map(|filesystem| filesystem.free_bytes);
+            preallocate_bytes_default(free_bytes.map_err(CliError::failed)?, nodes as u64)
+        }
+    };
+    note!(
+        "starting {nodes} {noun} in {}, each with {} of preallocated log …",
+        folder.display(),
+        bytes(preallocate_bytes as f64)
+    );
+    let (io, http) = (io.name(), args.http || args.protocol != Protocol::Native);
+    let options = LocalOptions {
+        executable,
+        nodes,
+        groups,
+        io,
+        preallocate_bytes,
+        parent,
+        keep_data,
+        http,
+        tls: args.local_tls,
+        tokens: args.local_tokens,
+    };
+    let cluster = LocalCluster::start(&options, stop).map_err(|error| describe_local(&error))?;
+    if groups > 1 {
+        spread_leaders(&cluster, groups)?;
+    }
+    Ok(cluster)
+}
+
+/// The leaders of several groups spread over the nodes by themselves, after a while. This is that
+/// while, so that a run has the same leaders from its beginning to its end.
+fn spread_leaders(cluster: &LocalCluster, groups: u16) -> Result<(), CliError> {
+    let client = Client::connect(cluster.addresses(), cluster.credentials().client_options());
+    let client = client.map_err(CliError::failed)?;
+    let members = client.members().map_err(CliError::failed)?;
+    for group in (0..groups).map(GroupId) {
+        let (node, _) = members[usize::from(group.0) % members.len()];
+        // A node that has just started may not be connected yet.
+        let give_up = Instant::now() + LEADER_TIMEOUT;
+        while let Err(error) = client.of_group(group).transfer_leadership(node) {
+            if Instant::now() >= give_up {
+                return Err(CliError::failed(format!("group {group}: {error}")));
+            }
+            std::thread::sleep(LEADER_RETRY);
+        }
+    }
+    Ok(())
+}
+
+fn describe_local(error: &LocalError) -> CliError {
+    let exit = match error {
+        LocalError::System { .. } | LocalError::Format { .. } => Exit::Usage,
+        LocalError::Ended { status, .. } if status.code() == Some(Exit::Disk.code().into()) => {
+            Exit::Disk
+        }
+        _ => Exit::Failed,
+    };
+    CliError::new(exit, format!("the embedded cluster: {error}"))
+}
+
+fn describe_run(error: RunError) -> CliError {
+    match error {
+        RunError::Workers(WorkerPoolError::Start(_))
+        | RunError::Follow(_)
+        | RunError::Logs(LogsError::Connections { .. })
+        | RunError::History { .. } => CliError::usage(error),
+        _ => CliError::failed(error),
+    }
+}
+
+fn describe_agents(error: AgentError) -> CliError {
+    match error {
+        AgentError::Count(_) | AgentError::Logs(LogsError::Connections { .. }) => {
+            CliError::usage(error)
+        }
+        _ => CliError::failed(error),
+    }
+}
+
+/// What was found, before it is a report.
+struct Measured {
+    run: RunResult,
+    /// It was a null server's.
+    is_null: bool,
+    /// Members, where a node told.
+    nodes: usize,
+    groups: u16,
+    batching: Option<BatchingReport>,
+    stages: Option<Vec<StageStatus>>,
+    /// How the first group's leader works with disk and network.
+    io: Option<IoBackend>,
+    server_cpu_s: Option<f64>,
+    server_rss_bytes_max: Option<u64>,
+}
+
+fn warn_of_losses(run: &RunResult, workload: &Workload) {
+    let reads_per_s = run.reads.as_ref().map_or(0.0, |reads| reads.per_s);
+    let answered_per_s = run.appends.per_s + reads_per_s;
+    if let Some(text) = run.pace.and_then(|pace| pace.warning(answered_per_s, workload.inflight)) {
+        note!("{text}");
+    }
+    if let Some(error) = &run.first_error {
+        note!("the first error met: {error}");
+    }
+}
+
+fn write_histogram(path: &Path, file: &File, run: &RunResult) -> Result<(), CliError> {
+    let mut writer = BufWriter::new(file);
+    write_interval_log(&mut writer, run.began, &run.intervals)
+        .and_then(|()| writer.flush())
+        .map_err(|error| CliError::failed(format!("{}: {error}", path.display())))
+}
+
+fn host_report(folder: Option<&Path>, io: IoBackend) -> HostReport {
+    let host = probe(folder);
+    HostReport {
+        kernel: host.kernel,
+        cpus: host.cpus,
+        cpu_model: host.cpu_model.unwrap_or_else(|| "unknown".to_owned()),
+        memory_bytes: host.memory_bytes,
+        filesystem: host.filesystem.map(|filesystem| filesystem.kind),
+        disk: host.device.map(|device| match device.model {
+            Some(model) => format!("{} ({model})", device.name),
+            None => device.name,
+        }),
+        io,
+    }
+}

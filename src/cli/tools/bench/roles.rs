@@ -1,0 +1,61 @@
+//! `loggos bench null` and `loggos bench agent`: parts of a bench that run until they are ended.
+//!
+//! Says on standard output where it listens, in one line, so that whoever started it can read it.
+
+use std::net::TcpListener;
+use std::sync::atomic::AtomicBool;
+
+use loggos_loadgen::null::NullServer;
+use loggos_loadgen::null::process::LISTENING;
+use loggos_loadgen::{agents, scratch};
+
+use crate::cli::args::{AgentArgs, JanitorArgs, ListenArgs};
+use crate::cli::error::CliError;
+use crate::cli::follow_parent;
+use crate::cli::node::backend;
+use crate::cli::output::Output;
+
+/// Runs a null server until the process is ended.
+pub(super) fn null(args: &ListenArgs) -> Result<(), CliError> {
+    let listener = listen(args)?;
+    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    // The other half is the load generator's, where they share the host.
+    let server = NullServer::start(listener, (cpus / 2).max(1)).map_err(|error| {
+        CliError::failed(format!("the null server's threads cannot be started: {error}"))
+    })?;
+    say_address(server.address())?;
+    server.wait();
+    Err(CliError::failed("the null server has ended"))
+}
+
+/// Takes part in the benches of other hosts until the process is ended.
+pub(super) fn agent(AgentArgs { listen: args, credentials }: &AgentArgs) -> Result<(), CliError> {
+    let credentials = credentials.load()?;
+    let listener = listen(args)?;
+    super::permit_files(0);
+    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let address = listener.local_addr().map_err(CliError::failed)?;
+    say_address(address)?;
+    let io = backend::choose(None, |why| note!("{why}"));
+    agents::serve(&listener, cpus, io, credentials, &AtomicBool::new(false), |line| note!("{line}"))
+        .map_err(|error| CliError::failed(format!("--listen {}: {error}", args.listen)))
+}
+
+/// Removes what a killed bench leaves.
+pub(super) fn janitor(args: &JanitorArgs) -> Result<(), CliError> {
+    scratch::watch(&args.folder, std::io::stdin(), scratch::REMOVE_MAX).map_err(CliError::failed)
+}
+
+fn listen(args: &ListenArgs) -> Result<TcpListener, CliError> {
+    if let Some(parent) = args.exit_with_parent {
+        follow_parent(parent)?;
+    }
+    TcpListener::bind(&args.listen)
+        .map_err(|error| CliError::usage(format!("--listen {}: {error}", args.listen)))
+}
+
+fn say_address(address: std::net::SocketAddr) -> Result<(), CliError> {
+    let mut output = Output::stdout();
+    output.line(&format!("{LISTENING}{address}"))?;
+    output.flush()
+}

@@ -1,0 +1,112 @@
+//! One run, or a sweep: one after the other on the same cluster, and a table of all in the end.
+//!
+//! Called by `loggos bench`. Each report is printed as soon as its run is over, so that what was
+//! measured is not lost when a later run fails.
+
+use loggos_loadgen::report::{Report, count};
+use loggos_loadgen::workload::Workload;
+
+use super::Bench;
+use crate::cli::error::CliError;
+
+/// Measures each of `workloads` in turn.
+pub(super) fn run(bench: &Bench<'_>, workloads: &[Workload]) -> Result<(), CliError> {
+    let mut output = bench.output();
+    let mut reports: Vec<Report> = Vec::with_capacity(workloads.len());
+    for (index, workload) in workloads.iter().enumerate() {
+        if workloads.len() > 1 {
+            note!("run {} of {}: {}", index + 1, workloads.len(), describe(workload));
+        }
+        let report = bench.measure(workload)?;
+        if bench.args.json {
+            output.json(&report)?;
+        } else if workloads.len() == 1 {
+            output.write(report.to_text().as_bytes())?;
+        }
+        output.flush()?;
+        reports.push(report);
+        if reports.last().is_some_and(|report| report.interrupted) {
+            break;
+        }
+    }
+    if workloads.len() > 1 && !bench.args.json {
+        output.write(table(&reports).as_bytes())?;
+        output.flush()?;
+    }
+    match reports.last() {
+        Some(report) if report.interrupted => {
+            let what = "interrupted; the report is of what was measured until then";
+            // A cluster of its own is gone with what it held.
+            let has_effect = !bench.args.target.is_empty() && report.appends.ok > 0;
+            Err(if has_effect { CliError::unknown(what) } else { CliError::failed(what) })
+        }
+        _ => reports.iter().try_for_each(super::verdict),
+    }
+}
+
+fn describe(workload: &Workload) -> String {
+    let rate = match workload.pacing {
+        loggos_loadgen::workload::Pacing::Closed => "closed loop".to_owned(),
+        loggos_loadgen::workload::Pacing::Open { rate_per_s } => {
+            format!("{} records/s", count(rate_per_s))
+        }
+    };
+    format!(
+        "{} connections x {} in flight, {} x {} B an append, {rate}",
+        workload.connections, workload.inflight, workload.records_per_append, workload.record_bytes
+    )
+}
+
+/// The columns of a sweep's table: width and heading.
+const COLUMNS: [(usize, &str); 13] = [
+    (8, "bytes"),
+    (8, "records"),
+    (5, "conns"),
+    (8, "inflight"),
+    (11, "offered/s"),
+    (11, "records/s"),
+    (9, "MB/s"),
+    (10, "p50 us"),
+    (10, "p99 us"),
+    (10, "p99.9 us"),
+    (8, "lost"),
+    (8, "gen us"),
+    (8, "srv us"),
+];
+
+/// A line for each run; what they have in common stands above it.
+fn table(reports: &[Report]) -> String {
+    let Some(first) = reports.first() else { return String::new() };
+    let headings = COLUMNS.map(|(_, heading)| heading.to_owned());
+    let rows = std::iter::once(headings).chain(reports.iter().map(cells));
+    let aligned = rows.map(|row| {
+        let cells = row.iter().zip(COLUMNS).map(|(cell, (width, _))| format!("{cell:>width$}"));
+        cells.collect::<Vec<_>>().join(" ") + "\n"
+    });
+    format!("{}\n{}", first.head_to_text(), aligned.collect::<String>())
+}
+
+/// What a run has to say in each of [`COLUMNS`].
+fn cells(report: &Report) -> [String; COLUMNS.len()] {
+    let (load, resources) = (&report.workload, &report.resources);
+    // A load of reads only has no appends to show.
+    let shown = report.reads.as_ref().filter(|_| report.appends.ok == 0);
+    let shown = shown.unwrap_or(&report.appends);
+    let latency = &shown.latency_us;
+    let us = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |us| format!("{us:.2}"));
+    [
+        load.record_bytes.to_string(),
+        load.records_per_append.to_string(),
+        load.connections.to_string(),
+        load.inflight.to_string(),
+        load.rate_per_s.map_or_else(|| "closed".to_owned(), count),
+        count(shown.records_per_s),
+        format!("{:.1}", shown.bytes_per_s / 1e6),
+        format!("{:.1}", latency.p50),
+        format!("{:.1}", latency.p99),
+        format!("{:.1}", latency.p999),
+        count((shown.failed + shown.unknown) as f64),
+        us(resources.loadgen_cpu_us_per_op),
+        us(resources.server_cpu_us_per_append),
+    ]
+}
