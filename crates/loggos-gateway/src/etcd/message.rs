@@ -139,32 +139,4 @@ macro_rules! messages {
 pub(super) use messages;
 
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-    use crate::etcd::messages::{Compare, Event, KeyValue, LeaseGrantRequest};
-
-    #[test]
-    fn requests_may_spell_names_and_numbers_either_way() {
-        let spellings = [
-            json!({"key": "YQ==", "target": "MOD", "mod_revision": "7", "other": 1}),
-            json!({"key": "YQ==", "target": 2, "modRevision": 7, "value": null}),
-        ];
-        let expected =
-            Compare { key: b"a".into(), target: 2, mod_revision: 7, ..Compare::default() };
-        for spelling in spellings {
-            assert_eq!(Compare::from_json(&spelling, &[]), Some(expected.clone()));
-        }
-        let grant = LeaseGrantRequest::from_json(&json!({"TTL": 5, "ID": "-1"}), &[]);
-        assert_eq!(grant, Some(LeaseGrantRequest { ttl: 5, id: -1 }));
-        assert_eq!(Compare::from_json(&json!({"target": "SIZE"}), &[]), None);
-    }
-
-    #[test]
-    fn responses_leave_defaults_out() {
-        let kv = Some(KeyValue { key: b"a".into(), mod_revision: 3, ..KeyValue::default() });
-        let expected = json!({"type": "DELETE", "kv": {"key": "YQ==", "mod_revision": "3"}});
-        assert_eq!(Event { kind: 1, kv, prev_kv: None }.to_json(&[]), Some(expected));
-    }
-}
+mod tests;
