@@ -15,7 +15,7 @@ use loggos_client::{Action, Client, LogId, LogStatus, ReadLevel, Secret, Token};
 use crate::accounts::{Account, Admission, Usage};
 use crate::app::App;
 use crate::connecting::Clients;
-use crate::error::{ApiError, NO_SUCH_LOG};
+use crate::error::{ApiCode, ApiError};
 
 /// The client of a request.
 #[derive(Clone, Debug)]
@@ -162,7 +162,7 @@ impl Caller {
         let client = self.client().await?;
         if let Some(log) = self.app.remembered(name) {
             match operation(client.of_log(log)).await.map_err(Into::into) {
-                Err(error) if error.code == NO_SUCH_LOG => self.app.forget(name),
+                Err(error) if error.code == ApiCode::NoSuchLog => self.app.forget(name),
                 result => return result,
             }
         }

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 use crate::app::stopped;
 use crate::body::{EVENT_STREAM, session_response};
 use crate::caller::Caller;
-use crate::error::ApiError;
+use crate::error::{ApiCode, ApiError};
 use crate::follow::resumed_from;
 use crate::limits::{APPEND_JSON_BYTES_MAX, HEARTBEAT_INTERVAL};
 use crate::request::{InQuery, Level, parse_json, read_body};
@@ -250,7 +250,8 @@ pub(crate) async fn query(
     let range =
         Range { revision: Revision(query.revision), ..Range::new(KeyRange::key(query.key)) };
     let found = space.range(range).await?;
-    let none = || ApiError::new(StatusCode::NOT_FOUND, "no_such_key", "the key does not exist");
+    let none =
+        || ApiError::new(StatusCode::NOT_FOUND, ApiCode::NoSuchKey, "the key does not exist");
     Ok(answer(found.header, key_json(found.value.kvs.first().ok_or_else(none)?)))
 }
 

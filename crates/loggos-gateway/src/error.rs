@@ -8,108 +8,177 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use loggos_client::kv::{KvError, Rejection, Revision};
 use loggos_client::{AppendError, ClientError, ErrorCode, RefuseReason, SubmitError};
-use serde_json::{Map, Value};
+use serde::Serialize;
+use serde_json::{Value, json};
 
 /// When a client that is told to come back should do so.
 pub(crate) const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
+
+/// Identifies the kind of an error, for programs to act on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ApiCode {
+    BadRequest,
+    NoSuchLog,
+    NoSuchRecord,
+    NoSuchPath,
+    NoSuchMethod,
+    OtherOrigin,
+    TooSlow,
+    TooLarge,
+    NoContentType,
+    TailMoved,
+    Fenced,
+    Trimmed,
+    Overloaded,
+    Unavailable,
+    NotFounded,
+    LimitReached,
+    DiskFull,
+    Unsupported,
+    Corrupted,
+    Internal,
+    OutcomeUnknown,
+    NoSuchKey,
+    CompareFailed,
+    Compacted,
+    NoSpace,
+    SequenceForgotten,
+    SequenceReused,
+    Unauthenticated,
+    Denied,
+    TlsRequired,
+    CertificateRequired,
+    TokenExists,
+    NoSuchToken,
+}
+
+/// The body of every error response.
+#[derive(Serialize)]
+pub(crate) struct ErrorBody<'e> {
+    error: ErrorDetails<'e>,
+}
+
+#[derive(Serialize)]
+struct ErrorDetails<'e> {
+    code: ApiCode,
+    /// An explanation for people.
+    message: &'e str,
+    /// With `tail_moved`: the log's next position.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tail: Option<u64>,
+    /// With `fenced`: the log's current fencing token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fence: Option<u64>,
+    /// With `trimmed`: the position of the oldest record. With `compacted`: the oldest revision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first: Option<u64>,
+    /// With `compare_failed`: the key's `mod_revision`, or 0 if the key does not exist.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mod_revision: Option<u64>,
+}
 
 /// A request that failed.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ApiError {
     pub(crate) status: StatusCode,
     /// For programs to act on; `docs/http.md` lists them.
-    pub(crate) code: &'static str,
+    pub(crate) code: ApiCode,
     pub(crate) message: String,
-    /// What the code's condition was compared with, by name: `tail`, `fence`, `first`.
-    current: Option<(&'static str, u64)>,
+    /// The current value that failed the request's condition. The code decides its name in JSON.
+    current: Option<u64>,
 }
 
 impl ApiError {
-    pub(crate) fn new(
-        status: StatusCode,
-        code: &'static str,
-        message: impl Into<String>,
-    ) -> ApiError {
+    pub(crate) fn new(status: StatusCode, code: ApiCode, message: impl Into<String>) -> ApiError {
         ApiError { status, code, message: message.into(), current: None }
     }
 
     pub(crate) fn bad_request(message: impl Into<String>) -> ApiError {
-        ApiError::new(StatusCode::BAD_REQUEST, "bad_request", message)
+        ApiError::new(StatusCode::BAD_REQUEST, ApiCode::BadRequest, message)
     }
 
     pub(crate) fn unauthenticated(message: impl Into<String>) -> ApiError {
-        ApiError::new(StatusCode::UNAUTHORIZED, "unauthenticated", message)
+        ApiError::new(StatusCode::UNAUTHORIZED, ApiCode::Unauthenticated, message)
     }
 
     pub(crate) fn denied(message: impl Into<String>) -> ApiError {
-        ApiError::new(StatusCode::FORBIDDEN, "denied", message)
+        ApiError::new(StatusCode::FORBIDDEN, ApiCode::Denied, message)
     }
 
     pub(crate) fn overloaded(message: impl Into<String>) -> ApiError {
-        ApiError::new(StatusCode::TOO_MANY_REQUESTS, "overloaded", message)
+        ApiError::new(StatusCode::TOO_MANY_REQUESTS, ApiCode::Overloaded, message)
     }
 
     pub(crate) fn unavailable(message: impl Into<String>) -> ApiError {
-        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message)
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, ApiCode::Unavailable, message)
     }
 
     pub(crate) fn too_large(message: impl Into<String>) -> ApiError {
-        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
+        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, ApiCode::TooLarge, message)
     }
 
     pub(crate) fn no_such_log(name: &str) -> ApiError {
-        ApiError::new(StatusCode::NOT_FOUND, NO_SUCH_LOG, format!("there is no log {name:?}"))
+        ApiError::new(
+            StatusCode::NOT_FOUND,
+            ApiCode::NoSuchLog,
+            format!("there is no log {name:?}"),
+        )
     }
 
     pub(crate) fn trimmed(first: u64) -> ApiError {
         let message = format!("the log keeps its records from position {first} on");
-        ApiError::new(StatusCode::GONE, "trimmed", message).with("first", first)
+        ApiError::new(StatusCode::GONE, ApiCode::Trimmed, message).with_current(first)
     }
 
     pub(crate) fn tail_moved(tail: u64) -> ApiError {
         let message = format!("the log's next position is {tail}");
-        ApiError::new(StatusCode::PRECONDITION_FAILED, "tail_moved", message).with("tail", tail)
+        ApiError::new(StatusCode::PRECONDITION_FAILED, ApiCode::TailMoved, message)
+            .with_current(tail)
     }
 
     pub(crate) fn fenced(fence: u64) -> ApiError {
         let message = format!("the log has taken the fencing token {fence}, which is higher");
-        ApiError::new(StatusCode::CONFLICT, FENCED, message).with("fence", fence)
+        ApiError::new(StatusCode::CONFLICT, ApiCode::Fenced, message).with_current(fence)
     }
 
     pub(crate) fn compacted(first: u64) -> ApiError {
         let message = Rejection::Compacted(Revision(first)).to_string();
-        ApiError::new(StatusCode::GONE, "compacted", message).with("first", first)
+        ApiError::new(StatusCode::GONE, ApiCode::Compacted, message).with_current(first)
     }
 
     /// `mod_revision`: that of the key, or 0 if it does not exist.
     pub(crate) fn compare_failed(mod_revision: u64) -> ApiError {
         let message = "the key is not as the condition wants it";
-        ApiError::new(StatusCode::PRECONDITION_FAILED, "compare_failed", message)
-            .with("mod_revision", mod_revision)
+        ApiError::new(StatusCode::PRECONDITION_FAILED, ApiCode::CompareFailed, message)
+            .with_current(mod_revision)
     }
 
     pub(crate) fn outcome_unknown(why: &str) -> ApiError {
         let message = format!("it may have taken effect, or may yet: {why}");
-        ApiError::new(StatusCode::GATEWAY_TIMEOUT, "outcome_unknown", message)
+        ApiError::new(StatusCode::GATEWAY_TIMEOUT, ApiCode::OutcomeUnknown, message)
     }
 
-    fn with(self, name: &'static str, value: u64) -> ApiError {
-        ApiError { current: Some((name, value)), ..self }
+    fn with_current(self, value: u64) -> ApiError {
+        ApiError { current: Some(value), ..self }
     }
 
     /// As the body of a response, or of the event that ends a stream.
     pub(crate) fn to_json(&self) -> Value {
-        let mut error = Map::new();
-        error.insert("code".to_owned(), self.code.into());
-        error.insert("message".to_owned(), self.message.as_str().into());
-        if let Some((name, value)) = self.current {
-            error.insert(name.to_owned(), value.into());
-        }
-        Value::Object(Map::from_iter([("error".to_owned(), Value::Object(error))]))
+        let current = |codes: &[ApiCode]| self.current.filter(|_| codes.contains(&self.code));
+        let error = ErrorDetails {
+            code: self.code,
+            message: &self.message,
+            tail: current(&[ApiCode::TailMoved]),
+            fence: current(&[ApiCode::Fenced]),
+            first: current(&[ApiCode::Trimmed, ApiCode::Compacted]),
+            mod_revision: current(&[ApiCode::CompareFailed]),
+        };
+        json!(ErrorBody { error })
     }
 
     fn of_server(code: ErrorCode, text: &str) -> ApiError {
-        let (status, name) = match code {
+        let (status, code) = match code {
             ErrorCode::TooLarge => return ApiError::too_large(text),
             ErrorCode::Overloaded => return ApiError::overloaded(text),
             ErrorCode::OutcomeUnknown => return ApiError::outcome_unknown(text),
@@ -124,34 +193,28 @@ impl ApiError {
             | ErrorCode::OutOfOrder
             | ErrorCode::ChangePending
             | ErrorCode::Forgotten => return ApiError::unavailable(text),
-            ErrorCode::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
-            ErrorCode::Unsupported => (StatusCode::NOT_IMPLEMENTED, "unsupported"),
-            ErrorCode::NoSuchLog => (StatusCode::NOT_FOUND, NO_SUCH_LOG),
-            ErrorCode::Corrupted => (StatusCode::INTERNAL_SERVER_ERROR, "corrupted"),
-            ErrorCode::TailMoved => (StatusCode::PRECONDITION_FAILED, "tail_moved"),
-            ErrorCode::Fenced => (StatusCode::CONFLICT, FENCED),
-            ErrorCode::LimitReached => (StatusCode::SERVICE_UNAVAILABLE, "limit_reached"),
-            ErrorCode::NotFounded => (StatusCode::SERVICE_UNAVAILABLE, NOT_FOUNDED),
-            ErrorCode::Trimmed => (StatusCode::GONE, "trimmed"),
-            ErrorCode::TokenExists => (StatusCode::CONFLICT, "token_exists"),
-            ErrorCode::NoSuchToken => (StatusCode::NOT_FOUND, "no_such_token"),
+            ErrorCode::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, ApiCode::DiskFull),
+            ErrorCode::Unsupported => (StatusCode::NOT_IMPLEMENTED, ApiCode::Unsupported),
+            ErrorCode::NoSuchLog => (StatusCode::NOT_FOUND, ApiCode::NoSuchLog),
+            ErrorCode::Corrupted => (StatusCode::INTERNAL_SERVER_ERROR, ApiCode::Corrupted),
+            ErrorCode::TailMoved => (StatusCode::PRECONDITION_FAILED, ApiCode::TailMoved),
+            ErrorCode::Fenced => (StatusCode::CONFLICT, ApiCode::Fenced),
+            ErrorCode::LimitReached => (StatusCode::SERVICE_UNAVAILABLE, ApiCode::LimitReached),
+            ErrorCode::NotFounded => (StatusCode::SERVICE_UNAVAILABLE, ApiCode::NotFounded),
+            ErrorCode::Trimmed => (StatusCode::GONE, ApiCode::Trimmed),
+            ErrorCode::TokenExists => (StatusCode::CONFLICT, ApiCode::TokenExists),
+            ErrorCode::NoSuchToken => (StatusCode::NOT_FOUND, ApiCode::NoSuchToken),
         };
-        ApiError::new(status, name, text)
+        ApiError::new(status, code, text)
     }
 }
-
-/// The code of a log that is not there.
-pub(crate) const NO_SUCH_LOG: &str = "no_such_log";
-/// The code of a writer that another one has shut out.
-pub(crate) const FENCED: &str = "fenced";
-const NOT_FOUNDED: &str = "not_founded";
 
 impl From<ClientError> for ApiError {
     fn from(error: ClientError) -> ApiError {
         match &error {
             ClientError::Options(why) => ApiError::bad_request(*why),
             ClientError::Refused { reason: RefuseReason::NotFounded, text, .. } => {
-                ApiError::new(StatusCode::SERVICE_UNAVAILABLE, NOT_FOUNDED, text)
+                ApiError::new(StatusCode::SERVICE_UNAVAILABLE, ApiCode::NotFounded, text)
             }
             ClientError::Refused { reason: RefuseReason::Unauthenticated, text, .. } => {
                 ApiError::unauthenticated(text)
@@ -196,12 +259,12 @@ impl From<KvError> for ApiError {
         let (status, code) = match rejection {
             Rejection::Compacted(first) => return ApiError::compacted(first.0),
             Rejection::TooLarge | Rejection::TooManyKeys => {
-                (StatusCode::PAYLOAD_TOO_LARGE, "too_large")
+                (StatusCode::PAYLOAD_TOO_LARGE, ApiCode::TooLarge)
             }
-            Rejection::NoSpace => (StatusCode::INSUFFICIENT_STORAGE, "no_space"),
-            Rejection::Forgotten => (StatusCode::CONFLICT, "sequence_forgotten"),
-            Rejection::SequenceReused => (StatusCode::CONFLICT, "sequence_reused"),
-            _ => (StatusCode::BAD_REQUEST, "bad_request"),
+            Rejection::NoSpace => (StatusCode::INSUFFICIENT_STORAGE, ApiCode::NoSpace),
+            Rejection::Forgotten => (StatusCode::CONFLICT, ApiCode::SequenceForgotten),
+            Rejection::SequenceReused => (StatusCode::CONFLICT, ApiCode::SequenceReused),
+            _ => (StatusCode::BAD_REQUEST, ApiCode::BadRequest),
         };
         ApiError::new(status, code, rejection.to_string())
     }
@@ -241,15 +304,15 @@ mod tests {
             let is_unknown = code == ErrorCode::OutcomeUnknown;
             for error in [append, other] {
                 assert_eq!(error.status == StatusCode::GATEWAY_TIMEOUT, is_unknown, "{error:?}");
-                assert_eq!(error.code == "outcome_unknown", is_unknown, "{error:?}");
+                assert_eq!(error.code == ApiCode::OutcomeUnknown, is_unknown, "{error:?}");
             }
         }
         let why = || "the connection has ended".to_owned();
         let unknown = ClientError::OutcomeUnknown { why: why() };
-        assert_eq!(ApiError::from(unknown.clone()).code, "outcome_unknown");
+        assert_eq!(ApiError::from(unknown.clone()).code, ApiCode::OutcomeUnknown);
         let bad = ClientError::BadAnswer { target: "a:1".to_owned(), why: why() };
-        assert_eq!(ApiError::from(bad).code, "outcome_unknown");
-        assert_eq!(ApiError::from(AppendError::Unavailable(unknown)).code, "unavailable");
+        assert_eq!(ApiError::from(bad).code, ApiCode::OutcomeUnknown);
+        assert_eq!(ApiError::from(AppendError::Unavailable(unknown)).code, ApiCode::Unavailable);
     }
 
     #[test]
@@ -268,6 +331,14 @@ mod tests {
             (trimmed.status, &trimmed.to_json()["error"]["first"]),
             (StatusCode::GONE, &Value::from(9))
         );
+    }
+
+    #[test]
+    fn key_errors_report_the_current_revision() {
+        let message = "the key is not as the condition wants it";
+        let expected = json!({"code": "compare_failed", "message": message, "mod_revision": 0});
+        assert_eq!(ApiError::compare_failed(0).to_json(), json!({"error": expected}));
+        assert_eq!(ApiError::compacted(4).to_json()["error"]["first"], 4);
     }
 
     #[test]

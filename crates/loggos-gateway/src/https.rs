@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use crate::error::ApiError;
+use crate::error::{ApiCode, ApiError};
 use crate::options::HttpsOptions;
 
 /// A connection in plain text, or decrypted.
@@ -30,7 +30,7 @@ pub(crate) async fn open(
     let mut first = [0];
     stream.peek(&mut first).await?;
     if !is_handshake(first[0]) {
-        let error = || ApiError::new(StatusCode::FORBIDDEN, "tls_required", "use https://");
+        let error = || ApiError::new(StatusCode::FORBIDDEN, ApiCode::TlsRequired, "use https://");
         return Ok((Box::new(stream), (*is_required || *verifies_clients).then(error)));
     }
     let config = certificates.server_config(vec![b"h2".to_vec(), b"http/1.1".to_vec()]);
@@ -40,6 +40,6 @@ pub(crate) async fn open(
     let is_known = subjects
         .is_some_and(|(peer, own)| peer.cluster == own.cluster && peer.role != Role::Authority);
     let why = "show a certificate of this cluster";
-    let error = || ApiError::new(StatusCode::FORBIDDEN, "certificate_required", why);
+    let error = || ApiError::new(StatusCode::FORBIDDEN, ApiCode::CertificateRequired, why);
     Ok((Box::new(stream), (*verifies_clients && !is_known).then(error)))
 }

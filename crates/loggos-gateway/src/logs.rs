@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use crate::caller::Caller;
-use crate::error::{ApiError, FENCED};
+use crate::error::{ApiCode, ApiError};
 use crate::limits::{LOGS_DEFAULT, LOGS_MAX};
 use crate::request::{InPath, InQuery, Level, fence, read_json};
 
@@ -183,7 +183,7 @@ pub(crate) async fn trim(
     match trimmed {
         Ok(first) => Ok(Json(json!({ "first": first.0 }))),
         // The client library does not hand on the token that stood in the way.
-        Err(error) if error.code == FENCED => {
+        Err(error) if error.code == ApiCode::Fenced => {
             let now = caller.find_log(&name, ReadLevel::ReadIndex).await;
             Err(now.map_or(error, |log| ApiError::fenced(log.fence)))
         }

@@ -19,7 +19,7 @@ use prometheus_client::registry::Registry;
 use tokio::time::{Instant, timeout_at};
 
 use crate::app::App;
-use crate::error::ApiError;
+use crate::error::{ApiCode, ApiError};
 use nodes::Nodes;
 
 /// How long the own node may take to answer a scrape.
@@ -42,7 +42,7 @@ pub(crate) async fn scrape(State(app): State<Arc<App>>) -> Result<Response, ApiE
         encode(&mut text, &registry).and_then(|()| encode(&mut text, app.requests.registry()));
     encoded.map_err(|_| {
         let why = "the metrics cannot be written as text";
-        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", why)
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, ApiCode::Internal, why)
     })?;
     let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE))];
     Ok((headers, text).into_response())

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::app::{App, stopped};
 use crate::body::Pieces;
 use crate::caller::Caller;
-use crate::error::ApiError;
+use crate::error::{ApiCode, ApiError};
 use crate::limits::{
     APPEND_JSON_BYTES_MAX, CHUNK_BYTES, READ_BYTES_MAX, READ_RECORDS_DEFAULT, READ_WAIT_MAX,
 };
@@ -175,7 +175,7 @@ pub(crate) async fn append(
     if is_form(&headers) {
         let why = "say what the body is: content-type application/json, or \
                    application/octet-stream for one record as it is";
-        return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "no_content_type", why));
+        return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, ApiCode::NoContentType, why));
     }
     let is_json = is_json(&headers);
     let bytes_max = if is_json { APPEND_JSON_BYTES_MAX } else { RECORD_BYTES_MAX };
@@ -321,7 +321,7 @@ pub(crate) async fn show(
         caller.with_log(&name, |log| async move { log.read(position, options).await }).await?;
     let record = batch.iter().next().ok_or_else(|| {
         let why = format!("there is no record at position {position} yet");
-        ApiError::new(StatusCode::NOT_FOUND, "no_such_record", why)
+        ApiError::new(StatusCode::NOT_FOUND, ApiCode::NoSuchRecord, why)
     })?;
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),

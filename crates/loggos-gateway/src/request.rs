@@ -18,7 +18,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use tokio::time::timeout;
 
-use crate::error::ApiError;
+use crate::error::{ApiCode, ApiError};
 use crate::limits::{BODY_TIME_MAX, DISCARDED_BYTES_MAX, JSON_BYTES_MAX};
 
 /// The parameters of the path, like the name of a log: percent-encoded, so that it may hold `/`.
@@ -113,7 +113,7 @@ pub(crate) fn check_origin(request: &Parts) -> Result<(), ApiError> {
         Ok(())
     } else {
         let why = "a page of another site may not change anything here";
-        Err(ApiError::new(StatusCode::FORBIDDEN, "other_origin", why))
+        Err(ApiError::new(StatusCode::FORBIDDEN, ApiCode::OtherOrigin, why))
     }
 }
 
@@ -166,7 +166,7 @@ pub(crate) async fn read_body(
     };
     timeout(BODY_TIME_MAX, read).await.unwrap_or_else(|_| {
         let why = format!("the body has not come within {} s", BODY_TIME_MAX.as_secs());
-        Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "too_slow", why))
+        Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, ApiCode::TooSlow, why))
     })
 }
 

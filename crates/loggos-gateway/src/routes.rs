@@ -13,7 +13,7 @@ use axum::routing::{MethodRouter, get, post};
 use crate::app::App;
 use crate::body::Permit;
 use crate::caller::Caller;
-use crate::error::ApiError;
+use crate::error::{ApiCode, ApiError};
 use crate::request::check_origin;
 use crate::{cluster, consensus, follow, logs, metrics, openapi, page, records, s2};
 
@@ -61,11 +61,15 @@ pub(crate) fn router(app: Arc<App>) -> Router {
         .fold(Router::new(), |router, (path, methods)| router.route(path, methods))
         .merge(s2::router(app.clone()))
         .fallback(|| async {
-            ApiError::new(StatusCode::NOT_FOUND, "no_such_path", "/api/v1/openapi.json lists them")
+            ApiError::new(
+                StatusCode::NOT_FOUND,
+                ApiCode::NoSuchPath,
+                "/api/v1/openapi.json lists them",
+            )
         })
         .method_not_allowed_fallback(|| async {
             let why = "this path does not take this method";
-            ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "no_such_method", why)
+            ApiError::new(StatusCode::METHOD_NOT_ALLOWED, ApiCode::NoSuchMethod, why)
         })
         .layer(from_fn_with_state(app.clone(), observe))
         .with_state(app)

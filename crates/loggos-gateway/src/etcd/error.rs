@@ -5,7 +5,7 @@ use loggos_client::ClientError;
 use loggos_client::kv::{KvError, Rejection};
 use tonic::{Code, Status};
 
-use crate::error::ApiError;
+use crate::error::{ApiCode, ApiError};
 
 const TOO_LARGE: &str = "etcdserver: request is too large";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -78,7 +78,7 @@ impl From<ApiError> for EtcdError {
     fn from(error: ApiError) -> EtcdError {
         let (code, text) = match error.status {
             StatusCode::UNAUTHORIZED => (Code::Unauthenticated, "etcdserver: invalid auth token"),
-            StatusCode::FORBIDDEN if error.code == "denied" => {
+            StatusCode::FORBIDDEN if error.code == ApiCode::Denied => {
                 (Code::PermissionDenied, "etcdserver: permission denied")
             }
             StatusCode::FORBIDDEN => (Code::PermissionDenied, &*error.message),

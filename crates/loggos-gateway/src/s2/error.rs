@@ -15,7 +15,7 @@ use s2_common::ValidationError;
 use s2_common::http::extract::HeaderRejection;
 use s2_common::record::StreamPosition;
 
-use crate::error::{ApiError, NO_SUCH_LOG, RETRY_AFTER_S};
+use crate::error::{ApiCode, ApiError, RETRY_AFTER_S};
 
 /// A message may quote the client's input, and must fit a frame.
 const MESSAGE_CHARS_MAX: usize = 1024;
@@ -96,18 +96,19 @@ impl IntoResponse for S2Error {
 impl From<ApiError> for S2Error {
     fn from(error: ApiError) -> S2Error {
         let code = match error.code {
-            NO_SUCH_LOG => return S2Error::no_stream(),
-            "bad_request" | "too_large" => ErrorCode::Invalid,
-            "unauthenticated" => ErrorCode::Authn,
-            "denied" | "other_origin" | "tls_required" | "certificate_required" => {
-                ErrorCode::PermissionDenied
-            }
-            "token_exists" => ErrorCode::ResourceAlreadyExists,
-            "too_slow" => ErrorCode::RequestTimeout,
-            "overloaded" => ErrorCode::RateLimited,
-            "limit_reached" | "disk_full" => ErrorCode::QuotaExhausted,
-            "corrupted" => ErrorCode::Storage,
-            "outcome_unknown" => ErrorCode::UpstreamTimeout,
+            ApiCode::NoSuchLog => return S2Error::no_stream(),
+            ApiCode::BadRequest | ApiCode::TooLarge => ErrorCode::Invalid,
+            ApiCode::Unauthenticated => ErrorCode::Authn,
+            ApiCode::Denied
+            | ApiCode::OtherOrigin
+            | ApiCode::TlsRequired
+            | ApiCode::CertificateRequired => ErrorCode::PermissionDenied,
+            ApiCode::TokenExists => ErrorCode::ResourceAlreadyExists,
+            ApiCode::TooSlow => ErrorCode::RequestTimeout,
+            ApiCode::Overloaded => ErrorCode::RateLimited,
+            ApiCode::LimitReached | ApiCode::DiskFull => ErrorCode::QuotaExhausted,
+            ApiCode::Corrupted => ErrorCode::Storage,
+            ApiCode::OutcomeUnknown => ErrorCode::UpstreamTimeout,
             _ => ErrorCode::Unavailable,
         };
         S2Error::new(code, error.message)
