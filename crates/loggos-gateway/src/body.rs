@@ -6,13 +6,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
+use serde::Serialize;
+use serde_json::json;
 use tokio::sync::mpsc;
 
 use crate::accounts::Admission;
+use crate::error::ApiError;
 
 /// The next piece is made once the connection has room for it.
 pub(crate) struct Pieces<I>(pub(crate) I);
@@ -67,3 +71,15 @@ impl HttpBody for Stream {
         self.0.poll_recv(context).map(|piece| piece.map(|piece| Ok(Frame::data(piece))))
     }
 }
+
+/// A JSON response whose keys are sorted by name, whatever the order of the struct's fields is.
+pub(crate) struct SortedJson<T>(pub(crate) T);
+
+impl<T: Serialize> IntoResponse for SortedJson<T> {
+    fn into_response(self) -> Response {
+        Json(json!(self.0)).into_response()
+    }
+}
+
+/// The result of a handler that responds with JSON.
+pub(crate) type JsonReply<T> = Result<SortedJson<T>, ApiError>;

@@ -12,7 +12,7 @@ use loggos_client::{
     ChangeOptions, Client, ClusterStatus, Epoch, GroupId, LogId, MemberChange, MemberRole, NodeId,
     ReadLevel,
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -128,9 +128,15 @@ pub(crate) async fn health() -> &'static str {
     "ok\n"
 }
 
+#[derive(Serialize)]
+pub(crate) struct Version {
+    name: &'static str,
+    version: &'static str,
+}
+
 /// Of the gateway. The status has those of the nodes.
-pub(crate) async fn version() -> Json<serde_json::Value> {
-    Json(json!({"name": "loggos", "version": env!("CARGO_PKG_VERSION")}))
+pub(crate) async fn version() -> Json<Version> {
+    Json(Version { name: "loggos", version: env!("CARGO_PKG_VERSION") })
 }
 
 /// The gateway can serve: the cluster answers a linearizable read, and so has a leader. In a node's

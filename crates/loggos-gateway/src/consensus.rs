@@ -6,7 +6,6 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use axum::Json;
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
@@ -17,17 +16,18 @@ use loggos_client::kv::{
     Change, Compare, DEFAULT_SPACE, Delete, Event, Field, Header, KeyRange, KeySpace, KeyValue,
     KvError, Once, OpResult, Outcome, Put, Range, Replied, Revision, Txn, TxnResult, Watch,
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use crate::app::stopped;
-use crate::body::{EVENT_STREAM, session_response};
+use crate::body::{EVENT_STREAM, JsonReply, SortedJson, session_response};
 use crate::caller::Caller;
 use crate::error::{ApiCode, ApiError};
 use crate::follow::resumed_from;
 use crate::limits::{APPEND_JSON_BYTES_MAX, HEARTBEAT_INTERVAL};
+use crate::records::Encoding;
 use crate::request::{InQuery, Level, parse_json, read_body};
 
 /// The replies to so many sequence numbers of a client are kept, up to its highest one.
@@ -58,39 +58,88 @@ fn bytes_of(
 
 // ---- answers ------------------------------------------------------------------------------------
 
-/// What every answer has, and `more`.
-fn answer(header: Header, mut more: Value) -> Json<Value> {
-    more["status"] = "ok".into();
-    more["index"] = header.slot.into();
-    more["term"] = header.term.into();
-    more["leader"] = header.leader.map(|leader| leader.0).into();
-    more["revision"] = header.revision.0.into();
-    Json(more)
+/// The fields that every successful response about keys has.
+#[derive(Serialize)]
+pub(crate) struct Consensus {
+    status: Status,
+    /// The slot of the change. For a read, the last applied slot.
+    index: u64,
+    /// The round of the current leader's ballot.
+    term: u64,
+    /// The current leader.
+    leader: Option<u16>,
+    /// The revision of the key space.
+    revision: u64,
 }
 
-/// Bytes under `name` where they are text, else under `name_base64`.
-fn put_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
-    match str::from_utf8(bytes) {
-        Ok(text) => object[name] = text.into(),
-        Err(_) => object[format!("{name}_base64")] = STANDARD.encode(bytes).into(),
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Status {
+    Ok,
+}
+
+impl From<Header> for Consensus {
+    fn from(header: Header) -> Consensus {
+        Consensus {
+            status: Status::Ok,
+            index: header.slot,
+            term: header.term,
+            leader: header.leader.map(|leader| leader.0),
+            revision: header.revision.0,
+        }
+    }
+}
+
+/// One version of a key. Bytes that are not UTF-8 are in the fields that end in `_base64`.
+#[derive(Default, Serialize)]
+struct Key {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    create_revision: Option<u64>,
+    mod_revision: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<u64>,
+    /// True in a watch event that reports a deletion, and otherwise absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<bool>,
+}
+
+fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
+    let (text, base64) = Encoding::Auto.encode(bytes);
+    (text.map(str::to_owned), base64)
+}
+
+impl From<&KeyValue> for Key {
+    fn from(kv: &KeyValue) -> Key {
+        let (key, key_base64) = text_or_base64(&kv.key);
+        let common = Key { key, key_base64, mod_revision: kv.mod_revision.0, ..Key::default() };
+        if kv.is_tombstone() {
+            return Key { deleted: Some(true), ..common };
+        }
+        let (value, value_base64) = text_or_base64(&kv.value);
+        Key {
+            value,
+            value_base64,
+            create_revision: Some(kv.create_revision.0),
+            version: Some(kv.version),
+            lease: (kv.lease.0 != 0).then_some(kv.lease.0),
+            ..common
+        }
     }
 }
 
 /// A version of a key, as the API and `loggos kv --json` print it.
 pub fn key_json(kv: &KeyValue) -> Value {
-    let mut object = json!({"mod_revision": kv.mod_revision.0});
-    put_bytes(&mut object, "key", &kv.key);
-    if kv.is_tombstone() {
-        object["deleted"] = true.into();
-        return object;
-    }
-    put_bytes(&mut object, "value", &kv.value);
-    object["create_revision"] = kv.create_revision.0.into();
-    object["version"] = kv.version.into();
-    if kv.lease.0 != 0 {
-        object["lease"] = kv.lease.0.into();
-    }
-    object
+    json!(Key::from(kv))
 }
 
 // ---- changes ------------------------------------------------------------------------------------
@@ -175,7 +224,7 @@ pub(crate) async fn propose(
     InQuery(query): InQuery<SpaceQuery>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Json<Value>, ApiError> {
+) -> JsonReply<Consensus> {
     put(&caller, query, ChangeBody::read(&caller, &headers, body).await?).await
 }
 
@@ -185,7 +234,7 @@ pub(crate) async fn compare_and_set(
     InQuery(query): InQuery<SpaceQuery>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Json<Value>, ApiError> {
+) -> JsonReply<Consensus> {
     let body = ChangeBody::read(&caller, &headers, body).await?;
     if body.if_revision.is_none() && body.if_value.is_none() {
         return Err(ApiError::bad_request("give `if_revision`, or `if_value`"));
@@ -193,14 +242,10 @@ pub(crate) async fn compare_and_set(
     put(&caller, query, body).await
 }
 
-async fn put(
-    caller: &Caller,
-    query: SpaceQuery,
-    mut body: ChangeBody,
-) -> Result<Json<Value>, ApiError> {
+async fn put(caller: &Caller, query: SpaceQuery, mut body: ChangeBody) -> JsonReply<Consensus> {
     let txn = body.put()?;
     let done = body.apply(open(caller, query.space.as_deref()).await?, txn).await?;
-    Ok(answer(done.header, json!({})))
+    Ok(SortedJson(done.header.into()))
 }
 
 fn keys_of(key: Option<String>, prefix: Option<String>) -> Result<KeyRange, ApiError> {
@@ -211,13 +256,21 @@ fn keys_of(key: Option<String>, prefix: Option<String>) -> Result<KeyRange, ApiE
     }
 }
 
+#[derive(Serialize)]
+pub(crate) struct Deleted {
+    #[serde(flatten)]
+    consensus: Consensus,
+    /// The number of deleted keys.
+    deleted: u64,
+}
+
 /// Deletes a key, or all with a prefix.
 pub(crate) async fn delete(
     caller: Caller,
     InQuery(query): InQuery<SpaceQuery>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Json<Value>, ApiError> {
+) -> JsonReply<Deleted> {
     let body = ChangeBody::read(&caller, &headers, body).await?;
     if body.value.is_some() || body.value_base64.is_some() {
         return Err(ApiError::bad_request("a deletion has no value; `if_value` is a condition"));
@@ -225,7 +278,7 @@ pub(crate) async fn delete(
     let txn = Txn::of(Delete::new(keys_of(body.key.clone(), body.prefix.clone())?));
     let done = body.apply(open(&caller, query.space.as_deref()).await?, txn).await?;
     let deleted = if let [OpResult::Delete(count, _)] = done.value.results[..] { count } else { 0 };
-    Ok(answer(done.header, json!({"deleted": deleted})))
+    Ok(SortedJson(Deleted { consensus: done.header.into(), deleted }))
 }
 
 // ---- reads --------------------------------------------------------------------------------------
@@ -241,18 +294,27 @@ pub(crate) struct KeyQuery {
     level: Level,
 }
 
+#[derive(Serialize)]
+pub(crate) struct FoundKey {
+    #[serde(flatten)]
+    consensus: Consensus,
+    #[serde(flatten)]
+    key: Key,
+}
+
 /// Reads one version of a key.
 pub(crate) async fn query(
     caller: Caller,
     InQuery(query): InQuery<KeyQuery>,
-) -> Result<Json<Value>, ApiError> {
+) -> JsonReply<FoundKey> {
     let space = open(&caller, query.space.as_deref()).await?.with_level(query.level.into());
     let range =
         Range { revision: Revision(query.revision), ..Range::new(KeyRange::key(query.key)) };
     let found = space.range(range).await?;
     let none =
         || ApiError::new(StatusCode::NOT_FOUND, ApiCode::NoSuchKey, "the key does not exist");
-    Ok(answer(found.header, key_json(found.value.kvs.first().ok_or_else(none)?)))
+    let key = found.value.kvs.first().ok_or_else(none)?.into();
+    Ok(SortedJson(FoundKey { consensus: found.header.into(), key }))
 }
 
 #[derive(Deserialize)]
@@ -271,11 +333,24 @@ pub(crate) struct RangeQuery {
     level: Level,
 }
 
+#[derive(Serialize)]
+pub(crate) struct KeyPage {
+    #[serde(flatten)]
+    consensus: Consensus,
+    keys: Vec<Key>,
+    /// The value of `from` for the next page. Absent on the last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+    /// Replaces `next` if that key is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next_base64: Option<String>,
+}
+
 /// Reads one page of the keys of a range.
 pub(crate) async fn range(
     caller: Caller,
     InQuery(query): InQuery<RangeQuery>,
-) -> Result<Json<Value>, ApiError> {
+) -> JsonReply<KeyPage> {
     let space = open(&caller, query.space.as_deref()).await?.with_level(query.level.into());
     let mut keys = KeyRange::prefix(query.prefix);
     if let Some(to) =
@@ -298,9 +373,9 @@ pub(crate) async fn range(
     };
     let Replied { header, value: (mut found, next) } = space.page(range).await?;
     let next = if found.kvs.len() as u64 > limit { found.kvs.pop().map(|kv| kv.key) } else { next };
-    let mut page = json!({"keys": found.kvs.iter().map(key_json).collect::<Vec<_>>()});
-    next.iter().for_each(|next| put_bytes(&mut page, "next", next));
-    Ok(answer(header, page))
+    let (next, next_base64) = next.as_deref().map(text_or_base64).unwrap_or_default();
+    let keys = found.kvs.iter().map(Key::from).collect();
+    Ok(SortedJson(KeyPage { consensus: header.into(), keys, next, next_base64 }))
 }
 
 #[derive(Deserialize)]

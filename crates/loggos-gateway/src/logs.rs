@@ -1,27 +1,41 @@
 //! The logs of the cluster: list, create, show, change, delete, trim, fence.
 
-use axum::Json;
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use loggos_client::{FenceToken, LogConfig, LogStatus, Position, ReadLevel, Retention};
-use serde::{Deserialize, Deserializer};
-use serde_json::{Value, json};
+use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::body::{JsonReply, SortedJson};
 use crate::caller::Caller;
 use crate::error::{ApiCode, ApiError};
 use crate::limits::{LOGS_DEFAULT, LOGS_MAX};
 use crate::request::{InPath, InQuery, Level, fence, read_json};
 
-type JsonReply = Result<Json<Value>, ApiError>;
+/// A log, as `loggos log list --json` prints it.
+#[derive(Serialize)]
+pub(crate) struct Log {
+    /// The log's number, which is never reused.
+    log: u32,
+    name: String,
+    /// The position of the oldest retained record.
+    first: u64,
+    /// The position that the next record will get.
+    tail: u64,
+    /// The highest fencing token that the log has accepted, or null if there is none.
+    fence: Option<u64>,
+    record_bytes_max: u32,
+    /// The approximate size of the retained records.
+    bytes: u64,
+    retention: Retention,
+}
 
-/// As `loggos log list --json` prints it: a fence that was never raised is null.
-pub(crate) fn to_json(log: &LogStatus) -> Value {
-    let LogStatus { log, name, first, tail, fence, record_bytes_max, bytes, retention, .. } = log;
-    json!({
-        "log": log, "name": name, "first": first, "tail": tail,
-        "fence": (*fence > 0).then_some(fence),
-        "record_bytes_max": record_bytes_max, "bytes": bytes, "retention": retention,
-    })
+impl From<LogStatus> for Log {
+    fn from(status: LogStatus) -> Log {
+        let LogStatus { log, name, first, tail, fence, record_bytes_max, bytes, retention, .. } =
+            status;
+        let fence = (fence > 0).then_some(fence);
+        Log { log, name, first, tail, fence, record_bytes_max, bytes, retention }
+    }
 }
 
 #[derive(Deserialize)]
@@ -34,17 +48,23 @@ pub(crate) struct ListQuery {
     level: Level,
 }
 
+#[derive(Serialize)]
+pub(crate) struct LogPage {
+    logs: Vec<Log>,
+    /// The value of `after` for the next page, or null on the last page.
+    next_after: Option<String>,
+}
+
 /// A page of logs, and where the next one begins, if there may be one.
-pub(crate) async fn list(caller: Caller, InQuery(query): InQuery<ListQuery>) -> JsonReply {
+pub(crate) async fn list(caller: Caller, InQuery(query): InQuery<ListQuery>) -> JsonReply<LogPage> {
     let limit = query.limit.unwrap_or(LOGS_DEFAULT).min(LOGS_MAX);
     if limit == 0 {
         return Err(ApiError::bad_request("limit is from 1 on"));
     }
     let client = caller.client().await?;
     let logs = client.list_logs_after(&query.after, limit, query.level.into()).await?;
-    let next = logs.last().filter(|_| logs.len() == limit).map(|log| log.name.clone());
-    let logs: Vec<Value> = logs.iter().map(to_json).collect();
-    Ok(Json(json!({ "logs": logs, "next_after": next })))
+    let next_after = logs.last().filter(|_| logs.len() == limit).map(|log| log.name.clone());
+    Ok(SortedJson(LogPage { logs: logs.into_iter().map(Log::from).collect(), next_after }))
 }
 
 #[derive(Deserialize)]
@@ -61,7 +81,7 @@ pub(crate) async fn create(
     caller: Caller,
     headers: HeaderMap,
     body: Body,
-) -> Result<(StatusCode, Json<Value>), ApiError> {
+) -> Result<(StatusCode, SortedJson<Log>), ApiError> {
     let CreateBody { name, record_bytes_max, retention } = read_json(&headers, body).await?;
     let named = LogConfig::named(&name);
     let config = LogConfig {
@@ -72,11 +92,11 @@ pub(crate) async fn create(
     config.validate().map_err(ApiError::bad_request)?;
     let client = caller.client().await?;
     if let Some(found) = client.find_log(&name, ReadLevel::ReadIndex).await? {
-        return Ok((StatusCode::OK, Json(to_json(&found))));
+        return Ok((StatusCode::OK, SortedJson(found.into())));
     }
     client.create_log(&config).await?;
     let created = caller.find_log(&name, ReadLevel::ReadIndex).await?;
-    Ok((StatusCode::CREATED, Json(to_json(&created))))
+    Ok((StatusCode::CREATED, SortedJson(created.into())))
 }
 
 #[derive(Deserialize)]
@@ -90,8 +110,8 @@ pub(crate) async fn show(
     caller: Caller,
     InPath(name): InPath<String>,
     InQuery(query): InQuery<LevelQuery>,
-) -> JsonReply {
-    Ok(Json(to_json(&caller.find_log(&name, query.level.into()).await?)))
+) -> JsonReply<Log> {
+    Ok(SortedJson(caller.find_log(&name, query.level.into()).await?.into()))
 }
 
 /// A limit that a request names, be it to lift it with `null`.
@@ -133,12 +153,12 @@ pub(crate) async fn change(
     InPath(name): InPath<String>,
     headers: HeaderMap,
     body: Body,
-) -> JsonReply {
+) -> JsonReply<Log> {
     let ChangeBody { retention } = read_json(&headers, body).await?;
     let found = caller.find_log(&name, ReadLevel::ReadIndex).await?;
     let retention = retention.apply(found.retention);
     caller.with_log(&name, |log| async move { log.set_retention(retention).await }).await?;
-    Ok(Json(to_json(&LogStatus { retention, ..found })))
+    Ok(SortedJson(Log { retention, ..found.into() }))
 }
 
 pub(crate) async fn delete(
@@ -151,15 +171,20 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
+#[derive(Serialize)]
+pub(crate) struct Tail {
+    tail: u64,
+}
+
 /// The next position to be given out.
 pub(crate) async fn tail(
     caller: Caller,
     InPath(name): InPath<String>,
     InQuery(query): InQuery<LevelQuery>,
-) -> JsonReply {
+) -> JsonReply<Tail> {
     let level = query.level.into();
     let tail = caller.with_log(&name, |log| async move { log.tail(level).await }).await?;
-    Ok(Json(json!({ "tail": tail.0 })))
+    Ok(SortedJson(Tail { tail: tail.0 }))
 }
 
 #[derive(Deserialize)]
@@ -170,18 +195,24 @@ pub(crate) struct TrimBody {
     fence: Option<FenceToken>,
 }
 
+#[derive(Serialize)]
+pub(crate) struct Trimmed {
+    /// The position of the oldest retained record.
+    first: u64,
+}
+
 /// Drops the records below a position; tells the oldest one that is kept.
 pub(crate) async fn trim(
     caller: Caller,
     InPath(name): InPath<String>,
     headers: HeaderMap,
     body: Body,
-) -> JsonReply {
+) -> JsonReply<Trimmed> {
     let TrimBody { before, fence } = read_json(&headers, body).await?;
     let trimmed =
         caller.with_log(&name, |log| async move { log.trim(Position(before), fence).await }).await;
     match trimmed {
-        Ok(first) => Ok(Json(json!({ "first": first.0 }))),
+        Ok(first) => Ok(SortedJson(Trimmed { first: first.0 })),
         // The client library does not hand on the token that stood in the way.
         Err(error) if error.code == ApiCode::Fenced => {
             let now = caller.find_log(&name, ReadLevel::ReadIndex).await;
@@ -198,17 +229,23 @@ pub(crate) struct FenceBody {
     token: Option<FenceToken>,
 }
 
+#[derive(Serialize)]
+pub(crate) struct Fenced {
+    tail: u64,
+    fence: u64,
+}
+
 /// Raises the fencing token without a record; tells the tail from then on.
 pub(crate) async fn raise_fence(
     caller: Caller,
     InPath(name): InPath<String>,
     headers: HeaderMap,
     body: Body,
-) -> JsonReply {
+) -> JsonReply<Fenced> {
     let FenceBody { token } = read_json(&headers, body).await?;
     let token = token.ok_or_else(|| ApiError::bad_request("token is a number from 1 on"))?;
     let tail = caller.with_log(&name, |log| async move { log.fence(token).await }).await?;
-    Ok(Json(json!({ "tail": tail.0, "fence": token.0 })))
+    Ok(SortedJson(Fenced { tail: tail.0, fence: token.0 }))
 }
 
 #[cfg(test)]

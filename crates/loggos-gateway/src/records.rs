@@ -3,7 +3,6 @@
 use std::iter::from_fn;
 use std::time::Duration;
 
-use axum::Json;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -15,11 +14,10 @@ use loggos_client::{
     Record, RecordBatch,
 };
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::app::{App, stopped};
-use crate::body::Pieces;
+use crate::body::{JsonReply, Pieces, SortedJson};
 use crate::caller::Caller;
 use crate::error::{ApiCode, ApiError};
 use crate::limits::{
@@ -48,28 +46,21 @@ pub(crate) enum Encoding {
     Base64,
 }
 
-/// Bytes of a record, or of a header.
-#[derive(Serialize)]
-struct JsonValue<'r> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<&'r str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_base64: Option<String>,
-}
-
-impl<'r> JsonValue<'r> {
-    fn new(bytes: &'r [u8], encoding: Encoding) -> JsonValue<'r> {
-        let text = std::str::from_utf8(bytes).ok();
-        let value = text.filter(|_| encoding == Encoding::Auto);
-        JsonValue { value, value_base64: value.is_none().then(|| STANDARD.encode(bytes)) }
+impl Encoding {
+    /// Returns the values of a text field and of its `_base64` twin. Exactly one of them is set.
+    pub(crate) fn encode(self, bytes: &[u8]) -> (Option<&str>, Option<String>) {
+        let text = str::from_utf8(bytes).ok().filter(|_| self == Encoding::Auto);
+        (text, text.is_none().then(|| STANDARD.encode(bytes)))
     }
 }
 
 #[derive(Serialize)]
 struct JsonHeader<'r> {
     name: &'r str,
-    #[serde(flatten)]
-    value: JsonValue<'r>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<&'r str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -80,20 +71,27 @@ struct JsonRecord<'r> {
     client_timestamp_ms: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     headers: Vec<JsonHeader<'r>>,
-    #[serde(flatten)]
-    value: JsonValue<'r>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<&'r str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
 }
 
 /// Adds `{"position":7,"timestamp_ms":…,"value":"text"}`, or the same with `value_base64`. Headers
 /// and the client's timestamp stand there if the record has any.
 pub(crate) fn write_json(record: &Record, encoding: Encoding, out: &mut Vec<u8>) {
-    let header = |(name, value)| JsonHeader { name, value: JsonValue::new(value, encoding) };
+    let header = |(name, bytes)| {
+        let (value, value_base64) = encoding.encode(bytes);
+        JsonHeader { name, value, value_base64 }
+    };
+    let (value, value_base64) = encoding.encode(&record.bytes);
     let record = JsonRecord {
         position: record.position.0,
         timestamp_ms: record.timestamp_ms,
         client_timestamp_ms: record.client_timestamp_ms,
         headers: record.headers.iter().map(header).collect(),
-        value: JsonValue::new(&record.bytes, encoding),
+        value,
+        value_base64,
     };
     serde_json::to_writer(out, &record).expect("memory takes numbers and text");
 }
@@ -164,6 +162,13 @@ impl JsonNewRecord {
     }
 }
 
+#[derive(Serialize)]
+pub(crate) struct Appended {
+    /// The position of the first record. The others follow it without gaps.
+    first: u64,
+    count: u32,
+}
+
 /// Appends the records of a JSON body, or any other body as one record.
 pub(crate) async fn append(
     caller: Caller,
@@ -171,7 +176,7 @@ pub(crate) async fn append(
     InQuery(query): InQuery<AppendQuery>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Json<Value>, ApiError> {
+) -> JsonReply<Appended> {
     if is_form(&headers) {
         let why = "say what the body is: content-type application/json, or \
                    application/octet-stream for one record as it is";
@@ -193,7 +198,7 @@ pub(crate) async fn append(
     let records = &records;
     let append = |log: Client| async move { log.append_if(options, records).await };
     let appended = caller.with_log(&name, append).await?;
-    Ok(Json(json!({ "first": appended.first.0, "count": appended.count })))
+    Ok(SortedJson(Appended { first: appended.first.0, count: appended.count }))
 }
 
 #[derive(Deserialize)]
@@ -209,6 +214,16 @@ pub(crate) struct ReadQuery {
     wait_ms: u64,
     #[serde(default)]
     encoding: Encoding,
+}
+
+#[derive(Serialize)]
+struct RecordPage<'r> {
+    /// The position to continue reading from.
+    next: u64,
+    /// The log's next position, as far as the responding node knows.
+    tail: u64,
+    // Must stay the last field: `render` streams the records into the open array.
+    records: Vec<JsonRecord<'r>>,
 }
 
 /// Records from a position or a time on, or from the oldest that is kept.
@@ -281,10 +296,13 @@ async fn read_until(
 
 /// `{"next":…,"tail":…,"records":[…]}`, made while the client takes it.
 fn render(batch: &RecordBatch, encoding: Encoding) -> Response {
+    const PAGE_END: &[u8] = b"]}";
     // They share the memory of the batch.
     let mut records = batch.iter().collect::<Vec<Record>>().into_iter();
-    let (next, tail) = (batch.next(), batch.tail().max(batch.next()));
-    let mut piece = format!("{{\"next\":{next},\"tail\":{tail},\"records\":[").into_bytes();
+    let (next, tail) = (batch.next().0, batch.tail().max(batch.next()).0);
+    let empty = RecordPage { next, tail, records: Vec::new() };
+    let mut piece = serde_json::to_vec(&empty).expect("numbers always serialize");
+    piece.truncate(piece.len() - PAGE_END.len());
     let mut separator = "";
     let mut has_ended = false;
     let pieces = from_fn(move || {
@@ -299,7 +317,7 @@ fn render(batch: &RecordBatch, encoding: Encoding) -> Response {
                     separator = ",";
                 }
                 None => {
-                    piece.extend_from_slice(b"]}");
+                    piece.extend_from_slice(PAGE_END);
                     has_ended = true;
                 }
             }
@@ -338,13 +356,35 @@ pub(crate) struct EntriesQuery {
     log: Option<String>,
 }
 
+#[derive(Serialize)]
+pub(crate) struct EntryPage {
+    entries: Vec<Entry>,
+    next_index: u64,
+}
+
+#[derive(Serialize)]
+struct Entry {
+    /// The record's position.
+    index: u64,
+    /// The round of the current leader's ballot. Records store no ballot, so this number rises with
+    /// each election.
+    term: u64,
+    /// When the record arrived, in milliseconds since 1970.
+    timestamp: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command: Option<String>,
+    /// Replaces `command` if the record is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command_base64: Option<String>,
+}
+
 /// A range of a log, both ends included, in the words of other replicated logs: index, command.
 /// A record keeps no ballot, since each new leader may choose it again in a higher one. So `term`
 /// is the round of the present leader.
 pub(crate) async fn entries(
     caller: Caller,
     InQuery(query): InQuery<EntriesQuery>,
-) -> Result<Json<Value>, ApiError> {
+) -> JsonReply<EntryPage> {
     let EntriesQuery { start_index, end_index, log } = query;
     let name = log.as_deref().unwrap_or("default");
     let start = start_index.unwrap_or(0);
@@ -365,20 +405,20 @@ pub(crate) async fn entries(
     };
     let (batch, term) = caller.with_log(name, read).await?;
     let in_range = |record: &Record| end_index.is_none_or(|end| record.position.0 <= end);
-    let entries: Vec<Value> =
+    let entries: Vec<Entry> =
         batch.iter().take_while(in_range).map(|record| entry(&record, term)).collect();
-    let next = batch.first().0 + entries.len() as u64;
-    Ok(Json(json!({ "entries": entries, "next_index": next })))
+    let next_index = batch.first().0 + entries.len() as u64;
+    Ok(SortedJson(EntryPage { entries, next_index }))
 }
 
-fn entry(record: &Record, term: u64) -> Value {
-    let (index, at) = (record.position.0, record.timestamp_ms);
-    match std::str::from_utf8(&record.bytes) {
-        Ok(text) => json!({ "index": index, "term": term, "timestamp": at, "command": text }),
-        Err(_) => {
-            let command = STANDARD.encode(&record.bytes);
-            json!({ "index": index, "term": term, "timestamp": at, "command_base64": command })
-        }
+fn entry(record: &Record, term: u64) -> Entry {
+    let (command, command_base64) = Encoding::Auto.encode(&record.bytes);
+    Entry {
+        index: record.position.0,
+        term,
+        timestamp: record.timestamp_ms,
+        command: command.map(str::to_owned),
+        command_base64,
     }
 }
 
