@@ -33,12 +33,23 @@ const CHANGE_TIME_MAX: Duration = Duration::from_secs(20);
 
 const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What `loggos status --json` prints.
+/// Returns the status that each member reports, as `loggos status --json` prints it.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/cluster/status", tag = "cluster",
+    responses((status = 200, description = "OK", body = Object)),
+))]
 pub(crate) async fn status(State(app): State<Arc<App>>) -> Result<Json<ClusterStatus>, ApiError> {
     Ok(Json(Arc::unwrap_or_clone(app.cluster_status().await?)))
 }
 
-/// The status every second, as Server-Sent Events; an error in its place while there is none.
+/// Streams the status every second as Server-Sent Events.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/cluster/events", tag = "cluster",
+    responses((
+        status = 200, body = String, content_type = "text/event-stream",
+        description = "One event per second, with the status or an Error as its data.",
+    )),
+))]
 pub(crate) async fn events(caller: Caller) -> Result<Response, ApiError> {
     let (pieces, response) = session_response(EVENT_STREAM, caller.admit_follower()?);
     let mut stop = caller.app.stop.clone();
@@ -60,16 +71,28 @@ pub(crate) async fn events(caller: Caller) -> Result<Response, ApiError> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct AddBody {
+    #[cfg_attr(test, schema(minimum = 1))]
     node: u16,
     address: String,
     #[serde(default)]
+    #[cfg_attr(test, schema(schema_with = crate::openapi::member_role))]
     role: MemberRole,
+    #[cfg_attr(test, schema(minimum = 1))]
     replaces: Option<u16>,
+    /// Start the change only if the cluster is in this epoch.
     if_epoch: Option<u32>,
 }
 
-/// Does what `loggos member add` does, or `member replace`.
+/// Adds a running node that was formatted with `loggos format --join`.
+///
+/// Works like `loggos member add` or `loggos member replace`. Repeat the request until it succeeds.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/cluster/add-node", tag = "cluster",
+    request_body = inline(AddBody),
+    responses((status = 200, description = "OK", body = Object)),
+))]
 pub(crate) async fn add_node(
     caller: Caller,
     headers: HeaderMap,
@@ -88,12 +111,20 @@ pub(crate) async fn add_node(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct RemoveBody {
+    #[cfg_attr(test, schema(minimum = 1))]
     node: u16,
+    /// Start the change only if the cluster is in this epoch.
     if_epoch: Option<u32>,
 }
 
-/// Does what `loggos member remove` does.
+/// Removes a member permanently, like `loggos member remove`. The request is safe to repeat.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/cluster/remove-node", tag = "cluster",
+    request_body = inline(RemoveBody),
+    responses((status = 200, description = "OK", body = Object)),
+))]
 pub(crate) async fn remove_node(
     caller: Caller,
     headers: HeaderMap,
@@ -123,24 +154,41 @@ pub(crate) async fn change_members(
     Ok(client.change_members(steps, options, |_, _| {}).await?)
 }
 
-/// The gateway runs. Says nothing of the cluster: restarting the gateway would not help that.
+/// Reports that the gateway is running.
+///
+/// Ignores the state of the cluster, which a restart of the gateway would not improve.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/healthz", tag = "cluster",
+    responses((status = 200, description = "OK", body = String)),
+))]
 pub(crate) async fn health() -> &'static str {
     "ok\n"
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Version {
     name: &'static str,
     version: &'static str,
 }
 
-/// Of the gateway. The status has those of the nodes.
+/// Returns the gateway's name and version. The nodes' versions are in the cluster status.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/version", tag = "cluster",
+    responses((status = 200, description = "OK", body = inline(Version))),
+))]
 pub(crate) async fn version() -> Json<Version> {
     Json(Version { name: "loggos", version: env!("CARGO_PKG_VERSION") })
 }
 
-/// The gateway can serve: the cluster answers a linearizable read, and so has a leader. In a node's
-/// process that node must also keep up, so that a rolling restart waits for it.
+/// Reports whether the cluster serves linearizable reads, which requires a leader.
+///
+/// A gateway inside a node also requires that node to have caught up, so that a rolling restart
+/// waits for it.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/readyz", tag = "cluster",
+    responses((status = 200, description = "OK", body = String)),
+))]
 pub(crate) async fn ready(State(app): State<Arc<App>>) -> Result<&'static str, ApiError> {
     if *app.stop.borrow() {
         return Err(ApiError::unavailable("the gateway is ending"));

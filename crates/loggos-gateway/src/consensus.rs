@@ -60,13 +60,16 @@ fn bytes_of(
 
 /// The fields that every successful response about keys has.
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Consensus {
+    #[cfg_attr(test, schema(inline))]
     status: Status,
     /// The slot of the change. For a read, the last applied slot.
     index: u64,
     /// The round of the current leader's ballot.
     term: u64,
-    /// The current leader.
+    /// The node number of the current leader, or null if none is known.
+    #[cfg_attr(test, schema(required))]
     leader: Option<u16>,
     /// The revision of the key space.
     revision: u64,
@@ -74,6 +77,7 @@ pub(crate) struct Consensus {
 
 #[derive(Serialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 enum Status {
     Ok,
 }
@@ -92,6 +96,7 @@ impl From<Header> for Consensus {
 
 /// One version of a key. Bytes that are not UTF-8 are in the fields that end in `_base64`.
 #[derive(Default, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Key {
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
@@ -108,8 +113,8 @@ struct Key {
     version: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     lease: Option<u64>,
-    /// True in a watch event that reports a deletion, and otherwise absent.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(schema_with = crate::openapi::deletion_flag))]
     deleted: Option<bool>,
 }
 
@@ -146,20 +151,29 @@ pub fn key_json(kv: &KeyValue) -> Value {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(crate) struct SpaceQuery {
+    /// The name of the key space.
+    #[cfg_attr(test, param(default = json!(DEFAULT_SPACE)))]
     space: Option<String>,
 }
 
-/// The body of any change. Each path refuses the fields that it has no use for.
+/// The body of any change. Each path rejects the fields that it does not use.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Change))]
 struct ChangeBody {
     key: Option<String>,
+    /// For a deletion, an alternative to `key`.
     prefix: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
+    /// Apply the change only if this is the key's `mod_revision`. 0 means that the key must not
+    /// exist.
     if_revision: Option<u64>,
+    /// Apply the change only if the key has this value.
     if_value: Option<String>,
+    /// Together with `sequence`, makes the change take effect only once.
     client_id: Option<String>,
     sequence: Option<u64>,
 }
@@ -219,6 +233,12 @@ impl ChangeBody {
 }
 
 /// Sets a key to a value.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/consensus/propose", tag = "keys",
+    params(SpaceQuery),
+    request_body = ChangeBody,
+    responses((status = 200, description = "OK", body = Consensus)),
+))]
 pub(crate) async fn propose(
     caller: Caller,
     InQuery(query): InQuery<SpaceQuery>,
@@ -228,7 +248,13 @@ pub(crate) async fn propose(
     put(&caller, query, ChangeBody::read(&caller, &headers, body).await?).await
 }
 
-/// The same, which must have a condition.
+/// Sets a key to a value if a condition holds. The condition is required.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/consensus/compare-and-set", tag = "keys",
+    params(SpaceQuery),
+    request_body = ChangeBody,
+    responses((status = 200, description = "OK", body = Consensus)),
+))]
 pub(crate) async fn compare_and_set(
     caller: Caller,
     InQuery(query): InQuery<SpaceQuery>,
@@ -257,6 +283,7 @@ fn keys_of(key: Option<String>, prefix: Option<String>) -> Result<KeyRange, ApiE
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Deleted {
     #[serde(flatten)]
     consensus: Consensus,
@@ -264,7 +291,13 @@ pub(crate) struct Deleted {
     deleted: u64,
 }
 
-/// Deletes a key, or all with a prefix.
+/// Deletes a key, or all keys with a prefix.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/consensus/delete", tag = "keys",
+    params(SpaceQuery),
+    request_body = ChangeBody,
+    responses((status = 200, description = "OK", body = inline(Deleted))),
+))]
 pub(crate) async fn delete(
     caller: Caller,
     InQuery(query): InQuery<SpaceQuery>,
@@ -285,16 +318,24 @@ pub(crate) async fn delete(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(crate) struct KeyQuery {
+    /// The name of the key space.
+    #[cfg_attr(test, param(default = json!(DEFAULT_SPACE)))]
     space: Option<String>,
+    /// The key to read.
     key: String,
+    /// Read as of this revision. Defaults to the newest.
     #[serde(default)]
     revision: u64,
+    /// The read level: `read-index` and `lease` are linearizable, and `local` may be stale.
     #[serde(default)]
+    #[cfg_attr(test, param(inline))]
     level: Level,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FoundKey {
     #[serde(flatten)]
     consensus: Consensus,
@@ -303,6 +344,11 @@ pub(crate) struct FoundKey {
 }
 
 /// Reads one version of a key.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/consensus/query", tag = "keys",
+    params(KeyQuery),
+    responses((status = 200, description = "OK", body = inline(FoundKey))),
+))]
 pub(crate) async fn query(
     caller: Caller,
     InQuery(query): InQuery<KeyQuery>,
@@ -319,21 +365,36 @@ pub(crate) async fn query(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(crate) struct RangeQuery {
+    /// The name of the key space.
+    #[cfg_attr(test, param(default = json!(DEFAULT_SPACE)))]
     space: Option<String>,
+    /// Read only the keys with this prefix.
     #[serde(default)]
     prefix: String,
+    /// The first key to read, such as the previous page's `next`.
     from: Option<String>,
-    to: Option<String>,
+    /// Replaces `from` for a key that is not UTF-8.
     from_base64: Option<String>,
+    /// Stop before this key.
+    to: Option<String>,
+    /// The maximum number of keys.
+    #[cfg_attr(test, param(
+        value_type = Option<u64>, minimum = 1, default = json!(RANGE_KEYS_DEFAULT),
+    ))]
     limit: Option<NonZeroU64>,
+    /// Read as of this revision. Defaults to the newest.
     #[serde(default)]
     revision: u64,
+    /// The read level: `read-index` and `lease` are linearizable, and `local` may be stale.
     #[serde(default)]
+    #[cfg_attr(test, param(inline))]
     level: Level,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct KeyPage {
     #[serde(flatten)]
     consensus: Consensus,
@@ -346,7 +407,12 @@ pub(crate) struct KeyPage {
     next_base64: Option<String>,
 }
 
-/// Reads one page of the keys of a range.
+/// Reads one page of a range of keys.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/consensus/range", tag = "keys",
+    params(RangeQuery),
+    responses((status = 200, description = "OK", body = inline(KeyPage))),
+))]
 pub(crate) async fn range(
     caller: Caller,
     InQuery(query): InQuery<RangeQuery>,
@@ -380,14 +446,29 @@ pub(crate) async fn range(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(crate) struct WatchQuery {
+    /// The name of the key space.
+    #[cfg_attr(test, param(default = json!(DEFAULT_SPACE)))]
     space: Option<String>,
+    /// Watch only this key. Cannot be combined with `prefix`.
     key: Option<String>,
+    /// Watch all keys with this prefix.
     prefix: Option<String>,
+    /// The first revision to report. Defaults to the next one. `Last-Event-ID` overrides it.
     from: Option<u64>,
 }
 
-/// Streams the changes of keys as Server-Sent Events: one for each revision, which is its id.
+/// Streams the changes of keys as Server-Sent Events.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/consensus/watch", tag = "keys",
+    params(WatchQuery),
+    responses((
+        status = 200, body = String, content_type = "text/event-stream",
+        description = "One event per revision, with the revision as its id and a list of Key as \
+                       its data. An `error` event ends the stream.",
+    )),
+))]
 pub(crate) async fn watch(
     caller: Caller,
     InQuery(query): InQuery<WatchQuery>,

@@ -17,6 +17,7 @@ pub(crate) const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
 /// Identifies the kind of an error, for programs to act on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) enum ApiCode {
     BadRequest,
     NoSuchLog,
@@ -55,12 +56,16 @@ pub(crate) enum ApiCode {
 
 /// The body of every error response.
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Error))]
 pub(crate) struct ErrorBody<'e> {
+    #[cfg_attr(test, schema(inline))]
     error: ErrorDetails<'e>,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct ErrorDetails<'e> {
+    #[cfg_attr(test, schema(inline))]
     code: ApiCode,
     /// An explanation for people.
     message: &'e str,

@@ -32,11 +32,20 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(crate) struct FollowQuery {
+    /// The first position to read, or `tail` for new records only. Defaults to the oldest retained
+    /// record.
+    #[cfg_attr(test, param(value_type = Option<crate::openapi::PositionOrTail>, inline))]
     from: Option<From>,
+    /// Continue at the oldest retained record if the next record was trimmed.
     #[serde(default)]
+    #[cfg_attr(test, param(default = false))]
     skip_trimmed: bool,
+    /// `auto` returns `value` for UTF-8 and otherwise `value_base64`. `base64` always returns
+    /// `value_base64`.
     #[serde(default)]
+    #[cfg_attr(test, param(inline))]
     encoding: Encoding,
 }
 
@@ -66,7 +75,25 @@ pub(crate) fn resumed_from(headers: &HeaderMap) -> Result<Option<u64>, ApiError>
     position.map(Some).ok_or_else(|| ApiError::bad_request("last-event-id is no position"))
 }
 
-/// Streams the log's records as they are appended.
+/// Streams a log's records as Server-Sent Events while they are appended.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/logs/{name}/follow", tag = "records",
+    params(
+        crate::openapi::LogName,
+        FollowQuery,
+        (
+            "Last-Event-ID" = Option<u64>, Header, nullable = false,
+            description = "Resume after this position. Browsers send it when they reconnect. \
+                           It overrides `from`.",
+        ),
+    ),
+    responses((
+        status = 200, body = String, content_type = "text/event-stream",
+        description = "One event per record, with the position as its id and a Record as its \
+                       data. An idle stream carries a comment every 10 s. An `error` event ends \
+                       the stream.",
+    )),
+))]
 pub(crate) async fn follow(
     caller: Caller,
     InPath(name): InPath<String>,

@@ -13,6 +13,7 @@ use crate::request::{InPath, InQuery, Level, fence, read_json};
 
 /// A log, as `loggos log list --json` prints it.
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Log {
     /// The log's number, which is never reused.
     log: u32,
@@ -22,10 +23,13 @@ pub(crate) struct Log {
     /// The position that the next record will get.
     tail: u64,
     /// The highest fencing token that the log has accepted, or null if there is none.
+    #[cfg_attr(test, schema(required, minimum = 1))]
     fence: Option<u64>,
+    #[cfg_attr(test, schema(minimum = 1))]
     record_bytes_max: u32,
     /// The approximate size of the retained records.
     bytes: u64,
+    #[cfg_attr(test, schema(value_type = RetentionChange))]
     retention: Retention,
 }
 
@@ -40,22 +44,35 @@ impl From<LogStatus> for Log {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(crate) struct ListQuery {
+    /// List only the logs whose names sort after this one.
     #[serde(default)]
     after: String,
+    /// The maximum number of logs.
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000, default = json!(LOGS_DEFAULT)))]
     limit: Option<usize>,
+    /// The read level: `read-index` and `lease` are linearizable, and `local` may be stale.
     #[serde(default)]
+    #[cfg_attr(test, param(inline))]
     level: Level,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct LogPage {
     logs: Vec<Log>,
     /// The value of `after` for the next page, or null on the last page.
+    #[cfg_attr(test, schema(required))]
     next_after: Option<String>,
 }
 
-/// A page of logs, and where the next one begins, if there may be one.
+/// Lists the logs, sorted by name.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/logs", tag = "logs",
+    params(ListQuery),
+    responses((status = 200, description = "OK", body = inline(LogPage))),
+))]
 pub(crate) async fn list(caller: Caller, InQuery(query): InQuery<ListQuery>) -> JsonReply<LogPage> {
     let limit = query.limit.unwrap_or(LOGS_DEFAULT).min(LOGS_MAX);
     if limit == 0 {
@@ -69,14 +86,25 @@ pub(crate) async fn list(caller: Caller, InQuery(query): InQuery<ListQuery>) -> 
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct CreateBody {
+    #[cfg_attr(test, schema(pattern = "^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$", max_length = 255))]
     name: String,
+    #[cfg_attr(test, schema(minimum = 1, maximum = 1048576, default = 1048576))]
     record_bytes_max: Option<u32>,
     #[serde(default)]
     retention: RetentionChange,
 }
 
-/// A log of this name, new (201) or there before (200) and left as it is.
+/// Creates a log. An existing log with this name is left unchanged.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/logs", tag = "logs",
+    request_body = inline(CreateBody),
+    responses(
+        (status = 200, description = "The log already existed", body = Log),
+        (status = 201, description = "Created", body = Log),
+    ),
+))]
 pub(crate) async fn create(
     caller: Caller,
     headers: HeaderMap,
@@ -101,11 +129,20 @@ pub(crate) async fn create(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(crate) struct LevelQuery {
+    /// The read level: `read-index` and `lease` are linearizable, and `local` may be stale.
     #[serde(default)]
+    #[cfg_attr(test, param(inline))]
     level: Level,
 }
 
+/// Returns the state and the settings of a log.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/logs/{name}", tag = "logs",
+    params(crate::openapi::LogName, LevelQuery),
+    responses((status = 200, description = "OK", body = Log)),
+))]
 pub(crate) async fn show(
     caller: Caller,
     InPath(name): InPath<String>,
@@ -119,15 +156,20 @@ fn named<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<u64>>, D::E
     Option::deserialize(from).map(Some)
 }
 
-/// The limits that change; those that are not named stay.
+/// How much of a log is kept. A record is kept as long as all of these limits permit. In a request,
+/// an omitted limit stays unchanged and null removes a limit.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Retention))]
 pub(crate) struct RetentionChange {
-    #[serde(deserialize_with = "named")]
+    #[serde(default, deserialize_with = "named")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     age_s: Option<Option<u64>>,
-    #[serde(deserialize_with = "named")]
+    #[serde(default, deserialize_with = "named")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     bytes: Option<Option<u64>>,
-    #[serde(deserialize_with = "named")]
+    #[serde(default, deserialize_with = "named")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     records: Option<Option<u64>>,
 }
 
@@ -143,11 +185,18 @@ impl RetentionChange {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ChangeBody {
     retention: RetentionChange,
 }
 
-/// Changes how much of the log is kept.
+/// Changes how much of a log is kept. Omitted limits stay unchanged, and null removes a limit.
+#[cfg_attr(test, utoipa::path(
+    patch, path = "/api/v1/logs/{name}", tag = "logs",
+    params(crate::openapi::LogName),
+    request_body = inline(ChangeBody),
+    responses((status = 200, description = "OK", body = Log)),
+))]
 pub(crate) async fn change(
     caller: Caller,
     InPath(name): InPath<String>,
@@ -161,6 +210,12 @@ pub(crate) async fn change(
     Ok(SortedJson(Log { retention, ..found.into() }))
 }
 
+/// Deletes a log with all of its records.
+#[cfg_attr(test, utoipa::path(
+    delete, path = "/api/v1/logs/{name}", tag = "logs",
+    params(crate::openapi::LogName),
+    responses((status = 204, description = "Deleted")),
+))]
 pub(crate) async fn delete(
     caller: Caller,
     InPath(name): InPath<String>,
@@ -172,11 +227,17 @@ pub(crate) async fn delete(
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Tail {
     tail: u64,
 }
 
-/// The next position to be given out.
+/// Returns the position that the next record will get.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/logs/{name}/tail", tag = "logs",
+    params(crate::openapi::LogName, LevelQuery),
+    responses((status = 200, description = "OK", body = inline(Tail))),
+))]
 pub(crate) async fn tail(
     caller: Caller,
     InPath(name): InPath<String>,
@@ -189,19 +250,29 @@ pub(crate) async fn tail(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TrimBody {
+    /// The first position to keep.
     before: u64,
     #[serde(default, deserialize_with = "fence")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     fence: Option<FenceToken>,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Trimmed {
     /// The position of the oldest retained record.
     first: u64,
 }
 
-/// Drops the records below a position; tells the oldest one that is kept.
+/// Drops the records below a position. The request is safe to repeat.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/logs/{name}/trim", tag = "logs",
+    params(crate::openapi::LogName),
+    request_body = inline(TrimBody),
+    responses((status = 200, description = "OK", body = inline(Trimmed))),
+))]
 pub(crate) async fn trim(
     caller: Caller,
     InPath(name): InPath<String>,
@@ -224,18 +295,28 @@ pub(crate) async fn trim(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FenceBody {
     #[serde(deserialize_with = "fence")]
+    #[cfg_attr(test, schema(value_type = u64, minimum = 1))]
     token: Option<FenceToken>,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Fenced {
     tail: u64,
+    #[cfg_attr(test, schema(minimum = 1))]
     fence: u64,
 }
 
-/// Raises the fencing token without a record; tells the tail from then on.
+/// Raises a log's fencing token. Later appends with a lower token, or without one, are rejected.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/logs/{name}/fence", tag = "logs",
+    params(crate::openapi::LogName),
+    request_body = inline(FenceBody),
+    responses((status = 200, description = "OK", body = inline(Fenced))),
+))]
 pub(crate) async fn raise_fence(
     caller: Caller,
     InPath(name): InPath<String>,

@@ -25,7 +25,13 @@ use nodes::Nodes;
 /// How long the own node may take to answer a scrape.
 const OWN_NODE_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Answers a scrape. Nodes that do not answer are told as `loggos_up` 0; the scrape succeeds.
+/// Returns metrics in the Prometheus text format.
+///
+/// A node that does not respond is reported as `loggos_up` 0, and the scrape still succeeds.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/metrics", tag = "cluster",
+    responses((status = 200, description = "OK", body = String)),
+))]
 pub(crate) async fn scrape(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     let mut registry = Registry::with_prefix("loggos");
     registry.register_collector(Box::new(Nodes(statuses(&app).await)));

@@ -28,16 +28,17 @@ use crate::request::{
 };
 
 /// The largest record of any log.
-const RECORD_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const RECORD_BYTES_MAX: usize = 1024 * 1024;
 /// The most records in one append, and in one read.
-const RECORDS_MAX: u32 = 16 * 1024;
+pub(crate) const RECORDS_MAX: u32 = 16 * 1024;
 
 /// When the record arrived, beside a record that is the whole body.
 const TIMESTAMP_HEADER: HeaderName = HeaderName::from_static("loggos-timestamp-ms");
 
-/// How bytes stand in JSON.
+/// How bytes are represented in JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(default = "auto"))]
 pub(crate) enum Encoding {
     /// As text where they are UTF-8, else in base64.
     #[default]
@@ -64,12 +65,17 @@ struct JsonHeader<'r> {
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Record))]
 struct JsonRecord<'r> {
     position: u64,
+    /// When the record arrived, in milliseconds since 1970.
     timestamp_ms: u64,
+    /// The time that the writer gave the record, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     client_timestamp_ms: Option<u64>,
+    /// The headers, in the writer's order. The header `key` is the record's key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schema(value_type = Vec<JsonNewHeader>))]
     headers: Vec<JsonHeader<'r>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<&'r str>,
@@ -98,22 +104,31 @@ pub(crate) fn write_json(record: &Record, encoding: Encoding, out: &mut Vec<u8>)
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(crate) struct AppendQuery {
+    /// Append only if this is the log's next position, and otherwise fail with 412.
     if_tail: Option<u64>,
+    /// The writer's fencing token. The append fails with 409 if the log has accepted a higher one.
     #[serde(default, deserialize_with = "fence")]
+    #[cfg_attr(test, param(value_type = Option<u64>, minimum = 1))]
     fence: Option<FenceToken>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct AppendBody {
+    #[cfg_attr(test, schema(min_items = 1, max_items = 16384))]
     records: Vec<JsonNewRecord>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = NewRecord))]
 struct JsonNewRecord {
+    /// The time that the writer gave the record, in milliseconds since 1970.
     client_timestamp_ms: Option<u64>,
+    /// The headers, in the writer's order. The header `key` is the record's key.
     #[serde(default)]
     headers: Vec<JsonNewHeader>,
     value: Option<String>,
@@ -122,6 +137,7 @@ struct JsonNewRecord {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Header))]
 struct JsonNewHeader {
     name: String,
     value: Option<String>,
@@ -163,13 +179,28 @@ impl JsonNewRecord {
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Appended {
     /// The position of the first record. The others follow it without gaps.
     first: u64,
+    #[cfg_attr(test, schema(minimum = 1))]
     count: u32,
 }
 
-/// Appends the records of a JSON body, or any other body as one record.
+/// Appends records atomically, in the given order.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/logs/{name}/records", tag = "records",
+    params(crate::openapi::LogName, AppendQuery),
+    request_body(
+        description = "JSON with one or more records. A body of any other type is one record.",
+        content(
+            (inline(AppendBody) = "application/json"),
+            (serde_json::Value = "application/octet-stream"),
+            (String = "text/plain"),
+        ),
+    ),
+    responses((status = 200, description = "OK", body = inline(Appended))),
+))]
 pub(crate) async fn append(
     caller: Caller,
     InPath(name): InPath<String>,
@@ -203,20 +234,33 @@ pub(crate) async fn append(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(crate) struct ReadQuery {
+    /// The first position to read. Defaults to the oldest retained record.
     from: Option<u64>,
-    /// Begin with the first record that arrived at this time or later.
+    /// Start at the first record that arrived at or after this time, in milliseconds since 1970.
+    /// Cannot be combined with `from`.
     since_ms: Option<u64>,
+    /// The maximum number of records. Fewer are returned if they exceed 1 MiB together.
+    #[cfg_attr(test, param(minimum = 1, maximum = 16384, default = json!(READ_RECORDS_DEFAULT)))]
     limit: Option<u32>,
+    /// How long to wait for the first record if there is none yet.
     #[serde(default)]
-    level: Level,
-    #[serde(default)]
+    #[cfg_attr(test, param(maximum = 60000, default = 0))]
     wait_ms: u64,
+    /// The read level: `read-index` and `lease` are linearizable, and `local` may be stale.
     #[serde(default)]
+    #[cfg_attr(test, param(inline))]
+    level: Level,
+    /// `auto` returns `value` for UTF-8 and otherwise `value_base64`. `base64` always returns
+    /// `value_base64`.
+    #[serde(default)]
+    #[cfg_attr(test, param(inline))]
     encoding: Encoding,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct RecordPage<'r> {
     /// The position to continue reading from.
     next: u64,
@@ -226,7 +270,12 @@ struct RecordPage<'r> {
     records: Vec<JsonRecord<'r>>,
 }
 
-/// Records from a position or a time on, or from the oldest that is kept.
+/// Reads records, starting at a position, at a time or at the oldest retained record.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/logs/{name}/records", tag = "records",
+    params(crate::openapi::LogName, ReadQuery),
+    responses((status = 200, description = "OK", body = inline(RecordPage))),
+))]
 pub(crate) async fn read(
     caller: Caller,
     InPath(name): InPath<String>,
@@ -328,7 +377,19 @@ fn render(batch: &RecordBatch, encoding: Encoding) -> Response {
     (headers, Body::new(Pieces(pieces))).into_response()
 }
 
-/// One record, as its bytes.
+/// Returns the raw bytes of one record.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/logs/{name}/records/{position}", tag = "records",
+    params(crate::openapi::LogName, ("position" = u64, Path)),
+    responses((
+        status = 200, description = "The record",
+        body = serde_json::Value, content_type = "application/octet-stream",
+        headers((
+            "loggos-timestamp-ms" = u64,
+            description = "When the record arrived, in milliseconds since 1970."
+        )),
+    )),
+))]
 pub(crate) async fn show(
     caller: Caller,
     InPath((name, position)): InPath<(String, u64)>,
@@ -350,21 +411,29 @@ pub(crate) async fn show(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(crate) struct EntriesQuery {
+    /// The first position to read. Defaults to the oldest retained record.
     start_index: Option<u64>,
+    /// The last position to read. Without it, at most 1000 entries are returned.
     end_index: Option<u64>,
+    /// The name of the log to read.
+    #[cfg_attr(test, param(default = "default"))]
     log: Option<String>,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct EntryPage {
+    #[cfg_attr(test, schema(inline))]
     entries: Vec<Entry>,
     next_index: u64,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Entry {
-    /// The record's position.
+    /// The record's position in the log.
     index: u64,
     /// The round of the current leader's ballot. Records store no ballot, so this number rises with
     /// each election.
@@ -378,9 +447,12 @@ struct Entry {
     command_base64: Option<String>,
 }
 
-/// A range of a log, both ends included, in the words of other replicated logs: index, command.
-/// A record keeps no ballot, since each new leader may choose it again in a higher one. So `term`
-/// is the round of the present leader.
+/// Reads an inclusive range of a log, using the terms of other replicated logs.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/log/entries", tag = "records",
+    params(EntriesQuery),
+    responses((status = 200, description = "OK", body = inline(EntryPage))),
+))]
 pub(crate) async fn entries(
     caller: Caller,
     InQuery(query): InQuery<EntriesQuery>,
@@ -401,6 +473,7 @@ pub(crate) async fn entries(
     let app = &caller.app;
     let read = |log: Client| async move {
         let batch = read_until(app, log.clone(), from, options, now).await?;
+        // A record stores no ballot, because each new leader may choose it again in a higher one.
         Ok::<_, ClientError>((batch, log.status().await?.ballot.round))
     };
     let (batch, term) = caller.with_log(name, read).await?;

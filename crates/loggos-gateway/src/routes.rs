@@ -23,7 +23,7 @@ const ALWAYS_ADMITTED: &str = "/metrics";
 const OPEN: [&str; 5] =
     ["/healthz", "/readyz", "/version", "/openapi.json", "/api/v1/openapi.json"];
 
-/// Every path with its methods; `openapi.json` describes the same.
+/// Every path with its methods. A new handler must also be listed in `openapi/generate.rs`.
 pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Arc<App>>)> {
     vec![
         ("/", get(page::page)),
