@@ -37,7 +37,7 @@ pub(super) async fn txn(at: Context, request: TxnRequest) -> Result<TxnResponse,
         |op: &RequestOp| op.request_range.as_ref().is_some_and(|of| of.serializable);
     let space = reading(&at, ops().next().is_some() && ops().all(is_serializable));
     let Replied { header, value } = space.txn(txn_of(request)?).await?;
-    Ok(txn_response(value, &at.header(header)))
+    Ok(txn_response(value, at.header(header)))
 }
 
 pub(super) async fn compact(
@@ -53,7 +53,7 @@ fn reading(at: &Context, is_serializable: bool) -> KeySpace {
 
 async fn single(at: &Context, op: Op) -> Result<ResponseOp, EtcdError> {
     let Replied { header, value } = at.space.txn(Txn::of(op)).await?;
-    Ok(txn_response(value, &at.header(header)).responses.pop().unwrap_or_default())
+    Ok(txn_response(value, at.header(header)).responses.pop().unwrap_or_default())
 }
 
 // ---- requests -----------------------------------------------------------------------------------
@@ -167,19 +167,17 @@ fn range_response(found: RangeResult, header: Option<Header>) -> RangeResponse {
     RangeResponse { header, kvs, more: found.has_more, count: found.count as i64 }
 }
 
-fn txn_response(result: TxnResult, header: &Option<Header>) -> TxnResponse {
+fn txn_response(result: TxnResult, header: Option<Header>) -> TxnResponse {
     let response = |result| {
         let mut op = ResponseOp::default();
         match result {
-            OpResult::Range(found) => {
-                op.response_range = Some(range_response(found, header.clone()))
-            }
+            OpResult::Range(found) => op.response_range = Some(range_response(found, header)),
             OpResult::Put(previous) => {
                 let prev_kv = previous.map(KeyValue::from);
-                op.response_put = Some(PutResponse { header: header.clone(), prev_kv });
+                op.response_put = Some(PutResponse { header, prev_kv });
             }
             OpResult::Delete(count, previous) => {
-                let (header, deleted) = (header.clone(), count as i64);
+                let deleted = count as i64;
                 let prev_kvs = previous.into_iter().map(KeyValue::from).collect();
                 op.response_delete_range = Some(DeleteRangeResponse { header, deleted, prev_kvs });
             }
@@ -188,5 +186,5 @@ fn txn_response(result: TxnResult, header: &Option<Header>) -> TxnResponse {
         op
     };
     let responses = result.results.into_iter().map(response).collect();
-    TxnResponse { header: header.clone(), succeeded: result.succeeded, responses }
+    TxnResponse { header, succeeded: result.succeeded, responses }
 }

@@ -99,44 +99,42 @@ impl<T: Json> Json for Vec<T> {
     }
 }
 
-/// Declares messages. A field is `NUMBER name as "its name in JSON": Type = (what prost is told)
-/// [the names of an enum's values]`.
-macro_rules! messages {
-    ($($name:ident {
-        $($tag:tt $field:ident $(as $json:literal)?: $type:ty = ($($kind:tt)*)
-            $([$($value:literal),*])?),* $(,)?
-    })*) => {$(
-        #[derive(Clone, PartialEq, prost::Message)]
-        pub(super) struct $name {
-            $(#[prost($($kind)*, tag = $tag)] pub $field: $type,)*
-        }
+/// Implements [`Json`] and [`Message`] for the generated structs. Each field is listed as
+/// `field: "its name in JSON"`, followed by the names of its values if it is an enum.
+macro_rules! json_mapping {
+    ($($name:ident { $($field:ident: $json:literal $([$($value:literal),*])?,)* })*) => {
+        use serde_json::{Map, Value};
 
-        impl Message for $name {}
+        use super::message::{Json, Message, is_named};
 
-        #[allow(unused_mut, unused_variables, reason = "some messages have no field")]
-        impl Json for $name {
-            fn to_json(&self, _: &[&str]) -> Option<Value> {
-                let mut fields = Map::new();
-                $(if let Some(value) = self.$field.to_json(&[$($($value),*)?]) {
-                    fields.insert([$($json,)? stringify!($field)][0].to_owned(), value);
-                })*
-                Some(fields.into())
-            }
+        $(
+            impl Message for $name {}
 
-            fn from_json(value: &Value, _: &[&str]) -> Option<$name> {
-                let mut message = $name::default();
-                for (key, value) in value.as_object()?.iter().filter(|(_, of)| !of.is_null()) {
-                    $(if is_named(key, stringify!($field)) {
-                        message.$field = Json::from_json(value, &[$($($value),*)?])?;
+            #[allow(unused_mut, unused_variables, reason = "some messages have no field")]
+            impl Json for $name {
+                fn to_json(&self, _: &[&str]) -> Option<Value> {
+                    let mut fields = Map::new();
+                    $(if let Some(value) = self.$field.to_json(&[$($($value),*)?]) {
+                        fields.insert($json.to_owned(), value);
                     })*
+                    Some(fields.into())
                 }
-                Some(message)
+
+                fn from_json(value: &Value, _: &[&str]) -> Option<$name> {
+                    let mut message = $name::default();
+                    for (key, value) in value.as_object()?.iter().filter(|(_, of)| !of.is_null()) {
+                        $(if is_named(key, $json) {
+                            message.$field = Json::from_json(value, &[$($($value),*)?])?;
+                        })*
+                    }
+                    Some(message)
+                }
             }
-        }
-    )*};
+        )*
+    };
 }
 
-pub(super) use messages;
+pub(super) use json_mapping;
 
 #[cfg(test)]
 mod tests;
