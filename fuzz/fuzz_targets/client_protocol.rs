@@ -1,6 +1,3 @@
-//! The client's half of its protocol against a server that may say anything.
+//! See the function of this name.
 #![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    loggos::sim::fuzz::drive_client(data);
-});
+libfuzzer_sys::fuzz_target!(|data: &[u8]| loggos_fuzz::node::client_protocol(data));

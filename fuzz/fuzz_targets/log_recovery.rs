@@ -1,6 +1,3 @@
-//! Recovery, replay, reads and inspect, over a log that was changed on its disk.
+//! See the function of this name.
 #![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    loggos::sim::fuzz::recover_log(data);
-});
+libfuzzer_sys::fuzz_target!(|data: &[u8]| loggos_fuzz::node::log_recovery(data));

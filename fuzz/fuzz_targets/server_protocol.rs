@@ -1,6 +1,3 @@
-//! A server against clients that may say anything.
+//! See the function of this name.
 #![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    loggos::sim::fuzz::drive_server(data);
-});
+libfuzzer_sys::fuzz_target!(|data: &[u8]| loggos_fuzz::node::server_protocol(data));

@@ -1,6 +1,3 @@
-//! The fields of one message within a frame whose checksums hold.
+//! See the function of this name.
 #![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    loggos::wire::fuzz::decode_fields(data);
-});
+libfuzzer_sys::fuzz_target!(|data: &[u8]| loggos_fuzz::node::wire_fields(data));

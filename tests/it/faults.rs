@@ -3,6 +3,7 @@
 mod crashes;
 mod forged;
 mod full_disks;
+mod fuzz_corpus;
 mod lagging;
 mod names;
 mod partitions;
