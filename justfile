@@ -7,13 +7,13 @@ _default:
 bench *flags:
     cargo run --release --locked -- bench {{flags}}
 
-# Unit tests whose name contains this
-test name="":
-    cargo test --lib --locked {{name}}
+# The unit tests of one crate: just test log snapshot
+test crate name="":
+    cargo test --locked -p loggos-{{crate}} {{name}}
 
 # Tests with real processes: crashes, power_cuts, commands …
 test-real name:
-    cargo test --locked --test {{name}}
+    cargo test --locked --test it {{name}}
 
 # Format, then lint
 lint:
@@ -42,13 +42,13 @@ house *flags:
 
 # Flags in the documents; the documentation of the crates
 docs:
-    cargo test --locked --test documents
+    cargo test --locked --test it documents
     cargo doc --no-deps --locked
 
 # Licences, sources and advisories of the dependencies (cargo install cargo-deny)
 deny:
     cargo deny check
 
-# Everything that must hold before a change lands
-ci:
-    .ci/run
+# The gate; or `full`, or single parts of it
+ci *parts:
+    .ci/run {{parts}}

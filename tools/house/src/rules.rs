@@ -41,7 +41,7 @@ pub(crate) const ALL: &[Rule] = &[
     },
     Rule {
         name: "modules",
-        asks: "A folder of src/ has a mod.rs; modules below it are name.rs beside name/",
+        asks: "A module is name.rs beside name/; only a folder directly in a src/ has a mod.rs",
         check: modules::check,
     },
     Rule {
