@@ -11,10 +11,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::args::CompareArgs;
-use crate::bench::{Figures, median};
 use crate::error::Error;
-use crate::markdown::{Table, count, short};
-use crate::record::{Group, groups, read_any};
+use crate::report::markdown::{Table, count, short};
+use crate::results::figures::{Figures, median};
+use crate::results::record::{Group, groups, read_any};
 
 /// Baselines that lie further apart than this are those of two machines, or of two moods of one.
 const BASELINES_APART_MAX: f64 = 1.25;
@@ -239,9 +239,9 @@ fn remark(name: &str, a: &Group<'_>, b: &Group<'_>) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::BenchReport;
-    use crate::record::tests::run;
-    use crate::record::{LOGGOS, Run};
+    use crate::results::bench::BenchReport;
+    use crate::results::record::tests::run;
+    use crate::results::record::{LOGGOS, Run};
 
     #[test]
     fn ranges_that_meet_are_noise_and_single_runs_say_nothing() {

@@ -16,13 +16,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::args::FailoverArgs;
-use crate::bench::median;
 use crate::error::Error;
-use crate::host::{self, Stop};
-use crate::markdown::{Table, maybe, short};
-use crate::process::{POLL_PAUSE, end, guarded};
-use crate::record::Results;
-use crate::report::named;
+use crate::os::host::{self, Stop};
+use crate::os::process::{POLL_PAUSE, end, guarded};
+use crate::report::markdown::{Table, maybe, named, short};
+use crate::results::figures::median;
+use crate::results::record::Results;
 
 /// Appends a second: close enough that the gaps between them are nothing beside a failover.
 const RATE_PER_S: u32 = 4000;

@@ -5,27 +5,24 @@ use std::process::ExitCode;
 use clap::Parser;
 
 mod args;
-mod bench;
+mod cli;
 mod compare;
 mod error;
 mod failover;
-mod history;
-mod host;
 mod hosts;
-mod markdown;
+mod local;
 mod matrix;
-mod model;
-mod page;
+mod os;
 #[cfg(feature = "peers")]
 mod peers;
-mod plots;
-mod process;
-mod record;
+mod predict;
 mod report;
-mod runs;
+mod results;
 
-use args::{Cli, Command};
+use cli::{Cli, Command};
 use error::Error;
+use os::host;
+use report::page;
 
 fn main() -> ExitCode {
     match run(Cli::parse().command) {
@@ -46,7 +43,7 @@ fn run(command: Command) -> Result<(), Error> {
         Command::Drive(args) => peers::system::run_drive(&args, &host::watch_signals()?),
         #[cfg(not(feature = "peers"))]
         Command::Peers(_) | Command::Drive(_) => Err(Error::without_peers()),
-        Command::Predict(args) => model::run(&args),
+        Command::Predict(args) => predict::run(&args),
         Command::Hosts(args) => hosts::run(&args, &host::watch_signals()?),
         Command::Failover(args) => failover::run(&args, &host::watch_signals()?),
         Command::Compare(args) => compare::run(&args),

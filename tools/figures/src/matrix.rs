@@ -6,21 +6,15 @@
 
 use crate::args::{MatrixArgs, SweepArgs};
 use crate::error::Error;
-use crate::history;
-use crate::host::{self, MEASURED_S_MIN, Stop};
-use crate::page;
-use crate::record::{Kind, Meta, Results, Run};
+use crate::local::runs::{Load, Runner, Settings};
+use crate::os::host::{self, MEASURED_S_MIN, Stop};
 use crate::report;
-use crate::runs::{Load, Runner, Settings};
-
-/// The record size of the depth sweep and of the rates.
-pub const BASE_BYTES: usize = 256;
-/// The depth of the size sweep, and where the knee is measured.
-pub const BASE_DEPTH: usize = 256;
+use crate::report::page;
+use crate::results::history;
+use crate::results::loads::{BASE_BYTES, BASE_DEPTH, DEPTHS, SIZES};
+use crate::results::record::{Kind, Meta, Results, Run};
 
 const NODES: [usize; 4] = [1, 3, 5, 7];
-pub const DEPTHS: [usize; 7] = [1, 4, 16, 64, 256, 1024, 4096];
-pub const SIZES: [usize; 6] = [64, 256, 1024, 4096, 16384, 65536];
 const RATES: [u32; 3] = [50, 80, 95];
 
 const QUICK_NODES: [usize; 2] = [1, 3];
@@ -232,13 +226,10 @@ pub fn sweep_flags(args: &SweepArgs) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::{Cli, Command};
-    use clap::Parser;
+    use crate::args::tests::parse;
 
     fn plan(flags: &[&str]) -> Result<Plan, Error> {
-        let cli = Cli::try_parse_from(["figures", "matrix"].iter().chain(flags)).unwrap();
-        let Command::Matrix(args) = cli.command else { panic!("another command") };
-        Plan::new(&args.sweep)
+        Plan::new(&parse::<MatrixArgs>(&flags.join(" ")).sweep)
     }
 
     fn names(plan: &Plan) -> Vec<String> {

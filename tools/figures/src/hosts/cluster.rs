@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::at;
 use super::remote::{Remote, background_script, end_script, foreground_script, loggos_script};
 use crate::error::Error;
 use crate::failover::{self, FLOWING_SLOTS, LOAD_S, longest_gap, read_history, wait_for, whole};
-use crate::process::cpu_ticks;
-use crate::runs::{Settings, remarks};
+use crate::local::runs::{Settings, remarks};
+use crate::os::process::cpu_ticks;
+use crate::os::shell::at;
 
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Filling the log ahead takes its time on a slow disk.

@@ -10,28 +10,10 @@ use std::time::Duration;
 use super::cluster::{COMMAND_TIMEOUT, on_all};
 use super::remote::{Remote, UNDO, undo_script};
 use crate::error::Error;
-use crate::record::Run;
-use crate::runs::quoted;
+use crate::os::shell::quoted;
 
 /// Packets that netem holds. Its default of 1,000 would drop some on a long way.
 const PACKETS_MAX: u32 = 1_000_000;
-/// In the name of a run with distance, before the round trip.
-const IN_NAME: &str = "-rtt";
-
-/// A round trip as `--rtt` takes it.
-pub fn label(round_trip: Duration) -> String {
-    format!("{}ms", round_trip.as_micros() as f64 / 1e3)
-}
-
-/// The name of a run with distance, such as `n3-b256-d1-rtt10ms`.
-pub fn run_name(name: &str, round_trip: Duration) -> String {
-    format!("{name}{IN_NAME}{}", label(round_trip))
-}
-
-/// The round trip that was added for this run, if one was.
-pub fn added_for(run: &Run) -> Option<&str> {
-    run.record.name.split_once(IN_NAME).map(|(_, label)| label)
-}
 
 /// Shell that delays what the member at `index` sends to the other addresses.
 pub fn delay_script(index: usize, addresses: &[&str], round_trip: Duration) -> String {

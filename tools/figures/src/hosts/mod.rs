@@ -4,6 +4,7 @@
 //! Each host gets the binary, tells what it is and has, and how far the others are. Then each run
 //! has a cluster of its own, as with `figures matrix`. Nothing stays on the hosts (`remote.rs`).
 
+mod cast;
 mod cluster;
 mod distance;
 mod floor;
@@ -11,11 +12,7 @@ mod floor;
 mod peers;
 mod rehearsal;
 mod remote;
-pub mod report;
 mod session;
-
-pub use distance::added_for;
-pub use floor::{Fleet, HostFacts};
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -23,95 +20,22 @@ use std::path::Path;
 
 use crate::args::HostsArgs;
 use crate::error::Error;
-use crate::host::{self, MEASURED_S_MIN, Stop};
+use crate::local::runs::{Load, Settings};
 use crate::matrix::{Plan, run_all, sweep_flags};
-use crate::page;
-use crate::record::{Kind, Meta, Results, read_meta, read_runs};
+use crate::os::host::{self, MEASURED_S_MIN, Stop};
+use crate::os::shell::quoted;
 use crate::report as tables;
-use crate::runs::{Load, Settings, quoted};
+use crate::report::page;
+use crate::results::fleet::Fleet;
+use crate::results::loads::label;
+use crate::results::record::{Kind, Meta, Results, read_meta, read_runs};
+use cast::{Cast, Named};
+use rehearsal::Rehearsal;
 use remote::{Remote, Ssh};
 use session::{Progress, Session};
 
-/// Cluster sizes that are compared, as far as there are hosts.
-const SIZES: [usize; 4] = [1, 3, 5, 7];
 /// How much log each node has filled with zeros ahead, as an idle node does by itself.
 const PREALLOCATE_BYTES: u64 = 1 << 30;
-
-/// An address with its port.
-pub fn at(address: &str, port: u16) -> String {
-    if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") }
-}
-
-/// One host, as the command line names it.
-#[derive(Clone, Debug, PartialEq)]
-struct Named {
-    destination: String,
-    /// Where the other hosts reach it.
-    address: String,
-}
-
-/// Finds the address of a destination of `ssh`.
-type LookUp<'a> = &'a dyn Fn(&str) -> Result<String, Error>;
-
-impl Named {
-    fn new(text: &str, look_up: LookUp<'_>) -> Result<Named, Error> {
-        let (destination, address) = match text.split_once('=') {
-            Some((destination, address)) => (destination, address.to_owned()),
-            None => (text, look_up(text)?),
-        };
-        Ok(Named { destination: destination.to_owned(), address })
-    }
-}
-
-/// Which hosts do what.
-struct Cast {
-    /// The members of the largest cluster; a smaller one has the first of them.
-    members: Vec<Named>,
-    load: Vec<Named>,
-    sizes: Vec<usize>,
-}
-
-impl Cast {
-    fn new(args: &HostsArgs, look_up: LookUp<'_>) -> Result<Cast, Error> {
-        let named = |hosts: &[String]| -> Result<Vec<Named>, Error> {
-            hosts.iter().map(|host| Named::new(host, look_up)).collect()
-        };
-        let (members, load) = (named(&args.hosts)?, named(&args.load_hosts)?);
-        let load = if load.is_empty() { members[members.len() - 1..].to_vec() } else { load };
-        let sizes: Vec<usize> = match &args.sweep.nodes[..] {
-            [] => SIZES.into_iter().filter(|size| *size <= members.len()).collect(),
-            given => given.to_vec(),
-        };
-        match sizes.iter().find(|size| **size == 0 || **size > members.len()) {
-            Some(size) => Err(Error::Usage(format!(
-                "a cluster of {size} nodes needs as many --hosts; there are {}",
-                members.len()
-            ))),
-            None => Ok(Cast { members, load, sizes }),
-        }
-    }
-
-    /// Each host once: the members first.
-    fn all(&self) -> Vec<Named> {
-        let mut all = self.members.clone();
-        let others = self.load.iter().filter(|host| !self.members.contains(host));
-        all.extend(others.cloned());
-        all
-    }
-
-    /// The indexes of the load hosts in [`Cast::all`].
-    fn loaders(&self) -> Vec<usize> {
-        let all = self.all();
-        self.load.iter().filter_map(|load| all.iter().position(|host| host == load)).collect()
-    }
-
-    /// The hosts' neutral names in the results, in the order of [`Cast::all`].
-    fn names(&self) -> Vec<String> {
-        let members = (1..=self.members.len()).map(|number| format!("h{number}"));
-        let others = self.all().len() - self.members.len();
-        members.chain((1..=others).map(|number| format!("load{number}"))).collect()
-    }
-}
 
 /// Measures the clusters and writes the report.
 pub fn run(args: &HostsArgs, stop: &Stop) -> Result<(), Error> {
@@ -129,7 +53,7 @@ pub fn run(args: &HostsArgs, stop: &Stop) -> Result<(), Error> {
     let preallocate_bytes =
         args.preallocate_bytes.unwrap_or(if sweep.quick { 0 } else { PREALLOCATE_BYTES });
     if args.dry_run {
-        print!("{}", rehearsal::rehearse(args, &cast, &plan, preallocate_bytes));
+        print!("{}", rehearse(args, &cast, &plan, preallocate_bytes));
         return Ok(());
     }
     let smoke = sweep.quick || plan.duration_s < MEASURED_S_MIN;
@@ -154,6 +78,15 @@ pub fn run(args: &HostsArgs, stop: &Stop) -> Result<(), Error> {
     let ran = measure_all(&session, args, stop);
     session.write_meta()?;
     finish(args, &results, ran)
+}
+
+/// Every command that would run on a host.
+fn rehearse(args: &HostsArgs, cast: &Cast, plan: &Plan, preallocate_bytes: u64) -> String {
+    let mut rehearsal = Rehearsal::new(cast, args.port, preallocate_bytes);
+    rehearsal.loggos(args, plan);
+    #[cfg(feature = "peers")]
+    peers::rehearse(&mut rehearsal, plan, &args.peers);
+    rehearsal.into_text()
 }
 
 fn measure_all(session: &Session<'_>, args: &HostsArgs, stop: &Stop) -> Result<(), Error> {
@@ -266,7 +199,7 @@ fn command_line(args: &HostsArgs) -> String {
         ("hosts", args.hosts.clone()),
         ("load-hosts", args.load_hosts.clone()),
         ("preallocate-bytes", args.preallocate_bytes.iter().map(u64::to_string).collect()),
-        ("rtt", args.rtt.iter().copied().map(distance::label).collect()),
+        ("rtt", args.rtt.iter().copied().map(label).collect()),
         ("peers", args.peers.iter().map(|peer| peer.name()).collect()),
     ];
     for (flag, values) in lists.iter().filter(|(_, values)| !values.is_empty()) {
@@ -280,21 +213,11 @@ fn command_line(args: &HostsArgs) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
-    use crate::args::{Cli, Command};
-
-    fn args(flags: &str) -> HostsArgs {
-        let words = ["figures", "hosts"].into_iter().chain(flags.split_whitespace());
-        let Command::Hosts(args) = Cli::try_parse_from(words).unwrap().command else {
-            panic!("another command")
-        };
-        args
-    }
+    use crate::args::tests::parse;
 
     fn cast_of(flags: &str) -> Result<Cast, Error> {
-        Cast::new(&args(flags), &|destination| Ok(destination.to_owned()))
+        Cast::new(&parse(flags), &|destination| Ok(destination.to_owned()))
     }
 
     #[test]
@@ -316,8 +239,8 @@ mod tests {
     #[test]
     fn a_rehearsal_has_the_chosen_runs_only() {
         let flags = "--hosts u@h1=h1,h2,h3 --sizes 3 --only n3-b256-d64 --kills 0";
-        let (args, cast) = (args(flags), cast_of(flags).unwrap());
-        let text = rehearsal::rehearse(&args, &cast, &Plan::new(&args.sweep).unwrap(), 0);
+        let (args, cast) = (parse::<HostsArgs>(flags), cast_of(flags).unwrap());
+        let text = rehearse(&args, &cast, &Plan::new(&args.sweep).unwrap(), 0);
         for part in ["ssh u@h1 ", "# n3-b256-d64", "--members 1=h1:7400,2=h2:7400"] {
             assert!(text.contains(part), "{part} is missing from\n{text}");
         }

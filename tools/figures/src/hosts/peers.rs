@@ -11,11 +11,13 @@ use super::remote::{Remote, background_script, copy_script, foreground_script};
 use super::session::Session;
 use crate::args::PeerName;
 use crate::error::Error;
+use crate::local::runs::{self};
 use crate::matrix::Plan;
+use crate::os::shell::quoted;
 use crate::peers::drive::{Load, Usage};
-use crate::peers::system::{Driven, Installed, READY_TIMEOUT, Server};
-use crate::record::closed_name;
-use crate::runs::{self, quoted};
+use crate::peers::server::Server;
+use crate::peers::system::{Driven, Installed, READY_TIMEOUT};
+use crate::results::loads::closed_name;
 
 /// The name of this tool in the folder of the load host.
 const TOOL: &str = "./figures";

@@ -3,12 +3,15 @@
 //! They come from the functions that a real run uses. What a run repeats, such as the question for
 //! a cluster's status, stands here once. The test with real hosts compares the two.
 
+use super::cast::{Cast, Named};
 use super::cluster::{self, HISTOGRAM, HISTORY, Scripts};
 use super::remote::{self, end_script};
-use super::{Cast, Named, at, distance, floor};
+use super::{distance, floor};
 use crate::args::HostsArgs;
+use crate::local::runs::{Load, Settings};
 use crate::matrix::Plan;
-use crate::runs::{Load, Settings, quoted};
+use crate::os::shell::{at, quoted};
+use crate::results::loads::label;
 
 /// The text so far.
 pub struct Rehearsal<'a> {
@@ -18,27 +21,34 @@ pub struct Rehearsal<'a> {
     text: String,
 }
 
-/// Every command that would run on a host.
-pub fn rehearse(args: &HostsArgs, cast: &Cast, plan: &Plan, preallocate_bytes: u64) -> String {
-    let mut all = Rehearsal { cast, port: args.port, preallocate_bytes, text: String::new() };
-    all.survey(&args.remote_data);
-    plan.nodes.iter().flat_map(|&nodes| plan.chosen(nodes)).for_each(|run| all.run(&run));
-    for &nodes in plan.nodes.iter().filter(|size| **size >= 3 && args.kills > 0) {
-        all.failover(nodes);
+impl<'a> Rehearsal<'a> {
+    pub fn new(cast: &'a Cast, port: u16, preallocate_bytes: u64) -> Self {
+        Rehearsal { cast, port, preallocate_bytes, text: String::new() }
     }
-    let addresses: Vec<&str> = cast.members.iter().map(|host| host.address.as_str()).collect();
-    for &added in &args.rtt {
-        all.title(&format!("{} between the members", distance::label(added)));
-        all.say_to(&cast.members, |index| distance::delay_script(index, &addresses, added));
-        plan.at_distance().for_each(|run| all.run(&run));
-        all.say_to(&cast.members, |_| remote::undo_script());
-    }
-    #[cfg(feature = "peers")]
-    super::peers::rehearse(&mut all, plan, &args.peers);
-    all.text
-}
 
-impl Rehearsal<'_> {
+    pub fn into_text(self) -> String {
+        self.text
+    }
+
+    /// Adds the commands that survey the hosts and measure Loggos.
+    pub fn loggos(&mut self, args: &HostsArgs, plan: &Plan) {
+        self.survey(&args.remote_data);
+        plan.nodes.iter().flat_map(|&nodes| plan.chosen(nodes)).for_each(|run| self.run(&run));
+        for &nodes in plan.nodes.iter().filter(|size| **size >= 3 && args.kills > 0) {
+            self.failover(nodes);
+        }
+        let addresses: Vec<&str> =
+            self.cast.members.iter().map(|host| host.address.as_str()).collect();
+        for &added in &args.rtt {
+            self.title(&format!("{} between the members", label(added)));
+            self.say_to(&self.cast.members, |index| {
+                distance::delay_script(index, &addresses, added)
+            });
+            plan.at_distance().for_each(|run| self.run(&run));
+            self.say_to(&self.cast.members, |_| remote::undo_script());
+        }
+    }
+
     pub fn title(&mut self, title: &str) {
         self.text.push_str(&format!("# {title}\n"));
     }

@@ -16,9 +16,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
-use crate::host::Stop;
-use crate::process::{POLL_PAUSE, end, guarded};
-use crate::runs::quoted;
+use crate::os::host::Stop;
+use crate::os::process::{POLL_PAUSE, end, guarded};
+use crate::os::shell::quoted;
 
 /// The name of the binary in the folder.
 pub const BINARY: &str = "./loggos";

@@ -8,17 +8,19 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use super::cast::Cast;
 use super::cluster::{Deployment, Loaded};
-use super::distance::{run_name, with_distance};
+use super::distance::with_distance;
 use super::remote::Remote;
-use super::{Cast, Fleet};
-use crate::bench::HostReport;
 use crate::error::Error;
-use crate::history;
-use crate::host;
+use crate::local::runs::Settings;
 use crate::matrix::Plan;
-use crate::record::{LOGGOS, Meta, Results, Run, RunRecord};
-use crate::runs::Settings;
+use crate::os::host;
+use crate::results::bench::HostReport;
+use crate::results::fleet::Fleet;
+use crate::results::history;
+use crate::results::loads::run_name;
+use crate::results::record::{LOGGOS, Meta, Results, Run, RunRecord};
 
 /// Everything that the runs of one invocation share.
 pub struct Session<'a> {

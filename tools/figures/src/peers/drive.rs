@@ -12,13 +12,14 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
+use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use crate::bench::{LatencyReport, OperationsReport};
 use crate::error::Error;
-use crate::host::Stop;
-use crate::matrix::{BASE_BYTES, BASE_DEPTH};
+use crate::os::host::Stop;
+use crate::results::bench::{LatencyReport, OperationsReport};
+use crate::results::loads::{BASE_BYTES, BASE_DEPTH};
 
 /// Keys (nodes, subjects) that operations go to in turn: few enough to stay in memory.
 pub const KEYS: usize = 1024;
@@ -242,6 +243,10 @@ fn noise(length: usize) -> Bytes {
         (state >> 32) as u8
     };
     std::iter::repeat_with(next).take(length).collect()
+}
+
+pub fn runtime() -> Result<Runtime, Error> {
+    Runtime::new().map_err(Error::system("the runtime of the clients"))
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use etcd_client::{Client, KvClient};
 
 use super::drive::{KEYS, Target};
-use super::system::{self, About, Server};
-use crate::runs::quoted;
+use super::server::{self, About, Server};
+use crate::os::shell::quoted;
 
 /// Above the default of 2 GB, so that a long run does not end at it.
 const QUOTA_BYTES: u64 = 8 << 30;
@@ -40,7 +40,7 @@ pub fn serve_script(index: usize, servers: &[Server]) -> String {
     )
 }
 
-impl system::Client for EtcdConnection {
+impl server::Client for EtcdConnection {
     async fn find_leader(urls: &[String]) -> Result<String, String> {
         let mut leader = None;
         for url in urls {

@@ -10,30 +10,30 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use serde_json::json;
-use tokio::runtime::Runtime;
 
 use crate::args::{PeerName, PeersArgs};
-use crate::bench::BenchReport;
 use crate::error::Error;
-use crate::history;
-use crate::host::{self, MEASURED_S_MIN, Stop};
-use crate::page;
-use crate::plots::write_histogram;
-use crate::record::{Kind, Meta, Results, Run, RunRecord, closed_name};
-use crate::runs::{Load as LoggosLoad, Runner, Settings};
+use crate::local::runs::{Load as LoggosLoad, Runner, Settings};
+use crate::os::host::{self, MEASURED_S_MIN, Stop};
+use crate::os::service::{Service, free_ports};
+use crate::report::page;
+use crate::report::plots::write_histogram;
+use crate::results::bench::BenchReport;
+use crate::results::history;
+use crate::results::loads::closed_name;
+use crate::results::record::{Kind, Meta, Results, Run, RunRecord};
 
 pub mod drive;
 mod etcd;
 mod nats;
-mod process;
-pub mod report;
 mod s2_lite;
+pub mod server;
 pub mod system;
 mod zookeeper;
 
-use drive::{Load, Measured};
-use process::{Service, free_ports};
-use system::{Installed, Server};
+use drive::{Load, Measured, runtime};
+use server::Server;
+use system::Installed;
 
 /// Members of every cluster.
 const NODES: usize = 3;
@@ -122,10 +122,6 @@ fn shell(script: &str) -> Command {
     let mut command = Command::new("sh");
     command.args(["-c", script]);
     command
-}
-
-fn runtime() -> Result<Runtime, Error> {
-    Runtime::new().map_err(Error::system("the runtime of the clients"))
 }
 
 /// Starts a cluster in `folder`. Returns its processes, and the addresses for clients.

@@ -12,7 +12,7 @@ use async_nats::jetstream::{self, Context as JetStream};
 use bytes::Bytes;
 
 use super::drive::{KEYS, Target};
-use super::system::{About, Client, Server, write_script};
+use super::server::{About, Client, Server, write_script};
 
 /// A request that comes before the servers have a leader gets no answer: it is soon made again.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use s2_sdk::producer::{Producer, ProducerConfig};
 use s2_sdk::types::{AppendRecord, EnsureBasinInput, EnsureStreamInput, S2Config, S2Endpoints};
 
 use super::drive::Target;
-use super::system::{About, Client, Server};
+use super::server::{About, Client, Server};
 
 /// Of the basin and of its stream.
 const NAME: &str = "loggos-figures";

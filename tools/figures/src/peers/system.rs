@@ -7,63 +7,28 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::drive::{Load, Measured, Target, Usage, drive};
+use super::drive::{Load, Measured, Usage, drive, runtime};
 use super::etcd::{self, EtcdConnection};
 use super::nats::{self, NatsConnection};
-use super::process::{Service, cpu_s_of, wait_until};
 use super::s2_lite::{self, S2Connection};
+use super::server::{About, Client, Server};
 use super::zookeeper::{self, ZooKeeperConnection};
 use crate::args::{DriveArgs, PeerName};
-use crate::bench::{
+use crate::error::Error;
+use crate::local::runs::connections;
+use crate::os::host::Stop;
+use crate::os::process::cpu_s;
+use crate::os::service::{Service, cpu_s_of, wait_until};
+use crate::os::shell::quoted;
+use crate::report::plots::write_histogram;
+use crate::results::bench::{
     BenchReport, ClusterReport, HostReport, OperationsReport, ResourcesReport, WorkloadReport,
 };
-use crate::error::Error;
-use crate::host::Stop;
-use crate::hosts::at;
-use crate::plots::write_histogram;
-use crate::process::cpu_s;
-use crate::runs::{connections, quoted};
 
 /// How long a cluster may take until it has a leader.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Servers are where users do not always look.
 const PATH: &str = "PATH=$PATH:/usr/sbin:/sbin";
-
-/// Where one server listens.
-#[derive(Clone, Debug)]
-pub struct Server {
-    pub host: String,
-    /// For clients, for the other servers, and for ZooKeeper's elections.
-    pub ports: [u16; 3],
-}
-
-impl Server {
-    pub fn for_clients(&self) -> String {
-        at(&self.host, self.ports[0])
-    }
-
-    pub fn for_members(&self) -> String {
-        at(&self.host, self.ports[1])
-    }
-}
-
-/// What a reader must know of a system.
-#[derive(Clone, Debug)]
-pub struct About {
-    /// What an acknowledgement means, in a word or two for the tables.
-    pub durability: &'static str,
-    /// The settings, those of durability first.
-    pub settings: String,
-    /// The Debian package that has it, or how else to get it.
-    pub package: &'static str,
-    /// Shell that prints its version, and fails where it cannot run with these settings.
-    pub probe: String,
-}
-
-/// Shell that writes a file.
-pub fn write_script(file: &str, text: &str) -> String {
-    format!("printf %s {} >{file}", quoted(text))
-}
 
 impl PeerName {
     fn about(self) -> About {
@@ -118,14 +83,6 @@ impl PeerName {
             }
         }
     }
-}
-
-/// The client of a system.
-pub trait Client: Target {
-    /// The address of the leader, once all servers serve and have what the load writes to.
-    async fn find_leader(addresses: &[String]) -> Result<String, String>;
-    /// A connection of its own.
-    async fn connect(address: &str) -> Result<Self, String>;
 }
 
 async fn load_leader<C: Client>(
@@ -223,7 +180,7 @@ pub struct Driven {
 /// `figures drive`: one load of a cluster that runs elsewhere.
 pub fn run_drive(args: &DriveArgs, stop: &Stop) -> Result<(), Error> {
     let load = Load::new(args.depth, args.record_bytes, args.warmup, args.duration);
-    let runtime = super::runtime()?;
+    let runtime = runtime()?;
     let measured = runtime.block_on(args.peer.load(&args.target, &mut [], &load, stop))?;
     write_histogram(&args.histogram, &measured.histogram, measured.began, args.duration)?;
     let driven = Driven {

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::drive::{KEYS, Target};
-use super::system::{self, About, Server, write_script};
+use super::server::{self, About, Server, write_script};
 
 /// For a four-letter word and its answer.
 const WORD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,7 +55,7 @@ pub fn serve_script(index: usize, servers: &[Server]) -> String {
     )
 }
 
-impl system::Client for ZooKeeperConnection {
+impl server::Client for ZooKeeperConnection {
     async fn find_leader(addresses: &[String]) -> Result<String, String> {
         let mut leader = None;
         for address in addresses {

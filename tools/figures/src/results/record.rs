@@ -11,10 +11,12 @@ use std::process::Command;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::bench::{BenchReport, Figures};
 use crate::error::Error;
-use crate::host;
-use crate::hosts::Fleet;
+use crate::os::host;
+use crate::results::bench::BenchReport;
+use crate::results::figures::Figures;
+use crate::results::fleet::Fleet;
+use crate::results::loads::closed_name;
 
 /// The name of Loggos in [`RunRecord::system`].
 pub const LOGGOS: &str = "loggos";
@@ -260,11 +262,6 @@ pub fn read_any(path: &Path) -> Result<Vec<Run>, Error> {
     Ok(vec![Run { record, bench, folder: folder.to_owned() }])
 }
 
-/// The name of closed-loop settings, such as `n3-b256-d64`: 3 nodes, 256 bytes, 64 in flight.
-pub fn closed_name(nodes: usize, record_bytes: usize, depth: usize) -> String {
-    format!("n{nodes}-b{record_bytes}-d{depth}")
-}
-
 fn name_of(bench: &BenchReport) -> String {
     let load = &bench.workload;
     match load.rate_per_s {
@@ -309,7 +306,7 @@ pub fn groups(runs: &[Run]) -> BTreeMap<(String, String), Group<'_>> {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::bench::tests::SAMPLE;
+    use crate::results::figures::tests::SAMPLE;
 
     /// A run made from the sample report.
     pub fn run(system: &str, name: &str, repeat: u32, change: impl Fn(&mut BenchReport)) -> Run {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::bench::{Figures, MEASURES, over};
-use crate::markdown::{Table, count, maybe, short, size};
-use crate::record::{LOGGOS, Meta, Run};
-use crate::report::{preamble, remarks};
+use crate::report::markdown::{Table, count, maybe, short, size};
+use crate::report::preamble::{preamble, remarks};
+use crate::results::figures::{Figures, MEASURES, over};
+use crate::results::record::{LOGGOS, Meta, Run};
 
 /// Who is ahead in one number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub fn peers(meta: &Meta, runs: &[Run]) -> String {
          servers for each operation; **client**: that of the load generator, which shares the \
          machine with them. **lost**: failed and unknown, never in a latency or a rate.\n",
     );
-    text.push_str(crate::model::EXPLANATION);
+    text.push_str(crate::results::model::EXPLANATION);
     let mut shapes: BTreeMap<(usize, usize), Vec<&Run>> = BTreeMap::new();
     for run in runs {
         let key = (run.bench.workload.record_bytes, run.bench.depth());
@@ -168,8 +168,8 @@ fn verdict(words: &[String], runs: &[Run]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::Kind;
-    use crate::record::tests::run;
+    use crate::results::record::Kind;
+    use crate::results::record::tests::run;
 
     #[test]
     fn a_peer_between_the_two_runs_of_loggos_ties() {

@@ -8,7 +8,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use crate::error::Error;
-use crate::record::{Meta, Results, Run};
+use crate::results::record::{Meta, Results, Run};
 
 /// Its name in the folder of all results.
 pub const FILE: &str = "history.jsonl";
@@ -103,8 +103,8 @@ fn rounded(value: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::run;
-    use crate::record::{Kind, LOGGOS};
+    use crate::results::record::tests::run;
+    use crate::results::record::{Kind, LOGGOS};
 
     #[test]
     fn every_run_adds_a_line_of_its_own() {

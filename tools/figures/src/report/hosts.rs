@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{Fleet, added_for};
-use crate::bench::{Figures, MEASURES, median, over};
-use crate::markdown::{Table, count, maybe, short, size};
-use crate::matrix::{BASE_BYTES, BASE_DEPTH};
-use crate::record::{Group, LOGGOS, Run, closed_name, groups};
+use crate::report::markdown::{Table, count, maybe, short, size};
+use crate::results::figures::{Figures, MEASURES, median, over};
+use crate::results::fleet::Fleet;
+use crate::results::loads::{BASE_BYTES, BASE_DEPTH, added_for, closed_name};
+use crate::results::record::{Group, LOGGOS, Run, groups};
 
 const EXPLANATION: &str = "
 Of repeated runs every number is the median, and `runs` tells how many there are. **cpu**: CPU time
@@ -80,7 +80,9 @@ pub fn distances(runs: &[Run]) -> String {
     ];
     let mut table = Table::new(2, &header);
     for run in runs {
-        let (Some(added), Some(floor)) = (added_for(run), &run.bench.floor) else { continue };
+        let (Some(added), Some(floor)) = (added_for(&run.record.name), &run.bench.floor) else {
+            continue;
+        };
         let figures = run.bench.figures();
         table.row([
             run.bench.cluster.nodes.to_string(),
@@ -200,7 +202,7 @@ pub fn hosts(fleet: &Fleet) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::run;
+    use crate::results::record::tests::run;
 
     #[test]
     fn says_where_a_peer_wins() {

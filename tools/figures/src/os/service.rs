@@ -2,7 +2,7 @@
 //!
 //! A [`Service`] ends its process, by its id, and waits for it when it is dropped: at the end, on
 //! every error and while a panic unwinds. Start services on the main thread: see
-//! [`guarded`](crate::process::guarded).
+//! [`guarded`](crate::os::process::guarded).
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -11,9 +11,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
-use crate::host::{self, Stop};
-use crate::process::{POLL_PAUSE, cpu_s, end, guarded};
-use crate::runs::{shown, tail};
+use crate::os::host::{self, Stop};
+use crate::os::process::{POLL_PAUSE, cpu_s, end, guarded, tail};
+use crate::os::shell::shown;
 
 /// How long a server may take to end when asked to; then it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,21 +1,21 @@
 //! Running `loggos bench`: one settings, one process, one raw file.
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
-use crate::host::{self, Stop};
-use crate::process::{POLL_PAUSE, end, guarded};
-use crate::record::{LOGGOS, Run, RunRecord, closed_name};
+use crate::os::host::{self, Stop};
+use crate::os::process::{POLL_PAUSE, end, guarded, tail};
+use crate::os::shell::shown;
+use crate::results::loads::closed_name;
+use crate::results::record::{LOGGOS, Run, RunRecord};
 
 /// What a run may take beyond its phases: starting, the baseline on a busy machine, ending.
 const OVERHEAD_MAX: Duration = Duration::from_secs(120);
 /// How long a bench that is asked to end may take to end its nodes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes of what a failed bench said that are shown.
-const TAIL_BYTES: usize = 600;
 
 /// How one run loads the cluster.
 #[derive(Clone, Debug, PartialEq)]
@@ -221,29 +221,6 @@ pub fn remarks(said: &str) -> Vec<String> {
     lines.filter(|line| !progress(line)).map(str::to_owned).collect()
 }
 
-/// A command as one would type it.
-pub fn shown(command: &Command) -> String {
-    let words = std::iter::once(command.get_program()).chain(command.get_args());
-    words.map(|word| quoted(&word.to_string_lossy())).collect::<Vec<_>>().join(" ")
-}
-
-/// A word as a shell wants it.
-pub fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_=./:,+@%".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
-    }
-}
-
-/// The end of a log, on one line.
-pub fn tail(path: &Path) -> String {
-    let text = std::fs::read(path).unwrap_or_default();
-    let tail = &text[text.len().saturating_sub(TAIL_BYTES)..];
-    String::from_utf8_lossy(tail).trim().replace('\n', "; ")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -273,13 +250,6 @@ mod tests {
     }
 
     #[test]
-    fn commands_can_be_typed_again() {
-        let mut command = Command::new("a b");
-        command.args(["--x=1", "it's", ""]);
-        assert_eq!(shown(&command), r"'a b' --x=1 'it'\''s' ''");
-    }
-
-    #[test]
     fn what_a_bench_warns_of_is_kept_and_its_progress_is_not() {
         let said = "measuring the baseline in target …\nwarning: the disk was busy\n\
                     starting 3 nodes in target …\n   \
@@ -294,6 +264,6 @@ mod tests {
         let pid = child.id();
         let waited = Bench { child }.wait(Duration::from_millis(50), &Stop::default());
         assert!(waited.unwrap_err().to_string().contains("takes more than"));
-        assert!(!Path::new(&format!("/proc/{pid}")).exists());
+        assert!(!PathBuf::from(&format!("/proc/{pid}")).exists());
     }
 }

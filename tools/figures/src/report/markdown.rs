@@ -105,6 +105,11 @@ pub fn size(bytes: usize) -> String {
     }
 }
 
+/// A cluster by its size.
+pub fn named(nodes: usize) -> String {
+    if nodes == 1 { "1 node".to_owned() } else { format!("{nodes} nodes") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

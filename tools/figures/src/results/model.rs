@@ -4,16 +4,7 @@
 //! hosts that nobody has measured yet. It takes the hardware baseline and the constants below,
 //! nothing of the run that it predicts. `docs/scaling.md` has the reasons, and how far it is off.
 
-use std::num::NonZeroU32;
-
-use crate::args::PredictArgs;
-use crate::bench::BenchReport;
-use crate::error::Error;
-use crate::hosts::HostFacts;
-use crate::markdown::{Table, count, short, size};
-use crate::matrix::{BASE_BYTES, BASE_DEPTH, DEPTHS, SIZES};
-use crate::record::read_json;
-use crate::report::named;
+use crate::results::bench::BenchReport;
 
 /// What a report says of the model's columns.
 pub const EXPLANATION: &str = "
@@ -44,18 +35,18 @@ const WINDOW_BYTES: f64 = (16 << 20) as f64;
 
 /// The hosts, all alike, and the groups on them.
 #[derive(Clone, Copy, Debug)]
-struct Hardware {
+pub struct Hardware {
     /// 1: all replicas and the load share one.
-    hosts: f64,
-    groups: f64,
+    pub hosts: f64,
+    pub groups: f64,
     /// How many replicas each group has.
-    replicas: f64,
-    cores: f64,
+    pub replicas: f64,
+    pub cores: f64,
     /// The round trips of a lone append, and a durable write.
-    commit_us: f64,
-    disk_bytes_per_s: f64,
+    pub commit_us: f64,
+    pub disk_bytes_per_s: f64,
     /// In each direction. None: loopback, which costs CPU time only.
-    network_bytes_per_s: Option<f64>,
+    pub network_bytes_per_s: Option<f64>,
 }
 
 /// What the model says of one load.
@@ -65,7 +56,7 @@ pub struct Prediction {
     pub per_s: f64,
     pub latency_us: f64,
     /// Appends a second with any number in flight, and the resource that permits no more.
-    ceiling: (f64, &'static str),
+    pub ceiling: (f64, &'static str),
 }
 
 impl Hardware {
@@ -94,7 +85,7 @@ impl Hardware {
 
     /// With `depth` appends in flight in each group. An append pays for a lone commit, and for the
     /// time that all those in flight take of the scarcest resource.
-    fn predict(&self, record_bytes: usize, depth: usize) -> Prediction {
+    pub fn predict(&self, record_bytes: usize, depth: usize) -> Prediction {
         let (ceiling, in_flight) = (self.ceiling(record_bytes), depth as f64 * self.groups);
         let latency_us = self.commit_us + in_flight / ceiling.0 * 1e6;
         Prediction { per_s: in_flight / latency_us * 1e6, latency_us, ceiling }
@@ -118,55 +109,10 @@ pub fn of_run(run: &BenchReport) -> Option<Prediction> {
     is_closed.then(|| hardware.predict(run.workload.record_bytes, run.depth() / groups))
 }
 
-/// `figures predict`: prints the matrix of each cluster size.
-pub fn run(args: &PredictArgs) -> Result<(), Error> {
-    let doctor: serde_json::Value = read_json(&args.doctor)?;
-    let Some(loopback_us) = doctor["floor"]["round_trip"]["us_p50"].as_f64() else {
-        return Err(Error::content(&args.doctor, "no baseline of `loggos doctor --json` is in it"));
-    };
-    let host = HostFacts::new("", &doctor);
-    let number = |flag: NonZeroU32| f64::from(flag.get());
-    for &nodes in &args.nodes {
-        let between_us = args.rtt.map_or(loopback_us, |time| time.as_micros() as f64);
-        let to_quorum_us = if nodes > 1 { between_us } else { 0.0 };
-        let is_one_machine = args.hosts == Some(NonZeroU32::MIN);
-        let hardware = Hardware {
-            hosts: args.hosts.map_or(nodes.into(), number),
-            groups: number(args.groups),
-            replicas: nodes.into(),
-            cores: args.cores.map_or(host.cpus as f64, number),
-            commit_us: loopback_us + to_quorum_us + host.durable_write_us_p50,
-            disk_bytes_per_s: args.disk_mb.map_or(host.durable_bytes_per_s, |mb| number(mb) * 1e6),
-            network_bytes_per_s: (!is_one_machine).then(|| number(args.gbit) * 1e9 / 8.0),
-        };
-        println!("## {}\n\n{}", named(nodes.into()), matrix(&hardware).to_text());
-    }
-    Ok(())
-}
-
-fn matrix(hardware: &Hardware) -> Table {
-    let header = ["record", "in flight", "appends/s", "MB/s", "p50 us", "at most /s", "limited by"];
-    let mut table = Table::new(1, &header);
-    let depths = DEPTHS.map(|depth| (BASE_BYTES, depth));
-    for (record_bytes, depth) in depths.into_iter().chain(SIZES.map(|bytes| (bytes, BASE_DEPTH))) {
-        let Prediction { per_s, latency_us, ceiling } = hardware.predict(record_bytes, depth);
-        table.row([
-            size(record_bytes),
-            count(depth as f64),
-            count(per_s),
-            short(per_s * record_bytes as f64 / 1e6),
-            short(latency_us),
-            count(ceiling.0),
-            ceiling.1.to_owned(),
-        ]);
-    }
-    table
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::run;
+    use crate::results::record::tests::run;
 
     /// Three hosts with fast disks and 10 Gbit/s.
     const THREE: Hardware = Hardware {

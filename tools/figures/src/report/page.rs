@@ -12,13 +12,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::args::PageArgs;
-use crate::bench::median;
 use crate::error::Error;
-use crate::history::FILE;
-use crate::host;
-use crate::markdown::{count, short, size};
-use crate::record::LOGGOS;
-use crate::report::named;
+use crate::os::host;
+use crate::report::markdown::{count, named, short, size};
+use crate::results::figures::median;
+use crate::results::history::FILE;
+use crate::results::record::LOGGOS;
 
 const TEMPLATE: &str = include_str!("page.html");
 /// Digits of a commit that are shown.
@@ -238,7 +237,7 @@ fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runs;
+    use crate::local::runs;
 
     fn line(date: &str, commit: &str, system: &str, what: &str, per_s: f64) -> String {
         let line = json!({ "date": date, "commit": commit, "host": "box", "system": system,

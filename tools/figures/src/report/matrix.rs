@@ -1,114 +1,39 @@
-//! A results directory's README.md and plots, made from its raw files and nothing else: what
-//! `matrix` and `peers` do at their end, and `plot` again at any time.
+//! The report of a matrix, on one machine or on several hosts: its tables and plots.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::error::Error;
-use crate::hosts;
-use crate::markdown::{Table, count, maybe, percent, short, size};
-use crate::matrix::{BASE_BYTES, BASE_DEPTH};
-use crate::model;
-use crate::plots::{Chart, Series, Style, curve, read_histogram};
-use crate::record::{Group, Kind, LOGGOS, Meta, Run, groups, read_meta, read_runs};
+use crate::report::hosts;
+use crate::report::markdown::{Table, count, maybe, named, percent, short, size};
+use crate::report::plots::{Chart, Series, Style, curve, read_histogram};
+use crate::report::preamble::{introduction, preamble, remarks};
+use crate::results::loads::{BASE_BYTES, BASE_DEPTH, added_for};
+use crate::results::model;
+use crate::results::record::{Group, LOGGOS, Meta, Run, groups};
 
-/// Writes README.md and the plots of `dir` anew.
-pub fn regenerate(dir: &Path) -> Result<(), Error> {
-    let (meta, runs) = (read_meta(dir)?, read_runs(dir)?);
-    let text = match meta.kind {
-        Kind::Matrix => matrix(dir, &meta, &runs)?,
-        Kind::Hosts => on_hosts(dir, &meta, &runs)?,
-        #[cfg(feature = "peers")]
-        Kind::Peers => crate::peers::report::peers(&meta, &runs),
-        #[cfg(not(feature = "peers"))]
-        Kind::Peers => return Err(Error::without_peers()),
-    };
-    let path = dir.join("README.md");
-    std::fs::write(&path, text).map_err(Error::at(&path))
-}
-
-const ONE_MACHINE: &str =
-    "All replicas and the load generator share this one machine and its one disk.";
 const OWN_HOSTS: &str = "Each replica has a host of its own.";
 const SHARED_HOSTS: &str =
     "**These hosts run on one kernel: they share its processors and its disk.**";
 
-/// What is said of every result on one machine: where, when, of what, and that it is durable.
-pub fn preamble(title: &str, meta: &Meta, runs: &[Run]) -> String {
-    introduction(title, ONE_MACHINE, meta, runs)
-}
-
-fn introduction(title: &str, place: &str, meta: &Meta, runs: &[Run]) -> String {
-    let mut text = format!("# {title}\n\n");
-    if meta.smoke {
-        text.push_str(
-            "**A smoke test: short runs on a machine that may be busy. Not a measurement.**\n\n",
-        );
-    }
-    text.push_str(&facts(meta, runs));
-    text.push_str(&format!(
-        "\n{place} Each run's exact command, start and report are in `raw.tar.gz`.\n"
-    ));
-    for note in &meta.notes {
-        text.push_str(&format!("\n- {note}"));
-    }
-    if !meta.notes.is_empty() {
-        text.push('\n');
-    }
-    text
-}
-
-fn facts(meta: &Meta, runs: &[Run]) -> String {
-    let loggos: Vec<&Run> = runs.iter().filter(|run| run.record.system == LOGGOS).collect();
-    let distinct = |of: &dyn Fn(&Run) -> String| {
-        let all: BTreeSet<String> = loggos.iter().map(|run| of(run)).collect();
-        all.into_iter().collect::<Vec<_>>().join("; ")
-    };
-    let rows = [
-        ("command", format!("`{}`", meta.command)),
-        ("begun", meta.started.clone()),
-        ("loggos", distinct(&|run| format!("{} ({})", run.bench.version, run.bench.commit))),
-        ("repository", meta.commit.clone()),
-        ("machine", format!("{}: {}", meta.host_name, distinct(&|r| r.bench.host.to_text()))),
-        (
-            "a run",
-            distinct(&|run| {
-                let load = &run.bench.workload;
-                format!("{} s measured after {} s of warm-up", load.duration_s, load.warmup_s)
-            }),
-        ),
-        (
-            "durability",
-            "fsync: an append is answered when a majority has it on its disk. Loggos has no other \
-             mode"
-                .to_owned(),
-        ),
-    ];
-    let mut table = Table::new(2, &["", ""]);
-    for (name, value) in rows {
-        table.row([name.to_owned(), value]);
-    }
-    table.to_text()
-}
-
-fn matrix(dir: &Path, meta: &Meta, runs: &[Run]) -> Result<String, Error> {
+pub fn on_one_machine(dir: &Path, meta: &Meta, runs: &[Run]) -> Result<String, Error> {
     let mut text = preamble(TITLE, meta, runs);
     text.push_str(EXPLANATION);
     sweeps(dir, runs, &mut text)?;
     Ok(text + &remarks(runs))
 }
 
-fn on_hosts(dir: &Path, meta: &Meta, runs: &[Run]) -> Result<String, Error> {
+pub fn on_hosts(dir: &Path, meta: &Meta, runs: &[Run]) -> Result<String, Error> {
     let fleet = meta.fleet.clone().unwrap_or_default();
     let (far, near): (Vec<Run>, Vec<Run>) =
-        runs.iter().cloned().partition(|run| hosts::added_for(run).is_some());
+        runs.iter().cloned().partition(|run| added_for(&run.record.name).is_some());
     let ours: Vec<Run> = near.iter().filter(|run| run.record.system == LOGGOS).cloned().collect();
     let place = if fleet.is_one_machine { SHARED_HOSTS } else { OWN_HOSTS };
     let mut text = introduction(TITLE, place, meta, runs);
-    text.push_str(&hosts::report::sizes(&fleet, &groups(&ours).into_values().collect::<Vec<_>>()));
-    text.push_str(&hosts::report::distances(&far));
-    text.push_str(&hosts::report::peers(&near));
-    text.push_str(&hosts::report::hosts(&fleet));
+    text.push_str(&hosts::sizes(&fleet, &groups(&ours).into_values().collect::<Vec<_>>()));
+    text.push_str(&hosts::distances(&far));
+    text.push_str(&hosts::peers(&near));
+    text.push_str(&hosts::hosts(&fleet));
     text.push_str("\n## Depths and record sizes\n");
     sweeps(dir, &ours, &mut text)?;
     Ok(text + &remarks(runs))
@@ -143,21 +68,6 @@ fn sweeps(dir: &Path, runs: &[Run], text: &mut String) -> Result<(), Error> {
     Ok(())
 }
 
-/// What runs said of themselves beyond their numbers, if any did.
-pub fn remarks(runs: &[Run]) -> String {
-    let mut text = String::new();
-    for run in runs {
-        for remark in &run.record.remarks {
-            let record = &run.record;
-            text.push_str(&format!(
-                "- {} {} (run {}): {remark}\n",
-                record.system, record.name, record.repeat
-            ));
-        }
-    }
-    if text.is_empty() { text } else { format!("\n## Remarks of runs\n\n{text}") }
-}
-
 const TITLE: &str = "Loggos over cluster sizes, depths, record sizes and rates";
 
 const EXPLANATION: &str = "
@@ -170,11 +80,6 @@ over the durable bandwidth of the disk that all of them share. **lost**: failed 
 are open loops: latencies count from the time at which an append was due, at a share of the knee,
 which is the throughput at 256 in flight measured in the same invocation.
 ";
-
-/// A cluster by its size.
-pub fn named(nodes: usize) -> String {
-    if nodes == 1 { "1 node".to_owned() } else { format!("{nodes} nodes") }
-}
 
 fn sections(groups: &[Group<'_>], text: &mut String) {
     let in_sweep = |wanted: fn(&Run) -> bool| {
@@ -265,7 +170,7 @@ fn picture(dir: &Path, name: &str, chart: Chart, text: &mut String) -> Result<()
     Ok(())
 }
 
-type Get<'a> = &'a dyn Fn(&crate::bench::Figures) -> Option<f64>;
+type Get<'a> = &'a dyn Fn(&crate::results::figures::Figures) -> Option<f64>;
 
 /// One line per cluster size over what `x` says of the runs that `wanted` chooses.
 fn per_cluster(
@@ -376,57 +281,4 @@ fn percentiles(groups: &[Group<'_>], nodes: usize) -> Result<Chart, Error> {
         y: "latency, us".to_owned(),
         series,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::record::Results;
-    use crate::record::tests::run;
-
-    fn meta(kind: Kind) -> Meta {
-        Meta {
-            kind,
-            command: "figures matrix".to_owned(),
-            commit: "abc".to_owned(),
-            started: "2026-01-31T12:00:00Z".to_owned(),
-            host_name: "box".to_owned(),
-            smoke: true,
-            notes: vec!["a note".to_owned()],
-            fleet: None,
-        }
-    }
-
-    #[test]
-    fn a_matrix_becomes_tables_and_plots() {
-        let root = tempfile::tempdir().unwrap();
-        let results = Results::create(root.path(), "box", "matrix").unwrap();
-        results.write_meta(&meta(Kind::Matrix)).unwrap();
-        let keep = |run: Run| run.record.write(&results.raw()).unwrap();
-        for (depth, per_s) in [(1, 3_000.0), (64, 250_000.0)] {
-            keep(run(LOGGOS, &format!("n3-b256-d{}", depth * 4), 1, |bench| {
-                bench.workload.inflight = depth;
-                bench.appends.per_s = per_s;
-            }));
-        }
-        keep(run(LOGGOS, "n3-b256-rate80", 1, |b| b.workload.rate_per_s = Some(200_000.0)));
-        keep(run(LOGGOS, "n1-b4096-d256", 1, |bench| {
-            bench.cluster.nodes = 1;
-            bench.workload.record_bytes = 4096;
-            bench.appends.failed = 7;
-        }));
-        regenerate(&results.dir).unwrap();
-        let text = std::fs::read_to_string(results.dir.join("README.md")).unwrap();
-        for part in ["smoke test", "## 1 node\n", "## 3 nodes", "4 KiB", "250,000", "Open loop"] {
-            assert!(text.contains(part), "{part} is missing from\n{text}");
-        }
-        assert!(text.lines().any(|l| l.starts_with("| 4 KiB") && l.contains("|    7 |")), "{text}");
-        for plot in ["n3-latency", "depth-cpu", "depth-client-cpu"] {
-            assert!(results.dir.join(format!("{plot}.svg")).exists(), "{plot}");
-            assert!(text.contains(&format!("({plot}.svg)")), "{plot} is missing from\n{text}");
-        }
-        assert!(text.lines().any(|l| l.contains("cpu us") && l.contains("client us")), "{text}");
-        // No histograms were kept, so there is no such plot, and no dead link to it.
-        assert!(!text.contains("n3-percentiles.svg"));
-    }
 }

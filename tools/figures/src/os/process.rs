@@ -1,6 +1,6 @@
 //! Child processes: how they are started so that they die with this tool, and how they are ended.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
@@ -8,6 +8,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// Between two looks at what another process does.
 pub const POLL_PAUSE: Duration = Duration::from_millis(20);
+/// Bytes of a failed process's log that are shown.
+const TAIL_BYTES: usize = 600;
 
 /// `command` in a process group of its own, killed by the kernel when this tool dies without a
 /// chance to end it (where util-linux's `setpriv` is). Start it on the main thread: that signal is
@@ -79,6 +81,13 @@ pub fn cpu_ticks(stat: &str) -> Option<u64> {
     let user: u64 = fields.next()?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;
     Some(user + system)
+}
+
+/// The end of a log, on one line.
+pub fn tail(path: &Path) -> String {
+    let text = std::fs::read(path).unwrap_or_default();
+    let tail = &text[text.len().saturating_sub(TAIL_BYTES)..];
+    String::from_utf8_lossy(tail).trim().replace('\n', "; ")
 }
 
 #[cfg(test)]

@@ -1,0 +1,80 @@
+//! The list of commands.
+
+use clap::{Parser, Subcommand};
+
+use crate::args::{
+    CompareArgs, DriveArgs, FailoverArgs, HostsArgs, MatrixArgs, PageArgs, PeersArgs, PlotArgs,
+    PredictArgs,
+};
+
+/// Measures Loggos over a matrix and beside other systems; keeps tables and plots of it.
+#[derive(Debug, Parser)]
+#[command(name = "figures", version, after_help = EXAMPLES)]
+pub struct Cli {
+    /// What is measured, compared or drawn.
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  figures matrix --host-name box1 --repeat 3       about 50 minutes on a quiet machine
+  figures matrix --quick                           a smoke test of a minute or two
+  figures matrix --only depth --nodes 3            one sweep of one cluster size
+  figures hosts --hosts h1,h2,h3,h4 --load-hosts h5 --sizes 1,3    clusters on your hosts
+  figures peers --only etcd                        Loggos, etcd, Loggos, on this host
+  figures failover --nodes 3,5,7                   the leader is killed under load
+  figures predict doctor.json --cores 16 --gbit 100    what such hosts would give
+  figures compare results/A results/B              what changed, and whether it is noise
+  figures plot results/A                           tables and plots anew from the raw JSON
+  figures page                                     results/index.html anew from the history
+
+Exit codes: 0 done, 1 something failed, 2 cannot be done as asked, 130 interrupted";
+
+/// What the tool can do, a command each.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Runs `loggos bench` over cluster sizes, depths, record sizes and rates
+    Matrix(MatrixArgs),
+    /// Does the same on your hosts, over ssh: one cluster size after the other
+    Hosts(HostsArgs),
+    /// Measures etcd, ZooKeeper, NATS JetStream and s2 lite beside Loggos, in one run on this host
+    Peers(PeersArgs),
+    /// Kills the leader again and again, and tells how long nothing is acknowledged
+    Failover(FailoverArgs),
+    /// Predicts the matrix of a cluster from the report of `loggos doctor --json` on one host
+    Predict(PredictArgs),
+    /// Loads another system; `hosts --peers` runs it on the load host
+    #[command(hide = true)]
+    Drive(DriveArgs),
+    /// Prints the ratios B/A of runs that two results have in common, with the noise
+    Compare(CompareArgs),
+    /// Writes a results directory's tables and plots anew from its raw JSON
+    Plot(PlotArgs),
+    /// Writes the page over all runs of the history, as `matrix` and `peers` do at their end
+    Page(PageArgs),
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+    use crate::args::PeerName;
+
+    #[test]
+    fn the_command_line_is_consistent() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn lists_are_split_and_nonsense_is_refused() {
+        let cli = Cli::try_parse_from(["figures", "peers", "--only", "etcd,nats"]).unwrap();
+        let Command::Peers(args) = cli.command else { panic!("another command") };
+        assert_eq!(args.only, [PeerName::Etcd, PeerName::Nats]);
+        let failover = |nodes| Cli::try_parse_from(["figures", "failover", "--nodes", nodes]);
+        let Command::Failover(args) = failover("3,5,7").unwrap().command else { panic!("another") };
+        assert_eq!(args.nodes, [3, 5, 7]);
+        assert!(failover("3,2").is_err() && failover("16").is_err());
+    }
+}

@@ -1,0 +1,3 @@
+//! Running Loggos on this machine.
+
+pub mod runs;
