@@ -16,11 +16,18 @@ pub struct OutputArgs {
     /// A short neutral name of this machine for the results' folder
     #[arg(long, value_name = "NAME", default_value = "host", value_parser = plain_name)]
     pub host_name: String,
+    #[command(flatten)]
+    pub paths: PathArgs,
+}
+
+/// The binary that is measured, and the place for its data.
+#[derive(Clone, Debug, Args)]
+pub struct PathArgs {
     /// The loggos to measure [default: target/release/loggos, built first if it is missing]
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, global = true, value_name = "PATH")]
     pub loggos: Option<PathBuf>,
     /// The folder on a real disk for all data [default: target of the repository]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, global = true, value_name = "DIR")]
     pub data: Option<PathBuf>,
 }
 

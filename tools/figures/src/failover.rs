@@ -7,18 +7,17 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::args::FailoverArgs;
 use crate::error::Error;
+use crate::local::cluster::{Cluster, Setup};
+use crate::local::loggos::Loggos;
 use crate::os::host::{self, Stop};
-use crate::os::process::{POLL_PAUSE, end, guarded};
 use crate::report::markdown::{Table, maybe, named, short};
 use crate::results::figures::median;
 use crate::results::record::Results;
@@ -58,9 +57,9 @@ struct Operation {
 }
 
 pub fn run(args: &FailoverArgs, stop: &Stop) -> Result<(), Error> {
-    let loggos = host::loggos(&args.output)?;
+    let loggos = Loggos::new(&args.output.paths, stop)?;
     let started = host::now();
-    let measured = args.nodes.iter().map(|nodes| measure(args, usize::from(*nodes), &loggos, stop));
+    let measured = args.nodes.iter().map(|nodes| measure(args, *nodes, &loggos));
     let sizes = measured.collect::<Result<Vec<_>, _>>()?;
     let smoke = args.kills < 20;
     let root = host::results_root(&args.output, smoke);
@@ -70,7 +69,7 @@ pub fn run(args: &FailoverArgs, stop: &Stop) -> Result<(), Error> {
         "figures failover --nodes {} --kills {}{}",
         nodes.join(","),
         args.kills,
-        host::path_flags(&args.output)
+        host::path_flags(&args.output.paths)
     );
     let raw = json!({ "command": command, "commit": host::commit(), "started": started,
         "rate_per_s": RATE_PER_S, "sizes": sizes });
@@ -83,26 +82,18 @@ pub fn run(args: &FailoverArgs, stop: &Stop) -> Result<(), Error> {
 }
 
 /// Kills the leader of a fresh cluster of `nodes` as often as was asked for.
-fn measure(
-    args: &FailoverArgs,
-    nodes: usize,
-    loggos: &Path,
-    stop: &Stop,
-) -> Result<ClusterKills, Error> {
-    // Declared before the cluster that runs in it, so that it is removed last.
-    let data = host::data_folder(&args.output)?;
-    let mut cluster = Cluster::start(loggos, data.path(), nodes)?;
+fn measure(args: &FailoverArgs, nodes: u16, loggos: &Loggos) -> Result<ClusterKills, Error> {
+    let mut cluster = Cluster::start(loggos, nodes, Setup::default())?;
     let mut kills = Vec::new();
     for number in 1..=args.kills {
-        stop.check()?;
-        let kill = cluster.kill_leader(number)?;
+        let kill = kill_leader(&mut cluster, number)?;
         eprintln!(
             "{nodes} nodes, kill {number} of {}: node {}, {:.0} ms",
             args.kills, kill.node, kill.gap_ms
         );
         kills.push(kill);
     }
-    Ok(ClusterKills { nodes, kills })
+    Ok(ClusterKills { nodes: nodes.into(), kills })
 }
 
 fn write(path: &Path, text: &str) -> Result<(), Error> {
@@ -156,125 +147,37 @@ pub fn read_history(history: impl BufRead, name: &str) -> Result<(Vec<u64>, usiz
     Ok((returned, others))
 }
 
-/// A running cluster; its processes end with it.
-struct Cluster {
-    loggos: PathBuf,
-    folder: PathBuf,
-    addresses: Vec<String>,
-    nodes: Vec<Option<Child>>,
+/// Polls `loggos status` until `holds` finds a value in its output.
+fn await_status<T>(
+    cluster: &Cluster,
+    what: &str,
+    holds: impl Fn(&Value) -> Option<T>,
+) -> Result<T, Error> {
+    cluster.loggos.stop.wait_for(what, WAIT_MAX, || {
+        Ok(cluster.begin("status --json")?.json().ok().and_then(|status| holds(&status)))
+    })
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in self.nodes.iter_mut().flatten() {
-            end(node, "a node", Duration::from_secs(5));
-        }
-    }
-}
-
-impl Cluster {
-    fn start(loggos: &Path, folder: &Path, count: usize) -> Result<Cluster, Error> {
-        // Held until all are known, so that they differ.
-        let sockets: Vec<TcpListener> = (0..count)
-            .map(|_| TcpListener::bind("127.0.0.1:0").map_err(Error::system("finding a port")))
-            .collect::<Result<_, _>>()?;
-        let address = |socket: &TcpListener| socket.local_addr().map(|address| address.to_string());
-        let addresses = sockets.iter().map(address).collect::<Result<Vec<_>, _>>();
-        let addresses = addresses.map_err(Error::system("finding a port"))?;
-        drop(sockets);
-        let nodes = (0..count).map(|_| None).collect();
-        let (loggos, folder) = (loggos.to_owned(), folder.to_owned());
-        let mut cluster = Cluster { loggos, folder, addresses, nodes };
-        let members: Vec<String> =
-            (1..).zip(&cluster.addresses).map(|(id, address)| format!("{id}={address}")).collect();
-        for id in 1..=count {
-            let mut format = cluster.command("format");
-            format.arg("--data").arg(cluster.data(id)).args(["--cluster", "figures", "--node"]);
-            format.arg(id.to_string()).args(["--members", &members.join(",")]);
-            cluster.output(&mut format)?;
-            cluster.serve(id)?;
-        }
-        // All members run by then, or will in a moment.
-        let mut init = cluster.command("init");
-        init.args(["--target", &cluster.addresses.join(","), "--timeout", "30"]);
-        cluster.output(&mut init)?;
-        Ok(cluster)
-    }
-
-    fn command(&self, name: &str) -> Command {
-        let mut command = Command::new(host::repository().join(&self.loggos));
-        command.arg(name).stdin(Stdio::null());
-        command
-    }
-
-    fn data(&self, id: usize) -> PathBuf {
-        self.folder.join(format!("node{id}"))
-    }
-
-    fn output(&self, command: &mut Command) -> Result<Vec<u8>, Error> {
-        let output = command.output().map_err(Error::system("running loggos"))?;
-        if output.status.success() {
-            Ok(output.stdout)
-        } else {
-            Err(Error::Failed(String::from_utf8_lossy(&output.stderr).into_owned()))
-        }
-    }
-
-    fn serve(&mut self, id: usize) -> Result<(), Error> {
-        let log = self.folder.join(format!("node{id}.log"));
-        let file = File::options().create(true).append(true).open(&log).map_err(Error::at(&log))?;
-        let mut serve = self.command("serve");
-        serve.arg("--data").arg(self.data(id));
-        let mut guarded = guarded(&serve);
-        guarded.stdin(Stdio::null()).stdout(Stdio::null()).stderr(file);
-        let child = guarded.spawn().map_err(Error::system("starting a node"))?;
-        self.nodes[id - 1] = Some(child);
-        Ok(())
-    }
-
-    /// What `loggos status` says, when it says something.
-    fn status(&self) -> Option<Value> {
-        let mut status = self.command("status");
-        status.args(["--json", "--target", &self.addresses.join(",")]);
-        serde_json::from_slice(&self.output(&mut status).ok()?).ok()
-    }
-
-    fn wait<T>(&self, what: &str, holds: impl Fn(&Value) -> Option<T>) -> Result<T, Error> {
-        wait_for(what, || self.status().and_then(|status| holds(&status)))
-    }
-
-    fn kill_leader(&mut self, number: u32) -> Result<Failover, Error> {
-        let count = self.nodes.len();
-        let (leader, before) = self.wait("a whole cluster", |status| whole(status, count))?;
-        let history = self.folder.join(format!("history{number}.jsonl"));
-        let mut bench = self.command("bench");
-        bench.args(&load_arguments(&self.addresses)[1..]).arg(&history);
-        let mut guarded = guarded(&bench);
-        guarded.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let mut load = guarded.spawn().map_err(Error::system("starting the load"))?;
-        let flows = |status: &Value| {
-            status["chosen_max"].as_u64().filter(|chosen| *chosen > before + FLOWING_SLOTS)
-        };
-        let killed = self.wait("flowing", flows).and_then(|_| {
-            let child = self.nodes[usize::from(leader) - 1].take();
-            let mut child = child.ok_or(Error::Failed("the leader is no node".to_owned()))?;
-            let done = child.kill().and_then(|()| child.wait());
-            done.map_err(Error::system("killing the leader"))
-        });
-        if killed.is_err() {
-            end(&mut load, "the load", Duration::from_secs(1));
-        }
-        killed?;
-        load.wait().map_err(Error::system("waiting for the load"))?;
-        self.serve(usize::from(leader))?;
-        let file = File::open(&history).map_err(Error::at(&history))?;
-        let name = history.display().to_string();
-        let (returned, not_acknowledged) = read_history(BufReader::new(file), &name)?;
-        std::fs::remove_file(&history).map_err(Error::at(&history))?;
-        let (gap_ns, acknowledged) = longest_gap(returned);
-        let gap_ms = gap_ns as f64 / 1e6;
-        Ok(Failover { node: leader, gap_ms, acknowledged, not_acknowledged })
-    }
+fn kill_leader(cluster: &mut Cluster, number: u32) -> Result<Failover, Error> {
+    let addresses = cluster.targets();
+    let (leader, before) =
+        await_status(cluster, "a whole cluster", |status| whole(status, addresses.len()))?;
+    let history = cluster.folder().join(format!("history{number}.jsonl"));
+    let mut bench = cluster.loggos.command(&load_arguments(&addresses).join(" "));
+    let load = cluster.loggos.start(bench.arg(&history))?;
+    await_status(cluster, "flowing", |status| {
+        status["chosen_max"].as_u64().filter(|chosen| *chosen > before + FLOWING_SLOTS)
+    })?;
+    cluster.kill(leader)?;
+    load.output_unchecked()?;
+    cluster.serve(leader)?;
+    let file = File::open(&history).map_err(Error::at(&history))?;
+    let name = history.display().to_string();
+    let (returned, not_acknowledged) = read_history(BufReader::new(file), &name)?;
+    std::fs::remove_file(&history).map_err(Error::at(&history))?;
+    let (gap_ns, acknowledged) = longest_gap(returned);
+    let gap_ms = gap_ns as f64 / 1e6;
+    Ok(Failover { node: leader, gap_ms, acknowledged, not_acknowledged })
 }
 
 /// The arguments of `loggos` that load a cluster in which the leader is killed; the file for the
@@ -290,16 +193,7 @@ pub fn load_arguments(addresses: &[String]) -> Vec<String> {
 
 /// Asks again and again until there is an answer, at most [`WAIT_MAX`] long.
 pub fn wait_for<T>(what: &str, ask: impl Fn() -> Option<T>) -> Result<T, Error> {
-    let give_up = Instant::now() + WAIT_MAX;
-    loop {
-        if let Some(found) = ask() {
-            return Ok(found);
-        }
-        if Instant::now() >= give_up {
-            return Err(Error::Failed(format!("within {WAIT_MAX:?}: not {what}")));
-        }
-        std::thread::sleep(POLL_PAUSE);
-    }
+    Stop::default().wait_for(what, WAIT_MAX, || Ok(ask()))
 }
 
 /// The leader and the last slot, when all `count` nodes answer and have everything.

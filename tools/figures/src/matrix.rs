@@ -138,10 +138,10 @@ fn chosen_by(only: &str, settings: &Settings) -> bool {
 /// Runs the matrix and writes its report.
 pub fn run(args: &MatrixArgs, stop: &Stop) -> Result<(), Error> {
     let plan = Plan::new(&args.sweep)?;
-    let loggos = host::loggos(&args.output)?;
+    let loggos = host::loggos(&args.output.paths)?;
     let smoke = args.sweep.quick || plan.duration_s < MEASURED_S_MIN;
     let root = host::results_root(&args.output, smoke);
-    let data = host::data_folder(&args.output)?;
+    let data = host::data_folder(&args.output.paths)?;
     let results = Results::create(&root, &args.output.host_name, &args.topic)?;
     let meta = Meta::of_now(Kind::Matrix, command_line(args), &args.output.host_name, smoke);
     results.write_meta(&meta)?;
@@ -195,7 +195,7 @@ pub fn run_all(
 
 fn command_line(args: &MatrixArgs) -> String {
     let (name, sweep) = (&args.output.host_name, sweep_flags(&args.sweep));
-    let paths = host::path_flags(&args.output);
+    let paths = host::path_flags(&args.output.paths);
     format!("figures matrix --host-name {name}{sweep} --topic {}{paths}", args.topic)
 }
 

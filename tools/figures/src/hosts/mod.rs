@@ -162,7 +162,7 @@ fn open_results(args: &HostsArgs, smoke: bool) -> Result<Results, Error> {
 
 /// A session on each host, with the binary there.
 fn connect(ssh: &Ssh, cast: &Cast, args: &HostsArgs, stop: &Stop) -> Result<Vec<Remote>, Error> {
-    let binary = host::repository().join(host::loggos(&args.output)?);
+    let binary = host::repository().join(host::loggos(&args.output.paths)?);
     let mut hosts = Vec::new();
     for Named { destination, address } in cast.all() {
         stop.check()?;
@@ -207,7 +207,7 @@ fn command_line(args: &HostsArgs) -> String {
     }
     line.push_str(&sweep_flags(&args.sweep));
     line.push_str(&format!(" --kills {}", args.kills));
-    line.push_str(&host::path_flags(&args.output));
+    line.push_str(&host::path_flags(&args.output.paths));
     line
 }
 

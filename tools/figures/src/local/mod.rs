@@ -1,3 +1,6 @@
 //! Running Loggos on this machine.
 
+pub mod cluster;
+pub mod loggos;
 pub mod runs;
+pub mod status;

@@ -2,20 +2,19 @@
 
 use std::fs::File;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use crate::error::Error;
 use crate::os::host::{self, Stop};
-use crate::os::process::{POLL_PAUSE, end, guarded, tail};
+use crate::os::job::Running;
+use crate::os::process::{guarded, tail};
 use crate::os::shell::shown;
 use crate::results::loads::closed_name;
 use crate::results::record::{LOGGOS, Run, RunRecord};
 
 /// What a run may take beyond its phases: starting, the baseline on a busy machine, ending.
 const OVERHEAD_MAX: Duration = Duration::from_secs(120);
-/// How long a bench that is asked to end may take to end its nodes.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How one run loads the cluster.
 #[derive(Clone, Debug, PartialEq)]
@@ -163,7 +162,7 @@ impl Runner {
             .stderr(File::create(&err).map_err(Error::at(&err))?);
         let child = bench.spawn().map_err(Error::system(self.loggos.display().to_string()))?;
         let phases = Duration::from_secs_f64(settings.duration_s + settings.warmup_s);
-        let status = Bench { child }.wait(phases + OVERHEAD_MAX, &self.stop)?;
+        let status = Running::new("loggos bench", child).wait(phases + OVERHEAD_MAX, &self.stop)?;
         if !status.success() {
             let why = tail(&err);
             return Err(Error::Failed(format!("{stem}: loggos bench: {status}: {why}")));
@@ -174,39 +173,6 @@ impl Runner {
         })?;
         let said = std::fs::read_to_string(&err).map_err(Error::at(&err))?;
         Ok((report, remarks(&said)))
-    }
-}
-
-/// A bench that runs; ended when dropped before it has ended. Its nodes end with it.
-#[derive(Debug)]
-struct Bench {
-    child: Child,
-}
-
-impl Bench {
-    fn wait(mut self, at_most: Duration, stop: &Stop) -> Result<ExitStatus, Error> {
-        let give_up = Instant::now() + at_most;
-        loop {
-            let waited = self.child.try_wait().map_err(Error::system("waiting for loggos"))?;
-            if let Some(status) = waited {
-                stop.check()?;
-                return Ok(status);
-            }
-            stop.check()?;
-            if Instant::now() >= give_up {
-                let seconds = at_most.as_secs();
-                return Err(Error::Failed(format!("loggos bench takes more than {seconds} s")));
-            }
-            // Another process is at work: there is nothing to wait on but time.
-            std::thread::sleep(POLL_PAUSE);
-        }
-    }
-}
-
-impl Drop for Bench {
-    fn drop(&mut self) {
-        // Asked first, so that it can remove its data.
-        end(&mut self.child, "loggos bench", STOP_TIMEOUT);
     }
 }
 
@@ -256,14 +222,5 @@ mod tests {
                     1.0 s            123 456 appends/s     31.6 MB/s   p50 210 us   p99 800 us\n\n\
                     the first error met: closed\n";
         assert_eq!(remarks(said), ["warning: the disk was busy", "the first error met: closed"]);
-    }
-
-    #[test]
-    fn a_bench_that_takes_too_long_is_ended() {
-        let child = Command::new("sleep").arg("60").spawn().unwrap();
-        let pid = child.id();
-        let waited = Bench { child }.wait(Duration::from_millis(50), &Stop::default());
-        assert!(waited.unwrap_err().to_string().contains("takes more than"));
-        assert!(!PathBuf::from(&format!("/proc/{pid}")).exists());
     }
 }

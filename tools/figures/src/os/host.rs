@@ -4,13 +4,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::args::OutputArgs;
+use crate::args::{OutputArgs, PathArgs};
 use crate::error::Error;
+use crate::os::process::POLL_PAUSE;
 
 /// Set once the user wants to stop; everything that waits looks at it.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +27,35 @@ impl Stop {
     /// An error when the user wants to stop.
     pub fn check(&self) -> Result<(), Error> {
         if self.is_set() { Err(Error::Interrupted) } else { Ok(()) }
+    }
+
+    /// Sleeps for `time`, unless the user wants to stop first.
+    pub fn sleep(&self, time: Duration) -> Result<(), Error> {
+        let began = Instant::now();
+        while let Some(rest) = time.checked_sub(began.elapsed()) {
+            self.check()?;
+            std::thread::sleep(rest.min(POLL_PAUSE));
+        }
+        self.check()
+    }
+
+    /// Calls `poll` until it returns a value. The error after `at_most` names `condition`.
+    pub fn wait_for<T>(
+        &self,
+        condition: &str,
+        at_most: Duration,
+        mut poll: impl FnMut() -> Result<Option<T>, Error>,
+    ) -> Result<T, Error> {
+        let give_up = Instant::now() + at_most;
+        loop {
+            if let Some(found) = poll()? {
+                return Ok(found);
+            }
+            if Instant::now() >= give_up {
+                return Err(Error::Failed(format!("within {at_most:?}: not {condition}")));
+            }
+            self.sleep(POLL_PAUSE)?;
+        }
     }
 }
 
@@ -77,7 +108,7 @@ pub fn commit() -> String {
 }
 
 /// The loggos to measure; built when none was named and there is none yet.
-pub fn loggos(args: &OutputArgs) -> Result<PathBuf, Error> {
+pub fn loggos(args: &PathArgs) -> Result<PathBuf, Error> {
     if let Some(path) = &args.loggos {
         return if path.is_file() {
             Ok(from_repository(path))
@@ -102,7 +133,7 @@ pub fn loggos(args: &OutputArgs) -> Result<PathBuf, Error> {
 }
 
 /// The flags of `args` that change what is measured, as they were given, with a space before each.
-pub fn path_flags(args: &OutputArgs) -> String {
+pub fn path_flags(args: &PathArgs) -> String {
     let given = [("loggos", &args.loggos), ("data", &args.data)];
     let flags = given.into_iter().filter_map(|(name, path)| {
         let path = from_repository(path.as_ref()?);
@@ -122,7 +153,7 @@ pub fn results_root(args: &OutputArgs, smoke: bool) -> PathBuf {
 
 /// The folder for all data of this invocation, gone when the value is dropped: beside what the
 /// build writes, so on a real disk (`loggos bench` refuses another).
-pub fn data_folder(args: &OutputArgs) -> Result<tempfile::TempDir, Error> {
+pub fn data_folder(args: &PathArgs) -> Result<tempfile::TempDir, Error> {
     let parent = match &args.data {
         Some(data) => std::path::absolute(data).map_err(Error::at(data))?,
         None => repository().join("target"),

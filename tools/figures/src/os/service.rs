@@ -1,22 +1,27 @@
-//! The other systems' servers as child processes that never outlive this tool.
+//! Servers as child processes that never outlive this tool.
 //!
 //! A [`Service`] ends its process, by its id, and waits for it when it is dropped: at the end, on
 //! every error and while a panic unwinds. Start services on the main thread: see
 //! [`guarded`](crate::os::process::guarded).
 
 use std::fs::File;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
 use crate::os::host::{self, Stop};
-use crate::os::process::{POLL_PAUSE, cpu_s, end, guarded, tail};
-use crate::os::shell::shown;
+#[cfg(feature = "peers")]
+use crate::os::process::{POLL_PAUSE, cpu_s};
+use crate::os::process::{end, guarded, tail};
 
 /// How long a server may take to end when asked to; then it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for a shutdown that must be orderly, which may write a large checkpoint.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a server may take to open its port.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
 pub struct Service {
@@ -24,21 +29,29 @@ pub struct Service {
     child: Child,
     log: PathBuf,
     /// Its command as one would type it, from the repository.
+    #[cfg(any(test, feature = "peers"))]
     pub command: String,
 }
 
 impl Service {
-    /// Starts `command`; what it says goes to `log`.
+    /// Starts `command`; its output is appended to `log`. It runs in the repository, unless
+    /// `command` names another directory.
     pub fn start(name: &str, command: &Command, log: &Path) -> Result<Service, Error> {
-        let file = File::create(log).map_err(Error::at(log))?;
+        let file = File::options().create(true).append(true).open(log).map_err(Error::at(log))?;
         let mut guarded = guarded(command);
         guarded
-            .current_dir(host::repository())
+            .current_dir(command.get_current_dir().unwrap_or(&host::repository()))
             .stdin(Stdio::null())
             .stdout(file.try_clone().map_err(Error::at(log))?)
             .stderr(file);
         let child = guarded.spawn().map_err(Error::system(format!("starting {name}")))?;
-        Ok(Service { name: name.to_owned(), child, log: log.to_owned(), command: shown(command) })
+        Ok(Service {
+            name: name.to_owned(),
+            child,
+            log: log.to_owned(),
+            #[cfg(any(test, feature = "peers"))]
+            command: crate::os::shell::shown(command),
+        })
     }
 
     /// An error with the end of its log when it has ended by itself.
@@ -52,6 +65,58 @@ impl Service {
             }
         }
     }
+
+    /// Waits until the server accepts connections at `address`.
+    pub fn await_port(&mut self, address: &str, stop: &Stop) -> Result<(), Error> {
+        let give_up = Instant::now() + START_TIMEOUT;
+        while let Err(error) = TcpStream::connect(address) {
+            self.check()?;
+            if Instant::now() >= give_up {
+                return Err(Error::system(format!("connecting to {}", self.name))(error));
+            }
+            // The pause is short because restarts are timed with this function.
+            stop.sleep(Duration::from_millis(5))?;
+        }
+        Ok(())
+    }
+
+    /// Ends the server with SIGKILL.
+    pub fn kill(mut self) -> Result<(), Error> {
+        let killed = self.child.kill().and_then(|()| self.child.wait());
+        killed.map(drop).map_err(Error::system(format!("killing {}", self.name)))
+    }
+
+    /// Ends the server with SIGTERM. It must exit successfully.
+    pub fn shut_down(mut self) -> Result<(), Error> {
+        end(&mut self.child, &self.name, SHUTDOWN_TIMEOUT);
+        let name = &self.name;
+        let status = self.child.wait().map_err(Error::system(format!("waiting for {name}")))?;
+        if status.success() {
+            Ok(())
+        } else {
+            Err(Error::Failed(format!("{name} did not shut down ({status}): {}", tail(&self.log))))
+        }
+    }
+
+    pub fn resident_bytes(&self) -> Result<u64, Error> {
+        self.memory("VmRSS:")
+    }
+
+    pub fn peak_resident_bytes(&self) -> Result<u64, Error> {
+        self.memory("VmHWM:")
+    }
+
+    fn memory(&self, field: &str) -> Result<u64, Error> {
+        let path = PathBuf::from(format!("/proc/{}/status", self.child.id()));
+        let status = std::fs::read_to_string(&path).map_err(Error::at(&path))?;
+        memory_bytes(&status, field).ok_or_else(|| Error::content(&path, format!("no {field}")))
+    }
+}
+
+/// Reads a field of `/proc/PID/status` that is given in kB.
+fn memory_bytes(status: &str, field: &str) -> Option<u64> {
+    let value = status.lines().find_map(|line| line.strip_prefix(field))?;
+    Some(value.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
 }
 
 impl Drop for Service {
@@ -61,6 +126,7 @@ impl Drop for Service {
 }
 
 /// CPU time of all `services` since they started, in seconds.
+#[cfg(feature = "peers")]
 pub fn cpu_s_of(services: &[Service]) -> f64 {
     services.iter().map(|service| cpu_s(service.child.id())).sum()
 }
@@ -76,7 +142,17 @@ pub fn free_ports(count: usize) -> Result<Vec<u16>, Error> {
     free().map_err(Error::system("a free port"))
 }
 
+/// Distinct addresses on loopback, with ports from [`free_ports`].
+pub fn free_addresses(count: usize) -> Result<Vec<String>, Error> {
+    Ok(free_ports(count)?.iter().map(|port| format!("127.0.0.1:{port}")).collect())
+}
+
+pub fn free_address() -> Result<String, Error> {
+    Ok(free_addresses(1)?.remove(0))
+}
+
 /// Asks `ready` again and again until it gives something; `services` must live meanwhile.
+#[cfg(feature = "peers")]
 pub async fn wait_until<T>(
     what: &str,
     at_most: Duration,
@@ -138,6 +214,13 @@ mod tests {
         }));
         assert!(caught.is_err() && id != 0);
         assert!(!Path::new(&format!("/proc/{id}")).exists());
+    }
+
+    #[test]
+    fn memory_is_read_in_bytes() {
+        let status = "Name:\tloggos\nVmHWM:\t    3000 kB\nVmRSS:\t       2 kB\n";
+        assert_eq!(memory_bytes(status, "VmRSS:"), Some(2048));
+        assert_eq!(memory_bytes(status, "VmSwap:"), None);
     }
 
     #[test]

@@ -52,9 +52,9 @@ struct Session<'a> {
 
 /// Measures what `args` names and writes the report.
 pub fn run(args: &PeersArgs, stop: &Stop) -> Result<(), Error> {
-    let loggos = host::loggos(&args.output)?;
+    let loggos = host::loggos(&args.output.paths)?;
     // Declared before everything that runs in it, so that it is removed last.
-    let data = host::data_folder(&args.output)?;
+    let data = host::data_folder(&args.output.paths)?;
     let mut notes = Vec::new();
     let systems = choose(args, data.path(), &mut notes)?;
     let ahead = match args.preallocate_bytes {
@@ -255,5 +255,5 @@ fn command_line(args: &PeersArgs) -> String {
     if let Some(bytes) = args.preallocate_bytes {
         line.push_str(&format!(" --preallocate-bytes {bytes}"));
     }
-    line + &host::path_flags(&args.output)
+    line + &host::path_flags(&args.output.paths)
 }
