@@ -272,7 +272,7 @@ fn round_trip(text: &str) -> Result<Duration, String> {
     }
 }
 
-fn seconds(text: &str) -> Result<f64, String> {
+pub fn seconds(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(value) if (0.1..=3600.0).contains(&value) => Ok(value),
         _ => Err("seconds from 0.1 to 3600".to_owned()),

@@ -6,6 +6,7 @@ use crate::args::{
     CompareArgs, DriveArgs, FailoverArgs, HostsArgs, MatrixArgs, PageArgs, PeersArgs, PlotArgs,
     PredictArgs,
 };
+use crate::scenarios::gateway::GatewayArgs;
 
 /// Measures Loggos over a matrix and beside other systems; keeps tables and plots of it.
 #[derive(Debug, Parser)]
@@ -42,6 +43,8 @@ pub enum Command {
     Peers(PeersArgs),
     /// Kills the leader again and again, and tells how long nothing is acknowledged
     Failover(FailoverArgs),
+    /// Compares the gateway's APIs to the native protocol and to s2 lite
+    Gateway(GatewayArgs),
     /// Predicts the matrix of a cluster from the report of `loggos doctor --json` on one host
     Predict(PredictArgs),
     /// Loads another system; `hosts --peers` runs it on the load host

@@ -18,6 +18,7 @@ mod peers;
 mod predict;
 mod report;
 mod results;
+mod scenarios;
 
 use cli::{Cli, Command};
 use error::Error;
@@ -46,6 +47,7 @@ fn run(command: Command) -> Result<(), Error> {
         Command::Predict(args) => predict::run(&args),
         Command::Hosts(args) => hosts::run(&args, &host::watch_signals()?),
         Command::Failover(args) => failover::run(&args, &host::watch_signals()?),
+        Command::Gateway(args) => scenarios::gateway::run(&args, &host::watch_signals()?),
         Command::Compare(args) => compare::run(&args),
         Command::Plot(args) => report::regenerate(&args.dir),
         Command::Page(args) => page::run(&args),

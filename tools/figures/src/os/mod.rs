@@ -5,3 +5,4 @@ pub mod job;
 pub mod process;
 pub mod service;
 pub mod shell;
+pub mod threads;

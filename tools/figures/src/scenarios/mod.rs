@@ -1,0 +1,3 @@
+//! Commands that measure one feature on a local cluster, and print their findings.
+
+pub mod gateway;
