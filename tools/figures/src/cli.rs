@@ -7,6 +7,7 @@ use crate::args::{
     PredictArgs,
 };
 use crate::scenarios::gateway::GatewayArgs;
+use crate::scenarios::security::SecurityArgs;
 
 /// Measures Loggos over a matrix and beside other systems; keeps tables and plots of it.
 #[derive(Debug, Parser)]
@@ -45,6 +46,8 @@ pub enum Command {
     Failover(FailoverArgs),
     /// Compares the gateway's APIs to the native protocol and to s2 lite
     Gateway(GatewayArgs),
+    /// Measures what TLS, access tokens and unauthenticated connections cost
+    Security(SecurityArgs),
     /// Predicts the matrix of a cluster from the report of `loggos doctor --json` on one host
     Predict(PredictArgs),
     /// Loads another system; `hosts --peers` runs it on the load host
