@@ -7,6 +7,8 @@ use crate::args::{
     PredictArgs,
 };
 use crate::scenarios::gateway::GatewayArgs;
+#[cfg(feature = "keys")]
+use crate::scenarios::keys::KeysArgs;
 use crate::scenarios::security::SecurityArgs;
 
 /// Measures Loggos over a matrix and beside other systems; keeps tables and plots of it.
@@ -48,6 +50,9 @@ pub enum Command {
     Gateway(GatewayArgs),
     /// Measures what TLS, access tokens and unauthenticated connections cost
     Security(SecurityArgs),
+    /// Measures key spaces: beside etcd, and with a large state
+    #[cfg(feature = "keys")]
+    Keys(KeysArgs),
     /// Predicts the matrix of a cluster from the report of `loggos doctor --json` on one host
     Predict(PredictArgs),
     /// Loads another system; `hosts --peers` runs it on the load host

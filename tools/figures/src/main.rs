@@ -49,6 +49,8 @@ fn run(command: Command) -> Result<(), Error> {
         Command::Failover(args) => failover::run(&args, &host::watch_signals()?),
         Command::Gateway(args) => scenarios::gateway::run(&args, &host::watch_signals()?),
         Command::Security(args) => scenarios::security::run(&args, &host::watch_signals()?),
+        #[cfg(feature = "keys")]
+        Command::Keys(args) => scenarios::keys::run(&args, &host::watch_signals()?),
         Command::Compare(args) => compare::run(&args),
         Command::Plot(args) => report::regenerate(&args.dir),
         Command::Page(args) => page::run(&args),

@@ -7,6 +7,8 @@ use crate::error::Error;
 
 #[derive(Debug, Deserialize)]
 pub struct Status {
+    #[cfg(feature = "keys")]
+    leader: Option<u16>,
     nodes: Vec<Member>,
 }
 
@@ -27,9 +29,16 @@ pub struct NodeStatus {
     pub snapshot: Option<Value>,
     pub compaction: Value,
     pub security: Value,
+    #[cfg(feature = "keys")]
+    pub stages: Vec<Value>,
 }
 
 impl Status {
+    #[cfg(feature = "keys")]
+    pub fn leader(&self) -> Result<u16, Error> {
+        self.leader.ok_or_else(|| Error::Failed("the cluster has no leader".to_owned()))
+    }
+
     /// The nodes that answered.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeStatus> {
         self.nodes.iter().filter_map(|member| member.status.as_ref())

@@ -5,6 +5,7 @@ use etcd_client::{Client, KvClient};
 
 use super::drive::{KEYS, Target};
 use super::server::{self, About, Server};
+use crate::local::etcd::find_leader;
 use crate::os::shell::quoted;
 
 /// Above the default of 2 GB, so that a long run does not end at it.
@@ -42,21 +43,7 @@ pub fn serve_script(index: usize, servers: &[Server]) -> String {
 
 impl server::Client for EtcdConnection {
     async fn find_leader(urls: &[String]) -> Result<String, String> {
-        let mut leader = None;
-        for url in urls {
-            let ask = async {
-                let mut client = Client::connect([url], None).await?;
-                client.status().await
-            };
-            let status = ask.await.map_err(|error| format!("{url}: {error}"))?;
-            let member = status.header().map_or(0, |header| header.member_id());
-            match status.leader() {
-                0 => return Err(format!("{url} knows no leader")),
-                known if known == member => leader = Some(url.clone()),
-                _ => {}
-            }
-        }
-        leader.ok_or_else(|| "no member leads".to_owned())
+        find_leader(urls).await
     }
 
     async fn connect(address: &str) -> Result<EtcdConnection, String> {

@@ -2,6 +2,7 @@
 //! `matrix` and `peers` do at their end, and `plot` again at any time.
 
 mod hosts;
+pub mod lines;
 pub mod markdown;
 mod matrix;
 pub mod page;

@@ -1,4 +1,6 @@
 //! Commands that measure one feature on a local cluster, and print their findings.
 
 pub mod gateway;
+#[cfg(feature = "keys")]
+pub mod keys;
 pub mod security;
