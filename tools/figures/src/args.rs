@@ -279,6 +279,21 @@ pub fn seconds(text: &str) -> Result<f64, String> {
     }
 }
 
+/// A factor for the durations of loads. The shortest lasts 1 s, and `loggos bench` needs 0.1 s.
+pub fn scale(text: &str) -> Result<f64, String> {
+    match text.parse::<f64>() {
+        Ok(value) if (0.1..=100.0).contains(&value) => Ok(value),
+        _ => Err("a factor from 0.1 to 100".to_owned()),
+    }
+}
+
+pub fn positive(text: &str) -> Result<f64, String> {
+    match text.parse::<f64>() {
+        Ok(value) if value > 0.0 && value <= 1e6 => Ok(value),
+        _ => Err("a number above 0, and at most 1000000".to_owned()),
+    }
+}
+
 #[cfg(test)]
 pub mod tests {
     use super::*;
@@ -297,6 +312,9 @@ pub mod tests {
         }
         assert_eq!(round_trip("0.5ms"), Ok(Duration::from_micros(500)));
         assert!(["10", "0ms", "1s", "nanms"].iter().all(|bad| round_trip(bad).is_err()));
+        assert_eq!(positive("0.05"), Ok(0.05));
+        assert!(scale("0.1").is_ok() && scale("0.05").is_err());
+        assert!(["0", "-1", "nan", "inf"].iter().all(|bad| positive(bad).is_err()));
         assert!(plain_name("box-1").is_ok());
         assert!(plain_name("../x").is_err() && plain_name("").is_err());
     }

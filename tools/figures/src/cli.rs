@@ -9,6 +9,7 @@ use crate::args::{
 use crate::scenarios::gateway::GatewayArgs;
 #[cfg(feature = "keys")]
 use crate::scenarios::keys::KeysArgs;
+use crate::scenarios::members::MembersArgs;
 use crate::scenarios::security::SecurityArgs;
 
 /// Measures Loggos over a matrix and beside other systems; keeps tables and plots of it.
@@ -53,6 +54,8 @@ pub enum Command {
     /// Measures key spaces: beside etcd, and with a large state
     #[cfg(feature = "keys")]
     Keys(KeysArgs),
+    /// Measures membership changes, witnesses, small quorums and backups
+    Members(MembersArgs),
     /// Predicts the matrix of a cluster from the report of `loggos doctor --json` on one host
     Predict(PredictArgs),
     /// Loads another system; `hosts --peers` runs it on the load host

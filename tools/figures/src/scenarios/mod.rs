@@ -3,4 +3,5 @@
 pub mod gateway;
 #[cfg(feature = "keys")]
 pub mod keys;
+pub mod members;
 pub mod security;
