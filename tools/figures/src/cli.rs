@@ -9,6 +9,7 @@ use crate::args::{
 use crate::scenarios::gateway::GatewayArgs;
 #[cfg(feature = "keys")]
 use crate::scenarios::keys::KeysArgs;
+use crate::scenarios::life::LifeArgs;
 use crate::scenarios::members::MembersArgs;
 use crate::scenarios::security::SecurityArgs;
 
@@ -56,6 +57,8 @@ pub enum Command {
     Keys(KeysArgs),
     /// Measures membership changes, witnesses, small quorums and backups
     Members(MembersArgs),
+    /// Measures disk space, scans and catching up over the life of a log
+    Life(LifeArgs),
     /// Predicts the matrix of a cluster from the report of `loggos doctor --json` on one host
     Predict(PredictArgs),
     /// Loads another system; `hosts --peers` runs it on the load host

@@ -1,5 +1,6 @@
 //! The operating system: the repository on disk, child processes and the shell.
 
+pub mod disk;
 pub mod host;
 pub mod job;
 pub mod process;

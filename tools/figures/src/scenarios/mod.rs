@@ -3,5 +3,6 @@
 pub mod gateway;
 #[cfg(feature = "keys")]
 pub mod keys;
+pub mod life;
 pub mod members;
 pub mod security;
