@@ -11,6 +11,7 @@ use crate::scenarios::gateway::GatewayArgs;
 use crate::scenarios::keys::KeysArgs;
 use crate::scenarios::life::LifeArgs;
 use crate::scenarios::members::MembersArgs;
+use crate::scenarios::reuse::ReuseArgs;
 use crate::scenarios::security::SecurityArgs;
 
 /// Measures Loggos over a matrix and beside other systems; keeps tables and plots of it.
@@ -59,6 +60,8 @@ pub enum Command {
     Members(MembersArgs),
     /// Measures disk space, scans and catching up over the life of a log
     Life(LifeArgs),
+    /// Compares the ways to get the next segment on this disk, without Loggos
+    Reuse(ReuseArgs),
     /// Predicts the matrix of a cluster from the report of `loggos doctor --json` on one host
     Predict(PredictArgs),
     /// Loads another system; `hosts --peers` runs it on the load host

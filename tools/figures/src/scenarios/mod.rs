@@ -5,4 +5,5 @@ pub mod gateway;
 pub mod keys;
 pub mod life;
 pub mod members;
+pub mod reuse;
 pub mod security;
