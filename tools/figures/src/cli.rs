@@ -6,6 +6,7 @@ use crate::args::{
     CompareArgs, DriveArgs, FailoverArgs, HostsArgs, MatrixArgs, PageArgs, PeersArgs, PlotArgs,
     PredictArgs,
 };
+use crate::scenarios::builds::BuildsArgs;
 use crate::scenarios::gateway::GatewayArgs;
 #[cfg(feature = "keys")]
 use crate::scenarios::keys::KeysArgs;
@@ -62,6 +63,8 @@ pub enum Command {
     Life(LifeArgs),
     /// Compares the ways to get the next segment on this disk, without Loggos
     Reuse(ReuseArgs),
+    /// Runs two builds of Loggos under the same loads, in turn
+    Builds(BuildsArgs),
     /// Predicts the matrix of a cluster from the report of `loggos doctor --json` on one host
     Predict(PredictArgs),
     /// Loads another system; `hosts --peers` runs it on the load host

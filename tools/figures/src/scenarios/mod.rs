@@ -1,5 +1,6 @@
 //! Commands that measure one feature on a local cluster, and print their findings.
 
+pub mod builds;
 pub mod gateway;
 #[cfg(feature = "keys")]
 pub mod keys;
