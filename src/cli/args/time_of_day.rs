@@ -60,20 +60,13 @@ fn date(text: &str) -> Option<u64> {
         Offset::Z => 0,
         Offset::Custom { minutes } => i64::from(minutes),
     };
-    let minutes = (days_since_1970(date?) * 24 + i64::from(hour)) * 60 + i64::from(minute);
-    let seconds = (minutes - offset_minutes) * 60 + i64::from(second.unwrap_or(0));
-    let ms = seconds * 1000 + i64::from(nanosecond.unwrap_or(0) / 1_000_000);
-    u64::try_from(ms).ok()
-}
-
-fn days_since_1970(date: Date) -> i64 {
-    let Date { year, month, day } = date;
-    // Years begin in March here, so that a leap day is the last of its year.
-    let months = (i64::from(month) + 9) % 12;
-    let years = i64::from(year) - i64::from(month < 3);
-    let leap_days = years.div_euclid(4) - years.div_euclid(100) + years.div_euclid(400);
-    // 719,468 days before 1970 is the first of March of the year 0.
-    years * 365 + leap_days + (months * 153 + 2) / 5 + i64::from(day) - 1 - 719_468
+    let Date { year, month, day } = date?;
+    let date = time::Date::from_calendar_date(year.into(), month.try_into().ok()?, day).ok()?;
+    // A leap second is valid here, so the time is added to midnight.
+    let minutes = i64::from(hour) * 60 + i64::from(minute) - offset_minutes;
+    let seconds = minutes * 60 + i64::from(second.unwrap_or(0));
+    let seconds = date.midnight().as_utc().unix_timestamp() + seconds;
+    u64::try_from(seconds * 1000 + i64::from(nanosecond.unwrap_or(0) / 1_000_000)).ok()
 }
 
 #[cfg(test)]

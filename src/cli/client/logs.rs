@@ -5,6 +5,7 @@ use loggos_client::blocking::Client;
 use loggos_client::{ClientError, LogConfig, LogStatus, ReadLevel, ReadOptions, Retention};
 use loggos_loadgen::report::bytes;
 use serde_json::{Value, json};
+use time::UtcDateTime;
 
 use super::append::describe;
 use super::targets::{connect, connect_to_stay, find_log, select_log};
@@ -129,25 +130,13 @@ fn details(log: &LogStatus, ages: &Ages) -> String {
     format!("\nsize           {size}\noldest record  {oldest}\nnewest record  {newest}\n")
 }
 
-/// A time in milliseconds since 1970, as in RFC 3339.
+/// Formats milliseconds since 1970 as in RFC 3339, or as the number if that has no such year.
 pub(crate) fn utc(ms: u64) -> String {
-    const DAY_S: u64 = 24 * 3600;
-    const DAYS_OF_400_YEARS: u64 = 146_097;
-    let (seconds, ms) = (ms / 1000, ms % 1000);
-    let (days, second) = (seconds / DAY_S, seconds % DAY_S);
-    // Counted from a 1st of March, so that a leap day is the last day of its year. There are 719468
-    // days from that of the year 0 to 1970.
-    let days = days + 719_468;
-    let (era, day) = (days / DAYS_OF_400_YEARS, days % DAYS_OF_400_YEARS);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    // The months from March on have 153 days in each five.
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    let year = year + 400 * era + u64::from(month <= 2);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
+    let Ok(at) = UtcDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000) else {
+        return ms.to_string();
+    };
+    let (hour, minute, second, ms) = at.as_hms_milli();
+    format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", at.date())
 }
 
 /// Raises the fence of a log, and prints its tail from then on.
@@ -194,6 +183,7 @@ mod tests {
 
     #[test]
     fn times_are_in_utc() {
+        assert_eq!(utc(u64::MAX), u64::MAX.to_string());
         assert_eq!(utc(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(utc(951_827_696_789), "2000-02-29T12:34:56.789Z");
         assert_eq!(utc(951_868_800_000), "2000-03-01T00:00:00.000Z");
