@@ -12,5 +12,6 @@ mod security;
 mod sessions;
 mod snapshots;
 mod space;
+mod stored_data;
 mod trims;
 mod upgrade;

@@ -4,7 +4,7 @@
 //!
 //! An ordinary run is a sample, whose draws follow from the commit. The whole:
 //!
-//!     LOGGOS_POWER_CUTS=200 cargo test --test power_cuts -- --nocapture
+//!     LOGGOS_POWER_CUTS=200 cargo test --test it power_cuts -- --nocapture
 //!
 //! `LOGGOS_POWER_SEED` draws it anew, or again. What the disk itself does is shown in
 //! `test_disk.rs`.
@@ -503,8 +503,8 @@ fn disks_that_only_say_that_they_flush_are_found_out() {
     found_out(3, &[], |powered| powered.disks.iter().for_each(Disk::lie));
 }
 
-/// Needs a binary with mutants: `cargo test --features mutants --test power_cuts` in the copy that
-/// `tools/hunt-mutants` makes.
+/// Needs a binary with mutants: `cargo test --features mutants --test it power_cuts` in the copy
+/// that `tools/hunt-mutants` makes.
 #[cfg(feature = "mutants")]
 #[test]
 fn nodes_that_do_not_flush_are_found_out() {

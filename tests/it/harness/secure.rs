@@ -15,7 +15,7 @@ use loggos_client::{Certificates, ClientOptions, Secret, Tls, TlsFiles};
 use super::settings::{number, test_module};
 
 /// They speak to sockets in plain text themselves, or start nodes in ways of their own.
-const ALWAYS_PLAIN: [&str; 17] = [
+const ALWAYS_PLAIN: [&str; 18] = [
     "admission",
     "bad_input",
     "bench",
@@ -31,6 +31,7 @@ const ALWAYS_PLAIN: [&str; 17] = [
     "sessions",
     "silent_flows",
     "stops",
+    "stored_data",
     "upgrade",
     "without_io_uring",
 ];
