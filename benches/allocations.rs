@@ -80,8 +80,14 @@ fn count() {
 static ALLOCATOR: Counting = Counting;
 
 fn main() {
+    // nextest asks every test program for its tests first, and then for the ignored ones.
+    let has_flag = |flag: &str| std::env::args().any(|given| given == flag);
+    if has_flag("--list") {
+        return print!("{}", if has_flag("--ignored") { "" } else { "allocations: test\n" });
+    }
     let refused = Uring::new(None, UringOptions::default()).err();
     if let Some(error) = refused.filter(|error| error.is_unsupported()) {
+        assert!(!std::env::var("CI").is_ok_and(|ci| ci == "true"), "CI needs it: {error}");
         return println!("skipped: {error}");
     }
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a scratch folder");

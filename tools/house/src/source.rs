@@ -85,13 +85,13 @@ impl Tree {
         all
     }
 
-    /// The product's code: no tests, benches, examples or tools.
+    /// The product's code: no tests, benches, examples or tools for developers.
     pub(crate) fn product(&self) -> Vec<Code<'_>> {
         let mut all = self.code();
         all.retain(|file| {
             !file.is_test && (file.path.starts_with("src/") || file.path.contains("/src/"))
         });
-        all.retain(|file| !file.path.starts_with("tools/") && !file.path.starts_with("fuzz/"));
+        all.retain(|file| is_product(file.path));
         for file in &mut all {
             if let Some(end) = file.code.find("#[cfg(test)]\nmod tests {") {
                 file.code.truncate(end);
@@ -99,6 +99,11 @@ impl Tree {
         }
         all
     }
+}
+
+/// Of the tools only `figures` counts, because users run it too.
+fn is_product(path: &str) -> bool {
+    path.starts_with("tools/figures/") || !(path.starts_with("tools/") || path.starts_with("fuzz/"))
 }
 
 fn is_for_tests(path: &str) -> bool {

@@ -1,4 +1,4 @@
-//! The product's `src/uring/{spsc,channel,wake}.rs` on loom's types, under every order of the
+//! The product's `shared/{spsc,channel,wake}.rs` on loom's types, under every order of the
 //! threads' steps, and of their effects, that the memory model permits.
 //!
 //! `cargo run --release` runs each model on the product, which must pass, and then on mutants of it

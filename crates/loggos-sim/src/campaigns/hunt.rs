@@ -37,58 +37,65 @@ pub struct Hunt {
     pub caught: Option<Detection>,
 }
 
-/// The test that detects a mutant which no simulated cluster can show.
+/// The arguments of `cargo test` for the test that detects a mutant which no simulated cluster can
+/// show.
 pub fn left_to_test(mutant: Mutant) -> Option<&'static str> {
     match mutant {
         // Segments are not used again yet, so no block holds an entry of an older use.
-        Mutant::StaleGenerationAccepted => Some("log::tests::mutants"),
+        Mutant::StaleGenerationAccepted => Some("-p loggos-log tests::mutants"),
         // A slot in two segments of which the first alone has lost its footer: one world in
         // thousands.
-        Mutant::OlderValueAfterFooterLoss => Some("log::tests::mutants"),
+        Mutant::OlderValueAfterFooterLoss => Some("-p loggos-log tests::mutants"),
         // Writes in flight that fill one segment and begin another, of which a power loss loses the
         // first.
-        Mutant::SparesTakenForBlank => Some("log::tests::mutants"),
+        Mutant::SparesTakenForBlank => Some("-p loggos-log tests::mutants"),
         // Bit rot in an acknowledged last entry of a recycled segment: 260 seeds did not show it.
-        Mutant::DamageTakenForOldSector => Some("log::tests::mutants"),
+        Mutant::DamageTakenForOldSector => Some("-p loggos-log tests::mutants"),
         // No simulated client ends its records in their checksums.
-        Mutant::OldSectorTakenForNew => Some("log::tests::mutants"),
+        Mutant::OldSectorTakenForNew => Some("-p loggos-log tests::mutants"),
         // Whole footers of another life of the log come to no disk of the simulator; and a log that
         // has lost its end, on a disk that may be damaged, is taken out whether the node sees it or
         // not.
-        Mutant::FooterWithoutChain | Mutant::CheckpointAheadIgnored => Some("log::tests::mutants"),
+        Mutant::FooterWithoutChain | Mutant::CheckpointAheadIgnored => {
+            Some("-p loggos-log tests::mutants")
+        }
         // A damaged checkpoint beside a trimmed log takes a node out, whether that is right or not.
         // And the core promises each ballot by itself, so that no promise is in entries alone.
-        Mutant::OneCheckpointSuffices | Mutant::PromiseTrimmedAway => Some("log::tests::mutants"),
+        Mutant::OneCheckpointSuffices | Mutant::PromiseTrimmedAway => {
+            Some("-p loggos-log tests::mutants")
+        }
         // Slots that trickle for longer than a bound while a quorum needs the one before them.
         // Where traffic is light, one append is in flight, so none follows the missing slot.
-        Mutant::ResendOnSilenceOnly => Some("paxos::core::tests::replication"),
+        Mutant::ResendOnSilenceOnly => Some("-p loggos-paxos tests::replication"),
         // The missing slots must come from a peer that was away while the snapshot is written; and
         // a copy must be accepted that another leader's value has replaced.
-        Mutant::OldSnapshotInstalled | Mutant::AnyCopyConfirmed => Some("node::snapshots::tests"),
+        Mutant::OldSnapshotInstalled | Mutant::AnyCopyConfirmed => {
+            Some("-p loggos-node snapshots::tests")
+        }
         // A leader proposes copies only when it has applied those before them. So a gap takes a
         // value that outlives its leader, behind a whole lap of the next one.
-        Mutant::RelocatedBehindGap => Some("state_machine::relocation::tests"),
+        Mutant::RelocatedBehindGap => Some("-p loggos-state relocation::tests"),
         // The leadership ends with the epoch. So the later slot must have its quorum first, and a
         // leader of the next epoch must have chosen another value for it meanwhile.
-        Mutant::ProposesBehindConfiguration => Some("paxos::core::tests::replication"),
+        Mutant::ProposesBehindConfiguration => Some("-p loggos-paxos tests::replication"),
         // Only those clusters have TLS and tokens.
         Mutant::MemberIdUnchecked
         | Mutant::TokenCheckedAtProposalOnly
         | Mutant::AppendScopeUnchecked
         | Mutant::ReadScopeUnchecked
         | Mutant::RevokedTokenServed
-        | Mutant::QuotaPerConnection => Some("sim::access"),
+        | Mutant::QuotaPerConnection => Some("-p loggos-sim tests::access"),
         // All simulated nodes are of one version.
-        Mutant::FeatureLevelRaisedEarly => Some("node::changes::tests"),
+        Mutant::FeatureLevelRaisedEarly => Some("-p loggos-node changes::tests"),
         // A client whose read gets no answer asks again, and hundreds of seeds see no harm.
-        Mutant::ConfirmedReadDropped => Some("paxos::read_index::tests"),
+        Mutant::ConfirmedReadDropped => Some("-p loggos-paxos read_index::tests"),
         // The member gets a snapshot, which costs it time and nothing else.
-        Mutant::MemberLeftBehind => Some("node::member_coverage::tests"),
+        Mutant::MemberLeftBehind => Some("-p loggos-node member_coverage::tests"),
         // Both copies of a promise are damaged: that takes a node out, whatever it does.
-        Mutant::DamagedPromiseTakenForNone => Some("log::tests::mutants"),
+        Mutant::DamagedPromiseTakenForNone => Some("-p loggos-log tests::mutants"),
         // A start with the flag finds the damage also without it, unless it is in what no start
         // reads.
-        Mutant::CorruptionFlagIgnored => Some("log::tests::mutants"),
+        Mutant::CorruptionFlagIgnored => Some("-p loggos-log tests::mutants"),
         _ => None,
     }
 }

@@ -3,7 +3,7 @@
 //! Holders of tokens append and follow, in and out of their scope. Meanwhile the seed draws what
 //! happens: a token is made or revoked, a certificate is replaced, a node is killed or shows
 //! another one's certificate, a stranger claims a member's id or replays a connection.
-//! `LOGGOS_ACCESS_SEEDS=1000 cargo test --lib sim::access` runs more seeds.
+//! `LOGGOS_ACCESS_SEEDS=1000 cargo test -p loggos-sim tests::access` runs more seeds.
 
 mod link;
 mod world;
