@@ -371,12 +371,11 @@ impl Checker {
     /// The bytes of the slots that a node needs, and those of the records that it keeps, each with
     /// its length and a command of its own.
     pub(super) fn needed_and_live_bytes(&self, node: &Node) -> (u64, u64) {
-        let kept = self
-            .values
-            .logs()
-            .filter_map(|log| self.values.log(log).get(node.logs().first(log)?.0 as usize..));
+        let kept = self.values.logs().filter_map(|log| {
+            self.values.log(log).get(node.machine().logs().first(log)?.0 as usize..)
+        });
         let live = kept.flatten().map(|record| u64::from(record.size) + 4 + 32).sum();
-        (self.agreement.entry_bytes_from(node.first_needed_slot()), live)
+        (self.agreement.entry_bytes_from(node.machine().first_needed_slot()), live)
     }
 
     /// Checks the whole run. In the given spans, some node's clock was outside its bound.

@@ -63,16 +63,16 @@ impl Survivor {
             let options = NodeOptions::of_disk(&identity, group, BlockPool::new(0), 0);
             let node = Node::open(&mut io, options).and_then(|node| node.check().map(|()| node));
             let node = node.map_err(|failure| describe(&failure))?;
-            if !node.is_admitted() {
+            if !node.identity().is_admitted() {
                 return Err(CliError::failed(format!(
                     "it has not finished joining group {group}: abandon this member too"
                 )));
             }
             members.extend(node.status(io.now()).members.iter().map(|member| NodeId(member.id)));
-            is_witness |= node.is_witness();
+            is_witness |= node.identity().is_witness();
             // Log 0 exists in group 0 only.
-            let all =
-                node.logs().by_name_after("").filter(|(log, _)| *log != LogId(0) || group.0 == 0);
+            let all = node.machine().logs().by_name_after("");
+            let all = all.filter(|(log, _)| *log != LogId(0) || group.0 == 0);
             logs.extend(all.map(|(_, log)| LogPositions {
                 name: log.config.name.clone(),
                 node: identity.node.0,

@@ -21,7 +21,7 @@ mod seam;
 mod startup;
 mod upkeep;
 
-pub use apply::audit::RecoveredState;
+pub use apply::audit::{Audit, RecoveredState};
 pub use apply::cache::AppliedSlot;
 pub(crate) use commit::stage_latency::CommitStage;
 pub use error::NodeFailure;

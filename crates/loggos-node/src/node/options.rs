@@ -52,8 +52,8 @@ pub struct NodeOptions {
     pub compaction_round_bytes: usize,
     /// The bounds of the queues towards clients and peers.
     pub limits: NodeLimits,
-    /// Keeps everything applied for [`super::Node::take_applied`], and what the start found on the
-    /// disk for [`super::Node::recovered`]. For the simulator's checkers.
+    /// Keeps everything applied, and what the start found on the disk, in the [`super::Audit`]. For
+    /// the simulator's checkers.
     pub audit: bool,
     /// Takes a checkpoint at every stop, even if that saves the next start little. For the
     /// simulator, whose logs are small.

@@ -401,7 +401,7 @@ impl Node {
 
     /// Asks for what the node lacks that its peers cannot send slot by slot.
     fn advance_snapshots(&mut self, now: Instant) {
-        let (source, is_founded) = (self.core.snapshot_source(), !self.is_blank());
+        let (source, is_founded) = (self.core.snapshot_source(), !self.identity().is_blank());
         let accepted = if self.snapshots.has_state() { self.core.accepted() } else { Vec::new() };
         let fetch_from = self.fetch_from();
         let own = OwnState { applier: &self.applier, accepted: &accepted, is_founded, fetch_from };
@@ -419,7 +419,7 @@ impl Node {
         self.checkpoints.note_snapshot(slot);
         // They were proposed when this node led, and their slots may be among those skipped.
         self.appends.fail_proposed(&mut self.replies);
-        self.durable_epoch = self.epoch();
+        self.durable_epoch = self.machine().epoch();
         self.on_configured();
         let membership = self.applier.machine().configuration().map(membership_of);
         self.step(now, Input::SnapshotInstalled { through: slot, membership });
@@ -432,7 +432,7 @@ impl Node {
         write: Write<Batch>,
         replies: Vec<Outgoing<Batch>>,
     ) {
-        let epoch = self.epoch();
+        let epoch = self.machine().epoch();
         match write {
             Write::Promise(ballot) => {
                 let write = self.log.promise(ballot);
@@ -455,7 +455,7 @@ impl Node {
 
     fn apply(&mut self, slot: Slot, ballot: Ballot, value: Batch) {
         let founds = slot == FOUNDING_SLOT && self.is_founding_group();
-        let (founding, epoch) = (founds.then(|| value.clone()), self.epoch());
+        let (founding, epoch) = (founds.then(|| value.clone()), self.machine().epoch());
         let Some((layout, hash)) = self.applier.apply(slot, ballot, value) else { return };
         if let Some(founding) = founding {
             self.founding.on_chosen(&founding);
@@ -469,7 +469,7 @@ impl Node {
         self.log.set_layout(slot, layout);
         let outcomes = (self.applier.outcomes(), self.applier.machine().keys().replies());
         self.appends.on_applied(slot, outcomes, &mut self.replies);
-        if self.epoch() > epoch {
+        if self.machine().epoch() > epoch {
             self.on_configured();
         }
     }
@@ -558,8 +558,11 @@ impl Node {
         // Under full load no turn may end with room for a proposal, and leases must end even so.
         self.tick(now);
         let opened_at = self.appends.open_since();
-        let timestamp_ms =
-            self.peers.clocks().timestamp_ms(now, self.time_of_day_ms, self.clock_quorum());
+        let timestamp_ms = self.peers.clocks().timestamp_ms(
+            now,
+            self.time_of_day_ms,
+            self.identity().clock_quorum(),
+        );
         // Mostly no earlier than the last one. Where it is, the state machine corrects it.
         let timestamp_ms = timestamp_ms.max(self.applier.machine().timestamp_ms());
         let batch = self.appends.seal(slot, self.log_time.ms(), timestamp_ms);
@@ -569,9 +572,9 @@ impl Node {
 
     /// Has the logs trimmed that keep more than they are to.
     fn trim_expired(&mut self, now: Instant) {
-        let quorum = self.clock_quorum();
+        let quorum = self.identity().clock_quorum();
         let now_ms = self.peers.clocks().quorum_ms(now, self.time_of_day_ms, quorum);
-        let (logs, is_disk_full) = (self.applier.machine().logs(), self.is_disk_full());
+        let (logs, is_disk_full) = (self.applier.machine().logs(), !self.log.has_room());
         let trims = self.retention.trim_expired(now, now_ms, is_disk_full, logs, &mut self.appends);
         self.counters.retention_trims += trims as u64;
     }
@@ -630,7 +633,7 @@ impl Node {
         let now = io.now();
         self.log_time.step(now);
         // A node that stays blank refuses every client, so it must leave the lead to another.
-        let is_full = self.is_disk_full() || self.founding.lacks_room();
+        let is_full = !self.log.has_room() || self.founding.lacks_room();
         let is_silent = self.log.disk_silence(now) >= self.core.config().disk_stall_timeout;
         self.core.set_disk_full(now, is_full);
         self.core.set_disk_hung(is_full && is_silent);
@@ -716,15 +719,10 @@ impl Node {
             && self.checkpoints.is_due(&self.log, &self.applier, is_fetching)
     }
 
-    /// The node is asked to stop. Returns whether to wait for [`Node::is_writing_checkpoint`].
+    /// The node is asked to stop. Returns whether to wait for [`Log::is_writing_checkpoint`].
     pub(crate) fn prepare_stop(&mut self) -> bool {
         !self.founding.is_unwritten()
             && self.checkpoints.prepare_stop(&mut self.log, &mut self.applier)
-    }
-
-    /// Whether a checkpoint is being written.
-    pub fn is_writing_checkpoint(&self) -> bool {
-        self.log.is_writing_checkpoint()
     }
 }
 

@@ -43,7 +43,7 @@ impl AuditEntry {
 
     /// The entry for a request, unless it needs none.
     pub(super) fn of(request: &Request<'_>, node: &Node) -> Option<AuditEntry> {
-        let logs = node.logs();
+        let logs = node.machine().logs();
         let name = |log: LogId| {
             logs.name(log.within_group()).map_or_else(|| format!("#{log}"), str::to_owned)
         };
@@ -72,7 +72,11 @@ impl AuditEntry {
             }
             Request::ChangeMembers { change, .. } => {
                 let change = describe(&MemberChange::decode(change).ok()?);
-                AuditEntry::new("change-members", &change, json!({"epoch": node.epoch().0}))
+                AuditEntry::new(
+                    "change-members",
+                    &change,
+                    json!({"epoch": node.machine().epoch().0}),
+                )
             }
             _ => return None,
         })
@@ -109,7 +113,10 @@ pub(super) struct AuditLog {
 
 impl AuditLog {
     pub(super) fn new(node: &Node) -> AuditLog {
-        AuditLog { name: Token::audit_log(node.group(), node.group_count()), log: None }
+        AuditLog {
+            name: Token::audit_log(node.options().group, node.identity().group_count),
+            log: None,
+        }
     }
 
     /// Whether this is its number within the group. `logs` may have gained it since the last call.
@@ -137,8 +144,8 @@ impl AuditLog {
         entry: &AuditEntry,
     ) -> Result<bool, RequestError> {
         let AuditEntry { action, subject, detail, frees_space } = entry;
-        let Some(log) = self.find(node.logs()) else {
-            if !node.has_room_for_log() {
+        let Some(log) = self.find(node.machine().logs()) else {
+            if !node.machine().has_room_for_log() {
                 warn!(by, %from, action, subject, "there is no room for the audit log");
                 return Ok(false);
             }
@@ -154,7 +161,7 @@ impl AuditLog {
         });
         let mut block = Vec::new();
         push_record(&mut block, record.to_string().as_bytes());
-        if block.len() > node.append_bytes_max() {
+        if block.len() > node.options().append_bytes_max {
             return Err(Rejection::Overloaded.into());
         }
         node.submit_as(now, handle, &Command::append(log, 1, &block), *frees_space)?;

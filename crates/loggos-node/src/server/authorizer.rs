@@ -47,7 +47,7 @@ pub(super) struct Authorizer {
 
 impl Authorizer {
     pub(super) fn new(options: AccessOptions, node: &Node) -> Authorizer {
-        let (audit_log, checked) = (AuditLog::new(node), node.tokens().version());
+        let (audit_log, checked) = (AuditLog::new(node), node.machine().tokens().version());
         Authorizer { options, audit_log, now_ms: 0, checked, next_expiry_ms: u64::MAX }
     }
 
@@ -61,7 +61,7 @@ impl Authorizer {
 
     /// Whose secret this is, if it is valid.
     pub(super) fn identify(&self, node: &Node, secret: &Secret) -> Option<Principal> {
-        self.options.identify(secret, node.tokens(), self.now_ms)
+        self.options.identify(secret, node.machine().tokens(), self.now_ms)
     }
 
     /// The token that restricts a principal; none if it may do everything.
@@ -74,7 +74,11 @@ impl Authorizer {
         principal: Principal,
     ) -> Result<Option<&'n Token>, RequestError> {
         let Principal::Token(id) = principal else { return Ok(None) };
-        node.tokens().valid(id, self.now_ms).map(Some).ok_or_else(RequestError::unauthenticated)
+        node.machine()
+            .tokens()
+            .valid(id, self.now_ms)
+            .map(Some)
+            .ok_or_else(RequestError::unauthenticated)
     }
 
     /// A connection of this token begins.
@@ -90,7 +94,7 @@ impl Authorizer {
         node: &Node,
         clients: &mut Clients,
     ) -> Vec<ConnId> {
-        let version = node.tokens().version();
+        let version = node.machine().tokens().version();
         if version == self.checked && self.now_ms < self.next_expiry_ms {
             return Vec::new();
         }
@@ -113,7 +117,7 @@ impl Authorizer {
 
     /// Whether only the server may append to this log, and nobody may delete it.
     pub(super) fn is_audit_log(&mut self, node: &Node, log: LogId) -> bool {
-        self.options.requires_token() && self.audit_log.is(node.logs(), log)
+        self.options.requires_token() && self.audit_log.is(node.machine().logs(), log)
     }
 
     /// Writes a request to the audit log, if it belongs there.
@@ -211,7 +215,7 @@ impl Authorizer {
     pub(super) fn read(&self, node: &Node, asked: &AccessRequest) -> Vec<u8> {
         match asked {
             AccessRequest::List(after) => {
-                let listed = node.tokens().by_name_after(after).take(TOKENS_LISTED_MAX);
+                let listed = node.machine().tokens().by_name_after(after).take(TOKENS_LISTED_MAX);
                 listed.flat_map(Token::encode).collect()
             }
             AccessRequest::Check { secret, .. } => {

@@ -34,8 +34,8 @@ const CHANGES_PER_TURN_MAX: usize = 64 * 1024;
 type Asker = (ConnId, RequestId);
 
 fn check_space(node: &Node, space: &str, is_permitted: bool) -> Result<(), RequestError> {
-    let group = GroupId::of_log_name(space, node.group_count());
-    if group != node.group() {
+    let group = GroupId::of_log_name(space, node.identity().group_count);
+    if group != node.options().group {
         let text = format!("the key space {space:?} is in group {group}");
         return Err(RequestError::new(ErrorCode::BadRequest, text));
     }
@@ -56,7 +56,7 @@ pub(super) fn check_change(
     let request = ChangeRequest::from_block(block).filter(|of| of.validate().is_ok());
     let request = request.ok_or_else(|| invalid_argument("this is no valid change of keys"))?;
     check_space(node, &request.space, token.is_none_or(|token| permits_change(token, &request)))?;
-    if block.len() > node.append_bytes_max() {
+    if block.len() > node.options().append_bytes_max {
         return Err(RequestError::new(ErrorCode::TooLarge, "the change is over this node's limit"));
     }
     if node.feature_level() >= limits.keys_feature_level {
@@ -85,7 +85,7 @@ pub(super) fn check_query(
 
 /// Queues an encoded reply of a key space.
 pub(super) fn respond(node: &Node, clients: &mut Clients, (conn, request): Asker, reply: &[u8]) {
-    let (term, leader) = node.term_and_leader();
+    let (term, leader) = (node.core().promised().round, node.core().leader());
     clients.respond(conn, &Response::Keys { request, term, leader, reply });
 }
 
@@ -220,7 +220,7 @@ impl KeyService {
 
     /// Answers the queries whose keys have changed, and those whose time is over.
     pub(super) fn serve_changes(&mut self, at: &mut Replica<'_>, now: Instant) {
-        let keys = at.node.keys();
+        let keys = at.node.machine().keys();
         for (space, polls) in &mut self.spaces {
             let seen = std::mem::replace(&mut polls.seen, keys.revision(space));
             if seen == polls.seen {

@@ -41,19 +41,19 @@ pub(super) struct Backend<'a, I> {
 impl<I> Backend<'_, I> {
     /// The next position of a log, as far as this node has applied. `None`: there is no such log.
     pub(super) fn tail(&self, log: LogId) -> Option<Position> {
-        self.node.logs().tail(log)
+        self.node.machine().logs().tail(log)
     }
 
     /// The error for a read from `position` on, if the record there was trimmed.
     pub(super) fn check_trimmed(&self, log: LogId, position: Position) -> Option<RequestError> {
-        let first = self.node.logs().first(log)?;
+        let first = self.node.machine().logs().first(log)?;
         (position < first).then(|| RequestError::trimmed(first))
     }
 
     /// Collects from the cache. Returns whether the next record of the read was there.
     pub(super) fn collect_cached(&self, read: &mut RecordRead) -> bool {
         let mut is_cached = false;
-        for (_, applied) in self.node.cached(read.log, read.next()) {
+        for (_, applied) in self.node.cache().starting_at(read.log, read.next()) {
             is_cached = true;
             if !read.collect(&applied.layout, applied.batch.value()) {
                 break;

@@ -94,9 +94,9 @@ pub enum Turn {
 impl Server {
     /// Serves clients and peers with `node`. `io` must listen, now or later.
     pub fn new(node: Node, pool: BlockPool, now: Instant, resources: Resources) -> Server {
-        let numbers = LogNumbers::new(node.group(), node.group_count());
+        let numbers = LogNumbers::new(node.options().group, node.identity().group_count);
         Server {
-            clients: Clients::new(node.group(), numbers),
+            clients: Clients::new(node.options().group, numbers),
             authorizer: Authorizer::new(AccessOptions::default(), &node),
             node,
             numbers,
@@ -137,7 +137,7 @@ impl Server {
 
     /// Calls `then` once the founding of the cluster is known and durable: now, or in a later turn.
     pub fn when_founded(&mut self, then: impl FnOnce(&Founding) + 'static) {
-        match self.node.founding() {
+        match self.node.identity().founding.as_ref() {
             Some(founding) => then(founding),
             None => self.when_founded = Some(Box::new(then)),
         }
@@ -169,7 +169,7 @@ impl Server {
     pub fn gauges(&self) -> Gauges {
         let (client_bytes_max, backpressured_bytes_max) = self.clients.bytes_max();
         let mut gauges = Gauges {
-            block_bytes: self.node.block_bytes_live(),
+            block_bytes: self.node.options().pool.live_bytes(),
             peer_bytes_max: self.node.peer_bytes_max(),
             client_bytes_max,
             client_bytes_at_request_max: self.clients.bytes_at_request_max(),
@@ -242,9 +242,9 @@ impl Server {
         self.node.forget_cut(io)?;
         self.end_turn(io)?;
         let now = io.measure();
-        self.node.on_replied(now);
+        self.node.latencies_mut().on_replied(now);
         if has_work {
-            self.node.record_latency(CommitStage::Turn, now.since(woken_at));
+            self.node.latencies_mut().record(CommitStage::Turn, now.since(woken_at));
         }
         Ok(Turn::Continue)
     }
@@ -317,10 +317,10 @@ impl Server {
 
     /// Advances the founding of the cluster, before anything is sent.
     fn settle_founding<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
-        let was_blank = self.node.is_blank();
+        let was_blank = self.node.identity().is_blank();
         self.node.settle_founding(io)?;
         if was_blank
-            && let Some(founding) = self.node.founding()
+            && let Some(founding) = self.node.identity().founding.as_ref()
             && let Some(when_founded) = self.when_founded.take()
         {
             when_founded(founding);

@@ -82,7 +82,7 @@ impl Shutdown {
             StopStage::Transferring(until) => until <= now || node.has_resigned(),
             // A member that can take over may have appeared meanwhile: it gets the leadership.
             StopStage::Checkpointing(until) => {
-                until <= now || !node.is_writing_checkpoint() && node.has_resigned()
+                until <= now || !node.log().is_writing_checkpoint() && node.has_resigned()
             }
             StopStage::Leaving => true,
         }

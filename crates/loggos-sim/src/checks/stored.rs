@@ -25,8 +25,8 @@ pub(super) fn check(
     coverage: &mut Coverage,
 ) -> Result<(), Violation> {
     for log in logs {
-        let first = node.logs().first(log).unwrap_or(Position(0));
-        let tail = node.logs().tail(log).unwrap_or(Position(0));
+        let first = node.machine().logs().first(log).unwrap_or(Position(0));
+        let tail = node.machine().logs().tail(log).unwrap_or(Position(0));
         let step = (tail.0 - first.0).div_ceil(RECORDS_MAX).max(1);
         for position in (first.0..tail.0).step_by(step as usize).map(Position) {
             coverage.hit(Check::StoredChecked);

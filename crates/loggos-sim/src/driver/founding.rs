@@ -96,8 +96,8 @@ impl Founding {
         let watched = cluster.node(node);
         let Some(process) = watched.process() else { return Ok(false) };
         let (id, first) = (watched.id(), process.group(0).node());
-        let is_pending = first.pending_founding().is_some();
-        let Some(founding) = first.founding() else {
+        let is_pending = first.identity().pending.is_some();
+        let Some(founding) = first.identity().founding.as_ref() else {
             let is_idle = |role: Role| matches!(role, Role::Follower { .. });
             let campaigns = process.groups().iter().any(|group| !is_idle(group.node().role()));
             if !is_pending && campaigns {
@@ -153,7 +153,7 @@ impl Founding {
     pub(crate) fn check_restart(&self, cluster: &Cluster, node: usize) -> Result<(), Violation> {
         let started = cluster.node(node);
         let process = started.process().expect("it has just started");
-        let is_blank = process.group(0).node().is_blank();
+        let is_blank = process.group(0).node().identity().is_blank();
         if is_blank && self.adopted[node] && !started.disk_health().is_damaged() {
             let text =
                 format!("node {} had adopted the founding, and is blank again", started.id());

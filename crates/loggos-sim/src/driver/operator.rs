@@ -60,8 +60,10 @@ impl Operator {
         if !cluster.plan().faults.has(Fault::MembersChanged) {
             return;
         }
-        let founding =
-            cluster.nodes().iter().find_map(|node| node.process()?.group(0).node().founding());
+        let founding = cluster
+            .nodes()
+            .iter()
+            .find_map(|node| node.process()?.group(0).node().identity().founding.as_ref());
         let founding = founding.expect("it is founded").clone();
         for index in cluster.plan().founders()..cluster.plan().nodes {
             let spare = cluster.node_mut(index);
@@ -119,7 +121,7 @@ impl Operator {
         let Some(replaced) = self.replaced else { return Vec::new() };
         let mut groups =
             cluster.nodes().iter().filter_map(SimNode::process).flat_map(Process::groups);
-        let has_trimmed = groups.any(|group| group.node().log_stats().removed_segments > 0);
+        let has_trimmed = groups.any(|group| group.node().log().stats().removed_segments > 0);
         let is_late = cluster.now().since(Time::default()) > cluster.plan().safety / 2;
         if replaced == 0 && !has_trimmed && !is_late {
             return Vec::new();
@@ -181,10 +183,10 @@ impl Operator {
         let (id, clock, is_paused) = (asked.id(), asked.clock_time(now), asked.turns().is_paused());
         let Some(process) = asked.process_mut().filter(|_| !is_paused) else { return Ok(()) };
         let node = process.group_mut(group).node_mut();
-        if node.role() != Role::Leader || node.is_blank() {
+        if node.role() != Role::Leader || node.identity().is_blank() {
             return Ok(());
         }
-        let (epoch, answer) = (node.epoch(), node.change_members(clock, &step, None));
+        let (epoch, answer) = (node.machine().epoch(), node.change_members(clock, &step, None));
         cluster.schedule_turn(index, now);
         match answer {
             Ok(ChangeStep::Propose(next)) => {

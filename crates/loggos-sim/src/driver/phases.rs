@@ -100,7 +100,7 @@ impl Phases {
 /// How many segments the running ones of these nodes have neither read at their start nor verified.
 fn unverified_segments<'a>(nodes: impl Iterator<Item = &'a SimNode>) -> u64 {
     let groups = nodes.filter_map(SimNode::process).flat_map(|process| process.groups());
-    groups.map(|group| group.node().log_stats().unverified_segments).sum()
+    groups.map(|group| group.node().log().stats().unverified_segments).sum()
 }
 
 /// How long a healed quorum may take to make progress.

@@ -178,7 +178,7 @@ fn fill_disks(cluster: &mut Cluster) -> Scenario {
 fn await_full_disks(cluster: &mut Cluster, looks: u32) -> Scenario {
     let running = cluster.nodes().iter().filter_map(|node| node.process());
     let all_full =
-        running.flat_map(|process| process.groups()).all(|group| group.node().is_disk_full());
+        running.flat_map(|process| process.groups()).all(|group| !group.node().log().has_room());
     let plan = cluster.plan();
     if all_full {
         let elections = cluster.coverage().get(Branch::Elected);

@@ -369,7 +369,7 @@ impl Run {
         self.world.restart(index, node_id((index + 1) % NODES));
         self.pass(Duration::from_secs(1));
         assert_eq!(
-            self.world.node(index).leader(),
+            self.world.node(index).core().leader(),
             None,
             "a node with a wrong certificate is heard"
         );

@@ -38,7 +38,7 @@ pub struct RecoveredState {
 
 /// The record. Empty while it is off.
 #[derive(Debug, Default)]
-pub(crate) struct Audit {
+pub struct Audit {
     is_on: bool,
     recovered: RecoveredState,
     /// Applied since the last [`Audit::take_applied`].
@@ -103,12 +103,12 @@ impl Audit {
 
     /// Moves what was applied since the last call, replayed slots included, to the end of
     /// `applied`.
-    pub(crate) fn take_applied(&mut self, applied: &mut Vec<AppliedSlot>) {
+    pub fn take_applied(&mut self, applied: &mut Vec<AppliedSlot>) {
         applied.append(&mut self.applied);
     }
 
     /// The snapshots that were installed since the last call.
-    pub(crate) fn take_installed(&mut self) -> Vec<(Slot, Vec<u8>)> {
+    pub fn take_installed(&mut self) -> Vec<(Slot, Vec<u8>)> {
         std::mem::take(&mut self.installed)
     }
 }

@@ -10,6 +10,7 @@ use loggos_base::{
 use loggos_log::Identity;
 
 use crate::wire::hello::members_digest;
+use crate::wire::status::MemberRole;
 use crate::wire::{
     Hello, HelloReply, HelloRole, Limits, PROTOCOL_VERSION, RefuseReason, Standing, Welcome,
 };
@@ -73,6 +74,28 @@ impl NodeIdentity {
         self.founding.as_ref().map(|founding| founding.cluster)
     }
 
+    /// Whether the cluster is not founded yet, as far as this node knows. A blank node serves
+    /// nothing but its status and the request to found the cluster.
+    pub fn is_blank(&self) -> bool {
+        self.founding.is_none()
+    }
+
+    /// Whether the newest known members include this very directory.
+    pub fn is_admitted(&self) -> bool {
+        self.incarnation_of(self.node) == Some(self.incarnation)
+    }
+
+    /// The role of `node`, if it is a member.
+    pub(crate) fn role_of(&self, node: NodeId) -> Option<MemberRole> {
+        self.newest_configuration().member(node).map(Member::role)
+    }
+
+    /// How many clocks make the time of day: a majority of the voters.
+    pub(crate) fn clock_quorum(&self) -> usize {
+        let voters = self.configuration.as_ref().map(|known| known.voters().count());
+        voters.unwrap_or(self.members.len()) / 2 + 1
+    }
+
     pub(crate) fn is_member(&self, node: NodeId) -> bool {
         self.members.iter().any(|(id, _)| *id == node)
     }
@@ -118,8 +141,8 @@ impl NodeIdentity {
         }
     }
 
-    /// Whether this node drops the records that the voters hold.
-    pub(crate) fn is_witness(&self) -> bool {
+    /// Whether this node drops the records that the voters hold, and so serves none.
+    pub fn is_witness(&self) -> bool {
         self.own_member().is_some_and(|member| member.is_witness)
     }
 

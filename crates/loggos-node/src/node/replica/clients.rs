@@ -4,26 +4,26 @@
 //! Each request that is accepted ends in one [`Reply`]; one that is rejected certainly has no
 //! effect.
 
-use std::time::Duration;
-
 use loggos_base::{
-    Ballot, Batch, Extent, FEATURE_LEVEL_MAX, Founding, GroupId, Instant, LogId, Member, NodeId,
-    Position, Slot,
+    Ballot, Batch, Extent, FEATURE_LEVEL_MAX, Instant, LogId, NodeId, Position, Slot,
 };
 use loggos_io::Io;
-use loggos_log::{LogStats, PositionLookup};
-use loggos_paxos::{CoreCounters, Granted, Input, Role, TransferStage, Truncation};
+use loggos_log::{Log, LogStats, PositionLookup};
+use loggos_paxos::{Core, Input, Role, TransferStage};
 use loggos_protocol::kv;
-use loggos_state::{Command, CommandKind, KeySpaces, Logs, SlotStateHash, Tokens};
+use loggos_state::{Command, CommandKind, SlotStateHash, StateMachine};
 
 use super::Node;
+use crate::node::apply::audit::Audit;
+use crate::node::apply::cache::SlotCache;
+use crate::node::commit::stage_latency::StageLatencies;
 use crate::node::{
-    AppliedSlot, CommitStage, NodeCounters, RecoveredState, Rejection, Reply, RequestHandle,
+    NodeCounters, NodeIdentity, NodeOptions, RecoveredState, Rejection, Reply, RequestHandle,
 };
 use crate::wire::status::{
     BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, LeaseStatus, LostRecords,
-    MemberRole, MemberStatus, RoleStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus,
-    StateDiffers, StateStatus,
+    MemberStatus, RoleStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus, StateDiffers,
+    StateStatus,
 };
 use crate::wire::{Hello, HelloReply, HelloRole, Limits, NodeStatus, PROTOCOL_VERSION};
 
@@ -126,7 +126,7 @@ impl Node {
         if self.role != Role::Leader {
             return Err(self.not_leader());
         }
-        if self.is_disk_full() {
+        if !self.log.has_room() {
             return Err(Rejection::DiskFull);
         }
         let pool = self.options.pool.clone();
@@ -180,7 +180,7 @@ impl Node {
         if is_lost {
             self.compaction.abandon(slot);
         }
-        Ok(is_lost || slot < self.first_needed_slot())
+        Ok(is_lost || slot < self.machine().first_needed_slot())
     }
 
     /// The node is about to stop: it transfers its leadership, also one that it wins from now on.
@@ -242,50 +242,15 @@ impl Node {
         })
     }
 
-    /// The cached slots with records of `log`, from the one that holds the record at `position` on,
-    /// each with the position of its first record in that log.
-    pub(crate) fn cached(
-        &self,
-        log: LogId,
-        position: Position,
-    ) -> impl Iterator<Item = (Position, &AppliedSlot)> {
-        self.applier.cache().starting_at(log, position)
-    }
-
     /// Whether the record at `position` of `log` is cached, or in the log's files by their index.
     pub fn has_record(&self, log: LogId, position: Position) -> bool {
-        self.cached(log, position).next().is_some()
+        self.cache().starting_at(log, position).next().is_some()
             || self.log.slot_at(log, position) != PositionLookup::Unknown
-    }
-
-    /// The logs, as of the last applied slot.
-    pub fn logs(&self) -> &Logs {
-        self.applier.machine().logs()
-    }
-
-    /// Whether a further log can be created, as of the last applied slot.
-    pub(crate) fn has_room_for_log(&self) -> bool {
-        self.applier.machine().has_room_for_log()
-    }
-
-    /// The tokens, as of the last applied slot.
-    pub fn tokens(&self) -> &Tokens {
-        self.applier.machine().tokens()
-    }
-
-    /// The key spaces, as of the last applied slot.
-    pub fn keys(&self) -> &KeySpaces {
-        self.applier.machine().keys()
     }
 
     /// Answers a valid query, as of the last applied slot.
     pub(crate) fn query_keys(&self, space: &str, query: &kv::Query) -> kv::Reply {
-        self.keys().query(self.applier.machine().applied(), space, query)
-    }
-
-    /// The round of the promised ballot, and the leader that this replica knows.
-    pub(crate) fn term_and_leader(&self) -> (u64, Option<NodeId>) {
-        (self.core.promised().round, self.core.leader())
+        self.machine().keys().query(self.applier.machine().applied(), space, query)
     }
 
     /// The feature level that is in force.
@@ -323,6 +288,48 @@ impl Node {
         reply
     }
 
+    // ---- the parts, for the server and the simulator ----------------------------------------
+
+    /// The parameters of this replica.
+    pub fn options(&self) -> &NodeOptions {
+        &self.options
+    }
+
+    /// This node, its cluster, and the newest known members.
+    pub fn identity(&self) -> &NodeIdentity {
+        &self.options.identity
+    }
+
+    /// The consensus core. Only the node steps it.
+    pub fn core(&self) -> &Core<Batch> {
+        &self.core
+    }
+
+    /// The durable log. Only the node writes to it.
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+
+    /// The state after the last applied slot.
+    pub fn machine(&self) -> &StateMachine {
+        self.applier.machine()
+    }
+
+    /// The recently applied slots.
+    pub(crate) fn cache(&self) -> &SlotCache {
+        self.applier.cache()
+    }
+
+    /// The latencies of a commit's stages. The server records the stages that end outside the node.
+    pub(crate) fn latencies_mut(&mut self) -> &mut StageLatencies {
+        &mut self.latencies
+    }
+
+    /// The record of what was applied and installed. Empty unless [`NodeOptions::audit`] is set.
+    pub fn audit_mut(&mut self) -> &mut Audit {
+        self.applier.audit_mut()
+    }
+
     // ---- how the node is: for `status`, the server, and the simulator's checkers -------------
 
     /// How far the node has come. Allocates nothing.
@@ -335,43 +342,6 @@ impl Node {
             durable: self.log.durable_slot(),
             tail: machine.tail(),
         }
-    }
-
-    // ---- the cluster ------------------------------------------------------------------------
-
-    /// The group that this replica belongs to.
-    pub fn group(&self) -> GroupId {
-        self.options.group
-    }
-
-    /// The number of groups of the cluster.
-    pub fn group_count(&self) -> u16 {
-        self.options.identity.group_count
-    }
-
-    /// The role of `node`, if it is a member.
-    pub fn role_of(&self, node: NodeId) -> Option<MemberRole> {
-        self.options.identity.newest_configuration().member(node).map(Member::role)
-    }
-
-    /// The founding of the cluster, once that is known and durable.
-    pub fn founding(&self) -> Option<&Founding> {
-        self.options.identity.founding.as_ref()
-    }
-
-    /// A founding that the node has accepted or proposes, and does not know chosen.
-    pub fn pending_founding(&self) -> Option<&Founding> {
-        self.options.identity.pending.as_ref()
-    }
-
-    /// Whether the node is blank: it serves nothing but its status and [`Node::init`].
-    pub fn is_blank(&self) -> bool {
-        self.options.identity.founding.is_none()
-    }
-
-    /// The refusal of whatever only a founded cluster can do.
-    pub(crate) fn not_founded(&self) -> String {
-        self.options.identity.not_founded()
     }
 
     /// How far this node's disk had come when it started.
@@ -392,36 +362,9 @@ impl Node {
         members.find(|id| self.core.is_connected(*id) != self.peers.is_connected(*id))
     }
 
-    // ---- leadership -------------------------------------------------------------------------
-
     /// The role last reported by the core.
     pub fn role(&self) -> Role {
         self.role
-    }
-
-    /// The leader that this replica knows, itself included.
-    pub fn leader(&self) -> Option<NodeId> {
-        self.core.leader()
-    }
-
-    /// The end of the lease by which this replica serves reads as the leader, if it has one.
-    pub fn lease_until(&self) -> Option<Instant> {
-        self.core.lease_until()
-    }
-
-    /// The lease that this replica has granted to a leader and that still binds it.
-    pub fn granted(&self) -> Option<Granted> {
-        self.core.granted()
-    }
-
-    /// Whether the replica has no vote: what its log has lost is not repaired yet.
-    pub fn has_lost_vote(&self) -> bool {
-        self.core.truncation() == Some(Truncation::Damaged)
-    }
-
-    /// Whether it is a candidate that fetches what it must know before it leads.
-    pub fn is_recovering(&self) -> bool {
-        self.core.is_recovering()
     }
 
     /// The leadership transfer under way, if there is one: to whom, and how far it is.
@@ -429,39 +372,10 @@ impl Node {
         self.core.transfer_target().zip(self.core.transfer_stage())
     }
 
-    // ---- resources --------------------------------------------------------------------------
-
-    /// Whether the log has no room for a value.
-    pub fn is_disk_full(&self) -> bool {
-        !self.log.has_room()
-    }
-
     /// The most bytes that wait to be sent to any one peer.
     pub fn peer_bytes_max(&self) -> usize {
         let peers = self.options.identity.members.iter();
         peers.map(|(id, _)| self.peers.queued_bytes(*id)).max().unwrap_or(0)
-    }
-
-    /// The largest record block of one append, in bytes.
-    pub fn append_bytes_max(&self) -> usize {
-        self.options.append_bytes_max
-    }
-
-    /// Bytes of block memory in use.
-    pub(crate) fn block_bytes_live(&self) -> usize {
-        self.options.pool.live_bytes()
-    }
-
-    // ---- measurements -----------------------------------------------------------------------
-
-    /// Records the latency of a stage that the node does not see the end of.
-    pub(crate) fn record_latency(&mut self, stage: CommitStage, took: Duration) {
-        self.latencies.record(stage, took);
-    }
-
-    /// The replies to everything chosen so far are queued to be sent.
-    pub(crate) fn on_replied(&mut self, now: Instant) {
-        self.latencies.on_replied(now);
     }
 
     /// How often each limit of the node was reached.
@@ -471,43 +385,9 @@ impl Node {
         NodeCounters { peer_queue_full, peer_reads_full, snapshots, compaction, ..self.counters }
     }
 
-    /// What the core has counted.
-    pub fn core_counters(&self) -> &CoreCounters {
-        self.core.counters()
-    }
-
-    /// What the log has counted.
-    pub fn log_stats(&self) -> LogStats {
-        self.log.stats()
-    }
-
-    // ---- audit ------------------------------------------------------------------------------
-
     /// What the start has found on the disk. Empty unless audited.
     pub fn recovered(&self) -> &RecoveredState {
         self.applier.audit().recovered()
-    }
-
-    /// The whole state after the last applied slot, encoded.
-    pub fn state(&self) -> Vec<u8> {
-        self.applier.machine().encode()
-    }
-
-    /// Moves what was applied since the last call, replayed slots included, to the end of
-    /// `applied`. Nothing unless audited.
-    pub fn take_applied(&mut self, applied: &mut Vec<AppliedSlot>) {
-        self.applier.audit_mut().take_applied(applied);
-    }
-
-    /// The snapshots that were installed since the last call, each with its slot and its state.
-    /// Nothing unless audited.
-    pub fn take_installed(&mut self) -> Vec<(Slot, Vec<u8>)> {
-        self.applier.audit_mut().take_installed()
-    }
-
-    /// No slot below this one has a record that is kept.
-    pub fn first_needed_slot(&self) -> Slot {
-        self.applier.machine().first_needed_slot()
     }
 
     /// How many slots the log lacks that a snapshot covers and that may have kept records.
@@ -542,7 +422,7 @@ impl Node {
             node: identity.node.0,
             group: self.options.group.0,
             role: match core.role {
-                _ if self.is_blank() => RoleStatus::Blank,
+                _ if self.identity().is_blank() => RoleStatus::Blank,
                 Role::Leader => RoleStatus::Leader,
                 Role::Candidate => RoleStatus::Candidate,
                 Role::Follower { .. } => RoleStatus::Follower,
@@ -550,11 +430,11 @@ impl Node {
             leader: core.leader.map(|NodeId(id)| id),
             ballot: BallotStatus { round: core.promised.round, node: core.promised.node.0 },
             priority: self.core.config().priority,
-            vote_lost: self.has_lost_vote(),
+            vote_lost: !self.core.has_vote(),
             chosen: core.chosen.0,
             applied: machine.applied().0,
             durable: self.log.durable_slot().0,
-            disk_full: self.is_disk_full(),
+            disk_full: !self.log.has_room(),
             first_needed: machine.first_needed_slot().0,
             trimmed: self.log.trimmed().0,
             log_bytes: self.log.stats().segment_files() * self.options.log.segment_bytes,
@@ -604,12 +484,13 @@ impl Node {
         let stats @ LogStats { unrepaired_slots, repaired_slots, .. } = self.log.stats();
         let found = stats.damaged_entries + stats.damaged_footers + stats.damaged_copies;
         let mut lost = Vec::new();
-        for (slot, layout) in self.log.unavailable().range(self.first_needed_slot()..) {
+        for (slot, layout) in self.log.unavailable().range(self.machine().first_needed_slot()..) {
             if lost.len() >= LOST_LISTED_MAX {
                 break;
             }
             lost.extend(layout.spans.iter().filter_map(|span| {
-                let log = self.logs().get(span.log).filter(|log| log.first < span.end())?;
+                let log =
+                    self.machine().logs().get(span.log).filter(|log| log.first < span.end())?;
                 let (first, last) = (span.first.max(log.first).0, span.end().0 - 1);
                 Some(LostRecords { slot: slot.0, log: log.config.name.clone(), first, last })
             }));
@@ -630,7 +511,7 @@ impl Node {
     fn members_status(&self, now: Instant) -> Vec<MemberStatus> {
         let (core, identity) = (self.core.status(), &self.options.identity);
         let members = identity.members.iter().map(|(id, address)| {
-            let role = self.role_of(*id).unwrap_or_default();
+            let role = self.identity().role_of(*id).unwrap_or_default();
             if *id == identity.node {
                 return MemberStatus {
                     id: id.0,

@@ -54,7 +54,7 @@ impl Node {
                 Err(error) => return Err(NodeFailure::Founding(error)),
             }
         }
-        if !self.is_blank() {
+        if !self.identity().is_blank() {
             return Ok(());
         }
         if self.founding.take_redial() {
@@ -106,7 +106,7 @@ impl Node {
 
     /// Whether a value decides over the founding of this blank node's cluster.
     pub(super) fn is_founding_group(&self) -> bool {
-        self.options.group == GroupId(0) && self.is_blank()
+        self.options.group == GroupId(0) && self.identity().is_blank()
     }
 
     // ---- the leader changes the members -----------------------------------------------------
@@ -123,7 +123,7 @@ impl Node {
         if_epoch: Option<Epoch>,
     ) -> Result<ChangeStep, Rejection> {
         let current = self.options.identity.newest_configuration();
-        if self.role != Role::Leader || current.epoch != self.epoch() {
+        if self.role != Role::Leader || current.epoch != self.machine().epoch() {
             return Err(Rejection::NotLeader { hint: self.core.leader() });
         }
         let progress = |node| self.progress_of(now, node);
@@ -157,18 +157,12 @@ impl Node {
         )
     }
 
-    /// Whether the newest known members include this very directory.
-    pub fn is_admitted(&self) -> bool {
-        let identity = &self.options.identity;
-        identity.incarnation_of(identity.node) == Some(identity.incarnation)
-    }
-
     /// The first leader after `loggos recover` makes the survivors the members.
     pub(super) fn remove_abandoned(&mut self, now: Instant) {
         let (decision, identity) = (&self.options.paxos.abandonment, &self.options.identity);
         if !decision.concerns(&self.core.config().members)
             || !self.may_propose()
-            || identity.epoch() != self.epoch()
+            || identity.epoch() != self.machine().epoch()
         {
             return;
         }
@@ -200,14 +194,9 @@ impl Node {
 
     // ---- every member follows ---------------------------------------------------------------
 
-    /// The epoch that is in force.
-    pub fn epoch(&self) -> Epoch {
-        self.applier.machine().epoch()
-    }
-
     /// As [`crate::wire::Alive::held`] has it.
     pub(super) fn held_epoch(&self) -> Epoch {
-        let is_whole = || self.holds_all_records() && !self.has_lost_vote();
+        let is_whole = || self.holds_all_records() && self.core.has_vote();
         Some(self.durable_epoch).filter(|epoch| epoch.0 > 0 && is_whole()).unwrap_or_default()
     }
 
@@ -273,30 +262,23 @@ impl Node {
         let identity = &self.options.identity;
         if self.options.group != GroupId(0)
             || self.durable_epoch < identity.epoch()
-            || self.is_blank()
+            || self.identity().is_blank()
         {
             return Ok(());
         }
         self.member_file.write_if_due(io, identity).map_err(NodeFailure::Members)
     }
 
-    /// How many clocks make the time of day: a majority of the voters.
-    pub(super) fn clock_quorum(&self) -> usize {
-        let identity = &self.options.identity;
-        let voters = identity.configuration.as_ref().map(|known| known.voters().count());
-        voters.unwrap_or(identity.members.len()) / 2 + 1
-    }
-
     // ---- witnesses --------------------------------------------------------------------------
-
-    /// Whether this node drops the records that the voters hold, and so serves none.
-    pub fn is_witness(&self) -> bool {
-        self.options.identity.is_witness()
-    }
 
     /// On a witness: every voter that keeps records has those of the slots up to here.
     fn held_by_voters(&self) -> Option<Slot> {
-        let known = self.options.identity.configuration.as_ref().filter(|_| self.is_witness())?;
+        let known = self
+            .options
+            .identity
+            .configuration
+            .as_ref()
+            .filter(|_| self.identity().is_witness())?;
         let full = known.members.iter().filter(|member| member.may_lead());
         let held = self.peers.coverage().whole_at_all(full.map(|member| member.node));
         Some(held.min(self.applier.machine().applied()))
@@ -309,7 +291,7 @@ impl Node {
 
     /// The first slot whose records this node keeps.
     pub fn keep_from(&self) -> Slot {
-        self.first_needed_slot().max(self.held_by_voters().unwrap_or_default().next())
+        self.machine().first_needed_slot().max(self.held_by_voters().unwrap_or_default().next())
     }
 
     /// The first slot that is fetched if the log lacks it. A witness that has not heard every voter

@@ -45,7 +45,7 @@ impl Server {
     /// Bytes have arrived on a connection that is not a peer's.
     pub(super) fn on_received<I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &[u8]) {
         self.close_invalid(io);
-        let may_migrate = self.node.group_count() > 1;
+        let may_migrate = self.node.identity().group_count > 1;
         let rest = match self.clients.on_received(conn, bytes, may_migrate) {
             Input::Decode if self.is_contended && self.is_client(conn) => bytes,
             Input::Decode => self.decode(io, conn, bytes),
@@ -158,7 +158,7 @@ impl Server {
         conn: ConnId,
         frame: &Frame<'_>,
     ) -> Result<(), WireError> {
-        if frame.group != self.node.group() {
+        if frame.group != self.node.options().group {
             let why = "it is for another group";
             return Err(WireError::Malformed { kind: frame.kind, why });
         }
@@ -253,7 +253,7 @@ impl Server {
 
     /// Whether another thread of this node serves the group.
     fn is_for_other_thread(&self, group: GroupId) -> bool {
-        group != self.node.group() && group.0 < self.node.group_count()
+        group != self.node.options().group && group.0 < self.node.identity().group_count
     }
 
     /// The refusal of a handshake with another group, if the thread of that group cannot reply.
@@ -267,9 +267,9 @@ impl Server {
         conn: ConnId,
         hello: &Hello,
     ) -> Option<HelloReply> {
-        if self.node.is_blank() {
+        if self.node.identity().is_blank() {
             // The other groups open once the cluster is founded.
-            return Some(refusal(RefuseReason::NotFounded, self.node.not_founded()));
+            return Some(refusal(RefuseReason::NotFounded, self.node.identity().not_founded()));
         }
         if hello.role != HelloRole::Client || Net::is_served(io, hello.group) {
             // Keys stay in their thread. A client that did name the group came a moment too early.

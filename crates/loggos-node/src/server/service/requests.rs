@@ -136,15 +136,19 @@ impl Server {
 
     /// Checks what can be checked of every request.
     fn check(&self, request: &Request<'_>) -> Result<(), RequestError> {
-        if self.node.is_blank() && !matches!(request, Request::Status { .. } | Request::Init { .. })
+        if self.node.identity().is_blank()
+            && !matches!(request, Request::Status { .. } | Request::Init { .. })
         {
-            return Err(RequestError::new(ErrorCode::NotFounded, self.node.not_founded()));
+            return Err(RequestError::new(
+                ErrorCode::NotFounded,
+                self.node.identity().not_founded(),
+            ));
         }
         if matches!(request, Request::Read { .. } | Request::Follow { .. })
-            && self.node.is_witness()
+            && self.node.identity().is_witness()
         {
             let error = RequestError::new(ErrorCode::Unavailable, "a witness serves no records");
-            return Err(error.with_leader(self.node.leader()));
+            return Err(error.with_leader(self.node.core().leader()));
         }
         // The state machine refuses appends to other groups' logs: see `LogNumbers::for_append`.
         if !matches!(request, Request::Append { .. }) {
@@ -157,11 +161,11 @@ impl Server {
     fn authorize(&mut self, caller: Caller, request: &Request<'_>) -> Result<(), RequestError> {
         let Server { node, clients, authorizer, .. } = self;
         let token = authorizer.token_of(node, caller.principal)?;
-        token.map_or(Ok(()), |token| check_request(token, node.logs(), request))?;
+        token.map_or(Ok(()), |token| check_request(token, node.machine().logs(), request))?;
         if let Request::Append { log, conditions, .. } = *request {
             let log = self.numbers.for_append(log);
             let is_denied =
-                |token| check_log(token, Some(Action::Append), node.logs(), log).is_err();
+                |token| check_log(token, Some(Action::Append), node.machine().logs(), log).is_err();
             // One that will be refused in its turn has no place in the audit log.
             if conditions.fence.is_none() || log == NO_LOG || token.is_some_and(is_denied) {
                 return Ok(());
@@ -214,7 +218,7 @@ impl Server {
                 // Only the server appends to the audit log.
                 let log = if self.authorizer.is_audit_log(&self.node, log) { NO_LOG } else { log };
                 let append = Command { conditions, token, ..Command::append(log, records, block) };
-                check_append(&append, self.node.append_bytes_max())?;
+                check_append(&append, self.node.options().append_bytes_max)?;
                 self.node.submit(now, handle, &append)
             }
             Request::ChangeKeys { block, .. } => {
@@ -269,15 +273,15 @@ impl Server {
             }
             Request::Restore { values, .. } => {
                 let limits = RestoreLimits {
-                    group: self.node.group(),
-                    group_count: self.node.group_count(),
-                    bytes_max: self.node.append_bytes_max(),
+                    group: self.node.options().group,
+                    group_count: self.node.identity().group_count,
+                    bytes_max: self.node.options().append_bytes_max,
                     time_of_day_ms: io.time_of_day_ms(),
                 };
                 self.node.restore(now, handle, &limits.check(values)?)
             }
             Request::TransferLeadership { node, .. } => {
-                let role = self.node.role_of(node);
+                let role = self.node.identity().role_of(node);
                 if role != Some(MemberRole::Voter) {
                     let text = match role {
                         Some(role) => format!("node {node} is a {}, and cannot lead", role.name()),
@@ -328,7 +332,7 @@ impl Server {
             AwaitingReadIndex::Tail { log, .. } => (None, *log),
             _ => return Ok(()),
         };
-        check_log(token, action, self.node.logs(), log)
+        check_log(token, action, self.node.machine().logs(), log)
     }
 
     fn serve_read<I: Io>(&mut self, io: &mut I, confirmed: AwaitingReadIndex) {
@@ -351,10 +355,14 @@ impl Server {
                 let (reads, mut at) = self.reads(io);
                 reads.start(&mut at, read, wait);
             }
-            AwaitingReadIndex::Tail { conn, request, log } => match self.node.logs().tail(log) {
-                Some(tail) => self.clients.respond(conn, &Response::TailReply { request, tail }),
-                None => self.clients.fail_no_log(conn, request, log),
-            },
+            AwaitingReadIndex::Tail { conn, request, log } => {
+                match self.node.machine().logs().tail(log) {
+                    Some(tail) => {
+                        self.clients.respond(conn, &Response::TailReply { request, tail })
+                    }
+                    None => self.clients.fail_no_log(conn, request, log),
+                }
+            }
             AwaitingReadIndex::Change { conn, request, change, if_epoch } => {
                 let step = self.node.change_members(io.now(), &change, if_epoch);
                 self.needs_turn = true;
@@ -364,7 +372,7 @@ impl Server {
                 }
             }
             AwaitingReadIndex::FindLog { conn, request, name } => {
-                let found = self.node.logs().find(&name);
+                let found = self.node.machine().logs().find(&name);
                 match found.map(|(log, state)| self.log_status(log, state)) {
                     Some(found) => self.respond_logs(conn, request, &[found]),
                     None => {
@@ -390,13 +398,14 @@ impl Server {
         logs_max: u32,
     ) -> Result<Vec<LogStatus>, RequestError> {
         // Log 0 exists in group 0 only.
-        let exists = |log: LogId| log != LogId(0) || self.node.group() == GroupId(0);
+        let exists = |log: LogId| log != LogId(0) || self.node.options().group == GroupId(0);
         let token = self.authorizer.token_of(&self.node, principal)?;
         let is_listed = |name: &str| {
             !name.starts_with(Token::AUDIT_PREFIX) && token.is_none_or(|token| token.sees(name))
         };
         let logs = || {
-            let logs = self.node.logs().by_name_after(after).filter(|(log, _)| exists(*log));
+            let logs =
+                self.node.machine().logs().by_name_after(after).filter(|(log, _)| exists(*log));
             let logs = logs.filter(|(_, state)| is_listed(&state.config.name));
             logs.map(|(log, state)| self.log_status(log, state))
         };
@@ -451,7 +460,7 @@ impl Server {
 
     fn status(&self, now: Instant) -> NodeStatus {
         let resources = ResourceStatus {
-            block_bytes_live: self.node.block_bytes_live() as u64,
+            block_bytes_live: self.node.options().pool.live_bytes() as u64,
             client_connections: self.clients.admission().clients() as u32,
             uptime_ms: now.since(self.started).as_millis() as u64,
             ..(self.resources)()
@@ -460,7 +469,7 @@ impl Server {
         let security = SecurityStatus {
             requires_tls: self.authorizer.options().requires_tls,
             requires_token: self.authorizer.options().requires_token(),
-            tokens: self.node.tokens().count() as u32,
+            tokens: self.node.machine().tokens().count() as u32,
             ..self.clients.security_status()
         };
         let activity = self.activity();
@@ -468,8 +477,8 @@ impl Server {
     }
 
     fn activity(&self) -> ActivityStatus {
-        let (own, gauges, log) = (self.counters(), self.gauges(), self.node.log_stats());
-        let (core, node) = (self.node.core_counters(), self.node.counters());
+        let (own, gauges, log) = (self.counters(), self.gauges(), self.node.log().stats());
+        let (core, node) = (self.node.core().counters(), self.node.counters());
         ActivityStatus {
             elections: core.elections,
             transfers: core.transfers,
@@ -508,7 +517,7 @@ impl Server {
                 let request = RequestId(handle.request);
                 let response = match result {
                     Ok(outcome) => outcome_response(request, outcome, self.numbers),
-                    Err(failure) => Err(failure_error(failure, self.node.leader())),
+                    Err(failure) => Err(failure_error(failure, self.node.core().leader())),
                 };
                 (handle, response)
             }
@@ -519,7 +528,7 @@ impl Server {
             Reply::Transfer { handle, to, taken_over: false } => {
                 let text = format!("node {to} has not taken over");
                 let error = RequestError::new(ErrorCode::Unavailable, text);
-                (handle, Err(error.with_leader(self.node.leader())))
+                (handle, Err(error.with_leader(self.node.core().leader())))
             }
             Reply::Founded { handle, result } => {
                 let request = RequestId(handle.request);
@@ -541,7 +550,7 @@ impl Server {
         let (conn, request) = waiting.client();
         let text = "no leader has confirmed the read in time";
         let error = RequestError::new(ErrorCode::Unavailable, text);
-        self.clients.fail(conn, request, error.with_leader(self.node.leader()));
+        self.clients.fail(conn, request, error.with_leader(self.node.core().leader()));
     }
 }
 

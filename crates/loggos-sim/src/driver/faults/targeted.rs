@@ -218,7 +218,7 @@ impl TargetedFaults {
         if is_safety && cluster.plan().faults.has(Fault::CandidateStruck) {
             let process = cluster.node(node).process();
             let is_recovering = process.is_some_and(|process| {
-                process.groups().iter().any(|group| group.node().is_recovering())
+                process.groups().iter().any(|group| group.node().core().is_recovering())
             });
             let before = std::mem::replace(&mut self.recovering[node], is_recovering);
             if is_recovering && !before && self.cut_from_a_peer(cluster, node) {

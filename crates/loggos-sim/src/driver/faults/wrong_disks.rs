@@ -239,7 +239,8 @@ pub(crate) fn on_started(cluster: &mut Cluster, node: usize) {
     let groups = process.groups().iter();
     let applied: Vec<Slot> = groups.map(|group| group.node().watermarks().applied).collect();
     // The first slot is the founding: a copy that has it as chosen needs no peer to learn it.
-    let was_founded = process.group(0).node().founding().is_some() || applied[0] > Slot::NONE;
+    let was_founded =
+        process.group(0).node().identity().founding.is_some() || applied[0] > Slot::NONE;
     let wrong = started.wrong_disk_mut().expect("it has a wrong disk");
     wrong.note_start(applied, was_founded);
     if !wrong.is_older_copy() {
@@ -271,14 +272,14 @@ pub(crate) fn check_turn(cluster: &mut Cluster, node: usize) -> Result<(), Viola
         let process = checked.process_mut().expect("it has groups");
         process.io_mut().migrated = 0;
         let server = process.group_mut(group).node_mut();
-        server.take_applied(&mut Vec::new());
+        server.audit_mut().take_applied(&mut Vec::new());
         if server.role() == Role::Leader && has_peers {
             return violation("leads");
         }
         if server.watermarks().applied > applied && has_peers {
             return violation("applies what it has learnt");
         }
-        if server.founding().is_some() && !was_founded {
+        if server.identity().founding.is_some() && !was_founded {
             return violation("learns how the cluster was founded");
         }
     }

@@ -185,7 +185,7 @@ fn find_leaders(cluster: &Cluster) -> Result<Vec<NodeId>, String> {
     for node in undamaged(cluster) {
         let is_ready = |process: &Process| {
             let mut groups = process.groups().iter().map(|group| group.node());
-            groups.all(|node| !node.has_lost_vote() && node.log_stats().unverified_segments == 0)
+            groups.all(|node| node.core().has_vote() && node.log().stats().unverified_segments == 0)
         };
         if !node.process().is_some_and(is_ready) {
             return Err(format!("node {} is down, has no vote, or verifies", node.id()));
@@ -234,7 +234,7 @@ fn check_segments(cluster: &Cluster) -> Result<(), String> {
     }
     for (node, process) in undamaged_running(cluster) {
         for group in process.groups() {
-            let stats = group.node().log_stats();
+            let stats = group.node().log().stats();
             let worth = stats.checkpoint_bytes * log.checkpoint_factor + 2 * log.segment_bytes;
             // The slots that carry the log's time fill tiny segments, so some are still recycled.
             let dead = stats.dead_segments.saturating_sub(log.recycled_segments_max);

@@ -281,7 +281,8 @@ impl Cluster {
             && !self.network.is_silenced(conn)
             && self.is_connected(sender.host(), self.client_host(client))
             && sender.process().is_some_and(|process| {
-                process.group(group).node().logs().tail(log).is_some_and(|tail| tail > next)
+                let logs = process.group(group).node().machine().logs();
+                logs.tail(log).is_some_and(|tail| tail > next)
             });
         let id = sender.id();
         let waits = self.clients[client].note_push_due(is_due.then_some(now));

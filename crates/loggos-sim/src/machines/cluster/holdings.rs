@@ -44,7 +44,7 @@ pub(super) fn check(
 
 fn compare(running: &Node, restarted: &Node) -> Result<(), String> {
     let report = running.holdings();
-    let (epoch, applied) = (restarted.epoch(), restarted.watermarks().applied);
+    let (epoch, applied) = (restarted.machine().epoch(), restarted.watermarks().applied);
     if epoch < report.held {
         return Err(format!("it holds epoch {}, but would restart in epoch {epoch}", report.held));
     }

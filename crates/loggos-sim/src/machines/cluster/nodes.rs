@@ -71,7 +71,7 @@ impl Cluster {
     /// Whether a node runs and lacks its vote in any group.
     pub(crate) fn has_lost_vote(&self, node: usize) -> bool {
         let process = self.nodes[node].process().into_iter();
-        process.flat_map(|process| process.groups()).any(|group| group.node().has_lost_vote())
+        process.flat_map(|process| process.groups()).any(|group| !group.node().core().has_vote())
     }
 
     // ---- stops and pauses -------------------------------------------------------------------
@@ -357,8 +357,8 @@ impl Cluster {
         let migrated = std::mem::take(&mut process.io_mut().migrated);
         coverage.add(Branch::ConnectionMigrated, migrated);
         let served = process.group_mut(group);
-        served.node_mut().take_applied(&mut self.applied);
-        let mut installed = served.node_mut().take_installed().into_iter().peekable();
+        served.node_mut().audit_mut().take_applied(&mut self.applied);
+        let mut installed = served.node_mut().audit_mut().take_installed().into_iter().peekable();
         for applied in self.applied.drain(..) {
             if let Some((slot, state)) = installed.next_if(|(slot, _)| *slot < applied.slot) {
                 checker.installed(id, slot, &state, coverage)?;
@@ -372,15 +372,15 @@ impl Cluster {
         let watermarks = served.node().watermarks();
         if served.is_comparison_due(watermarks.applied) {
             coverage.hit(Check::StateCompared);
-            checker.check_state(id, watermarks.applied, &served.node().state())?;
+            checker.check_state(id, watermarks.applied, &served.node().machine().encode())?;
         }
         checker.check_watermarks(id, watermarks)?;
         connections::check(id, served.node())?;
         let gauges = served.server().gauges();
         self.bounds.check(id, &gauges)?;
         let progress = served.observe_progress(now, &gauges, coverage);
-        let holder = (id, watermarks.promised, served.node().epoch());
-        let (granted, lease) = (served.node().granted(), served.node().lease_until());
+        let holder = (id, watermarks.promised, served.node().machine().epoch());
+        let (granted, lease) = (served.node().core().granted(), served.node().core().lease_until());
         if let Some((before, role)) = served.observe_role(now) {
             let number = match role {
                 Role::Follower { leader } => leader.map_or(0, |id| u64::from(id.0)),
@@ -541,7 +541,7 @@ impl Cluster {
         let sound = nodes.filter(|node| !node.disk_health().is_damaged());
         for process in sound.filter_map(SimNode::process) {
             for (group, checker) in process.groups().iter().zip(&self.checkers) {
-                if !group.node().is_witness() {
+                if !group.node().identity().is_witness() {
                     checker.check_stored(group.node(), &mut self.coverage)?;
                 }
             }

@@ -49,7 +49,7 @@ pub(super) fn check_regained_vote(
     checker: &mut Checker,
     coverage: &mut Coverage,
 ) -> Result<(), Violation> {
-    let has_lost = |group| node.process().is_some_and(|p| p.group(group).node().has_lost_vote());
+    let has_lost = |group| node.process().is_some_and(|p| !p.group(group).node().core().has_vote());
     if has_lost(group) {
         return Ok(());
     }
@@ -108,8 +108,10 @@ pub(super) fn check_witness(
 ) -> Result<(), Violation> {
     let replica = |index: usize| Some(nodes[index].process()?.group(group).node());
     let newest = &checker.epochs().newest().configuration;
-    let witness = replica(index).filter(|of| of.is_witness() && of.epoch() == newest.epoch);
-    let Some(witness) = witness.filter(|of| of.keep_from() > of.first_needed_slot()) else {
+    let witness = replica(index)
+        .filter(|of| of.identity().is_witness() && of.machine().epoch() == newest.epoch);
+    let Some(witness) = witness.filter(|of| of.keep_from() > of.machine().first_needed_slot())
+    else {
         return Ok(());
     };
     let lacks = |voter: &&Member| {

@@ -130,12 +130,12 @@ impl Process {
 
     /// The thread of the first group tells the others how the cluster was founded.
     fn share_founding(&mut self) {
-        if !self.groups.iter().any(|served| served.node().is_blank()) {
+        if !self.groups.iter().any(|served| served.node().identity().is_blank()) {
             return;
         }
-        let Some(founding) = self.groups[0].node().founding().cloned() else { return };
+        let Some(founding) = self.groups[0].node().identity().founding.clone() else { return };
         for (group, served) in (0..).map(GroupId).zip(&mut self.groups) {
-            if served.node().is_blank() && !served.has_left() {
+            if served.node().identity().is_blank() && !served.has_left() {
                 self.io.group = group;
                 served.server.node_mut().adopt_founding(&mut self.io, founding.clone());
             }
@@ -241,7 +241,7 @@ pub(crate) struct GroupServer {
 impl GroupServer {
     pub(super) fn new(server: Server, now: Time) -> GroupServer {
         let node = server.node();
-        let was_blank = node.is_blank();
+        let was_blank = node.identity().is_blank();
         GroupServer {
             tenure: LeaderTenure { started: now, was_blank, leads_since: None, lost_at: None },
             backpressured_at: None,
@@ -249,7 +249,7 @@ impl GroupServer {
             led_at_stop: None,
             sent_timeout_now: false,
             role: node.role(),
-            log_stats: LogStats { segments: node.log_stats().segments, ..LogStats::default() },
+            log_stats: LogStats { segments: node.log().stats().segments, ..LogStats::default() },
             compared: Slot::NONE,
             sessions: SessionsStatus::default(),
             report: (node.holdings(), node.holds_all_records()),
@@ -337,7 +337,7 @@ impl GroupServer {
         if gauges.backpressured_clients > 0 {
             self.backpressured_at = Some(now);
         }
-        let stats = self.node().log_stats();
+        let stats = self.node().log().stats();
         let last = std::mem::replace(&mut self.log_stats, stats);
         let scrubbed = stats.verified_segments - last.verified_segments;
         for (branch, count) in [
@@ -366,7 +366,7 @@ impl GroupServer {
 
     /// Follows a stop after a turn, before which the group had applied `applied`.
     fn observe_stop(&mut self, turn: Turn, applied: Slot) {
-        let is_writing = self.node().is_writing_checkpoint();
+        let is_writing = self.node().log().is_writing_checkpoint();
         self.stop = match (turn, self.stop) {
             (Turn::Continue, StopProgress::Serving | StopProgress::Transferring) => {
                 match self.server.stop_stage() {
@@ -387,7 +387,7 @@ impl GroupServer {
     /// Adds the product's own counters. Called once, when the process ends.
     pub(super) fn count_product_counters(&self, coverage: &mut Coverage) {
         let (node, server) = (self.node(), self.server.counters());
-        let (core, own, log) = (node.core_counters(), node.counters(), node.log_stats());
+        let (core, own, log) = (node.core().counters(), node.counters(), node.log().stats());
         let has_come = node.snapshot_progress().map(|(_, received, size)| received == size);
         let snapshots = own.snapshots;
         for (branch, count) in [
