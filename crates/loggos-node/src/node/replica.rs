@@ -13,6 +13,7 @@
 
 mod clients;
 mod cluster;
+mod kept_slots;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -50,6 +51,7 @@ use loggos_paxos::{
 use loggos_state::{COMMAND_HEADER_SIZE, Command, CommandKind, SlotStateHash, Tick, stated_counts};
 
 pub use clients::Watermarks;
+pub use kept_slots::KeptSlots;
 
 // The log's bound on the size of layouts relies on it.
 const _: () = assert!(COMMAND_HEADER_SIZE >= COMMAND_BYTES_MIN);
@@ -403,7 +405,7 @@ impl Node {
     fn advance_snapshots(&mut self, now: Instant) {
         let (source, is_founded) = (self.core.snapshot_source(), !self.identity().is_blank());
         let accepted = if self.snapshots.has_state() { self.core.accepted() } else { Vec::new() };
-        let fetch_from = self.fetch_from();
+        let fetch_from = self.kept_slots().fetch_from();
         let own = OwnState { applier: &self.applier, accepted: &accepted, is_founded, fetch_from };
         self.snapshots.advance(now, source, own, &mut self.log, &mut self.peers);
     }
@@ -646,9 +648,10 @@ impl Node {
         }
         self.remove_abandoned(now);
         self.write_members(io)?;
-        self.peers.advance(self.log.extent(self.initial_extent().life), self.holdings());
-        let keep_from = self.snapshots.keep_from(self.keep_from());
-        self.log.set_needs(keep_from, self.covered_elsewhere());
+        let extent = self.log.extent(self.initial_extent().life);
+        self.peers.advance(extent, self.kept_slots().holdings());
+        let keep_from = self.snapshots.keep_from(self.kept_slots().keep_from());
+        self.log.set_needs(keep_from, self.kept_slots().covered_elsewhere());
         self.advance_snapshots(now);
         self.peers.tick(io);
         if self.retention.is_due(now) && self.may_propose() && self.log.has_reserve() {

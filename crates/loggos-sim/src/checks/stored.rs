@@ -30,7 +30,7 @@ pub(super) fn check(
         let step = (tail.0 - first.0).div_ceil(RECORDS_MAX).max(1);
         for position in (first.0..tail.0).step_by(step as usize).map(Position) {
             coverage.hit(Check::StoredChecked);
-            if !node.has_record(log, position) {
+            if !node.kept_slots().has_record(log, position) {
                 let text = format!("a node does not find record {position} of log {log}");
                 return Err(Violation::new(NAME, format!("{text}, whose tail is {tail}")));
             }

@@ -8,12 +8,13 @@ use loggos_base::{
     Ballot, Batch, Extent, FEATURE_LEVEL_MAX, Instant, LogId, NodeId, Position, Slot,
 };
 use loggos_io::Io;
-use loggos_log::{Log, LogStats, PositionLookup};
+use loggos_log::{Log, LogStats};
 use loggos_paxos::{Core, Input, Role, TransferStage};
 use loggos_protocol::kv;
 use loggos_state::{Command, CommandKind, SlotStateHash, StateMachine};
 
 use super::Node;
+use super::kept_slots::KeptSlots;
 use crate::node::apply::audit::Audit;
 use crate::node::apply::cache::SlotCache;
 use crate::node::commit::stage_latency::StageLatencies;
@@ -242,12 +243,6 @@ impl Node {
         })
     }
 
-    /// Whether the record at `position` of `log` is cached, or in the log's files by their index.
-    pub fn has_record(&self, log: LogId, position: Position) -> bool {
-        self.cache().starting_at(log, position).next().is_some()
-            || self.log.slot_at(log, position) != PositionLookup::Unknown
-    }
-
     /// Answers a valid query, as of the last applied slot.
     pub(crate) fn query_keys(&self, space: &str, query: &kv::Query) -> kv::Reply {
         self.machine().keys().query(self.applier.machine().applied(), space, query)
@@ -313,6 +308,18 @@ impl Node {
     /// The state after the last applied slot.
     pub fn machine(&self) -> &StateMachine {
         self.applier.machine()
+    }
+
+    /// Which slots this replica keeps, and which of them it lacks.
+    pub fn kept_slots(&self) -> KeptSlots<'_> {
+        KeptSlots {
+            identity: &self.options.identity,
+            core: &self.core,
+            log: &self.log,
+            applier: &self.applier,
+            coverage: self.peers.coverage(),
+            durable_epoch: self.durable_epoch,
+        }
     }
 
     /// The recently applied slots.
@@ -388,16 +395,6 @@ impl Node {
     /// What the start has found on the disk. Empty unless audited.
     pub fn recovered(&self) -> &RecoveredState {
         self.applier.audit().recovered()
-    }
-
-    /// How many slots the log lacks that a snapshot covers and that may have kept records.
-    pub fn missing_slots(&self) -> u64 {
-        self.log.missing_count_from(self.fetch_from())
-    }
-
-    /// The first applied slot from `slot` on that the log lacks.
-    pub fn first_missing_from(&self, slot: Slot) -> Option<Slot> {
-        self.log.missing_from(slot).map(|(first, _)| first)
     }
 
     /// The slot of the snapshot that is being received, how many bytes of its state have come, and
@@ -502,7 +499,8 @@ impl Node {
     fn snapshot_status(&self) -> Option<SnapshotStatus> {
         let progress = self.snapshot_progress();
         // Damaged slots are missing too.
-        let missing_slots = self.missing_slots().saturating_sub(self.log.stats().unrepaired_slots);
+        let missing_slots =
+            self.kept_slots().missing_slots().saturating_sub(self.log.stats().unrepaired_slots);
         let (_, received_bytes, state_bytes) = progress.unwrap_or_default();
         let is_needed = progress.is_some() || missing_slots + self.log.unrecorded().fetched > 0;
         is_needed.then_some(SnapshotStatus { state_bytes, received_bytes, missing_slots })

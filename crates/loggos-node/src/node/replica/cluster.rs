@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use loggos_base::{
     Batch, Configuration, Epoch, FEATURE_LEVEL_MAX, Founding, GroupId, Instant, MemberChange,
-    NodeId, Slot,
+    NodeId,
 };
 use loggos_io::Io;
 use loggos_log::{DataDir, IdentityError};
@@ -19,7 +19,7 @@ use tracing::info;
 use super::Node;
 use crate::node::membership::changes::{ChangeStep, MemberProgress, next_step};
 use crate::node::membership::founding::{FOUNDING_SLOT, value_of};
-use crate::node::{Holdings, NodeFailure, Rejection, RequestHandle};
+use crate::node::{NodeFailure, Rejection, RequestHandle};
 use crate::wire::{Hello, HelloRole};
 
 impl Node {
@@ -178,7 +178,7 @@ impl Node {
         if node == self.core.id() {
             return MemberProgress {
                 answers: true,
-                held: self.held_epoch(),
+                held: self.kept_slots().held_epoch(),
                 lag: Some(0),
                 feature_level_max: FEATURE_LEVEL_MAX,
             };
@@ -193,23 +193,6 @@ impl Node {
     }
 
     // ---- every member follows ---------------------------------------------------------------
-
-    /// As [`crate::wire::Alive::held`] has it.
-    pub(super) fn held_epoch(&self) -> Epoch {
-        let is_whole = || self.holds_all_records() && self.core.has_vote();
-        Some(self.durable_epoch).filter(|epoch| epoch.0 > 0 && is_whole()).unwrap_or_default()
-    }
-
-    /// Whether the log has every applied slot that this node keeps, and a restart would find the
-    /// ones that arrived late.
-    pub fn holds_all_records(&self) -> bool {
-        self.missing_slots() == 0 && self.log.unrecorded().is_empty()
-    }
-
-    /// What this node reports of its disk to the other members.
-    pub fn holdings(&self) -> Holdings {
-        Holdings { covered: self.log.covered(), held: self.held_epoch() }
-    }
 
     /// Another configuration is in force.
     pub(super) fn on_configured(&mut self) {
@@ -267,42 +250,6 @@ impl Node {
             return Ok(());
         }
         self.member_file.write_if_due(io, identity).map_err(NodeFailure::Members)
-    }
-
-    // ---- witnesses --------------------------------------------------------------------------
-
-    /// On a witness: every voter that keeps records has those of the slots up to here.
-    fn held_by_voters(&self) -> Option<Slot> {
-        let known = self
-            .options
-            .identity
-            .configuration
-            .as_ref()
-            .filter(|_| self.identity().is_witness())?;
-        let full = known.members.iter().filter(|member| member.may_lead());
-        let held = self.peers.coverage().whole_at_all(full.map(|member| member.node));
-        Some(held.min(self.applier.machine().applied()))
-    }
-
-    /// Nobody needs the slots up to here from this node. A witness leaves learners to the voters.
-    pub(super) fn covered_elsewhere(&self) -> Slot {
-        self.peers.coverage().by_all_others().max(self.held_by_voters().unwrap_or_default())
-    }
-
-    /// The first slot whose records this node keeps.
-    pub fn keep_from(&self) -> Slot {
-        self.machine().first_needed_slot().max(self.held_by_voters().unwrap_or_default().next())
-    }
-
-    /// The first slot that is fetched if the log lacks it. A witness that has not heard every voter
-    /// fetches nothing: else it would fill its disk with the whole log after a start.
-    ///
-    /// But it does before it gets its vote. It may replace the witness that holds the second copy
-    /// of what an absent voter has missed: in seed 3306 those records were left on one disk.
-    pub fn fetch_from(&self) -> Slot {
-        let votes = || self.options.identity.own_member().is_some_and(|member| member.votes);
-        let waits = self.held_by_voters() == Some(Slot::NONE) && votes();
-        if waits { Slot::MAX } else { self.keep_from() }
     }
 }
 

@@ -147,7 +147,7 @@ impl Liveness {
         process.groups().iter().zip(target).all(|(group, target)| {
             let node = group.node();
             node.watermarks().applied >= *target
-                && node.missing_slots() == 0
+                && node.kept_slots().missing_slots() == 0
                 && node.reads_waiting() == 0
         })
     }

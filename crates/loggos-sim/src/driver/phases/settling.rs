@@ -272,7 +272,7 @@ fn slots_behind(cluster: &Cluster) -> u64 {
         let lacked = groups.map(|(group, checker)| {
             let behind =
                 (checker.slots() as u64).saturating_sub(group.node().watermarks().applied.0);
-            behind + group.node().missing_slots()
+            behind + group.node().kept_slots().missing_slots()
         });
         lacked.max().unwrap_or(0)
     };
@@ -287,8 +287,12 @@ fn check_equal(cluster: &Cluster) -> Result<(), String> {
         for (node, process) in undamaged_running(cluster) {
             let server = process.group(group).node();
             let state = (server.watermarks().applied, server.state_hash());
-            if !server.holds_all_records() {
-                let text = format!("node {} lacks {} slots", node.id(), server.missing_slots());
+            if !server.kept_slots().holds_all_records() {
+                let text = format!(
+                    "node {} lacks {} slots",
+                    node.id(),
+                    server.kept_slots().missing_slots()
+                );
                 return Err(format!("{text} of group {group}, or has not recorded late ones"));
             }
             if state.0 < chosen || *first.get_or_insert(state) != state {

@@ -37,13 +37,14 @@ pub(super) fn check(
         Err(failure) => Err(format!("a restart would fail: {failure}")),
     };
     coverage.hit(Check::HoldingsChecked);
-    let has_fetched = running.counters().snapshots.backfilled > 0 && running.holds_all_records();
+    let has_fetched =
+        running.counters().snapshots.backfilled > 0 && running.kept_slots().holds_all_records();
     coverage.add(Check::FetchedSlotsChecked, has_fetched.into());
     result.map_err(|why| Violation::new(NAME, format!("node {}, group {group}: {why}", node.id())))
 }
 
 fn compare(running: &Node, restarted: &Node) -> Result<(), String> {
-    let report = running.holdings();
+    let report = running.kept_slots().holdings();
     let (epoch, applied) = (restarted.machine().epoch(), restarted.watermarks().applied);
     if epoch < report.held {
         return Err(format!("it holds epoch {}, but would restart in epoch {epoch}", report.held));
@@ -52,9 +53,9 @@ fn compare(running: &Node, restarted: &Node) -> Result<(), String> {
         return Err(format!("it covers slot {}, but would restart at {applied}", report.covered));
     }
     // A snapshot that is durable and not installed yet lacks later slots, which nobody has claimed.
-    let missing = restarted.first_missing_from(running.fetch_from());
+    let missing = restarted.kept_slots().first_missing_from(running.kept_slots().fetch_from());
     match missing.filter(|slot| *slot <= running.watermarks().applied) {
-        Some(slot) if running.holds_all_records() => {
+        Some(slot) if running.kept_slots().holds_all_records() => {
             Err(format!("it reports to hold all records, but a restart would lack slot {slot}"))
         }
         _ => Ok(()),

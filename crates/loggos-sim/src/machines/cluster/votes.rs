@@ -110,17 +110,22 @@ pub(super) fn check_witness(
     let newest = &checker.epochs().newest().configuration;
     let witness = replica(index)
         .filter(|of| of.identity().is_witness() && of.machine().epoch() == newest.epoch);
-    let Some(witness) = witness.filter(|of| of.keep_from() > of.machine().first_needed_slot())
+    let Some(witness) =
+        witness.filter(|of| of.kept_slots().keep_from() > of.machine().first_needed_slot())
     else {
         return Ok(());
     };
     let lacks = |voter: &&Member| {
         let voter = replica(usize::from(voter.node.0) - 1);
-        voter.is_some_and(|of| of.watermarks().applied.next() < witness.keep_from())
+        voter.is_some_and(|of| of.watermarks().applied.next() < witness.kept_slots().keep_from())
     };
     let Some(voter) = newest.members.iter().filter(|of| of.may_lead()).find(lacks) else {
         return Ok(());
     };
-    let text = format!("witness {} keeps slots from {} on", nodes[index].id(), witness.keep_from());
+    let text = format!(
+        "witness {} keeps slots from {} on",
+        nodes[index].id(),
+        witness.kept_slots().keep_from()
+    );
     Err(Violation::new(NAME, format!("{text}, and node {} lacks earlier ones", voter.node)))
 }

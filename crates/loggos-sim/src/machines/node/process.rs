@@ -252,7 +252,7 @@ impl GroupServer {
             log_stats: LogStats { segments: node.log().stats().segments, ..LogStats::default() },
             compared: Slot::NONE,
             sessions: SessionsStatus::default(),
-            report: (node.holdings(), node.holds_all_records()),
+            report: (node.kept_slots().holdings(), node.kept_slots().holds_all_records()),
             server,
         }
     }
@@ -311,7 +311,8 @@ impl GroupServer {
 
     /// Whether what it reports of its disk has changed since the last call.
     pub(crate) fn observe_report(&mut self) -> bool {
-        let report = (self.node().holdings(), self.node().holds_all_records());
+        let report =
+            (self.node().kept_slots().holdings(), self.node().kept_slots().holds_all_records());
         std::mem::replace(&mut self.report, report) != report
     }
 
@@ -449,7 +450,7 @@ impl GroupServer {
             (Branch::CompactionWaited, own.compaction.waits),
             (Branch::EndedReceiving, u64::from(has_come == Some(false))),
             (Branch::EndedInstalling, u64::from(has_come == Some(true))),
-            (Branch::EndedBackfilling, u64::from(node.missing_slots() > 0)),
+            (Branch::EndedBackfilling, u64::from(node.kept_slots().missing_slots() > 0)),
         ] {
             coverage.add(branch, count);
         }

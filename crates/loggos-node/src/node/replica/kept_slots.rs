@@ -1,0 +1,92 @@
+//! Which slots a replica must keep, which of them it lacks, and what it reports of that to the
+//! other members.
+//!
+//! A full member keeps every slot with a record that is not trimmed. A witness keeps a slot only
+//! until every voter that keeps records has it.
+
+use loggos_base::{Batch, Epoch, LogId, Position, Slot};
+use loggos_log::{Log, PositionLookup};
+use loggos_paxos::Core;
+
+use crate::node::apply::applier::Applier;
+use crate::node::peers::member_coverage::MemberCoverage;
+use crate::node::{Holdings, NodeIdentity};
+
+/// A view of the slots that a replica keeps.
+pub struct KeptSlots<'a> {
+    pub(super) identity: &'a NodeIdentity,
+    pub(super) core: &'a Core<Batch>,
+    pub(super) log: &'a Log,
+    pub(super) applier: &'a Applier,
+    /// What the other members have reported of their disks.
+    pub(super) coverage: &'a MemberCoverage,
+    /// The epoch in which a start would begin.
+    pub(super) durable_epoch: Epoch,
+}
+
+impl KeptSlots<'_> {
+    /// What this node reports of its disk to the other members.
+    pub fn holdings(&self) -> Holdings {
+        Holdings { covered: self.log.covered(), held: self.held_epoch() }
+    }
+
+    /// As [`crate::wire::Alive::held`] has it.
+    pub(super) fn held_epoch(&self) -> Epoch {
+        let is_whole = || self.holds_all_records() && self.core.has_vote();
+        Some(self.durable_epoch).filter(|epoch| epoch.0 > 0 && is_whole()).unwrap_or_default()
+    }
+
+    /// Whether the log has every applied slot that this node keeps, and a restart would find the
+    /// ones that arrived late.
+    pub fn holds_all_records(&self) -> bool {
+        self.missing_slots() == 0 && self.log.unrecorded().is_empty()
+    }
+
+    /// How many slots the log lacks that a snapshot covers and that may have kept records.
+    pub fn missing_slots(&self) -> u64 {
+        self.log.missing_count_from(self.fetch_from())
+    }
+
+    /// The first applied slot from `slot` on that the log lacks.
+    pub fn first_missing_from(&self, slot: Slot) -> Option<Slot> {
+        self.log.missing_from(slot).map(|(first, _)| first)
+    }
+
+    /// Whether the record at `position` of `log` is cached, or in the log's files by their index.
+    pub fn has_record(&self, log: LogId, position: Position) -> bool {
+        self.applier.cache().starting_at(log, position).next().is_some()
+            || self.log.slot_at(log, position) != PositionLookup::Unknown
+    }
+
+    /// The first slot whose records this node keeps.
+    pub fn keep_from(&self) -> Slot {
+        self.applier
+            .machine()
+            .first_needed_slot()
+            .max(self.held_by_voters().unwrap_or_default().next())
+    }
+
+    /// The first slot that is fetched if the log lacks it. A witness that has not heard every voter
+    /// fetches nothing: else it would fill its disk with the whole log after a start.
+    ///
+    /// But it does before it gets its vote. It may replace the witness that holds the second copy
+    /// of what an absent voter has missed: in seed 3306 those records were left on one disk.
+    pub fn fetch_from(&self) -> Slot {
+        let votes = || self.identity.own_member().is_some_and(|member| member.votes);
+        let waits = self.held_by_voters() == Some(Slot::NONE) && votes();
+        if waits { Slot::MAX } else { self.keep_from() }
+    }
+
+    /// Nobody needs the slots up to here from this node. A witness leaves learners to the voters.
+    pub(super) fn covered_elsewhere(&self) -> Slot {
+        self.coverage.by_all_others().max(self.held_by_voters().unwrap_or_default())
+    }
+
+    /// On a witness: every voter that keeps records has those of the slots up to here.
+    fn held_by_voters(&self) -> Option<Slot> {
+        let known = self.identity.configuration.as_ref().filter(|_| self.identity.is_witness())?;
+        let full = known.members.iter().filter(|member| member.may_lead());
+        let held = self.coverage.whole_at_all(full.map(|member| member.node));
+        Some(held.min(self.applier.machine().applied()))
+    }
+}
