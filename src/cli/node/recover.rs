@@ -68,7 +68,9 @@ impl Survivor {
                     "it has not finished joining group {group}: abandon this member too"
                 )));
             }
-            members.extend(node.status(io.now()).members.iter().map(|member| NodeId(member.id)));
+            members.extend(
+                node.report().status(io.now()).members.iter().map(|member| NodeId(member.id)),
+            );
             is_witness |= node.identity().is_witness();
             // Log 0 exists in group 0 only.
             let all = node.machine().logs().by_name_after("");

@@ -14,6 +14,7 @@
 mod clients;
 mod cluster;
 mod kept_slots;
+mod report;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -52,6 +53,7 @@ use loggos_state::{COMMAND_HEADER_SIZE, Command, CommandKind, SlotStateHash, Tic
 
 pub use clients::Watermarks;
 pub use kept_slots::KeptSlots;
+pub use report::NodeReport;
 
 // The log's bound on the size of layouts relies on it.
 const _: () = assert!(COMMAND_HEADER_SIZE >= COMMAND_BYTES_MIN);

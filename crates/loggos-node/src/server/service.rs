@@ -170,7 +170,7 @@ impl Server {
         let (client_bytes_max, backpressured_bytes_max) = self.clients.bytes_max();
         let mut gauges = Gauges {
             block_bytes: self.node.options().pool.live_bytes(),
-            peer_bytes_max: self.node.peer_bytes_max(),
+            peer_bytes_max: self.node.report().peer_bytes_max(),
             client_bytes_max,
             client_bytes_at_request_max: self.clients.bytes_at_request_max(),
             backpressured_bytes_max,

@@ -1,35 +1,24 @@
-//! What clients ask of a replica: appends, reads, a leadership transfer, its status. The server
-//! has checked each request as far as that needs no replica.
+//! What clients ask of a replica: appends, reads, a leadership transfer. The server has
+//! checked each request as far as that needs no replica.
 //!
 //! Each request that is accepted ends in one [`Reply`]; one that is rejected certainly has no
 //! effect.
 
-use loggos_base::{
-    Ballot, Batch, Extent, FEATURE_LEVEL_MAX, Instant, LogId, NodeId, Position, Slot,
-};
+use loggos_base::{Ballot, Batch, Extent, Instant, LogId, NodeId, Position, Slot};
 use loggos_io::Io;
-use loggos_log::{Log, LogStats};
+use loggos_log::Log;
 use loggos_paxos::{Core, Input, Role, TransferStage};
 use loggos_protocol::kv;
 use loggos_state::{Command, CommandKind, SlotStateHash, StateMachine};
 
 use super::Node;
 use super::kept_slots::KeptSlots;
+use super::report::NodeReport;
 use crate::node::apply::audit::Audit;
 use crate::node::apply::cache::SlotCache;
 use crate::node::commit::stage_latency::StageLatencies;
-use crate::node::{
-    NodeCounters, NodeIdentity, NodeOptions, RecoveredState, Rejection, Reply, RequestHandle,
-};
-use crate::wire::status::{
-    BallotStatus, BatchingStatus, CompactionStatus, DamageStatus, LeaseStatus, LostRecords,
-    MemberStatus, RoleStatus, SessionsStatus, SnapshotStatus, SpaceHeldStatus, StateDiffers,
-    StateStatus,
-};
-use crate::wire::{Hello, HelloReply, HelloRole, Limits, NodeStatus, PROTOCOL_VERSION};
-
-/// The status lists no further lost slot after so many ranges of records.
-const LOST_LISTED_MAX: usize = 256;
+use crate::node::{NodeIdentity, NodeOptions, RecoveredState, Rejection, Reply, RequestHandle};
+use crate::wire::{Hello, HelloReply, HelloRole, Limits, PROTOCOL_VERSION};
 
 /// How far a node has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -322,6 +311,23 @@ impl Node {
         }
     }
 
+    /// The status and the counters of this replica.
+    pub fn report(&self) -> NodeReport<'_> {
+        NodeReport {
+            options: &self.options,
+            core: &self.core,
+            log: &self.log,
+            applier: &self.applier,
+            peers: &self.peers,
+            log_reader: &self.log_reader,
+            snapshots: &self.snapshots,
+            compaction: &self.compaction,
+            latencies: &self.latencies,
+            counters: &self.counters,
+            kept_slots: self.kept_slots(),
+        }
+    }
+
     /// The recently applied slots.
     pub(crate) fn cache(&self) -> &SlotCache {
         self.applier.cache()
@@ -379,19 +385,6 @@ impl Node {
         self.core.transfer_target().zip(self.core.transfer_stage())
     }
 
-    /// The most bytes that wait to be sent to any one peer.
-    pub fn peer_bytes_max(&self) -> usize {
-        let peers = self.options.identity.members.iter();
-        peers.map(|(id, _)| self.peers.queued_bytes(*id)).max().unwrap_or(0)
-    }
-
-    /// How often each limit of the node was reached.
-    pub fn counters(&self) -> NodeCounters {
-        let (peer_queue_full, peer_reads_full) = self.log_reader.full_counts();
-        let (snapshots, compaction) = (self.snapshots.counters(), self.compaction.counters());
-        NodeCounters { peer_queue_full, peer_reads_full, snapshots, compaction, ..self.counters }
-    }
-
     /// What the start has found on the disk. Empty unless audited.
     pub fn recovered(&self) -> &RecoveredState {
         self.applier.audit().recovered()
@@ -403,139 +396,6 @@ impl Node {
         self.snapshots.progress()
     }
 
-    // ---- loggos status ----------------------------------------------------------------------
-
-    /// The status of the replica. The server adds what only the process knows (its resources).
-    pub fn status(&self, now: Instant) -> NodeStatus {
-        let core = self.core.status();
-        let (identity, machine) = (&self.options.identity, self.applier.machine());
-        let known = identity.newest_configuration();
-        let founders = identity.founding.iter().flat_map(|founding| &founding.members);
-        NodeStatus {
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            cluster: identity.cluster_name.clone(),
-            cluster_id: identity.cluster_id().map(|id| id.to_string()),
-            incarnation: identity.incarnation.to_string(),
-            node: identity.node.0,
-            group: self.options.group.0,
-            role: match core.role {
-                _ if self.identity().is_blank() => RoleStatus::Blank,
-                Role::Leader => RoleStatus::Leader,
-                Role::Candidate => RoleStatus::Candidate,
-                Role::Follower { .. } => RoleStatus::Follower,
-            },
-            leader: core.leader.map(|NodeId(id)| id),
-            ballot: BallotStatus { round: core.promised.round, node: core.promised.node.0 },
-            priority: self.core.config().priority,
-            vote_lost: !self.core.has_vote(),
-            chosen: core.chosen.0,
-            applied: machine.applied().0,
-            durable: self.log.durable_slot().0,
-            disk_full: !self.log.has_room(),
-            first_needed: machine.first_needed_slot().0,
-            trimmed: self.log.trimmed().0,
-            log_bytes: self.log.stats().segment_files() * self.options.log.segment_bytes,
-            spare_bytes: self.log.stats().spare_segments * self.options.log.segment_bytes,
-            space_held: self.space_held_status(),
-            compaction: self.compaction_status(),
-            snapshot: self.snapshot_status(),
-            damage: self.damage_status(),
-            tail: machine.tail().0,
-            members: self.members_status(now),
-            epoch: known.epoch.0,
-            accept_quorum: known.accept_quorum(),
-            prepare_quorum: known.prepare_quorum(),
-            feature_level: known.feature_level,
-            lease_ms: known.lease_ms,
-            feature_level_max: FEATURE_LEVEL_MAX,
-            timestamp_ms: machine.timestamp_ms(),
-            next_node: known.next_node().map(|node| node.0),
-            founders: founders.map(|(node, at)| (node.0, at.to_string())).collect(),
-            segment_bytes: self.options.log.segment_bytes,
-            state: self.state_status(),
-            sessions: self.sessions_status(),
-            batching: self.batching_status(),
-            stages: self.latencies.status(),
-            lease: self
-                .core
-                .lease_until()
-                .map(|until| LeaseStatus { remaining_ms: until.since(now).as_millis() as u64 }),
-            ..NodeStatus::default()
-        }
-    }
-
-    fn space_held_status(&self) -> Option<SpaceHeldStatus> {
-        let held = self.log.stats().held_segments;
-        let (node, covered) = self.peers.coverage().last().filter(|_| held > 0)?;
-        let bytes = held * self.options.log.segment_bytes;
-        Some(SpaceHeldStatus { by: node.0, from_slot: covered.next().0, bytes })
-    }
-
-    /// What this replica has compacted as the leader.
-    pub fn compaction_status(&self) -> CompactionStatus {
-        let (running, counted) = (self.compaction.is_running(), self.compaction.counters());
-        CompactionStatus { running, passes: counted.passes, written_bytes: counted.bytes }
-    }
-
-    fn damage_status(&self) -> DamageStatus {
-        let stats @ LogStats { unrepaired_slots, repaired_slots, .. } = self.log.stats();
-        let found = stats.damaged_entries + stats.damaged_footers + stats.damaged_copies;
-        let mut lost = Vec::new();
-        for (slot, layout) in self.log.unavailable().range(self.machine().first_needed_slot()..) {
-            if lost.len() >= LOST_LISTED_MAX {
-                break;
-            }
-            lost.extend(layout.spans.iter().filter_map(|span| {
-                let log =
-                    self.machine().logs().get(span.log).filter(|log| log.first < span.end())?;
-                let (first, last) = (span.first.max(log.first).0, span.end().0 - 1);
-                Some(LostRecords { slot: slot.0, log: log.config.name.clone(), first, last })
-            }));
-        }
-        let unrepaired_slots = unrepaired_slots + self.log.unrecorded().repaired;
-        DamageStatus { found, unrepaired_slots, repaired_slots, lost }
-    }
-
-    fn snapshot_status(&self) -> Option<SnapshotStatus> {
-        let progress = self.snapshot_progress();
-        // Damaged slots are missing too.
-        let missing_slots =
-            self.kept_slots().missing_slots().saturating_sub(self.log.stats().unrepaired_slots);
-        let (_, received_bytes, state_bytes) = progress.unwrap_or_default();
-        let is_needed = progress.is_some() || missing_slots + self.log.unrecorded().fetched > 0;
-        is_needed.then_some(SnapshotStatus { state_bytes, received_bytes, missing_slots })
-    }
-
-    fn members_status(&self, now: Instant) -> Vec<MemberStatus> {
-        let (core, identity) = (self.core.status(), &self.options.identity);
-        let members = identity.members.iter().map(|(id, address)| {
-            let role = self.identity().role_of(*id).unwrap_or_default();
-            if *id == identity.node {
-                return MemberStatus {
-                    id: id.0,
-                    address: address.clone(),
-                    role,
-                    connected: true,
-                    refused: None,
-                    last_contact_ms: Some(0),
-                    chosen: Some(core.chosen.0),
-                };
-            }
-            let peer = core.peers.iter().find(|peer| peer.id == *id);
-            let last_contact = peer.and_then(|peer| peer.last_contact);
-            MemberStatus {
-                id: id.0,
-                address: address.clone(),
-                role,
-                connected: self.peers.is_connected(*id),
-                refused: self.peers.refusal(*id).map(str::to_owned),
-                last_contact_ms: last_contact.map(|last| now.since(last).as_millis() as u64),
-                chosen: last_contact.and(peer).map(|peer| peer.chosen.0),
-            }
-        });
-        members.collect()
-    }
-
     /// The number of linearizable reads that wait for their read index.
     pub fn reads_waiting(&self) -> usize {
         self.read_index.len()
@@ -544,46 +404,5 @@ impl Node {
     /// The latest hash of the state that the replicas compare.
     pub fn state_hash(&self) -> Option<SlotStateHash> {
         self.applier.latest_state_hash()
-    }
-
-    fn state_status(&self) -> StateStatus {
-        let hash = self.state_hash().unwrap_or_default();
-        let differing = self.applier.differing_peers().iter();
-        StateStatus {
-            slot: hash.slot.0,
-            hash: format!("{:016x}", hash.hash),
-            differs: differing
-                .map(|(node, slot)| StateDiffers { node: node.0, slot: slot.0 })
-                .collect(),
-        }
-    }
-
-    /// The session table: its size, and what became of sessions. Allocates nothing.
-    pub fn sessions_status(&self) -> SessionsStatus {
-        let machine = self.applier.machine();
-        let (open, results) = machine.sessions();
-        let counters = machine.session_counters();
-        SessionsStatus {
-            open: open as u64,
-            results,
-            opened: counters.opened,
-            found: counters.found,
-            refused: counters.refused,
-            expired: counters.expired,
-            evicted: counters.evicted,
-            repeated: counters.repeated,
-            forgotten: counters.forgotten,
-            window_full: counters.window_full,
-        }
-    }
-
-    fn batching_status(&self) -> BatchingStatus {
-        let (stats, (slots, records)) = (self.log.stats(), self.applier.applied_counts());
-        BatchingStatus {
-            slots,
-            records,
-            durable_writes: stats.durable_writes,
-            log_bytes: stats.bytes_written,
-        }
     }
 }

@@ -473,12 +473,12 @@ impl Server {
             ..self.clients.security_status()
         };
         let activity = self.activity();
-        NodeStatus { resources, failures, security, activity, ..self.node.status(now) }
+        NodeStatus { resources, failures, security, activity, ..self.node.report().status(now) }
     }
 
     fn activity(&self) -> ActivityStatus {
         let (own, gauges, log) = (self.counters(), self.gauges(), self.node.log().stats());
-        let (core, node) = (self.node.core().counters(), self.node.counters());
+        let (core, node) = (self.node.core().counters(), self.node.report().counters());
         ActivityStatus {
             elections: core.elections,
             transfers: core.transfers,

@@ -174,7 +174,7 @@ fn check_transferred(cluster: &mut Cluster, node: usize, group: usize) -> Result
 fn successor_in_touch(cluster: &Cluster, node: usize, group: usize) -> Option<NodeId> {
     let (leader, now, core) = (cluster.node(node), cluster.now(), &cluster.plan().core);
     let server = leader.process()?.group(group).node();
-    let status = server.status(leader.clock_time(now));
+    let status = server.report().status(leader.clock_time(now));
     let recent_ms = core.heartbeat_interval.as_millis() as u64 * 3 / 2;
     // After its start a node is bound by leases that it may have granted before. Its clock may be
     // slow, and the leader learns only with a reply to a heartbeat that the node is free.

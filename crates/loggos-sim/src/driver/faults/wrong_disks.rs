@@ -225,7 +225,7 @@ pub(crate) fn restore_all(cluster: &mut Cluster) {
 fn count_refusals(cluster: &mut Cluster, node: usize) {
     let refused = cluster.node(node);
     let (Some(process), Some(wrong)) = (refused.process(), refused.wrong_disk()) else { return };
-    let status = process.group(0).node().status(refused.clock_time(cluster.now()));
+    let status = process.group(0).node().report().status(refused.clock_time(cluster.now()));
     let is_refused = status.members.iter().any(|member| member.refused.is_some());
     let is_older = wrong.is_older_copy();
     cluster.count(Branch::ImpostorRefused, u64::from(is_refused));

@@ -160,7 +160,8 @@ impl Settling {
     fn note_compaction(&mut self, cluster: &Cluster) {
         for (_, process) in undamaged_running(cluster) {
             for (group, (last, reached)) in process.groups().iter().zip(&mut self.compacted) {
-                let read = Slot(group.node().counters().compaction.slot_read_max).min(*last);
+                let read =
+                    Slot(group.node().report().counters().compaction.slot_read_max).min(*last);
                 if read > *reached {
                     (*reached, self.since) = (read, cluster.now());
                 }

@@ -37,8 +37,8 @@ pub(super) fn check(
         Err(failure) => Err(format!("a restart would fail: {failure}")),
     };
     coverage.hit(Check::HoldingsChecked);
-    let has_fetched =
-        running.counters().snapshots.backfilled > 0 && running.kept_slots().holds_all_records();
+    let has_fetched = running.report().counters().snapshots.backfilled > 0
+        && running.kept_slots().holds_all_records();
     coverage.add(Check::FetchedSlotsChecked, has_fetched.into());
     result.map_err(|why| Violation::new(NAME, format!("node {}, group {group}: {why}", node.id())))
 }

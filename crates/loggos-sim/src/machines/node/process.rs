@@ -333,7 +333,7 @@ impl GroupServer {
         gauges: &Gauges,
         coverage: &mut Coverage,
     ) -> LogProgress {
-        let sessions = self.node().sessions_status();
+        let sessions = self.node().report().sessions_status();
         let before = std::mem::replace(&mut self.sessions, sessions);
         if gauges.backpressured_clients > 0 {
             self.backpressured_at = Some(now);
@@ -388,7 +388,8 @@ impl GroupServer {
     /// Adds the product's own counters. Called once, when the process ends.
     pub(super) fn count_product_counters(&self, coverage: &mut Coverage) {
         let (node, server) = (self.node(), self.server.counters());
-        let (core, own, log) = (node.core().counters(), node.counters(), node.log().stats());
+        let (core, own, log) =
+            (node.core().counters(), node.report().counters(), node.log().stats());
         let has_come = node.snapshot_progress().map(|(_, received, size)| received == size);
         let snapshots = own.snapshots;
         for (branch, count) in [
@@ -419,7 +420,7 @@ impl GroupServer {
             (Branch::ConfirmingFull, own.confirming_reads_refused),
             (Branch::PeerQueueFull, own.peer_queue_full),
             (Branch::PeerReadsFull, own.peer_reads_full),
-            (Branch::SessionWindowFull, node.sessions_status().window_full),
+            (Branch::SessionWindowFull, node.report().sessions_status().window_full),
             (Branch::StartedByFooter, log.started_by_footer),
             (Branch::SegmentRemoved, log.removed_segments),
             (Branch::SegmentRecycled, log.recycled_segments),
@@ -446,7 +447,7 @@ impl GroupServer {
             (Branch::RecordRelocated, own.compaction.records),
             (Branch::CompactionEnded, own.compaction.passes),
             (Branch::CompactionInterrupted, own.compaction.interrupted),
-            (Branch::CompactionInterrupted, u64::from(node.compaction_status().running)),
+            (Branch::CompactionInterrupted, u64::from(node.report().compaction_status().running)),
             (Branch::CompactionWaited, own.compaction.waits),
             (Branch::EndedReceiving, u64::from(has_come == Some(false))),
             (Branch::EndedInstalling, u64::from(has_come == Some(true))),
