@@ -34,7 +34,7 @@ pub use options::NodeOptions;
 pub use peers::dial::redial_time_max;
 pub use peers::member_coverage::Holdings;
 pub(crate) use peers::send_queue::{SPARE_BUFFER_BYTES_MAX, SendQueue};
-pub use replica::{KeptSlots, Node, NodeReport, Watermarks};
+pub use replica::{KeptSlots, Node, NodeProbe, NodeReport, Watermarks};
 pub(crate) use requests::{CommandFailure, InitFailure};
 pub use requests::{Rejection, Reply, RequestHandle};
 #[cfg(feature = "mutants")]

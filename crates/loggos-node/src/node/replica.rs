@@ -14,6 +14,7 @@
 mod clients;
 mod cluster;
 mod kept_slots;
+mod probe;
 mod report;
 
 use std::collections::VecDeque;
@@ -53,6 +54,7 @@ use loggos_state::{COMMAND_HEADER_SIZE, Command, CommandKind, SlotStateHash, Tic
 
 pub use clients::Watermarks;
 pub use kept_slots::KeptSlots;
+pub use probe::NodeProbe;
 pub use report::NodeReport;
 
 // The log's bound on the size of layouts relies on it.
@@ -650,7 +652,7 @@ impl Node {
         }
         self.remove_abandoned(now);
         self.write_members(io)?;
-        let extent = self.log.extent(self.initial_extent().life);
+        let extent = self.log.extent(self.peers.durability().initial().life);
         self.peers.advance(extent, self.kept_slots().holdings());
         let keep_from = self.snapshots.keep_from(self.kept_slots().keep_from());
         self.log.set_needs(keep_from, self.kept_slots().covered_elsewhere());

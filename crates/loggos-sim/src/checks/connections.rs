@@ -16,7 +16,7 @@ const NAME: &str = "connections";
 /// # Errors
 /// When the core and the connections disagree.
 pub(crate) fn check(id: NodeId, node: &Node) -> Result<(), Violation> {
-    match node.mismatched_connection() {
+    match node.probe().mismatched_connection() {
         None => Ok(()),
         Some(peer) => {
             let text = format!("node {id} and its core differ on whether it reaches node {peer}");

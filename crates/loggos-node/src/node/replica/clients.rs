@@ -1,23 +1,25 @@
-//! What clients ask of a replica: appends, reads, a leadership transfer. The server has
-//! checked each request as far as that needs no replica.
+//! What clients ask of a replica: appends, reads, a leadership transfer. The server has checked
+//! each request as far as that needs no replica. At the end are the parts and views that the server
+//! and the simulator read.
 //!
 //! Each request that is accepted ends in one [`Reply`]; one that is rejected certainly has no
 //! effect.
 
-use loggos_base::{Ballot, Batch, Extent, Instant, LogId, NodeId, Position, Slot};
+use loggos_base::{Ballot, Batch, Instant, LogId, NodeId, Position, Slot};
 use loggos_io::Io;
 use loggos_log::Log;
-use loggos_paxos::{Core, Input, Role, TransferStage};
+use loggos_paxos::{Core, Input, Role};
 use loggos_protocol::kv;
-use loggos_state::{Command, CommandKind, SlotStateHash, StateMachine};
+use loggos_state::{Command, CommandKind, StateMachine};
 
 use super::Node;
 use super::kept_slots::KeptSlots;
+use super::probe::NodeProbe;
 use super::report::NodeReport;
 use crate::node::apply::audit::Audit;
 use crate::node::apply::cache::SlotCache;
 use crate::node::commit::stage_latency::StageLatencies;
-use crate::node::{NodeIdentity, NodeOptions, RecoveredState, Rejection, Reply, RequestHandle};
+use crate::node::{NodeIdentity, NodeOptions, Rejection, Reply, RequestHandle};
 use crate::wire::{Hello, HelloReply, HelloRole, Limits, PROTOCOL_VERSION};
 
 /// How far a node has come.
@@ -234,7 +236,8 @@ impl Node {
 
     /// Answers a valid query, as of the last applied slot.
     pub(crate) fn query_keys(&self, space: &str, query: &kv::Query) -> kv::Reply {
-        self.machine().keys().query(self.applier.machine().applied(), space, query)
+        let machine = self.machine();
+        machine.keys().query(machine.applied(), space, query)
     }
 
     /// The feature level that is in force.
@@ -328,6 +331,18 @@ impl Node {
         }
     }
 
+    /// The internals that the simulator checks.
+    pub fn probe(&self) -> NodeProbe<'_> {
+        NodeProbe {
+            identity: &self.options.identity,
+            core: &self.core,
+            applier: &self.applier,
+            peers: &self.peers,
+            snapshots: &self.snapshots,
+            read_index: &self.read_index,
+        }
+    }
+
     /// The recently applied slots.
     pub(crate) fn cache(&self) -> &SlotCache {
         self.applier.cache()
@@ -343,8 +358,6 @@ impl Node {
         self.applier.audit_mut()
     }
 
-    // ---- how the node is: for `status`, the server, and the simulator's checkers -------------
-
     /// How far the node has come. Allocates nothing.
     pub fn watermarks(&self) -> Watermarks {
         let machine = self.applier.machine();
@@ -357,52 +370,8 @@ impl Node {
         }
     }
 
-    /// How far this node's disk had come when it started.
-    pub fn initial_extent(&self) -> Extent {
-        self.peers.durability().initial()
-    }
-
-    /// How far the disk of another member had come, as far as this node knows; the default if it
-    /// knows nothing.
-    pub fn known_extent(&self, member: NodeId) -> Extent {
-        self.peers.durability().known(member)
-    }
-
-    /// The first member whose connection the core believes to be in another state than it is. There
-    /// must be none.
-    pub fn mismatched_connection(&self) -> Option<NodeId> {
-        let mut members = self.options.identity.members.iter().map(|(id, _)| *id);
-        members.find(|id| self.core.is_connected(*id) != self.peers.is_connected(*id))
-    }
-
     /// The role last reported by the core.
     pub fn role(&self) -> Role {
         self.role
-    }
-
-    /// The leadership transfer under way, if there is one: to whom, and how far it is.
-    pub fn transfer_under_way(&self) -> Option<(NodeId, TransferStage)> {
-        self.core.transfer_target().zip(self.core.transfer_stage())
-    }
-
-    /// What the start has found on the disk. Empty unless audited.
-    pub fn recovered(&self) -> &RecoveredState {
-        self.applier.audit().recovered()
-    }
-
-    /// The slot of the snapshot that is being received, how many bytes of its state have come, and
-    /// how many it has.
-    pub fn snapshot_progress(&self) -> Option<(Slot, u64, u64)> {
-        self.snapshots.progress()
-    }
-
-    /// The number of linearizable reads that wait for their read index.
-    pub fn reads_waiting(&self) -> usize {
-        self.read_index.len()
-    }
-
-    /// The latest hash of the state that the replicas compare.
-    pub fn state_hash(&self) -> Option<SlotStateHash> {
-        self.applier.latest_state_hash()
     }
 }

@@ -234,7 +234,7 @@ impl TargetedFaults {
     fn strike_snapshot(&mut self, cluster: &mut Cluster, node: usize) {
         let mut groups =
             cluster.node(node).process().into_iter().flat_map(|process| process.groups());
-        let progress = groups.find_map(|group| group.node().snapshot_progress());
+        let progress = groups.find_map(|group| group.node().probe().snapshot_progress());
         let has_come = progress.map(|(_, received, size)| received == size);
         if std::mem::replace(&mut self.snapshots[node], has_come) == has_come {
             return;
@@ -303,7 +303,7 @@ impl TargetedFaults {
     fn strike_transfer(&mut self, cluster: &mut Cluster, node: usize) {
         let Some(TransferStrike { stage, kind, span }) = self.transfer else { return };
         let groups = cluster.node(node).process().into_iter().flat_map(|process| process.groups());
-        let mut transfers = groups.filter_map(|group| group.node().transfer_under_way());
+        let mut transfers = groups.filter_map(|group| group.node().probe().transfer_under_way());
         let Some((target, _)) = transfers.find(|(_, at)| *at == stage) else { return };
         let target = usize::from(target.0) - 1;
         self.transfer = None;

@@ -110,7 +110,8 @@ pub(crate) fn put_in_older_copy(cluster: &mut Cluster, node: usize, copy: &DiskC
     let id = cluster.node(node).id();
     let remembers = |other: &SimNode| {
         let process = other.process().filter(|_| other.wrong_disk().is_none());
-        let knows = |group: &GroupServer| group.node().known_extent(id) != Extent::default();
+        let knows =
+            |group: &GroupServer| group.node().probe().known_extent(id) != Extent::default();
         process.is_some_and(|process| process.groups().iter().all(knows))
     };
     let mut others = cluster.nodes().iter().filter(|other| other.id() != id).peekable();
@@ -142,10 +143,10 @@ fn remembered_extents(cluster: &Cluster, node: usize) -> Vec<Vec<bool>> {
     let node = cluster.node(node);
     let process = node.process().expect("only a running node has peers");
     let is_more = |(group, server): (usize, &GroupServer)| {
-        let initial = server.node().initial_extent();
+        let initial = server.node().probe().initial_extent();
         let others = cluster.nodes().iter().filter(|other| other.id() != node.id());
         let running = others.filter_map(SimNode::process);
-        let known = running.map(|peer| peer.group(group).node().known_extent(node.id()));
+        let known = running.map(|peer| peer.group(group).node().probe().known_extent(node.id()));
         known.map(|known| initial.lacks(&known)).collect()
     };
     process.groups().iter().enumerate().map(is_more).collect()

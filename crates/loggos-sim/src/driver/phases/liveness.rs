@@ -148,7 +148,7 @@ impl Liveness {
             let node = group.node();
             node.watermarks().applied >= *target
                 && node.kept_slots().missing_slots() == 0
-                && node.reads_waiting() == 0
+                && node.probe().reads_waiting() == 0
         })
     }
 

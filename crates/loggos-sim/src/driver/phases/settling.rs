@@ -287,7 +287,7 @@ fn check_equal(cluster: &Cluster) -> Result<(), String> {
         let mut first = None;
         for (node, process) in undamaged_running(cluster) {
             let server = process.group(group).node();
-            let state = (server.watermarks().applied, server.state_hash());
+            let state = (server.watermarks().applied, server.probe().state_hash());
             if !server.kept_slots().holds_all_records() {
                 let text = format!(
                     "node {} lacks {} slots",

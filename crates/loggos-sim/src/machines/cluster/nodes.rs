@@ -46,7 +46,8 @@ impl Cluster {
                 None => format!("{:?}", node.down()),
                 Some(process) => {
                     let servers = process.groups().iter().map(GroupServer::node);
-                    let states = servers.map(|n| (n.role(), n.watermarks(), n.reads_waiting()));
+                    let states =
+                        servers.map(|n| (n.role(), n.watermarks(), n.probe().reads_waiting()));
                     format!("{:?}", states.collect::<Vec<_>>())
                 }
             };
@@ -175,7 +176,7 @@ impl Cluster {
         let (id, health) = (started.id(), started.disk_health());
         let process = started.process().expect("it has just started");
         let found: Vec<RecoveredState> =
-            process.groups().iter().map(|group| group.node().recovered().clone()).collect();
+            process.groups().iter().map(|group| group.node().probe().recovered().clone()).collect();
         let (is_damaged, has_lied) = (health.is_damaged(), health.has_lied());
         // A disk that fails reads costs the vote as well. And a truncation costs it until the node
         // has recovered what it lost, also over further starts.
@@ -398,7 +399,8 @@ impl Cluster {
             let has_failed = before == Role::Candidate && role != Role::Leader;
             coverage.add(Branch::CandidateFailed, u64::from(has_failed));
         }
-        if served.node().snapshot_progress().is_some_and(|(_, received, size)| received == size) {
+        let snapshot = served.node().probe().snapshot_progress();
+        if snapshot.is_some_and(|(_, received, size)| received == size) {
             observed.disk_health_mut().note_snapshot();
         }
         observed.set_durable_entry(group, progress.durable_entry);

@@ -390,7 +390,7 @@ impl GroupServer {
         let (node, server) = (self.node(), self.server.counters());
         let (core, own, log) =
             (node.core().counters(), node.report().counters(), node.log().stats());
-        let has_come = node.snapshot_progress().map(|(_, received, size)| received == size);
+        let has_come = node.probe().snapshot_progress().map(|(_, received, size)| received == size);
         let snapshots = own.snapshots;
         for (branch, count) in [
             (Branch::GaveUpQuorumLost, core.stepped_down_quorum_lost),
