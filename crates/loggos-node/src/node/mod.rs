@@ -15,6 +15,7 @@ mod limits;
 mod membership;
 mod options;
 mod peers;
+mod proposer;
 mod replica;
 mod requests;
 mod seam;

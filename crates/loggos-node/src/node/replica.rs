@@ -9,7 +9,8 @@
 //!    that the turn produced together.
 //!
 //! The parts are closed types, each in a file of its own; here they are joined. What clients ask of
-//! a node is in [`clients`], its founding and its members in [`cluster`].
+//! a node is in [`clients`], its founding and its members in [`cluster`]. Questions that concern
+//! several parts are answered by read-only views: [`KeptSlots`], [`NodeReport`] and [`NodeProbe`].
 
 mod clients;
 mod cluster;
@@ -25,7 +26,6 @@ use tracing::{info, warn};
 use super::apply::applier::Applier;
 use super::catch_up::log_reader::{LogReader, StreamKind};
 use super::catch_up::snapshots::{OwnState, Snapshots};
-use super::commit::append_batcher::AppendBatcher;
 use super::commit::pending_writes::{OnDurable, PendingWrites};
 use super::commit::read_index::ReadIndexQueue;
 use super::commit::stage_latency::{CommitStage, StageLatencies};
@@ -34,23 +34,20 @@ use super::membership::founding::{ClusterFounding, FOUNDING_SLOT, may_accept};
 use super::membership::member_file::MemberFile;
 use super::peers::links::Peers;
 use super::peers::peer_events::PeerEvent;
+use super::proposer::{BatchContext, Proposer};
 use super::startup::{Opened, configure, core_state, identify, open_log};
 use super::upkeep::checkpoints::CheckpointSchedule;
-use super::upkeep::compaction::Compaction;
-use super::upkeep::log_time::LogTime;
-use super::upkeep::retention::RetentionSchedule;
-use super::upkeep::ticker::Ticker;
-use super::{CommandFailure, NodeCounters, NodeFailure, NodeOptions, Reply, RequestHandle, seam};
+use super::{CommandFailure, NodeCounters, NodeFailure, NodeOptions, Reply, seam};
 use crate::wire::{FrameDecoder, Standing};
 use loggos_base::rng::Rng;
-use loggos_base::{Ballot, Batch, Epoch, Instant, LogId, NodeId, Slot};
+use loggos_base::{Ballot, Batch, Epoch, Instant, NodeId, Slot};
 use loggos_io::{CloseReason, ConnId, DiskEvent, Io, LookupId, Net, SendPart};
 use loggos_log::{COMMAND_BYTES_MIN, Entry, Log, LogError, LogEvent, layout_bytes_max};
 use loggos_paxos::{
     Core, Effect, Effects, Input, Message, Outgoing, PersistId, Role, SnapshotMessage, Write,
     membership_of,
 };
-use loggos_state::{COMMAND_HEADER_SIZE, Command, CommandKind, SlotStateHash, Tick, stated_counts};
+use loggos_state::{COMMAND_HEADER_SIZE, SlotStateHash, stated_counts};
 
 pub use clients::Watermarks;
 pub use kept_slots::KeptSlots;
@@ -71,7 +68,7 @@ pub struct Node {
     member_file: MemberFile,
     /// The epoch in which a start would begin.
     durable_epoch: Epoch,
-    appends: AppendBatcher,
+    proposer: Proposer,
     read_index: ReadIndexQueue,
     log_reader: LogReader,
     snapshots: Snapshots,
@@ -81,13 +78,6 @@ pub struct Node {
     counters: NodeCounters,
     /// The role last reported by the core.
     role: Role,
-    /// Advances while this replica leads.
-    log_time: LogTime,
-    retention: RetentionSchedule,
-    ticker: Ticker,
-    compaction: Compaction,
-    /// This host's time of day at the beginning of the turn.
-    time_of_day_ms: u64,
     checkpoints: CheckpointSchedule,
     /// What the log has lost is repaired: its record must be removed.
     must_remove_truncation_record: bool,
@@ -120,11 +110,11 @@ impl Node {
         seam::start(&mut config, &mut state, &mut now);
         let core = Core::new(config, state, now, options.seed)?;
         let life = Rng::new(options.seed ^ 0x6c69_6665).next_u64() | 1;
-        let (pool, election_timeout) = (options.pool.clone(), options.paxos.election_timeout);
+        let election_timeout = options.paxos.election_timeout;
         let peers = Peers::new(
             options.identity.clone(),
             options.group,
-            pool.clone(),
+            options.pool.clone(),
             election_timeout,
             options.seed ^ 0x7065_6572,
             log.extent(life),
@@ -138,7 +128,7 @@ impl Node {
             applier,
             peers,
             founding: ClusterFounding::new(options.fresh_cluster, founding),
-            appends: AppendBatcher::new(pool, options.append_bytes_max, options.value_bytes_max()),
+            proposer: Proposer::new(&options, io.now(), io.time_of_day_ms()),
             read_index: ReadIndexQueue::default(),
             log_reader: LogReader::new(options.limits),
             snapshots: Snapshots::new(options.limits.snapshot_chunk_bytes, election_timeout * 2),
@@ -146,11 +136,6 @@ impl Node {
             writes: PendingWrites::default(),
             latencies: StageLatencies::new(),
             counters: NodeCounters::default(),
-            log_time: LogTime::begin(io.now(), 0, election_timeout),
-            retention: RetentionSchedule::default(),
-            ticker: Ticker::default(),
-            compaction: Compaction::new(&options),
-            time_of_day_ms: io.time_of_day_ms(),
             checkpoints: CheckpointSchedule::new(&options, checkpoint),
             must_remove_truncation_record: false,
             inputs: VecDeque::new(),
@@ -424,7 +409,7 @@ impl Node {
         self.applier.install(state.machine, state.layouts);
         self.checkpoints.note_snapshot(slot);
         // They were proposed when this node led, and their slots may be among those skipped.
-        self.appends.fail_proposed(&mut self.replies);
+        self.proposer.appends.fail_proposed(&mut self.replies);
         self.durable_epoch = self.machine().epoch();
         self.on_configured();
         let membership = self.applier.machine().configuration().map(membership_of);
@@ -474,7 +459,7 @@ impl Node {
         }
         self.log.set_layout(slot, layout);
         let outcomes = (self.applier.outcomes(), self.applier.machine().keys().replies());
-        self.appends.on_applied(slot, outcomes, &mut self.replies);
+        self.proposer.appends.on_applied(slot, outcomes, &mut self.replies);
         if self.machine().epoch() > epoch {
             self.on_configured();
         }
@@ -494,12 +479,11 @@ impl Node {
         let leads = role == Role::Leader;
         if led && !leads {
             self.latencies.on_leadership_lost();
-            self.compaction.stop();
+            self.proposer.compaction.stop();
         }
         if leads && !led {
             let step_max = self.options.paxos.election_timeout;
-            self.log_time = LogTime::begin(now, self.applier.machine().time_ms(), step_max);
-            self.ticker = Ticker::default();
+            self.proposer.begin_leading(now, self.applier.machine().time_ms(), step_max);
         }
         if led && role == Role::Candidate {
             // All that it has proposed is applied. The open batch waits for the next epoch.
@@ -507,10 +491,10 @@ impl Node {
         }
         let awaits_successor = self.transfers.awaits_successor();
         if led && awaits_successor && role == (Role::Follower { leader: None }) {
-            self.appends.fail_proposed(&mut self.replies);
+            self.proposer.appends.fail_proposed(&mut self.replies);
         } else if !leads && (led || awaits_successor) {
             self.transfers.successor_known();
-            self.appends.fail_all(failure, &mut self.replies);
+            self.proposer.appends.fail_all(failure, &mut self.replies);
         }
         if leads {
             // It leads again, and proposes the open batch itself.
@@ -560,51 +544,27 @@ impl Node {
     /// Seals the open batch and proposes it.
     fn propose(&mut self, now: Instant) {
         let slot = self.core.next_slot();
-        self.log_time.step(now);
-        // Under full load no turn may end with room for a proposal, and leases must end even so.
-        self.tick(now);
-        let opened_at = self.appends.open_since();
-        let timestamp_ms = self.peers.clocks().timestamp_ms(
-            now,
-            self.time_of_day_ms,
-            self.identity().clock_quorum(),
-        );
-        // Mostly no earlier than the last one. Where it is, the state machine corrects it.
-        let timestamp_ms = timestamp_ms.max(self.applier.machine().timestamp_ms());
-        let batch = self.appends.seal(slot, self.log_time.ms(), timestamp_ms);
+        let (proposer, context) = self.proposer_with_context();
+        let (batch, opened_at) = proposer.seal(now, slot, &context);
         self.latencies.on_sealed(slot, opened_at, now);
         self.step(now, Input::Propose(batch));
     }
 
-    /// Has the logs trimmed that keep more than they are to.
-    fn trim_expired(&mut self, now: Instant) {
-        let quorum = self.identity().clock_quorum();
-        let now_ms = self.peers.clocks().quorum_ms(now, self.time_of_day_ms, quorum);
-        let (logs, is_disk_full) = (self.applier.machine().logs(), !self.log.has_room());
-        let trims = self.retention.trim_expired(now, now_ms, is_disk_full, logs, &mut self.appends);
-        self.counters.retention_trims += trims as u64;
-    }
-
-    /// Not on a full disk: no lease can be renewed then, so none ends.
-    fn may_tick(&self) -> bool {
-        self.may_propose() && self.log.has_room() && self.appends.fits(size_of::<Tick>())
-    }
-
-    /// Tells the key spaces how much time has passed, if they wait for that.
-    fn tick(&mut self, now: Instant) {
-        if self.may_tick()
-            && let Some(tick) = self.ticker.due(self.log_time.ms(), self.applier.machine().keys())
-        {
-            let block = tick.encode();
-            let tick = Command::new(CommandKind::Tick, LogId(0), &block);
-            self.appends.push(now, RequestHandle::NOBODY, &tick);
-        }
+    fn proposer_with_context(&mut self) -> (&mut Proposer, BatchContext<'_>) {
+        let context = BatchContext {
+            identity: &self.options.identity,
+            log: &self.log,
+            machine: self.applier.machine(),
+            clocks: self.peers.clocks(),
+        };
+        (&mut self.proposer, context)
     }
 
     /// Takes a step of the compaction. It comes after the clients' batch of the turn.
     fn compact<I: Io>(&mut self, io: &mut I) {
         let (slot, stored) = (self.core.next_slot(), (&mut self.log, &mut self.log_reader));
-        if let Some(value) = self.compaction.advance(io, slot, self.applier.machine(), stored) {
+        let machine = self.applier.machine();
+        if let Some(value) = self.proposer.compaction.advance(io, slot, machine, stored) {
             self.step(io.now(), Input::Propose(value));
         }
     }
@@ -618,16 +578,6 @@ impl Node {
         may_propose
     }
 
-    /// When the open batch is proposed although the log is busy: once the accept quorum waits for
-    /// it and the own disk is far behind the quorum's. The log may be busy with a write that the
-    /// core does not know of. So the batch is proposed at the latest after half of the time in
-    /// which a disk counts as stalled: that tells the core.
-    fn open_deadline(&self) -> Instant {
-        let open_since = self.appends.open_since();
-        let latest = open_since + self.options.paxos.disk_stall_timeout / 2;
-        self.core.overtakes_own_disk_at(open_since).map_or(latest, |at| at.min(latest))
-    }
-
     // ---- the turn ---------------------------------------------------------------------------
 
     /// Ends the turn: seals the open batch if the log can start a write (or is far behind the
@@ -637,7 +587,7 @@ impl Node {
     /// As [`Node::check`]; nothing has been sent then.
     pub fn end_turn<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
         let now = io.now();
-        self.log_time.step(now);
+        self.proposer.step_log_time(now);
         // A node that stays blank refuses every client, so it must leave the lead to another.
         let is_full = !self.log.has_room() || self.founding.lacks_room();
         let is_silent = self.log.disk_silence(now) >= self.core.config().disk_stall_timeout;
@@ -658,15 +608,12 @@ impl Node {
         self.log.set_needs(keep_from, self.kept_slots().covered_elsewhere());
         self.advance_snapshots(now);
         self.peers.tick(io);
-        if self.retention.is_due(now) && self.may_propose() && self.log.has_reserve() {
-            self.trim_expired(now);
-        }
-        self.tick(now);
-        let may_propose = !self.appends.is_empty() && self.may_propose();
-        if may_propose
-            && (self.log.is_free_for(self.appends.open_bytes()) || self.open_deadline() <= now)
-        {
-            self.propose(now);
+        if self.may_propose() {
+            let (proposer, context) = self.proposer_with_context();
+            proposer.add_due_commands(now, &context);
+            if self.proposer.is_batch_due(now, &self.core, &self.log) {
+                self.propose(now);
+            }
         }
         self.log_reader.poll(io, &mut self.log, &mut self.replies);
         if self.may_propose() {
@@ -688,15 +635,10 @@ impl Node {
 
     /// When the node has work to do even if nothing happens.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let open = (!self.appends.is_empty() && self.may_propose()).then(|| self.open_deadline());
-        let log_time = (self.role == Role::Leader).then(|| self.log_time.next_step());
-        let compaction = self.compaction.next_deadline(self.applier.machine().applied());
-        let tick = self.ticker.due_at_ms(self.applier.machine().keys()).filter(|_| self.may_tick());
+        let proposal = || self.proposer.next_deadline(&self.core, &self.log, self.machine());
         let deadlines = [
-            open,
-            compaction.filter(|_| self.may_propose()),
-            log_time,
-            tick.map(|due_at_ms| self.log_time.instant_of(due_at_ms)),
+            self.may_propose().then(proposal).flatten(),
+            self.leads().then(|| self.proposer.log_time_deadline()),
             self.core.next_deadline(),
             self.log.next_deadline(),
             self.peers.next_deadline(),
@@ -711,7 +653,7 @@ impl Node {
     /// To be called first in a turn, before its events: encodes a slice of a checkpoint if it is
     /// time for one. Returns whether it was. `time_of_day_ms`: see [`loggos_io::Clock`].
     pub fn begin_turn(&mut self, time_of_day_ms: u64) -> bool {
-        self.time_of_day_ms = time_of_day_ms;
+        self.proposer.set_time_of_day(time_of_day_ms);
         let is_due = self.is_checkpoint_due();
         if is_due {
             self.checkpoints.advance(&mut self.log, &mut self.applier);

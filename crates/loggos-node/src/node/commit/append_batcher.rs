@@ -1,7 +1,7 @@
 //! Group commit on the leader: the open batch, and the requests that wait for each proposed slot.
 //!
-//! Owned by the node. Every handle pushed here comes back in exactly one [`Reply`]: when
-//! its slot is applied, or when this replica stops leading.
+//! Owned by the proposer. Every handle pushed here comes back in exactly one [`Reply`]: when its
+//! slot is applied, or when this replica stops leading.
 
 use std::collections::VecDeque;
 

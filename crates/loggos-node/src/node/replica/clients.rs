@@ -48,7 +48,7 @@ impl Node {
     /// Whether an append of any permitted size would be accepted now, or rejected for a reason that
     /// waiting does not change. Otherwise the client sockets are not read: back-pressure.
     pub(crate) fn has_append_room(&self) -> bool {
-        !self.takes_appends() || self.appends.has_room() || self.core.can_propose()
+        !self.takes_appends() || self.proposer.appends.has_room() || self.core.can_propose()
     }
 
     pub fn leads(&self) -> bool {
@@ -94,13 +94,13 @@ impl Node {
         if !self.log.has_room() && !may_use_reserve {
             return Err(Rejection::DiskFull);
         }
-        if !self.appends.has_room() && self.may_propose() {
+        if !self.proposer.appends.has_room() && self.may_propose() {
             self.propose(now);
         }
-        if !self.appends.has_room() {
+        if !self.proposer.appends.has_room() {
             return Err(Rejection::Overloaded);
         }
-        self.appends.push(now, handle, command);
+        self.proposer.appends.push(now, handle, command);
         Ok(())
     }
 
@@ -122,7 +122,7 @@ impl Node {
             return Err(Rejection::DiskFull);
         }
         let pool = self.options.pool.clone();
-        let is_proposed = self.appends.is_empty()
+        let is_proposed = self.proposer.appends.is_empty()
             && values.iter().all(|value| self.propose_value(now, Batch::copy_of(&pool, value)));
         if !is_proposed || !self.may_propose() {
             return Err(Rejection::Overloaded);
@@ -130,8 +130,8 @@ impl Node {
         // It changes nothing, and carries the reply. With the time of day in it, no later record
         // could keep an older timestamp.
         let last = Command { kind: CommandKind::StartAt, ..Command::append(LogId(0), 0, &[0; 8]) };
-        self.appends.push(now, handle, &last);
-        let last = self.appends.seal(self.core.next_slot(), 0, 0);
+        self.proposer.appends.push(now, handle, &last);
+        let last = self.proposer.appends.seal(self.core.next_slot(), 0, 0);
         self.step(now, Input::Propose(last));
         Ok(())
     }
@@ -170,7 +170,7 @@ impl Node {
         }
         let is_lost = self.log.unavailable().contains_key(&slot);
         if is_lost {
-            self.compaction.abandon(slot);
+            self.proposer.compaction.abandon(slot);
         }
         Ok(is_lost || slot < self.machine().first_needed_slot())
     }
@@ -324,7 +324,7 @@ impl Node {
             peers: &self.peers,
             log_reader: &self.log_reader,
             snapshots: &self.snapshots,
-            compaction: &self.compaction,
+            proposer: &self.proposer,
             latencies: &self.latencies,
             counters: &self.counters,
             kept_slots: self.kept_slots(),

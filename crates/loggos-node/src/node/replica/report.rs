@@ -10,7 +10,7 @@ use crate::node::catch_up::log_reader::LogReader;
 use crate::node::catch_up::snapshots::Snapshots;
 use crate::node::commit::stage_latency::StageLatencies;
 use crate::node::peers::links::Peers;
-use crate::node::upkeep::compaction::Compaction;
+use crate::node::proposer::Proposer;
 use crate::node::{NodeCounters, NodeOptions};
 use crate::wire::NodeStatus;
 use crate::wire::status::{
@@ -31,7 +31,7 @@ pub struct NodeReport<'a> {
     pub(super) peers: &'a Peers,
     pub(super) log_reader: &'a LogReader,
     pub(super) snapshots: &'a Snapshots,
-    pub(super) compaction: &'a Compaction,
+    pub(super) proposer: &'a Proposer,
     pub(super) latencies: &'a StageLatencies,
     pub(super) counters: &'a NodeCounters,
     pub(super) kept_slots: KeptSlots<'a>,
@@ -100,8 +100,14 @@ impl NodeReport<'_> {
     /// How often each limit of the node was reached.
     pub fn counters(&self) -> NodeCounters {
         let (peer_queue_full, peer_reads_full) = self.log_reader.full_counts();
-        let (snapshots, compaction) = (self.snapshots.counters(), self.compaction.counters());
-        NodeCounters { peer_queue_full, peer_reads_full, snapshots, compaction, ..*self.counters }
+        NodeCounters {
+            peer_queue_full,
+            peer_reads_full,
+            retention_trims: self.proposer.retention_trims(),
+            snapshots: self.snapshots.counters(),
+            compaction: self.proposer.compaction.counters(),
+            ..*self.counters
+        }
     }
 
     /// The most bytes that wait to be sent to any one peer.
@@ -112,7 +118,8 @@ impl NodeReport<'_> {
 
     /// What this replica has compacted as the leader.
     pub fn compaction_status(&self) -> CompactionStatus {
-        let (running, counted) = (self.compaction.is_running(), self.compaction.counters());
+        let (running, counted) =
+            (self.proposer.compaction.is_running(), self.proposer.compaction.counters());
         CompactionStatus { running, passes: counted.passes, written_bytes: counted.bytes }
     }
 

@@ -1,9 +1,9 @@
 //! Compaction: the leader proposes the oldest kept records once more, so that the segments in which
 //! they stand among trimmed ones can go.
 //!
-//! Owned by the node. The copies are chosen like any value (`state/relocation.rs`), and the
-//! log only ever loses its beginning. So recovery, snapshots, the scrub and repairs need no second
-//! kind of file, and a crash or a new leader at any moment loses nothing but work.
+//! Owned by the proposer. The copies are chosen like any value (`state/relocation.rs`), and the log
+//! only ever loses its beginning. So recovery, snapshots, the scrub and repairs need no second kind
+//! of file, and a crash or a new leader at any moment loses nothing but work.
 //!
 //! A *pass* begins when the log takes 1.5 times the bytes of its kept records, and a slack. It ends
 //! when that is down to 1.25 times, or when everything has moved once. It works in *rounds*

@@ -1,9 +1,9 @@
 //! Retention: the leader trims the logs of which not everything is kept.
 //!
-//! Owned by the node. The leader looks at these logs once in a while and proposes a trim for each
-//! that has expired records: a command like a client's. So all replicas keep the same, whatever
-//! their clocks say. How old a record is: [`crate::node::peers::member_clocks`]. Which ones go:
-//! [`loggos_state::Logs::expired`].
+//! Owned by the proposer. The leader looks at these logs once in a while and proposes a trim for
+//! each that has expired records: a command like a client's. So all replicas keep the same,
+//! whatever their clocks say. How old a record is: [`crate::node::peers::member_clocks`]. Which
+//! ones go: [`loggos_state::Logs::expired`].
 //!
 //! This works on a full disk, too: the log reserves room for the trims, and they free space. There
 //! only one batch of them is on its way at a time. Example of why: a quorum is away, so that

@@ -1,6 +1,6 @@
 //! The leader tells the key spaces how much log time has passed, so that their leases end.
 //!
-//! Owned by the node; the rule that makes it safe is in `state/kv/clock.rs`. Guarantee: one
+//! Owned by the proposer; the rule that makes it safe is in `state/kv/clock.rs`. Guarantee: one
 //! tick is on its way at a time, and none while nothing waits for one. The time that it tells began
 //! after every command before the last tick had arrived.
 

@@ -1,0 +1,168 @@
+//! The source of a leader's values: the open batch of the clients' commands, and the leader's own
+//! ticks, retention trims and compaction.
+//!
+//! Owned by the node, which asks the core whether it may propose, and steps the core with each
+//! value. The proposer decides what a value contains and when it is due.
+
+use std::time::Duration;
+
+use loggos_base::{Batch, Instant, LogId, Slot};
+use loggos_log::Log;
+use loggos_paxos::Core;
+use loggos_state::{Command, CommandKind, StateMachine, Tick};
+
+use super::commit::append_batcher::AppendBatcher;
+use super::peers::member_clocks::MemberClocks;
+use super::upkeep::compaction::Compaction;
+use super::upkeep::log_time::LogTime;
+use super::upkeep::retention::RetentionSchedule;
+use super::upkeep::ticker::Ticker;
+use super::{NodeIdentity, NodeOptions, RequestHandle};
+
+/// The parts of the node that the contents of a batch depend on.
+pub(super) struct BatchContext<'a> {
+    pub(super) identity: &'a NodeIdentity,
+    pub(super) log: &'a Log,
+    pub(super) machine: &'a StateMachine,
+    pub(super) clocks: &'a MemberClocks,
+}
+
+/// The proposing side of a replica.
+pub(super) struct Proposer {
+    /// The open batch, and the commands that wait for their slots to be applied.
+    pub(super) appends: AppendBatcher,
+    pub(super) compaction: Compaction,
+    /// Advances while this replica leads.
+    log_time: LogTime,
+    ticker: Ticker,
+    retention: RetentionSchedule,
+    retention_trims: u64,
+    /// This host's time of day at the beginning of the turn.
+    time_of_day_ms: u64,
+    disk_stall_timeout: Duration,
+}
+
+impl Proposer {
+    pub(super) fn new(options: &NodeOptions, now: Instant, time_of_day_ms: u64) -> Proposer {
+        let pool = options.pool.clone();
+        Proposer {
+            appends: AppendBatcher::new(pool, options.append_bytes_max, options.value_bytes_max()),
+            compaction: Compaction::new(options),
+            log_time: LogTime::begin(now, 0, options.paxos.election_timeout),
+            ticker: Ticker::default(),
+            retention: RetentionSchedule::default(),
+            retention_trims: 0,
+            time_of_day_ms,
+            disk_stall_timeout: options.paxos.disk_stall_timeout,
+        }
+    }
+
+    /// How many trims it has proposed because a log was over its retention.
+    pub(super) fn retention_trims(&self) -> u64 {
+        self.retention_trims
+    }
+
+    // ---- time -------------------------------------------------------------------------------
+
+    /// This replica leads now. Log time continues from `time_ms`, where the last leader left it.
+    pub(super) fn begin_leading(&mut self, now: Instant, time_ms: u64, step_max: Duration) {
+        self.log_time = LogTime::begin(now, time_ms, step_max);
+        self.ticker = Ticker::default();
+    }
+
+    pub(super) fn set_time_of_day(&mut self, time_of_day_ms: u64) {
+        self.time_of_day_ms = time_of_day_ms;
+    }
+
+    pub(super) fn step_log_time(&mut self, now: Instant) {
+        self.log_time.step(now);
+    }
+
+    /// When a leader must step its log time, even if it cannot propose.
+    pub(super) fn log_time_deadline(&self) -> Instant {
+        self.log_time.next_step()
+    }
+
+    // ---- only while the node may propose ----------------------------------------------------
+
+    /// Adds the retention trims and the tick that are due to the open batch.
+    pub(super) fn add_due_commands(&mut self, now: Instant, context: &BatchContext<'_>) {
+        if self.retention.is_due(now) && context.log.has_reserve() {
+            self.trim_expired(now, context);
+        }
+        self.tick(now, context);
+    }
+
+    /// Whether to seal the open batch: the log can start a write, or is far behind the quorum.
+    pub(super) fn is_batch_due(&self, now: Instant, core: &Core<Batch>, log: &Log) -> bool {
+        !self.appends.is_empty()
+            && (log.is_free_for(self.appends.open_bytes()) || self.open_deadline(core) <= now)
+    }
+
+    /// Seals the open batch for `slot`. Returns it with the time at which it was opened.
+    pub(super) fn seal(
+        &mut self,
+        now: Instant,
+        slot: Slot,
+        context: &BatchContext<'_>,
+    ) -> (Batch, Instant) {
+        self.log_time.step(now);
+        // Under full load no turn may end with room for a proposal, and leases must end even so.
+        self.tick(now, context);
+        let opened_at = self.appends.open_since();
+        let quorum = context.identity.clock_quorum();
+        let timestamp_ms = context.clocks.timestamp_ms(now, self.time_of_day_ms, quorum);
+        // Mostly no earlier than the last one. Where it is, the state machine corrects it.
+        let timestamp_ms = timestamp_ms.max(context.machine.timestamp_ms());
+        (self.appends.seal(slot, self.log_time.ms(), timestamp_ms), opened_at)
+    }
+
+    /// When the open batch, a step of the compaction or a tick is due.
+    pub(super) fn next_deadline(
+        &self,
+        core: &Core<Batch>,
+        log: &Log,
+        machine: &StateMachine,
+    ) -> Option<Instant> {
+        let open = (!self.appends.is_empty()).then(|| self.open_deadline(core));
+        let compaction = self.compaction.next_deadline(machine.applied());
+        let tick = self.ticker.due_at_ms(machine.keys()).filter(|_| self.has_room_for_tick(log));
+        let tick = tick.map(|due_at_ms| self.log_time.instant_of(due_at_ms));
+        [open, compaction, tick].into_iter().flatten().min()
+    }
+
+    /// When the open batch is proposed although the log is busy: once the accept quorum waits for
+    /// it and the own disk is far behind the quorum's. The log may be busy with a write that the
+    /// core does not know of. So the batch is proposed at the latest after half of the time in
+    /// which a disk counts as stalled: that tells the core.
+    fn open_deadline(&self, core: &Core<Batch>) -> Instant {
+        let open_since = self.appends.open_since();
+        let latest = open_since + self.disk_stall_timeout / 2;
+        core.overtakes_own_disk_at(open_since).map_or(latest, |at| at.min(latest))
+    }
+
+    /// Trims the logs that keep more than their retention permits.
+    fn trim_expired(&mut self, now: Instant, context: &BatchContext<'_>) {
+        let quorum = context.identity.clock_quorum();
+        let now_ms = context.clocks.quorum_ms(now, self.time_of_day_ms, quorum);
+        let (logs, is_disk_full) = (context.machine.logs(), !context.log.has_room());
+        let trims = self.retention.trim_expired(now, now_ms, is_disk_full, logs, &mut self.appends);
+        self.retention_trims += trims as u64;
+    }
+
+    /// Not on a full disk: no lease can be renewed then, so none ends.
+    fn has_room_for_tick(&self, log: &Log) -> bool {
+        log.has_room() && self.appends.fits(size_of::<Tick>())
+    }
+
+    /// Tells the key spaces how much time has passed, if they wait for that.
+    fn tick(&mut self, now: Instant, context: &BatchContext<'_>) {
+        if self.has_room_for_tick(context.log)
+            && let Some(tick) = self.ticker.due(self.log_time.ms(), context.machine.keys())
+        {
+            let block = tick.encode();
+            let tick = Command::new(CommandKind::Tick, LogId(0), &block);
+            self.appends.push(now, RequestHandle::NOBODY, &tick);
+        }
+    }
+}
