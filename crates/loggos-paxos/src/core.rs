@@ -16,28 +16,24 @@ mod report;
 mod tests;
 
 use std::hash::{Hash, Hasher};
-use std::time::Duration;
 
 use super::Value;
-use super::acceptor::{Acceptor, Durable, check_recovered};
-use super::catch_up::CatchUp;
+use super::acceptor::{Durable, check_recovered};
 use super::config::{Config, ConfigError};
 use super::counters::CoreCounters;
-use super::effect::{Effect, Effects, Input, PersistId, ReadId, Recovered, Role, Truncation};
-use super::election::{Election, PreVoteRound, ROUND_MAX};
-use super::group_view::GroupView;
-use super::lease::{Granted, LeaseGrantor, LeaseHolder};
+use super::effect::{Effect, Effects, Input, PersistId, Recovered, Role, Truncation};
+use super::election::{PreVoteRound, ROUND_MAX};
+use super::lease::{Granted, LeaseHolder};
 use super::message::{AcceptedSlot, Message, Release};
 use super::own_disk;
 use super::promises::{PrepareRound, PromiseReport};
-use super::read_index::ReadIndex;
 use super::recovery::Recovery;
+use super::replica::Replica;
 use super::replication::Replication;
 use super::status::CoreStatus;
-use super::transfer::{Transfer, TransferBackoff, TransferStage};
+use super::transfer::{Transfer, TransferStage};
 use super::transfer_policy::TransferPolicy;
 use super::truncation::{OwnTruncation, PeerTruncation};
-use loggos_base::rng::Rng;
 use loggos_base::{Ballot, Instant, NodeId, Slot};
 
 /// What the replica does at the moment.
@@ -76,26 +72,10 @@ struct Leadership<V> {
 /// One replica's Multi-Paxos state machine. See the module `paxos` for what it guarantees.
 #[derive(Clone)]
 pub struct Core<V: Value> {
-    view: GroupView,
-    rng: Rng,
-    acceptor: Acceptor<V>,
-    election: Election,
     role: RoleState<V>,
-    catch_up: CatchUp,
-    /// The last heartbeat's sequence.
-    heartbeat_sequence: u64,
-    lease_grantor: LeaseGrantor,
-    read_index: ReadIndex,
-    transfer_backoff: TransferBackoff,
-    /// It is about to stop; see `transfer_policy`.
-    is_retiring: bool,
-    /// Its disk is full, and completes nothing.
-    is_disk_hung: bool,
-    /// What was truncated at the end of its log and is not repaired yet.
-    own_truncation: Option<OwnTruncation>,
+    replica: Replica<V>,
     /// The role that the caller has been told.
     reported_role: Role,
-    counters: CoreCounters,
 }
 
 impl<V: Value> Core<V> {
@@ -111,36 +91,11 @@ impl<V: Value> Core<V> {
     ) -> Result<Core<V>, ConfigError> {
         config.validate()?;
         check_recovered(&recovered)?;
-        let Recovered { promised, chosen, accepted, truncation } = recovered;
-        let mut rng = Rng::new(seed ^ (u64::from(config.id.0) << 48));
-        // A cluster of one waits for nobody.
-        let is_alone = config.members.len() == 1;
-        let lease = if is_alone { Duration::ZERO } else { config.lease };
-        let view = GroupView::new(config, now);
-        let read_index = ReadIndex::new(rng.next_u64());
-        let own_truncation =
-            truncation.map(|truncation| OwnTruncation::new(truncation, rng.next_u64()));
-        let mut core = Core {
-            acceptor: Acceptor::new(promised, chosen, accepted),
-            election: Election::new(promised, &view),
+        Ok(Core {
             role: RoleState::Following,
-            catch_up: CatchUp::default(),
-            heartbeat_sequence: 0,
-            lease_grantor: LeaseGrantor::new(now, lease),
-            read_index,
-            transfer_backoff: TransferBackoff::new(view.member_count()),
-            is_retiring: false,
-            is_disk_hung: false,
-            own_truncation,
+            replica: Replica::new(config, recovered, now, seed),
             reported_role: Role::Follower { leader: None },
-            counters: CoreCounters::default(),
-            view,
-            rng,
-        };
-        if !is_alone {
-            core.schedule_election();
-        }
-        Ok(core)
+        })
     }
 
     /// Handles one input and appends what the caller must do, in order, to `effects`.
@@ -150,16 +105,16 @@ impl<V: Value> Core<V> {
     /// write), or when an invariant of the protocol is found broken: the process must stop
     /// before it harms data.
     pub fn step(&mut self, now: Instant, input: Input<V>, effects: &mut Effects<V>) {
-        self.view.advance_clock(now);
+        self.replica.view.advance_clock(now);
         let (promised, chosen, epoch) = (self.promised(), self.chosen(), self.epoch());
         match input {
             Input::Message { from, message } => self.receive(from, message, effects),
             Input::Propose(value) => self.propose(value, effects),
-            Input::Read { id, lease } => self.read(id, lease, effects),
+            Input::Read { id, lease } => self.replica.read(id, lease, effects),
             Input::Persisted(id) => self.persisted(id, effects),
-            Input::TruncationRecordRemoved => self.truncation_record_removed(),
+            Input::TruncationRecordRemoved => self.replica.truncation_record_removed(),
             Input::TransferTo(id) => self.transfer_to(id, effects),
-            Input::PermitCampaign { soon } => self.permit_campaign(soon),
+            Input::PermitCampaign { soon } => self.replica.permit_campaign(soon),
             Input::SnapshotInstalled { through, membership } => {
                 self.snapshot_installed(through, membership, effects)
             }
@@ -180,7 +135,7 @@ impl<V: Value> Core<V> {
         }
         assert!(self.promised() >= promised, "a promise never goes down");
         assert!(self.chosen() >= chosen, "the chosen watermark never goes down");
-        let durable = self.acceptor.promised_durable();
+        let durable = self.replica.acceptor.promised_durable();
         assert!(self.promised() >= durable, "the disk is never ahead of memory");
         assert_eq!(self.role(), self.reported_role, "every change of role is reported");
     }
@@ -188,8 +143,8 @@ impl<V: Value> Core<V> {
     // ---- inputs ----
 
     fn receive(&mut self, from: NodeId, message: Message<V>, fx: &mut Effects<V>) {
-        let Some(peer) = self.view.peer_index(from) else { return };
-        self.view.note_contact(peer);
+        let Some(peer) = self.replica.view.peer_index(from) else { return };
+        self.replica.view.note_contact(peer);
         match message {
             Message::PreVote { ballot, chosen } if is_of(ballot, from) => {
                 self.on_pre_vote(peer, ballot, chosen, fx)
@@ -208,10 +163,10 @@ impl<V: Value> Core<V> {
                 self.on_heartbeat(peer, ballot, chosen, (sequence, lease_ms), fx);
             }
             Message::FetchAccepted { ballot, slot } if is_of(ballot, from) => {
-                self.on_fetch_accepted(peer, ballot, slot, fx)
+                self.replica.on_fetch_accepted(peer, ballot, slot, fx)
             }
             Message::TruncationBound { ballot, id, through } if is_of(ballot, from) => {
-                self.on_truncation_bound(peer, ballot, id, through, fx)
+                self.replica.on_truncation_bound(peer, ballot, id, through, fx)
             }
             Message::PreVoteReply { ballot, granted, promised, chosen } => {
                 self.on_pre_vote_reply(peer, ballot, granted, (promised, chosen), fx)
@@ -224,15 +179,15 @@ impl<V: Value> Core<V> {
             Message::Accepted { ballot, slot } => self.on_accepted(peer, ballot, slot, fx),
             Message::AcceptRejected { ballot, slot } => self.on_accept_rejected(peer, ballot, slot),
             Message::HeartbeatReply { ballot, sequence, chosen, granted, priority, fitness } => {
-                self.view.note_fitness(peer, priority, fitness);
+                self.replica.view.note_fitness(peer, priority, fitness);
                 self.on_heartbeat_reply(peer, ballot, chosen, (sequence, granted), fx)
             }
             Message::ReadIndex { id, lease } => self.on_read_index(peer, id, lease, fx),
             Message::ReadIndexReply { id, index } => {
-                self.read_index.note_index(id, index);
-                self.read_index.release(self.acceptor.chosen(), fx);
+                self.replica.read_index.note_index(id, index);
+                self.replica.read_index.release(self.replica.acceptor.chosen(), fx);
             }
-            Message::Fetch { first, last } => self.on_fetch(from, first, last, fx),
+            Message::Fetch { first, last } => self.replica.on_fetch(from, first, last, fx),
             Message::Learn { slot, ballot, value } => self.on_learn(peer, slot, ballot, value, fx),
             Message::AcceptedValue { ballot, slot, accepted, value } => {
                 self.on_accepted_value(peer, ballot, slot, (accepted, value), fx)
@@ -255,38 +210,38 @@ impl<V: Value> Core<V> {
     }
 
     fn persisted(&mut self, id: PersistId, fx: &mut Effects<V>) {
-        match self.acceptor.persisted(id, self.view.now()) {
+        match self.replica.acceptor.persisted(id, self.replica.view.now()) {
             Durable::Promise(ballot) => {
                 self.own_promise_durable(ballot, fx);
-                self.acceptor.send_withheld_replies(fx);
+                self.replica.acceptor.send_withheld_replies(fx);
             }
             Durable::Entry(slot, ballot) => {
                 self.own_entry_durable(slot, ballot, fx);
-                self.acceptor.send_withheld_reply(slot, fx);
+                self.replica.acceptor.send_withheld_reply(slot, fx);
             }
             Durable::Outdated => {}
         }
-        self.remove_repaired_truncation(fx);
+        self.replica.remove_repaired_truncation(fx);
         self.fetch_missing(None, fx);
     }
 
     fn peer_connected(&mut self, id: NodeId, fx: &mut Effects<V>) {
-        let Some(peer) = self.view.peer_index(id) else { return };
-        self.view.connected(peer);
-        self.report_truncation(peer, 0, fx);
+        let Some(peer) = self.replica.view.peer_index(id) else { return };
+        self.replica.view.connected(peer);
+        self.replica.report_truncation(peer, 0, fx);
         self.repeat_campaign(peer, fx);
         self.restart_stream(peer, fx);
         self.repeat_fetch(peer, fx);
     }
 
     fn peer_disconnected(&mut self, id: NodeId, fx: &mut Effects<V>) {
-        let Some(peer) = self.view.peer_index(id) else { return };
-        self.view.disconnected(peer);
+        let Some(peer) = self.replica.view.peer_index(id) else { return };
+        self.replica.view.disconnected(peer);
         self.repeat_fetch(peer, fx);
     }
 
     fn peer_lost(&mut self, id: NodeId, fx: &mut Effects<V>) {
-        let Some(peer) = self.view.peer_index(id) else { return };
+        let Some(peer) = self.replica.view.peer_index(id) else { return };
         self.leader_lost(id, fx);
         self.repeat_fetch(peer, fx);
     }
@@ -295,44 +250,46 @@ impl<V: Value> Core<V> {
         self.election_tick(fx);
         self.recovery_tick(fx);
         self.leader_tick(fx);
-        self.catch_up.tick(&self.acceptor, &self.view, &mut self.counters, fx);
-        self.read_index.tick(&self.view, &mut self.counters, fx);
+        let Replica { catch_up, read_index, acceptor, view, counters, .. } = &mut self.replica;
+        catch_up.tick(acceptor, view, counters, fx);
+        read_index.tick(view, counters, fx);
     }
 
     // ---- reads ----
-
-    fn read(&mut self, id: ReadId, by_lease: bool, fx: &mut Effects<V>) {
-        if !self.read_index.add_own(id, by_lease, &self.view) {
-            self.counters.reads_refused += 1;
-            fx.push(Effect::ReadFailed { first: id, last: id });
-        }
-    }
 
     fn on_read_index(&mut self, peer: usize, id: u64, by_lease: bool, fx: &mut Effects<V>) {
         if !matches!(self.role, RoleState::Leading(_)) {
             // The follower will hear of another leader, or ask again.
             return;
         }
-        if by_lease && let Some(index) = self.lease_index(self.view.now()) {
-            return self.view.send(peer, Message::ReadIndexReply { id, index }, fx);
+        if by_lease && let Some(index) = self.lease_index(self.replica.view.now()) {
+            return self.replica.view.send(peer, Message::ReadIndexReply { id, index }, fx);
         }
-        self.read_index.add_peers(self.view.id_of(peer), id, by_lease, &self.view);
+        self.replica.read_index.add_peers(
+            self.replica.view.id_of(peer),
+            id,
+            by_lease,
+            &self.replica.view,
+        );
     }
 
     /// Starts the round, or asks the leader, for the reads that wait for one.
     fn pump_reads(&mut self, fx: &mut Effects<V>) {
         match &self.role {
-            RoleState::Leading(leading) if !leading.is_ending && self.read_index.wants_round() => {
+            RoleState::Leading(leading)
+                if !leading.is_ending && self.replica.read_index.wants_round() =>
+            {
                 // What earlier leaders may have chosen lies at or below what was proposed again.
                 let index = self.chosen().max(leading.recovered_through);
                 self.heartbeat_all(fx);
-                self.read_index.start_round(self.heartbeat_sequence, index);
+                self.replica.read_index.start_round(self.replica.heartbeat_sequence, index);
                 self.confirm_reads(fx);
             }
             RoleState::Following => {
-                let leader = self.election.leader().and_then(|id| self.view.peer_index(id));
+                let leader =
+                    self.replica.election.leader().and_then(|id| self.replica.view.peer_index(id));
                 if let Some(leader) = leader {
-                    self.read_index.ask_leader(leader, &self.view, fx);
+                    self.replica.read_index.ask_leader(leader, &self.replica.view, fx);
                 }
             }
             _ => {}
@@ -341,8 +298,8 @@ impl<V: Value> Core<V> {
 
     fn confirm_reads(&mut self, fx: &mut Effects<V>) {
         let RoleState::Leading(leading) = &self.role else { return };
-        self.read_index.confirm(&leading.answered, &self.view);
-        self.read_index.release(self.acceptor.chosen(), fx);
+        self.replica.read_index.confirm(&leading.answered, &self.replica.view);
+        self.replica.read_index.release(self.replica.acceptor.chosen(), fx);
     }
 
     /// The slot up to which a read at level `lease` that has arrived must be answered, if this
@@ -350,31 +307,31 @@ impl<V: Value> Core<V> {
     /// and knows everything chosen by leaders before it. Otherwise the read needs a round
     /// ([`super::Input::Read`]), which brings a lease for those after it.
     pub fn lease_index(&mut self, now: Instant) -> Option<Slot> {
-        self.view.advance_clock(now);
+        self.replica.view.advance_clock(now);
         let RoleState::Leading(leading) = &mut self.role else { return None };
-        leading.lease.want(&self.view);
-        let is_alone = self.view.has_accept_quorum(|_| false);
-        let is_held = is_alone || leading.lease.is_held(self.view.now());
-        let chosen = self.acceptor.chosen();
+        leading.lease.want(&self.replica.view);
+        let is_alone = self.replica.view.has_accept_quorum(|_| false);
+        let is_held = is_alone || leading.lease.is_held(self.replica.view.now());
+        let chosen = self.replica.acceptor.chosen();
         (is_held && !leading.is_ending && chosen >= leading.recovered_through).then_some(chosen)
     }
 
     /// Whether another [`Input::Read`] may wait. One that may not fails.
     pub fn has_room_for_read(&self, by_lease: bool) -> bool {
-        self.read_index.has_room(by_lease, &self.view)
+        self.replica.read_index.has_room(by_lease, &self.replica.view)
     }
 
     /// Until when the lease is held, while one is.
     pub fn lease_until(&self) -> Option<Instant> {
         match &self.role {
-            RoleState::Leading(leading) => leading.lease.held_until(self.view.now()),
+            RoleState::Leading(leading) => leading.lease.held_until(self.replica.view.now()),
             _ => None,
         }
     }
 
     /// The lease that this replica has granted, while it binds it.
     pub fn granted(&self) -> Option<Granted> {
-        self.lease_grantor.granted(self.view.now())
+        self.replica.lease_grantor.granted(self.replica.view.now())
     }
 
     // ---- transfers: the leader; see `transfer` ----
@@ -386,30 +343,30 @@ impl<V: Value> Core<V> {
             self.end_transfer(None, fx);
             return fx.push(Effect::TransferEnded { to: id, taken_over: true });
         }
-        let (peer, target) = (self.view.peer_index(id), leading.transfer.target());
+        let (peer, target) = (self.replica.view.peer_index(id), leading.transfer.target());
         if peer.is_some() && peer == target {
             return;
         }
         let is_free = target.is_none();
-        let connected = peer.filter(|peer| self.view.peer(*peer).is_connected());
-        if let Some(peer) = connected.filter(|peer| is_free && self.view.may_lead(*peer)) {
+        let connected = peer.filter(|peer| self.replica.view.peer(*peer).is_connected());
+        if let Some(peer) = connected.filter(|peer| is_free && self.replica.view.may_lead(*peer)) {
             return self.start_transfer(peer);
         }
-        self.counters.transfers_busy += u64::from(!is_free);
-        self.counters.transfers_disconnected += u64::from(is_free);
+        self.replica.counters.transfers_busy += u64::from(!is_free);
+        self.replica.counters.transfers_disconnected += u64::from(is_free);
         fx.push(failed);
     }
 
     fn transfer_policy<'a>(&'a self, leading: &'a Leadership<V>) -> TransferPolicy<'a, V> {
         TransferPolicy {
-            view: &self.view,
-            persists: self.acceptor.persists(),
+            view: &self.replica.view,
+            persists: self.replica.acceptor.persists(),
             replication: &leading.replication,
-            backoff: &self.transfer_backoff,
+            backoff: &self.replica.transfer_backoff,
             backoff_since: leading.transfer.backoff_since(),
             answered: &leading.answered,
             slow_since: leading.slow_since,
-            is_retiring: self.is_retiring,
+            is_retiring: self.replica.is_retiring,
         }
     }
 
@@ -428,16 +385,16 @@ impl<V: Value> Core<V> {
 
     fn start_transfer(&mut self, peer: usize) {
         if let RoleState::Leading(leading) = &mut self.role {
-            leading.transfer.start(peer, &self.view);
-            self.counters.transfers += 1;
+            leading.transfer.start(peer, &self.replica.view);
+            self.replica.counters.transfers += 1;
         }
     }
 
     /// Ends a transfer that is in progress: `by` leads now, or is about to.
     fn end_transfer(&mut self, by: Option<NodeId>, fx: &mut Effects<V>) {
         let RoleState::Leading(leading) = &mut self.role else { return };
-        if let Some(target) = leading.transfer.end(self.view.now()) {
-            let to = self.view.id_of(target);
+        if let Some(target) = leading.transfer.end(self.replica.view.now()) {
+            let to = self.replica.view.id_of(target);
             fx.push(Effect::TransferEnded { to, taken_over: by == Some(to) });
         }
     }
@@ -450,11 +407,17 @@ impl<V: Value> Core<V> {
         let (target, stage) = (leading.transfer.target(), leading.transfer.stage());
         let preferred = if target.is_none() { policy.preferred() } else { None };
         let RoleState::Leading(leading) = &mut self.role else { return };
-        leading.slow_since = is_slow.then(|| leading.slow_since.unwrap_or(self.view.now()));
-        if let Some(target) = target.filter(|_| leading.transfer.is_overdue(self.view.now())) {
+        leading.slow_since = is_slow.then(|| leading.slow_since.unwrap_or(self.replica.view.now()));
+        if let Some(target) =
+            target.filter(|_| leading.transfer.is_overdue(self.replica.view.now()))
+        {
             // Appends have waited for it in vain, unless it never came near.
             if stage != Some(TransferStage::CatchingUp) {
-                self.transfer_backoff.note_failed(target, &self.view, &mut self.counters);
+                self.replica.transfer_backoff.note_failed(
+                    target,
+                    &self.replica.view,
+                    &mut self.replica.counters,
+                );
             }
             self.end_transfer(None, fx);
         } else if let Some(peer) = preferred {
@@ -465,20 +428,22 @@ impl<V: Value> Core<V> {
     /// Starts the transfer that is due because this replica retires, or its disk is full or slow.
     fn start_due_transfer(&mut self, fx: &mut Effects<V>) {
         let RoleState::Leading(leading) = &self.role else { return };
-        let is_full = self.acceptor.persists().disk_full_since().is_some();
-        if !self.is_retiring && !is_full && leading.slow_since.is_none() {
+        let is_full = self.replica.acceptor.persists().disk_full_since().is_some();
+        if !self.replica.is_retiring && !is_full && leading.slow_since.is_none() {
             return;
         }
         let policy = self.transfer_policy(leading);
         let Some(peer) = policy.successor() else { return };
         let Some(target) = leading.transfer.target() else {
-            self.counters.transferred_disk_full += u64::from(!self.is_retiring && is_full);
-            self.counters.transferred_disk_slow += u64::from(!self.is_retiring && !is_full);
+            self.replica.counters.transferred_disk_full +=
+                u64::from(!self.replica.is_retiring && is_full);
+            self.replica.counters.transferred_disk_slow +=
+                u64::from(!self.replica.is_retiring && !is_full);
             return self.start_transfer(peer);
         };
         // A replica that stops cannot wait for a target when somebody else is ready first.
         let is_catching_up = leading.transfer.stage() == Some(TransferStage::CatchingUp);
-        if self.is_retiring && is_catching_up && target != peer && policy.is_ready(peer) {
+        if self.replica.is_retiring && is_catching_up && target != peer && policy.is_ready(peer) {
             self.end_transfer(None, fx);
             self.start_transfer(peer);
         }
@@ -497,13 +462,13 @@ impl<V: Value> Core<V> {
             Some(TransferStage::CatchingUp) => TransferStage::Draining,
         };
         let RoleState::Leading(leading) = &mut self.role else { return };
-        leading.transfer.enter(stage, &self.view);
+        leading.transfer.enter(stage, &self.replica.view);
         if stage == TransferStage::TimeoutNowSent {
             leading.lease.release();
             let ballot = leading.replication.ballot();
-            let release = Release { ballot, sequence: self.heartbeat_sequence };
+            let release = Release { ballot, sequence: self.replica.heartbeat_sequence };
             let slow = leading.slow_since.is_some();
-            self.view.send(target, Message::TimeoutNow { release, chosen, slow }, fx);
+            self.replica.view.send(target, Message::TimeoutNow { release, chosen, slow }, fx);
         }
     }
 
@@ -517,39 +482,32 @@ impl<V: Value> Core<V> {
         (chosen, slow): (Slot, bool),
         fx: &mut Effects<V>,
     ) {
-        let (ballot, now) = (release.ballot, self.view.now());
+        let (ballot, now) = (release.ballot, self.replica.view.now());
         if ballot < self.promised() {
-            return self.nack(peer, ballot, fx);
+            return self.replica.nack(peer, ballot, fx);
         }
         // A later grant, or what it may have granted before a restart, still binds it: this came
         // too late or too early, and the leader will go on.
-        let is_bound = self.lease_grantor.is_bound_against(None, release, now);
-        let is_unfit = self.is_disk_stalled() || !self.config().may_campaign || !self.has_vote();
+        let is_bound = self.replica.lease_grantor.is_bound_against(None, release, now);
+        let is_unfit =
+            self.replica.is_disk_stalled() || !self.config().may_campaign || !self.has_vote();
         if ballot > self.promised() || is_bound || is_unfit {
-            self.counters.transfers_declined += 1;
+            self.replica.counters.transfers_declined += 1;
             return;
         }
         self.on_advertised_chosen(peer, ballot, chosen, fx);
-        if !self.view.may_lead(self.view.own()) {
+        if !self.replica.view.may_lead(self.replica.view.own()) {
             return;
         }
-        let counters = &mut self.counters;
-        self.transfer_backoff.note_given_away(peer, slow, &self.view, counters);
-        self.lease_grantor.end(now);
+        let counters = &mut self.replica.counters;
+        self.replica.transfer_backoff.note_given_away(peer, slow, &self.replica.view, counters);
+        self.replica.lease_grantor.end(now);
         self.follow(None, fx);
-        self.start_prepare(self.campaign_ballot(), release, fx);
+        self.start_prepare(self.replica.campaign_ballot(), release, fx);
         self.report_role(fx);
     }
 
-    // ---- what was truncated from a log; see `truncation` ----
-
-    /// Tells the peer what was truncated here, if anything was. `sequence`: of the heartbeat whose
-    /// answer follows, or 0.
-    fn report_truncation(&self, peer: usize, sequence: u64, fx: &mut Effects<V>) {
-        if let Some(truncation) = &self.own_truncation {
-            self.view.send(peer, truncation.message(self.promised(), sequence), fx);
-        }
-    }
+    // ---- what was truncated from a peer's log; see `truncation` ----
 
     fn on_truncation(
         &mut self,
@@ -558,7 +516,8 @@ impl<V: Value> Core<V> {
         report: (u64, u64, bool),
         fx: &mut Effects<V>,
     ) {
-        let mut truncation = PeerTruncation::new(report, self.view.truncation_mut(peer).take());
+        let mut truncation =
+            PeerTruncation::new(report, self.replica.view.truncation_mut(peer).take());
         // A leader has finished phase 1: it has proposed all that was reported in the very step in
         // which it began to lead.
         if let RoleState::Leading(leading) = &self.role
@@ -567,67 +526,23 @@ impl<V: Value> Core<V> {
         {
             let (ballot, (_, id, _)) = (leading.replication.ballot(), report);
             let through = truncation.bound_at(ballot, leading.replication.last());
-            self.view.send(peer, Message::TruncationBound { ballot, id, through }, fx);
+            self.replica.view.send(peer, Message::TruncationBound { ballot, id, through }, fx);
         }
-        *self.view.truncation_mut(peer) = Some(truncation);
-    }
-
-    fn on_truncation_bound(
-        &mut self,
-        peer: usize,
-        ballot: Ballot,
-        id: u64,
-        through: Slot,
-        fx: &mut Effects<V>,
-    ) {
-        if ballot < self.promised() {
-            return self.nack(peer, ballot, fx);
-        }
-        if let Some(truncation) = &mut self.own_truncation {
-            truncation.set_bound(id, through);
-        }
-        self.remove_repaired_truncation(fx);
-    }
-
-    /// Has the record removed once everything is repaired. To be called when slots have been chosen
-    /// or become durable.
-    fn remove_repaired_truncation(&mut self, fx: &mut Effects<V>) {
-        let (chosen, persists) = (self.acceptor.chosen(), self.acceptor.persists());
-        if let Some(truncation) = &mut self.own_truncation
-            && truncation.take_repaired(chosen, |bound| persists.has_entry_through(bound))
-        {
-            fx.push(Effect::RemoveTruncationRecord);
-        }
-    }
-
-    /// The record is gone, durably.
-    fn truncation_record_removed(&mut self) {
-        let truncation = self.own_truncation.take();
-        assert!(
-            truncation.is_some_and(|truncation| truncation.is_repaired()),
-            "only what is repaired is forgotten"
-        );
-        self.schedule_election();
+        *self.replica.view.truncation_mut(peer) = Some(truncation);
     }
 
     // ---- the own disk, and stopping ----
 
     /// Notes whether the log has no space for a value of any size; what follows: `transfer_policy`.
     pub fn set_disk_full(&mut self, now: Instant, is_full: bool) {
-        self.view.advance_clock(now);
-        self.acceptor.set_disk_full(self.view.now(), is_full);
+        self.replica.view.advance_clock(now);
+        self.replica.acceptor.set_disk_full(self.replica.view.now(), is_full);
     }
 
     /// Notes whether a full disk has completed nothing for `disk_stall_timeout`. The core cannot
     /// tell: it takes its pending values for waiting for space.
     pub fn set_disk_hung(&mut self, is_hung: bool) {
-        self.is_disk_hung = is_hung;
-    }
-
-    /// Whether the disk does not complete writes that have space, or anything at all.
-    fn is_disk_stalled(&self) -> bool {
-        let timeout = self.view.config().disk_stall_timeout;
-        self.is_disk_hung || self.acceptor.persists().is_stalled(self.view.now(), timeout)
+        self.replica.is_disk_hung = is_hung;
     }
 
     /// When a value that has been open since then may be proposed although the own log is busy: the
@@ -637,22 +552,22 @@ impl<V: Value> Core<V> {
         let RoleState::Leading(leading) = &self.role else { return None };
         let latency = leading.replication.commit_latency();
         (self.chosen() >= leading.replication.last())
-            .then(|| own_disk::overtake_at(open_since, latency, self.acceptor.persists()))
+            .then(|| own_disk::overtake_at(open_since, latency, self.replica.acceptor.persists()))
     }
 
     /// This replica is about to stop: it transfers its leadership, now and whenever it should get
     /// one, and does not campaign by itself any more.
     pub fn retire(&mut self) {
-        self.is_retiring = true;
+        self.replica.is_retiring = true;
     }
 
     // ---- questions ----
 
     /// When the core wants an [`Input::Tick`], if ever.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let campaign_at = self.election.campaign_at();
+        let campaign_at = self.replica.election.campaign_at();
         let role = match &self.role {
-            RoleState::Following if !self.view.config().may_campaign => None,
+            RoleState::Following if !self.replica.view.config().may_campaign => None,
             RoleState::Following | RoleState::PreVoting(_) => Some(campaign_at),
             RoleState::Preparing(round) => {
                 Some(round.wait_until().map_or(campaign_at, |until| until.min(campaign_at)))
@@ -660,8 +575,8 @@ impl<V: Value> Core<V> {
             RoleState::Recovering(recovery) => Some(recovery.heartbeat_at()),
             RoleState::Leading(leading) => Some(leading.heartbeat_at),
         };
-        let reads = self.read_index.deadline(self.view.config());
-        [role, self.catch_up.deadline(), reads].into_iter().flatten().min()
+        let reads = self.replica.read_index.deadline(self.replica.view.config());
+        [role, self.replica.catch_up.deadline(), reads].into_iter().flatten().min()
     }
 
     /// What the replica is.
@@ -682,17 +597,17 @@ impl<V: Value> Core<V> {
 
     /// The leader it knows; itself while it leads.
     pub fn leader(&self) -> Option<NodeId> {
-        self.election.leader()
+        self.replica.election.leader()
     }
 
     /// The ballot it has promised (its own while it campaigns or leads).
     pub fn promised(&self) -> Ballot {
-        self.acceptor.promised()
+        self.replica.promised()
     }
 
     /// Every slot up to here is chosen, and its [`Effect::Chosen`] has been given.
     pub fn chosen(&self) -> Slot {
-        self.acceptor.chosen()
+        self.replica.chosen()
     }
 
     /// The greatest slot proposed, while it leads; the chosen watermark otherwise.
@@ -718,12 +633,12 @@ impl<V: Value> Core<V> {
 
     /// Whether this replica's promises count. Otherwise it has lost what it may have accepted.
     pub fn has_vote(&self) -> bool {
-        self.own_truncation.as_ref().is_none_or(OwnTruncation::has_vote)
+        self.replica.has_vote()
     }
 
     /// What was truncated at the end of the log and is not repaired yet.
     pub fn truncation(&self) -> Option<Truncation> {
-        self.own_truncation.as_ref().map(OwnTruncation::kind)
+        self.replica.own_truncation.as_ref().map(OwnTruncation::kind)
     }
 
     /// How far the transfer is that is in progress, if one is.
@@ -737,30 +652,32 @@ impl<V: Value> Core<V> {
     /// The member that is to lead next, if a transfer is in progress.
     pub fn transfer_target(&self) -> Option<NodeId> {
         let RoleState::Leading(leading) = &self.role else { return None };
-        leading.transfer.target().map(|target| self.view.id_of(target))
+        leading.transfer.target().map(|target| self.replica.view.id_of(target))
     }
 
     /// Whether a connection to the member stands, as far as it was told.
     pub fn is_connected(&self, id: NodeId) -> bool {
-        self.view.peer_index(id).is_some_and(|peer| self.view.peer(peer).is_connected())
+        self.replica
+            .view
+            .peer_index(id)
+            .is_some_and(|peer| self.replica.view.peer(peer).is_connected())
     }
 
     /// The peer to ask for a snapshot: the next slot is chosen, and no peer that knows it has it in
     /// its log any more.
     pub fn snapshot_source(&self) -> Option<NodeId> {
         let leads = matches!(self.role, RoleState::Leading(_));
-        let source = self.catch_up.snapshot_source().filter(|_| !leads)?;
-        (self.view.peer(source).chosen() > self.chosen()).then(|| self.view.id_of(source))
+        self.replica.snapshot_source().filter(|_| !leads)
     }
 
     /// What it has accepted above the chosen watermark, by slot.
     pub fn accepted(&self) -> Vec<AcceptedSlot> {
-        self.acceptor.report()
+        self.replica.acceptor.report()
     }
 
     /// What it has counted since it started.
     pub fn counters(&self) -> &CoreCounters {
-        &self.counters
+        &self.replica.counters
     }
 
     /// The id of this replica, as configured.
@@ -783,7 +700,7 @@ impl<V: Value> Core<V> {
 
     /// The configuration it runs with.
     pub fn config(&self) -> &Config {
-        self.view.config()
+        self.replica.view.config()
     }
 }
 

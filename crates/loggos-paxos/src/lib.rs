@@ -43,6 +43,7 @@ mod pending_persists;
 mod promises;
 mod quorum;
 mod recovery;
+mod replica;
 mod replication;
 mod window;
 

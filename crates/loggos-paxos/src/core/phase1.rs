@@ -22,22 +22,6 @@ use crate::{Value, own_disk};
 impl<V: Value> Core<V> {
     // ---- when to campaign ----
 
-    /// Draws the time of the next campaign.
-    pub(super) fn schedule_election(&mut self) {
-        let handicap = own_disk::election_handicap(self.acceptor.persists(), &self.view);
-        self.election.schedule(handicap, &self.view, &mut self.rng);
-    }
-
-    /// From now on it may campaign: `soon`, at once, or as if it had just heard a leader.
-    pub(super) fn permit_campaign(&mut self, soon: bool) {
-        let is_new = self.view.permit_campaign();
-        if soon {
-            self.election.campaign_then(self.view.now());
-        } else if is_new && self.view.member_count() > 1 {
-            self.schedule_election();
-        }
-    }
-
     pub(super) fn election_tick(&mut self, fx: &mut Effects<V>) {
         if !self.config().may_campaign {
             return;
@@ -45,23 +29,27 @@ impl<V: Value> Core<V> {
         self.count_promises(fx);
         match self.role {
             RoleState::Leading(_) | RoleState::Recovering(_) => return,
-            _ if self.view.now() < self.election.campaign_at() => return,
-            RoleState::Preparing(_) => self.election.note_failure(),
+            _ if self.replica.view.now() < self.replica.election.campaign_at() => return,
+            RoleState::Preparing(_) => self.replica.election.note_failure(),
             RoleState::Following | RoleState::PreVoting(_) => {}
         }
-        let may_lead = self.view.may_lead(self.view.own());
+        let may_lead = self.replica.view.may_lead(self.replica.view.own());
         if !may_lead {
             // Only for the watermarks in the question and the answers. Example: the old voters know
             // that they are learners now, and the new ones do not know that they vote.
-            self.ask_for_pre_votes(self.campaign_ballot(), fx);
+            self.replica.ask_for_pre_votes(self.replica.campaign_ballot(), fx);
         }
-        if !may_lead || self.is_disk_stalled() || self.is_retiring || !self.has_vote() {
+        if !may_lead
+            || self.replica.is_disk_stalled()
+            || self.replica.is_retiring
+            || !self.has_vote()
+        {
             self.follow(None, fx);
-            return self.schedule_election();
+            return self.replica.schedule_election();
         }
-        let now = self.view.now();
-        if self.lease_grantor.is_bound_against(None, Release::NONE, now) {
-            return self.election.campaign_then(self.lease_grantor.bound_until());
+        let now = self.replica.view.now();
+        if self.replica.lease_grantor.is_bound_against(None, Release::NONE, now) {
+            return self.replica.election.campaign_then(self.replica.lease_grantor.bound_until());
         }
         self.start_pre_vote(0, fx);
     }
@@ -72,39 +60,29 @@ impl<V: Value> Core<V> {
             self.follow(None, fx);
             let soon = self.config().election_timeout / 8;
             // Nobody can be elected before what was granted to the lost leader has run out.
-            let now = self.view.now();
-            let from = now.max(self.lease_grantor.bound_until());
-            let handicap = own_disk::election_handicap(self.acceptor.persists(), &self.view);
-            let delay = self.rng.between(Duration::ZERO, soon) + handicap;
-            self.election.campaign_then(from + delay);
+            let now = self.replica.view.now();
+            let from = now.max(self.replica.lease_grantor.bound_until());
+            let handicap =
+                own_disk::election_handicap(self.replica.acceptor.persists(), &self.replica.view);
+            let delay = self.replica.rng.between(Duration::ZERO, soon) + handicap;
+            self.replica.election.campaign_then(from + delay);
         }
     }
 
     // ---- the pre-vote ----
 
     fn start_pre_vote(&mut self, restarts: u32, fx: &mut Effects<V>) {
-        let ballot = self.campaign_ballot();
-        let round = PreVoteRound::new(ballot, restarts, &self.view);
-        let is_won = round.is_won(&self.view);
+        let ballot = self.replica.campaign_ballot();
+        let round = PreVoteRound::new(ballot, restarts, &self.replica.view);
+        let is_won = round.is_won(&self.replica.view);
         self.role = RoleState::PreVoting(round);
-        self.election.set_leader(None);
-        self.schedule_election();
+        self.replica.election.set_leader(None);
+        self.replica.schedule_election();
         self.report_role(fx);
         if is_won {
             return self.start_prepare(ballot, Release::NONE, fx);
         }
-        self.ask_for_pre_votes(ballot, fx);
-    }
-
-    fn ask_for_pre_votes(&self, ballot: Ballot, fx: &mut Effects<V>) {
-        let chosen = self.chosen();
-        for peer in self.view.peer_indices() {
-            self.view.send(peer, Message::PreVote { ballot, chosen }, fx);
-        }
-    }
-
-    pub(super) fn campaign_ballot(&self) -> Ballot {
-        self.election.campaign_ballot(self.promised(), self.id())
+        self.replica.ask_for_pre_votes(ballot, fx);
     }
 
     pub(super) fn on_pre_vote(
@@ -114,15 +92,15 @@ impl<V: Value> Core<V> {
         chosen: Slot,
         fx: &mut Effects<V>,
     ) {
-        self.view.note_chosen(peer, chosen);
-        let now = self.view.now();
+        self.replica.view.note_chosen(peer, chosen);
+        let now = self.replica.view.now();
         // A replica whose disk does not answer could not make the promise durable: its consent
         // would start a campaign that it then holds up.
         // A ballot that is promised already is the sender's own, of a campaign that it repeats.
         let granted = ballot >= self.promised()
             && !self.hears_leader()
-            && !self.lease_grantor.is_bound_against(Some(ballot.node), Release::NONE, now)
-            && !self.is_disk_stalled()
+            && !self.replica.lease_grantor.is_bound_against(Some(ballot.node), Release::NONE, now)
+            && !self.replica.is_disk_stalled()
             && self.has_vote();
         if granted {
             self.campaign_instead_of(chosen);
@@ -130,9 +108,10 @@ impl<V: Value> Core<V> {
         let (promised, chosen) = (self.promised(), self.chosen());
         if !self.has_vote() {
             // Whoever cannot be elected without it should know why.
-            self.report_truncation(peer, 0, fx);
+            self.replica.report_truncation(peer, 0, fx);
         }
-        self.view.send(peer, Message::PreVoteReply { ballot, granted, promised, chosen }, fx);
+        let reply = Message::PreVoteReply { ballot, granted, promised, chosen };
+        self.replica.view.send(peer, reply, fx);
         self.fetch_missing(Some(peer), fx);
     }
 
@@ -141,7 +120,7 @@ impl<V: Value> Core<V> {
         match self.role {
             RoleState::Leading(_) | RoleState::Recovering(_) => true,
             RoleState::PreVoting(_) | RoleState::Preparing(_) => false,
-            RoleState::Following => self.election.hears_leader(&self.view),
+            RoleState::Following => self.replica.election.hears_leader(&self.replica.view),
         }
     }
 
@@ -151,10 +130,10 @@ impl<V: Value> Core<V> {
     /// now, as the time for which it is bound after a start does.
     fn campaign_instead_of(&mut self, chosen: Slot) {
         let waits = matches!(self.role, RoleState::Following | RoleState::PreVoting(_));
-        if waits && is_far_behind(chosen, self.chosen(), &self.view) {
+        if waits && is_far_behind(chosen, self.chosen(), &self.replica.view) {
             let interval = self.config().heartbeat_interval;
-            let soon = self.rng.between(Duration::ZERO, interval / 2);
-            self.election.campaign_by(self.view.now() + soon);
+            let soon = self.replica.rng.between(Duration::ZERO, interval / 2);
+            self.replica.election.campaign_by(self.replica.view.now() + soon);
         }
     }
 
@@ -166,20 +145,22 @@ impl<V: Value> Core<V> {
         (promised, chosen): (Ballot, Slot),
         fx: &mut Effects<V>,
     ) {
-        self.view.note_chosen(peer, chosen);
-        self.election.note_ballot(promised);
+        self.replica.view.note_chosen(peer, chosen);
+        self.replica.election.note_ballot(promised);
         if let RoleState::PreVoting(round) = &mut self.role
             && round.ballot() == ballot
         {
             if granted {
                 round.add_grant(peer);
-                if round.is_won(&self.view) {
+                if round.is_won(&self.replica.view) {
                     self.campaign_or_defer(ballot, fx);
                 }
             } else if let Some(restarts) = round.restarts_above(promised) {
                 self.start_pre_vote(restarts, fx);
-            } else if round.is_lost_by_refusal(peer, &self.view) {
-                self.election.retry_pre_vote_soon(&self.view, &mut self.rng);
+            } else if round.is_lost_by_refusal(peer, &self.replica.view) {
+                self.replica
+                    .election
+                    .retry_pre_vote_soon(&self.replica.view, &mut self.replica.rng);
             }
         }
         self.fetch_missing(Some(peer), fx);
@@ -190,11 +171,17 @@ impl<V: Value> Core<V> {
     /// would wait for it. One that needs a snapshot leaves every campaign to those who have just
     /// granted it theirs.
     fn campaign_or_defer(&mut self, ballot: Ballot, fx: &mut Effects<V>) {
-        let known = self.view.peer_indices().map(|peer| self.view.peer(peer).chosen()).max();
-        let is_far = known.is_some_and(|known| is_far_behind(self.chosen(), known, &self.view));
-        if self.snapshot_source().is_some() || is_far && self.election.defer() {
+        let known = self
+            .replica
+            .view
+            .peer_indices()
+            .map(|peer| self.replica.view.peer(peer).chosen())
+            .max();
+        let is_far =
+            known.is_some_and(|known| is_far_behind(self.chosen(), known, &self.replica.view));
+        if self.snapshot_source().is_some() || is_far && self.replica.election.defer() {
             self.follow(None, fx);
-            self.schedule_election();
+            self.replica.schedule_election();
         } else {
             self.start_prepare(ballot, Release::NONE, fx);
         }
@@ -203,18 +190,18 @@ impl<V: Value> Core<V> {
     // ---- phase 1a and 1b ----
 
     pub(super) fn start_prepare(&mut self, ballot: Ballot, release: Release, fx: &mut Effects<V>) {
-        self.counters.elections += 1;
-        let (chosen, has_truncated) = (self.chosen(), self.own_truncation.is_some());
+        self.replica.counters.elections += 1;
+        let (chosen, has_truncated) = (self.chosen(), self.replica.own_truncation.is_some());
         self.role = RoleState::Preparing(PrepareRound::new(ballot, chosen, release, has_truncated));
-        self.election.note_campaign(ballot);
-        self.schedule_election();
+        self.replica.election.note_campaign(ballot);
+        self.replica.schedule_election();
         let message = Message::Prepare { ballot, chosen, release };
-        let peers = self.view.peer_indices();
-        let prepares = peers.map(|peer| self.view.outgoing(peer, message.clone()));
+        let peers = self.replica.view.peer_indices();
+        let prepares = peers.map(|peer| self.replica.view.outgoing(peer, message.clone()));
         if ballot > self.promised() {
             let then = prepares.collect();
-            self.acceptor.promise(ballot, then, self.view.now(), fx);
-        } else if self.acceptor.promised_durable() >= ballot {
+            self.replica.acceptor.promise(ballot, then, self.replica.view.now(), fx);
+        } else if self.replica.acceptor.promised_durable() >= ballot {
             fx.extend(prepares.map(Effect::Send));
             self.own_promise_durable(ballot, fx);
         }
@@ -229,31 +216,32 @@ impl<V: Value> Core<V> {
         release: Release,
         fx: &mut Effects<V>,
     ) {
-        self.view.note_chosen(peer, chosen);
+        self.replica.view.note_chosen(peer, chosen);
         if ballot < self.promised() {
-            return self.nack(peer, ballot, fx);
+            return self.replica.nack(peer, ballot, fx);
         }
         if !self.has_vote() {
-            return self.report_truncation(peer, 0, fx);
+            return self.replica.report_truncation(peer, 0, fx);
         }
         // The holder of a lease may answer reads until the grant has run out: nobody else may
         // lead before, unless the holder has given it up. The candidate asks again.
-        let now = self.view.now();
+        let now = self.replica.view.now();
         let is_new = ballot > self.promised();
-        if is_new && self.lease_grantor.is_bound_against(Some(ballot.node), release, now) {
+        if is_new && self.replica.lease_grantor.is_bound_against(Some(ballot.node), release, now) {
             return;
         }
-        let (accepted, truncated) = (self.acceptor.report(), self.own_truncation.is_some());
+        let (accepted, truncated) =
+            (self.replica.acceptor.report(), self.replica.own_truncation.is_some());
         let promise = Message::Promise { ballot, chosen: self.chosen(), accepted, truncated };
         if is_new {
             self.end_transfer(Some(ballot.node), fx);
             self.follow(None, fx);
-            self.schedule_election();
-            let then = vec![self.view.outgoing(peer, promise)];
-            self.acceptor.promise(ballot, then, now, fx);
-        } else if self.acceptor.promised_durable() >= ballot {
+            self.replica.schedule_election();
+            let then = vec![self.replica.view.outgoing(peer, promise)];
+            self.replica.acceptor.promise(ballot, then, now, fx);
+        } else if self.replica.acceptor.promised_durable() >= ballot {
             // Asked again: the first answer may be lost, unless it still waits for the disk.
-            self.view.send(peer, promise, fx);
+            self.replica.view.send(peer, promise, fx);
         }
         self.fetch_missing(Some(peer), fx);
     }
@@ -262,7 +250,7 @@ impl<V: Value> Core<V> {
         if let RoleState::Preparing(round) = &mut self.role
             && round.ballot() == ballot
         {
-            round.add_own_promise(self.view.own());
+            round.add_own_promise(self.replica.view.own());
             self.count_promises(fx);
         }
     }
@@ -274,7 +262,7 @@ impl<V: Value> Core<V> {
         report: PromiseReport,
         fx: &mut Effects<V>,
     ) {
-        self.view.note_chosen(peer, report.chosen);
+        self.replica.view.note_chosen(peer, report.chosen);
         match &mut self.role {
             RoleState::Preparing(round) if round.ballot() == ballot => {
                 let is_new = round.add_promise(peer, &report);
@@ -284,7 +272,7 @@ impl<V: Value> Core<V> {
             }
             RoleState::Recovering(recovery) if recovery.ballot() == ballot => {
                 recovery.add_promise(peer, &report.accepted);
-                self.view.note_answer(peer);
+                self.replica.view.note_answer(peer);
             }
             _ => {}
         }
@@ -293,10 +281,10 @@ impl<V: Value> Core<V> {
     fn count_promises(&mut self, fx: &mut Effects<V>) {
         let RoleState::Preparing(round) = &mut self.role else { return };
         // Well within the time after which those who promised campaign themselves.
-        let wait = self.view.config().election_timeout * 3 / 4;
-        match round.count_promises(wait, &self.view) {
+        let wait = self.replica.view.config().election_timeout * 3 / 4;
+        match round.count_promises(wait, &self.replica.view) {
             Promises::Missing => {}
-            Promises::AwaitOthers(until) => self.election.campaign_not_before(until + wait),
+            Promises::AwaitOthers(until) => self.replica.election.campaign_not_before(until + wait),
             Promises::Quorum(target, reports) => {
                 let ballot = round.ballot();
                 self.start_recovery(ballot, target, reports, fx);
@@ -304,12 +292,8 @@ impl<V: Value> Core<V> {
         }
     }
 
-    pub(super) fn nack(&self, peer: usize, ballot: Ballot, fx: &mut Effects<V>) {
-        self.view.send(peer, Message::Nack { ballot, promised: self.promised() }, fx);
-    }
-
     pub(super) fn on_nack(&mut self, ballot: Ballot, promised: Ballot, fx: &mut Effects<V>) {
-        self.election.note_ballot(promised);
+        self.replica.election.note_ballot(promised);
         let own = match &self.role {
             RoleState::Following | RoleState::PreVoting(_) => None,
             RoleState::Preparing(round) => Some(round.ballot()),
@@ -325,18 +309,18 @@ impl<V: Value> Core<V> {
     /// Ends the campaign or the leadership and waits for others to campaign.
     pub(super) fn give_up(&mut self, fx: &mut Effects<V>) {
         if !matches!(self.role, RoleState::Leading(_)) {
-            self.election.note_failure();
+            self.replica.election.note_failure();
         }
         self.follow(None, fx);
-        self.schedule_election();
+        self.replica.schedule_election();
     }
 
     /// Back to following, from whatever role; the caller says when to campaign next.
     pub(super) fn follow(&mut self, leader: Option<NodeId>, fx: &mut Effects<V>) {
         self.end_transfer(None, fx);
         self.role = RoleState::Following;
-        self.election.set_leader(leader);
-        self.read_index.restart(&mut self.counters);
+        self.replica.election.set_leader(leader);
+        self.replica.read_index.restart(&mut self.replica.counters);
         self.report_role(fx);
     }
 
@@ -354,21 +338,21 @@ impl<V: Value> Core<V> {
         match &self.role {
             RoleState::PreVoting(round) if !round.has_grant_of(peer) => {
                 let ballot = round.ballot();
-                self.view.send(peer, Message::PreVote { ballot, chosen }, fx);
+                self.replica.view.send(peer, Message::PreVote { ballot, chosen }, fx);
             }
             RoleState::Preparing(round)
                 if !round.has_promise_of(peer)
-                    && self.acceptor.promised_durable() >= round.ballot() =>
+                    && self.replica.acceptor.promised_durable() >= round.ballot() =>
             {
                 let (ballot, release) = (round.ballot(), round.release());
-                self.view.send(peer, Message::Prepare { ballot, chosen, release }, fx);
+                self.replica.view.send(peer, Message::Prepare { ballot, chosen, release }, fx);
             }
             RoleState::Recovering(recovery) => {
                 let ballot = recovery.ballot();
-                self.heartbeat_sequence += 1;
-                let sequence = self.heartbeat_sequence;
+                self.replica.heartbeat_sequence += 1;
+                let sequence = self.replica.heartbeat_sequence;
                 let message = Message::Heartbeat { ballot, chosen, sequence, lease_ms: 0 };
-                self.view.send(peer, message, fx);
+                self.replica.view.send(peer, message, fx);
             }
             _ => {}
         }
@@ -384,13 +368,14 @@ impl<V: Value> Core<V> {
         fx: &mut Effects<V>,
     ) {
         assert_eq!(ballot, self.promised(), "a candidate keeps its own promise");
-        let durable = self.acceptor.promised_durable();
+        let durable = self.replica.acceptor.promised_durable();
         assert!(durable >= ballot, "prepares leave once the own promise is durable");
-        for peer in self.view.peer_indices() {
-            self.view.note_answer(peer);
+        for peer in self.replica.view.peer_indices() {
+            self.replica.view.note_answer(peer);
         }
-        self.counters.recovery_learnt_prefix += u64::from(self.chosen() < target);
-        self.role = RoleState::Recovering(Recovery::new(ballot, target, reports, &self.view));
+        self.replica.counters.recovery_learnt_prefix += u64::from(self.chosen() < target);
+        self.role =
+            RoleState::Recovering(Recovery::new(ballot, target, reports, &self.replica.view));
         self.try_finish_recovery(fx);
         if self.is_recovering() {
             // Those who promised must not campaign meanwhile.
@@ -399,22 +384,22 @@ impl<V: Value> Core<V> {
     }
 
     fn recovery_heartbeat(&mut self, ballot: Ballot, fx: &mut Effects<V>) {
-        self.heartbeat_sequence += 1;
-        let (chosen, sequence) = (self.chosen(), self.heartbeat_sequence);
-        for peer in self.view.peer_indices() {
+        self.replica.heartbeat_sequence += 1;
+        let (chosen, sequence) = (self.chosen(), self.replica.heartbeat_sequence);
+        for peer in self.replica.view.peer_indices() {
             let message = Message::Heartbeat { ballot, chosen, sequence, lease_ms: 0 };
-            self.view.send(peer, message, fx);
+            self.replica.view.send(peer, message, fx);
         }
     }
 
     pub(super) fn recovery_tick(&mut self, fx: &mut Effects<V>) {
         let RoleState::Recovering(recovery) = &mut self.role else { return };
-        if !recovery.take_heartbeat(&self.view) {
+        if !recovery.take_heartbeat(&self.replica.view) {
             return;
         }
-        let (ballot, is_stuck) = (recovery.ballot(), recovery.is_stuck(&self.view));
-        self.counters.recovery_stuck += u64::from(is_stuck);
-        if is_stuck || !self.view.has_quorum_contact() || self.is_disk_stalled() {
+        let (ballot, is_stuck) = (recovery.ballot(), recovery.is_stuck(&self.replica.view));
+        self.replica.counters.recovery_stuck += u64::from(is_stuck);
+        if is_stuck || !self.replica.view.has_quorum_contact() || self.replica.is_disk_stalled() {
             return self.give_up(fx);
         }
         self.recovery_heartbeat(ballot, fx);
@@ -425,35 +410,19 @@ impl<V: Value> Core<V> {
     pub(super) fn try_finish_recovery(&mut self, fx: &mut Effects<V>) {
         let RoleState::Recovering(recovery) = &mut self.role else { return };
         let ballot = recovery.ballot();
-        match recovery.needs(&self.acceptor) {
+        match recovery.needs(&self.replica.acceptor) {
             Needs::ChosenPrefix => self.fetch_missing(None, fx),
             Needs::Values => {
-                let fetches = recovery.next_fetches(&self.acceptor, &self.view, &mut self.counters);
+                let fetches = recovery.next_fetches(
+                    &self.replica.acceptor,
+                    &self.replica.view,
+                    &mut self.replica.counters,
+                );
                 for (peer, slot) in fetches {
-                    self.view.send(peer, Message::FetchAccepted { ballot, slot }, fx);
+                    self.replica.view.send(peer, Message::FetchAccepted { ballot, slot }, fx);
                 }
             }
             Needs::Nothing(reports) => self.lead_with(ballot, reports, fx),
-        }
-    }
-
-    pub(super) fn on_fetch_accepted(
-        &mut self,
-        peer: usize,
-        ballot: Ballot,
-        slot: Slot,
-        fx: &mut Effects<V>,
-    ) {
-        if ballot < self.promised() {
-            return self.nack(peer, ballot, fx);
-        }
-        if slot <= self.chosen() {
-            // Chosen since the promise: the candidate may as well learn it.
-            return self.on_fetch(self.view.id_of(peer), slot, slot, fx);
-        }
-        if let Some((accepted, value)) = self.acceptor.accepted_value(slot) {
-            let message = Message::AcceptedValue { ballot, slot, accepted, value };
-            self.view.send(peer, message, fx);
         }
     }
 
@@ -467,19 +436,19 @@ impl<V: Value> Core<V> {
     ) {
         let RoleState::Recovering(recovery) = &mut self.role else { return };
         if recovery.ballot() == ballot {
-            recovery.add_value(slot, accepted, value, self.view.now());
-            self.view.note_answer(peer);
+            recovery.add_value(slot, accepted, value, self.replica.view.now());
+            self.replica.view.note_answer(peer);
             self.try_finish_recovery(fx);
         }
     }
 
     /// Leads: proposes the values of earlier ballots again, and no-ops between them.
     fn lead_with(&mut self, ballot: Ballot, mut reports: Reports<V>, fx: &mut Effects<V>) {
-        let last = self.acceptor.last_accepted().max(reports.last()).unwrap_or(Slot::NONE);
+        let last = self.replica.acceptor.last_accepted().max(reports.last()).unwrap_or(Slot::NONE);
         self.start_leading(ballot, fx);
         while self.proposed() < last {
             let slot = self.next_slot();
-            let value = reports.take_value(slot, self.acceptor.accepted_value(slot));
+            let value = reports.take_value(slot, self.replica.acceptor.accepted_value(slot));
             self.propose_next(value.unwrap_or_else(V::noop), fx);
             let RoleState::Leading(leading) = &mut self.role else { break };
             leading.recovered_through = slot;
@@ -488,10 +457,10 @@ impl<V: Value> Core<V> {
             }
         }
         let proposed = self.proposed();
-        if let Some(truncation) = &mut self.own_truncation {
+        if let Some(truncation) = &mut self.replica.own_truncation {
             truncation.set_own_bound(proposed);
         }
-        self.remove_repaired_truncation(fx);
+        self.replica.remove_repaired_truncation(fx);
         self.stream_to_all(fx);
     }
 
@@ -499,7 +468,7 @@ impl<V: Value> Core<V> {
 
     /// The epoch of the slot after the chosen watermark.
     pub fn epoch(&self) -> Epoch {
-        self.view.membership().epoch
+        self.replica.epoch()
     }
 
     /// Whether it asks for pre-votes: no campaign is under way.
@@ -509,44 +478,38 @@ impl<V: Value> Core<V> {
 
     /// Changes how much this replica is wanted as the leader.
     pub fn set_priority(&mut self, priority: u8) {
-        self.view.set_priority(priority);
-    }
-
-    /// The membership that this value brings if it is chosen in the present epoch. One that was
-    /// proposed in an earlier epoch brings none.
-    pub(super) fn membership_after(&self, value: &V) -> Option<Membership> {
-        value.membership().filter(|next| next.epoch.0 == self.epoch().0 + 1)
+        self.replica.view.set_priority(priority);
     }
 
     /// The slots up to the watermark have led to this membership. What a campaign has collected
     /// was counted by the old one.
     pub(super) fn end_epoch(&mut self, next: Membership, fx: &mut Effects<V>) {
-        self.election.note_ballot(next.ballot_floor());
-        self.view.set_membership(next);
+        self.replica.election.note_ballot(next.ballot_floor());
+        self.replica.view.set_membership(next);
         if !matches!(self.role, RoleState::Following | RoleState::Leading(_)) {
             self.follow(None, fx);
-            self.schedule_election();
+            self.replica.schedule_election();
         }
     }
 
     /// Ends the step in which an epoch has ended: only now may the members' indices change.
     pub(super) fn begin_epoch(&mut self, fx: &mut Effects<V>) {
         let led = matches!(self.role, RoleState::Leading(_));
-        let leads_on = led && self.view.may_lead(self.view.own());
+        let leads_on = led && self.replica.view.may_lead(self.replica.view.own());
         self.send_watermark(fx);
         if leads_on {
             self.end_transfer(None, fx);
-            self.read_index.restart(&mut self.counters);
-            self.election.set_leader(None);
+            self.replica.read_index.restart(&mut self.replica.counters);
+            self.replica.election.set_leader(None);
             self.role = RoleState::Following;
         } else if led {
             self.give_up(fx);
         }
-        let Membership { epoch, members, .. } = self.view.membership().clone();
+        let Membership { epoch, members, .. } = self.replica.view.membership().clone();
         self.newer_members(epoch, members, fx);
         if leads_on {
             // Without pre-votes: the others hear a leader, and would refuse them.
-            self.start_prepare(self.campaign_ballot(), Release::NONE, fx);
+            self.start_prepare(self.replica.campaign_ballot(), Release::NONE, fx);
             self.report_role(fx);
         }
     }
@@ -558,15 +521,15 @@ impl<V: Value> Core<V> {
         members: Vec<NodeId>,
         fx: &mut Effects<V>,
     ) {
-        if !self.view.are_newer(epoch, &members) {
+        if !self.replica.view.are_newer(epoch, &members) {
             return;
         }
         if !matches!(self.role, RoleState::Following) {
             self.give_up(fx);
         }
-        self.view.set_members(epoch, members);
-        self.transfer_backoff = TransferBackoff::new(self.view.member_count());
-        self.catch_up = CatchUp::default();
+        self.replica.view.set_members(epoch, members);
+        self.replica.transfer_backoff = TransferBackoff::new(self.replica.view.member_count());
+        self.replica.catch_up = CatchUp::default();
         self.fetch_missing(None, fx);
     }
 }

@@ -7,15 +7,14 @@
 use loggos_base::{Ballot, NodeId, Slot};
 
 use super::{Core, Leadership, RoleState};
+use crate::Value;
 use crate::acceptor::NoRoom;
-use crate::effect::{Effect, Effects};
+use crate::effect::Effects;
 use crate::election::ROUND_MAX;
 use crate::lease::LeaseHolder;
 use crate::membership::Membership;
-use crate::message::{Message, Release};
 use crate::replication::Replication;
 use crate::transfer::Transfer;
-use crate::{Value, own_disk};
 
 impl<V: Value> Core<V> {
     // ---- the leader proposes ----
@@ -23,9 +22,9 @@ impl<V: Value> Core<V> {
     pub(super) fn start_leading(&mut self, ballot: Ballot, fx: &mut Effects<V>) {
         assert_eq!(ballot, self.promised(), "a leader has promised nobody more");
         let (now, chosen, member_count) =
-            (self.view.now(), self.chosen(), self.view.member_count());
+            (self.replica.view.now(), self.chosen(), self.replica.view.member_count());
         self.role = RoleState::Leading(Leadership {
-            replication: Replication::new(ballot, chosen, &self.view),
+            replication: Replication::new(ballot, chosen, &self.replica.view),
             heartbeat_at: now + self.config().heartbeat_interval,
             recovered_through: chosen,
             is_ending: false,
@@ -34,11 +33,13 @@ impl<V: Value> Core<V> {
             transfer: Transfer::new(now),
             slow_since: None,
         });
-        self.transfer_backoff.note_own_leadership(&self.view, &mut self.counters);
-        self.read_index.restart(&mut self.counters);
-        self.acceptor.restart_disk_full(now);
-        self.election.won(self.id());
-        self.catch_up.cancel();
+        self.replica
+            .transfer_backoff
+            .note_own_leadership(&self.replica.view, &mut self.replica.counters);
+        self.replica.read_index.restart(&mut self.replica.counters);
+        self.replica.acceptor.restart_disk_full(now);
+        self.replica.election.won(self.id());
+        self.replica.catch_up.cancel();
         self.report_role(fx);
         self.heartbeat_all(fx);
     }
@@ -50,8 +51,8 @@ impl<V: Value> Core<V> {
         let RoleState::Leading(leading) = &self.role else { return false };
         !leading.transfer.holds_proposals()
             && !leading.is_ending
-            && leading.replication.has_room(self.chosen(), &self.view)
-            && !self.acceptor.persists().is_backlogged(self.config())
+            && leading.replication.has_room(self.chosen(), &self.replica.view)
+            && !self.replica.acceptor.persists().is_backlogged(self.config())
     }
 
     pub(super) fn propose(&mut self, value: V, fx: &mut Effects<V>) {
@@ -62,20 +63,20 @@ impl<V: Value> Core<V> {
 
     /// Proposes `value` in the next slot; it is sent with the next stream.
     pub(super) fn propose_next(&mut self, value: V, fx: &mut Effects<V>) {
-        let ends_epoch = self.membership_after(&value).is_some();
+        let ends_epoch = self.replica.membership_after(&value).is_some();
         let RoleState::Leading(leading) = &mut self.role else { panic!("only a leader proposes") };
         if ends_epoch {
             leading.is_ending = true;
             leading.lease.release();
         }
-        let (ballot, now) = (leading.replication.ballot(), self.view.now());
-        assert_eq!(ballot, self.acceptor.promised(), "a leader has promised nobody more");
+        let (ballot, now) = (leading.replication.ballot(), self.replica.view.now());
+        assert_eq!(ballot, self.replica.acceptor.promised(), "a leader has promised nobody more");
         let slot = leading.replication.propose(value.clone(), now);
-        self.acceptor.store((slot, ballot), value, (false, Vec::new()), now, fx);
+        self.replica.acceptor.store((slot, ballot), value, (false, Vec::new()), now, fx);
     }
 
     pub(super) fn stream_to_all(&mut self, fx: &mut Effects<V>) {
-        for peer in self.view.peer_indices() {
+        for peer in self.replica.view.peer_indices() {
             self.stream(peer, fx);
         }
     }
@@ -90,17 +91,17 @@ impl<V: Value> Core<V> {
 
     fn stream_at_most(&mut self, count: usize, peer: usize, fx: &mut Effects<V>) {
         let RoleState::Leading(leading) = &mut self.role else { return };
-        let (chosen, counters) = (self.acceptor.chosen(), &mut self.counters);
-        leading.replication.stream(peer, count, chosen, &self.view, counters, fx);
+        let (chosen, counters) = (self.replica.acceptor.chosen(), &mut self.replica.counters);
+        leading.replication.stream(peer, count, chosen, &self.replica.view, counters, fx);
     }
 
     /// While it leads: how many proposed slots the peer has not answered, if it lacks no earlier
     /// one and is free to promise.
     pub fn lag_of(&self, id: NodeId) -> Option<u64> {
         let RoleState::Leading(leading) = &self.role else { return None };
-        let peer = self.view.peer_index(id)?;
-        self.view.peer(peer).fitness().filter(|fitness| !fitness.bound)?;
-        let acked = leading.replication.acked_without_gap(peer, &self.view)?;
+        let peer = self.replica.view.peer_index(id)?;
+        self.replica.view.peer(peer).fitness().filter(|fitness| !fitness.bound)?;
+        let acked = leading.replication.acked_without_gap(peer, &self.replica.view)?;
         Some(acked.distance_to(leading.replication.last()))
     }
 
@@ -109,7 +110,7 @@ impl<V: Value> Core<V> {
     pub(super) fn own_entry_durable(&mut self, slot: Slot, ballot: Ballot, fx: &mut Effects<V>) {
         let RoleState::Leading(leading) = &mut self.role else { return };
         if leading.replication.ballot() == ballot {
-            leading.replication.add_vote(slot, self.view.own());
+            leading.replication.add_vote(slot, self.replica.view.own());
             self.try_choose(fx);
         }
     }
@@ -125,9 +126,9 @@ impl<V: Value> Core<V> {
         if leading.replication.ballot() != ballot {
             return;
         }
-        self.view.note_answer(peer);
-        leading.replication.note_accepted(peer, slot, &self.view);
-        leading.replication.advance(peer, self.view.now());
+        self.replica.view.note_answer(peer);
+        leading.replication.note_accepted(peer, slot, &self.replica.view);
+        leading.replication.advance(peer, self.replica.view.now());
         self.try_choose(fx);
         self.release_chosen();
         self.stream(peer, fx);
@@ -137,7 +138,7 @@ impl<V: Value> Core<V> {
         let RoleState::Leading(leading) = &mut self.role else { return };
         if leading.replication.ballot() == ballot {
             leading.replication.note_rejected(peer, slot);
-            self.view.note_answer(peer);
+            self.replica.view.note_answer(peer);
         }
     }
 
@@ -145,14 +146,14 @@ impl<V: Value> Core<V> {
     fn try_choose(&mut self, fx: &mut Effects<V>) {
         let before = self.chosen();
         while let RoleState::Leading(leading) = &self.role
-            && leading.replication.is_next_chosen(self.chosen(), &self.view)
+            && leading.replication.is_next_chosen(self.chosen(), &self.replica.view)
         {
             self.choose_next(fx);
         }
         let chosen = self.chosen();
         if chosen > before {
             if let RoleState::Leading(leading) = &mut self.role {
-                leading.replication.note_committed(chosen, self.view.now());
+                leading.replication.note_committed(chosen, self.replica.view.now());
             }
             self.after_chosen(fx);
         }
@@ -162,13 +163,17 @@ impl<V: Value> Core<V> {
 
     /// The value held for the slot after the watermark is chosen.
     fn choose_next(&mut self, fx: &mut Effects<V>) {
-        let next = self.acceptor.next_value().and_then(|value| self.membership_after(value));
-        self.acceptor.choose_next(fx);
+        let next = self
+            .replica
+            .acceptor
+            .next_value()
+            .and_then(|value| self.replica.membership_after(value));
+        self.replica.acceptor.choose_next(fx);
         if let Some(next) = next {
             self.end_epoch(next, fx);
         }
         if let RoleState::Leading(leading) = &mut self.role {
-            leading.replication.note_chosen(self.acceptor.chosen());
+            leading.replication.note_chosen(self.replica.acceptor.chosen());
         }
     }
 
@@ -176,37 +181,44 @@ impl<V: Value> Core<V> {
     fn after_chosen(&mut self, fx: &mut Effects<V>) {
         self.release_chosen();
         let chosen = self.chosen();
-        self.catch_up.note_chosen(chosen);
-        self.read_index.release(chosen, fx);
-        self.remove_repaired_truncation(fx);
+        self.replica.catch_up.note_chosen(chosen);
+        self.replica.read_index.release(chosen, fx);
+        self.replica.remove_repaired_truncation(fx);
         self.try_finish_recovery(fx);
     }
 
     fn release_chosen(&mut self) {
         let RoleState::Leading(leading) = &mut self.role else { return };
-        let evicted_count = leading.replication.release_chosen(self.acceptor.chosen(), &self.view);
-        self.counters.evicted_retained += evicted_count;
+        let evicted_count =
+            leading.replication.release_chosen(self.replica.acceptor.chosen(), &self.replica.view);
+        self.replica.counters.evicted_retained += evicted_count;
     }
 
     // ---- the leader's heartbeats ----
 
     pub(super) fn heartbeat_all(&mut self, fx: &mut Effects<V>) {
-        self.heartbeat_sequence += 1;
-        let sequence = self.heartbeat_sequence;
+        self.replica.heartbeat_sequence += 1;
+        let sequence = self.replica.heartbeat_sequence;
         let RoleState::Leading(leading) = &mut self.role else { return };
         let lease_ms = if leading.is_ending || leading.transfer.is_timeout_now_sent() {
             0
         } else {
-            leading.lease.ask(sequence, &self.view)
+            leading.lease.ask(sequence, &self.replica.view)
         };
-        for peer in self.view.peer_indices() {
+        for peer in self.replica.view.peer_indices() {
             self.heartbeat(peer, (sequence, lease_ms), fx);
         }
     }
 
     fn heartbeat(&mut self, peer: usize, asks: (u64, u32), fx: &mut Effects<V>) {
         let RoleState::Leading(leading) = &mut self.role else { return };
-        leading.replication.heartbeat(peer, self.acceptor.chosen(), asks, &self.view, fx);
+        leading.replication.heartbeat(
+            peer,
+            self.replica.acceptor.chosen(),
+            asks,
+            &self.replica.view,
+            fx,
+        );
     }
 
     pub(super) fn on_heartbeat_reply(
@@ -218,16 +230,20 @@ impl<V: Value> Core<V> {
         fx: &mut Effects<V>,
     ) {
         // Had the peer truncated anything, it would have said so with its answer.
-        _ = self.view.truncation_mut(peer).take_if(|truncation| truncation.is_over(sequence));
+        _ = self
+            .replica
+            .view
+            .truncation_mut(peer)
+            .take_if(|truncation| truncation.is_over(sequence));
         match &mut self.role {
             RoleState::Recovering(recovery) if recovery.ballot() == ballot => {
-                self.view.note_answer(peer);
-                self.view.note_chosen(peer, chosen);
+                self.replica.view.note_answer(peer);
+                self.replica.view.note_chosen(peer, chosen);
                 self.fetch_missing(Some(peer), fx);
             }
             RoleState::Leading(leading) if leading.replication.ballot() == ballot => {
                 if granted {
-                    leading.lease.note_granted(peer, sequence, &self.view);
+                    leading.lease.note_granted(peer, sequence, &self.replica.view);
                 }
                 leading.answered[peer] = leading.answered[peer].max(sequence);
                 self.confirm_reads(fx);
@@ -240,9 +256,9 @@ impl<V: Value> Core<V> {
     /// The peer lives, and knows the slots up to `chosen`.
     fn on_peer_progress(&mut self, peer: usize, chosen: Slot, fx: &mut Effects<V>) {
         let RoleState::Leading(leading) = &mut self.role else { return };
-        self.view.note_answer(peer);
-        self.view.note_chosen(peer, chosen);
-        let (now, settled) = (self.view.now(), chosen.min(self.acceptor.chosen()));
+        self.replica.view.note_answer(peer);
+        self.replica.view.note_chosen(peer, chosen);
+        let (now, settled) = (self.replica.view.now(), chosen.min(self.replica.acceptor.chosen()));
         leading.replication.settle(peer, settled, now);
         leading.replication.advance(peer, now);
         let count = if leading.replication.is_blocked(peer) { 1 } else { usize::MAX };
@@ -252,24 +268,25 @@ impl<V: Value> Core<V> {
 
     pub(super) fn leader_tick(&mut self, fx: &mut Effects<V>) {
         let RoleState::Leading(leading) = &mut self.role else { return };
-        if self.view.now() < leading.heartbeat_at {
+        if self.replica.view.now() < leading.heartbeat_at {
             return;
         }
-        leading.heartbeat_at = self.view.now() + self.view.config().heartbeat_interval;
+        leading.heartbeat_at =
+            self.replica.view.now() + self.replica.view.config().heartbeat_interval;
         // A leader that reaches no quorum, or whose disk is stalled, holds up everybody who still
         // hears it.
-        let quorum_lost = !self.view.has_quorum_contact();
-        let is_stalled = self.is_disk_stalled();
+        let quorum_lost = !self.replica.view.has_quorum_contact();
+        let is_stalled = self.replica.is_disk_stalled();
         if quorum_lost || is_stalled {
-            self.counters.stepped_down_quorum_lost += u64::from(quorum_lost);
-            self.counters.stepped_down_disk_stalled += u64::from(is_stalled);
+            self.replica.counters.stepped_down_quorum_lost += u64::from(quorum_lost);
+            self.replica.counters.stepped_down_disk_stalled += u64::from(is_stalled);
             return self.give_up(fx);
         }
         self.transfer_tick(fx);
         self.heartbeat_all(fx);
-        for peer in self.view.peer_indices() {
+        for peer in self.replica.view.peer_indices() {
             if let RoleState::Leading(leading) = &mut self.role {
-                leading.replication.resend(peer, &self.view);
+                leading.replication.resend(peer, &self.replica.view);
             }
             self.stream(peer, fx);
         }
@@ -280,21 +297,21 @@ impl<V: Value> Core<V> {
         let RoleState::Leading(leading) = &mut self.role else { return };
         leading.replication.reconnect(peer);
         // The answer tells how far the peer is, which opens the stream again.
-        self.heartbeat_sequence += 1;
-        self.heartbeat(peer, (self.heartbeat_sequence, 0), fx);
+        self.replica.heartbeat_sequence += 1;
+        self.heartbeat(peer, (self.replica.heartbeat_sequence, 0), fx);
         self.stream(peer, fx);
     }
 
     /// Sends the watermark to those whom no accept will tell it: the pipe has run dry.
     pub(super) fn send_watermark(&mut self, fx: &mut Effects<V>) {
         let RoleState::Leading(leading) = &mut self.role else { return };
-        let chosen = self.acceptor.chosen();
+        let chosen = self.replica.acceptor.chosen();
         if chosen < leading.replication.last() {
             return;
         }
-        for peer in self.view.peer_indices() {
+        for peer in self.replica.view.peer_indices() {
             if leading.replication.lacks_watermark(peer, chosen) {
-                leading.replication.heartbeat(peer, chosen, (0, 0), &self.view, fx);
+                leading.replication.heartbeat(peer, chosen, (0, 0), &self.replica.view, fx);
             }
         }
     }
@@ -310,16 +327,16 @@ impl<V: Value> Core<V> {
         fx: &mut Effects<V>,
     ) {
         if ballot < self.promised() {
-            return self.nack(peer, ballot, fx);
+            return self.replica.nack(peer, ballot, fx);
         }
         if slot == Slot::NONE {
             return;
         }
         self.hear_leader(peer, fx);
-        match self.acceptor.accept(ballot, slot, value, &self.view, fx) {
+        match self.replica.acceptor.accept(ballot, slot, value, &self.replica.view, fx) {
             Ok(()) => {}
-            Err(NoRoom::DiskBehind) => self.counters.rejected_disk_behind += 1,
-            Err(NoRoom::TooFarAhead) => self.counters.rejected_ahead += 1,
+            Err(NoRoom::DiskBehind) => self.replica.counters.rejected_disk_behind += 1,
+            Err(NoRoom::TooFarAhead) => self.replica.counters.rejected_ahead += 1,
         }
     }
 
@@ -332,36 +349,27 @@ impl<V: Value> Core<V> {
         fx: &mut Effects<V>,
     ) {
         if ballot < self.promised() {
-            return self.nack(peer, ballot, fx);
+            return self.replica.nack(peer, ballot, fx);
         }
         self.hear_leader(peer, fx);
-        self.acceptor.raise_promise(ballot, self.view.now(), fx);
+        self.replica.acceptor.raise_promise(ballot, self.replica.view.now(), fx);
         self.on_advertised_chosen(peer, ballot, advertised, fx);
         if sequence != 0 {
-            let (now, chosen) = (self.view.now(), self.chosen());
-            let asked = Release { ballot, sequence };
-            let granted = self.lease_grantor.grant(ballot.node, asked, lease_ms, &self.view);
-            self.report_truncation(peer, sequence, fx);
-            let flags = (self.is_retiring, self.lease_grantor.is_bound_by_restart(now));
-            let fitness = own_disk::fitness(self.acceptor.persists(), &self.view, flags);
-            let priority = self.config().priority;
-            let reply =
-                Message::HeartbeatReply { ballot, sequence, chosen, granted, priority, fitness };
-            self.view.send(peer, reply, fx);
+            self.replica.answer_heartbeat(peer, ballot, (sequence, lease_ms), fx);
         }
     }
 
     /// A leader, or a candidate with a quorum of promises, is alive at a ballot not below ours.
     fn hear_leader(&mut self, peer: usize, fx: &mut Effects<V>) {
-        let (id, now) = (self.view.id_of(peer), self.view.now());
-        self.election.note_leader_heard(now);
-        self.transfer_backoff.note_leader(peer, &self.view);
+        let (id, now) = (self.replica.view.id_of(peer), self.replica.view.now());
+        self.replica.election.note_leader_heard(now);
+        self.replica.transfer_backoff.note_leader(peer, &self.replica.view);
         if self.leader() == Some(id) && matches!(self.role, RoleState::Following) {
-            return self.election.postpone(now);
+            return self.replica.election.postpone(now);
         }
         self.end_transfer(Some(id), fx);
         self.follow(Some(id), fx);
-        self.schedule_election();
+        self.replica.schedule_election();
     }
 
     /// The leader of `ballot` says that every slot up to `chosen` is chosen.
@@ -375,8 +383,8 @@ impl<V: Value> Core<V> {
         if ballot < self.promised() {
             return;
         }
-        self.view.note_chosen(peer, chosen);
-        self.acceptor.note_advertised_chosen(ballot, chosen);
+        self.replica.view.note_chosen(peer, chosen);
+        self.replica.acceptor.note_advertised_chosen(ballot, chosen);
         let before = self.chosen();
         self.choose_advertised(fx);
         if self.chosen() > before {
@@ -388,7 +396,7 @@ impl<V: Value> Core<V> {
     }
 
     fn choose_advertised(&mut self, fx: &mut Effects<V>) {
-        while self.acceptor.is_next_chosen() {
+        while self.replica.acceptor.is_next_chosen() {
             self.choose_next(fx);
         }
     }
@@ -399,14 +407,14 @@ impl<V: Value> Core<V> {
     pub(super) fn fetch_missing(&mut self, prefer: Option<usize>, fx: &mut Effects<V>) {
         // A leader has learnt everything that was chosen before it led.
         if !matches!(self.role, RoleState::Leading(_)) {
-            self.catch_up.start(prefer, &self.acceptor, &self.view, fx);
+            self.replica.catch_up.start(prefer, &self.replica.acceptor, &self.replica.view, fx);
         }
     }
 
     /// The peer does not have the slots that it was asked for: somebody else may.
     pub(super) fn on_slots_trimmed(&mut self, peer: usize, through: Slot, fx: &mut Effects<V>) {
-        self.view.note_trimmed(peer, through);
-        self.catch_up.cancel_of(peer);
+        self.replica.view.note_trimmed(peer, through);
+        self.replica.catch_up.cancel_of(peer);
         self.fetch_missing(None, fx);
     }
 
@@ -419,14 +427,14 @@ impl<V: Value> Core<V> {
     ) {
         let leads = matches!(self.role, RoleState::Leading(_));
         assert!(!leads, "a leader has learnt everything that was chosen before it led");
-        self.acceptor.skip_through(through);
+        self.replica.acceptor.skip_through(through);
         if let Some(next) = membership.filter(|next| next.epoch > self.epoch()) {
             self.end_epoch(next, fx);
         }
-        self.catch_up.cancel();
+        self.replica.catch_up.cancel();
         self.choose_advertised(fx);
         if let RoleState::Recovering(recovery) = &mut self.role {
-            recovery.note_progress(self.view.now());
+            recovery.note_progress(self.replica.view.now());
         }
         self.after_chosen(fx);
         self.fetch_missing(None, fx);
@@ -434,18 +442,9 @@ impl<V: Value> Core<V> {
 
     /// The connection with the peer came or went.
     pub(super) fn repeat_fetch(&mut self, peer: usize, fx: &mut Effects<V>) {
-        if self.catch_up.cancel_of(peer) {
+        if self.replica.catch_up.cancel_of(peer) {
             self.fetch_missing(None, fx);
         }
-    }
-
-    pub(super) fn on_fetch(&self, to: NodeId, first: Slot, last: Slot, fx: &mut Effects<V>) {
-        if first == Slot::NONE || first > last || first > self.chosen() {
-            return;
-        }
-        let bound = Slot(first.0.saturating_add(self.config().fetch_answer_slots_max - 1));
-        let last = last.min(self.chosen()).min(bound);
-        fx.push(Effect::SendChosen { to, first, last });
     }
 
     pub(super) fn on_learn(
@@ -459,14 +458,18 @@ impl<V: Value> Core<V> {
         if slot == Slot::NONE || ballot.round > ROUND_MAX {
             return;
         }
-        self.view.note_chosen(peer, slot);
+        self.replica.view.note_chosen(peer, slot);
         if slot == self.chosen().next() {
-            if !self.catch_up.accepts_value(value.size(), &self.acceptor, self.view.config()) {
+            if !self.replica.catch_up.accepts_value(
+                value.size(),
+                &self.replica.acceptor,
+                self.replica.view.config(),
+            ) {
                 return;
             }
             self.learn_next(slot, ballot, value, fx);
         }
-        self.catch_up.note_answer(peer, &self.acceptor, &self.view, fx);
+        self.replica.catch_up.note_answer(peer, &self.replica.acceptor, &self.replica.view, fx);
         self.fetch_missing(Some(peer), fx);
     }
 
@@ -474,18 +477,18 @@ impl<V: Value> Core<V> {
         if ballot > self.promised() && !matches!(self.role, RoleState::Following) {
             // Somebody leads at a higher ballot: what this replica is about is over.
             self.follow(None, fx);
-            self.schedule_election();
+            self.replica.schedule_election();
         }
-        if self.acceptor.lacks_chosen(slot, ballot, &value) {
+        if self.replica.acceptor.lacks_chosen(slot, ballot, &value) {
             let leads = matches!(self.role, RoleState::Leading(_));
             assert!(!leads, "phase 1 finds every value chosen at a lower ballot");
-            let now = self.view.now();
-            self.acceptor.store((slot, ballot), value, (true, Vec::new()), now, fx);
+            let now = self.replica.view.now();
+            self.replica.acceptor.store((slot, ballot), value, (true, Vec::new()), now, fx);
         }
         self.choose_next(fx);
         self.choose_advertised(fx);
         if let RoleState::Recovering(recovery) = &mut self.role {
-            recovery.note_progress(self.view.now());
+            recovery.note_progress(self.replica.view.now());
         }
         self.after_chosen(fx);
         self.try_choose(fx);

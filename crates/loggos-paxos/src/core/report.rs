@@ -5,16 +5,17 @@ use std::hash::{Hash, Hasher};
 use super::{Core, Leadership, RoleState};
 use crate::Value;
 use crate::fingerprint::StateFingerprint;
+use crate::replica::Replica;
 use crate::status::{CoreStatus, PeerStatus};
 
 /// Hashes what decides the core's answers; see `paxos/fingerprint.rs`.
 pub(super) fn hash<V: Value + Hash, H: Hasher>(core: &Core<V>, hasher: &mut H) {
-    let Core {
+    let Core { role, replica, reported_role: _ } = core;
+    let Replica {
         view,
         rng: _,
         acceptor,
         election,
-        role,
         catch_up,
         heartbeat_sequence: _,
         lease_grantor: _,
@@ -23,9 +24,8 @@ pub(super) fn hash<V: Value + Hash, H: Hasher>(core: &Core<V>, hasher: &mut H) {
         is_retiring: _,
         is_disk_hung: _,
         own_truncation,
-        reported_role: _,
         counters: _,
-    } = core;
+    } = replica;
     if let Some(truncation) = own_truncation {
         truncation.hash_state(hasher);
     }
@@ -77,7 +77,7 @@ impl<V: Hash + Value> StateFingerprint for RoleState<V> {
 }
 
 pub(super) fn status<V: Value>(core: &Core<V>) -> CoreStatus {
-    let peers = core.view.peer_indices().map(|peer| peer_status(core, peer)).collect();
+    let peers = core.replica.view.peer_indices().map(|peer| peer_status(core, peer)).collect();
     CoreStatus {
         role: core.role(),
         leader: core.leader(),
@@ -85,19 +85,19 @@ pub(super) fn status<V: Value>(core: &Core<V>) -> CoreStatus {
         chosen: core.chosen(),
         proposed: core.proposed(),
         truncation: core.truncation(),
-        persists_inflight_count: core.acceptor.persists().count(),
+        persists_inflight_count: core.replica.acceptor.persists().count(),
         peers,
     }
 }
 
 fn peer_status<V: Value>(core: &Core<V>, index: usize) -> PeerStatus {
-    let peer = core.view.peer(index);
+    let peer = core.replica.view.peer(index);
     let acked = match &core.role {
         RoleState::Leading(leading) => Some(leading.replication.acked(index)),
         _ => None,
     };
     PeerStatus {
-        id: core.view.id_of(index),
+        id: core.replica.view.id_of(index),
         last_contact: peer.last_contact(),
         connected: peer.is_connected(),
         chosen: peer.chosen(),

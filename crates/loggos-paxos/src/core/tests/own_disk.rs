@@ -63,12 +63,12 @@ impl Fixture {
     }
 
     fn handicap(&self) -> Duration {
-        own_disk::election_handicap(self.core.acceptor.persists(), &self.core.view)
+        own_disk::election_handicap(self.core.replica.acceptor.persists(), &self.core.replica.view)
     }
 
     fn write_us(&self) -> Option<NonZeroU32> {
-        let persists = self.core.acceptor.persists();
-        own_disk::fitness(persists, &self.core.view, (false, false)).write_us
+        let persists = self.core.replica.acceptor.persists();
+        own_disk::fitness(persists, &self.core.replica.view, (false, false)).write_us
     }
 
     fn overtakes_at(&self) -> Option<u64> {
@@ -154,7 +154,7 @@ fn stays_where_no_disk_is_known_to_be_faster() {
             test.accepted(slot);
             test.step(Input::Tick);
             let (ballot, sequence, chosen) =
-                (test.core.ballot(), test.core.heartbeat_sequence, test.core.chosen());
+                (test.core.ballot(), test.core.replica.heartbeat_sequence, test.core.chosen());
             let (granted, priority) = (false, 0);
             let fitness = Fitness { write_us, ..Fitness::default() };
             for peer in PEERS {

@@ -75,7 +75,8 @@ impl Led {
     fn wait(&mut self, by: Duration) {
         self.now = self.now + by;
         self.step(Input::Tick);
-        let (ballot, sequence, chosen) = (self.ballot, self.core.heartbeat_sequence, Slot::NONE);
+        let (ballot, sequence, chosen) =
+            (self.ballot, self.core.replica.heartbeat_sequence, Slot::NONE);
         let (granted, priority) = (false, 0);
         let fitness = Fitness::default();
         let reply =
