@@ -23,16 +23,15 @@ use super::config::{Config, ConfigError};
 use super::counters::CoreCounters;
 use super::effect::{Effect, Effects, Input, PersistId, Recovered, Role, Truncation};
 use super::election::{PreVoteRound, ROUND_MAX};
-use super::lease::{Granted, LeaseHolder};
+use super::leadership::Leadership;
+use super::lease::Granted;
 use super::message::{AcceptedSlot, Message, Release};
 use super::own_disk;
 use super::promises::{PrepareRound, PromiseReport};
 use super::recovery::Recovery;
 use super::replica::Replica;
-use super::replication::Replication;
 use super::status::CoreStatus;
-use super::transfer::{Transfer, TransferStage};
-use super::transfer_policy::TransferPolicy;
+use super::transfer::TransferStage;
 use super::truncation::{OwnTruncation, PeerTruncation};
 use loggos_base::{Ballot, Instant, NodeId, Slot};
 
@@ -52,21 +51,13 @@ enum RoleState<V> {
     Leading(Leadership<V>),
 }
 
-#[derive(Clone)]
-struct Leadership<V> {
-    replication: Replication<V>,
-    heartbeat_at: Instant,
-    /// The greatest slot of an earlier ballot that was proposed again: nothing chosen by leaders
-    /// before this one lies above.
-    recovered_through: Slot,
-    /// Its last proposal ends the epoch; see `membership`.
-    is_ending: bool,
-    /// By member index: the last heartbeat answered.
-    answered: Vec<u64>,
-    lease: LeaseHolder,
-    transfer: Transfer,
-    /// Since when the own disk is far slower than the accept quorum's.
-    slow_since: Option<Instant>,
+impl<V> RoleState<V> {
+    fn leading(&self) -> Option<&Leadership<V>> {
+        match self {
+            RoleState::Leading(leading) => Some(leading),
+            _ => None,
+        }
+    }
 }
 
 /// One replica's Multi-Paxos state machine. See the module `paxos` for what it guarantees.
@@ -113,7 +104,10 @@ impl<V: Value> Core<V> {
             Input::Read { id, lease } => self.replica.read(id, lease, effects),
             Input::Persisted(id) => self.persisted(id, effects),
             Input::TruncationRecordRemoved => self.replica.truncation_record_removed(),
-            Input::TransferTo(id) => self.transfer_to(id, effects),
+            Input::TransferTo(to) => match &mut self.role {
+                RoleState::Leading(leading) => leading.transfer_to(to, &mut self.replica, effects),
+                _ => effects.push(Effect::TransferEnded { to, taken_over: false }),
+            },
             Input::PermitCampaign { soon } => self.replica.permit_campaign(soon),
             Input::SnapshotInstalled { through, membership } => {
                 self.snapshot_installed(through, membership, effects)
@@ -123,12 +117,7 @@ impl<V: Value> Core<V> {
             Input::PeerDisconnected(id) => self.peer_disconnected(id, effects),
             Input::PeerLost(id) => self.peer_lost(id, effects),
             Input::Tick => self.tick(effects),
-            Input::EndOfTurn => {
-                self.pump_reads(effects);
-                self.start_due_transfer(effects);
-                self.pump_transfer(effects);
-                self.send_watermark(effects);
-            }
+            Input::EndOfTurn => self.end_turn(effects),
         }
         if self.epoch() > epoch {
             self.begin_epoch(effects);
@@ -182,7 +171,12 @@ impl<V: Value> Core<V> {
                 self.replica.view.note_fitness(peer, priority, fitness);
                 self.on_heartbeat_reply(peer, ballot, chosen, (sequence, granted), fx)
             }
-            Message::ReadIndex { id, lease } => self.on_read_index(peer, id, lease, fx),
+            Message::ReadIndex { id, lease } => {
+                // Otherwise the follower will hear of another leader, or ask again.
+                if let RoleState::Leading(leading) = &mut self.role {
+                    leading.on_read_index(peer, id, lease, &mut self.replica, fx);
+                }
+            }
             Message::ReadIndexReply { id, index } => {
                 self.replica.read_index.note_index(id, index);
                 self.replica.read_index.release(self.replica.acceptor.chosen(), fx);
@@ -230,7 +224,9 @@ impl<V: Value> Core<V> {
         self.replica.view.connected(peer);
         self.replica.report_truncation(peer, 0, fx);
         self.repeat_campaign(peer, fx);
-        self.restart_stream(peer, fx);
+        if let RoleState::Leading(leading) = &mut self.role {
+            leading.restart_stream(peer, &mut self.replica, fx);
+        }
         self.repeat_fetch(peer, fx);
     }
 
@@ -249,58 +245,31 @@ impl<V: Value> Core<V> {
     fn tick(&mut self, fx: &mut Effects<V>) {
         self.election_tick(fx);
         self.recovery_tick(fx);
-        self.leader_tick(fx);
+        if let RoleState::Leading(leading) = &mut self.role
+            && leading.tick(&mut self.replica, fx)
+        {
+            self.give_up(fx);
+        }
         let Replica { catch_up, read_index, acceptor, view, counters, .. } = &mut self.replica;
         catch_up.tick(acceptor, view, counters, fx);
         read_index.tick(view, counters, fx);
     }
 
-    // ---- reads ----
-
-    fn on_read_index(&mut self, peer: usize, id: u64, by_lease: bool, fx: &mut Effects<V>) {
-        if !matches!(self.role, RoleState::Leading(_)) {
-            // The follower will hear of another leader, or ask again.
-            return;
-        }
-        if by_lease && let Some(index) = self.lease_index(self.replica.view.now()) {
-            return self.replica.view.send(peer, Message::ReadIndexReply { id, index }, fx);
-        }
-        self.replica.read_index.add_peers(
-            self.replica.view.id_of(peer),
-            id,
-            by_lease,
-            &self.replica.view,
-        );
-    }
-
-    /// Starts the round, or asks the leader, for the reads that wait for one.
-    fn pump_reads(&mut self, fx: &mut Effects<V>) {
-        match &self.role {
-            RoleState::Leading(leading)
-                if !leading.is_ending && self.replica.read_index.wants_round() =>
-            {
-                // What earlier leaders may have chosen lies at or below what was proposed again.
-                let index = self.chosen().max(leading.recovered_through);
-                self.heartbeat_all(fx);
-                self.replica.read_index.start_round(self.replica.heartbeat_sequence, index);
-                self.confirm_reads(fx);
-            }
+    fn end_turn(&mut self, fx: &mut Effects<V>) {
+        let replica = &mut self.replica;
+        match &mut self.role {
+            RoleState::Leading(leading) => leading.end_turn(replica, fx),
             RoleState::Following => {
-                let leader =
-                    self.replica.election.leader().and_then(|id| self.replica.view.peer_index(id));
+                let leader = replica.election.leader().and_then(|id| replica.view.peer_index(id));
                 if let Some(leader) = leader {
-                    self.replica.read_index.ask_leader(leader, &self.replica.view, fx);
+                    replica.read_index.ask_leader(leader, &replica.view, fx);
                 }
             }
             _ => {}
         }
     }
 
-    fn confirm_reads(&mut self, fx: &mut Effects<V>) {
-        let RoleState::Leading(leading) = &self.role else { return };
-        self.replica.read_index.confirm(&leading.answered, &self.replica.view);
-        self.replica.read_index.release(self.replica.acceptor.chosen(), fx);
-    }
+    // ---- reads ----
 
     /// The slot up to which a read at level `lease` that has arrived must be answered, if this
     /// replica may answer it alone: it leads, holds the lease at `now` (read after the arrival),
@@ -309,11 +278,7 @@ impl<V: Value> Core<V> {
     pub fn lease_index(&mut self, now: Instant) -> Option<Slot> {
         self.replica.view.advance_clock(now);
         let RoleState::Leading(leading) = &mut self.role else { return None };
-        leading.lease.want(&self.replica.view);
-        let is_alone = self.replica.view.has_accept_quorum(|_| false);
-        let is_held = is_alone || leading.lease.is_held(self.replica.view.now());
-        let chosen = self.replica.acceptor.chosen();
-        (is_held && !leading.is_ending && chosen >= leading.recovered_through).then_some(chosen)
+        leading.lease_index(&self.replica)
     }
 
     /// Whether another [`Input::Read`] may wait. One that may not fails.
@@ -323,10 +288,7 @@ impl<V: Value> Core<V> {
 
     /// Until when the lease is held, while one is.
     pub fn lease_until(&self) -> Option<Instant> {
-        match &self.role {
-            RoleState::Leading(leading) => leading.lease.held_until(self.replica.view.now()),
-            _ => None,
-        }
+        self.role.leading()?.lease.held_until(self.replica.view.now())
     }
 
     /// The lease that this replica has granted, while it binds it.
@@ -336,139 +298,20 @@ impl<V: Value> Core<V> {
 
     // ---- transfers: the leader; see `transfer` ----
 
-    fn transfer_to(&mut self, id: NodeId, fx: &mut Effects<V>) {
-        let failed = Effect::TransferEnded { to: id, taken_over: false };
-        let RoleState::Leading(leading) = &self.role else { return fx.push(failed) };
-        if id == self.id() {
-            self.end_transfer(None, fx);
-            return fx.push(Effect::TransferEnded { to: id, taken_over: true });
-        }
-        let (peer, target) = (self.replica.view.peer_index(id), leading.transfer.target());
-        if peer.is_some() && peer == target {
-            return;
-        }
-        let is_free = target.is_none();
-        let connected = peer.filter(|peer| self.replica.view.peer(*peer).is_connected());
-        if let Some(peer) = connected.filter(|peer| is_free && self.replica.view.may_lead(*peer)) {
-            return self.start_transfer(peer);
-        }
-        self.replica.counters.transfers_busy += u64::from(!is_free);
-        self.replica.counters.transfers_disconnected += u64::from(is_free);
-        fx.push(failed);
-    }
-
-    fn transfer_policy<'a>(&'a self, leading: &'a Leadership<V>) -> TransferPolicy<'a, V> {
-        TransferPolicy {
-            view: &self.replica.view,
-            persists: self.replica.acceptor.persists(),
-            replication: &leading.replication,
-            backoff: &self.replica.transfer_backoff,
-            backoff_since: leading.transfer.backoff_since(),
-            answered: &leading.answered,
-            slow_since: leading.slow_since,
-            is_retiring: self.replica.is_retiring,
-        }
-    }
-
     /// Whether a replica that is about to stop holds a leadership, or is about to get one, and
     /// another member may yet get that.
     pub fn can_transfer(&self) -> bool {
         match &self.role {
             RoleState::Following | RoleState::PreVoting(_) => false,
             RoleState::Preparing(_) | RoleState::Recovering(_) => true,
-            RoleState::Leading(leading) => {
-                leading.transfer.target().is_some()
-                    || self.transfer_policy(leading).may_find_successor()
-            }
-        }
-    }
-
-    fn start_transfer(&mut self, peer: usize) {
-        if let RoleState::Leading(leading) = &mut self.role {
-            leading.transfer.start(peer, &self.replica.view);
-            self.replica.counters.transfers += 1;
+            RoleState::Leading(leading) => leading.can_transfer(&self.replica),
         }
     }
 
     /// Ends a transfer that is in progress: `by` leads now, or is about to.
     fn end_transfer(&mut self, by: Option<NodeId>, fx: &mut Effects<V>) {
-        let RoleState::Leading(leading) = &mut self.role else { return };
-        if let Some(target) = leading.transfer.end(self.replica.view.now()) {
-            let to = self.replica.view.id_of(target);
-            fx.push(Effect::TransferEnded { to, taken_over: by == Some(to) });
-        }
-    }
-
-    /// Looks at the own disk and at the priorities, once per heartbeat.
-    fn transfer_tick(&mut self, fx: &mut Effects<V>) {
-        let RoleState::Leading(leading) = &self.role else { return };
-        let policy = self.transfer_policy(leading);
-        let is_slow = policy.is_own_disk_slow();
-        let (target, stage) = (leading.transfer.target(), leading.transfer.stage());
-        let preferred = if target.is_none() { policy.preferred() } else { None };
-        let RoleState::Leading(leading) = &mut self.role else { return };
-        leading.slow_since = is_slow.then(|| leading.slow_since.unwrap_or(self.replica.view.now()));
-        if let Some(target) =
-            target.filter(|_| leading.transfer.is_overdue(self.replica.view.now()))
-        {
-            // Appends have waited for it in vain, unless it never came near.
-            if stage != Some(TransferStage::CatchingUp) {
-                self.replica.transfer_backoff.note_failed(
-                    target,
-                    &self.replica.view,
-                    &mut self.replica.counters,
-                );
-            }
-            self.end_transfer(None, fx);
-        } else if let Some(peer) = preferred {
-            self.start_transfer(peer);
-        }
-    }
-
-    /// Starts the transfer that is due because this replica retires, or its disk is full or slow.
-    fn start_due_transfer(&mut self, fx: &mut Effects<V>) {
-        let RoleState::Leading(leading) = &self.role else { return };
-        let is_full = self.replica.acceptor.persists().disk_full_since().is_some();
-        if !self.replica.is_retiring && !is_full && leading.slow_since.is_none() {
-            return;
-        }
-        let policy = self.transfer_policy(leading);
-        let Some(peer) = policy.successor() else { return };
-        let Some(target) = leading.transfer.target() else {
-            self.replica.counters.transferred_disk_full +=
-                u64::from(!self.replica.is_retiring && is_full);
-            self.replica.counters.transferred_disk_slow +=
-                u64::from(!self.replica.is_retiring && !is_full);
-            return self.start_transfer(peer);
-        };
-        // A replica that stops cannot wait for a target when somebody else is ready first.
-        let is_catching_up = leading.transfer.stage() == Some(TransferStage::CatchingUp);
-        if self.replica.is_retiring && is_catching_up && target != peer && policy.is_ready(peer) {
-            self.end_transfer(None, fx);
-            self.start_transfer(peer);
-        }
-    }
-
-    /// Goes from stage to stage as far as it can.
-    fn pump_transfer(&mut self, fx: &mut Effects<V>) {
-        let RoleState::Leading(leading) = &self.role else { return };
-        let Some(target) = leading.transfer.target() else { return };
-        let (policy, chosen) = (self.transfer_policy(leading), self.chosen());
-        let stage = match leading.transfer.stage() {
-            Some(TransferStage::CatchingUp) if !policy.is_ready(target) => return,
-            Some(TransferStage::TimeoutNowSent) | None => return,
-            _ if policy.holds_all(target, chosen) => TransferStage::TimeoutNowSent,
-            Some(TransferStage::Draining) => return,
-            Some(TransferStage::CatchingUp) => TransferStage::Draining,
-        };
-        let RoleState::Leading(leading) = &mut self.role else { return };
-        leading.transfer.enter(stage, &self.replica.view);
-        if stage == TransferStage::TimeoutNowSent {
-            leading.lease.release();
-            let ballot = leading.replication.ballot();
-            let release = Release { ballot, sequence: self.replica.heartbeat_sequence };
-            let slow = leading.slow_since.is_some();
-            self.replica.view.send(target, Message::TimeoutNow { release, chosen, slow }, fx);
+        if let RoleState::Leading(leading) = &mut self.role {
+            leading.end_transfer(by, &self.replica, fx);
         }
     }
 
@@ -522,9 +365,9 @@ impl<V: Value> Core<V> {
         // which it began to lead.
         if let RoleState::Leading(leading) = &self.role
             && !leading.is_ending
-            && promised <= leading.replication.ballot()
+            && promised <= leading.ballot()
         {
-            let (ballot, (_, id, _)) = (leading.replication.ballot(), report);
+            let (ballot, (_, id, _)) = (leading.ballot(), report);
             let through = truncation.bound_at(ballot, leading.replication.last());
             self.replica.view.send(peer, Message::TruncationBound { ballot, id, through }, fx);
         }
@@ -612,10 +455,7 @@ impl<V: Value> Core<V> {
 
     /// The greatest slot proposed, while it leads; the chosen watermark otherwise.
     fn proposed(&self) -> Slot {
-        match &self.role {
-            RoleState::Leading(leading) => leading.replication.last(),
-            _ => self.chosen(),
-        }
+        self.role.leading().map_or(self.chosen(), |leading| leading.replication.last())
     }
 
     /// The slot that the next [`Input::Propose`] gets, while it leads.
@@ -625,10 +465,7 @@ impl<V: Value> Core<V> {
 
     /// The ballot it leads with, or else the one it has promised.
     pub fn ballot(&self) -> Ballot {
-        match &self.role {
-            RoleState::Leading(leading) => leading.replication.ballot(),
-            _ => self.promised(),
-        }
+        self.role.leading().map_or(self.promised(), Leadership::ballot)
     }
 
     /// Whether this replica's promises count. Otherwise it has lost what it may have accepted.
@@ -643,16 +480,12 @@ impl<V: Value> Core<V> {
 
     /// How far the transfer is that is in progress, if one is.
     pub fn transfer_stage(&self) -> Option<TransferStage> {
-        match &self.role {
-            RoleState::Leading(leading) => leading.transfer.stage(),
-            _ => None,
-        }
+        self.role.leading()?.transfer.stage()
     }
 
     /// The member that is to lead next, if a transfer is in progress.
     pub fn transfer_target(&self) -> Option<NodeId> {
-        let RoleState::Leading(leading) = &self.role else { return None };
-        leading.transfer.target().map(|target| self.replica.view.id_of(target))
+        self.role.leading()?.transfer.target().map(|target| self.replica.view.id_of(target))
     }
 
     /// Whether a connection to the member stands, as far as it was told.

@@ -38,6 +38,7 @@ mod catch_up;
 mod core;
 mod election;
 mod group_view;
+mod leadership;
 mod membership;
 mod pending_persists;
 mod promises;

@@ -1,8 +1,8 @@
 //! Phase 2, the leader's side: its proposals, their votes, and the stream to each peer at its own
 //! pace.
 //!
-//! `Core` makes one for each leadership. Guarantee: one value per slot at this ballot; a slot is
-//! chosen when an accept quorum has it on disk, each member counted once.
+//! Each `Leadership` owns one. Guarantee: one value per slot at this ballot; a slot is chosen when
+//! an accept quorum has it on disk, each member counted once.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};

@@ -1,8 +1,8 @@
 //! Leadership transfer: to a member that was named, or to one that could lead better.
 //!
-//! `Core` calls it; whom a leader chooses by itself is in `transfer_policy`. Safety needs nothing
-//! from here: the target campaigns with a ballot of its own, as anybody may at any time. What is
-//! here is for speed, and for nobody to notice:
+//! `Leadership` calls it; whom a leader chooses by itself is in `transfer_policy`. Safety needs
+//! nothing from here: the target campaigns with a ballot of its own, as anybody may at any time.
+//! What is here is for speed, and for nobody to notice:
 //!
 //! 1. *Catching up*: the leader goes on as ever until the target is close behind, and free to lead:
 //!    one that has just started heeds the leases that it may have granted before.

@@ -1,7 +1,7 @@
 //! When a leader transfers its leadership by itself, and to whom.
 //!
-//! `Core` asks it at each heartbeat and at the end of each turn. Guarantee: none is needed for
-//! safety; see `transfer`. What is decided here is decided for speed:
+//! `Leadership` asks it at each heartbeat and at the end of each turn. Guarantee: none is needed
+//! for safety; see `transfer`. What is decided here is decided for speed:
 //!
 //! - *A member of higher priority is ready*, and has not failed lately.
 //! - *This replica is asked to stop* ([`super::Core::retire`]): it transfers at once, to the member

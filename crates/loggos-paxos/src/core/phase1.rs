@@ -298,7 +298,7 @@ impl<V: Value> Core<V> {
             RoleState::Following | RoleState::PreVoting(_) => None,
             RoleState::Preparing(round) => Some(round.ballot()),
             RoleState::Recovering(recovery) => Some(recovery.ballot()),
-            RoleState::Leading(leading) => Some(leading.replication.ballot()),
+            RoleState::Leading(leading) => Some(leading.ballot()),
         };
         if own == Some(ballot) && promised > ballot {
             self.end_transfer(Some(promised.node), fx);
@@ -442,28 +442,6 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// Leads: proposes the values of earlier ballots again, and no-ops between them.
-    fn lead_with(&mut self, ballot: Ballot, mut reports: Reports<V>, fx: &mut Effects<V>) {
-        let last = self.replica.acceptor.last_accepted().max(reports.last()).unwrap_or(Slot::NONE);
-        self.start_leading(ballot, fx);
-        while self.proposed() < last {
-            let slot = self.next_slot();
-            let value = reports.take_value(slot, self.replica.acceptor.accepted_value(slot));
-            self.propose_next(value.unwrap_or_else(V::noop), fx);
-            let RoleState::Leading(leading) = &mut self.role else { break };
-            leading.recovered_through = slot;
-            if leading.is_ending {
-                return self.stream_to_all(fx);
-            }
-        }
-        let proposed = self.proposed();
-        if let Some(truncation) = &mut self.replica.own_truncation {
-            truncation.set_own_bound(proposed);
-        }
-        self.replica.remove_repaired_truncation(fx);
-        self.stream_to_all(fx);
-    }
-
     // ---- from one epoch to the next; see `membership` ----
 
     /// The epoch of the slot after the chosen watermark.
@@ -496,7 +474,9 @@ impl<V: Value> Core<V> {
     pub(super) fn begin_epoch(&mut self, fx: &mut Effects<V>) {
         let led = matches!(self.role, RoleState::Leading(_));
         let leads_on = led && self.replica.view.may_lead(self.replica.view.own());
-        self.send_watermark(fx);
+        if let RoleState::Leading(leading) = &mut self.role {
+            leading.send_watermark(&self.replica, fx);
+        }
         if leads_on {
             self.end_transfer(None, fx);
             self.replica.read_index.restart(&mut self.replica.counters);

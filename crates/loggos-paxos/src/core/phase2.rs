@@ -6,93 +6,53 @@
 
 use loggos_base::{Ballot, NodeId, Slot};
 
-use super::{Core, Leadership, RoleState};
+use super::{Core, RoleState};
 use crate::Value;
 use crate::acceptor::NoRoom;
 use crate::effect::Effects;
 use crate::election::ROUND_MAX;
-use crate::lease::LeaseHolder;
+use crate::leadership::Leadership;
 use crate::membership::Membership;
-use crate::replication::Replication;
-use crate::transfer::Transfer;
+use crate::recovery::Reports;
 
 impl<V: Value> Core<V> {
     // ---- the leader proposes ----
 
+    /// Begins to lead, with the values of earlier ballots that phase 1 has found.
+    pub(super) fn lead_with(&mut self, ballot: Ballot, reports: Reports<V>, fx: &mut Effects<V>) {
+        self.start_leading(ballot, fx);
+        if let RoleState::Leading(leading) = &mut self.role {
+            leading.propose_recovered(reports, &mut self.replica, fx);
+        }
+    }
+
     pub(super) fn start_leading(&mut self, ballot: Ballot, fx: &mut Effects<V>) {
         assert_eq!(ballot, self.promised(), "a leader has promised nobody more");
-        let (now, chosen, member_count) =
-            (self.replica.view.now(), self.chosen(), self.replica.view.member_count());
-        self.role = RoleState::Leading(Leadership {
-            replication: Replication::new(ballot, chosen, &self.replica.view),
-            heartbeat_at: now + self.config().heartbeat_interval,
-            recovered_through: chosen,
-            is_ending: false,
-            answered: vec![0; member_count],
-            lease: LeaseHolder::new(member_count),
-            transfer: Transfer::new(now),
-            slow_since: None,
-        });
-        self.replica
-            .transfer_backoff
-            .note_own_leadership(&self.replica.view, &mut self.replica.counters);
-        self.replica.read_index.restart(&mut self.replica.counters);
-        self.replica.acceptor.restart_disk_full(now);
-        self.replica.election.won(self.id());
-        self.replica.catch_up.cancel();
+        let replica = &mut self.replica;
+        self.role = RoleState::Leading(Leadership::new(ballot, replica));
+        replica.transfer_backoff.note_own_leadership(&replica.view, &mut replica.counters);
+        replica.read_index.restart(&mut replica.counters);
+        replica.acceptor.restart_disk_full(replica.view.now());
+        replica.election.won(replica.view.config().id);
+        replica.catch_up.cancel();
         self.report_role(fx);
-        self.heartbeat_all(fx);
+        if let RoleState::Leading(leading) = &mut self.role {
+            leading.heartbeat_all(&mut self.replica, fx);
+        }
     }
 
     /// Whether a value may be proposed now: it leads, has proposed all values of earlier ballots,
     /// is not about to transfer its leadership or to end its epoch, and has room in its window and
     /// its disk's queue.
     pub fn can_propose(&self) -> bool {
-        let RoleState::Leading(leading) = &self.role else { return false };
-        !leading.transfer.holds_proposals()
-            && !leading.is_ending
-            && leading.replication.has_room(self.chosen(), &self.replica.view)
-            && !self.replica.acceptor.persists().is_backlogged(self.config())
+        self.role.leading().is_some_and(|leading| leading.can_propose(&self.replica))
     }
 
     pub(super) fn propose(&mut self, value: V, fx: &mut Effects<V>) {
         assert!(self.can_propose(), "a value is proposed only while can_propose");
-        self.propose_next(value, fx);
-        self.stream_to_all(fx);
-    }
-
-    /// Proposes `value` in the next slot; it is sent with the next stream.
-    pub(super) fn propose_next(&mut self, value: V, fx: &mut Effects<V>) {
-        let ends_epoch = self.replica.membership_after(&value).is_some();
-        let RoleState::Leading(leading) = &mut self.role else { panic!("only a leader proposes") };
-        if ends_epoch {
-            leading.is_ending = true;
-            leading.lease.release();
+        if let RoleState::Leading(leading) = &mut self.role {
+            leading.propose(value, &mut self.replica, fx);
         }
-        let (ballot, now) = (leading.replication.ballot(), self.replica.view.now());
-        assert_eq!(ballot, self.replica.acceptor.promised(), "a leader has promised nobody more");
-        let slot = leading.replication.propose(value.clone(), now);
-        self.replica.acceptor.store((slot, ballot), value, (false, Vec::new()), now, fx);
-    }
-
-    pub(super) fn stream_to_all(&mut self, fx: &mut Effects<V>) {
-        for peer in self.replica.view.peer_indices() {
-            self.stream(peer, fx);
-        }
-    }
-
-    /// Sends the peer what it has room for.
-    fn stream(&mut self, peer: usize, fx: &mut Effects<V>) {
-        let RoleState::Leading(leading) = &self.role else { return };
-        if !leading.replication.is_blocked(peer) {
-            self.stream_at_most(usize::MAX, peer, fx);
-        }
-    }
-
-    fn stream_at_most(&mut self, count: usize, peer: usize, fx: &mut Effects<V>) {
-        let RoleState::Leading(leading) = &mut self.role else { return };
-        let (chosen, counters) = (self.replica.acceptor.chosen(), &mut self.replica.counters);
-        leading.replication.stream(peer, count, chosen, &self.replica.view, counters, fx);
     }
 
     /// While it leads: how many proposed slots the peer has not answered, if it lacks no earlier
@@ -109,7 +69,7 @@ impl<V: Value> Core<V> {
 
     pub(super) fn own_entry_durable(&mut self, slot: Slot, ballot: Ballot, fx: &mut Effects<V>) {
         let RoleState::Leading(leading) = &mut self.role else { return };
-        if leading.replication.ballot() == ballot {
+        if leading.ballot() == ballot {
             leading.replication.add_vote(slot, self.replica.view.own());
             self.try_choose(fx);
         }
@@ -123,20 +83,22 @@ impl<V: Value> Core<V> {
         fx: &mut Effects<V>,
     ) {
         let RoleState::Leading(leading) = &mut self.role else { return };
-        if leading.replication.ballot() != ballot {
+        if leading.ballot() != ballot {
             return;
         }
         self.replica.view.note_answer(peer);
         leading.replication.note_accepted(peer, slot, &self.replica.view);
         leading.replication.advance(peer, self.replica.view.now());
         self.try_choose(fx);
-        self.release_chosen();
-        self.stream(peer, fx);
+        if let RoleState::Leading(leading) = &mut self.role {
+            leading.release_chosen(&mut self.replica);
+            leading.stream(peer, &mut self.replica, fx);
+        }
     }
 
     pub(super) fn on_accept_rejected(&mut self, peer: usize, ballot: Ballot, slot: Slot) {
         let RoleState::Leading(leading) = &mut self.role else { return };
-        if leading.replication.ballot() == ballot {
+        if leading.ballot() == ballot {
             leading.replication.note_rejected(peer, slot);
             self.replica.view.note_answer(peer);
         }
@@ -179,7 +141,9 @@ impl<V: Value> Core<V> {
 
     /// To be called after the watermark has moved.
     fn after_chosen(&mut self, fx: &mut Effects<V>) {
-        self.release_chosen();
+        if let RoleState::Leading(leading) = &mut self.role {
+            leading.release_chosen(&mut self.replica);
+        }
         let chosen = self.chosen();
         self.replica.catch_up.note_chosen(chosen);
         self.replica.read_index.release(chosen, fx);
@@ -187,39 +151,7 @@ impl<V: Value> Core<V> {
         self.try_finish_recovery(fx);
     }
 
-    fn release_chosen(&mut self) {
-        let RoleState::Leading(leading) = &mut self.role else { return };
-        let evicted_count =
-            leading.replication.release_chosen(self.replica.acceptor.chosen(), &self.replica.view);
-        self.replica.counters.evicted_retained += evicted_count;
-    }
-
     // ---- the leader's heartbeats ----
-
-    pub(super) fn heartbeat_all(&mut self, fx: &mut Effects<V>) {
-        self.replica.heartbeat_sequence += 1;
-        let sequence = self.replica.heartbeat_sequence;
-        let RoleState::Leading(leading) = &mut self.role else { return };
-        let lease_ms = if leading.is_ending || leading.transfer.is_timeout_now_sent() {
-            0
-        } else {
-            leading.lease.ask(sequence, &self.replica.view)
-        };
-        for peer in self.replica.view.peer_indices() {
-            self.heartbeat(peer, (sequence, lease_ms), fx);
-        }
-    }
-
-    fn heartbeat(&mut self, peer: usize, asks: (u64, u32), fx: &mut Effects<V>) {
-        let RoleState::Leading(leading) = &mut self.role else { return };
-        leading.replication.heartbeat(
-            peer,
-            self.replica.acceptor.chosen(),
-            asks,
-            &self.replica.view,
-            fx,
-        );
-    }
 
     pub(super) fn on_heartbeat_reply(
         &mut self,
@@ -241,78 +173,16 @@ impl<V: Value> Core<V> {
                 self.replica.view.note_chosen(peer, chosen);
                 self.fetch_missing(Some(peer), fx);
             }
-            RoleState::Leading(leading) if leading.replication.ballot() == ballot => {
-                if granted {
-                    leading.lease.note_granted(peer, sequence, &self.replica.view);
-                }
-                leading.answered[peer] = leading.answered[peer].max(sequence);
-                self.confirm_reads(fx);
-                self.on_peer_progress(peer, chosen, fx);
+            RoleState::Leading(leading) if leading.ballot() == ballot => {
+                leading.on_heartbeat_reply(
+                    peer,
+                    chosen,
+                    (sequence, granted),
+                    &mut self.replica,
+                    fx,
+                );
             }
             _ => {}
-        }
-    }
-
-    /// The peer lives, and knows the slots up to `chosen`.
-    fn on_peer_progress(&mut self, peer: usize, chosen: Slot, fx: &mut Effects<V>) {
-        let RoleState::Leading(leading) = &mut self.role else { return };
-        self.replica.view.note_answer(peer);
-        self.replica.view.note_chosen(peer, chosen);
-        let (now, settled) = (self.replica.view.now(), chosen.min(self.replica.acceptor.chosen()));
-        leading.replication.settle(peer, settled, now);
-        leading.replication.advance(peer, now);
-        let count = if leading.replication.is_blocked(peer) { 1 } else { usize::MAX };
-        self.release_chosen();
-        self.stream_at_most(count, peer, fx);
-    }
-
-    pub(super) fn leader_tick(&mut self, fx: &mut Effects<V>) {
-        let RoleState::Leading(leading) = &mut self.role else { return };
-        if self.replica.view.now() < leading.heartbeat_at {
-            return;
-        }
-        leading.heartbeat_at =
-            self.replica.view.now() + self.replica.view.config().heartbeat_interval;
-        // A leader that reaches no quorum, or whose disk is stalled, holds up everybody who still
-        // hears it.
-        let quorum_lost = !self.replica.view.has_quorum_contact();
-        let is_stalled = self.replica.is_disk_stalled();
-        if quorum_lost || is_stalled {
-            self.replica.counters.stepped_down_quorum_lost += u64::from(quorum_lost);
-            self.replica.counters.stepped_down_disk_stalled += u64::from(is_stalled);
-            return self.give_up(fx);
-        }
-        self.transfer_tick(fx);
-        self.heartbeat_all(fx);
-        for peer in self.replica.view.peer_indices() {
-            if let RoleState::Leading(leading) = &mut self.role {
-                leading.replication.resend(peer, &self.replica.view);
-            }
-            self.stream(peer, fx);
-        }
-    }
-
-    /// A new connection to the peer stands: what is unanswered may be lost.
-    pub(super) fn restart_stream(&mut self, peer: usize, fx: &mut Effects<V>) {
-        let RoleState::Leading(leading) = &mut self.role else { return };
-        leading.replication.reconnect(peer);
-        // The answer tells how far the peer is, which opens the stream again.
-        self.replica.heartbeat_sequence += 1;
-        self.heartbeat(peer, (self.replica.heartbeat_sequence, 0), fx);
-        self.stream(peer, fx);
-    }
-
-    /// Sends the watermark to those whom no accept will tell it: the pipe has run dry.
-    pub(super) fn send_watermark(&mut self, fx: &mut Effects<V>) {
-        let RoleState::Leading(leading) = &mut self.role else { return };
-        let chosen = self.replica.acceptor.chosen();
-        if chosen < leading.replication.last() {
-            return;
-        }
-        for peer in self.replica.view.peer_indices() {
-            if leading.replication.lacks_watermark(peer, chosen) {
-                leading.replication.heartbeat(peer, chosen, (0, 0), &self.replica.view, fx);
-            }
         }
     }
 

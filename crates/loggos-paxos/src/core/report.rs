@@ -2,7 +2,7 @@
 
 use std::hash::{Hash, Hasher};
 
-use super::{Core, Leadership, RoleState};
+use super::{Core, RoleState};
 use crate::Value;
 use crate::fingerprint::StateFingerprint;
 use crate::replica::Replica;
@@ -58,20 +58,7 @@ impl<V: Hash + Value> StateFingerprint for RoleState<V> {
             RoleState::PreVoting(round) => round.hash(hasher),
             RoleState::Preparing(round) => round.hash_state(hasher),
             RoleState::Recovering(recovery) => recovery.hash_state(hasher),
-            RoleState::Leading(leading) => {
-                let Leadership {
-                    replication,
-                    heartbeat_at: _,
-                    recovered_through: _,
-                    is_ending: _,
-                    answered: _,
-                    lease: _,
-                    transfer,
-                    slow_since: _,
-                } = leading;
-                replication.hash_state(hasher);
-                transfer.hash_state(hasher);
-            }
+            RoleState::Leading(leading) => leading.hash_state(hasher),
         }
     }
 }
@@ -92,10 +79,7 @@ pub(super) fn status<V: Value>(core: &Core<V>) -> CoreStatus {
 
 fn peer_status<V: Value>(core: &Core<V>, index: usize) -> PeerStatus {
     let peer = core.replica.view.peer(index);
-    let acked = match &core.role {
-        RoleState::Leading(leading) => Some(leading.replication.acked(index)),
-        _ => None,
-    };
+    let acked = core.role.leading().map(|leading| leading.replication.acked(index));
     PeerStatus {
         id: core.replica.view.id_of(index),
         last_contact: peer.last_contact(),
