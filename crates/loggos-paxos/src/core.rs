@@ -1,11 +1,10 @@
-//! The replica: it hands each input to the parts that it concerns, and answers questions about
-//! them.
+//! The core: it passes each input to the parts that it concerns, and changes the role.
 //!
-//! `node/` calls [`Core::step`]. `core/phase1.rs` decides who leads (elections, promises, the
-//! values of earlier ballots); `core/phase2.rs` what is chosen (proposals, acceptances, heartbeats,
-//! catching up). Here is what stands beside: reads, transfers, damaged logs. The rules are in types
-//! of their own (`acceptor`, `election`, `recovery`, `replication`, `lease`, `read_index`, …), none
-//! of which changes another.
+//! `node/` calls [`Core::step`]. A core consists of a [`Replica`], the state that it keeps in every
+//! role, and of a [`Candidacy`] or a [`Leadership`] while it campaigns or leads. `core/phase1.rs`
+//! decides who leads (elections, promises, epochs), and `core/phase2.rs` what is chosen (votes,
+//! acceptances, catching up). The rules are in types of their own (`acceptor`, `election`,
+//! `recovery`, `replication`, `lease`, `read_index`, …), none of which changes another.
 //!
 //! Guarantee: every message that promises or accepts something leaves once that is durable.
 
@@ -19,16 +18,16 @@ use std::hash::{Hash, Hasher};
 
 use super::Value;
 use super::acceptor::{Durable, check_recovered};
+use super::candidacy::Candidacy;
 use super::config::{Config, ConfigError};
 use super::counters::CoreCounters;
 use super::effect::{Effect, Effects, Input, PersistId, Recovered, Role, Truncation};
-use super::election::{PreVoteRound, ROUND_MAX};
+use super::election::ROUND_MAX;
 use super::leadership::Leadership;
 use super::lease::Granted;
 use super::message::{AcceptedSlot, Message, Release};
 use super::own_disk;
-use super::promises::{PrepareRound, PromiseReport};
-use super::recovery::Recovery;
+use super::promises::PromiseReport;
 use super::replica::Replica;
 use super::status::CoreStatus;
 use super::transfer::TransferStage;
@@ -41,12 +40,8 @@ use loggos_base::{Ballot, Instant, NodeId, Slot};
 enum RoleState<V> {
     /// Accepts what others propose.
     Following,
-    /// Asks whether a campaign would succeed.
-    PreVoting(PreVoteRound),
-    /// Phase 1: collects promises.
-    Preparing(PrepareRound<V>),
-    /// A quorum has promised; collects the values of earlier ballots.
-    Recovering(Recovery<V>),
+    /// Phase 1: campaigns to lead.
+    Campaigning(Candidacy<V>),
     /// Phase 2: proposes values.
     Leading(Leadership<V>),
 }
@@ -162,7 +157,10 @@ impl<V: Value> Core<V> {
             }
             Message::Promise { ballot, chosen, accepted, truncated } => {
                 let report = PromiseReport { chosen, accepted, has_truncated: truncated };
-                self.on_promise(peer, ballot, report, fx)
+                self.replica.view.note_chosen(peer, chosen);
+                self.as_candidate(fx, |candidacy, replica, fx| {
+                    candidacy.on_promise(peer, ballot, &report, replica, fx)
+                });
             }
             Message::Nack { ballot, promised } => self.on_nack(ballot, promised, fx),
             Message::Accepted { ballot, slot } => self.on_accepted(peer, ballot, slot, fx),
@@ -172,7 +170,7 @@ impl<V: Value> Core<V> {
                 self.on_heartbeat_reply(peer, ballot, chosen, (sequence, granted), fx)
             }
             Message::ReadIndex { id, lease } => {
-                // Otherwise the follower will hear of another leader, or ask again.
+                // Only a leader answers. The follower will hear of another one, or ask again.
                 if let RoleState::Leading(leading) = &mut self.role {
                     leading.on_read_index(peer, id, lease, &mut self.replica, fx);
                 }
@@ -184,7 +182,10 @@ impl<V: Value> Core<V> {
             Message::Fetch { first, last } => self.replica.on_fetch(from, first, last, fx),
             Message::Learn { slot, ballot, value } => self.on_learn(peer, slot, ballot, value, fx),
             Message::AcceptedValue { ballot, slot, accepted, value } => {
-                self.on_accepted_value(peer, ballot, slot, (accepted, value), fx)
+                let accepted = (accepted, value);
+                self.as_candidate(fx, |candidacy, replica, fx| {
+                    candidacy.on_accepted_value(peer, (ballot, slot), accepted, replica, fx)
+                });
             }
             Message::Truncation { ballot, sequence, id, votes } => {
                 self.on_truncation(peer, ballot, (sequence, id, votes), fx)
@@ -206,7 +207,9 @@ impl<V: Value> Core<V> {
     fn persisted(&mut self, id: PersistId, fx: &mut Effects<V>) {
         match self.replica.acceptor.persisted(id, self.replica.view.now()) {
             Durable::Promise(ballot) => {
-                self.own_promise_durable(ballot, fx);
+                self.as_candidate(fx, |candidacy, replica, fx| {
+                    candidacy.own_promise_durable(ballot, replica, fx)
+                });
                 self.replica.acceptor.send_withheld_replies(fx);
             }
             Durable::Entry(slot, ballot) => {
@@ -223,9 +226,10 @@ impl<V: Value> Core<V> {
         let Some(peer) = self.replica.view.peer_index(id) else { return };
         self.replica.view.connected(peer);
         self.replica.report_truncation(peer, 0, fx);
-        self.repeat_campaign(peer, fx);
-        if let RoleState::Leading(leading) = &mut self.role {
-            leading.restart_stream(peer, &mut self.replica, fx);
+        match &mut self.role {
+            RoleState::Following => {}
+            RoleState::Campaigning(candidacy) => candidacy.repeat_to(peer, &mut self.replica, fx),
+            RoleState::Leading(leading) => leading.restart_stream(peer, &mut self.replica, fx),
         }
         self.repeat_fetch(peer, fx);
     }
@@ -244,7 +248,7 @@ impl<V: Value> Core<V> {
 
     fn tick(&mut self, fx: &mut Effects<V>) {
         self.election_tick(fx);
-        self.recovery_tick(fx);
+        self.as_candidate(fx, Candidacy::recovery_tick);
         if let RoleState::Leading(leading) = &mut self.role
             && leading.tick(&mut self.replica, fx)
         {
@@ -265,7 +269,7 @@ impl<V: Value> Core<V> {
                     replica.read_index.ask_leader(leader, &replica.view, fx);
                 }
             }
-            _ => {}
+            RoleState::Campaigning(_) => {}
         }
     }
 
@@ -302,8 +306,8 @@ impl<V: Value> Core<V> {
     /// another member may yet get that.
     pub fn can_transfer(&self) -> bool {
         match &self.role {
-            RoleState::Following | RoleState::PreVoting(_) => false,
-            RoleState::Preparing(_) | RoleState::Recovering(_) => true,
+            RoleState::Following | RoleState::Campaigning(Candidacy::PreVoting(_)) => false,
+            RoleState::Campaigning(_) => true,
             RoleState::Leading(leading) => leading.can_transfer(&self.replica),
         }
     }
@@ -346,8 +350,7 @@ impl<V: Value> Core<V> {
         self.replica.transfer_backoff.note_given_away(peer, slow, &self.replica.view, counters);
         self.replica.lease_grantor.end(now);
         self.follow(None, fx);
-        self.start_prepare(self.replica.campaign_ballot(), release, fx);
-        self.report_role(fx);
+        self.start_prepare(release, fx);
     }
 
     // ---- what was truncated from a peer's log; see `truncation` ----
@@ -411,11 +414,8 @@ impl<V: Value> Core<V> {
         let campaign_at = self.replica.election.campaign_at();
         let role = match &self.role {
             RoleState::Following if !self.replica.view.config().may_campaign => None,
-            RoleState::Following | RoleState::PreVoting(_) => Some(campaign_at),
-            RoleState::Preparing(round) => {
-                Some(round.wait_until().map_or(campaign_at, |until| until.min(campaign_at)))
-            }
-            RoleState::Recovering(recovery) => Some(recovery.heartbeat_at()),
+            RoleState::Following => Some(campaign_at),
+            RoleState::Campaigning(candidacy) => Some(candidacy.deadline(campaign_at)),
             RoleState::Leading(leading) => Some(leading.heartbeat_at),
         };
         let reads = self.replica.read_index.deadline(self.replica.view.config());
@@ -426,16 +426,14 @@ impl<V: Value> Core<V> {
     pub fn role(&self) -> Role {
         match &self.role {
             RoleState::Following => Role::Follower { leader: self.leader() },
-            RoleState::PreVoting(_) | RoleState::Preparing(_) | RoleState::Recovering(_) => {
-                Role::Candidate
-            }
+            RoleState::Campaigning(_) => Role::Candidate,
             RoleState::Leading(_) => Role::Leader,
         }
     }
 
     /// Whether it has a quorum's promises, and lacks values that they report.
     pub fn is_recovering(&self) -> bool {
-        matches!(self.role, RoleState::Recovering(_))
+        matches!(self.role, RoleState::Campaigning(Candidacy::Recovering(_)))
     }
 
     /// The leader it knows; itself while it leads.

@@ -7,7 +7,8 @@
 //! on time, but for reads by lease (`lease`).
 //!
 //! To read the protocol: `quorum`, `acceptor` and `window`; `election`, `promises` and `recovery`
-//! (phase 1); `replication` and `catch_up` (phase 2); `membership`; then `core`, which joins them.
+//! (phase 1); `replication` and `catch_up` (phase 2); `membership`; then the roles (`replica`,
+//! `candidacy`, `leadership`) and `core`, which joins them.
 //!
 //! Sources: Lamport, *Paxos Made Simple* (2001), sections 2.2–3; van Renesse and Altinbuken,
 //! *Paxos Made Moderately Complex* (2015); the pre-vote of Ongaro's thesis, section 9.6.
@@ -34,6 +35,7 @@ mod status;
 
 // The protocol.
 mod acceptor;
+mod candidacy;
 mod catch_up;
 mod core;
 mod election;

@@ -1,7 +1,7 @@
 //! Phase 1a and 1b, the candidate's side: it collects promises.
 //!
-//! `Core` calls it. Guarantee: a member's promise counts once, this replica's own only once it is
-//! durable; and what the promises report is kept whole for `recovery`.
+//! `Candidacy` calls it. Guarantee: a member's promise counts once, this replica's own only once it
+//! is durable; and what the promises report is kept whole for `recovery`.
 
 use std::hash::{Hash, Hasher};
 use std::time::Duration;

@@ -1,7 +1,6 @@
-//! Who leads: elections, phase 1 on both sides, the values of earlier ballots, and new epochs.
+//! Who leads: when to campaign, the answers to other candidates, changes of role, and new epochs.
 //!
-//! A campaign at any time is safe as long as its ballot is above every promise and its own promise
-//! is durable before its prepares leave, so that no ballot is used twice, not even after a crash.
+//! The candidate's own side is in `candidacy`, with the reason why a campaign is safe at any time.
 //! When to campaign is a matter of speed alone.
 
 use std::time::Duration;
@@ -9,13 +8,13 @@ use std::time::Duration;
 use loggos_base::{Ballot, Epoch, NodeId, Slot};
 
 use super::{Core, RoleState};
+use crate::candidacy::{Candidacy, Outcome};
 use crate::catch_up::CatchUp;
 use crate::effect::{Effect, Effects};
-use crate::election::{PreVoteRound, is_far_behind};
+use crate::election::is_far_behind;
 use crate::membership::Membership;
 use crate::message::{Message, Release};
-use crate::promises::{PrepareRound, PromiseReport, Promises};
-use crate::recovery::{Needs, Recovery, Reports};
+use crate::replica::Replica;
 use crate::transfer::TransferBackoff;
 use crate::{Value, own_disk};
 
@@ -26,12 +25,12 @@ impl<V: Value> Core<V> {
         if !self.config().may_campaign {
             return;
         }
-        self.count_promises(fx);
+        self.as_candidate(fx, Candidacy::count_promises);
         match self.role {
-            RoleState::Leading(_) | RoleState::Recovering(_) => return,
+            RoleState::Leading(_) | RoleState::Campaigning(Candidacy::Recovering(_)) => return,
             _ if self.replica.view.now() < self.replica.election.campaign_at() => return,
-            RoleState::Preparing(_) => self.replica.election.note_failure(),
-            RoleState::Following | RoleState::PreVoting(_) => {}
+            RoleState::Campaigning(Candidacy::Preparing(_)) => self.replica.election.note_failure(),
+            RoleState::Following | RoleState::Campaigning(Candidacy::PreVoting(_)) => {}
         }
         let may_lead = self.replica.view.may_lead(self.replica.view.own());
         if !may_lead {
@@ -51,7 +50,9 @@ impl<V: Value> Core<V> {
         if self.replica.lease_grantor.is_bound_against(None, Release::NONE, now) {
             return self.replica.election.campaign_then(self.replica.lease_grantor.bound_until());
         }
-        self.start_pre_vote(0, fx);
+        self.role = RoleState::Campaigning(Candidacy::pre_voting(0, &mut self.replica));
+        self.report_role(fx);
+        self.as_candidate(fx, Candidacy::begin);
     }
 
     /// The connection from the leader broke: a hint that it died.
@@ -70,20 +71,6 @@ impl<V: Value> Core<V> {
     }
 
     // ---- the pre-vote ----
-
-    fn start_pre_vote(&mut self, restarts: u32, fx: &mut Effects<V>) {
-        let ballot = self.replica.campaign_ballot();
-        let round = PreVoteRound::new(ballot, restarts, &self.replica.view);
-        let is_won = round.is_won(&self.replica.view);
-        self.role = RoleState::PreVoting(round);
-        self.replica.election.set_leader(None);
-        self.replica.schedule_election();
-        self.report_role(fx);
-        if is_won {
-            return self.start_prepare(ballot, Release::NONE, fx);
-        }
-        self.replica.ask_for_pre_votes(ballot, fx);
-    }
 
     pub(super) fn on_pre_vote(
         &mut self,
@@ -118,18 +105,21 @@ impl<V: Value> Core<V> {
     /// Whether a leader (or a candidate with a quorum of promises) is alive, itself included.
     fn hears_leader(&self) -> bool {
         match self.role {
-            RoleState::Leading(_) | RoleState::Recovering(_) => true,
-            RoleState::PreVoting(_) | RoleState::Preparing(_) => false,
+            RoleState::Leading(_) | RoleState::Campaigning(Candidacy::Recovering(_)) => true,
+            RoleState::Campaigning(_) => false,
             RoleState::Following => self.replica.election.hears_leader(&self.replica.view),
         }
     }
 
     /// This replica would promise the ballot of a candidate that knows `chosen`. Where that lacks
-    /// much, it leaves this campaign to others (see [`Core::campaign_or_defer`]), and now is the
+    /// much, it leaves this campaign to others (see [`Outcome::Deferred`]), and now is the
     /// time for them: what kept the candidate from promising them something may have ended just
     /// now, as the time for which it is bound after a start does.
     fn campaign_instead_of(&mut self, chosen: Slot) {
-        let waits = matches!(self.role, RoleState::Following | RoleState::PreVoting(_));
+        let waits = matches!(
+            self.role,
+            RoleState::Following | RoleState::Campaigning(Candidacy::PreVoting(_))
+        );
         if waits && is_far_behind(chosen, self.chosen(), &self.replica.view) {
             let interval = self.config().heartbeat_interval;
             let soon = self.replica.rng.between(Duration::ZERO, interval / 2);
@@ -147,65 +137,39 @@ impl<V: Value> Core<V> {
     ) {
         self.replica.view.note_chosen(peer, chosen);
         self.replica.election.note_ballot(promised);
-        if let RoleState::PreVoting(round) = &mut self.role
-            && round.ballot() == ballot
-        {
-            if granted {
-                round.add_grant(peer);
-                if round.is_won(&self.replica.view) {
-                    self.campaign_or_defer(ballot, fx);
-                }
-            } else if let Some(restarts) = round.restarts_above(promised) {
-                self.start_pre_vote(restarts, fx);
-            } else if round.is_lost_by_refusal(peer, &self.replica.view) {
-                self.replica
-                    .election
-                    .retry_pre_vote_soon(&self.replica.view, &mut self.replica.rng);
-            }
-        }
+        self.as_candidate(fx, |candidacy, replica, fx| {
+            candidacy.on_pre_vote_reply(peer, (ballot, granted), promised, replica, fx)
+        });
         self.fetch_missing(Some(peer), fx);
-    }
-
-    /// A candidate that lacks more than what is in flight when a leader dies leaves the first
-    /// campaign to others, once: whoever leads must learn the chosen prefix first, and the cluster
-    /// would wait for it. One that needs a snapshot leaves every campaign to those who have just
-    /// granted it theirs.
-    fn campaign_or_defer(&mut self, ballot: Ballot, fx: &mut Effects<V>) {
-        let known = self
-            .replica
-            .view
-            .peer_indices()
-            .map(|peer| self.replica.view.peer(peer).chosen())
-            .max();
-        let is_far =
-            known.is_some_and(|known| is_far_behind(self.chosen(), known, &self.replica.view));
-        if self.snapshot_source().is_some() || is_far && self.replica.election.defer() {
-            self.follow(None, fx);
-            self.replica.schedule_election();
-        } else {
-            self.start_prepare(ballot, Release::NONE, fx);
-        }
     }
 
     // ---- phase 1a and 1b ----
 
-    pub(super) fn start_prepare(&mut self, ballot: Ballot, release: Release, fx: &mut Effects<V>) {
-        self.replica.counters.elections += 1;
-        let (chosen, has_truncated) = (self.chosen(), self.replica.own_truncation.is_some());
-        self.role = RoleState::Preparing(PrepareRound::new(ballot, chosen, release, has_truncated));
-        self.replica.election.note_campaign(ballot);
-        self.replica.schedule_election();
-        let message = Message::Prepare { ballot, chosen, release };
-        let peers = self.replica.view.peer_indices();
-        let prepares = peers.map(|peer| self.replica.view.outgoing(peer, message.clone()));
-        if ballot > self.promised() {
-            let then = prepares.collect();
-            self.replica.acceptor.promise(ballot, then, self.replica.view.now(), fx);
-        } else if self.replica.acceptor.promised_durable() >= ballot {
-            fx.extend(prepares.map(Effect::Send));
-            self.own_promise_durable(ballot, fx);
+    /// Campaigns without a pre-vote.
+    pub(super) fn start_prepare(&mut self, release: Release, fx: &mut Effects<V>) {
+        let ballot = self.replica.campaign_ballot();
+        self.role =
+            RoleState::Campaigning(Candidacy::preparing(ballot, release, &mut self.replica));
+        self.as_candidate(fx, Candidacy::begin);
+        self.report_role(fx);
+    }
+
+    /// Lets the candidacy take a step, if there is one, and changes the role if that ends it.
+    pub(super) fn as_candidate(
+        &mut self,
+        fx: &mut Effects<V>,
+        step: impl FnOnce(&mut Candidacy<V>, &mut Replica<V>, &mut Effects<V>) -> Outcome<V>,
+    ) {
+        let RoleState::Campaigning(candidacy) = &mut self.role else { return };
+        match step(candidacy, &mut self.replica, fx) {
+            Outcome::Open => {}
+            Outcome::Won(ballot, reports) => self.lead_with(ballot, reports, fx),
+            Outcome::Deferred => {
+                self.follow(None, fx);
+                self.replica.schedule_election();
+            }
+            Outcome::Lost => self.give_up(fx),
         }
-        // Otherwise the last campaign's promise is still pending, and will send its prepares.
     }
 
     pub(super) fn on_prepare(
@@ -246,58 +210,11 @@ impl<V: Value> Core<V> {
         self.fetch_missing(Some(peer), fx);
     }
 
-    pub(super) fn own_promise_durable(&mut self, ballot: Ballot, fx: &mut Effects<V>) {
-        if let RoleState::Preparing(round) = &mut self.role
-            && round.ballot() == ballot
-        {
-            round.add_own_promise(self.replica.view.own());
-            self.count_promises(fx);
-        }
-    }
-
-    pub(super) fn on_promise(
-        &mut self,
-        peer: usize,
-        ballot: Ballot,
-        report: PromiseReport,
-        fx: &mut Effects<V>,
-    ) {
-        self.replica.view.note_chosen(peer, report.chosen);
-        match &mut self.role {
-            RoleState::Preparing(round) if round.ballot() == ballot => {
-                let is_new = round.add_promise(peer, &report);
-                if is_new {
-                    self.count_promises(fx);
-                }
-            }
-            RoleState::Recovering(recovery) if recovery.ballot() == ballot => {
-                recovery.add_promise(peer, &report.accepted);
-                self.replica.view.note_answer(peer);
-            }
-            _ => {}
-        }
-    }
-
-    fn count_promises(&mut self, fx: &mut Effects<V>) {
-        let RoleState::Preparing(round) = &mut self.role else { return };
-        // Well within the time after which those who promised campaign themselves.
-        let wait = self.replica.view.config().election_timeout * 3 / 4;
-        match round.count_promises(wait, &self.replica.view) {
-            Promises::Missing => {}
-            Promises::AwaitOthers(until) => self.replica.election.campaign_not_before(until + wait),
-            Promises::Quorum(target, reports) => {
-                let ballot = round.ballot();
-                self.start_recovery(ballot, target, reports, fx);
-            }
-        }
-    }
-
     pub(super) fn on_nack(&mut self, ballot: Ballot, promised: Ballot, fx: &mut Effects<V>) {
         self.replica.election.note_ballot(promised);
         let own = match &self.role {
-            RoleState::Following | RoleState::PreVoting(_) => None,
-            RoleState::Preparing(round) => Some(round.ballot()),
-            RoleState::Recovering(recovery) => Some(recovery.ballot()),
+            RoleState::Following => None,
+            RoleState::Campaigning(candidacy) => candidacy.ballot(),
             RoleState::Leading(leading) => Some(leading.ballot()),
         };
         if own == Some(ballot) && promised > ballot {
@@ -332,116 +249,6 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// A new connection to the peer stands: what was asked of it before may be lost.
-    pub(super) fn repeat_campaign(&mut self, peer: usize, fx: &mut Effects<V>) {
-        let chosen = self.chosen();
-        match &self.role {
-            RoleState::PreVoting(round) if !round.has_grant_of(peer) => {
-                let ballot = round.ballot();
-                self.replica.view.send(peer, Message::PreVote { ballot, chosen }, fx);
-            }
-            RoleState::Preparing(round)
-                if !round.has_promise_of(peer)
-                    && self.replica.acceptor.promised_durable() >= round.ballot() =>
-            {
-                let (ballot, release) = (round.ballot(), round.release());
-                self.replica.view.send(peer, Message::Prepare { ballot, chosen, release }, fx);
-            }
-            RoleState::Recovering(recovery) => {
-                let ballot = recovery.ballot();
-                self.replica.heartbeat_sequence += 1;
-                let sequence = self.replica.heartbeat_sequence;
-                let message = Message::Heartbeat { ballot, chosen, sequence, lease_ms: 0 };
-                self.replica.view.send(peer, message, fx);
-            }
-            _ => {}
-        }
-    }
-
-    // ---- the values of earlier ballots ----
-
-    fn start_recovery(
-        &mut self,
-        ballot: Ballot,
-        target: Slot,
-        reports: Reports<V>,
-        fx: &mut Effects<V>,
-    ) {
-        assert_eq!(ballot, self.promised(), "a candidate keeps its own promise");
-        let durable = self.replica.acceptor.promised_durable();
-        assert!(durable >= ballot, "prepares leave once the own promise is durable");
-        for peer in self.replica.view.peer_indices() {
-            self.replica.view.note_answer(peer);
-        }
-        self.replica.counters.recovery_learnt_prefix += u64::from(self.chosen() < target);
-        self.role =
-            RoleState::Recovering(Recovery::new(ballot, target, reports, &self.replica.view));
-        self.try_finish_recovery(fx);
-        if self.is_recovering() {
-            // Those who promised must not campaign meanwhile.
-            self.recovery_heartbeat(ballot, fx);
-        }
-    }
-
-    fn recovery_heartbeat(&mut self, ballot: Ballot, fx: &mut Effects<V>) {
-        self.replica.heartbeat_sequence += 1;
-        let (chosen, sequence) = (self.chosen(), self.replica.heartbeat_sequence);
-        for peer in self.replica.view.peer_indices() {
-            let message = Message::Heartbeat { ballot, chosen, sequence, lease_ms: 0 };
-            self.replica.view.send(peer, message, fx);
-        }
-    }
-
-    pub(super) fn recovery_tick(&mut self, fx: &mut Effects<V>) {
-        let RoleState::Recovering(recovery) = &mut self.role else { return };
-        if !recovery.take_heartbeat(&self.replica.view) {
-            return;
-        }
-        let (ballot, is_stuck) = (recovery.ballot(), recovery.is_stuck(&self.replica.view));
-        self.replica.counters.recovery_stuck += u64::from(is_stuck);
-        if is_stuck || !self.replica.view.has_quorum_contact() || self.replica.is_disk_stalled() {
-            return self.give_up(fx);
-        }
-        self.recovery_heartbeat(ballot, fx);
-        self.try_finish_recovery(fx);
-    }
-
-    /// Leads when nothing is missing any more; asks for what is missing otherwise.
-    pub(super) fn try_finish_recovery(&mut self, fx: &mut Effects<V>) {
-        let RoleState::Recovering(recovery) = &mut self.role else { return };
-        let ballot = recovery.ballot();
-        match recovery.needs(&self.replica.acceptor) {
-            Needs::ChosenPrefix => self.fetch_missing(None, fx),
-            Needs::Values => {
-                let fetches = recovery.next_fetches(
-                    &self.replica.acceptor,
-                    &self.replica.view,
-                    &mut self.replica.counters,
-                );
-                for (peer, slot) in fetches {
-                    self.replica.view.send(peer, Message::FetchAccepted { ballot, slot }, fx);
-                }
-            }
-            Needs::Nothing(reports) => self.lead_with(ballot, reports, fx),
-        }
-    }
-
-    pub(super) fn on_accepted_value(
-        &mut self,
-        peer: usize,
-        ballot: Ballot,
-        slot: Slot,
-        (accepted, value): (Ballot, V),
-        fx: &mut Effects<V>,
-    ) {
-        let RoleState::Recovering(recovery) = &mut self.role else { return };
-        if recovery.ballot() == ballot {
-            recovery.add_value(slot, accepted, value, self.replica.view.now());
-            self.replica.view.note_answer(peer);
-            self.try_finish_recovery(fx);
-        }
-    }
-
     // ---- from one epoch to the next; see `membership` ----
 
     /// The epoch of the slot after the chosen watermark.
@@ -451,7 +258,7 @@ impl<V: Value> Core<V> {
 
     /// Whether it asks for pre-votes: no campaign is under way.
     pub fn is_pre_voting(&self) -> bool {
-        matches!(self.role, RoleState::PreVoting(_))
+        matches!(self.role, RoleState::Campaigning(Candidacy::PreVoting(_)))
     }
 
     /// Changes how much this replica is wanted as the leader.
@@ -489,8 +296,7 @@ impl<V: Value> Core<V> {
         self.newer_members(epoch, members, fx);
         if leads_on {
             // Without pre-votes: the others hear a leader, and would refuse them.
-            self.start_prepare(self.replica.campaign_ballot(), Release::NONE, fx);
-            self.report_role(fx);
+            self.start_prepare(Release::NONE, fx);
         }
     }
 

@@ -9,6 +9,7 @@ use loggos_base::{Ballot, NodeId, Slot};
 use super::{Core, RoleState};
 use crate::Value;
 use crate::acceptor::NoRoom;
+use crate::candidacy::Candidacy;
 use crate::effect::Effects;
 use crate::election::ROUND_MAX;
 use crate::leadership::Leadership;
@@ -148,7 +149,7 @@ impl<V: Value> Core<V> {
         self.replica.catch_up.note_chosen(chosen);
         self.replica.read_index.release(chosen, fx);
         self.replica.remove_repaired_truncation(fx);
-        self.try_finish_recovery(fx);
+        self.as_candidate(fx, Candidacy::try_finish_recovery);
     }
 
     // ---- the leader's heartbeats ----
@@ -168,7 +169,9 @@ impl<V: Value> Core<V> {
             .truncation_mut(peer)
             .take_if(|truncation| truncation.is_over(sequence));
         match &mut self.role {
-            RoleState::Recovering(recovery) if recovery.ballot() == ballot => {
+            RoleState::Campaigning(Candidacy::Recovering(recovery))
+                if recovery.ballot() == ballot =>
+            {
                 self.replica.view.note_answer(peer);
                 self.replica.view.note_chosen(peer, chosen);
                 self.fetch_missing(Some(peer), fx);
@@ -303,7 +306,7 @@ impl<V: Value> Core<V> {
         }
         self.replica.catch_up.cancel();
         self.choose_advertised(fx);
-        if let RoleState::Recovering(recovery) = &mut self.role {
+        if let RoleState::Campaigning(Candidacy::Recovering(recovery)) = &mut self.role {
             recovery.note_progress(self.replica.view.now());
         }
         self.after_chosen(fx);
@@ -357,7 +360,7 @@ impl<V: Value> Core<V> {
         }
         self.choose_next(fx);
         self.choose_advertised(fx);
-        if let RoleState::Recovering(recovery) = &mut self.role {
+        if let RoleState::Campaigning(Candidacy::Recovering(recovery)) = &mut self.role {
             recovery.note_progress(self.replica.view.now());
         }
         self.after_chosen(fx);

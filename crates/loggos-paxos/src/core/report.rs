@@ -4,6 +4,7 @@ use std::hash::{Hash, Hasher};
 
 use super::{Core, RoleState};
 use crate::Value;
+use crate::candidacy::Candidacy;
 use crate::fingerprint::StateFingerprint;
 use crate::replica::Replica;
 use crate::status::{CoreStatus, PeerStatus};
@@ -52,12 +53,19 @@ pub(super) fn hash<V: Value + Hash, H: Hasher>(core: &Core<V>, hasher: &mut H) {
 
 impl<V: Hash + Value> StateFingerprint for RoleState<V> {
     fn hash_state<H: Hasher>(&self, hasher: &mut H) {
-        std::mem::discriminant(self).hash(hasher);
+        let stage: isize = match self {
+            RoleState::Following => 0,
+            RoleState::Campaigning(Candidacy::PreVoting(_)) => 1,
+            RoleState::Campaigning(Candidacy::Preparing(_)) => 2,
+            RoleState::Campaigning(Candidacy::Recovering(_)) => 3,
+            RoleState::Leading(_) => 4,
+        };
+        stage.hash(hasher);
         match self {
             RoleState::Following => {}
-            RoleState::PreVoting(round) => round.hash(hasher),
-            RoleState::Preparing(round) => round.hash_state(hasher),
-            RoleState::Recovering(recovery) => recovery.hash_state(hasher),
+            RoleState::Campaigning(Candidacy::PreVoting(round)) => round.hash(hasher),
+            RoleState::Campaigning(Candidacy::Preparing(round)) => round.hash_state(hasher),
+            RoleState::Campaigning(Candidacy::Recovering(recovery)) => recovery.hash_state(hasher),
             RoleState::Leading(leading) => leading.hash_state(hasher),
         }
     }
