@@ -3,5 +3,6 @@
 mod examples;
 mod http;
 mod keys;
+mod parameters;
 mod public_paths;
 mod s2;

@@ -20,7 +20,7 @@ use crate::app::{App, stopped};
 use crate::body::{EVENT_STREAM, session_response};
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::request::read_json;
+use crate::request::{NoQuery, read_json};
 
 /// Who asks whether the gateway is ready does not wait for long.
 const READY_TIME_MAX: Duration = Duration::from_secs(2);
@@ -95,6 +95,7 @@ struct AddBody {
 ))]
 pub(crate) async fn add_node(
     caller: Caller,
+    _: NoQuery,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<ClusterStatus>, ApiError> {
@@ -127,6 +128,7 @@ struct RemoveBody {
 ))]
 pub(crate) async fn remove_node(
     caller: Caller,
+    _: NoQuery,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<ClusterStatus>, ApiError> {

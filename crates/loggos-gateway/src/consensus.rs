@@ -308,6 +308,9 @@ pub(crate) async fn delete(
     if body.value.is_some() || body.value_base64.is_some() {
         return Err(ApiError::bad_request("a deletion has no value; `if_value` is a condition"));
     }
+    if body.prefix.is_some() && (body.if_revision.is_some() || body.if_value.is_some()) {
+        return Err(ApiError::bad_request("a condition needs a `key`, not a `prefix`"));
+    }
     let txn = Txn::of(Delete::new(keys_of(body.key.clone(), body.prefix.clone())?));
     let done = body.apply(open(&caller, query.space.as_deref()).await?, txn).await?;
     let deleted = if let [OpResult::Delete(count, _)] = done.value.results[..] { count } else { 0 };

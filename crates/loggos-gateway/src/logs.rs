@@ -1,7 +1,7 @@
 //! The logs of the cluster: list, create, show, change, delete, trim, fence.
 
 use axum::body::Body;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, StatusCode, Uri};
 use loggos_client::{FenceToken, LogConfig, LogStatus, Position, ReadLevel, Retention};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -9,7 +9,9 @@ use crate::body::{JsonReply, SortedJson};
 use crate::caller::Caller;
 use crate::error::{ApiCode, ApiError};
 use crate::limits::{LOGS_DEFAULT, LOGS_MAX};
-use crate::request::{InPath, InQuery, Level, fence, read_json};
+use crate::request::{
+    InPath, InQuery, Level, NoQuery, fence, read_json, refuse_body, refuse_parameters,
+};
 
 /// A log, as `loggos log list --json` prints it.
 #[derive(Serialize)]
@@ -107,9 +109,16 @@ pub(crate) struct CreateBody {
 ))]
 pub(crate) async fn create(
     caller: Caller,
+    uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Result<(StatusCode, SortedJson<Log>), ApiError> {
+    // This route destroys nothing, so it tolerates other parameters, but not a misplaced setting.
+    let is_setting = |name: &str| {
+        name.starts_with("retention")
+            || ["name", "record_bytes_max", "age_s", "bytes", "records"].contains(&name)
+    };
+    refuse_parameters(&uri, is_setting)?;
     let CreateBody { name, record_bytes_max, retention } = read_json(&headers, body).await?;
     let named = LogConfig::named(&name);
     let config = LogConfig {
@@ -200,6 +209,7 @@ pub(crate) struct ChangeBody {
 pub(crate) async fn change(
     caller: Caller,
     InPath(name): InPath<String>,
+    _: NoQuery,
     headers: HeaderMap,
     body: Body,
 ) -> JsonReply<Log> {
@@ -219,7 +229,11 @@ pub(crate) async fn change(
 pub(crate) async fn delete(
     caller: Caller,
     InPath(name): InPath<String>,
+    _: NoQuery,
+    headers: HeaderMap,
+    body: Body,
 ) -> Result<StatusCode, ApiError> {
+    refuse_body(&headers, body).await?;
     let found = caller.find_log(&name, ReadLevel::ReadIndex).await?;
     // False: somebody else was faster, or a lost answer was asked for again.
     let _ = caller.client().await?.delete_log(loggos_client::LogId(found.log)).await?;
@@ -276,6 +290,7 @@ pub(crate) struct Trimmed {
 pub(crate) async fn trim(
     caller: Caller,
     InPath(name): InPath<String>,
+    _: NoQuery,
     headers: HeaderMap,
     body: Body,
 ) -> JsonReply<Trimmed> {
@@ -320,6 +335,7 @@ pub(crate) struct Fenced {
 pub(crate) async fn raise_fence(
     caller: Caller,
     InPath(name): InPath<String>,
+    _: NoQuery,
     headers: HeaderMap,
     body: Body,
 ) -> JsonReply<Fenced> {

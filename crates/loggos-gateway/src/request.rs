@@ -1,7 +1,9 @@
 //! What a request carries: path, query and body, each refused in the shape of [`ApiError`].
 //!
 //! Guarantee: a field or parameter that is not known is an error. Dropped in silence, a misspelt
-//! condition would let an append pass that it should have stopped.
+//! condition would let an append pass that it should have stopped. Every handler that can destroy
+//! something therefore extracts [`InQuery`] or [`NoQuery`], and reads its body. A handler that has
+//! no parameters and destroys nothing accepts any query, because monitors add cache busters.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -10,7 +12,7 @@ use axum::body::Body;
 use axum::extract::{FromRequestParts, Path, Query};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
 use loggos_client::{FenceToken, ReadLevel};
@@ -42,10 +44,50 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for InQuery<T> {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<InQuery<T>, ApiError> {
+        refuse_preconditions(parts)?;
         match Query::from_request_parts(parts, state).await {
             Ok(Query(value)) => Ok(InQuery(value)),
             Err(error) => Err(ApiError::bad_request(error.body_text())),
         }
+    }
+}
+
+/// Refuses a request that has any parameter behind the `?`.
+pub(crate) struct NoQuery;
+
+impl<S: Send + Sync> FromRequestParts<S> for NoQuery {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<NoQuery, ApiError> {
+        refuse_preconditions(parts)?;
+        refuse_parameters(&parts.uri, |_| true).map(|()| NoQuery)
+    }
+}
+
+/// For a request without query parameters: fails if the query has one that `is_refused`.
+pub(crate) fn refuse_parameters(
+    uri: &Uri,
+    is_refused: impl Fn(&str) -> bool,
+) -> Result<(), ApiError> {
+    let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri)
+        .map_err(|error| ApiError::bad_request(error.body_text()))?;
+    match pairs.iter().find(|(name, _)| is_refused(name)) {
+        None => Ok(()),
+        Some((name, _)) => Err(ApiError::bad_request(format!(
+            "this request takes no query parameters, so `{name}` would have no effect"
+        ))),
+    }
+}
+
+/// Refuses a change that has one of HTTP's own conditions. No resource has an entity tag or a
+/// modification date to check them against.
+fn refuse_preconditions(request: &Parts) -> Result<(), ApiError> {
+    let names = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE];
+    match names.iter().find(|name| request.headers.contains_key(*name)) {
+        Some(name) if !request.method.is_safe() => {
+            Err(ApiError::bad_request(format!("the header `{name}` is not supported")))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -183,6 +225,21 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
     body: Body,
 ) -> Result<T, ApiError> {
     parse_json(&read_body(headers, body, JSON_BYTES_MAX, |_| Ok(())).await?)
+}
+
+/// Refuses a body that says anything. Some clients send `{}` or `null` when they have no body.
+pub(crate) async fn refuse_body(headers: &HeaderMap, body: Body) -> Result<(), ApiError> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct NoFields {}
+
+    let body = read_body(headers, body, JSON_BYTES_MAX, |_| Ok(())).await?;
+    match serde_json::from_slice::<Option<NoFields>>(&body) {
+        Err(error) if !body.trim_ascii().is_empty() => {
+            Err(ApiError::bad_request(format!("this request takes no body: {error}")))
+        }
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]

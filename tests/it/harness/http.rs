@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::Value;
 
-use super::{Cluster, TEST_TIMEOUT, free_ports, wait_for};
+use super::{Cluster, TEST_TIMEOUT, free_ports, secure, wait_for};
 
 /// A reply whose body has not been read.
 pub(crate) struct Head {
@@ -124,6 +124,29 @@ pub(crate) fn start_cluster() -> (Cluster, Vec<String>) {
         wait_until_ready(address);
     }
     (cluster, http)
+}
+
+/// A cluster of one node, with the addresses of its gateways. It takes plain text.
+pub(crate) struct Gateways {
+    pub cluster: Cluster,
+    pub http: String,
+    pub etcd: String,
+}
+
+impl Gateways {
+    /// Starts the node with these additional flags.
+    pub(crate) fn start(flags: &[&str]) -> Gateways {
+        secure::choose(None);
+        let mut cluster = Cluster::formatted(1);
+        let ports = free_ports(2);
+        let [http, etcd] = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
+        cluster.start_node_with(0, &[&["--http", &http, "--etcd", &etcd], flags].concat());
+        wait_until_ready(&http);
+        wait_for("etcd's gateway is ready", || {
+            try_request(&etcd, "GET /health", &[], &[]).ok().filter(|reply| reply.status == 200)
+        });
+        Gateways { cluster, http, etcd }
+    }
 }
 
 pub(crate) fn wait_until_ready(address: &str) {

@@ -3,7 +3,7 @@
 use loggos_client::ReadLevel;
 use loggos_client::kv::{
     self, Delete, Field, KeyRange, KeySpace, LeaseId, Op, OpResult, Put, Range, RangeResult,
-    Relation, Replied, Revision, SortBy, Txn, TxnResult,
+    Rejection, Relation, Replied, Revision, SortBy, Txn, TxnResult,
 };
 
 use super::call::Context;
@@ -28,7 +28,7 @@ pub(super) async fn delete_range(
     at: Context,
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, EtcdError> {
-    Ok(single(&at, delete_of(request).into()).await?.response_delete_range.unwrap_or_default())
+    Ok(single(&at, delete_of(request)?.into()).await?.response_delete_range.unwrap_or_default())
 }
 
 pub(super) async fn txn(at: Context, request: TxnRequest) -> Result<TxnResponse, EtcdError> {
@@ -67,8 +67,15 @@ pub(super) fn keys_of(key: Vec<u8>, range_end: Vec<u8>) -> KeyRange {
     KeyRange { start: key.into(), end: range_end.into() }
 }
 
+/// etcd refuses an empty key even as the start of a range, so that a variable which was never set
+/// cannot select every key. Its clients start at `\0` for that. Only a watch may omit the key.
+fn require_key(key: &[u8]) -> Result<(), EtcdError> {
+    if key.is_empty() { Err(Rejection::EmptyKey.into()) } else { Ok(()) }
+}
+
 fn range_of(request: RangeRequest) -> Result<Range, EtcdError> {
     use SortBy::{CreateRevision, Key, ModRevision, Value, Version};
+    require_key(&request.key)?;
     let targets = [Key, Version, CreateRevision, ModRevision, Value];
     let sort_by =
         targets.get(request.sort_target as usize).filter(|_| (0..=2).contains(&request.sort_order));
@@ -89,6 +96,7 @@ fn range_of(request: RangeRequest) -> Result<Range, EtcdError> {
 
 fn put_of(request: PutRequest) -> Result<Put, EtcdError> {
     let PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease } = request;
+    require_key(&key)?;
     if ignore_value && !value.is_empty() {
         return Err(EtcdError::invalid("etcdserver: value is provided"));
     }
@@ -103,12 +111,14 @@ fn put_of(request: PutRequest) -> Result<Put, EtcdError> {
     })
 }
 
-fn delete_of(request: DeleteRangeRequest) -> Delete {
-    Delete { keys: keys_of(request.key, request.range_end), returns_previous: request.prev_kv }
+fn delete_of(request: DeleteRangeRequest) -> Result<Delete, EtcdError> {
+    require_key(&request.key)?;
+    Ok(Delete { keys: keys_of(request.key, request.range_end), returns_previous: request.prev_kv })
 }
 
 fn compare_of(of: Compare) -> Result<kv::Compare, EtcdError> {
     use Relation::{Equal, Greater, Less, NotEqual};
+    require_key(&of.key)?;
     let unknown = || EtcdError::invalid("a compare has an unknown target or result");
     let relation = *[Equal, Greater, Less, NotEqual].get(of.result as usize).ok_or_else(unknown)?;
     let (number, field): (i64, fn(u64) -> Field) = match of.target {
@@ -135,7 +145,7 @@ fn op_of(op: RequestOp) -> Result<Op, EtcdError> {
     match (op.request_range, op.request_put, op.request_delete_range, op.request_txn) {
         (Some(range), None, None, None) => range_of(range).map(Op::Range),
         (None, Some(put), None, None) => put_of(put).map(Op::Put),
-        (None, None, Some(delete), None) => Ok(Op::Delete(delete_of(delete))),
+        (None, None, Some(delete), None) => delete_of(delete).map(Op::Delete),
         (None, None, None, Some(txn)) => txn_of(txn).map(Op::Txn),
         _ => Err(EtcdError::invalid("an operation is one range, put, deletion or transaction")),
     }

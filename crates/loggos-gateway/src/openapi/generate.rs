@@ -99,7 +99,8 @@ pub(super) fn document() -> Value {
         "summary": "A replicated log over HTTP",
         "description": "Append records, get their positions, and read them back in order. An \
                         append is acknowledged once it is durable on a quorum of the cluster. \
-                        Unknown parameters and fields are errors.",
+                        Unknown parameters and fields are errors, except that an operation which \
+                        has no query parameters and destroys nothing ignores the query.",
         "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
     });
     document["components"]["responses"]["Error"] = json!({

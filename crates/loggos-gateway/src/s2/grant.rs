@@ -4,6 +4,7 @@
 //! it. Operations that change names or settings are in the audit log before they begin.
 
 use axum::extract::FromRequestParts;
+use axum::http::Method;
 use axum::http::request::Parts;
 use s2_api::v1::access::Operation;
 use s2_api::v1::error::ErrorCode;
@@ -17,6 +18,7 @@ use super::record::Input;
 use super::scope::Scope;
 use crate::accounts::Usage;
 use crate::caller::Caller;
+use crate::request::refuse_parameters;
 
 #[derive(Clone, Debug)]
 pub(super) struct Grant {
@@ -30,6 +32,12 @@ impl<S: Send + Sync> FromRequestParts<S> for Grant {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> S2Result<Grant> {
         let caller = Caller::from_request_parts(parts, state).await?;
         caller.charge(Usage::Requests, 1).await;
+        // No change has query parameters, and one that can destroy must not drop a condition.
+        let only_creates = parts.method == Method::POST && !parts.uri.path().ends_with("/records");
+        if !parts.method.is_safe() && !only_creates {
+            refuse_parameters(&parts.uri, |_| true)
+                .map_err(|error| S2Error::new(ErrorCode::BadQuery, error.message))?;
+        }
         Ok(Grant { scope: Scope::of_token(caller.token()), caller })
     }
 }
