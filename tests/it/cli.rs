@@ -5,6 +5,7 @@ mod bad_input;
 mod bench;
 mod commands;
 mod documents;
+mod erasing;
 mod logging;
 mod outputs;
 mod recover;

@@ -11,7 +11,7 @@ use loggos_protocol::{
 
 use crate::{
     AppendError, AppendOptions, Appended, AsRecord, ClientError, ClientOptions, ClusterStatus,
-    ReadOptions, Record, RecordBatch,
+    ReadOptions, Record, RecordBatch, TrimError,
 };
 
 /// A client of one cluster that blocks. Clones share its connection and its runtime, which runs
@@ -146,6 +146,26 @@ impl Client {
         fence: Option<FenceToken>,
     ) -> Result<Position, ClientError> {
         self.runtime.block_on(self.client.trim(before, fence))
+    }
+
+    /// As [`crate::Client::trim_strict`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn trim_strict(
+        &self,
+        before: Position,
+        fence: Option<FenceToken>,
+    ) -> Result<Position, TrimError> {
+        self.runtime.block_on(self.client.trim_strict(before, fence))
+    }
+
+    /// As [`crate::Client::trim_all`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn trim_all(&self, fence: Option<FenceToken>) -> Result<Position, ClientError> {
+        self.runtime.block_on(self.client.trim_all(fence))
     }
 
     /// As [`crate::Client::find_log`].

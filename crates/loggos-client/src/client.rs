@@ -415,17 +415,11 @@ impl Client {
     ///
     /// With a `fence`, only if the log has taken no higher token; it takes this one then.
     ///
+    /// A wrong position can empty the log, so prefer [`Client::trim_strict`] or
+    /// [`Client::trim_all`].
+    ///
     /// # Errors
     /// [`ClientError`]; [`ErrorCode::Fenced`] when the log has taken a higher token.
-    ///
-    /// ```no_run
-    /// # use loggos_client::{Client, ClientError, Position};
-    /// # async fn example(client: Client) -> Result<(), ClientError> {
-    /// let first = client.trim(Position(1_000_000), None).await?;
-    /// println!("the oldest record is at {first}");
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn trim(
         &self,
         before: Position,

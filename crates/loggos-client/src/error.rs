@@ -57,6 +57,22 @@ pub enum ClientError {
     },
 }
 
+/// Why a strict trim, which refuses a position beyond the tail, failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TrimError {
+    /// The position is beyond the log's tail. Nothing was trimmed.
+    #[error("position {before} is beyond the log's tail, which is {tail}")]
+    BeyondTail {
+        /// The position that was asked for.
+        before: Position,
+        /// The position that the next record will get.
+        tail: Position,
+    },
+    /// The cluster did not answer, or refused the trim.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
 /// Why an append failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {

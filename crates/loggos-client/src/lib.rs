@@ -91,7 +91,7 @@ pub use appends::{AppendQueue, AppendReply, AppendRequest, ToSend, Verdict};
 pub use connection::{
     ClientConnection, ConnectionError, INFLIGHT_MAX, Incoming, ReadRequest, SubmitError,
 };
-pub use error::{AppendError, ClientError};
+pub use error::{AppendError, ClientError, TrimError};
 pub use headers::Headers;
 pub use new_record::{AsRecord, NewRecord};
 // What users of the above name.

@@ -1,5 +1,5 @@
 //! What an operator asks of a cluster: how every member is, changes of the members, tokens,
-//! backups.
+//! backups, strict trims.
 //!
 //! Called by the commands and by the gateway. A change takes each step in every group, before the
 //! next step. The leaders remember nothing of a request, and each step says what is to be true. So
@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_protocol::{
-    AccessRequest, Epoch, ErrorCode, GroupId, Incarnation, LogStatus, Member, MemberChange,
-    MemberRole, NodeId, NodeStatus, ReadLevel, Secret, Token,
+    AccessRequest, Epoch, ErrorCode, FenceToken, GroupId, Incarnation, LogStatus, Member,
+    MemberChange, MemberRole, NodeId, NodeStatus, Position, ReadLevel, Secret, Token,
 };
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::client::{Client, bad_answer};
 use crate::cluster_status::{Answers, ClusterStatus, GroupStatus};
-use crate::error::ClientError;
+use crate::error::{ClientError, TrimError};
 use crate::session::{Operation, Reply};
 
 /// A member that has not answered after this long is silent: one that is stopped takes connections
@@ -262,6 +262,47 @@ impl Client {
             (Reply::ChangePending { is_proposed, text }, _) => Ok(Some((is_proposed, text))),
             (other, target) => Err(bad_answer(target, &other)),
         }
+    }
+}
+
+/// Trims that cannot drop a whole log by mistake.
+///
+/// A tail never shrinks and a log's number is never reused. So a position that is within the tail
+/// at one moment is still within it when the trim is applied, and the nodes need not check it.
+impl Client {
+    /// Drops the log's records below `before`, like [`Client::trim`], but refuses a position beyond
+    /// the tail, such as a timestamp or a position in another log.
+    ///
+    /// # Errors
+    /// [`TrimError::BeyondTail`], or the errors of [`Client::trim`].
+    ///
+    /// ```no_run
+    /// # use loggos_client::{Client, Position, TrimError};
+    /// # async fn example(client: Client) -> Result<(), TrimError> {
+    /// let first = client.trim_strict(Position(1_000_000), None).await?;
+    /// println!("the oldest record is at {first}");
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn trim_strict(
+        &self,
+        before: Position,
+        fence: Option<FenceToken>,
+    ) -> Result<Position, TrimError> {
+        let tail = self.tail(ReadLevel::ReadIndex).await?;
+        if before > tail {
+            return Err(TrimError::BeyondTail { before, tail });
+        }
+        Ok(self.trim(before, fence).await?)
+    }
+
+    /// Drops every record that was appended before this call, and returns the log's new first
+    /// position. Records that are appended during the call may be kept.
+    ///
+    /// # Errors
+    /// The errors of [`Client::trim`].
+    pub async fn trim_all(&self, fence: Option<FenceToken>) -> Result<Position, ClientError> {
+        self.trim(self.tail(ReadLevel::ReadIndex).await?, fence).await
     }
 }
 

@@ -176,6 +176,12 @@ struct ChangeBody {
     /// Together with `sequence`, makes the change take effect only once.
     client_id: Option<String>,
     sequence: Option<u64>,
+    /// For a deletion: reject an empty `prefix`, instead of deleting all keys.
+    #[serde(default)]
+    strict: bool,
+    /// For a deletion: delete all keys. An alternative to `key` and `prefix`.
+    #[serde(default)]
+    all: bool,
 }
 
 impl ChangeBody {
@@ -190,7 +196,31 @@ impl ChangeBody {
         )
     }
 
+    fn deletion(&self) -> Result<Txn, ApiError> {
+        if self.value.is_some() || self.value_base64.is_some() {
+            return Err(ApiError::bad_request(
+                "a deletion has no value; `if_value` is a condition",
+            ));
+        }
+        if self.key.is_none() && (self.if_revision.is_some() || self.if_value.is_some()) {
+            return Err(ApiError::bad_request("a condition needs a `key`"));
+        }
+        let keys = match (self.key.clone(), self.prefix.clone(), self.all) {
+            (None, Some(prefix), false) if prefix.is_empty() && self.strict => {
+                return Err(ApiError::bad_request("`prefix` is empty; `all` deletes all keys"));
+            }
+            (Some(key), None, false) => KeyRange::key(key),
+            (None, Some(prefix), false) => KeyRange::prefix(prefix),
+            (None, None, true) => KeyRange::prefix(""),
+            _ => return Err(ApiError::bad_request("give one of `key`, `prefix` and `all`")),
+        };
+        Ok(Txn::of(Delete::new(keys)))
+    }
+
     fn put(&mut self) -> Result<Txn, ApiError> {
+        if self.strict || self.all {
+            return Err(ApiError::bad_request("`strict` and `all` are only for deletions"));
+        }
         let value = bytes_of("value", self.value.take(), self.value_base64.take())?;
         let value =
             value.ok_or_else(|| ApiError::bad_request("give `value`, or `value_base64`"))?;
@@ -289,9 +319,12 @@ pub(crate) struct Deleted {
     consensus: Consensus,
     /// The number of deleted keys.
     deleted: u64,
+    /// Present if `prefix` was empty, so that all keys were deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'static str>,
 }
 
-/// Deletes a key, or all keys with a prefix.
+/// Deletes a key, the keys with a prefix, or all keys.
 #[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/consensus/delete", tag = "keys",
     params(SpaceQuery),
@@ -305,16 +338,12 @@ pub(crate) async fn delete(
     body: Body,
 ) -> JsonReply<Deleted> {
     let body = ChangeBody::read(&caller, &headers, body).await?;
-    if body.value.is_some() || body.value_base64.is_some() {
-        return Err(ApiError::bad_request("a deletion has no value; `if_value` is a condition"));
-    }
-    if body.prefix.is_some() && (body.if_revision.is_some() || body.if_value.is_some()) {
-        return Err(ApiError::bad_request("a condition needs a `key`, not a `prefix`"));
-    }
-    let txn = Txn::of(Delete::new(keys_of(body.key.clone(), body.prefix.clone())?));
+    let txn = body.deletion()?;
+    let warning = (body.prefix.as_deref() == Some(""))
+        .then_some("`prefix` is empty, so all keys were deleted; `strict` refuses such a prefix");
     let done = body.apply(open(&caller, query.space.as_deref()).await?, txn).await?;
     let deleted = if let [OpResult::Delete(count, _)] = done.value.results[..] { count } else { 0 };
-    Ok(SortedJson(Deleted { consensus: done.header.into(), deleted }))
+    Ok(SortedJson(Deleted { consensus: done.header.into(), deleted, warning }))
 }
 
 // ---- reads --------------------------------------------------------------------------------------

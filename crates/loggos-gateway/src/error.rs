@@ -7,7 +7,7 @@
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use loggos_client::kv::{KvError, Rejection, Revision};
-use loggos_client::{AppendError, ClientError, ErrorCode, RefuseReason, SubmitError};
+use loggos_client::{AppendError, ClientError, ErrorCode, RefuseReason, SubmitError, TrimError};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -52,6 +52,7 @@ pub(crate) enum ApiCode {
     CertificateRequired,
     TokenExists,
     NoSuchToken,
+    BeyondTail,
 }
 
 /// The body of every error response.
@@ -69,7 +70,7 @@ struct ErrorDetails<'e> {
     code: ApiCode,
     /// An explanation for people.
     message: &'e str,
-    /// With `tail_moved`: the log's next position.
+    /// With `tail_moved` and `beyond_tail`: the log's next position.
     #[serde(skip_serializing_if = "Option::is_none")]
     tail: Option<u64>,
     /// With `fenced`: the log's current fencing token.
@@ -174,7 +175,7 @@ impl ApiError {
         let error = ErrorDetails {
             code: self.code,
             message: &self.message,
-            tail: current(&[ApiCode::TailMoved]),
+            tail: current(&[ApiCode::TailMoved, ApiCode::BeyondTail]),
             fence: current(&[ApiCode::Fenced]),
             first: current(&[ApiCode::Trimmed, ApiCode::Compacted]),
             mod_revision: current(&[ApiCode::CompareFailed]),
@@ -251,6 +252,19 @@ impl From<AppendError> for ApiError {
             // Its own cause may be a lost answer to something else: no effect is certain here.
             AppendError::Unavailable(why) => ApiError::unavailable(why.to_string()),
             AppendError::OutcomeUnknown { why } => ApiError::outcome_unknown(&why),
+        }
+    }
+}
+
+impl From<TrimError> for ApiError {
+    fn from(error: TrimError) -> ApiError {
+        let message = error.to_string();
+        match error {
+            TrimError::Client(error) => error.into(),
+            TrimError::BeyondTail { tail, .. } => {
+                ApiError::new(StatusCode::PRECONDITION_FAILED, ApiCode::BeyondTail, message)
+                    .with_current(tail.0)
+            }
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, Uri};
-use loggos_client::{FenceToken, LogConfig, LogStatus, Position, ReadLevel, Retention};
+use loggos_client::{Client, FenceToken, LogConfig, LogStatus, Position, ReadLevel, Retention};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::body::{JsonReply, SortedJson};
@@ -266,11 +266,17 @@ pub(crate) async fn tail(
 #[serde(deny_unknown_fields)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TrimBody {
-    /// The first position to keep.
-    before: u64,
+    /// The first position to keep. Required unless `all` is true.
+    before: Option<u64>,
     #[serde(default, deserialize_with = "fence")]
     #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     fence: Option<FenceToken>,
+    /// Fail with 412 `beyond_tail` if `before` is beyond the tail, instead of dropping all records.
+    #[serde(default)]
+    strict: bool,
+    /// Drop all records. Cannot be combined with `before`.
+    #[serde(default)]
+    all: bool,
 }
 
 #[derive(Serialize)]
@@ -278,9 +284,14 @@ pub(crate) struct TrimBody {
 pub(crate) struct Trimmed {
     /// The position of the oldest retained record.
     first: u64,
+    /// Present if `before` was beyond the tail, so that all records were dropped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
-/// Drops the records below a position. The request is safe to repeat.
+/// Drops the records below a position, or all records.
+///
+/// A request with a position up to the tail is safe to repeat.
 #[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/logs/{name}/trim", tag = "logs",
     params(crate::openapi::LogName),
@@ -294,11 +305,28 @@ pub(crate) async fn trim(
     headers: HeaderMap,
     body: Body,
 ) -> JsonReply<Trimmed> {
-    let TrimBody { before, fence } = read_json(&headers, body).await?;
-    let trimmed =
-        caller.with_log(&name, |log| async move { log.trim(Position(before), fence).await }).await;
-    match trimmed {
-        Ok(first) => Ok(SortedJson(Trimmed { first: first.0 })),
+    let TrimBody { before, fence, strict, all } = read_json(&headers, body).await?;
+    if before.is_some() == all {
+        return Err(ApiError::bad_request("give either `before` or `\"all\": true`"));
+    }
+    let before = before.map(Position);
+    let trim = |log: Client| async move {
+        match before {
+            None => Ok(log.trim_all(fence).await?),
+            Some(before) if strict => log.trim_strict(before, fence).await,
+            Some(before) => Ok(log.trim(before, fence).await?),
+        }
+    };
+    match caller.with_log(&name, trim).await {
+        Ok(first) => {
+            let warning = before.filter(|before| *before > first).map(|before| {
+                format!(
+                    "position {before} is beyond the tail, so all records were dropped; \
+                     `strict` refuses such a position"
+                )
+            });
+            Ok(SortedJson(Trimmed { first: first.0, warning }))
+        }
         // The client library does not hand on the token that stood in the way.
         Err(error) if error.code == ApiCode::Fenced => {
             let now = caller.find_log(&name, ReadLevel::ReadIndex).await;

@@ -366,12 +366,16 @@ pub(crate) struct FenceArgs {
     pub json: bool,
 }
 
-const TRIM_EXAMPLES: &str = "Example:
-  loggos trim --log orders --before 1000000 --target 127.0.0.1:7400
+const TRIM_EXAMPLES: &str = "Examples:
+  loggos trim --log orders --before 1000000 --strict --target 127.0.0.1:7400
+  loggos trim --log orders --all --target 127.0.0.1:7400
 
-Prints the position of the oldest record that is kept: --before, or the tail if that is lower, or
-more if the log was trimmed further already. Repeating it is safe. Exit 3 when the log was
-certainly not trimmed, 4 when that is unknown.";
+Prints the position of the oldest record that is kept: --before, or more if the log was trimmed
+further already. Repeating a strict trim is safe. Exit 3 when the log was certainly not trimmed, 4
+when that is unknown.
+
+Without --strict, a position beyond the tail drops all records. The command then asks first at a
+terminal, and otherwise prints a warning.";
 
 /// The flags of `loggos trim`.
 #[derive(Debug, Args)]
@@ -384,8 +388,14 @@ pub(crate) struct TrimArgs {
     #[command(flatten)]
     pub log: LogNameArgs,
     /// The first position to keep
-    #[arg(long, value_name = "P")]
-    pub before: u64,
+    #[arg(long, value_name = "P", required_unless_present = "all")]
+    pub before: Option<u64>,
+    /// Exit 3 if --before is beyond the tail, instead of dropping all records
+    #[arg(long)]
+    pub strict: bool,
+    /// Drop all records, without asking
+    #[arg(long, conflicts_with = "before")]
+    pub all: bool,
     /// Show this fencing token, as `loggos append` does; exit 3 when the log has taken a higher one
     #[arg(long, value_name = "TOKEN", value_parser = clap::value_parser!(u64).range(1..))]
     pub fence: Option<u64>,

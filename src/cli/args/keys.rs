@@ -16,7 +16,8 @@ pub(super) const KV_EXAMPLES: &str = "Examples:
   loggos kv put config/colour blue --target 127.0.0.1:7400
   loggos kv get config/ --prefix --target 127.0.0.1:7400
   loggos kv txn --if 'value(config/colour)=blue' --then 'put config/colour green' --target …
-  loggos kv watch config/ --prefix --target 127.0.0.1:7400";
+  loggos kv watch config/ --prefix --target 127.0.0.1:7400
+  loggos kv del config/ --prefix --strict --target 127.0.0.1:7400";
 
 /// Which key space of which cluster.
 #[derive(Debug, Args)]
@@ -43,6 +44,30 @@ impl KeysArgs {
     pub(crate) fn range(&self) -> KeyRange {
         let key = self.key.clone().into_vec();
         if self.prefix { KeyRange::prefix(key) } else { KeyRange::key(key) }
+    }
+}
+
+/// The keys that `loggos kv del` deletes.
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    /// The key, or with --prefix the beginning of keys
+    #[arg(required_unless_present = "all")]
+    key: Option<OsString>,
+    /// All keys that begin with KEY. If KEY is empty, ask first at a terminal, and otherwise warn
+    #[arg(long)]
+    prefix: bool,
+    /// Exit 3 if the prefix is empty, instead of deleting all keys
+    #[arg(long)]
+    pub strict: bool,
+    /// Delete all keys of the key space, without asking
+    #[arg(long, conflicts_with_all = ["key", "prefix"])]
+    all: bool,
+}
+
+impl DeleteArgs {
+    /// The selected keys, or `None` for `--all`.
+    pub(crate) fn range(&self) -> Option<KeyRange> {
+        Some(KeysArgs { key: self.key.clone()?, prefix: self.prefix }.range())
     }
 }
 
@@ -84,7 +109,7 @@ pub(crate) enum KvCommand {
     Del {
         /// Which keys to delete.
         #[command(flatten)]
-        keys: KeysArgs,
+        keys: DeleteArgs,
         /// Where the keys are.
         #[command(flatten)]
         at: SpaceArgs,

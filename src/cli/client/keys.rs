@@ -12,6 +12,7 @@ use loggos_gateway::{SnapshotLine, key_json};
 use loggos_protocol::kv::VALUE_BYTES_MAX;
 use serde_json::json;
 
+use super::confirm;
 use super::targets::with_key_space;
 use crate::cli::args::{KvCommand, SpaceArgs};
 use crate::cli::error::CliError;
@@ -67,8 +68,15 @@ async fn run_in(
             }
             done("the key is put", space.txn(Txn::of(put)).await?.header.revision.0)
         }
-        KvCommand::Del { keys, .. } => {
-            done("the keys are deleted", space.delete(keys.range()).await?)
+        KvCommand::Del { keys, at } => {
+            let deleted = match keys.range() {
+                None => space.delete_all().await?,
+                Some(range) if range == KeyRange::prefix("") => {
+                    delete_by_empty_prefix(space, &at.space, keys.strict).await?
+                }
+                Some(range) => space.delete(range).await?,
+            };
+            done("the keys are deleted", deleted)
         }
         KvCommand::Compact { revision, .. } => {
             let to = revision.map_or(space.status().await?.header.revision, Revision);
@@ -103,6 +111,27 @@ async fn run_in(
             configure(space, quota_bytes, history, output).await
         }
     }
+}
+
+/// An empty prefix is often a variable that was never set, but scripts also use it on purpose.
+async fn delete_by_empty_prefix(
+    space: &KeySpace,
+    name: &str,
+    is_strict: bool,
+) -> Result<u64, CliError> {
+    if is_strict {
+        return Err(CliError::failed("the prefix is empty; use --all to delete all keys"));
+    }
+    if confirm::is_interactive() {
+        confirm::ask(&format!("the prefix is empty. Delete all keys of the key space {name:?}?"))?;
+        return Ok(space.delete_all().await?);
+    }
+    let deleted = space.delete_all().await?;
+    note!(
+        "loggos: warning: the prefix is empty, so all keys of the key space {name:?} were deleted; \
+         use --all if you mean that, or --strict to refuse it"
+    );
+    Ok(deleted)
 }
 
 fn read_value() -> Result<Vec<u8>, CliError> {

@@ -2,12 +2,15 @@
 
 use loggos_base::{FenceToken, LogId, Position};
 use loggos_client::blocking::Client;
-use loggos_client::{ClientError, LogConfig, LogStatus, ReadLevel, ReadOptions, Retention};
+use loggos_client::{
+    ClientError, LogConfig, LogStatus, ReadLevel, ReadOptions, Retention, TrimError,
+};
 use loggos_loadgen::report::bytes;
 use serde_json::{Value, json};
 use time::UtcDateTime;
 
 use super::append::describe;
+use super::confirm;
 use super::targets::{connect, connect_to_stay, find_log, select_log};
 use crate::cli::args::{FenceArgs, LogArgs, LogCommand, TrimArgs};
 use crate::cli::error::CliError;
@@ -17,8 +20,11 @@ use crate::cli::output::Output;
 pub(crate) fn trim(args: &TrimArgs) -> Result<(), CliError> {
     let mut output = Output::stdout();
     let client = select_log(connect(&args.target)?, &args.log)?;
-    let trimmed = client.trim(Position(args.before), args.fence.map(FenceToken));
-    let first = trimmed.map_err(|error| CliError::operation(&error))?;
+    let fence = args.fence.map(FenceToken);
+    let first = match args.before.map(Position) {
+        None => client.trim_all(fence).map_err(|error| CliError::operation(&error))?,
+        Some(before) => trim_before(&client, before, args)?,
+    };
     output.set_effect(format!("the log keeps its records from position {first} on"));
     if args.json {
         let name = &args.log.name;
@@ -27,6 +33,35 @@ pub(crate) fn trim(args: &TrimArgs) -> Result<(), CliError> {
         output.line(&first.to_string())?;
     }
     output.flush()
+}
+
+/// A position beyond the tail is often a mistake, but scripts also use one to empty a log.
+fn trim_before(client: &Client, before: Position, args: &TrimArgs) -> Result<Position, CliError> {
+    let (name, fence) = (&args.log.name, args.fence.map(FenceToken));
+    let trim = |before| client.trim(before, fence).map_err(|error| CliError::operation(&error));
+    if !args.strict && !confirm::is_interactive() {
+        let first = trim(before)?;
+        if first < before {
+            note!(
+                "loggos: warning: position {before} is beyond the tail, which is {first}, so all \
+                 records of the log {name:?} were dropped; use --all if you mean that, or --strict \
+                 to refuse it"
+            );
+        }
+        return Ok(first);
+    }
+    match client.trim_strict(before, fence) {
+        Ok(first) => Ok(first),
+        Err(TrimError::Client(error)) => Err(CliError::operation(&error)),
+        Err(error) if args.strict => {
+            Err(CliError::failed(format!("{error}; use --all to drop all records")))
+        }
+        Err(error @ TrimError::BeyondTail { tail, .. }) => {
+            confirm::ask(&format!("{error}. Drop all records of the log {name:?}?"))?;
+            // Records that were appended while the question was open are kept.
+            trim(tail)
+        }
+    }
 }
 
 /// Creates, lists, shows, changes, deletes or fences logs.

@@ -87,6 +87,8 @@ impl KeySpace {
     }
 
     /// Deletes keys, 65,536 at most, and returns how many there were.
+    ///
+    /// An empty prefix selects every key. [`KeySpace::delete_strict`] refuses that.
     pub async fn delete(&self, keys: KeyRange) -> Result<u64, KvError> {
         let done = self.txn(Txn::of(Delete::new(keys))).await?;
         let counts = done.value.results.iter().map(|result| match result {
@@ -94,6 +96,20 @@ impl KeySpace {
             _ => 0,
         });
         Ok(counts.sum())
+    }
+
+    /// Deletes keys like [`KeySpace::delete`], but fails with [`Rejection::EmptyKey`] if the range
+    /// starts at the empty key, as that of an empty prefix does.
+    pub async fn delete_strict(&self, keys: KeyRange) -> Result<u64, KvError> {
+        if keys.start.is_empty() {
+            return Err(Rejection::EmptyKey.into());
+        }
+        self.delete(keys).await
+    }
+
+    /// Deletes every key, 65,536 at most, and returns how many there were.
+    pub async fn delete_all(&self) -> Result<u64, KvError> {
+        self.delete(KeyRange::prefix("")).await
     }
 
     /// Reads a range of any size, at one revision. A large one comes in pages, and fails if that

@@ -1,0 +1,29 @@
+//! Asks a person before a command destroys more than they are likely to mean.
+
+use std::io::{self, IsTerminal};
+
+use rustix::process::getpgrp;
+use rustix::termios::tcgetpgrp;
+
+use crate::cli::error::CliError;
+
+/// Whether somebody can see a question and answer it. A background job would be stopped as soon as
+/// it read from its terminal.
+pub(super) fn is_interactive() -> bool {
+    io::stderr().is_terminal() && tcgetpgrp(io::stdin()).is_ok_and(|group| group == getpgrp())
+}
+
+/// Asks the question on standard error, and reads the answer from standard input.
+///
+/// # Errors
+/// Exit 3 unless the answer is yes.
+pub(super) fn ask(question: &str) -> Result<(), CliError> {
+    note!("loggos: {question} [y/N]");
+    let mut answer = String::new();
+    let read = io::stdin().read_line(&mut answer);
+    read.map_err(|error| CliError::failed(format!("standard input: {error}")))?;
+    match &*answer.trim().to_ascii_lowercase() {
+        "y" | "yes" => Ok(()),
+        _ => Err(CliError::failed("cancelled; nothing was changed")),
+    }
+}
