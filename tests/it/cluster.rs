@@ -8,6 +8,7 @@ mod identity;
 mod leadership;
 mod life;
 mod members;
+mod permissions;
 mod security;
 mod sessions;
 mod snapshots;

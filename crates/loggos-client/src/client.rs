@@ -413,7 +413,8 @@ impl Client {
     /// the position of the oldest record that is kept (the tail if none is), which never goes back:
     /// it is higher than `before` if the log was trimmed further already.
     ///
-    /// With a `fence`, only if the log has taken no higher token; it takes this one then.
+    /// With a `fence`, only if the log has taken no higher token; it takes this one then. An access
+    /// token needs [`crate::Action::Append`] to raise the fence in this way.
     ///
     /// A wrong position can empty the log, so prefer [`Client::trim_strict`] or
     /// [`Client::trim_all`].

@@ -242,6 +242,11 @@ impl KeySpaces {
         self.with_space(space, |of| reply(applied, of.revision(), of.query(query, self.clock)))
     }
 
+    /// Whether a change has created this key space.
+    pub fn contains(&self, space: &str) -> bool {
+        self.spaces.contains_key(space)
+    }
+
     /// The revision of a key space.
     pub fn revision(&self, space: &str) -> Revision {
         self.with_space(space, Space::revision)

@@ -79,7 +79,11 @@ async fn run_in(
             done("the keys are deleted", deleted)
         }
         KvCommand::Compact { revision, .. } => {
-            let to = revision.map_or(space.status().await?.header.revision, Revision);
+            // The status needs `read`, which a token for compactions may lack.
+            let to = match revision {
+                Some(revision) => Revision(*revision),
+                None => space.status().await?.header.revision,
+            };
             space.compact(to).await?;
             done("the history is compacted", to.0)
         }

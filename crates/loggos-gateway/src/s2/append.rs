@@ -28,7 +28,7 @@ use super::record::Input;
 use super::round::Outcome;
 use super::sequencer::RoundSize;
 use super::service::{S2S, Service, Shared};
-use super::store::{Access, StreamRef};
+use super::store::StreamRef;
 use crate::app::{BodyPermit, stopped};
 use crate::body::session_response;
 use crate::limits::APPEND_JSON_BYTES_MAX;
@@ -59,7 +59,7 @@ pub(super) async fn append(
             let inputs: Arc<[Input]> = Arc::new([grant.permit(input.try_into()?)?.detached()]);
             grant.admit(&key, &inputs).await?;
             let append = |stream| sequencers.append(stream, inputs.clone());
-            let access = Access::Append(create_stream_config_patch);
+            let access = grant.append_access(create_stream_config_patch);
             let Outcome { mut acks, error } = store.with_stream(&key, &access, append).await?;
             let ack = acks.pop().ok_or_else(|| error.expect("an input is appended, or fails"))?;
             Ok(match response_mime {
@@ -70,7 +70,8 @@ pub(super) async fn append(
         AppendRequest::S2s { encryption_key, create_stream_config_patch, inputs, .. } => {
             refuse_encryption(encryption_key)?;
             let permit = grant.caller.admit_follower()?;
-            let stream = store.resolve(&key, &Access::Append(create_stream_config_patch)).await?;
+            let access = grant.append_access(create_stream_config_patch);
+            let stream = store.resolve(&key, &access).await?;
             let (frames, response) = session_response(S2S, permit);
             let session = Session { grant, inputs: inputs.fuse(), held: None, frames };
             tokio::spawn(session.run(service.0.clone(), stream));

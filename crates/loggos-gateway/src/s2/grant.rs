@@ -8,6 +8,7 @@ use axum::http::Method;
 use axum::http::request::Parts;
 use s2_api::v1::access::Operation;
 use s2_api::v1::error::ErrorCode;
+use s2_common::config::OptionalStreamConfig;
 use s2_common::record::CommandRecord;
 use s2_common::stream::StreamName;
 
@@ -16,6 +17,7 @@ use super::error::{S2Error, S2Result};
 use super::extract::StreamPath;
 use super::record::Input;
 use super::scope::Scope;
+use super::store::Access;
 use crate::accounts::Usage;
 use crate::caller::Caller;
 use crate::request::refuse_parameters;
@@ -98,6 +100,23 @@ impl Grant {
         let commands = [Operation::Trim, Operation::Fence];
         let command = commands.into_iter().find(|operation| self.scope.has(*operation));
         self.stream(command.unwrap_or(Operation::Append), path)
+    }
+
+    /// A trim also arrives as an append, but a token that may only trim creates no stream.
+    pub(super) fn append_access(&self, config: OptionalStreamConfig) -> Access {
+        Access::Append(self.may_set_up_streams().then_some(config))
+    }
+
+    /// Any reader may create a stream with its basin's defaults. Settings of its own, such as a
+    /// short retention, would let it drop the records of the stream's writers.
+    pub(super) fn read_access(&self, config: OptionalStreamConfig) -> Access {
+        let is_permitted = config == OptionalStreamConfig::default() || self.may_set_up_streams();
+        Access::Read(is_permitted.then_some(config))
+    }
+
+    fn may_set_up_streams(&self) -> bool {
+        let operations = [Operation::CreateStream, Operation::Append, Operation::Fence];
+        operations.into_iter().any(|operation| self.scope.has(operation))
     }
 
     /// Fails unless each record of the input is of a kind that is permitted.

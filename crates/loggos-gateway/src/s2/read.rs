@@ -25,7 +25,7 @@ use super::extract::{StreamPath, query};
 use super::grant::Grant;
 use super::reader::{Reader, open};
 use super::service::{S2S, Shared};
-use super::store::{Access, Store, now_ms};
+use super::store::{Store, now_ms};
 use crate::app::stopped;
 use crate::body::{EVENT_STREAM, session_response};
 use crate::limits::READ_WAIT_MAX;
@@ -36,7 +36,7 @@ pub(super) async fn tail(
     path: StreamPath,
 ) -> S2Result<Json<TailResponse>> {
     let key = grant.stream(Operation::CheckTail, &path)?;
-    let (store, access) = (&service.store, Access::Read(Default::default()));
+    let (store, access) = (&service.store, grant.read_access(Default::default()));
     let (_, tail) = store.with_stream(&key, &access, |stream| open(store, stream)).await?;
     Ok(Json(TailResponse { tail: tail.into() }))
 }
@@ -50,7 +50,7 @@ pub(super) async fn read(
 ) -> S2Result<Response> {
     let key = grant.stream(Operation::Read, &path)?;
     let (request, app) = (request?, &service.store.app);
-    let reader = begin(&service.store, &key, &uri, &request).await?;
+    let reader = begin(&service.store, &grant, &key, &uri, &request).await?;
     let mut stop = app.stop.clone();
     let (content_type, encoding) = match request {
         ReadRequest::Unary { format, response_mime, .. } => {
@@ -72,7 +72,13 @@ pub(super) async fn read(
     Ok(response)
 }
 
-async fn begin(store: &Store, key: &str, uri: &Uri, request: &ReadRequest) -> S2Result<Reader> {
+async fn begin(
+    store: &Store,
+    grant: &Grant,
+    key: &str,
+    uri: &Uri,
+    request: &ReadRequest,
+) -> S2Result<Reader> {
     let (ReadRequest::Unary { encryption_key, create_stream_config_patch: config, .. }
     | ReadRequest::EventStream { encryption_key, create_stream_config_patch: config, .. }
     | ReadRequest::S2s { encryption_key, create_stream_config_patch: config, .. }) = request;
@@ -91,7 +97,7 @@ async fn begin(store: &Store, key: &str, uri: &Uri, request: &ReadRequest) -> S2
         }
         _ => {}
     }
-    let access = Access::Read(config.clone());
+    let access = grant.read_access(config.clone());
     let opened = store.with_stream(key, &access, |stream| open(store, stream)).await?;
     Reader::new(&store.app.followers().await?, opened, (start, end), delivered).await
 }

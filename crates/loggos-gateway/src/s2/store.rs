@@ -109,10 +109,11 @@ impl StreamLog {
 }
 
 /// Why a stream is looked up. Its basin may have it created for that, with these settings.
+/// `None` means that the caller's token does not permit the creation.
 #[derive(Clone, Debug)]
 pub(super) enum Access {
-    Append(OptionalStreamConfig),
-    Read(OptionalStreamConfig),
+    Append(Option<OptionalStreamConfig>),
+    Read(Option<OptionalStreamConfig>),
 }
 
 #[derive(Debug)]
@@ -138,7 +139,12 @@ impl Store {
             };
             let stream = match view.live_stream(key)? {
                 Some(stream) => stream.clone(),
-                None if creates => new_stream(basin, config.clone())?,
+                None if creates => {
+                    let why = "the stream does not exist, and the token does not permit this \
+                               request to create it";
+                    let denied = || S2Error::new(ErrorCode::PermissionDenied, why);
+                    new_stream(basin, config.clone().ok_or_else(denied)?)?
+                }
                 None => return Err(S2Error::no_stream()),
             };
             let id = stream.id;

@@ -24,6 +24,7 @@ mod record_read;
 mod reply_buffers;
 mod service;
 mod shutdown;
+mod side_effects;
 
 use std::time::Duration;
 

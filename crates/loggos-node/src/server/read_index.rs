@@ -10,6 +10,7 @@ use loggos_io::ConnId;
 use loggos_protocol::kv::QueryRequest;
 
 use super::record_read::RecordRead;
+use super::side_effects::HeldRequest;
 use crate::wire::RequestId;
 
 /// A request, and what it needs once its read index is confirmed.
@@ -29,6 +30,8 @@ pub(super) enum AwaitingReadIndex {
     Keys { conn: ConnId, request: RequestId, query: Box<QueryRequest> },
     /// A change of the members, which must start from the newest ones.
     Change { conn: ConnId, request: RequestId, change: MemberChange, if_epoch: Option<Epoch> },
+    /// A change whose permission depends on the newest state.
+    Held { conn: ConnId, request: RequestId, held: HeldRequest },
 }
 
 impl AwaitingReadIndex {
@@ -38,6 +41,7 @@ impl AwaitingReadIndex {
             AwaitingReadIndex::Read(read, _) => (read.conn, read.request),
             AwaitingReadIndex::Tail { conn, request, .. }
             | AwaitingReadIndex::Change { conn, request, .. }
+            | AwaitingReadIndex::Held { conn, request, .. }
             | AwaitingReadIndex::FindLog { conn, request, .. }
             | AwaitingReadIndex::Tokens { conn, request, .. }
             | AwaitingReadIndex::Keys { conn, request, .. }

@@ -24,6 +24,7 @@ use crate::server::keys::{check_change, check_query, respond};
 use crate::server::log_numbers::NO_LOG;
 use crate::server::read_index::AwaitingReadIndex;
 use crate::server::record_read::RecordRead;
+use crate::server::side_effects::{HeldRequest, check_side_effects};
 use crate::wire::client::decode_request;
 use crate::wire::status::{ActivityStatus, LogStatus, MemberRole, ResourceStatus, SecurityStatus};
 use crate::wire::{
@@ -48,8 +49,16 @@ impl Server {
         let id = request.id();
         let principal = self.clients.on_request(conn, frame.meta.len() + frame.payload().len());
         let caller = Caller { handle: RequestHandle { conn, request: id.0 }, principal, now };
-        let checked = self.check(&request).and_then(|()| self.authorize(caller, &request));
-        if let Err(error) = checked {
+        let checked = self.check(&request);
+        if checked.is_ok()
+            && self.check_side_effects(principal, &request).is_err()
+            && let Some(held) = HeldRequest::of(&request)
+        {
+            let waiting = AwaitingReadIndex::Held { conn, request: id, held };
+            self.await_read_index(io, ReadLevel::ReadIndex, waiting);
+            return Ok(());
+        }
+        if let Err(error) = checked.and_then(|()| self.authorize(caller, &request)) {
             self.clients.fail(conn, id, error);
             return Ok(());
         }
@@ -155,6 +164,18 @@ impl Server {
             self.numbers.check(request)?;
         }
         Ok(())
+    }
+
+    fn check_side_effects(
+        &self,
+        principal: Principal,
+        request: &Request<'_>,
+    ) -> Result<(), RequestError> {
+        // `authorize` refuses a token that is no longer valid.
+        let Ok(Some(token)) = self.authorizer.token_of(&self.node, principal) else {
+            return Ok(());
+        };
+        check_side_effects(token, &self.node, request)
     }
 
     /// Checks the request against its client's token, and writes it to the audit log.
@@ -369,6 +390,19 @@ impl Server {
                 match change_response(request, step) {
                     Ok(response) => self.clients.respond(conn, &response),
                     Err(error) => self.clients.fail(conn, request, error),
+                }
+            }
+            AwaitingReadIndex::Held { held, .. } => {
+                let handle = RequestHandle { conn, request: request.0 };
+                let caller = Caller { handle, principal, now: io.now() };
+                let asked = held.as_request(request);
+                let submitted = self
+                    .check_side_effects(principal, &asked)
+                    .and_then(|()| self.authorize(caller, &asked))
+                    .and_then(|()| self.submit(&*io, caller, &asked));
+                self.needs_turn = true;
+                if let Err(error) = submitted {
+                    self.clients.fail(conn, request, error);
                 }
             }
             AwaitingReadIndex::FindLog { conn, request, name } => {
