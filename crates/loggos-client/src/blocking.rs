@@ -58,6 +58,12 @@ impl Client {
         self.runtime.block_on(self.client.close());
     }
 
+    /// Runs `work` with the asynchronous client, and blocks until it is done. This gives access to
+    /// calls that have no blocking form, such as those of [key spaces](crate::kv).
+    pub fn block_on<T>(&self, work: impl AsyncFnOnce(&crate::Client) -> T) -> T {
+        self.runtime.block_on(work(&self.client))
+    }
+
     /// As [`crate::Client::append`].
     ///
     /// # Errors

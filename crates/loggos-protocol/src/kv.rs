@@ -20,6 +20,8 @@ pub use model::{
 
 /// The key space of those who name none.
 pub const DEFAULT_SPACE: &str = crate::DEFAULT_LOG_NAME;
+/// Takes the place of a name in [`QueryRequest::list_spaces`]. No key space can have it.
+pub const ALL_SPACES: &str = "*";
 /// The feature level from which on a cluster keeps keys.
 pub const FEATURE_LEVEL: u16 = 1;
 /// A token reaches the key space `NAME` as it would the log `kv/NAME`.

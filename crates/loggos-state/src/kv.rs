@@ -19,8 +19,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use imbl::OrdMap;
 use loggos_protocol::kv::{
-    Change, ChangeRequest, Encoded, GROUP_BYTES_MAX, Outcome, Query, Reader, Rejection, Reply,
-    Revision, SCOPE_PREFIX, TXN_KEYS_MAX,
+    ALL_SPACES, Change, ChangeRequest, Encoded, GROUP_BYTES_MAX, KeyValue, Outcome, Query,
+    RangeResult, Reader, Rejection, Reply, Revision, SCOPE_PREFIX, TXN_KEYS_MAX,
 };
 
 use super::outcome::AppendRejection;
@@ -239,6 +239,13 @@ impl KeySpaces {
 
     /// Answers a valid query, where `applied` is the last applied slot.
     pub fn query(&self, applied: Slot, space: &str, query: &Query) -> Reply {
+        if space == ALL_SPACES {
+            let as_key =
+                |name: &String| KeyValue { key: name.clone().into(), ..KeyValue::default() };
+            let kvs = self.spaces.keys().map(as_key).collect();
+            let names = RangeResult { kvs, count: self.spaces.len() as u64, has_more: false };
+            return reply(applied, Revision::NONE, Ok(Outcome::Range(names, None)));
+        }
         self.with_space(space, |of| reply(applied, of.revision(), of.query(query, self.clock)))
     }
 

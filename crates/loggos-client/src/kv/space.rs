@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_protocol::kv::{
-    ChangeRequest, Encoded, FEATURE_LEVEL, Query, QueryRequest, check_space_name,
+    ALL_SPACES, ChangeRequest, Encoded, FEATURE_LEVEL, Query, QueryRequest, check_space_name,
 };
 
 use super::{
@@ -52,6 +52,19 @@ impl KeySpace {
         check_space_name(name).map_err(ClientError::Options)?;
         let client = client.of_group(GroupId::of_log_name(name, client.group_count().await?));
         Ok(KeySpace { client, name: name.into(), level: ReadLevel::ReadIndex })
+    }
+
+    /// The names of the key spaces in the group of `client`, sorted. A token must be permitted to
+    /// read `kv/*`.
+    ///
+    /// # Errors
+    /// [`ErrorCode::BadRequest`] from a node that is too old to list them.
+    pub async fn list(client: &Client) -> Result<Vec<String>, KvError> {
+        let (name, level) = (ALL_SPACES.into(), ReadLevel::ReadIndex);
+        let all = KeySpace { client: client.clone(), name, level };
+        let replied = all.query(QueryRequest::list_spaces().query).await?;
+        let found = unpack!(replied, Outcome::Range(found, None) => found)?.value;
+        Ok(found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect())
     }
 
     /// The same key space, which is read at this level. [`ReadLevel::Local`] is what etcd calls

@@ -11,7 +11,8 @@ use std::time::Duration;
 use loggos_base::{Action, GroupId, Instant, Token};
 use loggos_io::ConnId;
 use loggos_protocol::kv::{
-    ChangeRequest, Encoded, EventPage, EventQuery, Outcome, Query, QueryRequest, Reply, Revision,
+    ALL_SPACES, ChangeRequest, Encoded, EventPage, EventQuery, Outcome, Query, QueryRequest, Reply,
+    Revision,
 };
 use loggos_state::{permits, permits_change};
 
@@ -35,7 +36,7 @@ type Asker = (ConnId, RequestId);
 
 fn check_space(node: &Node, space: &str, is_permitted: bool) -> Result<(), RequestError> {
     let group = GroupId::of_log_name(space, node.identity().group_count);
-    if group != node.options().group {
+    if group != node.options().group && space != ALL_SPACES {
         let text = format!("the key space {space:?} is in group {group}");
         return Err(RequestError::new(ErrorCode::BadRequest, text));
     }

@@ -9,7 +9,8 @@ use super::model::{
     Delete, Event, KeyRange, LeaseId, Op, Range, RangeResult, Revision, Txn, TxnResult,
 };
 use super::{
-    GROUP_BYTES_MAX, KEY_BYTES_MAX, TTL_S_MAX, TXN_OPS_MAX, VALUE_BYTES_MAX, check_space_name,
+    ALL_SPACES, GROUP_BYTES_MAX, KEY_BYTES_MAX, TTL_S_MAX, TXN_OPS_MAX, VALUE_BYTES_MAX,
+    check_space_name,
 };
 
 /// How much a key space keeps.
@@ -165,11 +166,21 @@ pub struct QueryRequest {
 }
 
 impl QueryRequest {
+    /// Asks a group for the names of its key spaces, which it returns as the keys of one
+    /// [`Outcome::Range`]. Nodes that predate this request reject it as a bad request.
+    pub fn list_spaces() -> QueryRequest {
+        let query = Query::Range(Range::new(KeyRange::prefix("")));
+        QueryRequest { space: ALL_SPACES.to_owned(), query }
+    }
+
     /// Checks it against the limits.
     ///
     /// # Errors
     /// Why no key space would answer it.
     pub fn validate(&self) -> Result<(), Rejection> {
+        if self.space == ALL_SPACES && *self == QueryRequest::list_spaces() {
+            return Ok(());
+        }
         check_space_name(&self.space).map_err(|_| Rejection::Malformed)?;
         match &self.query {
             Query::Txn(txn) if txn.writes() => Err(Rejection::Malformed),
