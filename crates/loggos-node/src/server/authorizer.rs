@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::access::{AccessOptions, hash_secret};
 use super::accounts::Principal;
-use super::audit_log::{AuditEntry, AuditLog};
+use super::audit_log::{AuditEntry, AuditLog, is_part_of_restore};
 use super::clients::Clients;
 use super::commands::invalid_argument;
 use super::error::RequestError;
@@ -134,6 +134,9 @@ impl Authorizer {
         let Some(entry) = is_audited.then(|| AuditEntry::of(request, node)).flatten() else {
             return Ok(());
         };
+        if is_part_of_restore(node, caller.now, request) {
+            return Ok(());
+        }
         // Under another ballot the earlier record may have been lost.
         let (conn, written) = (caller.handle.conn, (node.watermarks().promised, entry));
         if written.1.comes_repeatedly() && clients.last_audited(conn).as_deref() == Some(&written) {
