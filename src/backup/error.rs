@@ -1,5 +1,6 @@
 //! Why a backup or a restore fails. Each message says what the operator can do.
 
+use loggos_client::kv::KvError;
 use loggos_client::{AppendError, ClientError};
 
 #[derive(Debug, thiserror::Error)]
@@ -20,6 +21,28 @@ pub(crate) enum BackupError {
     Differs(String),
     #[error("the log {0:?} has no record at position {1}, below its tail")]
     MissingRecord(String, u64),
+    #[error(
+        "no point was written: in each of {attempts} attempts, a log was trimmed or deleted \
+         before it was copied, most recently {log:?}; raise --bytes-per-s or --attempts, or keep \
+         that log's records for longer"
+    )]
+    Overtaken { log: String, attempts: u32 },
+    #[error(
+        "no point was written: in each of {attempts} attempts, the key space {space:?} was \
+         compacted while it was read; keep more history with `loggos kv space --history-revisions`"
+    )]
+    Compacted { space: String, attempts: u32 },
+    #[error("the key space {0:?} is not what was restored: has somebody else written to it?")]
+    KeysDiffer(String),
+    #[error("the cluster has no room for the log {0:?}: restore to one with more groups")]
+    NoRoom(String),
+    #[error(
+        "the nodes wrote an audit record when the feature level was raised, so restored records \
+         would lose their timestamps: restore to a new cluster that runs this version"
+    )]
+    TimestampsLost,
+    #[error(transparent)]
+    Keys(#[from] KvError),
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error(transparent)]

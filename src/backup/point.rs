@@ -4,6 +4,7 @@
 //! point-000001   a line with the checksum of the rest, then the point as JSON
 //! latest         the same form: the number of the last point, so that its loss is noticed
 //! records-…      runs of records (`runs.rs`), of one group, in the order of their timestamps
+//! keys-…         keys of one key space (`keys.rs`), in their order
 //! ```
 //!
 //! A point is written after its objects and never replaced. A backup that is cut short, or loses
@@ -11,14 +12,19 @@
 
 use bytes::Bytes;
 use loggos_base::Checksum;
+use loggos_base::limits::MIB;
 use loggos_client::LogStatus;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::error::BackupError;
+use super::keys::SavedSpace;
 use super::store::{Existing, Store};
 
-pub(super) const FORMAT: u32 = 1;
+/// A point without key spaces. Every version reads it.
+pub(super) const FORMAT_OF_LOGS: u32 = 1;
+/// A point with key spaces. Versions that would restore only its logs refuse it.
+pub(super) const FORMAT_WITH_KEYS: u32 = 2;
 const LATEST: &str = "latest";
 
 /// What one backup has found and written.
@@ -35,10 +41,24 @@ pub(crate) struct Point {
     /// Every log of that time.
     pub logs: Vec<LogStatus>,
     pub objects: Vec<Object>,
+    #[serde(default)]
+    pub key_spaces: Vec<SavedSpace>,
+    /// Absent where the point was written by a version that backed up nothing but logs.
+    #[serde(default)]
+    pub(super) left_out: Option<LeftOut>,
 }
 
-/// Records that a point has added to the set.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// State that the cluster had, and the point lacks.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct LeftOut {
+    pub access_tokens: u32,
+    pub audit_log: bool,
+    /// The nodes could not list their key spaces, so only `default` was looked for.
+    pub other_key_spaces: bool,
+}
+
+/// Records or keys that a point has added to the set.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Object {
     pub(super) name: String,
     pub(super) group: u16,
@@ -47,7 +67,26 @@ pub(crate) struct Object {
     pub(super) checksum: u32,
 }
 
+/// An object ends once it has this many bytes.
+pub(super) const OBJECT_BYTES: usize = 4 * MIB;
+
 impl Object {
+    /// Stores `content`, which holds `records` records or keys, under a name that begins with
+    /// `stem`.
+    pub(super) fn write(
+        store: &Store,
+        stem: &str,
+        group: u16,
+        records: u64,
+        content: Vec<u8>,
+    ) -> Result<Object, BackupError> {
+        let (bytes, Checksum(checksum)) = (content.len() as u64, Checksum::of(&content));
+        // With the checksum in the name, two backups at once replace only what is the same.
+        let name = format!("{stem}-{checksum:08x}");
+        store.put(&name, content.into(), Existing::Replace)?;
+        Ok(Object { name, group, records, bytes, checksum })
+    }
+
     /// Reads it, and verifies it.
     pub(super) fn read(&self, store: &Store) -> Result<Bytes, BackupError> {
         let missing = || BackupError::damaged(&self.name, "is missing");
@@ -64,6 +103,40 @@ fn name_of(number: usize) -> String {
 }
 
 impl Point {
+    /// Sentences that name the state of the cluster that this point lacks.
+    pub(crate) fn omissions(&self) -> Vec<String> {
+        let number = self.number;
+        let Some(LeftOut { access_tokens, audit_log, other_key_spaces }) = self.left_out else {
+            return vec![format!(
+                "point {number} was written by an earlier version, and has no keys, leases, \
+                 access tokens, audit log, sessions or members; locks will hand out fencing \
+                 tokens from the beginning again unless you restore with --bump-revision"
+            )];
+        };
+        let mut lines = Vec::new();
+        if other_key_spaces {
+            lines.push(format!(
+                "point {number} has no key space other than `default`, because the nodes were \
+                 too old to list them: upgrade the nodes and back up again"
+            ));
+        }
+        if access_tokens > 0 {
+            lines.push(format!(
+                "point {number} lacks the cluster's access tokens ({access_tokens}): create them \
+                 again after a restore"
+            ));
+        }
+        if audit_log {
+            lines.push(format!("point {number} lacks the audit log: save it with `loggos audit`"));
+        }
+        lines.push(
+            "backups do not include members, client sessions, the replies kept for repeated key \
+             changes, or earlier versions of keys"
+                .to_owned(),
+        );
+        lines
+    }
+
     /// Adds it to the set.
     pub(super) fn write(&self, store: &Store) -> Result<(), BackupError> {
         store.put(&name_of(self.number), encode(self), Existing::Keep)?;
@@ -83,7 +156,7 @@ pub(crate) fn load_points(store: &Store, last: Option<usize>) -> Result<Vec<Poin
             }
             break;
         };
-        if point.format > FORMAT {
+        if point.format > FORMAT_WITH_KEYS {
             return Err(BackupError::NewerVersion(name));
         }
         if point.number != number

@@ -2,9 +2,11 @@
 //!
 //! It builds the batches itself, so that each has the timestamp of its records. Every append names
 //! its position, so one that is sent twice takes effect once, and a restore can be resumed. Fences
-//! and retentions come last: the one would refuse the appends, the other trim them.
+//! and retentions come last: the one would refuse the appends, the other trim them. Keys come
+//! after the records, because a change of a key moves its group's timestamp to the present.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use loggos_base::limits::{APPEND_BYTES_MAX, RESTORE_VALUES_MAX};
@@ -13,13 +15,46 @@ use loggos_base::{
     AppendConditions, BlockPool, FenceToken, GroupId, LogConfig, LogId, Position, Retention,
 };
 use loggos_client::blocking::Client;
-use loggos_client::{AsRecord, LogStatus, ReadLevel};
+use loggos_client::kv::DEFAULT_SPACE;
+use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel};
 use loggos_state::{BATCH_HEADER_SIZE, BatchBuilder, Command, CommandKind, command_size_max};
+use serde::Serialize;
 
 use super::error::BackupError;
+use super::keys::{SavedSpace, restore_space};
 use super::point::{Object, Point};
 use super::runs::{Run, RunSource, merge};
 use super::store::Store;
+
+/// The feature level at which a group holds more than 65,536 logs.
+const MANY_LOGS_FEATURE_LEVEL: u16 = 1;
+/// How long raising the feature level may take.
+const UPGRADE_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// What a plan will restore, after it was verified.
+pub(crate) struct Contents {
+    pub logs: Vec<LogStatus>,
+    pub key_spaces: Vec<SpaceContents>,
+}
+
+/// A key space as it will be restored.
+#[derive(Serialize)]
+pub(crate) struct SpaceContents {
+    pub name: String,
+    pub revision: u64,
+    pub keys: usize,
+    pub leases: usize,
+}
+
+impl Contents {
+    pub(crate) fn records(&self) -> u64 {
+        self.logs.iter().map(|log| log.tail - log.first).sum()
+    }
+
+    pub(crate) fn keys(&self) -> usize {
+        self.key_spaces.iter().map(|space| space.keys).sum()
+    }
+}
 
 /// What is to be restored.
 pub(crate) struct RestorePlan<'a> {
@@ -27,18 +62,26 @@ pub(crate) struct RestorePlan<'a> {
     points: &'a [Point],
     /// By their numbers in the set, each from its `first` up to its `tail` at most.
     logs: BTreeMap<u32, LogStatus>,
+    key_spaces: BTreeMap<String, SavedSpace>,
     until_ms: Option<u64>,
+    /// The last point that was complete by `until_ms`.
+    base: Option<&'a Point>,
+    /// The logs that may lack records which they had at `until_ms`.
+    incomplete: BTreeSet<&'a str>,
 }
 
 impl<'a> RestorePlan<'a> {
     /// The last of these points, or the records that had arrived by `until_ms`.
     ///
     /// A time lies between two points. The logs of the earlier one are restored even if they were
-    /// trimmed or deleted since: that is mostly why a time is given.
+    /// trimmed or deleted since: that is mostly why a time is given. Keys are those of the
+    /// earlier point too. Their revisions go on from the later one, whose fences hold, plus
+    /// `revision_bump`.
     pub(crate) fn new(
         store: &'a Store,
         points: &'a [Point],
         until_ms: Option<u64>,
+        revision_bump: u64,
     ) -> Result<RestorePlan<'a>, BackupError> {
         let has_passed = |ms: u64| until_ms.is_none_or(|until_ms| ms <= until_ms);
         let passed = points.partition_point(|point| has_passed(point.ended_ms));
@@ -49,20 +92,89 @@ impl<'a> RestorePlan<'a> {
         let earlier = base.iter().flat_map(|point| &point.logs);
         let mut names: BTreeSet<&str> = earlier.clone().map(|log| log.name.as_str()).collect();
         let mut logs: BTreeMap<_, _> = earlier.map(|log| (log.log, log.clone())).collect();
+        let mut incomplete = BTreeSet::new();
         for later in points[passed..].iter().flat_map(|point| &point.logs) {
-            match logs.get_mut(&later.log) {
+            let has_gap = match logs.get_mut(&later.log) {
                 Some(log) if later.first <= log.tail => {
-                    (log.tail, log.fence) = (later.tail, later.fence)
+                    (log.tail, log.fence) = (later.tail, later.fence);
+                    false
                 }
-                None if names.insert(&later.name) => _ = logs.insert(later.log, later.clone()),
-                _ => {}
-            }
+                Some(_) => true,
+                None if names.insert(&later.name) => {
+                    logs.insert(later.log, later.clone());
+                    later.first > 0
+                }
+                None => false,
+            };
+            incomplete.extend(has_gap.then_some(later.name.as_str()));
         }
-        Ok(RestorePlan { store, points, logs, until_ms })
+        let saved = base.iter().flat_map(|point| &point.key_spaces);
+        let mut key_spaces: BTreeMap<_, _> =
+            saved.map(|space| (space.name.clone(), space.clone())).collect();
+        for later in points[passed..].iter().flat_map(|point| &point.key_spaces) {
+            let space = key_spaces.entry(later.name.clone());
+            space.or_insert_with(|| later.without_contents()).revision = later.revision;
+        }
+        if revision_bump > 0 {
+            let default = key_spaces.entry(DEFAULT_SPACE.to_owned());
+            default.or_insert_with(|| SavedSpace::unused(DEFAULT_SPACE));
+            key_spaces.values_mut().for_each(|space| space.revision += revision_bump);
+        }
+        Ok(RestorePlan { store, points, logs, key_spaces, until_ms, base, incomplete })
     }
 
-    /// Reads every object, and checks that no record is missing. Returns the logs as they will be.
-    pub(crate) fn verify(&self, on_read: impl FnMut(u64)) -> Result<Vec<LogStatus>, BackupError> {
+    /// The last point that the plan uses.
+    pub(crate) fn last_point(&self) -> &Point {
+        self.points.last().expect("a plan has a point")
+    }
+
+    /// Whether the target time is so early that the set has nothing of it.
+    pub(crate) fn is_too_early(&self, contents: &Contents) -> bool {
+        let has_logs = self.base.is_some_and(|base| base.logs.iter().any(|log| log.log != 0));
+        self.until_ms.is_some() && !has_logs && contents.records() == 0 && contents.keys() == 0
+    }
+
+    /// Sentences that name the state which the restore will not bring back.
+    pub(crate) fn omissions(&self) -> Vec<String> {
+        const NAMED_MAX: usize = 10;
+        let mut lines = self.base.unwrap_or(self.last_point()).omissions();
+        if !self.incomplete.is_empty() {
+            let names = Vec::from_iter(self.incomplete.iter().copied().take(NAMED_MAX)).join(", ");
+            let more = match self.incomplete.len().saturating_sub(NAMED_MAX) {
+                0 => String::new(),
+                more => format!(" and {more} more"),
+            };
+            lines.push(format!(
+                "these logs may lack records of the target time, which were trimmed before a \
+                 backup copied them: {names}{more}"
+            ));
+        }
+        let last = self.last_point();
+        match self.base.map(|base| base.number) {
+            _ if last.key_spaces.is_empty() => {}
+            Some(base) if base == last.number => {}
+            Some(base) => lines.push(format!(
+                "keys and leases are restored as of point {base}, not as of the target time"
+            )),
+            None => lines.push(
+                "no keys or leases are restored: no point was complete by the target time".into(),
+            ),
+        }
+        lines
+    }
+
+    /// Reads every object, and checks that no record is missing.
+    pub(crate) fn verify(&self, on_read: impl FnMut(u64)) -> Result<Contents, BackupError> {
+        let logs = self.verify_logs(on_read)?;
+        let key_spaces = self.key_spaces.values().map(|space| {
+            let (name, keys) = (space.name.clone(), space.read_keys(self.store)?.len());
+            Ok(SpaceContents { name, revision: space.revision, keys, leases: space.leases.len() })
+        });
+        Ok(Contents { logs, key_spaces: key_spaces.collect::<Result<_, BackupError>>()? })
+    }
+
+    /// Returns the logs as they will be.
+    fn verify_logs(&self, on_read: impl FnMut(u64)) -> Result<Vec<LogStatus>, BackupError> {
         let mut tails = self.logs.values().map(|log| (log.log, log.first)).collect();
         // What stands for a lost record may be over the limit of its log, which is raised then.
         let mut limits: BTreeMap<_, _> =
@@ -172,24 +284,23 @@ impl RestoreTarget {
         Ok(RestoreTarget { client, groups })
     }
 
-    /// Writes the plan. `logs`: what [`RestorePlan::verify`] has returned.
+    /// Writes the plan. `contents`: what [`RestorePlan::verify`] has returned. `on_revision` is
+    /// called with each key space's name and revision while that is being restored.
     pub(crate) fn restore(
         mut self,
         plan: &RestorePlan<'_>,
-        logs: &[LogStatus],
+        contents: &Contents,
         on_read: impl FnMut(u64),
+        mut on_revision: impl FnMut(&str, u64),
     ) -> Result<(), BackupError> {
-        for log in logs.iter().filter(|log| log.log != 0) {
-            let config =
-                LogConfig { record_bytes_max: log.record_bytes_max, ..LogConfig::named(&log.name) };
-            let group = GroupId::of_log_name(&log.name, self.groups.len() as u16);
-            self.push_plain(
-                CommandKind::CreateLog,
-                LogId::of_group(group, LogId(0)),
-                &config.encode(),
-            )?;
-        }
-        let made = self.flush_and_find(logs)?;
+        let logs = &contents.logs;
+        let made = match self.create_logs(logs) {
+            Err(BackupError::NoRoom(_)) => {
+                self.raise_feature_level()?;
+                self.create_logs(logs)?
+            }
+            made => made?,
+        };
         let id_of = |log: u32| LogId(made[&log].log);
         for log in logs.iter().filter(|log| log.first > 0) {
             self.push_plain(CommandKind::StartAt, id_of(log.log), &log.first.to_le_bytes())?;
@@ -209,9 +320,14 @@ impl RestoreTarget {
                 Command { conditions, ..Command::append(id_of(run.log), run.records, &run.block) };
             self.push(run.timestamp_ms, append)
         })?;
-        let written = self.flush_and_find(logs)?;
+        let written = self.flush_and_find(logs, BackupError::Differs)?;
         if let Some(log) = logs.iter().find(|log| written[&log.log].tail != log.tail) {
             return Err(BackupError::Differs(log.name.clone()));
+        }
+        for space in plan.key_spaces.values() {
+            let keys = space.read_keys(plan.store)?;
+            let on_revision = |revision| on_revision(&space.name, revision);
+            self.client.block_on(async |to| restore_space(to, space, &keys, on_revision).await)?;
         }
         for log in logs {
             let client = self.client.of_log(id_of(log.log));
@@ -224,6 +340,33 @@ impl RestoreTarget {
         }
         self.client.close();
         Ok(())
+    }
+
+    /// Creates the logs that do not exist yet, and returns all of them by their numbers in the set.
+    fn create_logs(&mut self, logs: &[LogStatus]) -> Result<BTreeMap<u32, LogStatus>, BackupError> {
+        for log in logs.iter().filter(|log| log.log != 0) {
+            let config =
+                LogConfig { record_bytes_max: log.record_bytes_max, ..LogConfig::named(&log.name) };
+            let group = GroupId::of_log_name(&log.name, self.groups.len() as u16);
+            self.push_plain(
+                CommandKind::CreateLog,
+                LogId::of_group(group, LogId(0)),
+                &config.encode(),
+            )?;
+        }
+        self.flush_and_find(logs, BackupError::NoRoom)
+    }
+
+    /// Makes room for more logs. This cannot be undone, so it waits until a group is full.
+    fn raise_feature_level(&self) -> Result<(), BackupError> {
+        let timestamps = || -> Result<Vec<u64>, BackupError> {
+            self.groups.iter().map(|group| Ok(group.client.status()?.timestamp_ms)).collect()
+        };
+        let before = timestamps()?;
+        let raise = [MemberChange::RaiseFeatureLevel(MANY_LOGS_FEATURE_LEVEL)];
+        let options = ChangeOptions { if_epoch: None, wait: UPGRADE_TIME_MAX };
+        self.client.change_members(&raise, options, |_, _| {})?;
+        if timestamps()? == before { Ok(()) } else { Err(BackupError::TimestampsLost) }
     }
 
     /// Takes off the run what the log has already, which must be the same.
@@ -258,15 +401,17 @@ impl RestoreTarget {
     }
 
     /// Sends what is left. Returns how these logs are in the cluster, by their numbers in the set.
+    /// `missing` makes the error for a log that is not there.
     fn flush_and_find(
         &mut self,
         logs: &[LogStatus],
+        missing: fn(String) -> BackupError,
     ) -> Result<BTreeMap<u32, LogStatus>, BackupError> {
         self.groups.iter_mut().try_for_each(GroupWriter::send)?;
         let listed = self.client.list_logs(ReadLevel::ReadIndex)?;
         let find = |log: &LogStatus| match listed.binary_search_by(|of| of.name.cmp(&log.name)) {
             Ok(at) => Ok((log.log, listed[at].clone())),
-            Err(_) => Err(BackupError::Differs(log.name.clone())),
+            Err(_) => Err(missing(log.name.clone())),
         };
         logs.iter().map(find).collect()
     }

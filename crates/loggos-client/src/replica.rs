@@ -118,6 +118,9 @@ impl<M: StateMachine> Replica<M> {
 
     /// Appends a snapshot of the present state, and trims the log up to what that covers. Any
     /// replica that drops no effect may do so, at any time.
+    ///
+    /// A program that copies the log up to a tail that it noted earlier must note the tail again
+    /// when it meets this trim: the snapshot may lie beyond the earlier one. `loggos backup` does.
     pub async fn compact(&mut self) -> Result<(), ReplicaError> {
         // Once a command is trimmed, nobody can make its effects again.
         self.write_effects().await?;

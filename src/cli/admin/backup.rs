@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use loggos_base::LogId;
-use loggos_client::LogStatus;
 use serde::Serialize;
 use serde_json::json;
 
 use super::status::write_rows;
 use crate::backup::{
-    BackupError, Point, RestorePlan, RestoreTarget, Store, load_points, take_point,
+    BackupError, Contents, Point, RestorePlan, RestoreTarget, Store, load_points, take_point,
 };
 use crate::cli::args::{BackupArgs, RestoreArgs, TargetArgs};
 use crate::cli::client::logs::utc;
@@ -36,6 +35,24 @@ fn progress(done: &'static str, bytes_per_s: u64) -> impl FnMut(u64) {
     }
 }
 
+/// Reports the revision that the restore of a key space has reached.
+fn revision_progress() -> impl FnMut(&str, u64) {
+    let (began, mut due) = (Instant::now(), PROGRESS_INTERVAL);
+    move |space, revision| {
+        let took = began.elapsed();
+        if took >= due {
+            due = took + PROGRESS_INTERVAL;
+            note!("{} s: the key space {space:?} is at revision {revision}", took.as_secs());
+        }
+    }
+}
+
+fn warn_of(omissions: &[String]) {
+    for omission in omissions {
+        note!("warning: {omission}");
+    }
+}
+
 /// For a failure that has changed nothing.
 fn failed(error: BackupError) -> CliError {
     let exit = match error {
@@ -56,6 +73,8 @@ struct PointReport {
     logs: usize,
     records: u64,
     bytes: u64,
+    key_spaces: usize,
+    keys: u64,
 }
 
 impl PointReport {
@@ -68,6 +87,8 @@ impl PointReport {
             logs: point.logs.len(),
             records: point.objects.iter().map(|object| object.records).sum(),
             bytes: point.objects.iter().map(|object| object.bytes).sum(),
+            key_spaces: point.key_spaces.len(),
+            keys: point.key_spaces.iter().flat_map(|of| &of.objects).map(|of| of.records).sum(),
         }
     }
 
@@ -75,7 +96,11 @@ impl PointReport {
         let PointReport { point, slots, logs, records, bytes, .. } = self;
         let slots = slots.values().map(u64::to_string).collect::<Vec<_>>().join(", ");
         let (time, new) = (utc(self.ended_ms), format!("{records} new records, {bytes} bytes"));
-        format!("point {point} of {time}, at slot {slots}: {logs} logs, {new}")
+        let keys = match self.key_spaces {
+            0 => String::new(),
+            spaces => format!("; {} keys in {spaces} key spaces", self.keys),
+        };
+        format!("point {point} of {time}, at slot {slots}: {logs} logs, {new}{keys}")
     }
 }
 
@@ -86,8 +111,9 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CliError> {
     if let Some(folder) = store.folder() {
         make_folder(folder).map_err(|error| CliError::usage(format!("{}: {error}", args.to)))?;
     }
-    let point =
-        take_point(&client, &store, progress("copied", args.bytes_per_s)).map_err(failed)?;
+    let on_copied = progress("copied", args.bytes_per_s);
+    let point = take_point(&client, &store, args.attempts, on_copied).map_err(failed)?;
+    warn_of(&point.omissions());
     let (report, mut output) = (PointReport::of(&point), Output::stdout());
     output.set_effect(format!("point {} is written", point.number));
     if args.json {
@@ -103,29 +129,63 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     let store = Store::at(&args.from).map_err(CliError::usage)?;
     let points = load_points(&store, args.point).map_err(failed)?;
     let until_ms = args.until.map(|time| time.to_ms(crate::cli::args::now_ms()));
-    let plan = RestorePlan::new(&store, &points, until_ms).map_err(failed)?;
+    let plan = RestorePlan::new(&store, &points, until_ms, args.bump_revision).map_err(failed)?;
     let target = (!args.check).then(|| {
         let (target, credentials) = (args.target.clone(), args.credentials.clone());
         let client = connect(&TargetArgs { target, timeout: args.timeout, credentials })?;
         RestoreTarget::new(client, &plan, args.resume).map_err(failed)
     });
     let target = target.transpose()?;
-    let logs = plan.verify(progress("verified", u64::MAX)).map_err(failed)?;
+    let contents = plan.verify(progress("verified", u64::MAX)).map_err(failed)?;
+    if let Some(until_ms) = until_ms.filter(|_| plan.is_too_early(&contents)) {
+        return Err(CliError::failed(format!(
+            "--until {} would restore nothing: the set has no record or key of that time; its \
+             points are from {} to {}",
+            utc(until_ms),
+            utc(points[0].ended_ms),
+            utc(points[points.len() - 1].ended_ms),
+        )));
+    }
+    let verb = if args.check { "would restore" } else { "restoring" };
+    note!("{verb} {}", describe(plan.last_point(), until_ms, &contents));
+    warn_of(&plan.omissions());
     let mut output = Output::stdout();
     if let Some(target) = target {
-        target.restore(&plan, &logs, progress("restored", u64::MAX)).map_err(|error| {
-            CliError::unknown(format!("{error}; a part may be restored: repeat this with --resume"))
+        let on_read = progress("restored", u64::MAX);
+        target.restore(&plan, &contents, on_read, revision_progress()).map_err(|error| {
+            let advice = match error {
+                BackupError::NoRoom(_) | BackupError::TimestampsLost => "",
+                _ => ": repeat this with --resume",
+            };
+            CliError::unknown(format!("{error}; a part may be restored{advice}"))
         })?;
         output.set_effect("the set is restored".to_owned());
     }
-    report(&mut output, &points, &logs, args.json)?;
+    report(&mut output, &points, &contents, args.json)?;
     output.flush()
+}
+
+/// Says what a restore is about to write.
+fn describe(point: &Point, until_ms: Option<u64>, contents: &Contents) -> String {
+    let time = match until_ms {
+        Some(until_ms) => utc(until_ms),
+        None => format!("point {} ({})", point.number, utc(point.ended_ms)),
+    };
+    format!(
+        "cluster {} as of {time}: {} records in {} logs, {} keys and {} leases in {} key spaces",
+        point.cluster_id,
+        contents.records(),
+        contents.logs.len(),
+        contents.keys(),
+        contents.key_spaces.iter().map(|space| space.leases).sum::<usize>(),
+        contents.key_spaces.len(),
+    )
 }
 
 fn report(
     output: &mut Output,
     points: &[Point],
-    logs: &[LogStatus],
+    Contents { logs, key_spaces }: &Contents,
     json: bool,
 ) -> Result<(), CliError> {
     let points: Vec<_> = points.iter().map(PointReport::of).collect();
@@ -133,7 +193,8 @@ fn report(
         let logs = logs
             .iter()
             .map(|log| json!({ "name": log.name, "first": log.first, "tail": log.tail }));
-        return output.json(&json!({ "points": points, "logs": logs.collect::<Vec<_>>() }));
+        let logs: Vec<_> = logs.collect();
+        return output.json(&json!({ "points": points, "logs": logs, "key_spaces": key_spaces }));
     }
     points.iter().try_for_each(|point| output.line(&point.line()))?;
     let mut rows = vec![["log", "first", "tail"].map(str::to_owned)];
@@ -142,5 +203,13 @@ fn report(
     );
     let mut text = "\n".to_owned();
     write_rows(&rows, &mut text);
+    if !key_spaces.is_empty() {
+        let mut rows = vec![["key space", "revision", "keys", "leases"].map(str::to_owned)];
+        rows.extend(key_spaces.iter().map(|of| {
+            [of.name.clone(), of.revision.to_string(), of.keys.to_string(), of.leases.to_string()]
+        }));
+        text.push('\n');
+        write_rows(&rows, &mut text);
+    }
     output.write(text.as_bytes())
 }

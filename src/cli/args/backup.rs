@@ -11,7 +11,7 @@ use crate::cli::admin::members::HostPort;
 const BACKUP_EXAMPLES: &str = "Example:
   loggos backup --target 10.0.0.1:7400 --to /mnt/backups/orders
 
-Each run adds a point to the set, with the records that came since the last one.";
+Each run adds a point to the set, with all keys and the records that came since the last point.";
 
 /// The flags of `loggos backup`.
 #[derive(Debug, Args)]
@@ -26,6 +26,11 @@ pub(crate) struct BackupArgs {
     #[arg(long, value_name = "BYTES", default_value_t = 64 * MIB as u64,
           value_parser = clap::value_parser!(u64).range(1..))]
     pub bytes_per_s: u64,
+    /// Fail after this many attempts in which a trim, a deletion or a history compaction removed
+    /// data before it was copied
+    #[arg(long, value_name = "N", default_value_t = 100,
+          value_parser = clap::value_parser!(u32).range(1..))]
+    pub attempts: u32,
     /// Print one JSON object [default: text]
     #[arg(long)]
     pub json: bool,
@@ -65,6 +70,11 @@ pub(crate) struct RestoreArgs {
     /// milliseconds since 1970 [default: all]
     #[arg(long, value_name = "TIME")]
     pub until: Option<TimeOfDay>,
+    /// Raise the revision of every key space by this much more, to get past the fencing tokens
+    /// that locks handed out after the backup
+    #[arg(long, value_name = "N", default_value_t = 0,
+          value_parser = clap::value_parser!(u64).range(..=u64::from(u32::MAX)))]
+    pub bump_revision: u64,
     /// Finish a restore that was cut short; nobody else may have used the cluster since
     #[arg(long)]
     pub resume: bool,

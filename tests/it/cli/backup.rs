@@ -2,19 +2,24 @@
 //!
 //! `LOGGOS_TEST_STORE=s3://BUCKET/NEW-PREFIX` puts the first test's set there.
 
+mod keys;
+mod trims;
+
 use std::collections::BTreeMap;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use loggos_base::Checksum;
 use loggos_client::blocking::Client;
 use loggos_client::{
     FenceToken, LogConfig, LogId, LogStatus, NewRecord, Position, ReadLevel, ReadOptions, Record,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::harness;
+use crate::harness::secure::{self, Keys};
 use crate::harness::segments::{append, record};
-use crate::harness::{Cluster, loggos, run, wait_for};
+use crate::harness::{Cluster, loggos, run, scratch_dir, wait_for};
 
 /// Every log by its name, without what depends on the cluster.
 type Contents = BTreeMap<String, (LogStatus, Vec<Record>)>;
@@ -40,6 +45,30 @@ fn restore(cluster: &Cluster, set: &str, flags: &[&str]) -> Option<i32> {
         run(&[&["restore", "--target", &cluster.targets(), "--from", set], flags].concat());
     println!("{}", String::from_utf8_lossy(&output.stderr));
     output.status.code()
+}
+
+/// Runs a command against the cluster.
+fn command(cluster: &Cluster, args: &[&str]) -> Output {
+    run(&[args, &["--target", &cluster.targets()]].concat())
+}
+
+/// The standard error of a command that must end with this exit code.
+#[track_caller]
+fn messages(output: &Output, code: i32) -> String {
+    let messages = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{messages}");
+    messages
+}
+
+fn first_point(set: &str) -> Value {
+    let stored = std::fs::read_to_string(format!("{set}/point-000001")).expect("it is there");
+    serde_json::from_str(stored.split_once('\n').expect("a checksum").1).expect("it is JSON")
+}
+
+fn replace_first_point(set: &str, point: &Value) {
+    let json = point.to_string();
+    let stored = format!("{:08x}\n{json}", Checksum::of(json.as_bytes()).0);
+    std::fs::write(format!("{set}/point-000001"), stored).expect("it is ours");
 }
 
 fn contents(cluster: &Cluster) -> Contents {
@@ -199,4 +228,63 @@ fn restore_is_not_resumed_behind_other_records() {
     target.client().append(&["a try"]).expect("it leads");
     assert_ne!(restore(&target, &folder(&source), &["--resume"]), Some(0));
     assert_eq!(contents(&target)["default"].0.tail, 1);
+}
+
+#[test]
+fn restore_says_what_it_writes_and_refuses_a_time_before_all_data() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    let set = folder(&source);
+    create(&source.client(), "orders").append(&["a", "b", "c"]).expect("it leads");
+    backup(&source, &set);
+    let refused = messages(&command(&target, &["restore", "--from", &set, "--until", "1h"]), 3);
+    assert!(refused.contains("would restore nothing"), "{refused}");
+    let said = messages(&command(&target, &["restore", "--from", &set]), 0);
+    assert!(said.contains("as of point 1") && said.contains("3 records in 2 logs"), "{said}");
+}
+
+#[test]
+fn backup_and_restore_name_the_state_that_is_left_out() {
+    let dir = scratch_dir();
+    secure::choose(Some(&Keys::make(dir.path().join("keys"), "test", 1)));
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    let set = folder(&source);
+    let create = ["token", "create", "reader", "--allow", "read", "--log", "*"];
+    let secret = String::from_utf8(command(&source, &create).stdout).expect("it is text");
+    messages(&command(&source, &["kv", "put", "a", "1", "--space", "config"]), 0);
+    let mut backup = loggos();
+    backup.env_remove("LOGGOS_TOKEN_FILE").env("LOGGOS_TOKEN", secret.trim());
+    backup.args(["backup", "--to", &set, "--target", &source.targets()]);
+    let backup = backup.output().expect("it starts");
+    for output in [backup, command(&target, &["restore", "--from", &set])] {
+        let said = messages(&output, 0);
+        let names = ["access tokens (1)", "audit log", "sessions"];
+        assert!(names.iter().all(|name| said.contains(name)), "{said}");
+    }
+    assert_eq!(command(&target, &["kv", "get", "a", "--space", "config"]).stdout, b"1\n");
+}
+
+/// The cluster requires tokens, so an audit record could spoil the restored timestamps.
+#[test]
+fn old_set_of_100_000_logs_is_restored_with_its_timestamps() {
+    let dir = scratch_dir();
+    secure::choose(Some(&Keys::make(dir.path().join("keys"), "test", 1)));
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    let set = folder(&source);
+    append(&source, 0..1);
+    backup(&source, &set);
+    let mut point = first_point(&set);
+    assert_eq!(point["format"], 1, "earlier versions can restore a point without keys");
+    let fields = point.as_object_mut().expect("an object");
+    fields.retain(|name, _| !["key_spaces", "left_out"].contains(&name.as_str()));
+    let log = |log: u32| json!({"log": log, "name": format!("l{log}"), "record_bytes_max": 100});
+    point["logs"].as_array_mut().expect("a list").extend((1..100_000).map(log));
+    replace_first_point(&set, &point);
+
+    let said = messages(&command(&target, &["restore", "--from", &set]), 0);
+    assert!(said.contains("earlier version, and has no keys"), "{said}");
+    assert!(target.client().find_log("l99999", ReadLevel::ReadIndex).expect("it leads").is_some());
+    let first = |of: &Cluster| {
+        of.client().read(Position(0), ReadOptions::default()).expect("it is kept").iter().next()
+    };
+    assert!(first(&target) == first(&source));
 }

@@ -1,0 +1,174 @@
+//! Key spaces, leases and locks across a backup and a restore.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use loggos_client::FenceToken;
+use loggos_client::kv::{
+    KeyRange, KeySpace, KeyValue, KvError, LeaseId, Put, Range, Rejection, Revision, Settings, Txn,
+};
+use loggos_client::recipes::Lock;
+
+use super::{backup, command, contents, create, first_point, folder, messages, restore, started};
+use crate::harness::{Cluster, loggos, wait_for};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn in_space<T>(
+    cluster: &Cluster,
+    name: &str,
+    work: impl AsyncFnOnce(KeySpace) -> Result<T, KvError>,
+) -> T {
+    let done = cluster.client().block_on(async |to| work(KeySpace::open(to, name).await?).await);
+    done.expect("it leads")
+}
+
+/// The revision, the settings and the keys.
+fn state(cluster: &Cluster, name: &str) -> (Revision, Settings, Vec<KeyValue>) {
+    in_space(cluster, name, async |space| {
+        let all = space.range(Range::new(KeyRange::prefix(""))).await?;
+        Ok((all.header.revision, space.status().await?.value.settings, all.value.kvs))
+    })
+}
+
+/// Takes a lock, releases it, and returns its fencing token.
+fn use_lock(cluster: &Cluster) -> FenceToken {
+    in_space(cluster, "default", async |space| {
+        let lease = space.grant(LeaseId::NONE, HOUR).await?.value.id;
+        let token = Lock::acquire(&space, "writer", lease).await?.keep().1;
+        space.revoke(lease).await?;
+        Ok(FenceToken(token.0))
+    })
+}
+
+fn put_many(count: usize) -> Txn {
+    let put = |number| Put::new(format!("many/{number}"), "x").into();
+    Txn { success: (0..count).map(put).collect(), ..Txn::default() }
+}
+
+#[test]
+fn key_spaces_come_back_with_their_revisions_and_settings() {
+    let (source, target) = (started(1, "3"), started(1, "2"));
+    let (set, names) = (folder(&source), ["default", "a", "b", "c/d"]);
+    for (index, name) in names.into_iter().enumerate() {
+        in_space(&source, name, async |space| {
+            for number in 0..10 + index {
+                space.put(format!("key-{}", number % 3), format!("{name} {number}")).await?;
+            }
+            space.txn(put_many(300)).await?;
+            space.put("\0loggos-restore", "the name of the marker").await?;
+            space.put(vec![0xff, 0], vec![7; 1_000_000]).await?;
+            space.delete(KeyRange::key("key-1")).await?;
+            space.configure(Settings { quota_bytes: 2_000_000, history_revisions: 5 }).await
+        });
+    }
+    create(&source.client(), "orders").append(&["x"]).expect("it leads");
+    assert_eq!(backup(&source, &set)["key_spaces"], 4);
+    assert_eq!(first_point(&set)["format"], 2, "versions that know no keys must refuse it");
+    let files = || std::fs::read_dir(&set).expect("it is there").count();
+    let before = files();
+    in_space(&source, "a", async |space| space.put("key-0", "new").await);
+    backup(&source, &set);
+    assert_eq!(files(), before + 2, "a point, and the one key space that has changed");
+
+    assert_eq!(restore(&target, &set, &[]), Some(0));
+    assert!(contents(&target) == contents(&source));
+    for name in names {
+        assert!(state(&target, name) == state(&source, name), "{name}");
+    }
+    let earlier = Range { revision: Revision(15), ..Range::new(KeyRange::key("key-0")) };
+    let read = in_space(&target, "c/d", async |space| Ok(space.range(earlier).await));
+    assert!(matches!(read, Err(KvError::Rejected(Rejection::Compacted(_)))), "{read:?}");
+
+    let object = first_point(&set)["key_spaces"][1]["objects"][0]["name"].clone();
+    std::fs::remove_file(format!("{set}/{}", object.as_str().unwrap())).expect("it is ours");
+    let unused = Cluster::start(1);
+    assert_eq!(restore(&unused, &set, &[]), Some(1));
+    assert_eq!(contents(&unused).len(), 1, "nothing is written");
+}
+
+#[test]
+fn locks_stay_held_and_fencing_tokens_keep_rising() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    let (set, orders) = (folder(&source), create(&source.client(), "orders"));
+    let fence = (0..5).map(|_| use_lock(&source)).max().expect("five tokens");
+    orders.fence(fence).expect("it leads");
+    let (lease, (key, created)) = in_space(&source, "default", async |space| {
+        let lease = space.grant(LeaseId::NONE, HOUR).await?.value.id;
+        Ok((lease, Lock::acquire(&space, "leader", lease).await?.keep()))
+    });
+    backup(&source, &set);
+    assert_eq!(restore(&target, &set, &[]), Some(0));
+
+    let token = use_lock(&target);
+    assert!(token > fence, "{token:?}");
+    create(&target.client(), "orders").fence(token).expect("the new holder may write");
+    in_space(&target, "default", async |space| {
+        let held = space.get(key.clone()).await?.expect("the lock is held");
+        assert_eq!((held.create_revision, held.lease), (created, lease));
+        assert_eq!(space.lease(lease, false).await?.value.ttl_s, HOUR.as_secs());
+        space.revoke(lease).await?;
+        assert_eq!(space.get(key).await?, None);
+        Ok(())
+    });
+}
+
+#[test]
+fn restore_to_a_time_has_earlier_keys_and_revisions_above_the_later_fences() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    let (set, orders) = (folder(&source), create(&source.client(), "orders"));
+    in_space(&source, "default", async |space| space.put("colour", "blue").await);
+    let until = backup(&source, &set)["ended_ms"].to_string();
+    in_space(&source, "default", async |space| space.put("colour", "green").await);
+    let fence = (0..3).map(|_| use_lock(&source)).max().expect("three tokens");
+    orders.fence(fence).expect("it leads");
+    backup(&source, &set);
+    let said = messages(&command(&target, &["restore", "--from", &set, "--until", &until]), 0);
+    assert!(said.contains("keys and leases are restored as of point 1"), "{said}");
+    assert_eq!(state(&target, "default").2[0].value, "blue");
+    assert!(use_lock(&target) > fence);
+}
+
+#[test]
+fn restore_of_keys_is_resumed_after_it_and_the_leader_were_killed() {
+    let (source, mut target) = (Cluster::start(1), Cluster::start(3));
+    let (set, leader) = (folder(&source), target.wait_for_leader());
+    // The restore needs two operations of each transaction for itself.
+    in_space(&source, "default", async |space| space.txn(put_many(1024)).await);
+    backup(&source, &set);
+    let flags = ["--bump-revision", "5000", "--resume"];
+    let args = ["restore", "--from", &set, "--target", &target.targets()];
+    let first = loggos().args(args).args(flags).stdout(Stdio::null()).spawn();
+    let mut first = first.expect("it starts");
+    wait_for("it has begun", || {
+        let status = in_space(&target, "default", async |space| space.status().await);
+        (status.header.revision > Revision(2)).then_some(())
+    });
+    first.kill().expect("it is our child");
+    first.wait().expect("it is our child");
+    target.kill_node(leader);
+    assert_eq!(restore(&target, &set, &flags), Some(0));
+    let pairs = |keys: Vec<KeyValue>| Vec::from_iter(keys.into_iter().map(|kv| (kv.key, kv.value)));
+    let (revision, _, keys) = state(&target, "default");
+    assert_eq!(revision, Revision(5002));
+    assert!(pairs(keys) == pairs(state(&source, "default").2));
+}
+
+#[test]
+fn restore_is_not_resumed_over_other_keys() {
+    let source = Cluster::start(1);
+    in_space(&source, "default", async |space| {
+        for value in ["1", "2", "3"] {
+            space.put("a", value).await?;
+        }
+        Ok(())
+    });
+    backup(&source, &folder(&source));
+    // Below the revision of the backup, and above it.
+    for puts in [1, 5] {
+        let target = Cluster::start(1);
+        (0..puts).for_each(|_| _ = in_space(&target, "default", async |to| to.put("b", "").await));
+        let resumed = command(&target, &["restore", "--from", &folder(&source), "--resume"]);
+        assert!(messages(&resumed, 4).contains("is not what was restored"));
+    }
+}
