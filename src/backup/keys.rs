@@ -18,7 +18,7 @@ use loggos_protocol::kv::{Encoded, FEATURE_LEVEL, Reader};
 use serde::{Deserialize, Serialize};
 
 use super::error::BackupError;
-use super::point::{OBJECT_BYTES, Object};
+use super::object::{OBJECT_BYTES, Object};
 use super::replay::{FIRST_REVISION, Replay, Step};
 use super::store::Store;
 
@@ -197,9 +197,12 @@ pub(super) async fn restore_space(
     let space = KeySpace::open(client, &saved.name).await?;
     let replay = Replay::new(keys, saved.revision);
     let end = Revision(replay.end());
-    // The history of the replay is made up, so none of it is kept. The quota comes last.
     let unlimited = Settings::default();
-    space.configure(Settings { history_revisions: 1, ..unlimited }).await?;
+    // The history of the replay is made up, so none of it is kept. A key space that has revisions
+    // either has this setting from an interrupted restore, or is somebody else's.
+    if space.status().await?.header.revision.0 == FIRST_REVISION {
+        space.configure(Settings { history_revisions: 1, ..unlimited }).await?;
+    }
     if !apply(&space, replay, on_revision).await? || !has_keys(&space, keys).await? {
         return Err(BackupError::KeysDiffer(saved.name.clone()));
     }

@@ -11,6 +11,7 @@
 
 mod error;
 mod keys;
+mod object;
 mod point;
 mod replay;
 mod restore;

@@ -12,13 +12,13 @@
 
 use bytes::Bytes;
 use loggos_base::Checksum;
-use loggos_base::limits::MIB;
 use loggos_client::LogStatus;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::error::BackupError;
 use super::keys::SavedSpace;
+use super::object::Object;
 use super::store::{Existing, Store};
 
 /// A point without key spaces. Every version reads it.
@@ -55,47 +55,6 @@ pub(super) struct LeftOut {
     pub audit_log: bool,
     /// The nodes could not list their key spaces, so only `default` was looked for.
     pub other_key_spaces: bool,
-}
-
-/// Records or keys that a point has added to the set.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Object {
-    pub(super) name: String,
-    pub(super) group: u16,
-    pub records: u64,
-    pub bytes: u64,
-    pub(super) checksum: u32,
-}
-
-/// An object ends once it has this many bytes.
-pub(super) const OBJECT_BYTES: usize = 4 * MIB;
-
-impl Object {
-    /// Stores `content`, which holds `records` records or keys, under a name that begins with
-    /// `stem`.
-    pub(super) fn write(
-        store: &Store,
-        stem: &str,
-        group: u16,
-        records: u64,
-        content: Vec<u8>,
-    ) -> Result<Object, BackupError> {
-        let (bytes, Checksum(checksum)) = (content.len() as u64, Checksum::of(&content));
-        // With the checksum in the name, two backups at once replace only what is the same.
-        let name = format!("{stem}-{checksum:08x}");
-        store.put(&name, content.into(), Existing::Replace)?;
-        Ok(Object { name, group, records, bytes, checksum })
-    }
-
-    /// Reads it, and verifies it.
-    pub(super) fn read(&self, store: &Store) -> Result<Bytes, BackupError> {
-        let missing = || BackupError::damaged(&self.name, "is missing");
-        let bytes = store.get(&self.name)?.ok_or_else(missing)?;
-        if (bytes.len() as u64, Checksum::of(&bytes).0) != (self.bytes, self.checksum) {
-            return Err(BackupError::damaged(&self.name, "does not match its checksum"));
-        }
-        Ok(bytes)
-    }
 }
 
 fn name_of(number: usize) -> String {

@@ -22,7 +22,8 @@ use serde::Serialize;
 
 use super::error::BackupError;
 use super::keys::{SavedSpace, restore_space};
-use super::point::{Object, Point};
+use super::object::Object;
+use super::point::Point;
 use super::runs::{Run, RunSource, merge};
 use super::store::Store;
 

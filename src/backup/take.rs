@@ -20,9 +20,8 @@ use loggos_client::{AsRecord, ClientError, ErrorCode, LogStatus, ReadOptions, Re
 
 use super::error::BackupError;
 use super::keys::{list_spaces, save_space};
-use super::point::{
-    FORMAT_OF_LOGS, FORMAT_WITH_KEYS, LeftOut, OBJECT_BYTES, Object, Point, load_points,
-};
+use super::object::{OBJECT_BYTES, Object};
+use super::point::{FORMAT_OF_LOGS, FORMAT_WITH_KEYS, LeftOut, Point, load_points};
 use super::runs::{Run, RunSource, merge};
 use super::store::Store;
 
