@@ -12,6 +12,7 @@
 
 mod backup;
 pub mod cli;
+mod migrate;
 
 #[doc(hidden)]
 pub use loggos_io::delegate_storage;

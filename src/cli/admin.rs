@@ -5,6 +5,7 @@ pub(crate) mod cert;
 pub(crate) mod init;
 pub(crate) mod members;
 pub(crate) mod membership;
+pub(crate) mod migrate;
 pub(crate) mod status;
 pub(crate) mod tokens;
 pub(crate) mod transfer_leader;

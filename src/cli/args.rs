@@ -8,6 +8,7 @@ mod bench;
 mod client;
 mod keys;
 mod member;
+mod migrate;
 mod node;
 mod security;
 #[cfg(feature = "sim")]
@@ -24,6 +25,7 @@ pub(super) use client::{
 pub(super) use keys::{ElectArgs, KvCommand, LockArgs, SpaceArgs};
 pub(super) use member::{ChangeArgs, ClusterCommand, MemberCommand, RecoverArgs};
 use member::{ClusterArgs, MemberArgs};
+pub(super) use migrate::MigrateArgs;
 pub(super) use node::{DoctorArgs, FormatArgs, InspectArgs, ServeArgs};
 pub(super) use security::{
     AuditArgs, CertCommand, CreateTokenArgs, GatewayArgs, IssueArgs, NodeSecurityArgs, TokenCommand,
@@ -120,6 +122,8 @@ pub(super) enum Command {
     Backup(BackupArgs),
     /// Verifies a backup, and writes it to a new cluster
     Restore(RestoreArgs),
+    /// Copies the logs of stopped nodes of version 0.1 (format 2) to a new cluster
+    Migrate(MigrateArgs),
     /// Lets the survivors go on after a quorum is lost for good; records may be lost
     Recover(RecoverArgs),
     /// Reads a stopped node's log and verifies every checksum

@@ -104,6 +104,7 @@ fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
         Command::Recover(args) => node::recover::run(&args),
         Command::Backup(args) => admin::backup::backup(&args),
         Command::Restore(args) => admin::backup::restore(&args),
+        Command::Migrate(args) => admin::migrate::run(&args),
         Command::Init(args) => admin::init::run(&args),
         Command::Serve(args) => run_serve(*args, settings),
         Command::Token(command) => admin::tokens::run(&command),

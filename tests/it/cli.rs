@@ -7,6 +7,7 @@ mod commands;
 mod documents;
 mod erasing;
 mod logging;
+mod migrate;
 mod outputs;
 mod recover;
 mod without_io_uring;

@@ -132,9 +132,8 @@ pub enum IdentityError {
     /// An older version wrote the directory.
     #[error(
         "it has format {found}, which an older version wrote, and this one reads {FORMAT_VERSION} \
-         only. To keep the records: make a new cluster with this version in other directories, and \
-         for each log pipe the output of the old version's `loggos read` into this version's \
-         `loggos append`"
+         only. To keep the records, start a new cluster with this version in other directories. {}",
+        migration_advice(*found)
     )]
     OlderVersion {
         /// The format that the file states.
@@ -163,6 +162,17 @@ pub enum IdentityError {
     /// A group's log could not be created.
     #[error(transparent)]
     Log(#[from] LogError),
+}
+
+/// How to copy the records out of a directory of an older format.
+fn migration_advice(format: u32) -> &'static str {
+    if format == 2 {
+        "Then stop all old nodes and run `loggos migrate --from DIR… --target HOST:PORT` with \
+         their directories; see docs/upgrading.md"
+    } else {
+        "Then, for each log, pipe the output of the old version's `loggos read` into this \
+         version's `loggos append`. That loses fences, and splits records that contain newlines"
+    }
 }
 
 impl IdentityError {
@@ -560,7 +570,10 @@ mod tests {
                     [[members]]\nnode = 1\naddress = \"host:1\"\n";
         let text = with_checksum(body);
         let why = parse(&text).unwrap_err().to_string();
-        assert!(why.contains("format 2"), "{why}");
+        assert!(why.contains("format 2") && why.contains("`loggos migrate --from"), "{why}");
+        // `loggos migrate` cannot read the other formats.
+        let text = with_checksum(&body.replace("format = 2", "format = 3"));
+        let why = parse(&text).unwrap_err().to_string();
         assert!(why.contains("`loggos read`") && why.contains("`loggos append`"), "{why}");
     }
 

@@ -10,6 +10,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("crates/loggos-node/src/node/", &["server"]),
     ("crates/loggos-sys/src/uring/", &["posix"]),
     ("src/backup/", &["cli"]),
+    ("src/migrate/", &["cli"]),
 ];
 
 /// The crates on the path of an append, and what none of them may depend on.
