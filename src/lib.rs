@@ -12,6 +12,8 @@
 
 mod backup;
 pub mod cli;
+#[deprecated(note = "use the crate `loggos-client`; see docs/upgrading.md")]
+pub mod client;
 mod migrate;
 
 #[doc(hidden)]
