@@ -4,7 +4,6 @@
 //! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
 
 #![allow(missing_docs, reason = "most items are public only for the other internal crates")]
-#![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
 
 #[macro_use]
 extern crate loggos_mutants;

@@ -37,7 +37,7 @@ struct Fixture(tempfile::TempDir);
 impl Fixture {
     fn unpack() -> Fixture {
         let dir = scratch_dir();
-        let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format2.tar.xz");
+        let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/format2.tar.xz");
         let status = Command::new("tar").args(["-xmf", archive, "-C"]).arg(dir.path()).status();
         assert!(status.expect("tar is installed").success());
         Fixture(dir)

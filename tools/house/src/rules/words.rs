@@ -11,6 +11,9 @@ const LIST: &str = include_str!("words.list");
 const SELF: &str = "tools/house/";
 /// What was measured once keeps the words of its day.
 const PAST: &str = "results/";
+/// The deprecated names of an old release, which must stay as they were, and the programs that use
+/// them.
+const DEPRECATED: [&str; 2] = ["src/client/", "tests/it/apis/deprecated_client.rs"];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
@@ -178,8 +181,10 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     assert_eq!(olds.len(), words.len(), "a word stands in the list twice");
     let mut found = Vec::new();
     for file in tree.code().iter().filter(|file| !file.path.starts_with(SELF)) {
-        found.extend(in_names(file, &words));
-        found.extend(in_parts(file, &words));
+        if !DEPRECATED.iter().any(|path| file.path.starts_with(path)) {
+            found.extend(in_names(file, &words));
+            found.extend(in_parts(file, &words));
+        }
         let lines = file.text.lines().zip(file.code.lines());
         let lines = lines.map(|(line, code)| prose(&without_code(line, code)));
         found.extend(in_text(file.path, &lines.collect::<Vec<_>>(), &words));
