@@ -80,6 +80,16 @@ fn address(fields: &mut FieldReader<'_>) -> Result<String, WireError> {
     }
 }
 
+/// The host and the port of an address, if it has the form `HOST:PORT`. An IPv6 host stands in
+/// brackets.
+pub fn split_address(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    let port = port.parse().ok().filter(|port| *port > 0)?;
+    let is_bracketed = host.starts_with('[') && host.ends_with(']');
+    let is_plain = !host.is_empty() && !host.contains([':', '[', ']', '=', ',', '/', ' ']);
+    (is_bracketed || is_plain).then_some((host, port))
+}
+
 /// Who takes part in a group during one epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Configuration {

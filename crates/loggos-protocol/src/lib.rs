@@ -54,7 +54,7 @@ mod tokens;
 
 pub use checksum::Checksum;
 pub use conditions::{AppendConditions, LogConfig, Retention, SessionConfig};
-pub use configuration::{Configuration, FEATURE_LEVEL_MAX, Member, MemberChange};
+pub use configuration::{Configuration, FEATURE_LEVEL_MAX, Member, MemberChange, split_address};
 pub use decoder::{Frame, FrameDecoder, PayloadBuffer};
 pub use envelope::{EnvelopeError, HeaderList, KEY_HEADER, LOST_HEADER, RecordParts, push_header};
 pub use error::WireError;

@@ -92,14 +92,8 @@ impl FromStr for HostPort {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<HostPort, AddressError> {
-        let shape = || AddressError::Shape(text.to_owned());
-        let (host, port) = text.trim().rsplit_once(':').ok_or_else(shape)?;
-        let port: u16 = port.parse().map_err(|_| shape())?;
-        let bracketed = host.starts_with('[') && host.ends_with(']');
-        let plain = !host.contains([':', '[', ']', '=', ',', '/', ' ']);
-        if host.is_empty() || port == 0 || !(bracketed || plain) {
-            return Err(shape());
-        }
+        let parts = loggos_protocol::split_address(text.trim());
+        let (host, port) = parts.ok_or_else(|| AddressError::Shape(text.to_owned()))?;
         Ok(HostPort { host: host.to_owned(), port })
     }
 }

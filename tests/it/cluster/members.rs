@@ -216,6 +216,32 @@ fn refused_change_says_why_and_changes_nothing() {
     assert!(text.contains("no voter would be left"), "{text}");
 }
 
+#[test]
+fn wrong_peer_urls_cannot_cost_the_quorum() {
+    // Its HTTP is plain text.
+    harness::secure::choose(None);
+    for members in [2, 3] {
+        let (mut cluster, etcd) = (Cluster::formatted(members), free_address());
+        cluster.start_node_with(0, &["--etcd", &etcd]);
+        (1..members).for_each(|index| cluster.start_node(index));
+        let transfer = ["transfer-leader", "--to", "1", "--target", &cluster.targets()];
+        wait_for("node 1 leads", || run(&transfer).status.success().then_some(()));
+        let update = |id: usize, address: &str| {
+            let request = json!({ "ID": id, "peerURLs": [format!("http://{address}")] });
+            send(&etcd, "POST /v3/cluster/member/update", &request).status
+        };
+        assert_eq!(update(2, &format!("{}/", cluster.nodes[1].address)), 200);
+        assert_ne!(update(2, "127.0.0.1"), 200, "it has no port");
+        if members == 3 {
+            wait_for("the others are a quorum", || {
+                (update(3, &free_address()) == 200).then_some(())
+            });
+        }
+        assert_ne!(update(2, &free_address()), 200, "nobody else could vote with node 1");
+        append(&cluster, 0..1);
+    }
+}
+
 /// Repeats a command until it is done. The leader is killed at some moment of it.
 fn change_and_kill(cluster: &mut Cluster, rng: &mut Rng, line: String) {
     let (leader, targets) = (cluster.wait_for_leader(), cluster.targets());

@@ -11,6 +11,8 @@
 //!   former voter is needed. Only then is a change done, and the next one proposed.
 //! - A learner gets its vote when it holds all that too, and is close behind the leader.
 //! - The voters that answer must be both quorums of the new configuration, the leader among them.
+//! - A voter whose address changes does not count as answering, because the new address may be
+//!   wrong. Only where every voter is needed must the caller have tried the address.
 //! - The feature level rises only while every member answers, and knows the new one.
 
 use loggos_base::limits::MEMBERS_MAX;
@@ -30,6 +32,8 @@ pub enum ChangeRefusal {
     IdUsed(NodeId),
     #[error("node {0} was added as another kind of member: only a new node can take its place")]
     OtherKind(NodeId),
+    #[error("{0:?} is not an address: give HOST:PORT, without a scheme or a path")]
+    NoAddress(String),
     #[error("a cluster has {MEMBERS_MAX} members at most: remove one first")]
     TooMany,
     #[error("node {0} still votes: demote it first")]
@@ -109,6 +113,13 @@ pub(crate) fn next_step(
     if answering < needed {
         return Err(ChangeRefusal::NoQuorum { answering, needed });
     }
+    if let MemberChange::SetAddress(moved, _) = change {
+        let others = || next.voters().filter(|member| member.node != *moved);
+        let (answering, needed) = (others().filter(answers).count(), needed.min(others().count()));
+        if answering < needed {
+            return Err(ChangeRefusal::NoQuorum { answering, needed });
+        }
+    }
     let is_old = |member: &&Member| {
         !answers(member) || !next.permits(progress(member.node).feature_level_max)
     };
@@ -139,6 +150,11 @@ pub(crate) fn next_step(
 fn changed(current: &Configuration, change: &MemberChange) -> Result<Configuration, ChangeRefusal> {
     let mut next = current.clone();
     match change {
+        MemberChange::Add(Member { address, .. }) | MemberChange::SetAddress(_, address)
+            if loggos_protocol::split_address(address).is_none() =>
+        {
+            return Err(ChangeRefusal::NoAddress(address.clone()));
+        }
         MemberChange::Add(new) => add(&mut next, new)?,
         MemberChange::SetVotes { promote: Some(node), demote } if *demote == Some(*node) => {
             return Err(ChangeRefusal::OwnPlace(*node));
@@ -279,13 +295,36 @@ mod tests {
         assert_eq!(proposed_voters(step("VL", "..", votes(2, 1))), [1, 2]);
     }
 
+    fn moved(node: u16, address: &str) -> MemberChange {
+        MemberChange::SetAddress(NodeId(node), address.to_owned())
+    }
+
+    #[test]
+    fn address_changes_while_the_other_voters_are_a_quorum() {
+        for (roles, states, node) in [
+            ("VVV", "...", 1),
+            ("VVV", "..x", 3),
+            ("VVVL", "..x.", 4),
+            ("VV", "..", 2),
+            ("V", ".", 1),
+        ] {
+            let step = step(roles, states, moved(node, "[::1]:7400"));
+            assert!(matches!(step, Ok(ChangeStep::Propose(_))), "{roles} {states}: {step:?}");
+        }
+    }
+
     #[test]
     fn harmful_changes_are_refused() {
+        let misplaced = Member { address: "host".to_owned(), ..member(3, 'L') };
         let wiped = Member { incarnation: Incarnation(77), ..member(2, 'L') };
         for (roles, states, change, refusal) in [
             ("VVV", "..x", votes(0, 2), NoQuorum { answering: 1, needed: 2 }),
             ("VVL", "..o", MemberChange::RaiseFeatureLevel(1), OldVersion(NodeId(3))),
             ("VVV", "..x", MemberChange::RaiseFeatureLevel(1), OldVersion(NodeId(3))),
+            ("VVV", "..x", moved(2, "other:1"), NoQuorum { answering: 1, needed: 2 }),
+            ("VVV", "..x", moved(1, "other:1"), NoQuorum { answering: 1, needed: 2 }),
+            ("VVV", "...", moved(2, "other:1/"), NoAddress("other:1/".to_owned())),
+            ("VV", "..", MemberChange::Add(misplaced), NoAddress("host".to_owned())),
             ("VW", "..", votes(0, 1), LastVoter),
             ("VWw", "...", votes(3, 0), TooManyWitnesses),
             ("VV", "..", votes(7, 0), NoMember(NodeId(7))),
