@@ -134,7 +134,7 @@ impl Authorizer {
         let Some(entry) = is_audited.then(|| AuditEntry::of(request, node)).flatten() else {
             return Ok(());
         };
-        if is_part_of_restore(node, caller.now, request) {
+        if is_part_of_restore(node, request) {
             return Ok(());
         }
         // Under another ballot the earlier record may have been lost.

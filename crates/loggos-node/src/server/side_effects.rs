@@ -28,7 +28,7 @@ pub(super) fn check_side_effects(
     }
     let what = match *request {
         Request::Trim { log, fence: Some(fence), .. } => {
-            match node.logs().get(log.within_group()) {
+            match node.machine().logs().get(log.within_group()) {
                 // A slot that is not applied yet may create it.
                 None => return Err(RequestError::no_such_log(log)),
                 Some(log) if fence > log.fence && token.sees(&log.config.name) => {
@@ -52,7 +52,7 @@ fn compacts_new_space(token: &Token, node: &Node, block: &[u8]) -> bool {
         matches!(request.change, Change::Compact(_))
             && request.validate().is_ok()
             && permits(token, Action::Trim, &request.space)
-            && !node.keys().contains(&request.space)
+            && !node.machine().keys().contains(&request.space)
     })
 }
 
