@@ -295,6 +295,8 @@ fn names_that_are_invalid_now_must_be_renamed() {
 
 #[test]
 fn a_node_refuses_an_old_directory_and_names_the_command() {
+    // A client's certificate authority alone is no valid setting for `serve`.
+    crate::harness::secure::choose(None);
     let old = Fixture::unpack();
     let output = run(&["serve", "--data", old.path("node1").to_str().unwrap()]);
     assert_refused(&output, 2, "loggos migrate --from");

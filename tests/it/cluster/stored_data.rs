@@ -20,7 +20,7 @@ fn unpack(release: &str) -> TempDir {
 
 /// Serves the directory of a cluster of one, on a free port.
 fn serve(data: &Path) -> Cluster {
-    let inspected = run(&["inspect", "--data", data.to_str().unwrap()]);
+    let inspected = run(&["inspect", data.to_str().unwrap()]);
     assert!(inspected.status.success(), "{inspected:?}");
     let mut cluster = Cluster::blank(1);
     cluster.nodes[0].data = data.to_owned();

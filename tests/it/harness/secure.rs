@@ -15,10 +15,11 @@ use loggos_client::{Certificates, ClientOptions, Secret, Tls, TlsFiles};
 use super::settings::{number, test_module};
 
 /// They speak to sockets in plain text themselves, or start nodes in ways of their own.
-const ALWAYS_PLAIN: [&str; 18] = [
+const ALWAYS_PLAIN: [&str; 19] = [
     "admission",
     "bad_input",
     "bench",
+    "deprecated_client",
     "examples",
     "forged",
     "http",

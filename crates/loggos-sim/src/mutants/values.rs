@@ -13,7 +13,7 @@ const TIMEOUTS_MS: (u32, u32) = (1_000, 24 * 3_600_000);
 const LEFT_OUT: std::ops::Range<u64> = 20..30;
 
 /// What `node` applies in `slot` in the place of `value`.
-pub fn applied(node: NodeId, slot: Slot, value: &[u8]) -> Cow<'_, [u8]> {
+pub(crate) fn applied(node: NodeId, slot: Slot, value: &[u8]) -> Cow<'_, [u8]> {
     let batch = match BatchView::parse(value) {
         Ok(batch) => batch,
         Err(BatchError::Kind(_)) if mutant!(UnknownKindApplied) => return Cow::Borrowed(&[]),
