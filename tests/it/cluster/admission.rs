@@ -77,8 +77,9 @@ fn idle_clients_and_silent_strangers_do_not_shut_out_the_peers_of_any_group() {
     // The others are not there for ever.
     let last = strangers.last_mut().expect("there are many");
     assert!(is_closed(last, TEST_TIMEOUT));
-    let log = cluster.nodes[0].log();
-    let told = log.matches("closing a connection").count();
+    // Another thread writes the log, so the lines may come a moment later.
+    let count = || cluster.nodes[0].log().matches("closing a connection").count();
+    let told = wait_for("the node logs what it closes", || Some(count()).filter(|told| *told > 0));
     assert!((1..strangers.len() / 2).contains(&told), "{told} lines about {}", strangers.len());
 }
 

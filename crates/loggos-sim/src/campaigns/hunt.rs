@@ -208,6 +208,15 @@ mod tests {
         assert_caught(&Vec::from_iter(Mutant::ALL.iter().copied().filter(|of| of.family() == 11)));
     }
 
+    /// Ordinary seeds must find it, without a focus on changes of the members.
+    #[test]
+    fn unrecorded_fetched_slots_are_caught() {
+        let hunt = hunt(Mutant::FetchedSlotsUnrecorded, 1, 200, &Limits::default());
+        println!("{hunt:?}");
+        let is_lost = |why: &String| why.contains("a restart would lack");
+        assert!(matches!(&hunt.caught, Some(Detection::Seed(_, why)) if is_lost(why)), "{hunt:?}");
+    }
+
     fn assert_caught(mutants: &[Mutant]) {
         for hunt in hunt_all(mutants, 1, BUDGET, SAMPLE, &Limits::default(), &|_| {}) {
             println!("{}: {} seeds", hunt.mutant.name(), hunt.seeds);
