@@ -49,3 +49,6 @@ const _: () = {
 
 /// The most values in one request of a restore: far fewer than a leader may have in flight.
 pub const RESTORE_VALUES_MAX: usize = 64;
+/// How far a restored timestamp may be ahead of the clock of the node. A later one would misdate
+/// every record until then.
+pub const RESTORE_AHEAD_MS_MAX: u64 = 3600 * 1000;

@@ -205,6 +205,12 @@ pub trait Disk: Storage {
     /// Reserves `length` bytes for the file without changing its contents (fallocate). Afterwards
     /// it has at least that length, with zeros where nothing was written.
     fn allocate(&mut self, token: Token, file: FileId, length: u64);
+    /// As [`Disk::allocate`], but the file keeps its length (`FALLOC_FL_KEEP_SIZE`). It can then
+    /// grow to `length` bytes even on a full disk. The default reserves nothing.
+    fn allocate_ahead(&mut self, token: Token, file: FileId, length: u64) {
+        _ = length;
+        self.flush(token, file);
+    }
     /// Makes the file's bytes and metadata durable (fsync).
     fn flush(&mut self, token: Token, file: FileId);
     /// As [`Storage::open`]; the event's result is the [`FileId`]'s number.

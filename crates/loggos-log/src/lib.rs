@@ -11,7 +11,8 @@
 //! - After a failed or short write nothing is reported durable any more ([`LogFailure`]).
 //!
 //! A group's folder contains the promise file (`vote`), two checkpoints (`checkpoint-0` and
-//! `checkpoint-1`, so that a start need not apply every slot), the corruption flag (`damaged`) and
+//! `checkpoint-1`, so that a start need not apply every slot), the files that keep space for a full
+//! disk (`reserve-*`), the corruption flag (`damaged`) and
 //! the record of a truncation (`cut`) if there is one, and segments of fixed size (`segment-<16 hex
 //! digits>.log`). A segment has one header block, entries (header, value, zeros up to the block),
 //! zeros, and at the end an index footer, once everything in the segment is applied. The first
@@ -55,9 +56,9 @@ use tracing::info;
 
 pub use error::{Damage, LogError, LogFailure, ReadError, RestoreError};
 pub use format::checkpoint::CHECKPOINT_STATE_BYTES_MAX;
-pub use format::slot_layouts::layout_bytes_max;
 pub(crate) use format::slot_layouts::layout_bytes_worst;
 pub use format::slot_layouts::{COMMAND_BYTES_MIN, ConfirmedSlots, decode_layout, encode_layout};
+pub use format::slot_layouts::{encoded_layout_bytes, layout_bytes_max};
 pub use identity::{DataDir, FormatRequest, Identity, IdentityError, Member, Reachability};
 pub(crate) use index::unrecorded::LateSlots;
 pub use loggos_io::LogSync;
@@ -90,6 +91,7 @@ use repair::scrub::Scrubber;
 use shared::{Op, Shared};
 use space::preallocate::{LogActivity, SegmentAllocator};
 use space::reclaim::{Reclaimer, SegmentUsers};
+use space::reserve::SpaceReserve;
 use write::checkpointer::Checkpointer;
 use write::promise::PromiseWriter;
 use write::writer::{Writer, finish_footer, start_footers};
@@ -109,6 +111,7 @@ pub struct Log {
     copy_scrubber: CopyScrubber,
     corruption_flag: CorruptionFlagWriter,
     reclaimer: Reclaimer,
+    reserve: SpaceReserve,
     missing: MissingSlots,
     /// The entries of missing slots that the start has found, for [`Log::locate_missing`].
     unlocated: Vec<UnlocatedEntry>,
@@ -180,6 +183,7 @@ impl Log {
             copy_scrubber: CopyScrubber::default(),
             corruption_flag: CorruptionFlagWriter::default(),
             reclaimer: opened.reclaimer,
+            reserve: opened.reserve,
             missing: opened.missing,
             unlocated: opened.unlocated,
             repairs: opened.repairs,
@@ -216,6 +220,19 @@ impl Log {
             info!(folder, "every entry is intact; the corruption flag is removed");
         }
         Ok(())
+    }
+
+    /// Hands `visit` the layout of every applied slot that the log holds, in the order of the
+    /// segments. Blocks, and reads every index footer.
+    ///
+    /// # Errors
+    /// A footer is damaged or cannot be read.
+    pub fn visit_layouts<S: Storage>(
+        &mut self,
+        storage: &mut S,
+        visit: &mut dyn FnMut(Slot, &SlotLayout),
+    ) -> Result<(), LogError> {
+        recovery::replay::visit_layouts(storage, &mut self.shared, self.reader.footers_mut(), visit)
     }
 
     /// The replay has ended at the `damage` of the next slot, and the node has peers: it goes on as
@@ -299,7 +316,8 @@ impl Log {
     }
 
     /// Whether the largest entry would fit. False when the disk is full and only the last
-    /// preallocated segment is left; true again when a segment could be created.
+    /// preallocated segment is left, or no space is left for checkpoints; true again when there is
+    /// room.
     ///
     /// That segment is the reserve: for what is under way, and for the commands that give space
     /// back ([`Log::has_reserve`]).
@@ -308,7 +326,8 @@ impl Log {
         let (index, last) = (&self.shared.index, self.allocator.last_segment());
         let spares = last.saturating_sub(index.active().number);
         let fits = || index.active_fits(entry_bytes_max, layout_bytes_worst(entry_bytes_max));
-        !self.allocator.is_full() || spares > 1 || (spares == 1 && fits())
+        let has_segments = !self.allocator.is_full() || spares > 1 || (spares == 1 && fits());
+        has_segments && !self.reserve.is_insufficient()
     }
 
     /// Whether a small entry would fit, also when the disk is full.
@@ -338,8 +357,14 @@ impl Log {
             is_writing: !self.writer.is_idle(),
             write_bytes_mean: self.writer.write_bytes_mean(),
             checkpoint_bytes: self.checkpointer.bytes(),
+            is_reserve_short: self.reserve.is_short(),
             has_damage: self.repairs.found() > 0,
         };
+        self.checkpointer.make_room(&mut self.reserve, self.reclaimer.checkpoint_frees_segments());
+        if !self.checkpointer.uses_reserve() {
+            self.reserve.advance(now, activity.appended_bytes, &mut self.shared, disk);
+        }
+        self.reclaimer.set_disk_full(self.allocator.is_full() || self.reserve.is_short());
         self.allocator.advance(now, activity, self.reclaimer.dead_mut(), &mut self.shared, disk);
         let keep_from = self.reclaimer.keep_from();
         start_footers(&self.missing, keep_from, &mut self.shared, disk);
@@ -400,6 +425,7 @@ impl Log {
             self.scrubber.deadline().filter(|_| self.may_scrub()),
             self.copy_scrubber.deadline(),
             self.reclaimer.deadline(),
+            self.reserve.deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -473,6 +499,7 @@ impl Log {
                     self.reclaimer.note_progress();
                 }
             }
+            Op::Reserve => self.reserve.on_step(now, event, shared, disk)?,
             Op::Reclaim => self.reclaimer.on_step(now, event, shared)?,
             Op::CorruptionFlag => self.corruption_flag.on_step(event, shared, disk)?,
             Op::Scrub => self.on_scrub_step(now, event, disk, out)?,

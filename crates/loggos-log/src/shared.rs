@@ -51,6 +51,8 @@ pub(super) enum Op {
     ScrubCopy,
     /// A step of writing the corruption flag.
     CorruptionFlag,
+    /// A step of reserving space for checkpoints.
+    Reserve,
     /// A step of removing segments.
     Reclaim,
 }

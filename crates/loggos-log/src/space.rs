@@ -4,4 +4,5 @@ pub(crate) mod needs;
 pub(crate) mod preallocate;
 pub(crate) mod reclaim;
 pub(crate) mod recycle;
+pub(crate) mod reserve;
 pub(crate) mod resource_retry;

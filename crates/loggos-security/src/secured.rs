@@ -130,6 +130,10 @@ impl<I: Io> Disk for Secured<'_, I> {
         self.io.allocate(token, file, length);
     }
 
+    fn allocate_ahead(&mut self, token: Token, file: FileId, length: u64) {
+        self.io.allocate_ahead(token, file, length);
+    }
+
     fn flush(&mut self, token: Token, file: FileId) {
         self.io.flush(token, file);
     }

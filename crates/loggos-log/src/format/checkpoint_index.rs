@@ -63,6 +63,13 @@ pub(crate) fn encode(index: &Index, confirmed: &ConfirmedSlots, out: &mut Vec<u8
     }
 }
 
+/// An upper bound on what [`encode`] would append.
+pub(crate) fn encoded_bytes_max(index: &Index) -> u64 {
+    let in_memory = index.segments().iter().filter(|s| s.footer != FooterState::Written);
+    let rows = |count: u32| u64::from(count) * (ROW_HEAD_SIZE + SPAN_SIZE) as u64;
+    4 + in_memory.map(|segment| 16 + rows(segment.count) + segment.room).sum::<u64>()
+}
+
 fn encode_row(at: u32, entry: &IndexEntry, out: &mut Vec<u8>) {
     let refused = entry.more.as_ref().map_or(&[][..], |more| &more.refused);
     let timestamp_ms = entry.more.as_ref().map_or(0, |more| more.timestamp_ms);

@@ -83,11 +83,16 @@ pub(crate) fn fits(layout: &SlotLayout, reserved: u32) -> Result<(), String> {
     }
 }
 
+/// How many bytes [`encode_layout`] returns.
+pub fn encoded_layout_bytes(layout: &SlotLayout) -> usize {
+    SENT_HEAD_SIZE + layout.spans.len() * SPAN_SIZE + layout.refused.len()
+}
+
 /// The layout as other replicas get it: u64 timestamp, u32 spans, u32 bytes of rejections, the
 /// spans ([`encode_span`]), the rejections.
 pub fn encode_layout(layout: &SlotLayout) -> Vec<u8> {
     let SlotLayout { spans, refused, timestamp_ms } = layout;
-    let mut out = Vec::with_capacity(SENT_HEAD_SIZE + spans.len() * SPAN_SIZE + refused.len());
+    let mut out = Vec::with_capacity(encoded_layout_bytes(layout));
     out.extend_from_slice(&timestamp_ms.to_le_bytes());
     out.extend_from_slice(&(spans.len() as u32).to_le_bytes());
     out.extend_from_slice(&(refused.len() as u32).to_le_bytes());

@@ -59,11 +59,50 @@ impl PositionSummary {
         self.settled.sort_by_key(|(log, _)| *log);
     }
 
+    /// The settled summary of these entries. The slots below the `gap` get bounds of their own.
+    pub(crate) fn of(entries: &[IndexEntry], gap: Option<SlotGap>) -> PositionSummary {
+        let (mut below, mut above) = (PositionSummary::default(), PositionSummary::default());
+        for entry in applied(entries) {
+            let is_below = gap.is_some_and(|gap| entry.slot <= gap.after);
+            if is_below { below.add(entry) } else { above.add(entry) }
+        }
+        below.settle();
+        above.settle();
+        let mut settled = [below.settled, above.settled].concat();
+        settled.sort_by_key(|(log, _)| *log);
+        PositionSummary { settled: settled.into(), ..PositionSummary::default() }
+    }
+
     /// Only once it is settled.
     pub(crate) fn may_contain(&self, log: LogId, position: Position) -> bool {
         let from = self.settled.partition_point(|(of, _)| *of < log);
         let mut of_log = self.settled[from..].iter().take_while(|(of, _)| *of == log);
         of_log.any(|(_, bounds)| bounds.low <= position && position < bounds.end)
+    }
+}
+
+/// The widest range of slots, between a segment's lowest and highest one, that it does not hold.
+///
+/// A replica that fetches old slots after a snapshot writes them between the new ones. Without the
+/// gap, each of those segments would seem to hold almost every slot and position, and a lookup
+/// would read all of their footers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SlotGap {
+    after: Slot,
+    before: Slot,
+}
+
+impl SlotGap {
+    /// The gap among these entries. There is none if their slots are about contiguous.
+    pub(crate) fn of(entries: &[IndexEntry]) -> Option<SlotGap> {
+        let slots = || applied(entries).map(|entry| entry.slot.0);
+        let count = entries.len() as u64;
+        if slots().max()? - slots().min()? <= count {
+            return None;
+        }
+        let ranges = applied_ranges(entries);
+        let gaps = ranges.windows(2).map(|pair| SlotGap { after: pair[0].1, before: pair[1].0 });
+        gaps.max_by_key(|gap| gap.before.0 - gap.after.0)
     }
 }
 
@@ -87,6 +126,8 @@ pub(crate) struct Segment {
     pub sealed: bool,
     /// The lowest and the highest slot: once the footer is written, maybe of the applied ones only.
     pub slots: Option<(Slot, Slot)>,
+    /// Known once the footer is written.
+    pub slot_gap: Option<SlotGap>,
     /// The highest slot of any entry.
     pub slot_max: Slot,
     pub positions: PositionSummary,
@@ -113,6 +154,7 @@ pub(crate) struct Segment {
 pub(crate) struct SegmentSummary {
     count: u32,
     slots: Option<(Slot, Slot)>,
+    slot_gap: Option<SlotGap>,
     positions: PositionSummary,
     slot_max: Slot,
     /// The highest ballot of its entries.
@@ -126,17 +168,13 @@ impl SegmentSummary {
     /// Summarises a footer of `footer_bytes` with these rows, in a segment whose entries end at
     /// `tail`.
     pub(crate) fn of(entries: &[IndexEntry], tail: u64, footer_bytes: u32) -> SegmentSummary {
-        let mut positions = PositionSummary::default();
-        let mut slots = None;
-        for entry in applied(entries) {
-            include_slot(&mut slots, entry.slot);
-            positions.add(entry);
-        }
-        positions.settle();
+        let (mut slots, slot_gap) = (None, SlotGap::of(entries));
+        applied(entries).for_each(|entry| include_slot(&mut slots, entry.slot));
         SegmentSummary {
             count: entries.len() as u32,
             slots,
-            positions,
+            slot_gap,
+            positions: PositionSummary::of(entries, slot_gap),
             slot_max: entries.iter().map(|entry| entry.slot).max().unwrap_or_default(),
             ballot_max: entries.iter().map(|entry| entry.ballot).max().unwrap_or_default(),
             tail,
@@ -177,6 +215,7 @@ impl Segment {
             tail: BLOCK_SIZE as u64,
             sealed: false,
             slots: None,
+            slot_gap: None,
             slot_max: Slot::NONE,
             positions: PositionSummary::default(),
             pending: 0,
@@ -199,8 +238,15 @@ impl Segment {
         self.footer = FooterState::Written;
         self.footer_bytes = summary.footer_bytes;
         self.slots = summary.slots;
+        self.slot_gap = summary.slot_gap;
         self.slot_max = summary.slot_max;
         self.positions = summary.positions;
+    }
+
+    /// Whether the slot is within its bounds.
+    pub(crate) fn may_hold(&self, slot: Slot) -> bool {
+        self.slots.is_some_and(|(low, high)| low <= slot && slot <= high)
+            && !self.slot_gap.is_some_and(|gap| gap.after < slot && slot < gap.before)
     }
 
     /// Whether lookups use its footer on disk.
@@ -221,5 +267,31 @@ impl Segment {
 
     pub(crate) fn last_sequence(&self) -> u64 {
         self.first_sequence + u64::from(self.count) - 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::index::entry::EntryState;
+
+    #[test]
+    fn segment_with_old_and_new_slots_does_not_claim_those_between() {
+        let entry = |slot: u64| IndexEntry {
+            slot: Slot(slot),
+            ballot: Ballot::default(),
+            offset: 0,
+            value_size: 0,
+            first: Position(slot * 10),
+            records: 10,
+            state: EntryState::Applied,
+            layout_bytes_max: 0,
+            more: None,
+        };
+        assert_eq!(SlotGap::of(&[7, 8, 9].map(entry)), None);
+        let summary = SegmentSummary::of(&[900, 7, 901, 8].map(entry), 0, 0);
+        assert_eq!(summary.slot_gap, Some(SlotGap { after: Slot(8), before: Slot(900) }));
+        let may_contain = |position| summary.positions.may_contain(LogId(0), Position(position));
+        assert_eq!([70, 89, 90, 8999, 9019].map(may_contain), [true, true, false, false, true]);
     }
 }

@@ -14,7 +14,9 @@ use loggos_base::{Ballot, Checksum, LogId, Position, PositionIndex, Slot, SlotLa
 
 use super::entry::{EntryState, IndexEntry};
 use super::missing::MissingSlots;
-use super::segment::{FooterState, Segment, SegmentSummary, include_slot};
+use super::segment::{
+    FooterState, PositionSummary, Segment, SegmentSummary, SlotGap, include_slot,
+};
 use crate::format::footer::has_room;
 use crate::format::headers::GENERATION_FIRST;
 use crate::format::slot_layouts::{ConfirmedSlots, fits};
@@ -363,10 +365,8 @@ impl Index {
         // An older entry of the slot may be as good. No footer says otherwise before this one is
         // durable.
         let copy = self.next_sequence;
-        let older = self.segments.iter_mut().filter(|older| {
-            let holds = older.slots.is_some_and(|(low, high)| low <= slot && slot <= high);
-            older.footer == FooterState::Missing && holds
-        });
+        let older = self.segments.iter_mut();
+        let older = older.filter(|of| of.footer == FooterState::Missing && of.may_hold(slot));
         older.for_each(|older| older.settled_at = older.settled_at.max(copy));
         self.add_late(slot, &layout);
         self.push_covered(slot, ballot, value_size, layout_bytes_max, Some(layout));
@@ -428,9 +428,7 @@ impl Index {
             return self.if_durable(found, durable);
         }
         let candidates = self.segments.iter().rev().filter(|segment| {
-            segment.number <= upto
-                && segment.is_found_by_footer()
-                && segment.slots.is_some_and(|(low, high)| low <= slot && slot <= high)
+            segment.number <= upto && segment.is_found_by_footer() && segment.may_hold(slot)
         });
         for segment in candidates {
             match footers.peek(segment.number) {
@@ -557,7 +555,11 @@ impl Index {
         let segment = self.segment_mut(number).expect("the index names it");
         segment.footer = FooterState::Written;
         let entries = std::mem::take(&mut segment.entries);
-        segment.positions.settle();
+        segment.slot_gap = SlotGap::of(&entries);
+        match segment.slot_gap {
+            None => segment.positions.settle(),
+            gap => segment.positions = PositionSummary::of(&entries, gap),
+        }
         for entry in &entries {
             if self.latest.get(&entry.slot).is_some_and(|found| found.segment == number) {
                 self.latest.remove(&entry.slot);

@@ -33,7 +33,7 @@
 //! the promise file is raised to the entries' ballots; the record of the truncation is written; the
 //! truncated blocks are overwritten with zeros and flushed (so that their remains can never be
 //! taken for entries again, whatever is written over a part of them later); the first segment is
-//! created; leftover files are removed.
+//! created; leftover files are removed; the block for the next record of a truncation is reserved.
 
 mod by_footer;
 mod checkpoints;
@@ -75,6 +75,7 @@ use crate::repair::scrub::Scrubber;
 use crate::shared::Shared;
 use crate::space::preallocate::{SPARES_OPEN_MAX, SegmentAllocator};
 use crate::space::reclaim::Reclaimer;
+use crate::space::reserve::SpaceReserve;
 use crate::types::{LogRecovered, LogStats};
 use crate::write::checkpointer::Checkpointer;
 use crate::write::create::{create_segment, write_zeros};
@@ -98,6 +99,7 @@ pub(crate) struct Opened {
     pub checkpointer: Checkpointer,
     pub scrubber: Scrubber,
     pub reclaimer: Reclaimer,
+    pub reserve: SpaceReserve,
     pub missing: MissingSlots,
     pub unlocated: Vec<UnlocatedEntry>,
     pub repairs: Repairs,
@@ -191,6 +193,8 @@ pub(crate) fn open<S: Storage>(
         recovery.create_first(promise.sequence)?;
     }
     recovery.remove_leftovers(&names)?;
+    truncation::reserve(recovery.storage, folder, &options)?;
+    let reserve = SpaceReserve::find(recovery.storage, folder, &names)?;
     checkpoints.keep_own(&recovery.found)?;
     let newest = checkpoints.newest().copied();
     let restored = match restore {
@@ -246,6 +250,7 @@ pub(crate) fn open<S: Storage>(
         checkpointer: Checkpointer::new(last_checkpoint.as_ref(), is_restored),
         scrubber: Scrubber::new(unread),
         reclaimer: Reclaimer::new(segment_numbers(&names), start),
+        reserve,
         missing,
         unlocated,
         repairs: recovery.repairs,

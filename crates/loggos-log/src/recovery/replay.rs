@@ -10,6 +10,7 @@ use loggos_io::{FileOptions, Storage};
 use super::scan::{FoundFooter, SegmentReader, read_footer};
 use crate::error::{Damage, LogError};
 use crate::format::slot_layouts::{describe, fits};
+use crate::index::entry::IndexEntry;
 use crate::index::table::{LocatedEntry, Lookup};
 use crate::read::footer_cache::{FooterCache, LoadedFooter};
 use crate::read::reads::open_entry;
@@ -32,6 +33,30 @@ pub(crate) fn replay<S: Storage>(
     let result = replay.run(visitor);
     replay.close();
     result.map(|()| replay.bytes)
+}
+
+/// Hands `visit` the layout of every applied entry, from memory or from the footers.
+pub(crate) fn visit_layouts<S: Storage>(
+    storage: &mut S,
+    shared: &mut Shared,
+    footers: &mut FooterCache,
+    visit: &mut dyn FnMut(Slot, &SlotLayout),
+) -> Result<(), LogError> {
+    let mut visit_all = |entries: &[IndexEntry]| {
+        for entry in entries {
+            entry.layout().into_iter().for_each(|layout| visit(entry.slot, &layout));
+        }
+    };
+    shared.index.segments().iter().for_each(|segment| visit_all(&segment.entries));
+    let indexed = shared.index.segments().iter().filter(|segment| segment.is_found_by_footer());
+    let indexed = Vec::from_iter(indexed.map(|segment| segment.number));
+    let (through, reader, opened) = (Slot::NONE, None, false);
+    let mut replay = Replay { storage, shared, footers, through, reader, opened, bytes: 0 };
+    let result = indexed
+        .into_iter()
+        .try_for_each(|number| replay.read_footer(number).map(|entries| visit_all(&entries)));
+    replay.close();
+    result
 }
 
 struct Replay<'a, S: Storage> {
@@ -149,14 +174,17 @@ impl<S: Storage> Replay<'_, S> {
     }
 
     fn load_footer(&mut self, number: u64) -> Result<(), LogError> {
+        let entries = self.read_footer(number)?;
+        self.footers.insert(number, Rc::new(LoadedFooter::new(entries)));
+        Ok(())
+    }
+
+    fn read_footer(&mut self, number: u64) -> Result<Vec<IndexEntry>, LogError> {
         let location = self.shared.location(number);
         self.open(number)?;
         let (_, reader) = self.reader.as_mut().expect("opened above");
         let why = match read_footer(reader, self.storage, &location) {
-            FoundFooter::Valid(_, entries) => {
-                self.footers.insert(number, Rc::new(LoadedFooter::new(entries)));
-                return Ok(());
-            }
+            FoundFooter::Valid(_, entries) => return Ok(entries),
             FoundFooter::None => "the index footer has vanished".to_owned(),
             FoundFooter::Damaged(why) => why,
             FoundFooter::Unread(error) => return Err(error),

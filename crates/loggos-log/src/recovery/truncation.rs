@@ -10,10 +10,15 @@
 //! The name alone counts: a record that cannot be read means that the vote is lost. A new record is
 //! written beside the old one and renamed, so that the record of a tear is never half of one of
 //! damage.
+//!
+//! A start must succeed on a full disk. So the record is written into a file whose block was
+//! allocated earlier ([`reserve`]), and the file gets that name back when the record is removed.
+
+use std::io;
 
 use loggos_base::BlockPool;
 use loggos_base::limits::BLOCK_SIZE;
-use loggos_io::{FileOptions, Storage};
+use loggos_io::{FileId, FileOptions, Storage, is_full};
 
 use crate::error::LogError;
 use crate::format::block_header::{CHECKSUM_AT, Owner, TRUNCATION_BLOCK};
@@ -23,6 +28,9 @@ use crate::options::LogOptions;
 
 /// The file's name within the group's folder.
 pub(crate) const TRUNCATION_FILE: &str = "cut";
+/// The file that becomes the next record. Its content means nothing.
+const TRUNCATION_RESERVE: &str = "reserve-cut";
+/// Earlier versions wrote the record under this name first.
 pub(crate) const TRUNCATION_TEMPORARY: &str = "cut.tmp";
 const TEXT_AT: usize = 28;
 
@@ -71,20 +79,54 @@ pub(crate) fn write<S: Storage>(
     options: &LogOptions,
     record: &TruncationRecord,
 ) -> Result<(), LogError> {
-    let (name, temporary) = (join(folder, TRUNCATION_FILE), join(folder, TRUNCATION_TEMPORARY));
+    let (name, reserve) = (join(folder, TRUNCATION_FILE), join(folder, TRUNCATION_RESERVE));
     let writing = || LogError::io(format!("writing {name}"));
-    let names = storage.list(folder).map_err(LogError::io(format!("listing {folder}")))?;
-    if names.iter().any(|name| name == TRUNCATION_TEMPORARY) {
-        storage.remove(&temporary).map_err(writing())?;
-    }
-    let file = storage.open(&temporary, FileOptions::CreateNew).map_err(writing())?;
+    let file = open_or_create(storage, &reserve).map_err(writing())?;
     let mut block = options.pool.take(BLOCK_SIZE);
     encode(&Owner::of(options), record, &mut block);
     let written = storage.write_at(file, 0, &block, BLOCK_SIZE);
     let written = written.and_then(|()| storage.sync(file));
     storage.close(file);
-    written.and_then(|()| storage.rename(&temporary, &name)).map_err(writing())?;
+    written.and_then(|()| storage.rename(&reserve, &name)).map_err(writing())?;
     storage.sync_folder(folder).map_err(LogError::io(format!("flushing {folder}")))
+}
+
+fn open_or_create<S: Storage>(storage: &mut S, name: &str) -> io::Result<FileId> {
+    match storage.open(name, FileOptions::ReadWrite) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            storage.open(name, FileOptions::CreateNew)
+        }
+        opened => opened,
+    }
+}
+
+/// Allocates the block for the next record, unless it exists. A full disk is not an error here.
+pub(crate) fn reserve<S: Storage>(
+    storage: &mut S,
+    folder: &str,
+    options: &LogOptions,
+) -> Result<(), LogError> {
+    let name = join(folder, TRUNCATION_RESERVE);
+    let opened = open_or_create(storage, &name);
+    let doing = if opened.is_ok() { "writing" } else { "opening" };
+    let reserved = opened.and_then(|file| {
+        let filled = storage.len(file).and_then(|length| {
+            if length >= BLOCK_SIZE as u64 {
+                return Ok(());
+            }
+            let mut block = options.pool.take(BLOCK_SIZE);
+            block.fill(0);
+            storage.write_at(file, 0, &block, BLOCK_SIZE)?;
+            storage.sync(file)?;
+            storage.sync_folder(folder)
+        });
+        storage.close(file);
+        filled
+    });
+    match reserved {
+        Err(error) if !is_full(&error) => Err(LogError::io(format!("{doing} {name}"))(error)),
+        _ => Ok(()),
+    }
 }
 
 /// The record, if it is among the names of the folder.
@@ -112,7 +154,14 @@ pub(crate) fn find<S: Storage>(
 /// # Errors
 /// The record may still exist: fatal for the process, and the next start finds out.
 pub(crate) fn remove<S: Storage>(storage: &mut S, folder: &str) -> Result<(), LogError> {
-    described_file::remove(storage, folder, TRUNCATION_FILE)
+    let (name, reserve) = (join(folder, TRUNCATION_FILE), join(folder, TRUNCATION_RESERVE));
+    match storage.rename(&name, &reserve) {
+        // Even a name can need room.
+        Err(error) if is_full(&error) => described_file::remove(storage, folder, TRUNCATION_FILE),
+        renamed => renamed
+            .and_then(|()| storage.sync_folder(folder))
+            .map_err(LogError::io(format!("removing {name}"))),
+    }
 }
 
 #[cfg(test)]

@@ -100,7 +100,13 @@ impl Log {
         self.missing.has(slot)
     }
 
-    /// How many such slots there are.
+    /// Whether it lacks this applied slot because a snapshot has come in its place, and not because
+    /// of damage.
+    pub fn never_held(&self, slot: Slot) -> bool {
+        self.lacks(slot) && !self.repairs.is_lost(slot)
+    }
+
+    /// How many applied slots it lacks from `slot` on.
     pub fn missing_count_from(&self, slot: Slot) -> u64 {
         self.missing.count_from(slot)
     }

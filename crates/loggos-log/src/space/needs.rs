@@ -7,6 +7,7 @@
 use loggos_base::Slot;
 
 use crate::format::footer::FOOTER_BYTES_MAX;
+use crate::write::checkpointer::CheckpointKind;
 use crate::{ConfirmedSlots, Log, LogOptions};
 
 impl Log {
@@ -73,7 +74,8 @@ impl Log {
     /// # Panics
     /// When a checkpoint is being written.
     pub fn begin_checkpoint(&mut self, slot: Slot) {
-        let kind = (false, &ConfirmedSlots::new());
+        let frees_space = self.reclaimer.checkpoint_frees_segments();
+        let kind = if frees_space { CheckpointKind::FreesSpace } else { CheckpointKind::Routine };
         self.checkpointer.begin(slot, kind, self.bytes(), &self.shared);
     }
 
@@ -108,7 +110,12 @@ impl Log {
         state: Vec<u8>,
         confirmed: &ConfirmedSlots,
     ) -> bool {
-        self.checkpointer.begin(slot, (true, confirmed), self.bytes(), &self.shared);
+        self.checkpointer.begin(
+            slot,
+            CheckpointKind::Snapshot(confirmed),
+            self.bytes(),
+            &self.shared,
+        );
         self.checkpointer.set_state(state)
     }
 
@@ -161,6 +168,14 @@ impl Log {
         // A start applies what no checkpoint covers, needed or not.
         self.repairs.forget_before(keep_from.min(self.covered().next()));
         self.reclaimer.set_needs(keep_from, covered_by_all);
+    }
+
+    /// Reports about how many bytes the encoded state takes at most. From the first call on, the
+    /// log keeps disk space for two checkpoints of that size.
+    pub fn set_state_bytes(&mut self, bytes: usize) {
+        if self.shared.options.checkpoint_bytes_min.is_some() {
+            self.reserve.set_state_bytes(bytes as u64);
+        }
     }
 
     /// The members have changed: whether another replica can repair this log from now on.

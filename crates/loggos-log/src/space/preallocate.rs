@@ -21,8 +21,8 @@
 //! ([`LogOptions::preallocate_bytes`]) while it is idle, at a gentle pace. The next append stops
 //! that, and a burst then writes to what was filled before.
 //!
-//! A disk counts as full while there is still space for checkpoints ([`space_reserve`]): without
-//! new ones, trimming a small log would free nothing.
+//! A disk counts as full while there is still space for routine checkpoints ([`space_reserve`]),
+//! and while the files of `reserve.rs` wait for space.
 //!
 //! `format --preallocate-bytes` can make thousands of segments, so only the next ones are kept
 //! open. Each time the log moves on to one of them, another one is opened behind the others, long
@@ -163,6 +163,8 @@ pub(crate) struct LogActivity {
     pub write_bytes_mean: usize,
     /// The size of the last checkpoint.
     pub checkpoint_bytes: u64,
+    /// The reserve for checkpoints waits for disk space.
+    pub is_reserve_short: bool,
     /// A damaged entry was found since the log was opened.
     pub has_damage: bool,
 }
@@ -398,8 +400,9 @@ impl SegmentAllocator {
         }
         let needs_file =
             allocation.stage == AllocationStage::Open && allocation.recycling.is_none();
-        let lacks_space =
-            needs_file && !has_space(activity.checkpoint_bytes, &shared.options, disk);
+        let lacks_space = needs_file
+            && (activity.is_reserve_short
+                || !has_space(activity.checkpoint_bytes, &shared.options, disk));
         // A new file is ready sooner.
         let may_recycle = lacks_space || (needs_file && demand != Demand::Urgent);
         if may_recycle && let Some(dead) = dead.take() {

@@ -10,7 +10,7 @@
 //! - every member of the cluster holds its slots durably and covers them by two checkpoints of its
 //!   own, so nobody will ever ask for them; or more than [`LogOptions::held_bytes_max`] is kept for
 //!   members that may ask. A member that is down keeps no more space in use than that: when it
-//!   comes back, it gets a snapshot.
+//!   comes back, it gets a snapshot. A full disk keeps nothing for other members.
 //!
 //! The checkpoints may be older than the trim that has freed the segment: so a full disk gets space
 //! without a new one. A start from such a checkpoint counts the records as kept until it has
@@ -85,6 +85,9 @@ pub(crate) struct Reclaimer {
     look_at: Option<Instant>,
     /// Newer checkpoints would free segments.
     wants_checkpoint: bool,
+    /// Newer checkpoints would free segments of this very log.
+    frees_segments: bool,
+    is_disk_full: bool,
     /// A dead slot that the checkpoints do not cover, and when they must; `None`: by now.
     uncovered: Option<(Slot, Option<Instant>)>,
     /// How many of the first segments have no record that is kept.
@@ -138,10 +141,20 @@ impl Reclaimer {
     /// A checkpoint or an index footer is on disk. Whether another checkpoint is wanted is worked
     /// out anew.
     pub(crate) fn note_progress(&mut self) {
-        (self.must_look, self.wants_checkpoint) = (true, false);
+        (self.must_look, self.wants_checkpoint, self.frees_segments) = (true, false, false);
     }
 
-    /// Whether checkpoints of the present state would free segments.
+    /// On a full disk every segment that can go is worth its checkpoints.
+    pub(crate) fn set_disk_full(&mut self, is_full: bool) {
+        self.must_look |= std::mem::replace(&mut self.is_disk_full, is_full) != is_full;
+    }
+
+    /// Whether checkpoints of the present state would free segments of this log.
+    pub(crate) fn checkpoint_frees_segments(&self) -> bool {
+        self.frees_segments && self.wants_checkpoint
+    }
+
+    /// Whether checkpoints of the present state would free segments, here or at a peer.
     pub(crate) fn wants_checkpoint(&self) -> bool {
         self.wants_checkpoint
     }
@@ -243,7 +256,8 @@ impl Reclaimer {
         };
         let coverage = checkpointer.coverage();
         let without_members = behind(coverage, Slot::MAX).segment;
-        let held_max = shared.options.held_bytes_max / shared.options.segment_bytes;
+        let held_bytes_max = if self.is_disk_full { 0 } else { shared.options.held_bytes_max };
+        let held_max = held_bytes_max / shared.options.segment_bytes;
         let over_bound = coverage.map(|Coverage { slot, .. }| Coverage {
             slot,
             segment: without_members.saturating_sub(held_max),
@@ -270,7 +284,10 @@ impl Reclaimer {
         let cost_bytes = checkpointer.cost_bytes(&shared.options);
         let may_hold_peers = shared.options.has_peers && segment > LogStart::FIRST.segment;
         let is_late = may_hold_peers && self.is_coverage_late(now, covered, cost_bytes);
-        self.wants_checkpoint = is_late || (freed_bytes > 0 && freed_bytes >= cost_bytes);
+        self.frees_segments = with_new_checkpoints > without_members;
+        self.wants_checkpoint = is_late
+            || (freed_bytes > 0 && freed_bytes >= cost_bytes)
+            || (self.frees_segments && self.is_disk_full);
     }
 
     /// Whether a dead slot has been above `covered` for long. A single one can hold many segments

@@ -2,6 +2,7 @@
 //!
 //! `checkpoint.rs` has the format, and explains why the steps come in this order.
 
+use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use crate::index::unrecorded::UnrecordedSlots;
 use crate::options::LogOptions;
 use crate::read::reads::Reader;
 use crate::shared::{Op, Shared};
+use crate::space::reserve::SpaceReserve;
 use crate::space::resource_retry::ResourceRetry;
 
 /// So much of a written checkpoint's memory is freed in one turn. A GiB at once takes 0.1 s.
@@ -49,6 +51,8 @@ enum CheckpointStage {
     AwaitState,
     /// The entries that it covers are not durable yet.
     AwaitDurable,
+    /// The disk had no room for the temporary file, which is removed.
+    Discard,
     Open,
     /// The body, behind the block that the header will take.
     WriteBody,
@@ -77,6 +81,25 @@ struct CheckpointWrite {
     /// It is a snapshot that was received, of which both files get a copy.
     is_snapshot: bool,
     copies_left: u32,
+    /// Its last attempt has met a full disk.
+    lacks_space: bool,
+    /// Whether it may use the reserve. Only a checkpoint that frees space does.
+    may_use_reserve: bool,
+    /// The reserve file that it is written into, in place of the temporary file.
+    reserve: Option<&'static str>,
+}
+
+/// Why a checkpoint is written.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum CheckpointKind<'a> {
+    /// To shorten the next start, or for the sake of the peers.
+    Routine,
+    /// So that segments of this log can go.
+    FreesSpace,
+    /// The state was received, and slots up to its own are missing in the log. Both files get it,
+    /// one after the other, so that either of them is enough. Of the slots that are not applied,
+    /// the log holds these.
+    Snapshot(&'a ConfirmedSlots),
 }
 
 impl CheckpointWrite {
@@ -87,6 +110,11 @@ impl CheckpointWrite {
     /// The other file gets the same content.
     fn begin_copy(&mut self) {
         self.header.number += 1;
+        self.reserve = None;
+        self.begin_again();
+    }
+
+    fn begin_again(&mut self) {
         (self.stage, self.file) = (CheckpointStage::Open, None);
         (self.written, self.summed) = (0, 0);
         self.checksum = RunningChecksum::default();
@@ -254,22 +282,23 @@ impl Checkpointer {
 
     // ---- writing one ------------------------------------------------------------------------
 
-    /// Begins a checkpoint of the state after `slot`. With `is_snapshot` the state was
-    /// received, and slots up to there are missing in the log: then both files get it, one after
-    /// the other, so that either of them is enough. Of the slots that are not applied the log holds
-    /// those that are `confirmed`. [`Checkpointer::set_state`] follows.
+    /// Begins a checkpoint of the state after `slot`. [`Checkpointer::set_state`] follows.
     ///
     /// # Panics
     /// When one is being written.
     pub(crate) fn begin(
         &mut self,
         slot: Slot,
-        (is_snapshot, confirmed): (bool, &ConfirmedSlots),
+        kind: CheckpointKind<'_>,
         log_bytes: u64,
         shared: &Shared,
     ) {
         assert!(self.current.is_none(), "one checkpoint is written at a time");
         (self.log_bytes, self.slot) = (log_bytes, slot);
+        let (is_snapshot, confirmed) = match kind {
+            CheckpointKind::Snapshot(confirmed) => (true, confirmed),
+            _ => (false, &ConfirmedSlots::new()),
+        };
         let mut body = Vec::new();
         checkpoint_index::encode(&shared.index, confirmed, &mut body);
         self.unrecorded.on_checkpoint_begun();
@@ -300,6 +329,9 @@ impl Checkpointer {
             chunk: 0,
             is_snapshot,
             copies_left: if is_snapshot { 2 } else { 1 },
+            lacks_space: false,
+            may_use_reserve: !matches!(kind, CheckpointKind::Routine),
+            reserve: None,
         });
     }
 
@@ -321,6 +353,26 @@ impl Checkpointer {
         (current.body, current.stage) = (state, CheckpointStage::AwaitDurable);
         self.current = Some(current);
         true
+    }
+
+    /// Whether a checkpoint is being written into a file of the reserve.
+    pub(crate) fn uses_reserve(&self) -> bool {
+        self.current.as_ref().is_some_and(|current| current.reserve.is_some())
+    }
+
+    /// Helps a checkpoint that has met a full disk. One that frees space moves into the `reserve`.
+    /// A routine one is dropped if a `newer_frees_space`, so that it does not hold that one up.
+    pub(crate) fn make_room(&mut self, reserve: &mut SpaceReserve, newer_frees_space: bool) {
+        let Some(current) = self.current.as_mut().filter(|current| current.lacks_space) else {
+            return;
+        };
+        if current.may_use_reserve {
+            current.reserve = reserve.take();
+        }
+        if current.reserve.is_some() || (newer_frees_space && !current.may_use_reserve) {
+            (current.stage, current.lacks_space) = (CheckpointStage::Discard, false);
+            self.pause_until = None;
+        }
     }
 
     /// Starts the next step, if it is time.
@@ -346,13 +398,20 @@ impl Checkpointer {
             current.header.previous = previous;
             current.stage = CheckpointStage::Open;
         }
-        self.in_flight = true;
+        (self.in_flight, current.lacks_space) = (true, false);
         let token = shared.start(Op::Checkpoint);
-        let temporary = shared.path(CHECKPOINT_TEMPORARY);
+        let temporary = shared.path(current.reserve.unwrap_or(CHECKPOINT_TEMPORARY));
         let file = current.file.unwrap_or(FileId(u32::MAX));
         match current.stage {
             CheckpointStage::AwaitState | CheckpointStage::AwaitDurable => {
                 unreachable!("left above")
+            }
+            CheckpointStage::Discard => {
+                current.file.take().into_iter().for_each(|file| disk.close(file));
+                disk.remove_async(token, &shared.path(CHECKPOINT_TEMPORARY));
+            }
+            CheckpointStage::Open if current.reserve.is_some() => {
+                disk.open_async(token, &temporary, FileOptions::ReadWrite);
             }
             CheckpointStage::Open => disk.open_async(token, &temporary, FileOptions::CreateNew),
             CheckpointStage::WriteBody => {
@@ -404,14 +463,29 @@ impl Checkpointer {
                     retry_at = reader.release_file(now, retry_at, shared, disk);
                 }
                 self.pause_until = Some(retry_at);
+                current.lacks_space = error.is_full()
+                    && current.reserve.is_none()
+                    && !matches!(current.stage, CheckpointStage::Discard | CheckpointStage::Rename);
                 return Ok(None);
             }
+            Err(error) if error.source.kind() == ErrorKind::NotFound => match current.stage {
+                // It could not even be created.
+                CheckpointStage::Discard => 0,
+                // Somebody has removed the reserve file.
+                CheckpointStage::Open if current.reserve.take().is_some() => return Ok(None),
+                _ => return Err(LogFailure::failed(&doing, &error)),
+            },
             Err(error) => return Err(LogFailure::failed(&doing, &error)),
             Ok(done) => done,
         };
         match current.stage {
             CheckpointStage::AwaitState | CheckpointStage::AwaitDurable => {
                 unreachable!("it has no operation in flight")
+            }
+            CheckpointStage::Discard if current.reserve.is_some() => current.begin_again(),
+            CheckpointStage::Discard => {
+                self.spent = std::mem::take(&mut current.body);
+                self.current = None;
             }
             CheckpointStage::Open => {
                 (current.file, current.stage) = (Some(FileId(done)), CheckpointStage::WriteBody);

@@ -7,6 +7,7 @@ use super::promise;
 use crate::error::LogError;
 use crate::format::headers::{join, segment_name, segment_temporary};
 use crate::options::LogOptions;
+use crate::recovery::truncation;
 
 /// How many zeros are written at once.
 const ZERO_BYTES: usize = MIB;
@@ -29,6 +30,7 @@ pub(crate) fn create_log<S: Storage>(
         let file = create_segment(storage, folder, number, options)?;
         storage.close(file);
     }
+    truncation::reserve(storage, folder, options)?;
     storage.sync_folder(folder).map_err(creating())
 }
 

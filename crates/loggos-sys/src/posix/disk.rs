@@ -13,6 +13,7 @@ use loggos_io::{
     Disk, DiskError, DiskEvent, Event, FileId, FileOptions, Sync, Token, WritePart, check_name,
     check_rename,
 };
+use rustix::fs::FallocateFlags;
 
 use super::disk_threads::JobId;
 use super::jobs::{Done, Job, JobResult, Span};
@@ -269,8 +270,13 @@ impl Disk for Posix {
     }
 
     fn allocate(&mut self, token: Token, file: FileId, length: u64) {
-        let operation = Operation::Allocate { file, length };
-        self.start_on_file(token, operation, |file| Job::Allocate { file, length });
+        let (operation, flags) = (Operation::Allocate { file, length }, FallocateFlags::empty());
+        self.start_on_file(token, operation, |file| Job::Allocate { file, length, flags });
+    }
+
+    fn allocate_ahead(&mut self, token: Token, file: FileId, length: u64) {
+        let (operation, flags) = (Operation::Allocate { file, length }, FallocateFlags::KEEP_SIZE);
+        self.start_on_file(token, operation, |file| Job::Allocate { file, length, flags });
     }
 
     fn flush(&mut self, token: Token, file: FileId) {

@@ -57,6 +57,7 @@ pub(super) enum Job {
     Allocate {
         file: RawFd,
         length: u64,
+        flags: FallocateFlags,
     },
     /// Of a file or a folder.
     Flush {
@@ -130,9 +131,9 @@ impl Job {
             Job::Write { file, offset, parts, sync } => {
                 write(*file, *offset, parts, *sync, context)?
             }
-            Job::Allocate { file, length } => {
+            Job::Allocate { file, length, flags } => {
                 let file = borrow(*file);
-                repeat(|| rustix::fs::fallocate(file, FallocateFlags::empty(), 0, *length))?;
+                repeat(|| rustix::fs::fallocate(file, *flags, 0, *length))?;
                 0
             }
             Job::Flush { file } => {

@@ -69,7 +69,10 @@ impl Uring {
             Op::WriteFlush(write) => {
                 opcode::Fsync::new(fd(write.file)).flags(FsyncFlags::DATASYNC).build()
             }
-            Op::Allocate { file, length, .. } => opcode::Fallocate::new(fd(*file), *length).build(),
+            Op::Allocate { file, length, keeps_size, .. } => {
+                let mode = if *keeps_size { libc::FALLOC_FL_KEEP_SIZE } else { 0 };
+                opcode::Fallocate::new(fd(*file), *length).mode(mode).build()
+            }
             Op::Flush { file, .. } => opcode::Fsync::new(fd(*file)).build(),
             Op::Open { path, options, .. } => {
                 let root = storage.root().expect("the operation was begun");
@@ -274,7 +277,11 @@ impl Disk for Uring {
     }
 
     fn allocate(&mut self, token: Token, file: FileId, length: u64) {
-        self.start_disk(token, Some(file), Op::Allocate { token, file, length });
+        self.start_disk(token, Some(file), Op::Allocate { token, file, length, keeps_size: false });
+    }
+
+    fn allocate_ahead(&mut self, token: Token, file: FileId, length: u64) {
+        self.start_disk(token, Some(file), Op::Allocate { token, file, length, keeps_size: true });
     }
 
     fn flush(&mut self, token: Token, file: FileId) {

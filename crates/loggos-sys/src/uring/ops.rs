@@ -39,6 +39,7 @@ pub(super) enum Op {
         token: Token,
         file: FileId,
         length: u64,
+        keeps_size: bool,
     },
     Flush {
         token: Token,

@@ -236,6 +236,9 @@ pub fn files_grow_with_zeros<F: Fixture>(f: &mut F) {
     f.io(NODE).allocate(Token(1), file, 2 * BLOCK);
     assert_eq!(outcome(f, Token(1)), Ok(0));
     assert_eq!(contents(f, file, 8), [1, 0, 0, 5, 0, 0]);
+    f.io(NODE).allocate_ahead(Token(1), file, 8 * BLOCK);
+    assert_eq!(outcome(f, Token(1)), Ok(0));
+    assert_eq!(contents(f, file, 8), [1, 0, 0, 5, 0, 0], "the file keeps its length");
 }
 
 pub fn open_checks_what_is_there<F: Fixture>(f: &mut F) {

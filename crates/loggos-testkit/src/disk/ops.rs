@@ -55,6 +55,7 @@ pub(super) enum Op {
     Allocate {
         file: FileId,
         length: u64,
+        keeps_size: bool,
     },
     Flush {
         file: FileId,
@@ -293,8 +294,9 @@ impl SimDisk {
                 });
                 lies::written(result, write.length as u32)
             }
-            Op::Allocate { length, .. } => {
-                let result = on_file.and_then(|inode| self.allocate_now(inode, *length, fault));
+            Op::Allocate { length, keeps_size, .. } => {
+                let result =
+                    on_file.and_then(|inode| self.allocate_now(inode, *length, *keeps_size, fault));
                 lies::made_room(result.map(|()| 0))
             }
             Op::Flush { file } if lies::flushes_late(self.name(*file)) => Ok(0),
@@ -333,7 +335,9 @@ impl SimDisk {
                 let (length, offset) = (write.length, write.offset);
                 format!("writing {length} bytes of {} at {offset}", name(&write.file))
             }
-            Op::Allocate { file, length } => format!("reserving {length} bytes of {}", name(file)),
+            Op::Allocate { file, length, .. } => {
+                format!("reserving {length} bytes of {}", name(file))
+            }
             Op::Flush { file } => format!("flushing {}", name(file)),
             Op::Open { name, .. } => format!("opening {name}"),
             Op::Rename { from, to } => format!("renaming {from} to {to}"),
@@ -461,13 +465,19 @@ impl SimDisk {
         &mut self,
         inode: Inode,
         length: u64,
+        keeps_size: bool,
         fault: Option<OpFault>,
     ) -> io::Result<()> {
         if fault == Some(OpFault::Error) {
             return Err(eio());
         }
         self.reserve(inode, length, fault)?;
-        self.files.get_mut(&inode).expect("an open file stands").extend(length);
+        let file = self.files.get_mut(&inode).expect("an open file stands");
+        if keeps_size {
+            file.reserved = file.reserved.max(length);
+        } else {
+            file.extend(length);
+        }
         Ok(())
     }
 
@@ -611,8 +621,8 @@ impl SimDisk {
                 let file = self.files.get_mut(&inode).expect("an open file stands");
                 file.write(write.offset, &write.bytes(), length, origin);
             }
-            (Op::Allocate { length, .. }, Some(inode)) => {
-                drop(self.allocate_now(inode, length, None));
+            (Op::Allocate { length, keeps_size, .. }, Some(inode)) => {
+                drop(self.allocate_now(inode, length, keeps_size, None));
             }
             (Op::Open { name, options: FileOptions::CreateNew }, _) => {
                 drop(self.create_now(&name));
@@ -673,7 +683,11 @@ impl Disk for SimDisk {
     }
 
     fn allocate(&mut self, token: Token, file: FileId, length: u64) {
-        self.ask(token, Op::Allocate { file, length });
+        self.ask(token, Op::Allocate { file, length, keeps_size: false });
+    }
+
+    fn allocate_ahead(&mut self, token: Token, file: FileId, length: u64) {
+        self.ask(token, Op::Allocate { file, length, keeps_size: true });
     }
 
     fn flush(&mut self, token: Token, file: FileId) {

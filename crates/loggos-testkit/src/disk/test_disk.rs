@@ -98,6 +98,10 @@ impl Disk for TestDisk {
         self.disk.allocate(token, file, length);
         self.disk.submit(self.now);
     }
+    fn allocate_ahead(&mut self, token: Token, file: FileId, length: u64) {
+        self.disk.allocate_ahead(token, file, length);
+        self.disk.submit(self.now);
+    }
     fn flush(&mut self, token: Token, file: FileId) {
         self.disk.flush(token, file);
         self.disk.submit(self.now);
