@@ -83,6 +83,11 @@ impl AddressBook {
         reached.insert(welcome.node, address.to_owned());
     }
 
+    /// Whether any node has been reached.
+    pub(crate) fn has_reached(&self) -> bool {
+        !self.known().members.is_empty()
+    }
+
     /// Where `node` may be found, the likeliest first.
     pub(crate) fn of(&self, node: NodeId) -> Vec<String> {
         let known = self.known();

@@ -518,6 +518,14 @@ impl<T> ClientConnection<T> {
         self.submit(tag, Expected::Done, |request| Request::Abandon { request, slot })
     }
 
+    /// Submits a [`Request::ConfirmClock`]; [`Response::Done`] answers it.
+    ///
+    /// # Errors
+    /// [`SubmitError`]; nothing was submitted then.
+    pub fn confirm_clock(&mut self, tag: T) -> Result<RequestId, (T, SubmitError)> {
+        self.submit(tag, Expected::Done, |request| Request::ConfirmClock { request })
+    }
+
     /// Submits a [`Request::ChangeMembers`]; [`Response::Done`] answers it when the change is done.
     ///
     /// # Errors
@@ -543,7 +551,9 @@ impl<T> ClientConnection<T> {
     /// [`SubmitError`]; nothing was submitted then.
     pub fn access(&mut self, tag: T, asked: &AccessRequest) -> Result<RequestId, (T, SubmitError)> {
         let expected = match asked {
-            AccessRequest::List(_) | AccessRequest::Check { .. } => Expected::Tokens,
+            AccessRequest::List(_) | AccessRequest::Export(_) | AccessRequest::Check { .. } => {
+                Expected::Tokens
+            }
             AccessRequest::Note { .. } => Expected::Append { records: 1 },
             _ => Expected::Done,
         };
@@ -734,7 +744,7 @@ fn answer<T>(
         | (Response::LogCreated { .. }, Expected::Created)
         | (Response::Trimmed { .. }, Expected::Trimmed)
         | (Response::LogsReply { .. }, Expected::Logs)
-        | (Response::Tokens { .. }, Expected::Tokens)
+        | (Response::Tokens { .. } | Response::StoredTokens { .. }, Expected::Tokens)
         | (Response::Keys { .. }, Expected::Keys)
         | (Response::Done { .. }, Expected::Done | Expected::Follow)
         | (Response::LeadershipTransferred { .. }, Expected::Lead)

@@ -51,6 +51,9 @@ mod client;
 #[cfg(feature = "tokio")]
 mod cluster_status;
 #[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub mod copy;
+#[cfg(feature = "tokio")]
 mod driver;
 #[cfg(feature = "tokio")]
 mod find_time;
@@ -96,11 +99,11 @@ pub use headers::Headers;
 pub use new_record::{AsRecord, NewRecord};
 // What users of the above name.
 pub use loggos_protocol::{
-    AccessRequest, Action, AppendConditions, ClusterDigest, ClusterId, Epoch, ErrorCode,
-    FenceToken, GroupId, HeaderList, LOST_HEADER, Limits, LogConfig, LogId, LogStatus, Member,
-    MemberChange, MemberRole, NodeId, NodeStatus, Position, Quota, ReadLevel, RecordParts,
-    RefuseReason, RequestId, Response, Retention, Secret, Sequence, SessionConfig, SessionId,
-    Token, Welcome, WireError,
+    AccessRequest, Action, AppendConditions, ClockStatus, ClusterDigest, ClusterId, Epoch,
+    ErrorCode, FenceToken, GroupId, HeaderList, LOST_HEADER, LimitStatus, Limits, LogConfig, LogId,
+    LogStatus, Member, MemberChange, MemberRole, NodeId, NodeStatus, Position, Quota, ReadLevel,
+    RecordParts, RefuseReason, RequestId, Response, Retention, Secret, Sequence, SessionConfig,
+    SessionId, StoredToken, Token, Welcome, WireError,
 };
 
 #[cfg(feature = "tokio")]

@@ -265,7 +265,9 @@ impl Link {
                         Ok(session) => return Ok(session),
                         Err(error) => error,
                     };
-                    refusals += usize::from(is_final(&error));
+                    // A cluster that has been reached was founded, so a blank node is only broken.
+                    let was_founded = self.addresses.has_reached() && !self.options.allow_blank;
+                    refusals += usize::from(is_final(&error, was_founded));
                     note_failure(search, &target, &error);
                     if let OpenError::Refused { reason, text } = error {
                         refused = Some(ClientError::Refused { target, reason, text });
@@ -310,8 +312,9 @@ impl Link {
 }
 
 /// Whether trying again later is of no use.
-fn is_final(error: &OpenError) -> bool {
+fn is_final(error: &OpenError, was_founded: bool) -> bool {
     match error {
+        OpenError::Refused { reason: RefuseReason::NotFounded, .. } => !was_founded,
         OpenError::Refused { reason, .. } => {
             !matches!(reason, RefuseReason::TooManyConnections | RefuseReason::Starting)
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use loggos_protocol::{
     AccessRequest, Epoch, ErrorCode, FenceToken, GroupId, Incarnation, LogStatus, Member,
-    MemberChange, MemberRole, NodeId, NodeStatus, Position, ReadLevel, Secret, Token,
+    MemberChange, MemberRole, NodeId, NodeStatus, Position, ReadLevel, Secret, StoredToken, Token,
 };
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -58,6 +58,32 @@ impl Client {
     /// [`ClientError`], also when the leader does not know the slot as lost.
     pub async fn abandon(&self, slot: u64) -> Result<(), ClientError> {
         self.ask_done(&crate::session::Operation::Abandon(slot)).await
+    }
+
+    /// Confirms that the members' clocks are right, in every group. A jump of the clocks is
+    /// accepted at once, so retention by age may delete records. A group's time that is ahead of
+    /// the clocks is set back.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Unsupported`] when a node is too old, or the time must be set back below
+    /// [`crate::ClockStatus::FEATURE_LEVEL`]. Earlier groups may have been confirmed then.
+    pub async fn confirm_clock(&self) -> Result<(), ClientError> {
+        for group in (0..self.group_count().await?).map(GroupId) {
+            let client = self.of_group(group);
+            client.require_level_2("confirm the clocks").await?;
+            client.ask_done(&Operation::ConfirmClock).await?;
+        }
+        Ok(())
+    }
+
+    /// An older node would close the connection on a request that it does not know.
+    async fn require_level_2(&self, purpose: &str) -> Result<(), ClientError> {
+        let status = self.status().await?;
+        if status.feature_level_max >= 2 {
+            return Ok(());
+        }
+        let text = format!("node {} is too old to {purpose}: upgrade it", status.node);
+        Err(ClientError::Server { code: ErrorCode::Unsupported, text })
     }
 
     /// Asks every member how each of its groups is, all members at the same time. Members that do
@@ -396,6 +422,25 @@ impl Client {
             }
         }
         Ok(all.into_values().collect())
+    }
+
+    /// All access tokens with the hashes of their secrets, by name, for a backup.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Denied`] without the permission `admin`; [`ErrorCode::Unsupported`] when the
+    /// node is too old.
+    pub async fn export_tokens(&self) -> Result<Vec<StoredToken>, ClientError> {
+        // A token is created in group 0 first, and revoked there first.
+        let (client, mut all) = (self.of_group(GroupId(0)), Vec::<StoredToken>::new());
+        client.require_level_2("export access tokens").await?;
+        loop {
+            let after = all.last().map(|last| last.token.name.clone()).unwrap_or_default();
+            match client.ask(&Operation::Access(AccessRequest::Export(after))).await? {
+                (Reply::StoredTokens(page), _) if page.is_empty() => return Ok(all),
+                (Reply::StoredTokens(page), _) => all.extend(page),
+                (other, target) => return Err(bad_answer(target, &other)),
+            }
+        }
     }
 
     /// The token that a secret stands for, if it is valid. For gateways. Unless the answer

@@ -22,7 +22,7 @@ use loggos_protocol::kv::{self, Encoded};
 use loggos_protocol::{
     AccessRequest, AppendConditions, ClusterId, Epoch, ErrorCode, FenceToken, LogConfig, LogId,
     LogStatus, MemberChange, NodeId, NodeStatus, Position, ReadLevel, RequestId, Response,
-    Retention, Sequence, SessionConfig, SessionId, Token, Welcome,
+    Retention, Sequence, SessionConfig, SessionId, StoredToken, Token, Welcome,
 };
 
 use crate::addresses::AddressBook;
@@ -58,6 +58,7 @@ pub(crate) enum Operation {
     CreateLog(LogConfig),
     DeleteLog(LogId),
     Abandon(u64),
+    ConfirmClock,
     Access(AccessRequest),
     Restore(Bytes),
     /// A query at this level, or a change.
@@ -117,6 +118,7 @@ impl Operation {
                 | Operation::SetRetention { .. }
                 | Operation::Trim { .. }
                 | Operation::Abandon(_)
+                | Operation::ConfirmClock
                 | Operation::Restore(_)
                 | Operation::Keys(None, _)
                 | Operation::ChangeMembers(..)
@@ -144,6 +146,7 @@ pub(crate) enum Reply {
     Trimmed(Position),
     Logs(Vec<LogStatus>),
     Tokens(Vec<Token>),
+    StoredTokens(Vec<StoredToken>),
     Keys {
         term: u64,
         leader: Option<NodeId>,
@@ -584,6 +587,7 @@ impl Task {
             Operation::Keys(level, block) => connection.keys(reply, level, &block),
             Operation::Access(asked) => connection.access(reply, &asked),
             Operation::Abandon(slot) => connection.abandon(reply, slot),
+            Operation::ConfirmClock => connection.confirm_clock(reply),
             Operation::Init { wait_ms } => connection.init(reply, wait_ms),
         };
         if let Err((reply, error)) = submitted {
@@ -652,6 +656,10 @@ fn answer_of(response: &Response<'_>) -> Reply {
         },
         Response::Tokens { tokens, .. } => match Token::decode_all(tokens) {
             Ok(tokens) => Reply::Tokens(tokens),
+            Err(error) => Reply::Bad(format!("the list of tokens: {error}")),
+        },
+        Response::StoredTokens { tokens, .. } => match StoredToken::decode_all(tokens) {
+            Ok(tokens) => Reply::StoredTokens(tokens),
             Err(error) => Reply::Bad(format!("the list of tokens: {error}")),
         },
         Response::Keys { term, leader, reply, .. } => match kv::Reply::decode(reply) {

@@ -32,7 +32,7 @@ use crate::request::{InQuery, Level, parse_json, read_body};
 
 /// The replies to so many sequence numbers of a client are kept, up to its highest one.
 const SEQUENCES_KEPT: u64 = 128;
-/// They are kept for so long after its last change, in seconds.
+/// They are kept for so many seconds after its last change, unless it asks for less.
 const KEEP_S: u64 = Once::KEEP_S_MAX;
 /// Keys on one page of a range, unless it asks for another number.
 const RANGE_KEYS_DEFAULT: u64 = 1000;
@@ -176,6 +176,9 @@ struct ChangeBody {
     /// Together with `sequence`, makes the change take effect only once.
     client_id: Option<String>,
     sequence: Option<u64>,
+    /// For how many seconds a repetition is recognised: 1 to 3600, which is the default. Give 600
+    /// at most if each request has its own `client_id`.
+    keep_s: Option<u64>,
     /// For a deletion: reject an empty `prefix`, instead of deleting all keys.
     #[serde(default)]
     strict: bool,
@@ -240,10 +243,17 @@ impl ChangeBody {
             txn = txn.or_else(Range { keys_only: true, ..Range::new(KeyRange::key(key)) });
         }
         let done = match (self.client_id, self.sequence) {
+            _ if self.keep_s.is_some_and(|keep_s| !(1..=KEEP_S).contains(&keep_s)) => {
+                return Err(ApiError::bad_request("`keep_s` is from 1 to 3600"));
+            }
+            (None, None) if self.keep_s.is_some() => {
+                return Err(ApiError::bad_request("`keep_s` needs `client_id` and `sequence`"));
+            }
             (None, None) => space.change(Change::Txn(txn)).await?,
             (Some(client), Some(sequence)) if client.len() <= 128 => {
                 let sequence_min = sequence.saturating_sub(SEQUENCES_KEPT - 1);
-                let once = Once { client: client.into(), sequence, sequence_min, keep_s: KEEP_S };
+                let keep_s = self.keep_s.unwrap_or(KEEP_S);
+                let once = Once { client: client.into(), sequence, sequence_min, keep_s };
                 space.change_as(Some(once), Change::Txn(txn)).await?
             }
             _ => {

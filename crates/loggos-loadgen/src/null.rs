@@ -155,6 +155,7 @@ impl NullState {
             | Request::Trim { request, .. }
             | Request::SetRetention { request, .. }
             | Request::Abandon { request, .. }
+            | Request::ConfirmClock { request }
             | Request::Access { request, .. }
             | Request::ChangeKeys { request, .. }
             | Request::QueryKeys { request, .. }

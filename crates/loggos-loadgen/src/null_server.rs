@@ -223,6 +223,7 @@ fn answer(request: &Request<'_>, behaviour: &Behaviour) -> Response<'static> {
         Request::DeleteLog { request, .. }
         | Request::SetRetention { request, .. }
         | Request::Abandon { request, .. }
+        | Request::ConfirmClock { request }
         | Request::Access { request, .. }
         | Request::ChangeKeys { request, .. }
         | Request::QueryKeys { request, .. }

@@ -155,6 +155,8 @@ kinds! {
     Tokens = 92,
     /// The frame of a [`crate::Response::Keys`].
     Keys = 93,
+    /// The frame of a [`crate::Response::StoredTokens`].
+    StoredTokens = 94,
     /// The frame of a [`crate::Request::SetRetention`].
     SetRetention = 96,
     /// The frame of a [`crate::Request::Abandon`].
@@ -169,6 +171,8 @@ kinds! {
     ChangeKeys = 101,
     /// The frame of a [`crate::Request::QueryKeys`].
     QueryKeys = 102,
+    /// The frame of a [`crate::Request::ConfirmClock`].
+    ConfirmClock = 103,
 }
 
 impl FrameKind {

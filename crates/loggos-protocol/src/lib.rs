@@ -87,10 +87,10 @@ pub use records::{
     push_record_parts, split_record,
 };
 pub use status::{
-    ActivityStatus, BallotStatus, BatchingStatus, CertificateStatus, CompactionStatus,
-    DamageStatus, IoBackend, LeaseStatus, LogStatus, LostRecords, MemberRole, MemberStatus,
-    NodeStatus, ResourceStatus, RoleStatus, SecurityStatus, SessionsStatus, SnapshotStatus,
-    SpaceHeldStatus, StageStatus, StateDiffers, StateStatus,
+    ActivityStatus, BallotStatus, BatchingStatus, CertificateStatus, ClockStatus, CompactionStatus,
+    DamageStatus, IoBackend, LeaseStatus, LimitStatus, LogStatus, LostRecords, MemberRole,
+    MemberStatus, NodeStatus, ResourceStatus, RoleStatus, SecurityStatus, SessionsStatus,
+    SnapshotStatus, SpaceHeldStatus, StageStatus, StateDiffers, StateStatus,
 };
 pub use timestamps::{Timestamps, push_timestamp};
-pub use tokens::{AccessRequest, Action, Secret, Token};
+pub use tokens::{AccessRequest, Action, Secret, StoredToken, Token};

@@ -112,6 +112,10 @@ pub struct NodeStatus {
     pub segment_bytes: u64,
     /// When the last command of a client arrived, in milliseconds since 1970; 0 if none has.
     pub timestamp_ms: u64,
+    /// Whether the node trusts the members' clocks.
+    pub clock: ClockStatus,
+    /// How much of each limit of the group is in use.
+    pub limits: Vec<LimitStatus>,
     /// The hash of the state.
     pub state: StateStatus,
     /// The sessions of clients.
@@ -131,6 +135,49 @@ pub struct NodeStatus {
     pub failures: BTreeMap<String, u64>,
     /// Where the time of a slot goes, since the node started.
     pub stages: Vec<StageStatus>,
+}
+
+/// How far a node trusts the time of day that a majority of the members report.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClockStatus {
+    /// How far the clocks are ahead of the time that the node can account for. Retention by age
+    /// ignores this much until the jump has persisted or is confirmed. 0 if there is no such jump.
+    pub jump_ms: u64,
+    /// How long the jump must still persist before the node accepts it.
+    pub accepted_in_ms: u64,
+    /// The node did not see the clocks jump. They were this far ahead of the newest record when it
+    /// started, as they also are after a long time without appends.
+    pub jump_at_start: bool,
+    /// How far the group's time is ahead of the clocks, after records were dated by wrong clocks.
+    /// 0 if it is not.
+    pub log_ahead_ms: u64,
+}
+
+impl ClockStatus {
+    /// The feature level from which on a group's time can be set back.
+    pub const FEATURE_LEVEL: u16 = 2;
+}
+
+/// A limit that ordinary use can reach.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LimitStatus {
+    /// Its name, such as `log_numbers`. `docs/operations.md` lists the names.
+    pub name: String,
+    /// The key space, if each key space has this limit.
+    pub key_space: Option<String>,
+    /// How much is in use.
+    pub used: u64,
+    /// Requests are refused from this value on.
+    pub max: u64,
+}
+
+impl LimitStatus {
+    /// Whether at least 80% is in use.
+    pub fn is_near(&self) -> bool {
+        u128::from(self.used) * 5 >= u128::from(self.max) * 4
+    }
 }
 
 /// Disk space that is in use only because a member might ask for old slots.

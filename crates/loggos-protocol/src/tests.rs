@@ -62,6 +62,7 @@ proptest! {
             Request::SetRetention { request, log, retention },
             Request::DeleteLog { request, log },
             Request::Abandon { request, slot: from.0 },
+            Request::ConfirmClock { request },
             Request::Restore { request, values: &[1, 0, 0, 0, 7] },
             Request::ChangeMembers { request, if_epoch: Some(crate::Epoch(3)), change: &[5, 2] },
             Request::Trim { request, log, before: from, fence: conditions.fence },

@@ -300,6 +300,48 @@ pub enum AccessRequest {
         /// What it is done to.
         subject: String,
     },
+    /// As [`AccessRequest::List`], with the hashes of the secrets, for a backup. Only for nodes
+    /// that know feature level 2.
+    Export(String),
+}
+
+/// A token as the cluster stores it, with the hash of its secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredToken {
+    /// The SHA-256 of the secret.
+    pub hash: [u8; 32],
+    /// What the secret permits.
+    pub token: Token,
+}
+
+impl StoredToken {
+    /// The hash, followed by the token.
+    pub fn encode(&self) -> Vec<u8> {
+        [&self.hash[..], &self.token.encode()].concat()
+    }
+
+    /// Decodes what [`StoredToken::encode`] has written.
+    pub fn decode(bytes: &[u8]) -> Option<StoredToken> {
+        let (hash, token) = bytes.split_first_chunk()?;
+        Some(StoredToken { hash: *hash, token: Token::decode(token)? })
+    }
+
+    /// The tokens of a [`crate::Response::StoredTokens`].
+    ///
+    /// # Errors
+    /// [`WireError::Malformed`] when the bytes are not a list of tokens.
+    pub fn decode_all(bytes: &[u8]) -> Result<Vec<StoredToken>, WireError> {
+        let fields = &mut FieldReader::new(FrameKind::StoredTokens, bytes);
+        let mut tokens = Vec::new();
+        while fields.end().is_err() {
+            let mut hash = [0; 32];
+            for byte in &mut hash {
+                *byte = fields.u8()?;
+            }
+            tokens.push(StoredToken { hash, token: Token::read(fields)? });
+        }
+        Ok(tokens)
+    }
 }
 
 impl AccessRequest {
@@ -322,6 +364,7 @@ impl AccessRequest {
                 [texts(4, &[secret.expose()]), vec![u8::from(*is_linearizable)]].concat()
             }
             AccessRequest::Note { by, action, subject } => texts(5, &[by, action, subject]),
+            AccessRequest::Export(after) => texts(6, &[after]),
         }
     }
 
@@ -341,6 +384,7 @@ impl AccessRequest {
             3 => AccessRequest::List(text(f)?),
             4 => AccessRequest::Check { secret: Secret::read(f)?, is_linearizable: f.flag()? },
             5 => AccessRequest::Note { by: text(f)?, action: text(f)?, subject: text(f)? },
+            6 => AccessRequest::Export(text(f)?),
             _ => return Err(f.malformed("an unknown request about tokens")),
         };
         f.end().map(|()| request)

@@ -105,10 +105,12 @@ pub enum CommandKind {
     ChangeKeys = 14,
     /// Lets time pass for the leases of key spaces (`kv/clock.rs`). From feature level 1 on.
     Tick = 15,
+    /// Sets the group's time back to the timestamp of its batch. From feature level 2 on.
+    ResetTime = 16,
 }
 
 impl CommandKind {
-    const ALL: [CommandKind; 15] = [
+    const ALL: [CommandKind; 16] = [
         CommandKind::Append,
         CommandKind::OpenSession,
         CommandKind::CloseSession,
@@ -124,6 +126,7 @@ impl CommandKind {
         CommandKind::RevokeToken,
         CommandKind::ChangeKeys,
         CommandKind::Tick,
+        CommandKind::ResetTime,
     ];
 
     fn has_records(self) -> bool {
@@ -186,6 +189,7 @@ impl<'a> Command<'a> {
                 Command { log: LogId(0), conditions, block: &[], ..bare }
             }
             CommandKind::DeleteLog => Command { block: &[], ..bare },
+            CommandKind::ResetTime => Command { log: LogId(0), block: &[], ..bare },
             CommandKind::SetRetention | CommandKind::Relocate | CommandKind::StartAt => bare,
             CommandKind::Trim => {
                 Command { conditions: AppendConditions { fence: conditions.fence, ..none }, ..bare }

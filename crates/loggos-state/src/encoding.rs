@@ -16,6 +16,9 @@ use super::kv::KeysEncoding;
 use super::snapshot::Encoder;
 use super::state::StateMachine;
 
+/// What a token with a few patterns takes at most.
+const TOKEN_BYTES_ESTIMATE: usize = 1024;
+
 /// The logs, or the sessions, that are still to be encoded.
 #[derive(Debug)]
 struct Table<Id> {
@@ -75,9 +78,8 @@ impl StateEncoding {
         let (logs, sessions) = (machine.logs(), machine.session_table());
         let mut out = machine.encode_head();
         // Memory that is not used costs nothing, and growing would copy everything at once.
+        out.reserve(machine.tables_bytes_max());
         let keys = Some(machine.keys()).filter(|keys| keys.is_used());
-        let keys_bytes = keys.map_or(0, |keys| keys.encoded_bytes_max());
-        out.reserve(logs.encoded_bytes_max() + sessions.encoded_bytes() + keys_bytes);
         StateEncoding {
             out,
             logs: Table::new(|head| logs.encode_head(head)),
@@ -97,6 +99,11 @@ impl StateEncoding {
         for command in batch.commands() {
             self.logs.preserve(command.log, |log, out| logs.encode(log, out));
             preserve_session(command.conditions.session);
+            if command.kind == CommandKind::ResetTime {
+                for log in logs.ids() {
+                    self.logs.preserve(log, |log, out| logs.encode(log, out));
+                }
+            }
             if command.kind == CommandKind::OpenSession {
                 let config = SessionConfig::decode(command.block);
                 let found = config.and_then(|config| sessions.of_nonce(config.nonce));
@@ -122,6 +129,18 @@ impl StateEncoding {
 }
 
 impl StateMachine {
+    /// An upper bound on the size of the encoded logs, sessions and key spaces. Takes constant
+    /// time.
+    fn tables_bytes_max(&self) -> usize {
+        let keys = if self.keys().is_used() { self.keys().encoded_bytes_max() } else { 0 };
+        self.logs().encoded_bytes_max() + self.session_table().encoded_bytes() + keys
+    }
+
+    /// About the most bytes that [`StateMachine::encode`] would return. Takes constant time.
+    pub fn encoded_bytes_estimate(&self) -> usize {
+        self.tables_bytes_max() + self.tokens().count() * TOKEN_BYTES_ESTIMATE
+    }
+
     /// The encoded state, for [`StateMachine::decode`]. Every replica that has applied the same
     /// slots gets the same bytes, whatever its history. The time is proportional to the logs, the
     /// sessions and their results, which all are bounded.

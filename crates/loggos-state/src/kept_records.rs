@@ -200,6 +200,13 @@ impl KeptRecords {
         self.logs.get(&log).map_or(&[], |kept| &kept.points)
     }
 
+    /// Lowers the timestamps of all points to `limit_ms` at most.
+    pub(super) fn limit_timestamps(&mut self, limit_ms: u64) {
+        for point in self.logs.values_mut().flat_map(|kept| &mut kept.points) {
+            point.timestamp_ms = point.timestamp_ms.min(limit_ms);
+        }
+    }
+
     /// The log is deleted.
     pub(super) fn remove(&mut self, log: LogId) {
         if let Some(kept) = self.logs.remove(&log) {

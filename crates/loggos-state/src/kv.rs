@@ -8,6 +8,7 @@
 mod clock;
 mod history;
 mod leases;
+mod limits;
 mod replies;
 mod space;
 #[cfg(test)]
@@ -26,6 +27,8 @@ use loggos_protocol::kv::{
 use super::outcome::AppendRejection;
 use clock::LeaseClock;
 pub use clock::Tick;
+pub use limits::RepliesFull;
+pub(crate) use limits::limit;
 use loggos_base::{Action, Slot, Token, TokenId};
 use replies::Lookup;
 use space::{Allowance, Space};

@@ -20,6 +20,7 @@ mod encoding;
 mod hash;
 mod kept_records;
 mod kv;
+mod limits;
 mod logs;
 mod outcome;
 mod relocation;
@@ -37,6 +38,7 @@ pub use batch::{
 };
 pub use encoding::StateEncoding;
 pub use hash::{STATE_HASH_INTERVAL, STATE_HASHES_MAX, SlotStateHash};
+pub use kv::RepliesFull;
 pub use kv::{ENCODED_BYTES_MAX as KEYS_BYTES_MAX, KeySpaces, Tick, permits, permits_change};
 pub use logs::{LOGS_MAX, LogState, Logs};
 pub use outcome::{AppendRejection, CommandOutcome, PositionRange};

@@ -209,8 +209,17 @@ impl Logs {
 
     /// Whether no further log can be created at this feature level.
     pub(super) fn is_full(&self, feature_level: u16) -> bool {
-        let of_level = if feature_level == 0 { LOGS_MAX_AT_LEVEL_0 } else { LOGS_MAX };
-        self.count() >= self.count_max.min(of_level) || self.last.0 >= LogId::WITHIN_GROUP_MAX
+        self.count() >= self.count_max(feature_level) || self.last.0 >= LogId::WITHIN_GROUP_MAX
+    }
+
+    /// The most logs that there may be at this feature level.
+    pub(super) fn count_max(&self, feature_level: u16) -> usize {
+        self.count_max.min(if feature_level == 0 { LOGS_MAX_AT_LEVEL_0 } else { LOGS_MAX })
+    }
+
+    /// How many log numbers have been used. A deleted log does not give its number back.
+    pub fn numbers_used(&self) -> u32 {
+        self.last.0
     }
 
     /// Creates a log, or finds the one of that name. `None`: there are too many.
@@ -346,6 +355,21 @@ impl Logs {
     pub fn rest_of_lap(&self, log: LogId) -> Option<KeptRun> {
         let tail = self.tail(log)?;
         self.kept.run(log, |runs, _| runs.rest_of_lap(tail))
+    }
+
+    /// All kept records of a log, as up to three runs in the order of their positions.
+    pub fn runs(&self, log: LogId) -> impl Iterator<Item = KeptRun> + '_ {
+        let tail = self.tail(log).unwrap_or_default();
+        (0..3).filter_map(move |at| self.kept.run(log, |runs, first| runs.all(first, tail)[at]))
+    }
+
+    /// For retention, records with a later timestamp count as having arrived at `limit_ms`.
+    pub(super) fn limit_timestamps(&mut self, limit_ms: u64) {
+        for log in self.ids() {
+            let state = self.tails.get_mut(log).expect("it was just listed");
+            state.timestamp_ms = state.timestamp_ms.min(limit_ms);
+        }
+        self.kept.limit_timestamps(limit_ms);
     }
 
     /// The kept record at `position` did not arrive before this time.

@@ -95,6 +95,8 @@ pub enum CommandOutcome {
     KeysChanged(Checksum),
     /// Whether time has passed for the key spaces.
     Ticked(bool),
+    /// The group's time is that of the command's batch now.
+    TimeReset,
     /// Copies of kept records were proposed.
     Relocated {
         /// Whether they take the place of the older ones.
@@ -135,6 +137,7 @@ impl CommandOutcome {
             CommandOutcome::Token(outcome) => other(13, outcome as u64),
             CommandOutcome::KeysChanged(reply) => other(14, u64::from(reply.0)),
             CommandOutcome::Ticked(counts) => other(15, u64::from(counts)),
+            CommandOutcome::TimeReset => other(16, 0),
             CommandOutcome::Relocated { is_taken } => other(10, u64::from(is_taken)),
         }
     }

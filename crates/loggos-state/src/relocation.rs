@@ -121,6 +121,18 @@ impl Relocated {
         slots.min().expect("a kept record is in one of the runs")
     }
 
+    /// This lap's copies, the last lap's copies and the originals, each unless it is empty.
+    pub(super) fn all(&self, first: Position, tail: Position) -> [Option<KeptRun>; 3] {
+        let run = |first, end, slot, is_original| {
+            (first < end).then_some(KeptRun { first, end, slot, is_original })
+        };
+        [
+            run(first, self.next, self.lap_slot, false),
+            run(self.next, self.originals, self.last_lap_slot, false),
+            self.originals_slot.and_then(|slot| run(self.originals, tail, slot, true)),
+        ]
+    }
+
     /// The run with which the lap goes on; `None` if it has reached the `tail`.
     pub(super) fn rest_of_lap(&self, tail: Position) -> Option<KeptRun> {
         let is_original = self.next == self.originals;

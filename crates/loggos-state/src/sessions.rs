@@ -375,6 +375,11 @@ impl Sessions {
         12 + self.count() * ENCODED_SESSION_SIZE_MAX + self.results as usize * ENCODED_RESULT_SIZE
     }
 
+    /// The most sessions that may be open.
+    pub(super) fn count_max(&self) -> usize {
+        self.limits.sessions_max
+    }
+
     /// Encodes what stands before the sessions, and returns these in their order.
     pub(super) fn encode_head(&self, out: &mut Encoder) -> Vec<SessionId> {
         let mut open: Vec<SessionId> = self.expiry.iter().map(|(_, id)| *id).collect();

@@ -54,8 +54,8 @@ impl StateMachine {
         self.time_ms
     }
 
-    /// When the last records arrived, in milliseconds since 1970, by the clocks of the leaders. It
-    /// never goes back.
+    /// When the last records arrived, in milliseconds since 1970, by the clocks of the leaders.
+    /// Only [`CommandKind::ResetTime`] sets it back.
     pub fn timestamp_ms(&self) -> u64 {
         self.timestamp_ms
     }
@@ -89,7 +89,7 @@ impl StateMachine {
         self.configuration.as_ref().map_or(Epoch(0), |configuration| configuration.epoch)
     }
 
-    fn feature_level(&self) -> u16 {
+    pub(super) fn feature_level(&self) -> u16 {
         self.configuration.as_ref().map_or(0, |configuration| configuration.feature_level)
     }
 
@@ -255,7 +255,7 @@ impl StateMachine {
         self.keys.begin_slot();
         let mut layout = SlotLayout::default();
         for (index, command) in batch.commands().enumerate() {
-            let (outcome, is_new) = self.apply_command(&command);
+            let (outcome, is_new) = self.apply_command(&command, batch.timestamp_ms());
             let added = is_new && matches!(outcome, CommandOutcome::Appended(_));
             if added {
                 self.records += u64::from(command.records);
@@ -299,18 +299,18 @@ impl StateMachine {
     }
 
     /// The outcome, and whether it is new (`false`: it is remembered).
-    fn apply_command(&mut self, command: &Command<'_>) -> (CommandOutcome, bool) {
+    fn apply_command(&mut self, command: &Command<'_>, sealed_ms: u64) -> (CommandOutcome, bool) {
         match (command.kind, self.authorize(command)) {
             (CommandKind::Append, permitted @ (Ok(()) | Err(AppendRejection::Denied))) => {
                 self.append(command, permitted)
             }
-            (_, Ok(())) => (self.change(command), true),
+            (_, Ok(())) => (self.change(command, sealed_ms), true),
             (_, Err(rejection)) => (CommandOutcome::Rejected(rejection), true),
         }
     }
 
-    /// Applies a command that is no append.
-    fn change(&mut self, command: &Command<'_>) -> CommandOutcome {
+    /// Applies a command that is no append. `sealed_ms` is the timestamp of its batch.
+    fn change(&mut self, command: &Command<'_>, sealed_ms: u64) -> CommandOutcome {
         match command.kind {
             CommandKind::Append => unreachable!("it has a place in its session"),
             CommandKind::CreateToken => {
@@ -362,6 +362,11 @@ impl StateMachine {
             }
             CommandKind::Tick => {
                 CommandOutcome::Ticked(self.keys.tick(Tick::decode(command.block).expect("parsed")))
+            }
+            CommandKind::ResetTime => {
+                self.timestamp_ms = sealed_ms;
+                self.logs.limit_timestamps(sealed_ms);
+                CommandOutcome::TimeReset
             }
             CommandKind::Found => CommandOutcome::Founded,
             CommandKind::Relocate => {

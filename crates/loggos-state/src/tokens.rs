@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use loggos_base::{IdMap, Token, TokenId};
+pub use loggos_protocol::StoredToken;
 
 use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
 
@@ -17,24 +18,6 @@ pub(crate) const TOKENS_MAX: usize = 4096;
 
 /// The SHA-256 of a token's secret.
 pub type SecretHash = [u8; 32];
-
-/// A token as a command and a snapshot hold it: the hash, then the token.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredToken {
-    pub hash: SecretHash,
-    pub token: Token,
-}
-
-impl StoredToken {
-    pub fn encode(&self) -> Vec<u8> {
-        [&self.hash[..], &self.token.encode()].concat()
-    }
-
-    pub(super) fn decode(bytes: &[u8]) -> Option<StoredToken> {
-        let (hash, token) = bytes.split_first_chunk()?;
-        Some(StoredToken { hash: *hash, token: Token::decode(token)? })
-    }
-}
 
 /// What became of a command that creates or revokes a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,8 +65,13 @@ impl Tokens {
 
     /// The tokens with a name above `after`, by name.
     pub fn by_name_after(&self, after: &str) -> impl Iterator<Item = &Token> {
+        self.stored_after(after).map(|stored| &stored.token)
+    }
+
+    /// The same, with the hashes of their secrets.
+    pub fn stored_after(&self, after: &str) -> impl Iterator<Item = &StoredToken> {
         let rest = self.by_name.range::<str, _>((Excluded(after), Unbounded));
-        rest.map(|(_, id)| &self.by_id[id].token)
+        rest.map(|(_, id)| &self.by_id[id])
     }
 
     /// Creates a token, or finds the very same one. Expired ones make room if there is none.

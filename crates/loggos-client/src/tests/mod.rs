@@ -218,6 +218,27 @@ async fn a_refused_hello_is_a_typed_error_at_once() {
 }
 
 #[tokio::test]
+async fn a_blank_node_is_tried_again_once_the_cluster_has_been_reached() {
+    let (address, server) = alone(|listener, welcome| {
+        // The connection breaks under the call.
+        Served::welcome(&listener, &welcome).next();
+        let mut blank = Served::accept(&listener);
+        blank.hello();
+        blank.reply(&HelloReply::Refused {
+            protocol_version: PROTOCOL_VERSION,
+            reason: RefuseReason::NotFounded,
+            text: String::new(),
+        });
+        let mut served = Served::welcome(&listener, &welcome);
+        let got = served.next();
+        served.answer_records(&got, &["a"], 1);
+    });
+    let client = Client::connect([address], options()).await.unwrap();
+    assert_eq!(client.read(Position(0), ReadOptions::default()).await.unwrap().tail(), Position(1));
+    tokio::task::spawn_blocking(move || join(server)).await.unwrap();
+}
+
+#[tokio::test]
 async fn nobody_there_is_unavailable_and_without_effect() {
     let (address, server) = alone(|listener, welcome| {
         let mut served = Served::welcome(&listener, &welcome);

@@ -35,6 +35,12 @@ const GAUGES: &[(&str, &str, OfGroup)] = &[
     ("durable_slot", "Every slot up to here is on the node's disk", |s| Some(s.durable as f64)),
     ("trimmed_slot", "Slots up to here are no longer kept", |s| Some(s.trimmed as f64)),
     ("disk_full", "Whether the node takes no appends for want of space", |s| flag(s.disk_full)),
+    ("clock_jump_seconds", "A jump of the clocks that retention does not follow yet", |s| {
+        Some(s.clock.jump_ms as f64 / 1e3)
+    }),
+    ("time_ahead_seconds", "How far the group's time is ahead of the clocks", |s| {
+        Some(s.clock.log_ahead_ms as f64 / 1e3)
+    }),
     ("vote_lost", "Whether the node has no vote after damage to its log", |s| flag(s.vote_lost)),
     ("state_differs", "Nodes whose state differs from this node's", |s| {
         Some(s.state.differs.len() as f64)
@@ -224,6 +230,27 @@ impl Nodes {
         write(encoder, what, MetricType::Gauge, contacts)
     }
 
+    fn encode_limits(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let limits = || {
+            self.groups().flat_map(|status| {
+                status.limits.iter().map(|limit| {
+                    // The names of key spaces have no character that needs escaping.
+                    let space = limit.key_space.as_deref().unwrap_or_default();
+                    (with(with(of_group(status), "limit", &limit.name), "key_space", space), limit)
+                })
+            })
+        };
+        let used = limits().map(|(labels, limit)| (labels, limit.used as f64));
+        write(encoder, ("limit_used", "How much of a limit is in use"), MetricType::Gauge, used)?;
+        let max = limits().map(|(labels, limit)| (labels, limit.max as f64));
+        write(
+            encoder,
+            ("limit_max", "The use at which requests are refused"),
+            MetricType::Gauge,
+            max,
+        )
+    }
+
     fn encode_failures(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let failures = self.groups().flat_map(|status| {
             let counts = status.failures.iter();
@@ -303,6 +330,7 @@ impl Collector for Nodes {
             }
         }
         self.encode_members(encoder)?;
+        self.encode_limits(encoder)?;
         self.encode_failures(encoder)?;
         self.encode_stages(encoder)
     }

@@ -1,6 +1,8 @@
 //! Sending and receiving the slots and snapshots that a replica lacks.
 
 pub(crate) mod backfill;
+pub(crate) mod gaps;
+mod layout_fetch;
 pub(crate) mod layout_table;
 pub(crate) mod log_reader;
 pub(crate) mod snapshots;

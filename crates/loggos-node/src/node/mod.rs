@@ -24,14 +24,15 @@ mod upkeep;
 
 pub use apply::audit::{Audit, RecoveredState};
 pub use apply::cache::AppliedSlot;
+pub use catch_up::gaps::Gaps;
 pub(crate) use commit::stage_latency::CommitStage;
 pub use error::NodeFailure;
 pub(crate) use limits::NodeCounters;
 pub use limits::NodeLimits;
 pub use membership::changes::{ChangeRefusal, ChangeStep};
 pub use membership::identity::NodeIdentity;
-pub use options::COMPACTION_SLACK_BYTES;
 pub use options::NodeOptions;
+pub use options::{CLOCK_JUMP_HOLD, COMPACTION_SLACK_BYTES};
 pub use peers::dial::redial_time_max;
 pub use peers::member_coverage::Holdings;
 pub(crate) use peers::send_queue::{SPARE_BUFFER_BYTES_MAX, SendQueue};

@@ -1,5 +1,7 @@
 //! What a node is started with, and which parameters fit together.
 
+use std::time::Duration;
+
 use loggos_base::limits::{APPEND_BYTES_MAX, MIB};
 use loggos_base::sectors::value_bytes_max;
 use loggos_base::{BlockPool, ClusterId, GroupId};
@@ -15,6 +17,8 @@ use super::{NodeIdentity, NodeLimits};
 const CACHE_BYTES_MAX: usize = 32 * MIB;
 /// The default of [`NodeOptions::compaction_slack_bytes`], for all groups together.
 pub const COMPACTION_SLACK_BYTES: u64 = 512 * MIB as u64;
+/// The default of [`NodeOptions::clock_jump_hold`].
+pub const CLOCK_JUMP_HOLD: Duration = Duration::from_secs(3600);
 /// The default of [`NodeOptions::compaction_round_bytes`].
 const COMPACTION_ROUND_BYTES: usize = 8 * MIB;
 
@@ -50,6 +54,8 @@ pub struct NodeOptions {
     pub compaction_slack_bytes: u64,
     /// About so many bytes of records are sorted in memory, before they are proposed again.
     pub compaction_round_bytes: usize,
+    /// How long a forward jump of the clocks must persist before retention by age follows it.
+    pub clock_jump_hold: Duration,
     /// The bounds of the queues towards clients and peers.
     pub limits: NodeLimits,
     /// Keeps everything applied, and what the start found on the disk, in the [`super::Audit`]. For
@@ -85,6 +91,7 @@ impl NodeOptions {
             logs_max: LOGS_MAX,
             compaction_slack_bytes: COMPACTION_SLACK_BYTES,
             compaction_round_bytes: COMPACTION_ROUND_BYTES,
+            clock_jump_hold: CLOCK_JUMP_HOLD,
             limits: NodeLimits::default(),
             audit: false,
             checkpoint_at_every_stop: false,

@@ -17,6 +17,7 @@ use super::upkeep::compaction::Compaction;
 use super::upkeep::log_time::LogTime;
 use super::upkeep::retention::RetentionSchedule;
 use super::upkeep::ticker::Ticker;
+use super::upkeep::time_of_day::TimeOfDay;
 use super::{NodeIdentity, NodeOptions, RequestHandle};
 
 /// The parts of the node that the contents of a batch depend on.
@@ -37,13 +38,18 @@ pub(super) struct Proposer {
     ticker: Ticker,
     retention: RetentionSchedule,
     retention_trims: u64,
-    /// This host's time of day at the beginning of the turn.
-    time_of_day_ms: u64,
+    pub(super) time_of_day: TimeOfDay,
     disk_stall_timeout: Duration,
 }
 
 impl Proposer {
-    pub(super) fn new(options: &NodeOptions, now: Instant, time_of_day_ms: u64) -> Proposer {
+    /// `own_ms` is this host's time of day, and `newest_ms` the timestamp of the last applied slot.
+    pub(super) fn new(
+        options: &NodeOptions,
+        now: Instant,
+        own_ms: u64,
+        newest_ms: u64,
+    ) -> Proposer {
         let pool = options.pool.clone();
         Proposer {
             appends: AppendBatcher::new(pool, options.append_bytes_max, options.value_bytes_max()),
@@ -52,7 +58,7 @@ impl Proposer {
             ticker: Ticker::default(),
             retention: RetentionSchedule::default(),
             retention_trims: 0,
-            time_of_day_ms,
+            time_of_day: TimeOfDay::new(options, own_ms, newest_ms),
             disk_stall_timeout: options.paxos.disk_stall_timeout,
         }
     }
@@ -68,10 +74,6 @@ impl Proposer {
     pub(super) fn begin_leading(&mut self, now: Instant, time_ms: u64, step_max: Duration) {
         self.log_time = LogTime::begin(now, time_ms, step_max);
         self.ticker = Ticker::default();
-    }
-
-    pub(super) fn set_time_of_day(&mut self, time_of_day_ms: u64) {
-        self.time_of_day_ms = time_of_day_ms;
     }
 
     pub(super) fn step_log_time(&mut self, now: Instant) {
@@ -110,10 +112,9 @@ impl Proposer {
         // Under full load no turn may end with room for a proposal, and leases must end even so.
         self.tick(now, context);
         let opened_at = self.appends.open_since();
-        let quorum = context.identity.clock_quorum();
-        let timestamp_ms = context.clocks.timestamp_ms(now, self.time_of_day_ms, quorum);
-        // Mostly no earlier than the last one. Where it is, the state machine corrects it.
-        let timestamp_ms = timestamp_ms.max(context.machine.timestamp_ms());
+        let clocks = (context.clocks, context.identity.clock_quorum());
+        let timestamp_ms =
+            self.time_of_day.timestamp_ms(now, clocks, context.machine.timestamp_ms());
         (self.appends.seal(slot, self.log_time.ms(), timestamp_ms), opened_at)
     }
 
@@ -143,8 +144,8 @@ impl Proposer {
 
     /// Trims the logs that keep more than their retention permits.
     fn trim_expired(&mut self, now: Instant, context: &BatchContext<'_>) {
-        let quorum = context.identity.clock_quorum();
-        let now_ms = context.clocks.quorum_ms(now, self.time_of_day_ms, quorum);
+        let clocks = (context.clocks, context.identity.clock_quorum());
+        let now_ms = self.time_of_day.ageing_ms(now, clocks);
         let (logs, is_disk_full) = (context.machine.logs(), !context.log.has_room());
         let trims = self.retention.trim_expired(now, now_ms, is_disk_full, logs, &mut self.appends);
         self.retention_trims += trims as u64;

@@ -35,7 +35,7 @@ use super::membership::member_file::MemberFile;
 use super::peers::links::Peers;
 use super::peers::peer_events::PeerEvent;
 use super::proposer::{BatchContext, Proposer};
-use super::startup::{Opened, configure, core_state, identify, open_log};
+use super::startup::{Opened, configure, core_state, find_gaps, identify, open_log};
 use super::upkeep::checkpoints::CheckpointSchedule;
 use super::{CommandFailure, NodeCounters, NodeFailure, NodeOptions, Reply, seam};
 use crate::wire::{FrameDecoder, Standing};
@@ -79,6 +79,10 @@ pub struct Node {
     /// The role last reported by the core.
     role: Role,
     checkpoints: CheckpointSchedule,
+    /// When the leader next compares the members' addresses with [`NodeIdentity::new_addresses`].
+    ///
+    /// [`NodeIdentity::new_addresses`]: super::NodeIdentity::new_addresses
+    compare_addresses_at: Instant,
     /// What the log has lost is repaired: its record must be removed.
     must_remove_truncation_record: bool,
     /// What the core is to be stepped with next.
@@ -99,10 +103,11 @@ impl Node {
     /// When the log is damaged, a chosen slot needs a newer version, or the options cannot work.
     pub fn open<I: Io>(io: &mut I, mut options: NodeOptions) -> Result<Node, NodeFailure> {
         options.validate()?;
-        let opened = open_log(io, &options)?;
+        let mut opened = open_log(io, &options)?;
         identify(&mut options, &opened)?;
         let member_file = MemberFile::new(&options);
         configure(&mut options, &opened.applier);
+        let gaps = find_gaps(io, &options, &mut opened);
         let Opened { log, applier, recovered, checkpoint, founding } = opened;
         let founding = founding.filter(|_| options.identity.founding.is_none());
         let (mut config, mut state, mut now) =
@@ -119,6 +124,7 @@ impl Node {
             options.seed ^ 0x7065_6572,
             log.extent(life),
         );
+        let newest_ms = applier.machine().timestamp_ms();
         let mut node = Node {
             role: core.role(),
             durable_epoch: core.epoch(),
@@ -128,15 +134,20 @@ impl Node {
             applier,
             peers,
             founding: ClusterFounding::new(options.fresh_cluster, founding),
-            proposer: Proposer::new(&options, io.now(), io.time_of_day_ms()),
+            proposer: Proposer::new(&options, io.now(), io.time_of_day_ms(), newest_ms),
             read_index: ReadIndexQueue::default(),
             log_reader: LogReader::new(options.limits),
-            snapshots: Snapshots::new(options.limits.snapshot_chunk_bytes, election_timeout * 2),
+            snapshots: Snapshots::new(
+                options.limits.snapshot_chunk_bytes,
+                election_timeout * 2,
+                gaps,
+            ),
             transfers: Transfers::default(),
             writes: PendingWrites::default(),
             latencies: StageLatencies::new(),
             counters: NodeCounters::default(),
             checkpoints: CheckpointSchedule::new(&options, checkpoint),
+            compare_addresses_at: Instant::default(),
             must_remove_truncation_record: false,
             inputs: VecDeque::new(),
             replies: Vec::new(),
@@ -563,8 +574,8 @@ impl Node {
     /// Takes a step of the compaction. It comes after the clients' batch of the turn.
     fn compact<I: Io>(&mut self, io: &mut I) {
         let (slot, stored) = (self.core.next_slot(), (&mut self.log, &mut self.log_reader));
-        let machine = self.applier.machine();
-        if let Some(value) = self.proposer.compaction.advance(io, slot, machine, stored) {
+        let (machine, lost) = (self.applier.machine(), self.snapshots.backfill().lost());
+        if let Some(value) = self.proposer.compaction.advance(io, slot, machine, stored, lost) {
             self.step(io.now(), Input::Propose(value));
         }
     }
@@ -588,6 +599,7 @@ impl Node {
     pub fn end_turn<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
         let now = io.now();
         self.proposer.step_log_time(now);
+        self.proposer.time_of_day.watch(now, self.peers.clocks(), &self.options.identity);
         // A node that stays blank refuses every client, so it must leave the lead to another.
         let is_full = !self.log.has_room() || self.founding.lacks_room();
         let is_silent = self.log.disk_silence(now) >= self.core.config().disk_stall_timeout;
@@ -601,11 +613,13 @@ impl Node {
             self.change_role(now, Role::Candidate);
         }
         self.remove_abandoned(now);
+        self.record_new_addresses(now);
         self.write_members(io)?;
         let extent = self.log.extent(self.peers.durability().initial().life);
         self.peers.advance(extent, self.kept_slots().holdings());
         let keep_from = self.snapshots.keep_from(self.kept_slots().keep_from());
         self.log.set_needs(keep_from, self.kept_slots().covered_elsewhere());
+        self.log.set_state_bytes(self.machine().encoded_bytes_estimate());
         self.advance_snapshots(now);
         self.peers.tick(io);
         if self.may_propose() {
@@ -653,7 +667,7 @@ impl Node {
     /// To be called first in a turn, before its events: encodes a slice of a checkpoint if it is
     /// time for one. Returns whether it was. `time_of_day_ms`: see [`loggos_io::Clock`].
     pub fn begin_turn(&mut self, time_of_day_ms: u64) -> bool {
-        self.proposer.set_time_of_day(time_of_day_ms);
+        self.proposer.time_of_day.set_own(time_of_day_ms);
         let is_due = self.is_checkpoint_due();
         if is_due {
             self.checkpoints.advance(&mut self.log, &mut self.applier);
@@ -663,7 +677,7 @@ impl Node {
 
     /// Whether the next turn works on a checkpoint, and so must not wait for an event.
     pub(crate) fn is_checkpoint_due(&self) -> bool {
-        let is_fetching = self.snapshots.is_fetching();
+        let is_fetching = self.snapshots.backfill().is_busy();
         !self.founding.is_unwritten()
             && self.checkpoints.is_due(&self.log, &self.applier, is_fetching)
     }

@@ -10,6 +10,7 @@ use loggos_paxos::{Config, Membership, Recovered, Truncation, membership_of};
 use tracing::{info, warn};
 
 use super::apply::applier::Applier;
+use super::catch_up::gaps::Gaps;
 use super::membership::founding::{check_founding, founding_of};
 use super::{NodeFailure, NodeIdentity, NodeOptions};
 
@@ -66,6 +67,21 @@ pub(super) fn open_log<I: Io>(io: &mut I, options: &NodeOptions) -> Result<Opene
     report(&recovered, &applier);
     applier.audit_mut().on_recovered(&recovered);
     Ok(Opened { log, applier, recovered, checkpoint, founding })
+}
+
+/// Works out which records the log lacks, if the members that had them may be gone: after `loggos
+/// recover`, or where this node is the only member.
+pub(super) fn find_gaps<I: Io>(
+    io: &mut I,
+    options: &NodeOptions,
+    Opened { log, applier, .. }: &mut Opened,
+) -> Option<Gaps> {
+    let machine = applier.machine();
+    let may_be_lost =
+        !options.paxos.abandonment.abandoned.is_empty() || options.identity.members.len() == 1;
+    log.missing_from(machine.first_needed_slot()).filter(|_| may_be_lost)?;
+    let gaps = Gaps::find(io, log, machine.logs());
+    gaps.inspect_err(|error| warn!(%error, "cannot tell which records the log lacks")).ok()
 }
 
 fn report(recovered: &LogRecovered, applier: &Applier) {

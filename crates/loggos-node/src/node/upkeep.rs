@@ -5,3 +5,4 @@ pub(crate) mod compaction;
 pub(crate) mod log_time;
 pub(crate) mod retention;
 pub(crate) mod ticker;
+pub(crate) mod time_of_day;

@@ -134,6 +134,7 @@ pub(super) fn check_request(
         | Request::Unfollow { .. } => return Ok(()),
         Request::Access { .. }
         | Request::Abandon { .. }
+        | Request::ConfirmClock { .. }
         | Request::ChangeMembers { .. }
         | Request::Init { .. }
         | Request::Restore { .. }

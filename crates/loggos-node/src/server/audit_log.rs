@@ -70,6 +70,7 @@ impl AuditEntry {
             Request::Abandon { slot, .. } => {
                 AuditEntry::new("abandon", &format!("slot {slot}"), Value::Null)
             }
+            Request::ConfirmClock { .. } => AuditEntry::new("confirm-clock", "clocks", Value::Null),
             Request::ChangeMembers { change, .. } => {
                 let change = describe(&MemberChange::decode(change).ok()?);
                 AuditEntry::new(

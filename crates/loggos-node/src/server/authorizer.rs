@@ -206,7 +206,9 @@ impl Authorizer {
                 (CommandKind::RevokeToken, name.into_bytes(), entry)
             }
             AccessRequest::Revoke(_) => return Err(RequestError::no_such_token()),
-            AccessRequest::List(_) | AccessRequest::Check { .. } => unreachable!("they only read"),
+            AccessRequest::List(_) | AccessRequest::Export(_) | AccessRequest::Check { .. } => {
+                unreachable!("they only read")
+            }
         };
         self.write(node, from, caller, &entry)?;
         let token = caller.principal.token();
@@ -220,6 +222,10 @@ impl Authorizer {
             AccessRequest::List(after) => {
                 let listed = node.machine().tokens().by_name_after(after).take(TOKENS_LISTED_MAX);
                 listed.flat_map(Token::encode).collect()
+            }
+            AccessRequest::Export(after) => {
+                let listed = node.machine().tokens().stored_after(after).take(TOKENS_LISTED_MAX);
+                listed.flat_map(StoredToken::encode).collect()
             }
             AccessRequest::Check { secret, .. } => {
                 match self.identify(node, secret).map(|found| self.token_of(node, found)) {

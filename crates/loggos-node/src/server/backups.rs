@@ -4,18 +4,14 @@
 //! Used by the [`super::Server`]. Guarantee: a value that passes is applied by every replica, and
 //! applying it twice changes nothing more.
 
-use loggos_base::limits::RESTORE_VALUES_MAX;
+use loggos_base::limits::{RESTORE_AHEAD_MS_MAX, RESTORE_VALUES_MAX};
 use loggos_base::{GroupId, LogConfig, LogId, SessionId, TokenId};
 use loggos_io::ConnId;
-use loggos_state::{BatchView, Command, CommandKind};
+use loggos_state::{BatchView, Command, CommandKind, StoredToken};
 
 use super::commands::{check_append, invalid_argument};
 use super::error::RequestError;
 use crate::wire::status::LogStatus;
-
-/// How far a restored timestamp may be ahead of this host's clock. Timestamps never go back, so a
-/// later one would misdate every record until then.
-const AHEAD_MS_MAX: u64 = 3600 * 1000;
 
 /// The logs after one slot, kept while a client pages through them. There is one at a time.
 #[derive(Debug, Default)]
@@ -50,6 +46,8 @@ pub(super) struct RestoreLimits {
     pub group_count: u16,
     pub bytes_max: usize,
     pub time_of_day_ms: u64,
+    /// The feature level permits access tokens.
+    pub keeps_tokens: bool,
 }
 
 impl RestoreLimits {
@@ -70,7 +68,7 @@ impl RestoreLimits {
             if !is_valid {
                 return Err(malformed());
             }
-            if batch.timestamp_ms() > self.time_of_day_ms + AHEAD_MS_MAX {
+            if batch.timestamp_ms() > self.time_of_day_ms + RESTORE_AHEAD_MS_MAX {
                 return Err(invalid_argument("the records are from the future: set the clocks"));
             }
             values.push(value);
@@ -95,6 +93,10 @@ impl RestoreLimits {
                     && GroupId::of_log_name(&log.name, self.group_count) == self.group
             }),
             CommandKind::StartAt => has_log,
+            CommandKind::CreateToken => {
+                let stored = StoredToken::decode(command.block);
+                self.keeps_tokens && stored.is_some_and(|stored| stored.token.validate().is_ok())
+            }
             _ => false,
         }
     }
@@ -107,8 +109,13 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: RestoreLimits =
-        RestoreLimits { group: GroupId(0), group_count: 1, bytes_max: 4096, time_of_day_ms: 0 };
+    const LIMITS: RestoreLimits = RestoreLimits {
+        group: GroupId(0),
+        group_count: 1,
+        bytes_max: 4096,
+        time_of_day_ms: 0,
+        keeps_tokens: false,
+    };
 
     fn request(command: Command<'_>, timestamp_ms: u64) -> Vec<u8> {
         let mut builder = BatchBuilder::new(BlockPool::new(0));
@@ -128,7 +135,7 @@ mod tests {
         for bad in [
             good.repeat(RESTORE_VALUES_MAX + 1),
             request(plain, 5),
-            request(placed, AHEAD_MS_MAX + 1),
+            request(placed, RESTORE_AHEAD_MS_MAX + 1),
             request(Command { records: 2, ..placed }, 5),
             request(Command { kind: CommandKind::DeleteLog, records: 0, ..plain }, 5),
         ] {

@@ -8,8 +8,10 @@
 use std::borrow::Cow;
 
 use loggos_base::records::{RecordsError, check_record_block};
-use loggos_base::{NodeId, SessionId};
-use loggos_state::{AppendRejection, Command, CommandOutcome, PositionRange, TokenOutcome};
+use loggos_base::{LogId, NodeId, SessionId};
+use loggos_state::{
+    AppendRejection, Command, CommandOutcome, PositionRange, StateMachine, TokenOutcome,
+};
 
 use super::error::RequestError;
 use super::log_numbers::LogNumbers;
@@ -44,6 +46,20 @@ pub(super) fn invalid_argument(fault: &'static str) -> RequestError {
     RequestError::new(ErrorCode::BadRequest, fault)
 }
 
+const LOGS_FULL: &str = "the limit `logs` is reached: there are as many logs as a group holds, \
+                         65,536, or 1,048,576 after `loggos cluster upgrade --finalize`";
+
+/// Why a log was not created.
+pub(super) fn no_room_for_log(machine: &StateMachine) -> RequestError {
+    let text = if machine.logs().numbers_used() >= LogId::WITHIN_GROUP_MAX {
+        "the limit `log_numbers` is reached: this group has created 67,108,863 logs, and deleted \
+         logs do not give their numbers back. Back up the cluster and restore it to a new one"
+    } else {
+        LOGS_FULL
+    };
+    RequestError::new(ErrorCode::LimitReached, text)
+}
+
 /// The reply to an applied command.
 pub(super) fn outcome_response(
     request: RequestId,
@@ -67,16 +83,18 @@ pub(super) fn outcome_response(
         | CommandOutcome::Configured(_)
         | CommandOutcome::Started(_)
         | CommandOutcome::Ticked(_)
+        | CommandOutcome::TimeReset
         | CommandOutcome::Token(TokenOutcome::Done)
         | CommandOutcome::Founded => Ok(Response::Done { request }),
         CommandOutcome::Rejected(refusal) => Err(append_error(refusal, numbers)),
         CommandOutcome::KeysChanged(_) => unreachable!("its reply comes with its bytes"),
-        CommandOutcome::SessionRefused => limit("the table of sessions is full"),
-        CommandOutcome::LogRefused => limit(
-            "there are as many logs as a group holds: 65,536, or 1,048,576 after \
-             `loggos cluster upgrade --finalize`",
-        ),
-        CommandOutcome::Token(TokenOutcome::TooMany) => limit("there are as many tokens as may be"),
+        CommandOutcome::SessionRefused => {
+            limit("the limit `sessions` is reached: the table of sessions is full")
+        }
+        CommandOutcome::LogRefused => limit(LOGS_FULL),
+        CommandOutcome::Token(TokenOutcome::TooMany) => {
+            limit("the limit `access_tokens` is reached: there are as many tokens as may be")
+        }
         CommandOutcome::Token(TokenOutcome::Unknown) => Err(RequestError::no_such_token()),
         CommandOutcome::Token(TokenOutcome::Exists) => {
             Err(RequestError::new(ErrorCode::TokenExists, "another token has this name"))

@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use loggos_base::{Action, GroupId, Instant, Token};
+use loggos_base::{Action, GroupId, Instant, Token, TokenId};
 use loggos_io::ConnId;
 use loggos_protocol::kv::{
     ALL_SPACES, ChangeRequest, Encoded, EventPage, EventQuery, Outcome, Query, QueryRequest, Reply,
     Revision,
 };
-use loggos_state::{permits, permits_change};
+use loggos_state::{RepliesFull, permits, permits_change};
 
 use super::ServerLimits;
 use super::clients::Clients;
@@ -51,7 +51,7 @@ fn check_space(node: &Node, space: &str, is_permitted: bool) -> Result<(), Reque
 pub(super) fn check_change(
     node: &Node,
     limits: &ServerLimits,
-    token: Option<&Token>,
+    (owner, token): (TokenId, Option<&Token>),
     block: &[u8],
 ) -> Result<(), RequestError> {
     let request = ChangeRequest::from_block(block).filter(|of| of.validate().is_ok());
@@ -61,7 +61,7 @@ pub(super) fn check_change(
         return Err(RequestError::new(ErrorCode::TooLarge, "the change is over this node's limit"));
     }
     if node.feature_level() >= limits.keys_feature_level {
-        return Ok(());
+        return if node.leads() { check_room(node, owner, &request) } else { Ok(()) };
     }
     // Only the leader is sure of the level.
     if !node.leads() {
@@ -69,6 +69,23 @@ pub(super) fn check_change(
     }
     let text = "keys need feature level 1: run `loggos cluster upgrade --finalize`";
     Err(RequestError::new(ErrorCode::Unsupported, text))
+}
+
+/// Refuses a change that would pass a limit, with an error that names it.
+fn check_room(node: &Node, owner: TokenId, request: &ChangeRequest) -> Result<(), RequestError> {
+    let keys = node.machine().keys();
+    if !keys.has_room_for_space(&request.space) {
+        let text = "the limit `key_spaces` is reached: this group has 1,024 key spaces";
+        return Err(RequestError::new(ErrorCode::LimitReached, text));
+    }
+    let Some(once) = &request.once else { return Ok(()) };
+    keys.admit(&request.space, owner, once).map_err(|full| {
+        let code = match full {
+            RepliesFull::ForLongKeeping => ErrorCode::LimitReached,
+            RepliesFull::ForNow => ErrorCode::Overloaded,
+        };
+        RequestError::new(code, full.to_string())
+    })
 }
 
 /// Decodes a query, and checks that it may be asked here.

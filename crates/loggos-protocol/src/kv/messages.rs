@@ -301,7 +301,10 @@ pub enum Rejection {
     #[error("the revision is in the future")]
     FutureRevision,
     /// The quota is used up, or there are as many leases or key spaces as may be.
-    #[error("the key space is full: delete keys, and compact the history")]
+    #[error(
+        "the key space is full: delete keys, and compact the history. It has reached the limit \
+         `key_space_quota`, or else `key_bytes` or `key_leases`; `loggos status` says which"
+    )]
     NoSpace,
     /// The number is below [`Once::sequence_min`] of an earlier change.
     #[error("the client has gone on from this sequence number, and its reply is forgotten")]

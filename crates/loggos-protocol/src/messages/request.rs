@@ -63,6 +63,13 @@ pub enum Request<'a> {
         /// A slot that [`crate::DamageStatus::lost`] lists at the leader.
         slot: u64,
     },
+    /// Confirm that the members' clocks are right. The leader stops distrusting a jump, and sets
+    /// the group's time back if that is ahead of the clocks. Only for nodes that know feature level
+    /// 2.
+    ConfirmClock {
+        /// Comes back with the response.
+        request: RequestId,
+    },
     /// Take the next step towards a change of the members. It is repeated for as long as the answer
     /// is [`crate::ErrorCode::ChangePending`].
     ChangeMembers {
@@ -231,6 +238,7 @@ impl Request<'_> {
             | Request::Tail { request, .. }
             | Request::TransferLeadership { request, .. }
             | Request::Abandon { request, .. }
+            | Request::ConfirmClock { request }
             | Request::Restore { request, .. }
             | Request::Access { request, .. }
             | Request::ChangeKeys { request, .. }
@@ -264,6 +272,7 @@ impl Request<'_> {
             | Request::Follow { log, .. } => Some(log),
             Request::TransferLeadership { .. }
             | Request::Abandon { .. }
+            | Request::ConfirmClock { .. }
             | Request::Restore { .. }
             | Request::Access { .. }
             | Request::ChangeKeys { .. }
@@ -361,6 +370,7 @@ pub fn encode_request(
             FrameKind::Init
         }
         Request::Status { request: _ } => FrameKind::Status,
+        Request::ConfirmClock { request: _ } => FrameKind::ConfirmClock,
         Request::OpenSession { request: _, config } => {
             out.put_u32(config.timeout_ms);
             out.put_u32(config.window);
@@ -557,6 +567,7 @@ pub fn decode_request<'f, B: PayloadBuffer>(
         },
         FrameKind::Credit => Request::Credit { request, bytes: fields.u32()? },
         FrameKind::Unfollow => Request::Unfollow { request },
+        FrameKind::ConfirmClock => Request::ConfirmClock { request },
         _ => Request::Status { request },
     };
     fields.end()?;

@@ -102,6 +102,13 @@ pub enum Response<'a> {
         /// One after the other, for [`crate::Token::decode_all`].
         tokens: &'a [u8],
     },
+    /// The tokens that [`crate::AccessRequest::Export`] has asked for.
+    StoredTokens {
+        /// The request that this answers.
+        request: RequestId,
+        /// One after the other, for [`crate::StoredToken::decode_all`].
+        tokens: &'a [u8],
+    },
     /// What a key space replies.
     Keys {
         /// The request that this answers.
@@ -148,6 +155,7 @@ impl Response<'_> {
             | Response::Trimmed { request, .. }
             | Response::LogsReply { request, .. }
             | Response::Tokens { request, .. }
+            | Response::StoredTokens { request, .. }
             | Response::Keys { request, .. }
             | Response::Done { request }
             | Response::Failed { request, .. } => request,
@@ -212,6 +220,7 @@ pub fn encode_response(
         }
         Response::LogsReply { request: _, json } => (FrameKind::LogsReply, json),
         Response::Tokens { request: _, tokens } => (FrameKind::Tokens, tokens),
+        Response::StoredTokens { request: _, tokens } => (FrameKind::StoredTokens, tokens),
         Response::Keys { request: _, term, leader, reply } => {
             out.put_u64(term);
             out.put_u16(leader.unwrap_or_default().0);
@@ -314,6 +323,7 @@ pub fn decode_response<'f, B: PayloadBuffer>(
         FrameKind::Trimmed => Response::Trimmed { request, first: Position(fields.u64()?) },
         FrameKind::LogsReply => Response::LogsReply { request, json: frame.payload() },
         FrameKind::Tokens => Response::Tokens { request, tokens: frame.payload() },
+        FrameKind::StoredTokens => Response::StoredTokens { request, tokens: frame.payload() },
         FrameKind::Keys => {
             let (term, leader) = (fields.u64()?, fields.node_option()?);
             Response::Keys { request, term, leader, reply: frame.payload() }
@@ -333,6 +343,7 @@ pub fn decode_response<'f, B: PayloadBuffer>(
             | FrameKind::StatusReply
             | FrameKind::LogsReply
             | FrameKind::Tokens
+            | FrameKind::StoredTokens
             | FrameKind::Keys
     );
     if !carries_payload && !frame.payload().is_empty() {

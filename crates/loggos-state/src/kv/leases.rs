@@ -13,7 +13,7 @@ use super::clock::LeaseClock;
 use super::{Rows, counter, pop_first, row_of};
 
 /// The most leases of a key space: their numbers fit one reply.
-const LEASES_MAX: usize = 128 * 1024;
+pub(super) const LEASES_MAX: usize = 128 * 1024;
 /// What a lease counts for in a quota, in bytes.
 pub(super) const LEASE_BYTES: u64 = 256;
 /// Numbers are given out from here on, far from those that people choose.

@@ -25,6 +25,11 @@ const CLIENT_BYTES: u64 = 256;
 /// What a reply counts for besides its own bytes.
 const REPLY_BYTES: u64 = 64;
 
+/// An access token whose clients hold no more bytes than this is not the one that fills the table.
+/// Each client counts for [`CLIENT_BYTES`] at least, so this also bounds the work of adding them
+/// up.
+const SIBLING_BYTES_FEW: u64 = 1024 * CLIENT_BYTES;
+
 /// The number of a token, and a name. So no token gets the replies of another.
 type ClientId = (u64, Bytes);
 
@@ -69,6 +74,19 @@ pub(super) struct NewChange<'a> {
     checksum: u32,
 }
 
+/// What the replies hold of one client, as one of its changes finds them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ClientUsage {
+    /// The change needs no room, because its reply is remembered or forgotten already.
+    pub is_repeated: bool,
+    /// The bytes of the client's replies that stay. `None`: the client is new.
+    pub kept_bytes: Option<u64>,
+    /// The bytes of the replies that this change confirms.
+    pub freed_bytes: u64,
+    /// The other clients of the same access token hold many bytes.
+    pub has_many_siblings: bool,
+}
+
 /// The replies of all clients of a key space.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Replies {
@@ -81,6 +99,27 @@ impl Replies {
     /// What all of them count for.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub(super) fn usage_of(&self, owner: TokenId, once: &Once) -> ClientUsage {
+        let Some(client) = self.clients.get(&(owner.0, once.client.clone())) else {
+            let from_owner = self.clients.range((owner.0, Bytes::new())..);
+            let mut siblings = from_owner.take_while(|((of, _), _)| *of == owner.0);
+            let few = siblings.try_fold(SIBLING_BYTES_FEW, |left, (_, sibling)| {
+                left.checked_sub(CLIENT_BYTES + sibling.reply_bytes)
+            });
+            let has_many_siblings = few.is_none();
+            return ClientUsage { has_many_siblings, ..ClientUsage::default() };
+        };
+        let confirmed = client.replies.range(..once.sequence_min);
+        let freed_bytes = confirmed.map(|(_, (_, reply))| REPLY_BYTES + reply.len() as u64).sum();
+        ClientUsage {
+            is_repeated: client.replies.contains_key(&once.sequence)
+                || once.sequence < client.sequence_min,
+            kept_bytes: Some(client.reply_bytes - freed_bytes),
+            freed_bytes,
+            has_many_siblings: false,
+        }
     }
 
     /// Forgets what the client has, and looks for this change. `has_room`: the group may remember

@@ -3,15 +3,16 @@
 //! Owned by [`super::KeySpaces`]. Guarantee: a change that is rejected has no effect, but for the
 //! alarm; and a lease ends together with all of its keys, in one revision.
 
+use loggos_base::TokenId;
 use loggos_protocol::kv::{
-    Change, Encoded, Event, EventPage, EventQuery, KeyValue, LeaseId, Outcome, Query, Reader,
+    Change, Encoded, Event, EventPage, EventQuery, KeyValue, LeaseId, Once, Outcome, Query, Reader,
     Rejection, Revision, Settings, SpaceStatus, TXN_KEYS_MAX,
 };
 
 use super::clock::LeaseClock;
 use super::history::History;
 use super::leases::{LEASE_BYTES, Leases};
-use super::replies::Replies;
+use super::replies::{ClientUsage, Replies};
 use super::txn::{Budget, Transaction, read_range, tombstone};
 use super::{Rows, Usage, row_of};
 
@@ -47,6 +48,15 @@ impl Space {
 
     pub(super) fn replies(&mut self) -> &mut Replies {
         &mut self.replies
+    }
+
+    /// What the remembered replies hold of the client of this change.
+    pub(super) fn client_usage(&self, owner: TokenId, once: &Once) -> ClientUsage {
+        self.replies.usage_of(owner, once)
+    }
+
+    pub(super) fn quota_bytes(&self) -> u64 {
+        self.settings.quota_bytes
     }
 
     pub(super) fn usage(&self) -> Usage {

@@ -17,6 +17,7 @@ use loggos_paxos::{Message, SnapshotMessage};
 use loggos_state::stated_counts;
 use tracing::{debug, info};
 
+use super::gaps::Gaps;
 use crate::node::peers::links::Peers;
 
 /// About so many bytes of values are asked for at a time.
@@ -24,8 +25,9 @@ const FETCH_BYTES: usize = MIB;
 /// The most slots that are asked for at a time.
 const FETCH_SLOTS_MAX: u64 = 256;
 
-/// A slot that so many peers in a row did not send is passed over until the others are here.
-const ATTEMPTS_MAX: u32 = 4;
+/// A slot that no peer has sent is passed over until the others are here. Each peer is asked for it
+/// first, and there are at least so many attempts.
+const ATTEMPTS_MIN: usize = 4;
 /// The pause before slots that no peer had are asked for again.
 const ROUND_PAUSE: Duration = Duration::from_secs(5);
 
@@ -35,6 +37,8 @@ struct Asked {
     last: Slot,
     /// Another peer is asked then.
     deadline: Instant,
+    /// The peer has answered that it lacks the slot.
+    is_refused: bool,
 }
 
 /// The fetching of slots that a snapshot covers.
@@ -51,15 +55,21 @@ pub(crate) struct Backfill {
     /// Bytes of the last value.
     typical_bytes: usize,
     /// Peers in a row that did not answer.
-    attempts: u32,
+    attempts: usize,
     /// No peer has the slot before this one.
     from: Slot,
     pause_until: Option<Instant>,
     fetched: u64,
+    /// In this round over the missing slots, some peer was away or silent.
+    has_doubt: bool,
+    /// In the last round, every peer has refused every slot that is still missing.
+    is_exhausted: bool,
+    /// The records in the missing slots, if the start has worked them out.
+    gaps: Option<Gaps>,
 }
 
 impl Backfill {
-    pub(crate) fn new(answer_timeout: Duration) -> Backfill {
+    pub(crate) fn new(answer_timeout: Duration, gaps: Option<Gaps>) -> Backfill {
         Backfill {
             answer_timeout,
             source: None,
@@ -71,12 +81,25 @@ impl Backfill {
             from: Slot::NONE,
             pause_until: None,
             fetched: 0,
+            has_doubt: false,
+            is_exhausted: false,
+            gaps,
         }
     }
 
     /// How many slots were fetched since the node started.
     pub(crate) fn fetched(&self) -> u64 {
         self.fetched
+    }
+
+    /// The records that the log lacks, once it is certain that no member has them.
+    pub(crate) fn lost(&self) -> Option<&Gaps> {
+        self.gaps.as_ref().filter(|_| self.is_exhausted)
+    }
+
+    /// A newer snapshot has replaced the state that the gaps were worked out for.
+    pub(crate) fn forget_gaps(&mut self) {
+        self.gaps = None;
     }
 
     /// Whether slots have been asked for, or are being written.
@@ -93,24 +116,29 @@ impl Backfill {
         log: &mut Log,
         peers: &mut Peers,
     ) {
+        if self.gaps.is_some() && log.missing_from(keep_from).is_none() {
+            self.forget_gaps();
+        }
+        self.is_exhausted |= peers.count() == 0;
         if self.pause_until.is_some_and(|until| until > now) {
             return;
         }
         self.pause_until = None;
         let Some((first, end)) = log.missing_from(keep_from.max(self.from)) else {
             self.asked = None;
-            if self.from > Slot::NONE && log.missing_from(keep_from).is_some() {
-                self.pause_until = Some(now + ROUND_PAUSE);
-            }
-            self.from = Slot::NONE;
+            let is_incomplete = self.from > Slot::NONE && log.missing_from(keep_from).is_some();
+            self.pause_until = is_incomplete.then(|| now + ROUND_PAUSE);
+            self.is_exhausted = is_incomplete && (!self.has_doubt || peers.count() == 0);
+            (self.from, self.has_doubt) = (Slot::NONE, false);
             return;
         };
         match self.asked {
             Some(asked) if asked.deadline > now => return,
-            Some(_) => {
+            Some(asked) => {
+                self.has_doubt |= !asked.is_refused || !peers.are_all_connected();
                 self.source = peers.connected_after(self.source);
                 self.attempts += 1;
-                if self.attempts >= ATTEMPTS_MAX {
+                if self.attempts >= ATTEMPTS_MIN.max(peers.count()) {
                     (self.attempts, self.from, self.asked) = (0, first.next(), None);
                     return log.note_unavailable(first);
                 }
@@ -123,7 +151,7 @@ impl Backfill {
         self.source = source.or_else(|| peers.connected_after(self.source));
         let count = (FETCH_BYTES / self.typical_bytes.max(1)) as u64;
         let last = end.min(Slot(first.0 + count.clamp(1, FETCH_SLOTS_MAX) - 1));
-        self.asked = Some(Asked { last, deadline });
+        self.asked = Some(Asked { last, deadline, is_refused: false });
         if let Some(source) = self.source {
             let fetch = SnapshotMessage::FetchCovered { first, last };
             peers.push(source, &Message::Snapshot(fetch));
@@ -133,7 +161,7 @@ impl Backfill {
     /// The peer does not have what it was asked for: the next one is asked at once.
     pub(crate) fn on_refused(&mut self, now: Instant, from: NodeId) {
         if let Some(asked) = self.asked.as_mut().filter(|_| self.source == Some(from)) {
-            asked.deadline = now;
+            (asked.deadline, asked.is_refused) = (now, true);
         }
     }
 
@@ -160,11 +188,12 @@ impl Backfill {
         let (commands, logs) = stated_counts(value.value());
         let layout_bytes_max = layout_bytes_max(commands, logs);
         let entry = Entry { slot, ballot, chosen: applied, batch: value, layout_bytes_max };
-        match log.append_missing(entry, layout) {
+        match log.append_missing(entry, layout.clone()) {
             Ok(append) => self.unwritten = Some(append),
             // It was asked for twice.
             Err(why) => return debug!(%slot, %why, "dropping a slot"),
         }
+        self.gaps.iter_mut().for_each(|gaps| gaps.note_held(slot, &layout));
         self.fetched += 1;
         self.attempts = 0;
         self.typical_bytes = value.memory_size();

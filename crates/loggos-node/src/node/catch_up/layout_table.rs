@@ -4,11 +4,14 @@
 //! checkpoints until the values have come (`backfill.rs`). So whoever has a slot behind it, by
 //! applying it or by a snapshot, can say where its records are.
 //!
-//! Example for why that matters. Replica 1 has slot 7 chosen with 2, which lacks slot 6 and so has
-//! not applied it. 3 was away, and gets a snapshot from 1, which covers both. 1 is lost for good.
-//! Only 2 has the value of slot 7, and only 3 knows the state after it: by 3's table, 2 sees that
-//! it holds the chosen value, and where its records are. It goes on from 3's state, and 3 gets the
-//! value.
+//! The table holds the newest slots only, up to [`TABLE_BYTES_MAX`]. For an older slot, at least
+//! one other replica that has applied it must be left when its value is fetched.
+//!
+//! Example for why the table matters. Replica 1 has slot 7 chosen with 2, which lacks slot 6 and so
+//! has not applied it. 3 was away, and gets a snapshot from 1, which covers both. 1 is lost for
+//! good. Only 2 has the value of slot 7, and only 3 knows the state after it: by 3's table, 2 sees
+//! that it holds the chosen value, and where its records are. It goes on from 3's state, and 3 gets
+//! the value.
 //!
 //! Each slot has a ballot that is not below the one that chose its value. *A value that was
 //! accepted at that ballot or above is the chosen one*: from the ballot that chose it on, every
@@ -25,9 +28,15 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use loggos_base::limits::MIB;
 use loggos_base::{Ballot, Checksum, NodeId, Slot, SlotLayout};
-use loggos_log::{decode_layout, encode_layout};
+use loggos_log::{decode_layout, encode_layout, encoded_layout_bytes};
 use loggos_protocol::FieldWriter;
+
+/// The most bytes of rows in a table: about 300,000 slots of one log, or 250 that each have records
+/// of 4,000 logs. It covers what a replica that is behind may have accepted: 32 MiB of values,
+/// whose layouts take less than half of that.
+pub(crate) const TABLE_BYTES_MAX: usize = 16 * MIB;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgT1");
 const ROW_HEAD_BYTES: usize = 22;
@@ -41,10 +50,18 @@ pub(crate) struct ChosenSlot {
     pub layout: Rc<SlotLayout>,
 }
 
+impl ChosenSlot {
+    fn row_bytes(&self) -> usize {
+        ROW_HEAD_BYTES + encoded_layout_bytes(&self.layout)
+    }
+}
+
 /// What is known of the chosen slots that the log lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LayoutTable {
     slots: BTreeMap<Slot, ChosenSlot>,
+    /// The size of all rows.
+    bytes: usize,
 }
 
 impl LayoutTable {
@@ -52,25 +69,48 @@ impl LayoutTable {
         self.slots.get(&slot)
     }
 
+    /// The size of all rows, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn insert(&mut self, slot: Slot, chosen: ChosenSlot) {
+        self.bytes += chosen.row_bytes();
+        self.bytes -= self.slots.insert(slot, chosen).map_or(0, |old| old.row_bytes());
+    }
+
+    /// Drops the oldest rows until the others take `bytes_max` at most. Returns whether it has
+    /// dropped any.
+    pub(crate) fn shrink_to(&mut self, bytes_max: usize) -> bool {
+        let is_over = self.bytes > bytes_max;
+        while self.bytes > bytes_max {
+            let (_, oldest) = self.slots.pop_first().expect("the bytes belong to rows");
+            self.bytes -= oldest.row_bytes();
+        }
+        is_over
+    }
+
     /// Adds the rows that another replica has sent.
     pub(crate) fn add_rows(&mut self, rows: &[u8]) -> Result<(), &'static str> {
         let mut rest = rows;
         while !rest.is_empty() {
             let (slot, chosen, behind) = decode_row(rest)?;
-            self.slots.insert(slot, chosen);
+            self.insert(slot, chosen);
             rest = behind;
         }
         Ok(())
     }
 
-    /// Adds what the other table knows.
+    /// Adds what the other table knows, as far as there is room.
     pub(crate) fn merge(&mut self, other: &LayoutTable) {
-        self.slots.extend(other.slots.iter().map(|(slot, chosen)| (*slot, chosen.clone())));
+        other.slots.iter().for_each(|(slot, chosen)| self.insert(*slot, chosen.clone()));
+        self.shrink_to(TABLE_BYTES_MAX);
     }
 
     /// Forgets the slots that the log holds, or that nobody needs.
     pub(crate) fn retain(&mut self, is_missing: impl Fn(Slot) -> bool) {
         self.slots.retain(|slot, _| is_missing(*slot));
+        self.bytes = self.slots.values().map(ChosenSlot::row_bytes).sum();
     }
 
     // ---- in checkpoints ---------------------------------------------------------------------
@@ -146,7 +186,9 @@ mod tests {
             let layout = Rc::new(SlotLayout::simple(Position(slot * 10), 3));
             (Slot(slot), ChosenSlot { ballot, layout })
         };
-        LayoutTable { slots: (4..9).map(row).collect() }
+        let mut table = LayoutTable::default();
+        (4..9).map(row).for_each(|(slot, chosen)| table.insert(slot, chosen));
+        table
     }
 
     #[test]

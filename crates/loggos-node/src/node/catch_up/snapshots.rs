@@ -6,10 +6,10 @@
 //! 1. The state after the last slot that the sender has applied, as in a checkpoint. The receiver
 //!    asks for one chunk after the other, with a pause between them, so that commits keep their
 //!    latency. Each frame has a checksum, and so has the state.
-//! 2. Where the kept records are of the slots that the state covers ([`super::layout_table`]). When
-//!    all of that has come and is valid, it is written to both checkpoints with the state
-//!    ([`loggos_log::Log::write_snapshot`]); only then the node goes on from it. Until then, and
-//!    after any crash before, the node is what it was.
+//! 2. Where the kept records are of the newest slots that the state covers
+//!    ([`super::layout_table`]). When all of that has come and is valid, it is written to both
+//!    checkpoints with the state ([`loggos_log::Log::write_snapshot`]); only then the node goes on
+//!    from it. Until then, and after any crash before, the node is what it was.
 //! 3. Those records: see [`super::backfill`]. The node takes part in everything meanwhile, but
 //!    cannot serve them.
 //!
@@ -30,7 +30,9 @@ use loggos_state::StateMachine;
 use tracing::{info, warn};
 
 use super::backfill::Backfill;
-use super::layout_table::LayoutTable;
+use super::gaps::Gaps;
+use super::layout_fetch::LayoutFetch;
+use super::layout_table::{LayoutTable, TABLE_BYTES_MAX};
 use crate::node::apply::applier::Applier;
 use crate::node::limits::SnapshotCounters;
 use crate::node::peers::links::Peers;
@@ -42,11 +44,6 @@ const STATE_KEPT: Duration = Duration::from_secs(10);
 /// A state is given up for a newer one after so many questions about accepted slots without an
 /// answer in a row.
 const QUESTIONS_MAX: u32 = 16;
-
-/// The layouts of more slots than this are not asked for before a snapshot is installed: of older
-/// ones, at least one other replica that has applied them must be left when their values are
-/// fetched.
-const LAYOUTS_MAX: u64 = 256 * 1024;
 
 /// The state that is being sent, for whoever asks.
 #[derive(Debug)]
@@ -98,8 +95,8 @@ pub(crate) struct CompleteState {
     pub machine: StateMachine,
     /// Where the records are of the slots that it covers and the node has not applied.
     pub layouts: LayoutTable,
-    /// The first slot whose layout is awaited.
-    unlocated: Slot,
+    /// Which of those layouts are still awaited.
+    fetch: LayoutFetch,
     /// The slots that the log holds, not applied, with the chosen value.
     pub confirmed: ConfirmedSlots,
     /// What other replicas have said of slots that the log holds: the checksum of the chosen
@@ -121,8 +118,8 @@ impl CompleteState {
         answer_timeout: Duration,
         peers: &mut Peers,
     ) -> bool {
-        let question = if self.unlocated <= self.slot {
-            SnapshotMessage::FetchLayouts { first: self.unlocated, last: self.slot }
+        let question = if let Some((first, last)) = self.fetch.awaited() {
+            SnapshotMessage::FetchLayouts { first, last }
         } else if let Some(slot) = self.confirm(accepted) {
             SnapshotMessage::FetchCovered { first: slot, last: slot }
         } else {
@@ -168,16 +165,22 @@ impl CompleteState {
         None
     }
 
-    /// A peer says where the records of the slots from `first` to `last` are.
-    fn on_layouts(&mut self, ask_at: Instant, (first, last): (Slot, Slot), layouts: &[u8]) {
-        if first != self.unlocated || last < first {
+    /// A peer says where the records of the slots from `first` to `last` are. If more are to come,
+    /// they are awaited for `timeout`.
+    fn on_layouts(
+        &mut self,
+        (now, timeout): (Instant, Duration),
+        (first, last): (Slot, Slot),
+        layouts: &[u8],
+    ) {
+        if !self.fetch.awaits(first) || last < first {
             return;
         }
         if let Err(why) = self.layouts.add_rows(layouts) {
             return warn!(%first, %last, why, "dropping layouts");
         }
-        self.unlocated = last.next();
-        (self.ask_at, self.questions) = (ask_at, 0);
+        let is_answered = self.fetch.on_rows(last, &mut self.layouts);
+        (self.ask_at, self.questions) = (if is_answered { now } else { now + timeout }, 0);
     }
 }
 
@@ -197,8 +200,13 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
-    /// A chunk that has not come after `answer_timeout` is asked for again.
-    pub(crate) fn new(chunk_bytes: usize, answer_timeout: Duration) -> Snapshots {
+    /// A chunk that has not come after `answer_timeout` is asked for again. `gaps`: what the log
+    /// lacks, if the start has worked that out.
+    pub(crate) fn new(
+        chunk_bytes: usize,
+        answer_timeout: Duration,
+        gaps: Option<Gaps>,
+    ) -> Snapshots {
         Snapshots {
             chunk_bytes,
             answer_timeout,
@@ -206,7 +214,7 @@ impl Snapshots {
             requests: Vec::new(),
             stage: Stage::Idle,
             has_source: false,
-            backfill: Backfill::new(answer_timeout),
+            backfill: Backfill::new(answer_timeout, gaps),
             counters: SnapshotCounters::default(),
         }
     }
@@ -321,9 +329,7 @@ impl Snapshots {
             SnapshotMessage::Chunk { .. } => self.counters.outdated += 1,
             SnapshotMessage::Layouts { first, last, layouts } => {
                 if let Stage::Received { state, .. } = &mut self.stage {
-                    let is_last = last >= state.slot;
-                    let ask_at = if is_last { now } else { now + self.answer_timeout };
-                    state.on_layouts(ask_at, (first, last), layouts.value());
+                    state.on_layouts((now, self.answer_timeout), (first, last), layouts.value());
                 }
             }
             SnapshotMessage::Layout { slot, layout } => self.backfill.on_layout(slot, &layout),
@@ -374,9 +380,11 @@ impl Snapshots {
         let bytes = std::mem::take(&mut received.bytes);
         self.stage = match Applier::decode(slot, &bytes) {
             Ok(machine) => {
+                // Only slots with a kept record, that this node has not applied, are of interest.
+                let lowest = machine.first_needed_slot().max(applied.next());
                 let state = CompleteState {
                     slot,
-                    unlocated: first_to_locate(&machine, applied),
+                    fetch: LayoutFetch::new(lowest, slot, TABLE_BYTES_MAX),
                     machine,
                     layouts: LayoutTable::default(),
                     confirmed: ConfirmedSlots::new(),
@@ -466,9 +474,9 @@ impl Snapshots {
         };
     }
 
-    /// Whether missing slots have been asked for, or are being written.
-    pub(crate) fn is_fetching(&self) -> bool {
-        self.backfill.is_busy()
+    /// The fetching of the slots that a snapshot covers.
+    pub(crate) fn backfill(&self) -> &Backfill {
+        &self.backfill
     }
 
     /// Whether a complete state waits: then [`Snapshots::advance`] must know what is accepted.
@@ -499,6 +507,9 @@ impl Snapshots {
         self.counters.confirmed += if is_newer { state.confirmed.len() as u64 } else { 0 };
         self.counters.outdated += u64::from(!is_newer);
         _ = self.sent.take_if(|sent| is_newer && sent.bytes.is_none());
+        if is_newer {
+            self.backfill.forget_gaps();
+        }
         is_newer.then_some(state)
     }
 
@@ -513,13 +524,6 @@ impl Snapshots {
         let until = self.has_requests().then_some(Instant(0)).or(until);
         ask_at.into_iter().chain(until).chain(self.backfill.next_deadline()).min()
     }
-}
-
-/// The first slot whose layout is needed, of those that the state covers: the first one with a kept
-/// record that this node has not applied.
-fn first_to_locate(machine: &StateMachine, applied: Slot) -> Slot {
-    let first_known = Slot(machine.applied().0.saturating_sub(LAYOUTS_MAX)).next();
-    machine.first_needed_slot().max(applied.next()).max(first_known)
 }
 
 #[cfg(test)]
@@ -539,7 +543,7 @@ mod tests {
             slot: Slot(4),
             machine: StateMachine::new(),
             layouts: LayoutTable::default(),
-            unlocated: Slot(1),
+            fetch: LayoutFetch::new(Slot(1), Slot(4), TABLE_BYTES_MAX),
             confirmed: ConfirmedSlots::new(),
             known: BTreeMap::new(),
             asked: None,
@@ -558,10 +562,10 @@ mod tests {
             put_row(Slot(slot), &chosen, &mut rows);
         }
         let mut state = complete();
-        state.on_layouts(Instant(0), (Slot(2), Slot(4)), &rows);
-        assert_eq!(state.unlocated, Slot(1), "an answer to another question");
-        state.on_layouts(Instant(0), (Slot(1), Slot(4)), &rows);
-        assert_eq!(state.unlocated, Slot(5));
+        state.on_layouts((Instant(0), Duration::ZERO), (Slot(2), Slot(4)), &rows);
+        assert!(state.fetch.awaits(Slot(1)), "an answer to another question");
+        state.on_layouts((Instant(0), Duration::ZERO), (Slot(1), Slot(4)), &rows);
+        assert_eq!(state.fetch.awaited(), None);
         let accepted = [1, 2, 3, 4, 9].map(|slot| AcceptedSlot {
             slot: Slot(slot),
             ballot: ballot(3),
@@ -585,14 +589,14 @@ mod tests {
         assert_eq!(state.known_to_answer(source), source);
         (state.asked, state.questions) = (Some(NodeId(3)), 1);
         assert_eq!(state.known_to_answer(source), None, "it has not answered");
-        state.on_layouts(Instant(0), (Slot(1), Slot(4)), &[]);
+        state.on_layouts((Instant(0), Duration::ZERO), (Slot(1), Slot(4)), &[]);
         assert_eq!(state.known_to_answer(source), Some(NodeId(3)));
     }
 
     /// The missing slots may come from a peer while the checkpoints are written.
     #[test]
     fn state_that_is_not_newer_is_dropped() {
-        let mut snapshots = Snapshots::new(512, Duration::from_secs(1));
+        let mut snapshots = Snapshots::new(512, Duration::from_secs(1), None);
         for (applied, leads, is_installed) in
             [(3, false, true), (4, false, false), (9, false, false), (3, true, false)]
         {

@@ -34,6 +34,8 @@ pub enum ChangeRefusal {
     OtherKind(NodeId),
     #[error("{0:?} is not an address: give HOST:PORT, without a scheme or a path")]
     NoAddress(String),
+    #[error("the leader runs with another address of node {0} in --addresses: restart it without")]
+    AddressGiven(NodeId),
     #[error("a cluster has {MEMBERS_MAX} members at most: remove one first")]
     TooMany,
     #[error("node {0} still votes: demote it first")]
@@ -78,6 +80,15 @@ pub enum ChangeStep {
     AwaitLearner(NodeId),
 }
 
+/// Whether an accept quorum holds everything up to the beginning of the epoch.
+pub(crate) fn is_established(
+    current: &Configuration,
+    progress: &impl Fn(NodeId) -> MemberProgress,
+) -> bool {
+    let holders = current.voters().filter(|member| progress(member.node).held >= current.epoch);
+    holders.count() >= current.accept_quorum()
+}
+
 /// What the `leader` of the configuration `current` does next about a change.
 ///
 /// # Errors
@@ -89,7 +100,7 @@ pub(crate) fn next_step(
     progress: &impl Fn(NodeId) -> MemberProgress,
 ) -> Result<ChangeStep, ChangeRefusal> {
     let holds = |member: &&Member| progress(member.node).held >= current.epoch;
-    let is_established = current.voters().filter(holds).count() >= current.accept_quorum();
+    let is_established = is_established(current, progress);
     let mut next = changed(current, change)?;
     if next == *current {
         return Ok(if is_established { ChangeStep::Done } else { ChangeStep::AwaitQuorum });

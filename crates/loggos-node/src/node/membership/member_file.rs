@@ -1,12 +1,13 @@
 //! Keeps `identity.toml` right in the two things that a start needs before it has read its log:
 //! where to listen, and whether peers can repair damage.
 //!
-//! Owned by the node of group 0. Writing the file blocks, so no other change of the members does.
+//! Only the node of group 0 writes it. Writing the file blocks, so no other change of the members
+//! does.
 
-use loggos_base::Instant;
+use loggos_base::{GroupId, Instant};
 use loggos_io::Io;
 use loggos_log::{DataDir, IdentityError, RESOURCE_RETRY_INTERVAL, Reachability};
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::identity::NodeIdentity;
 use crate::node::options::NodeOptions;
@@ -16,6 +17,8 @@ use crate::node::options::NodeOptions;
 pub(crate) struct MemberFile {
     written: Reachability,
     due_at: Option<Instant>,
+    /// The operator has given new addresses, and has not been told yet that they are recorded.
+    awaits_addresses: bool,
 }
 
 fn reachability(identity: &NodeIdentity) -> Reachability {
@@ -29,11 +32,22 @@ impl MemberFile {
     pub(crate) fn new(options: &NodeOptions) -> MemberFile {
         let written =
             options.reachability.clone().unwrap_or_else(|| reachability(&options.identity));
-        MemberFile { written, due_at: None }
+        let awaits_addresses = !options.identity.new_addresses.is_empty();
+        MemberFile { written, due_at: None, awaits_addresses }
     }
 
     pub(crate) fn on_members_changed(&mut self, identity: &NodeIdentity) {
         self.due_at = (reachability(identity) != self.written).then_some(Instant(0));
+    }
+
+    /// Logs once that a start no longer needs `--addresses`. To be called only when the log holds
+    /// these members durably.
+    pub(crate) fn report_addresses(&mut self, group: GroupId, identity: &NodeIdentity) {
+        let is_written = group != GroupId(0) || self.due_at.is_none();
+        if self.awaits_addresses && is_written && identity.addresses() == identity.members {
+            self.awaits_addresses = false;
+            info!(%group, "the new addresses are recorded");
+        }
     }
 
     /// Writes the file if that is due. To be called only when the log holds these members durably:

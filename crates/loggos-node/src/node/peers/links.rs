@@ -65,9 +65,8 @@ impl Peers {
         seed: u64,
         extent: Extent,
     ) -> Peers {
-        let others = identity.members.iter().filter(|(id, _)| *id != identity.node);
-        let outbound: Vec<_> =
-            others.map(|(id, address)| Outbound::new(*id, address.clone())).collect();
+        let others = identity.addresses().into_iter().filter(|(id, _)| *id != identity.node);
+        let outbound: Vec<_> = others.map(|(id, address)| Outbound::new(id, address)).collect();
         let (timing, rng) = (Timing::of(election_timeout), Rng::new(seed));
         let (inbound, durability) = (IdMap::default(), PeerDurability::new(identity.node, extent));
         let coverage = MemberCoverage::new(outbound.iter().map(Outbound::id));
@@ -102,13 +101,13 @@ impl Peers {
     /// Takes over the members of this identity. Returns those that are not connected any more.
     pub(crate) fn set_members(&mut self, identity: &NodeIdentity) -> Vec<NodeId> {
         let Peers { outbound, inbound, closing, .. } = self;
-        let gone: Vec<_> =
-            outbound.extract_if(.., |peer| !peer.is_among(&identity.members)).collect();
+        let addresses = identity.addresses();
+        let gone: Vec<_> = outbound.extract_if(.., |peer| !peer.is_among(&addresses)).collect();
         closing.extend(gone.iter().flat_map(Outbound::conns));
         closing.extend(
             inbound.extract_if(|_, from| !identity.is_member(from.node)).map(|(conn, _)| conn),
         );
-        for (id, address) in identity.members.iter().filter(|(id, _)| *id != identity.node) {
+        for (id, address) in addresses.iter().filter(|(id, _)| *id != identity.node) {
             if outbound.iter().all(|peer| peer.id() != *id) {
                 outbound.push(Outbound::new(*id, address.clone()));
             }
@@ -167,6 +166,15 @@ impl Peers {
     /// Whether messages to the peer would be sent now.
     pub(crate) fn is_connected(&self, id: NodeId) -> bool {
         self.peer(id).is_some_and(Outbound::is_open)
+    }
+
+    /// How many other members there are.
+    pub(crate) fn count(&self) -> usize {
+        self.outbound.len()
+    }
+
+    pub(crate) fn are_all_connected(&self) -> bool {
+        self.outbound.iter().all(Outbound::is_open)
     }
 
     /// The connected member after `id`, in a round; the first one after none.

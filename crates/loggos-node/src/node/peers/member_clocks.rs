@@ -1,9 +1,8 @@
 //! What time of day it is, as far as the members agree.
 //!
-//! Owned by [`super::links::Peers`]. Each member reports its time of day with its keepalives. The
-//! leader dates records by its own clock while that is within [`OFF_MAX`] of the quorum's, and by
-//! the quorum's otherwise. So one host whose clock jumps neither misdates records nor decides how
-//! old they are.
+//! Owned by [`super::links::Peers`]. Each member reports its time of day with its keepalives, so
+//! that one host whose clock jumps neither misdates records nor decides how old they are.
+//! `upkeep/time_of_day.rs` deals with a majority whose clocks jump.
 //!
 //! The quorum's time of day is the lowest among the members of the accept quorum whose clocks are
 //! highest: no minority can advance it, and none can hold it back.
@@ -12,8 +11,6 @@ use std::time::Duration;
 
 use loggos_base::{Instant, NodeId};
 
-/// A clock that is further off than this does not date records.
-const OFF_MAX: Duration = Duration::from_secs(5);
 /// A report that is older than this does not count: the member's clock may have been set since.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(30);
 
@@ -54,13 +51,6 @@ impl MemberClocks {
         clocks.sort_unstable();
         clocks.len().checked_sub(quorum).map(|at| clocks[at])
     }
-
-    /// The time of day for records that arrive now: see the module.
-    pub(crate) fn timestamp_ms(&self, now: Instant, own_ms: u64, quorum: usize) -> u64 {
-        let agreed = self.quorum_ms(now, own_ms, quorum);
-        let is_off = |agreed: &u64| u128::from(agreed.abs_diff(own_ms)) > OFF_MAX.as_millis();
-        agreed.filter(is_off).unwrap_or(own_ms)
-    }
 }
 
 #[cfg(test)]
@@ -83,13 +73,10 @@ mod tests {
         for wrong in [right + 9 * DAY_MS, right - 9 * DAY_MS] {
             // This node's clock, or another one's.
             assert_eq!(clocks(&[right, right]).quorum_ms(now, wrong, 2), Some(right));
-            assert_eq!(clocks(&[right, right]).timestamp_ms(now, wrong, 2), right);
             assert_eq!(clocks(&[right, wrong]).quorum_ms(now, right, 2), Some(right));
-            assert_eq!(clocks(&[right, wrong]).timestamp_ms(now, right, 2), right);
             let five = clocks(&[right, wrong, right, wrong]);
             assert_eq!(five.quorum_ms(now, right, 3), Some(right));
         }
-        assert_eq!(clocks(&[right, right]).timestamp_ms(now, right + 4000, 2), right + 4000);
     }
 
     #[test]
@@ -98,7 +85,6 @@ mod tests {
         let at = |s| Instant(0) + Duration::from_secs(s);
         assert_eq!(clocks.quorum_ms(at(10), 900_000, 2), Some(60_000));
         assert_eq!(clocks.quorum_ms(at(31), 900_000, 2), None);
-        assert_eq!(clocks.timestamp_ms(at(31), 900_000, 2), 900_000);
         assert_eq!(MemberClocks::default().quorum_ms(at(0), 7, 1), Some(7));
     }
 }

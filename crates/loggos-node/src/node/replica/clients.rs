@@ -7,7 +7,7 @@
 
 use loggos_base::{Ballot, Batch, Instant, LogId, NodeId, Position, Slot};
 use loggos_io::Io;
-use loggos_log::Log;
+use loggos_log::{Log, LogError};
 use loggos_paxos::{Core, Input, Role};
 use loggos_protocol::kv;
 use loggos_state::{Command, CommandKind, StateMachine};
@@ -19,7 +19,7 @@ use super::report::NodeReport;
 use crate::node::apply::audit::Audit;
 use crate::node::apply::cache::SlotCache;
 use crate::node::commit::stage_latency::StageLatencies;
-use crate::node::{NodeIdentity, NodeOptions, Rejection, Reply, RequestHandle};
+use crate::node::{Gaps, NodeIdentity, NodeOptions, Rejection, Reply, RequestHandle};
 use crate::wire::{Hello, HelloReply, HelloRole, Limits, PROTOCOL_VERSION};
 
 /// How far a node has come.
@@ -40,8 +40,8 @@ pub struct Watermarks {
 /// Whether the command is taken on a full disk, too: it lets segments of the log go, at once or by
 /// the trims that follow from it. Or it stops the client that fills the disk.
 fn frees_space(kind: CommandKind) -> bool {
-    use CommandKind::{DeleteLog, RevokeToken, SetRetention, Trim};
-    matches!(kind, Trim | DeleteLog | SetRetention | RevokeToken)
+    use CommandKind::{DeleteLog, ResetTime, RevokeToken, SetRetention, Trim};
+    matches!(kind, Trim | DeleteLog | SetRetention | ResetTime | RevokeToken)
 }
 
 impl Node {
@@ -168,11 +168,36 @@ impl Node {
         if self.role != Role::Leader {
             return Err(self.not_leader());
         }
-        let is_lost = self.log.unavailable().contains_key(&slot);
+        let is_lost = self.log.unavailable().contains_key(&slot)
+            || self.snapshots.backfill().lost().is_some_and(|gaps| gaps.last_slot() == slot);
         if is_lost {
             self.proposer.compaction.abandon(slot);
         }
         Ok(is_lost || slot < self.machine().first_needed_slot())
+    }
+
+    /// Works out which kept records this replica lacks. Blocks, and reads every index footer.
+    ///
+    /// # Errors
+    /// A footer cannot be read.
+    pub fn find_gaps<I: Io>(&mut self, io: &mut I) -> Result<Gaps, LogError> {
+        Gaps::find(io, &mut self.log, self.applier.machine().logs())
+    }
+
+    /// An operator confirms that the members' clocks are right. Returns whether the group's time is
+    /// ahead of them, so that it must be set back.
+    ///
+    /// # Errors
+    /// When this replica does not lead, or has not heard a majority's clocks yet.
+    pub(crate) fn confirm_clock(&mut self, now: Instant) -> Result<bool, Rejection> {
+        if self.role != Role::Leader {
+            return Err(self.not_leader());
+        }
+        let time_of_day = &mut self.proposer.time_of_day;
+        if !time_of_day.confirm(now, self.peers.clocks(), &self.options.identity) {
+            return Err(Rejection::Overloaded);
+        }
+        Ok(time_of_day.status(now, self.applier.machine().timestamp_ms()).log_ahead_ms > 0)
     }
 
     /// The node is about to stop: it transfers its leadership, also one that it wins from now on.

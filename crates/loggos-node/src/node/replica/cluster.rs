@@ -17,7 +17,9 @@ use loggos_state::CommandKind;
 use tracing::info;
 
 use super::Node;
-use crate::node::membership::changes::{ChangeStep, MemberProgress, next_step};
+use crate::node::membership::changes::{
+    ChangeRefusal, ChangeStep, MemberProgress, is_established, next_step,
+};
 use crate::node::membership::founding::{FOUNDING_SLOT, value_of};
 use crate::node::{NodeFailure, Rejection, RequestHandle};
 use crate::wire::{Hello, HelloRole};
@@ -126,6 +128,11 @@ impl Node {
         if self.role != Role::Leader || current.epoch != self.machine().epoch() {
             return Err(Rejection::NotLeader { hint: self.core.leader() });
         }
+        if let MemberChange::SetAddress(node, address) = change
+            && self.identity().new_address_of(*node).is_some_and(|given| given != address)
+        {
+            return Err(Rejection::Change(ChangeRefusal::AddressGiven(*node)));
+        }
         let progress = |node| self.progress_of(now, node);
         let step = next_step(&current, (change, if_epoch), self.core.id(), &progress);
         let step = step.map_err(Rejection::Change)?;
@@ -140,14 +147,44 @@ impl Node {
                     return Err(Rejection::Overloaded);
                 }
             }
-            // Only a later entry makes it durable that an epoch has begun.
-            ChangeStep::AwaitQuorum | ChangeStep::AwaitLearner(_) => {
-                if self.core.next_slot() == self.core.chosen().next() {
-                    self.propose_value(now, Batch::noop());
-                }
-            }
+            ChangeStep::AwaitQuorum | ChangeStep::AwaitLearner(_) => self.establish_epoch(now),
         }
         Ok(step)
+    }
+
+    /// Only a later entry makes it durable that an epoch has begun, so an idle leader proposes one.
+    fn establish_epoch(&mut self, now: Instant) {
+        if self.core.next_slot() == self.core.chosen().next() {
+            self.propose_value(now, Batch::noop());
+        }
+    }
+
+    /// The leader writes the addresses that were given at its start to the configuration: each one
+    /// as soon as the member answers there.
+    pub(super) fn record_new_addresses(&mut self, now: Instant) {
+        let identity = &self.options.identity;
+        if identity.new_addresses.is_empty() || now < self.compare_addresses_at {
+            return;
+        }
+        self.compare_addresses_at = now + self.options.paxos.election_timeout;
+        let is_in_force = !identity.is_blank() && identity.epoch() == self.machine().epoch();
+        if !self.may_propose() || !is_in_force || !self.log.has_reserve() {
+            return;
+        }
+        let (current, progress) =
+            (identity.newest_configuration(), |node| self.progress_of(now, node));
+        let mut next = current.clone();
+        for member in next.members.iter_mut().filter(|member| progress(member.node).answers) {
+            identity.new_address_of(member.node).inspect(|new| member.address.clone_from(new));
+        }
+        // In an idle group, a restart would forget the last epoch until another slot follows it.
+        let would_forget = |of: MemberProgress| of.answers && of.held < current.epoch;
+        if next != current && is_established(&current, &progress) {
+            next.epoch.0 += 1;
+            self.propose_configuration(now, &next);
+        } else if current.members.iter().any(|member| would_forget(progress(member.node))) {
+            self.establish_epoch(now);
+        }
     }
 
     fn propose_configuration(&mut self, now: Instant, next: &Configuration) -> bool {
@@ -243,13 +280,14 @@ impl Node {
     /// Writes the members to the data directory, if a start needs that.
     pub(super) fn write_members<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
         let identity = &self.options.identity;
-        if self.options.group != GroupId(0)
-            || self.durable_epoch < identity.epoch()
-            || self.identity().is_blank()
-        {
+        if self.durable_epoch < identity.epoch() || identity.is_blank() {
             return Ok(());
         }
-        self.member_file.write_if_due(io, identity).map_err(NodeFailure::Members)
+        if self.options.group == GroupId(0) {
+            self.member_file.write_if_due(io, identity).map_err(NodeFailure::Members)?;
+        }
+        self.member_file.report_addresses(self.options.group, identity);
+        Ok(())
     }
 }
 

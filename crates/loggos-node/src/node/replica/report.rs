@@ -1,8 +1,9 @@
 //! What a replica reports to operators: its status and its counters. No decision depends on them.
 
-use loggos_base::{Batch, FEATURE_LEVEL_MAX, Instant, NodeId};
+use loggos_base::{Batch, FEATURE_LEVEL_MAX, Instant, LogId, NodeId};
 use loggos_log::{Log, LogStats};
 use loggos_paxos::{Core, Role};
+use loggos_protocol::ClockStatus;
 
 use super::kept_slots::KeptSlots;
 use crate::node::apply::applier::Applier;
@@ -82,6 +83,8 @@ impl NodeReport<'_> {
             lease_ms: known.lease_ms,
             feature_level_max: FEATURE_LEVEL_MAX,
             timestamp_ms: machine.timestamp_ms(),
+            clock: self.clock_status(now),
+            limits: machine.limits(),
             next_node: known.next_node().map(|node| node.0),
             founders: founders.map(|(node, at)| (node.0, at.to_string())).collect(),
             segment_bytes: self.options.log.segment_bytes,
@@ -142,6 +145,17 @@ impl NodeReport<'_> {
         }
     }
 
+    fn clock_status(&self, now: Instant) -> ClockStatus {
+        let machine = self.applier.machine();
+        let status = self.proposer.time_of_day.status(now, machine.timestamp_ms());
+        // After an idle time every start finds such a jump, which matters only to retention by age.
+        let has_age = |log| machine.logs().get(log).and_then(|log| log.config.retention.age_s);
+        if status.jump_at_start && machine.logs().limited(LogId(0)).find_map(has_age).is_none() {
+            return ClockStatus { log_ahead_ms: status.log_ahead_ms, ..ClockStatus::default() };
+        }
+        status
+    }
+
     fn space_held_status(&self) -> Option<SpaceHeldStatus> {
         let held = self.log.stats().held_segments;
         let (node, covered) = self.peers.coverage().last().filter(|_| held > 0)?;
@@ -170,6 +184,14 @@ impl NodeReport<'_> {
                 Some(LostRecords { slot: slot.0, log: log.config.name.clone(), first, last })
             }));
         }
+        if let Some(gaps) = self.snapshots.backfill().lost() {
+            let (slot, logs) = (gaps.last_slot().0, self.applier.machine().logs());
+            lost.extend(gaps.kept(logs).take(LOST_LISTED_MAX).filter_map(|(log, positions)| {
+                let log = logs.name(log)?.to_owned();
+                Some(LostRecords { slot, log, first: positions.start, last: positions.end - 1 })
+            }));
+            lost.sort_by_key(|lost| lost.slot);
+        }
         let unrepaired_slots = unrepaired_slots + self.log.unrecorded().repaired;
         DamageStatus { found, unrepaired_slots, repaired_slots, lost }
     }
@@ -186,7 +208,8 @@ impl NodeReport<'_> {
 
     fn members_status(&self, now: Instant) -> Vec<MemberStatus> {
         let (core, identity) = (self.core.status(), &self.options.identity);
-        let members = identity.members.iter().map(|(id, address)| {
+        let addresses = identity.addresses();
+        let members = addresses.iter().map(|(id, address)| {
             let role = self.options.identity.role_of(*id).unwrap_or_default();
             if *id == identity.node {
                 return MemberStatus {

@@ -16,7 +16,8 @@
 //! records move where the log is over 1.75 times, and only those that are in the way.
 //!
 //! A slot that no member can read stops the compaction, until an operator abandons it. Then a pass
-//! goes past that slot, and puts a marked record without a body at each lost position.
+//! goes past that slot, and puts a marked record without a body at each lost position. Slots that
+//! no member has fetched after a snapshot are abandoned together ([`Gaps`]).
 //!
 //! Guarantee: one read or one proposal is under way at a time, at [`BYTES_PER_S`] unless the log
 //! nears twice its records' size. But for a new leader's first two, a pass copies each record once,
@@ -29,6 +30,7 @@ use std::time::Duration;
 
 use tracing::{debug, info, warn};
 
+use crate::node::catch_up::gaps::Gaps;
 use crate::node::catch_up::log_reader::LogReader;
 use crate::node::limits::CompactionCounters;
 use crate::node::options::NodeOptions;
@@ -162,7 +164,7 @@ impl Compaction {
     pub(crate) fn abandon(&mut self, slot: Slot) {
         if self.abandoned.insert(slot) {
             self.scanned = Slot::NONE;
-            warn!(%slot, "an operator gives up the records of a lost slot");
+            warn!(%slot, "the records of a lost slot are given up");
         }
     }
 
@@ -173,15 +175,20 @@ impl Compaction {
     }
 
     /// Takes one step, if it is time. To be called while this replica may propose: the returned
-    /// value must be proposed for `next_slot`.
+    /// value must be proposed for `next_slot`. `lost`: the gaps that no member can fill.
     pub(crate) fn advance<I: Io>(
         &mut self,
         io: &mut I,
         next_slot: Slot,
         machine: &StateMachine,
         (log, reader): (&mut Log, &mut LogReader),
+        lost: Option<&Gaps>,
     ) -> Option<Batch> {
         let now = io.now();
+        // Missing slots without a kept record cost nothing, so no operator is asked.
+        if let Some(gaps) = lost.filter(|gaps| gaps.kept(machine.logs()).next().is_none()) {
+            self.abandon(gaps.last_slot());
+        }
         if now < self.resume_at || machine.applied() < self.proposed {
             return None;
         }
@@ -201,7 +208,7 @@ impl Compaction {
                     CompactionStep::Measuring { logs, bytes }
                 }
             }
-            CompactionStep::Scanning(round) => self.scan(io, round, machine, (log, reader)),
+            CompactionStep::Scanning(round) => self.scan(io, round, machine, (log, reader), lost),
             CompactionStep::Reading(round) => self.take_read(now, round, reader),
             CompactionStep::Proposing(_) if !log.has_room_for_copies() => self.pause(now),
             CompactionStep::Proposing(mut round) => {
@@ -292,6 +299,7 @@ impl Compaction {
         mut round: Round,
         machine: &StateMachine,
         (log, reader): (&mut Log, &mut LogReader),
+        gaps: Option<&Gaps>,
     ) -> CompactionStep {
         let now = io.now();
         match round.scan(machine, log, self.round_bytes) {
@@ -310,6 +318,12 @@ impl Compaction {
                 let (lost, may_replace) =
                     (log.unavailable().get(&slot), self.abandoned.contains(&slot));
                 if lost.is_some_and(|layout| round.pass_lost(layout, may_replace, logs)) {
+                    CompactionStep::Scanning(round)
+                } else if let Some(gaps) = gaps
+                    && self.abandoned.contains(&gaps.last_slot())
+                    && log.never_held(slot)
+                {
+                    round.pass_gap(gaps, logs);
                     CompactionStep::Scanning(round)
                 } else {
                     self.end_early(now, round, "the log lacks the slot")

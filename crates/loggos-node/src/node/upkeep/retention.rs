@@ -2,7 +2,7 @@
 //!
 //! Owned by the proposer. The leader looks at these logs once in a while and proposes a trim for
 //! each that has expired records: a command like a client's. So all replicas keep the same,
-//! whatever their clocks say. How old a record is: [`crate::node::peers::member_clocks`]. Which
+//! whatever their clocks say. How old a record is: [`super::time_of_day`]. Which
 //! ones go: [`loggos_state::Logs::expired`].
 //!
 //! This works on a full disk, too: the log reserves room for the trims, and they free space. There

@@ -8,7 +8,8 @@ use loggos_base::{
     Slot, Token, TokenId,
 };
 use loggos_io::{ConnId, Io};
-use loggos_state::{Command, CommandKind, LogState};
+use loggos_protocol::ClockStatus;
+use loggos_state::{Command, CommandKind, CommandOutcome, LogState};
 
 use super::Server;
 use crate::node::{Reply, RequestHandle};
@@ -17,7 +18,8 @@ use crate::server::accounts::Principal;
 use crate::server::authorizer::Caller;
 use crate::server::backups::RestoreLimits;
 use crate::server::commands::{
-    change_response, check_append, failure_error, invalid_argument, outcome_response,
+    change_response, check_append, failure_error, invalid_argument, no_room_for_log,
+    outcome_response,
 };
 use crate::server::error::RequestError;
 use crate::server::keys::{check_change, check_query, respond};
@@ -122,6 +124,11 @@ impl Server {
                 }
                 Err(rejection) => self.clients.fail(conn, id, rejection),
             },
+            Request::ConfirmClock { request } => match self.confirm_clock(caller) {
+                Ok(true) => self.clients.respond(conn, &Response::Done { request }),
+                Ok(false) => {}
+                Err(error) => self.clients.fail(conn, id, error),
+            },
             Request::ChangeMembers { request, if_epoch, change } => {
                 let change = MemberChange::decode(change)?;
                 let waiting = AwaitingReadIndex::Change { conn, request, change, if_epoch };
@@ -211,7 +218,7 @@ impl Server {
         let level = match asked {
             AccessRequest::Check { is_linearizable: false, .. } => ReadLevel::Local,
             AccessRequest::Check { .. } => ReadLevel::Lease,
-            AccessRequest::List(_) => ReadLevel::ReadIndex,
+            AccessRequest::List(_) | AccessRequest::Export(_) => ReadLevel::ReadIndex,
             _ => {
                 let from = self.clients.address(conn);
                 if let Err(error) = self.authorizer.submit(&mut self.node, from, caller, asked) {
@@ -224,6 +231,24 @@ impl Server {
     }
 
     // ---- changes ----------------------------------------------------------------------------
+
+    /// Returns whether the request is done. If not, its reply follows once the group's time is set
+    /// back.
+    fn confirm_clock(&mut self, caller: Caller) -> Result<bool, RequestError> {
+        if !self.node.confirm_clock(caller.now)? {
+            return Ok(true);
+        }
+        if self.node.feature_level() < ClockStatus::FEATURE_LEVEL {
+            let text = "the group's time is ahead of the clocks, and setting it back needs feature \
+                        level 2: run `loggos cluster upgrade --finalize`, and repeat this";
+            return Err(RequestError::new(ErrorCode::Unsupported, text));
+        }
+        // Without its token, which has been checked by the clock: by the group's time it may have
+        // expired.
+        let reset = Command::new(CommandKind::ResetTime, LogId(0), &[]);
+        self.node.submit(caller.now, caller.handle, &reset)?;
+        Ok(false)
+    }
 
     /// Hands the node a request that changes something. Its reply follows once that is done.
     fn submit<I: Io>(
@@ -244,7 +269,7 @@ impl Server {
             }
             Request::ChangeKeys { block, .. } => {
                 let scope = self.authorizer.token_of(&self.node, principal)?;
-                check_change(&self.node, &self.limits, scope, block)?;
+                check_change(&self.node, &self.limits, (token, scope), block)?;
                 self.node.submit(
                     now,
                     handle,
@@ -298,6 +323,7 @@ impl Server {
                     group_count: self.node.identity().group_count,
                     bytes_max: self.node.options().append_bytes_max,
                     time_of_day_ms: io.time_of_day_ms(),
+                    keeps_tokens: self.node.feature_level() >= Token::FEATURE_LEVEL,
                 };
                 self.node.restore(now, handle, &limits.check(values)?)
             }
@@ -366,7 +392,11 @@ impl Server {
         match confirmed {
             AwaitingReadIndex::Tokens { asked, .. } => {
                 let tokens = &self.authorizer.read(&self.node, &asked);
-                self.clients.respond(conn, &Response::Tokens { request, tokens });
+                let response = match asked {
+                    AccessRequest::Export(_) => Response::StoredTokens { request, tokens },
+                    _ => Response::Tokens { request, tokens },
+                };
+                self.clients.respond(conn, &response);
             }
             AwaitingReadIndex::Keys { query, .. } => {
                 let (keys, mut at) = self.keys();
@@ -550,6 +580,7 @@ impl Server {
             Reply::Command { handle, result } => {
                 let request = RequestId(handle.request);
                 let response = match result {
+                    Ok(CommandOutcome::LogRefused) => Err(no_room_for_log(self.node.machine())),
                     Ok(outcome) => outcome_response(request, outcome, self.numbers),
                     Err(failure) => Err(failure_error(failure, self.node.core().leader())),
                 };

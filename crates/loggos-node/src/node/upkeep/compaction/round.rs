@@ -21,6 +21,10 @@ use loggos_state::{
     command_size_max, visit_records,
 };
 
+use crate::node::catch_up::gaps::Gaps;
+
+/// The most records of a gap that are replaced in one turn.
+const REPLACED_PER_TURN_MAX: u64 = 4096;
 /// The most slots and spans that are looked at in one turn.
 const LOOKS_PER_TURN_MAX: usize = 512;
 /// The size of a batch of copies. Appends of clients wait behind it, and the read of a single
@@ -278,18 +282,36 @@ impl Round {
         if !wanted.is_empty() && !may_replace {
             return false;
         }
+        wanted.into_iter().for_each(|span| self.add_lost(span, logs));
+        self.pass_slot();
+        true
+    }
+
+    /// The slot at the cursor was never fetched, and its layout is unknown. Replaces some wanted
+    /// records that are in `gaps`, and passes the slot once no log waits at a gap any more.
+    pub(super) fn pass_gap(&mut self, gaps: &Gaps, logs: &Logs) {
+        let open = self.logs.iter().filter(|(_, copies)| copies.rest_from.is_none());
+        let mut in_gap = open.filter_map(|(log, copies)| {
+            let end = gaps.end_of(*log, copies.next)?.min(copies.run.end);
+            let records = (end.0 - copies.next.0).min(REPLACED_PER_TURN_MAX) as u32;
+            Some(Span { log: *log, first: copies.next, records })
+        });
+        match in_gap.next() {
+            Some(span) => self.add_lost(span, logs),
+            None => self.pass_slot(),
+        }
+    }
+
+    /// Takes a marked record without a body for each position of the span.
+    fn add_lost(&mut self, Span { log, first, records }: Span, logs: &Logs) {
         let (mut header, mut record) = (Vec::new(), Vec::new());
         push_header(&mut header, LOST_HEADER, &[]);
         let headers = HeaderList::new(&header);
         push_record_parts(&mut record, &RecordParts { headers, ..RecordParts::plain(&[]) });
-        for Span { log, first, records } in wanted {
-            let before_ms = self.logs[&log].last_ms.unwrap_or_default();
-            let timestamp_ms = before_ms.max(logs.timestamp_ms_min(log, first));
-            let block = &record.repeat(records as usize);
-            self.add(StoredRecords { log, first, records, timestamp_ms, block });
-        }
-        self.pass_slot();
-        true
+        let before_ms = self.logs[&log].last_ms.unwrap_or_default();
+        let timestamp_ms = before_ms.max(logs.timestamp_ms_min(log, first));
+        let block = &record.repeat(records as usize);
+        self.add(StoredRecords { log, first, records, timestamp_ms, block });
     }
 
     fn add(&mut self, stored: StoredRecords<'_>) {

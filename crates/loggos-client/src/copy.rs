@@ -1,0 +1,233 @@
+//! Copies all logs of a cluster as they were at one slot of their group. This is the part of
+//! `loggos backup` that talks to the cluster, and the simulator runs it too. It is not a stable
+//! interface.
+//!
+//! A record never changes, so it can be copied at leisure, unless a trim or a deletion *overtakes*
+//! the copy. Leaving such records out would be wrong: a log that compacts itself, like the S2
+//! catalog or that of a `Replica`, replaces them with records beyond the listed tail. So the logs
+//! are listed again, and another attempt copies what has arrived since. The point is the listing of
+//! the first attempt that nothing has overtaken.
+//!
+//! An attempt lists all groups again, so that their slots stay close in time. Its records are newer
+//! than those of the attempts before, so each group's objects stay in the order of timestamps.
+
+mod reader;
+mod runs;
+
+pub use runs::{Heads, Run};
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::reader::LogReader;
+use crate::{Client, ClientError, GroupId, LogStatus};
+
+/// What is read ahead of all logs of a group together, and the bounds of one read. A read brings
+/// one record at least.
+const READ_AHEAD_BYTES: usize = 256 << 20;
+const READ_BYTES_MIN: usize = 4 << 10;
+const READ_BYTES_MAX: usize = 512 << 10;
+
+/// How much is read into memory right after a listing, before a trim can overtake it.
+const PREFETCH_BYTES: usize = 128 << 20;
+/// The first attempt prefetches only the logs that have at most this much to copy.
+const SMALL_LOG_BYTES: u64 = 1 << 20;
+
+/// The logs behind the S2 API, and the one that says which of them exist.
+const S2_PREFIX: &str = "s2/";
+const S2_CATALOG: &str = "s2/catalog";
+
+/// Why a copy has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CopyError {
+    /// The last attempt was overtaken too, in the log of this name.
+    #[error("the log {0:?} was trimmed or deleted before it was copied")]
+    Overtaken(String),
+    /// The log of this name has no record at this position, which is below its tail.
+    #[error("the log {0:?} has no record at position {1}")]
+    MissingRecord(String, u64),
+    /// A request has failed.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
+/// What a copy yields next.
+#[derive(Debug)]
+pub enum Copied {
+    /// Records of a log in this group. Each group's runs come in the order of their timestamps.
+    Run(GroupId, Run),
+    /// The end: every record that these logs keep has been yielded, now or by an earlier copy.
+    Point(Vec<LogStatus>),
+}
+
+/// Takes one point, in as many attempts as that needs.
+#[derive(Debug)]
+pub struct LogCopier {
+    client: Client,
+    attempts_left: u32,
+    /// For each log, the position below which nothing is left to copy.
+    copied: BTreeMap<u32, u64>,
+    /// The logs that have made an attempt fail.
+    overtaken: BTreeSet<u32>,
+    attempt: Option<Attempt>,
+}
+
+/// The readers of one listing, by group.
+#[derive(Debug)]
+struct Attempt {
+    groups: Vec<Vec<LogReader>>,
+    /// How many groups have been begun. `heads` belongs to the last of them.
+    begun: usize,
+    heads: Heads,
+}
+
+impl Attempt {
+    async fn next_run(&mut self) -> Result<Option<(GroupId, Run)>, CopyError> {
+        loop {
+            if let Some((index, run)) = self.heads.pop() {
+                let group = self.begun - 1;
+                self.heads.push(index, self.groups[group][index].next_run().await?);
+                return Ok(Some((GroupId(group as u16), run)));
+            }
+            let Some(readers) = self.groups.get_mut(self.begun) else { return Ok(None) };
+            self.begun += 1;
+            for (index, reader) in readers.iter_mut().enumerate() {
+                self.heads.push(index, reader.next_run().await?);
+            }
+        }
+    }
+}
+
+impl LogCopier {
+    /// A copy of what has arrived since the point `before`, in at most `attempts` attempts.
+    pub fn new(client: &Client, before: &[LogStatus], attempts: u32) -> LogCopier {
+        LogCopier {
+            client: client.clone(),
+            attempts_left: attempts,
+            copied: before.iter().map(|log| (log.log, log.tail)).collect(),
+            overtaken: BTreeSet::new(),
+            attempt: None,
+        }
+    }
+
+    /// The next run, or the end.
+    ///
+    /// # Errors
+    /// [`CopyError`]. The copier cannot go on after one.
+    pub async fn step(&mut self) -> Result<Copied, CopyError> {
+        loop {
+            let overtaken = match &mut self.attempt {
+                None => self.begin_attempt().await?,
+                Some(attempt) => {
+                    if let Some((group, run)) = attempt.next_run().await? {
+                        return Ok(Copied::Run(group, run));
+                    }
+                    match self.end_attempt() {
+                        (logs, None) => return Ok(Copied::Point(logs)),
+                        (_, overtaken) => overtaken,
+                    }
+                }
+            };
+            if let Some(log) = overtaken {
+                self.attempts_left = self.attempts_left.saturating_sub(1);
+                if self.attempts_left == 0 {
+                    return Err(CopyError::Overtaken(log));
+                }
+            }
+        }
+    }
+
+    /// Lists the logs. Returns the name of one that is overtaken already.
+    async fn begin_attempt(&mut self) -> Result<Option<String>, CopyError> {
+        let groups = self.list_groups().await?;
+        if let Some(deleted) = self.find_deleted_stream(&groups).await? {
+            return Ok(Some(deleted));
+        }
+        let mut groups: Vec<_> = groups.into_iter().map(|logs| self.readers(logs)).collect();
+        self.prefetch(&mut groups).await?;
+        self.attempt = Some(Attempt { groups, begun: 0, heads: Heads::default() });
+        Ok(None)
+    }
+
+    /// Returns the listing, and the name of a log that was overtaken, in which case the listing
+    /// does not count.
+    fn end_attempt(&mut self) -> (Vec<LogStatus>, Option<String>) {
+        let (mut logs, mut overtaken) = (Vec::new(), None);
+        let groups = self.attempt.take().into_iter().flat_map(|attempt| attempt.groups);
+        for LogReader { log, is_overtaken, .. } in groups.flatten() {
+            self.copied.insert(log.log, log.tail);
+            if is_overtaken {
+                self.overtaken.insert(log.log);
+                overtaken = Some(log.name.clone());
+            }
+            logs.push(log);
+        }
+        (logs, overtaken)
+    }
+
+    /// The logs of each group.
+    ///
+    /// The group of the S2 catalog is listed last. A stream enters the catalog before its log is
+    /// created, and is marked there before its log is deleted. So the catalog has no live stream
+    /// whose log was deleted before the listing.
+    async fn list_groups(&self) -> Result<Vec<Vec<LogStatus>>, CopyError> {
+        let count = self.client.group_count().await?;
+        let last = GroupId::of_log_name(S2_CATALOG, count).0;
+        let mut groups = vec![Vec::new(); usize::from(count)];
+        for group in (0..count).filter(|group| *group != last).chain([last]) {
+            groups[usize::from(group)] =
+                self.client.of_group(GroupId(group)).list_logs_at_one_slot().await?;
+        }
+        Ok(groups)
+    }
+
+    /// Looks for a listed stream that has been deleted since. The catalog was listed later, and may
+    /// no longer know it, so a restore would bring back a log that nothing ever deletes.
+    async fn find_deleted_stream(
+        &self,
+        groups: &[Vec<LogStatus>],
+    ) -> Result<Option<String>, CopyError> {
+        for (group, logs) in (0..).zip(groups) {
+            let streams = Vec::from_iter(logs.iter().filter(|log| log.name.starts_with(S2_PREFIX)));
+            if streams.is_empty() || streams.iter().any(|log| log.name == S2_CATALOG) {
+                continue;
+            }
+            let now = self.client.of_group(GroupId(group)).list_logs_at_one_slot().await?;
+            let now: BTreeSet<u32> = now.iter().map(|log| log.log).collect();
+            if let Some(deleted) = streams.iter().find(|log| !now.contains(&log.log)) {
+                return Ok(Some(deleted.name.clone()));
+            }
+        }
+        Ok(None)
+    }
+
+    fn readers(&self, logs: Vec<LogStatus>) -> Vec<LogReader> {
+        let bytes_max =
+            (READ_AHEAD_BYTES / logs.len().max(1)).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+        let reader = |log: LogStatus| {
+            let next = self.copied.get(&log.log).copied().unwrap_or(0);
+            LogReader::new(&self.client, log, next, bytes_max)
+        };
+        logs.into_iter().map(reader).collect()
+    }
+
+    /// Reads the logs that are most likely to be overtaken into memory, at full speed. Small logs
+    /// come first, and among them those that are new or were overtaken before.
+    async fn prefetch(&self, groups: &mut [Vec<LogReader>]) -> Result<(), CopyError> {
+        let is_small = |reader: &LogReader| reader.bytes_left() <= SMALL_LOG_BYTES;
+        let is_retry = !self.overtaken.is_empty();
+        let mut wanted = Vec::from_iter(groups.iter_mut().flatten());
+        wanted.retain(|reader| !reader.is_done() && (is_retry || is_small(reader)));
+        wanted.sort_by_cached_key(|reader| {
+            let log = &reader.log.log;
+            let is_settled = self.copied.contains_key(log) && !self.overtaken.contains(log);
+            (!is_small(reader), is_settled, reader.bytes_left())
+        });
+        let mut bytes = 0;
+        for reader in wanted {
+            while !reader.is_done() && bytes < PREFETCH_BYTES {
+                bytes += reader.read(READ_BYTES_MAX).await?;
+            }
+        }
+        Ok(())
+    }
+}

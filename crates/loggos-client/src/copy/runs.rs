@@ -1,0 +1,83 @@
+//! Runs of records, which the objects of a backup consist of.
+//!
+//! ```text
+//! u64 timestamp, u32 log, u64 first position, u32 records, u32 size, the record block
+//! ```
+//!
+//! A group's timestamps never go back. So a restore must append in their order over all logs, and
+//! both it and the backup merge their sources with [`Heads`].
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut, Bytes};
+use loggos_protocol::{check_record_block, split_record};
+
+/// Records of one log that follow each other and have one timestamp.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Run {
+    /// When they arrived, in milliseconds since 1970.
+    pub timestamp_ms: u64,
+    /// Its number in the cluster that was backed up.
+    pub log: u32,
+    /// The position of the first record.
+    pub first: u64,
+    /// How many there are.
+    pub records: u32,
+    /// The records, as an append carries them.
+    pub block: Bytes,
+}
+
+impl Run {
+    /// The position behind its last record.
+    pub fn end(&self) -> u64 {
+        self.first + u64::from(self.records)
+    }
+
+    /// Adds its encoding to `out`.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.timestamp_ms);
+        out.put_u32_le(self.log);
+        out.put_u64_le(self.first);
+        out.put_u32_le(self.records);
+        out.put_u32_le(self.block.len() as u32);
+        out.put_slice(&self.block);
+    }
+
+    /// Takes a run off the front; none when there is no valid one.
+    pub fn read(bytes: &mut Bytes) -> Option<Run> {
+        let (timestamp_ms, log) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u32_le().ok()?);
+        let (first, records) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u32_le().ok()?);
+        let size = bytes.try_get_u32_le().ok()? as usize;
+        first.checked_add(records.into())?;
+        check_record_block(bytes.get(..size)?, records).ok()?;
+        Some(Run { timestamp_ms, log, first, records, block: bytes.split_to(size) })
+    }
+
+    /// Drops the records below `position`, which is below its end.
+    ///
+    /// # Panics
+    /// When it is not.
+    pub fn skip_to(&mut self, position: u64) {
+        while self.first < position {
+            let (_, rest) = split_record(&self.block).expect("the block was checked");
+            self.block = self.block.slice_ref(rest);
+            (self.first, self.records) = (self.first + 1, self.records - 1);
+        }
+    }
+}
+
+/// The next run of each of several sources, which give their runs in the order of timestamps.
+#[derive(Debug, Default)]
+pub struct Heads(BTreeMap<(u64, usize), Run>);
+
+impl Heads {
+    /// Adds the next run of a source, if it has one.
+    pub fn push(&mut self, source: usize, run: Option<Run>) {
+        self.0.extend(run.map(|run| ((run.timestamp_ms, source), run)));
+    }
+
+    /// Takes the oldest run. Its source is the one to push next.
+    pub fn pop(&mut self) -> Option<(usize, Run)> {
+        self.0.pop_first().map(|((_, source), run)| (source, run))
+    }
+}

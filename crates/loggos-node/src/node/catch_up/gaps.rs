@@ -1,0 +1,114 @@
+//! The kept records that a replica lacks, by log and position.
+//!
+//! After a snapshot, a replica knows which *slots* it has yet to fetch, but not which records they
+//! hold. That matters when the members that had those slots are lost for good: `loggos recover` and
+//! the status must name the records, and the compaction must put a marked record at each position
+//! once an operator gives them up. So the gaps are worked out from the other side, as the kept
+//! positions minus those in the slots that the log holds.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use loggos_base::{LogId, Position, Slot, SlotLayout};
+use loggos_io::Storage;
+use loggos_log::{Log, LogError};
+use loggos_state::{KeptRun, Logs};
+
+/// The kept records that a log on disk lacks.
+#[derive(Debug)]
+pub struct Gaps {
+    /// The highest slot that the log lacked. It stands for all of them in the status, and in a
+    /// request to abandon them.
+    last_slot: Slot,
+    /// The parts of each log's runs that no slot holds, by position.
+    by_log: BTreeMap<LogId, Vec<KeptRun>>,
+}
+
+impl Gaps {
+    /// Compares the kept records of `logs` with the layouts of all slots in `log`. Blocks.
+    ///
+    /// # Errors
+    /// An index footer cannot be read.
+    pub(crate) fn find<S: Storage>(
+        storage: &mut S,
+        log: &mut Log,
+        logs: &Logs,
+    ) -> Result<Gaps, LogError> {
+        let runs = logs.ids().into_iter().map(|id| (id, Vec::from_iter(logs.runs(id))));
+        let by_log = runs.filter(|(_, runs)| !runs.is_empty()).collect();
+        let mut gaps = Gaps { last_slot: log.trimmed(), by_log };
+        log.visit_layouts(storage, &mut |slot, layout| gaps.note_held(slot, layout))?;
+        Ok(gaps)
+    }
+
+    pub(crate) fn last_slot(&self) -> Slot {
+        self.last_slot
+    }
+
+    /// The log holds this slot. Only the newest copy of a record counts, because the compaction
+    /// looks for no other.
+    pub(crate) fn note_held(&mut self, slot: Slot, layout: &SlotLayout) {
+        for span in &layout.spans {
+            let Some(gaps) = self.by_log.get_mut(&span.log) else { continue };
+            let cut = |gap: &KeptRun| {
+                if gap.is_original == layout.is_relocated() || slot < gap.slot {
+                    return [Some(*gap), None];
+                }
+                let before = KeptRun { end: gap.end.min(span.first), ..*gap };
+                let after = KeptRun { first: gap.first.max(span.end()), ..*gap };
+                [before, after].map(|part| (part.first < part.end).then_some(part))
+            };
+            *gaps = gaps.iter().flat_map(cut).flatten().collect();
+            if gaps.is_empty() {
+                self.by_log.remove(&span.log);
+            }
+        }
+    }
+
+    /// The end of the gap that contains this position.
+    pub(crate) fn end_of(&self, log: LogId, position: Position) -> Option<Position> {
+        let gaps = self.by_log.get(&log)?;
+        gaps.iter().find(|gap| (gap.first..gap.end).contains(&position)).map(|gap| gap.end)
+    }
+
+    /// The missing positions that `logs` still keeps, by log and position.
+    pub fn kept<'a>(&'a self, logs: &'a Logs) -> impl Iterator<Item = (LogId, Range<u64>)> + 'a {
+        let gaps =
+            self.by_log.iter().flat_map(|(log, gaps)| gaps.iter().map(move |gap| (log, gap)));
+        gaps.filter_map(|(log, gap)| {
+            let first = logs.first(*log)?.max(gap.first);
+            (first < gap.end).then_some((*log, first.0..gap.end.0))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_newest_copies_close_a_gap() {
+        let run = |first, end, slot, is_original| KeptRun {
+            first: Position(first),
+            end: Position(end),
+            slot: Slot(slot),
+            is_original,
+        };
+        let runs = vec![run(0, 10, 50, false), run(10, 40, 20, true)];
+        let mut gaps = Gaps { last_slot: Slot(60), by_log: BTreeMap::from([(LogId(0), runs)]) };
+        let original = |first, records| SlotLayout::simple(Position(first), records);
+        let copy = |first, records| SlotLayout {
+            timestamp_ms: SlotLayout::RELOCATED,
+            ..original(first, records)
+        };
+        gaps.note_held(Slot(20), &original(5, 10));
+        gaps.note_held(Slot(30), &original(25, 5));
+        gaps.note_held(Slot(40), &copy(0, 10));
+        gaps.note_held(Slot(50), &copy(0, 4));
+        let left = [run(4, 10, 50, false), run(15, 25, 20, true), run(30, 40, 20, true)];
+        assert_eq!(gaps.by_log[&LogId(0)], left);
+        let ends =
+            [3, 4, 10, 24, 25].map(|at| gaps.end_of(LogId(0), Position(at)).map(|end| end.0));
+        assert_eq!(ends, [None, Some(10), None, Some(25), None]);
+    }
+}

@@ -1,0 +1,286 @@
+//! The time of day by which a leader dates records and measures their age.
+//!
+//! It follows the clocks of a majority ([`MemberClocks`]), but not at once when they jump, which
+//! shows as a change of their offset from this host's monotonic clock. Until a jump has persisted,
+//! the node goes on counting from the time before it:
+//!
+//! - Records are dated by the new time after a minute. A brief fault therefore leaves no trace, and
+//!   a real correction misdates few records.
+//! - Retention by age follows a forward jump only after [`NodeOptions::clock_jump_hold`], because a
+//!   deletion cannot be undone.
+//!
+//! A start cannot tell wrong clocks from a long time without appends. It dates records by the
+//! clocks, and treats their distance from the newest record as a jump for retention alone.
+//!
+//! Every member watches the clocks, so a new leader knows of a jump that it saw as a follower.
+
+use std::time::Duration;
+
+use loggos_base::Instant;
+use loggos_protocol::ClockStatus;
+use tracing::warn;
+
+use crate::node::peers::member_clocks::MemberClocks;
+use crate::node::{NodeIdentity, NodeOptions};
+
+/// A smaller change of the clocks is not a jump.
+const STEP_MS_MAX: u64 = 5000;
+/// At a start, the clocks may be this far ahead of the newest record.
+const START_STEP_MS_MAX: u64 = 5 * 60 * 1000;
+/// How long a jump must persist before records are dated by it.
+const DATING_HOLD: Duration = Duration::from_secs(60);
+/// How often a replica that proposes nothing looks at the clocks.
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A time of day minus the monotonic clock, in milliseconds.
+type Offset = i128;
+
+fn offset_of(now: Instant, time_ms: u64) -> Offset {
+    i128::from(time_ms) - i128::from(now.0 / 1_000_000)
+}
+
+fn time_ms_of(now: Instant, offset: Offset) -> u64 {
+    (offset + i128::from(now.0 / 1_000_000)).clamp(0, u64::MAX.into()) as u64
+}
+
+fn is_near(a: Offset, b: Offset) -> bool {
+    a.abs_diff(b) <= STEP_MS_MAX.into()
+}
+
+/// A clock that follows a jump only after it has persisted for `hold`.
+#[derive(Debug)]
+struct SteadyClock {
+    hold: Duration,
+    /// `None` before the first observation.
+    trusted: Option<Offset>,
+    /// The offset that is not trusted yet, and since when it has been observed.
+    jump: Option<(Offset, Instant)>,
+}
+
+impl SteadyClock {
+    fn new(hold: Duration) -> SteadyClock {
+        SteadyClock { hold, trusted: None, jump: None }
+    }
+
+    fn observe(&mut self, now: Instant, offset: Offset) {
+        let same_jump = self.jump.filter(|(jump, _)| is_near(*jump, offset));
+        let since = same_jump.map_or(now, |(_, since)| since);
+        let is_jump = self.trusted.is_some_and(|trusted| !is_near(trusted, offset));
+        if is_jump && now.since(since) < self.hold {
+            self.jump = Some((offset, since));
+        } else {
+            self.trust(offset);
+        }
+    }
+
+    fn trust(&mut self, offset: Offset) {
+        (self.trusted, self.jump) = (Some(offset), None);
+    }
+}
+
+/// The time of day, as one replica judges it.
+#[derive(Debug)]
+pub(crate) struct TimeOfDay {
+    /// This host's clock at the beginning of the turn.
+    own_ms: u64,
+    dating: SteadyClock,
+    ageing: SteadyClock,
+    /// When the newest record had arrived at the start; 0 if there was none.
+    newest_at_start_ms: u64,
+    /// The jump of `ageing` is the distance that the start has found.
+    is_jump_at_start: bool,
+    watch_at: Instant,
+}
+
+impl TimeOfDay {
+    pub(crate) fn new(options: &NodeOptions, own_ms: u64, newest_ms: u64) -> TimeOfDay {
+        TimeOfDay::with_hold(options.clock_jump_hold, own_ms, newest_ms)
+    }
+
+    fn with_hold(hold: Duration, own_ms: u64, newest_at_start_ms: u64) -> TimeOfDay {
+        TimeOfDay {
+            own_ms,
+            dating: SteadyClock::new(hold.min(DATING_HOLD)),
+            ageing: SteadyClock::new(hold),
+            newest_at_start_ms,
+            is_jump_at_start: false,
+            watch_at: Instant::default(),
+        }
+    }
+
+    /// To be called at the beginning of each turn.
+    pub(crate) fn set_own(&mut self, own_ms: u64) {
+        self.own_ms = own_ms;
+    }
+
+    /// Looks at the clocks now and then. To be called in each turn.
+    pub(crate) fn watch(&mut self, now: Instant, clocks: &MemberClocks, identity: &NodeIdentity) {
+        if self.watch_at <= now {
+            self.observe(now, clocks, identity.clock_quorum());
+        }
+    }
+
+    /// Returns whether a majority has reported its clocks.
+    fn observe(&mut self, now: Instant, clocks: &MemberClocks, quorum: usize) -> bool {
+        self.watch_at = now + WATCH_INTERVAL;
+        let Some(quorum_ms) = clocks.quorum_ms(now, self.own_ms, quorum) else { return false };
+        // The own clock is more exact than a report, so it counts unless it disagrees.
+        let agrees = quorum_ms.abs_diff(self.own_ms) <= STEP_MS_MAX;
+        self.dating.observe(now, offset_of(now, if agrees { self.own_ms } else { quorum_ms }));
+        let newest_ms = self.newest_at_start_ms;
+        if self.ageing.trusted.is_none()
+            && newest_ms > 0
+            && quorum_ms > newest_ms + START_STEP_MS_MAX
+        {
+            self.ageing.trust(offset_of(now, newest_ms));
+            self.is_jump_at_start = true;
+        }
+        let had_jump = self.ageing.jump.is_some();
+        self.ageing.observe(now, offset_of(now, quorum_ms));
+        self.is_jump_at_start &= self.ageing.jump.is_some();
+        if let (Some((jump, _)), Some(trusted)) = (self.ageing.jump, self.ageing.trusted)
+            && !had_jump
+            && !self.is_jump_at_start
+        {
+            let by_s = ((jump - trusted) / 1000) as i64;
+            warn!(
+                by_s,
+                "the clocks of a majority have jumped; the jump is ignored until it persists"
+            );
+        }
+        true
+    }
+
+    /// The timestamp of a batch that is sealed now. `newest_ms`: that of the last applied one.
+    pub(crate) fn timestamp_ms(
+        &mut self,
+        now: Instant,
+        (clocks, quorum): (&MemberClocks, usize),
+        newest_ms: u64,
+    ) -> u64 {
+        self.observe(now, clocks, quorum);
+        let time_ms = self.dating.trusted.map_or(self.own_ms, |offset| time_ms_of(now, offset));
+        // The state machine lets no timestamp go back, but a slot that it need not correct has a
+        // smaller layout. A time that is far ahead is not repeated, since it may just be set back.
+        if newest_ms.abs_diff(time_ms) <= STEP_MS_MAX { time_ms.max(newest_ms) } else { time_ms }
+    }
+
+    /// The time by which the age of records is measured. `None`: too few members have reported
+    /// their clocks, so no record is too old.
+    pub(crate) fn ageing_ms(
+        &mut self,
+        now: Instant,
+        (clocks, quorum): (&MemberClocks, usize),
+    ) -> Option<u64> {
+        self.observe(now, clocks, quorum).then_some(())?;
+        let trusted = self.ageing.trusted?;
+        Some(time_ms_of(now, self.ageing.jump.map_or(trusted, |(jump, _)| jump.min(trusted))))
+    }
+
+    /// Trusts the clocks as they are now. Returns `false` if too few members have reported theirs.
+    pub(crate) fn confirm(
+        &mut self,
+        now: Instant,
+        clocks: &MemberClocks,
+        identity: &NodeIdentity,
+    ) -> bool {
+        let is_known = self.observe(now, clocks, identity.clock_quorum());
+        for clock in [&mut self.dating, &mut self.ageing].into_iter().filter(|_| is_known) {
+            clock.jump.into_iter().for_each(|(jump, _)| clock.trust(jump));
+        }
+        self.is_jump_at_start &= !is_known;
+        is_known
+    }
+
+    /// `newest_ms`: the timestamp of the last applied slot.
+    pub(crate) fn status(&self, now: Instant, newest_ms: u64) -> ClockStatus {
+        let mut status = ClockStatus::default();
+        if let (Some((jump, since)), Some(trusted)) = (self.ageing.jump, self.ageing.trusted)
+            && jump > trusted
+        {
+            status.jump_ms = u64::try_from(jump - trusted).unwrap_or(u64::MAX);
+            let left = self.ageing.hold.saturating_sub(now.since(since));
+            status.accepted_in_ms = left.as_millis() as u64;
+            status.jump_at_start = self.is_jump_at_start;
+        }
+        // The later of the two, so that a jump that is still held back does not count as a fault.
+        let offset = self.dating.trusted.max(self.dating.jump.map(|(jump, _)| jump));
+        let ahead_ms = offset.map_or(0, |offset| newest_ms.saturating_sub(time_ms_of(now, offset)));
+        status.log_ahead_ms = if ahead_ms > 2 * STEP_MS_MAX { ahead_ms } else { 0 };
+        status
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::NodeId;
+
+    use super::*;
+
+    const DAY_MS: u64 = 24 * 3600 * 1000;
+    const TODAY_MS: u64 = 20_000 * DAY_MS;
+    const YEAR_MS: u64 = 365 * DAY_MS;
+    const HOLD_S: u64 = 3600;
+
+    /// The three members' clocks are ahead by these amounts, `seconds` after the start. Returns how
+    /// far the timestamp and the time for ageing are ahead of the true time.
+    fn errors_ms(time: &mut TimeOfDay, seconds: u64, ahead_ms: [u64; 3]) -> [i64; 2] {
+        let (now, true_ms) = (Instant(0) + Duration::from_secs(seconds), TODAY_MS + seconds * 1000);
+        let mut clocks = MemberClocks::default();
+        time.set_own(true_ms + ahead_ms[0]);
+        clocks.record(now, NodeId(2), true_ms + ahead_ms[1]);
+        clocks.record(now, NodeId(3), true_ms + ahead_ms[2]);
+        let ageing_ms = time.ageing_ms(now, (&clocks, 2)).unwrap();
+        [time.timestamp_ms(now, (&clocks, 2), 0), ageing_ms].map(|ms| ms as i64 - true_ms as i64)
+    }
+
+    fn started(newest_ms: u64) -> TimeOfDay {
+        TimeOfDay::with_hold(Duration::from_secs(HOLD_S), TODAY_MS, newest_ms)
+    }
+
+    #[test]
+    fn one_clock_decides_nothing() {
+        let time = &mut started(TODAY_MS);
+        for (seconds, ahead_ms) in [(0, [YEAR_MS, 0, 0]), (2 * HOLD_S, [0, YEAR_MS, 0])] {
+            assert_eq!(errors_ms(time, seconds, ahead_ms), [0, 0]);
+            assert_eq!(errors_ms(time, seconds + HOLD_S, ahead_ms), [0, 0]);
+        }
+        assert_eq!(errors_ms(time, 4 * HOLD_S, [4000, 0, 0]), [4000, 0]);
+    }
+
+    #[test]
+    fn brief_jumps_of_a_majority_leave_no_trace() {
+        for wrong in [[YEAR_MS, YEAR_MS, 0], [0, YEAR_MS, YEAR_MS]] {
+            let time = &mut started(TODAY_MS);
+            // The time for which the clocks were wrong does not add up.
+            for start in (0..200).map(|round| round * 60) {
+                assert_eq!(errors_ms(time, start, [0; 3]), [0, 0]);
+                assert_eq!(errors_ms(time, start + 1, wrong), [0, 0]);
+                assert_eq!(errors_ms(time, start + 59, wrong), [0, 0]);
+            }
+        }
+    }
+
+    #[test]
+    fn lasting_jump_is_accepted_for_dating_first() {
+        let (time, year) = (&mut started(TODAY_MS), YEAR_MS as i64);
+        errors_ms(time, 0, [0; 3]);
+        assert_eq!(errors_ms(time, 10, [YEAR_MS; 3]), [0, 0]);
+        assert_eq!(errors_ms(time, 70, [YEAR_MS; 3]), [year, 0]);
+        let status = time.status(Instant(0) + Duration::from_secs(70), TODAY_MS);
+        assert_eq!((status.jump_ms, status.accepted_in_ms), (YEAR_MS, (HOLD_S - 60) * 1000));
+        assert_eq!(errors_ms(time, 10 + HOLD_S, [YEAR_MS; 3]), [year, year]);
+        // Retention follows a correction backwards at once.
+        assert_eq!(errors_ms(time, 20 + HOLD_S, [0; 3]), [year, 0]);
+    }
+
+    #[test]
+    fn start_after_a_month_dates_at_once_and_ages_later() {
+        let time = &mut started(TODAY_MS - 30 * DAY_MS);
+        assert_eq!(errors_ms(time, 0, [0; 3]), [0, -30 * DAY_MS as i64]);
+        assert!(time.status(Instant(0), 0).jump_at_start);
+        assert_eq!(errors_ms(time, HOLD_S, [0; 3]), [0, 0]);
+        assert_eq!(errors_ms(&mut started(TODAY_MS - 60_000), 0, [0; 3]), [0, 0]);
+        assert_eq!(errors_ms(&mut started(0), 0, [0; 3]), [0, 0]);
+    }
+}
