@@ -34,6 +34,8 @@ pub(crate) enum BackupError {
     Compacted { space: String, attempts: u32 },
     #[error("the key space {0:?} is not what was restored: has somebody else written to it?")]
     KeysDiffer(String),
+    #[error("the cluster has another access token named {0:?}: revoke it, or add --without-tokens")]
+    TokenDiffers(String),
     #[error("the cluster has no room for the log {0:?}: restore to one with more groups")]
     NoRoom(String),
     #[error(

@@ -18,6 +18,7 @@ mod restore;
 mod runs;
 mod store;
 mod take;
+mod tokens;
 
 pub(crate) use error::BackupError;
 pub(crate) use point::{Point, load_points};

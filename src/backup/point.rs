@@ -20,6 +20,7 @@ use super::error::BackupError;
 use super::keys::SavedSpace;
 use super::object::Object;
 use super::store::{Existing, Store};
+use super::tokens::SavedToken;
 
 /// A point without key spaces. Every version reads it.
 pub(super) const FORMAT_OF_LOGS: u32 = 1;
@@ -43,6 +44,8 @@ pub(crate) struct Point {
     pub objects: Vec<Object>,
     #[serde(default)]
     pub key_spaces: Vec<SavedSpace>,
+    #[serde(default)]
+    pub(super) access_tokens: Vec<SavedToken>,
     /// Absent where the point was written by a version that backed up nothing but logs.
     #[serde(default)]
     pub(super) left_out: Option<LeftOut>,
@@ -81,7 +84,8 @@ impl Point {
         }
         if access_tokens > 0 {
             lines.push(format!(
-                "point {number} lacks the cluster's access tokens ({access_tokens}): create them \
+                "point {number} lacks the cluster's access tokens ({access_tokens}), because \
+                 saving them needs the permission `admin` and nodes of this version: create them \
                  again after a restore"
             ));
         }

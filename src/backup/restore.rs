@@ -16,7 +16,7 @@ use loggos_base::{
 };
 use loggos_client::blocking::Client;
 use loggos_client::kv::DEFAULT_SPACE;
-use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel};
+use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel, Token};
 use loggos_state::{BATCH_HEADER_SIZE, BatchBuilder, Command, CommandKind, command_size_max};
 use serde::Serialize;
 
@@ -24,8 +24,10 @@ use super::error::BackupError;
 use super::keys::{SavedSpace, restore_space};
 use super::object::Object;
 use super::point::Point;
-use super::runs::{Run, RunSource, merge};
+use super::runs::{Run, RunSource, is_misdated, merge};
 use super::store::Store;
+use super::take::now_ms;
+use super::tokens::SavedToken;
 
 /// The feature level at which a group holds more than 65,536 logs.
 const MANY_LOGS_FEATURE_LEVEL: u16 = 1;
@@ -36,6 +38,9 @@ const UPGRADE_TIME_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct Contents {
     pub logs: Vec<LogStatus>,
     pub key_spaces: Vec<SpaceContents>,
+    pub access_tokens: usize,
+    /// How many records are dated in the future.
+    pub misdated_records: u64,
 }
 
 /// A key space as it will be restored.
@@ -64,6 +69,10 @@ pub(crate) struct RestorePlan<'a> {
     /// By their numbers in the set, each from its `first` up to its `tail` at most.
     logs: BTreeMap<u32, LogStatus>,
     key_spaces: BTreeMap<String, SavedSpace>,
+    /// Those of the newest point, whatever the target time: a revoked token must stay revoked.
+    access_tokens: &'a [SavedToken],
+    /// When the plan was made. Records from the future are restored with this timestamp.
+    now_ms: u64,
     until_ms: Option<u64>,
     /// The last point that was complete by `until_ms`.
     base: Option<&'a Point>,
@@ -84,6 +93,7 @@ impl<'a> RestorePlan<'a> {
         until_ms: Option<u64>,
         revision_bump: u64,
     ) -> Result<RestorePlan<'a>, BackupError> {
+        let access_tokens = points.last().map_or(&[][..], |newest| &newest.access_tokens);
         let has_passed = |ms: u64| until_ms.is_none_or(|until_ms| ms <= until_ms);
         let passed = points.partition_point(|point| has_passed(point.ended_ms));
         let under_way = points[passed..].iter().take_while(|of| has_passed(of.began_ms)).count();
@@ -121,7 +131,22 @@ impl<'a> RestorePlan<'a> {
             default.or_insert_with(|| SavedSpace::unused(DEFAULT_SPACE));
             key_spaces.values_mut().for_each(|space| space.revision += revision_bump);
         }
-        Ok(RestorePlan { store, points, logs, key_spaces, until_ms, base, incomplete })
+        Ok(RestorePlan {
+            store,
+            points,
+            logs,
+            key_spaces,
+            access_tokens,
+            now_ms: now_ms(),
+            until_ms,
+            base,
+            incomplete,
+        })
+    }
+
+    /// The same plan, which restores no access token.
+    pub(crate) fn without_tokens(self) -> RestorePlan<'a> {
+        RestorePlan { access_tokens: &[], ..self }
     }
 
     /// The last point that the plan uses.
@@ -166,21 +191,24 @@ impl<'a> RestorePlan<'a> {
 
     /// Reads every object, and checks that no record is missing.
     pub(crate) fn verify(&self, on_read: impl FnMut(u64)) -> Result<Contents, BackupError> {
-        let logs = self.verify_logs(on_read)?;
+        let (logs, misdated_records) = self.verify_logs(on_read)?;
         let key_spaces = self.key_spaces.values().map(|space| {
             let (name, keys) = (space.name.clone(), space.read_keys(self.store)?.len());
             Ok(SpaceContents { name, revision: space.revision, keys, leases: space.leases.len() })
         });
-        Ok(Contents { logs, key_spaces: key_spaces.collect::<Result<_, BackupError>>()? })
+        let key_spaces = key_spaces.collect::<Result<_, BackupError>>()?;
+        Ok(Contents { logs, key_spaces, access_tokens: self.access_tokens.len(), misdated_records })
     }
 
-    /// Returns the logs as they will be.
-    fn verify_logs(&self, on_read: impl FnMut(u64)) -> Result<Vec<LogStatus>, BackupError> {
+    /// Returns the logs as they will be, and how many of their records are dated in the future.
+    fn verify_logs(&self, on_read: impl FnMut(u64)) -> Result<(Vec<LogStatus>, u64), BackupError> {
+        let mut misdated = 0;
         let mut tails = self.logs.values().map(|log| (log.log, log.first)).collect();
         // What stands for a lost record may be over the limit of its log, which is raised then.
         let mut limits: BTreeMap<_, _> =
             self.logs.values().map(|log| (log.log, log.record_bytes_max)).collect();
         self.for_each_run(&mut tails, on_read, |run| {
+            misdated += if is_misdated(&run, self.now_ms) { u64::from(run.records) } else { 0 };
             let limit = limits.entry(run.log).or_default();
             let records = Records::new(&run.block).map_while(Result::ok);
             *limit = records.map(|record| record.size() as u32).fold(*limit, u32::max);
@@ -190,15 +218,12 @@ impl<'a> RestorePlan<'a> {
         if let Some(log) = self.logs.values().find(is_short) {
             return Err(BackupError::MissingRecord(log.name.clone(), tails[&log.log]));
         }
-        Ok(self
-            .logs
-            .values()
-            .map(|log| LogStatus {
-                tail: tails[&log.log],
-                record_bytes_max: limits[&log.log],
-                ..log.clone()
-            })
-            .collect())
+        let logs = self.logs.values().map(|log| LogStatus {
+            tail: tails[&log.log],
+            record_bytes_max: limits[&log.log],
+            ..log.clone()
+        });
+        Ok((logs.collect(), misdated))
     }
 
     /// Hands `take` the records from each log's tail on, and moves the tails.
@@ -319,7 +344,8 @@ impl RestoreTarget {
                 AppendConditions { if_tail: Some(Position(run.first)), ..Default::default() };
             let append =
                 Command { conditions, ..Command::append(id_of(run.log), run.records, &run.block) };
-            self.push(run.timestamp_ms, append)
+            let is_misdated = is_misdated(&run, plan.now_ms);
+            self.push(if is_misdated { plan.now_ms } else { run.timestamp_ms }, append)
         })?;
         let written = self.flush_and_find(logs, BackupError::Differs)?;
         if let Some(log) = logs.iter().find(|log| written[&log.log].tail != log.tail) {
@@ -330,6 +356,7 @@ impl RestoreTarget {
             let on_revision = |revision| on_revision(&space.name, revision);
             self.client.block_on(async |to| restore_space(to, space, &keys, on_revision).await)?;
         }
+        self.restore_tokens(plan.access_tokens)?;
         for log in logs {
             let client = self.client.of_log(id_of(log.log));
             if log.fence > 0 {
@@ -356,6 +383,28 @@ impl RestoreTarget {
             )?;
         }
         self.flush_and_find(logs, BackupError::NoRoom)
+    }
+
+    /// Creates the access tokens in every group.
+    fn restore_tokens(&mut self, tokens: &[SavedToken]) -> Result<(), BackupError> {
+        if tokens.is_empty() {
+            return Ok(());
+        }
+        let raise = [MemberChange::RaiseFeatureLevel(Token::FEATURE_LEVEL)];
+        let options = ChangeOptions { if_epoch: None, wait: UPGRADE_TIME_MAX };
+        self.client.change_members(&raise, options, |_, _| {})?;
+        for group in &mut self.groups {
+            for SavedToken(stored) in tokens {
+                group
+                    .push(0, &Command::new(CommandKind::CreateToken, LogId(0), &stored.encode()))?;
+            }
+            group.send()?;
+        }
+        let found = self.client.block_on(async |client| client.export_tokens().await)?;
+        match tokens.iter().find(|SavedToken(stored)| !found.contains(stored)) {
+            Some(SavedToken(other)) => Err(BackupError::TokenDiffers(other.token.name.clone())),
+            None => Ok(()),
+        }
     }
 
     /// Makes room for more logs. This cannot be undone, so it waits until a group is full.

@@ -9,3 +9,4 @@ pub(crate) mod migrate;
 pub(crate) mod status;
 pub(crate) mod tokens;
 pub(crate) mod transfer_leader;
+mod warnings;

@@ -15,7 +15,7 @@ use loggos_io::LogSync;
 use loggos_log::{PREALLOCATE_BYTES_DEFAULT, segment_bytes_min};
 use loggos_node::wire::status::MemberRole;
 
-use super::admin::members::{HostPort, MemberList};
+use super::admin::members::{HostPort, Member, MemberList};
 use super::node::backend::IoFlag;
 
 /// The values of `--log-sync`.
@@ -68,6 +68,8 @@ pub(crate) struct ServeOptions {
     pub data: PathBuf,
     /// Where to listen; none: the node's own member address.
     pub listen: Option<HostPort>,
+    /// Members that are reached at another address than the data directory says.
+    pub addresses: Vec<Member>,
     /// Where to serve HTTP, and etcd's clients.
     pub gateways: GatewayAddresses,
     /// How the node asks to be added to its cluster; none: it does not.
@@ -82,6 +84,8 @@ pub(crate) struct ServeOptions {
     pub heartbeat_interval: Duration,
     /// As `Config::clock_drift_ppm_max` has it.
     pub clock_drift_ppm: u32,
+    /// As `NodeOptions::clock_jump_hold` has it.
+    pub clock_jump_hold: Duration,
     /// `Config::priority` of every group; none: each group prefers one of the members.
     pub priority: Option<u8>,
     /// As `LogOptions::verify_at_start` has it.
@@ -177,6 +181,11 @@ fn check_segment_bytes(bytes: u64) -> Result<(), OptionsError> {
 }
 
 impl ServeOptions {
+    /// The address that `--addresses` gives for this member.
+    pub(crate) fn address_of(&self, node: NodeId) -> Option<&HostPort> {
+        self.addresses.iter().find(|member| member.node == node).map(|member| &member.address)
+    }
+
     /// Checks that the options fit together.
     pub(crate) fn validate(self) -> Result<ServeOptions, OptionsError> {
         if self.election_timeout < self.heartbeat_interval * 3 {
@@ -266,6 +275,8 @@ mod tests {
         let options = |election_ms, heartbeat_ms| ServeOptions {
             data: "/data".into(),
             listen: None,
+            addresses: Vec::new(),
+            clock_jump_hold: Duration::ZERO,
             gateways: GatewayAddresses::default(),
             join: None,
             io: None,

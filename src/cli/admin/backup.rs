@@ -130,6 +130,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     let points = load_points(&store, args.point).map_err(failed)?;
     let until_ms = args.until.map(|time| time.to_ms(crate::cli::args::now_ms()));
     let plan = RestorePlan::new(&store, &points, until_ms, args.bump_revision).map_err(failed)?;
+    let plan = if args.without_tokens { plan.without_tokens() } else { plan };
     let target = (!args.check).then(|| {
         let (target, credentials) = (args.target.clone(), args.credentials.clone());
         let client = connect(&TargetArgs { target, timeout: args.timeout, credentials })?;
@@ -149,6 +150,12 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     let verb = if args.check { "would restore" } else { "restoring" };
     note!("{verb} {}", describe(plan.last_point(), until_ms, &contents));
     warn_of(&plan.omissions());
+    if let misdated @ 1.. = contents.misdated_records {
+        warn_of(&[format!(
+            "{misdated} records are dated in the future, by this host's clock. They are restored \
+             with the present time, and so are the records after them"
+        )]);
+    }
     let mut output = Output::stdout();
     if let Some(target) = target {
         let on_read = progress("restored", u64::MAX);
@@ -172,20 +179,22 @@ fn describe(point: &Point, until_ms: Option<u64>, contents: &Contents) -> String
         None => format!("point {} ({})", point.number, utc(point.ended_ms)),
     };
     format!(
-        "cluster {} as of {time}: {} records in {} logs, {} keys and {} leases in {} key spaces",
+        "cluster {} as of {time}: {} records in {} logs, {} keys and {} leases in {} key spaces, \
+         {} access tokens",
         point.cluster_id,
         contents.records(),
         contents.logs.len(),
         contents.keys(),
         contents.key_spaces.iter().map(|space| space.leases).sum::<usize>(),
         contents.key_spaces.len(),
+        contents.access_tokens,
     )
 }
 
 fn report(
     output: &mut Output,
     points: &[Point],
-    Contents { logs, key_spaces }: &Contents,
+    Contents { logs, key_spaces, access_tokens, .. }: &Contents,
     json: bool,
 ) -> Result<(), CliError> {
     let points: Vec<_> = points.iter().map(PointReport::of).collect();
@@ -194,7 +203,9 @@ fn report(
             .iter()
             .map(|log| json!({ "name": log.name, "first": log.first, "tail": log.tail }));
         let logs: Vec<_> = logs.collect();
-        return output.json(&json!({ "points": points, "logs": logs, "key_spaces": key_spaces }));
+        return output.json(&json!({
+            "points": points, "logs": logs, "key_spaces": key_spaces, "access_tokens": access_tokens
+        }));
     }
     points.iter().try_for_each(|point| output.line(&point.line()))?;
     let mut rows = vec![["log", "first", "tail"].map(str::to_owned)];

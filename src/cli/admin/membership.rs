@@ -76,6 +76,12 @@ pub(crate) fn run_cluster(command: &ClusterCommand) -> Result<(), CliError> {
             ];
             change(args, |_| Ok(steps.into_iter().flatten().collect()))
         }
+        ClusterCommand::ConfirmClock { target } => {
+            let confirmed = connect(target)?.block_on(async |client| client.confirm_clock().await);
+            confirmed.map_err(|error| CliError::operation(&error))?;
+            note!("The cluster follows the clocks of its members.");
+            Ok(())
+        }
         ClusterCommand::Upgrade { finalize: false, change: args } => {
             list(&connect(&args.target)?, Output::stdout(), args.json)
         }

@@ -10,6 +10,7 @@ use loggos_node::wire::status::{
     DamageStatus, IoBackend, MemberRole, RoleStatus, SnapshotStatus, SpaceHeldStatus,
 };
 
+use super::warnings::{write_clocks, write_limits};
 use crate::cli::args::StatusArgs;
 use crate::cli::client::abandon::{command_for, describe, lost_records};
 use crate::cli::client::targets::connect_to_blank;
@@ -87,6 +88,8 @@ fn table(cluster: &ClusterStatus) -> String {
             text.push_str(&format!("\n{node}: {warning}\n"));
         }
     }
+    write_clocks(groups, &mut text);
+    write_limits(groups, &mut text);
     write_snapshots(groups, &mut text);
     write_damage(groups, &mut text);
     groups.iter().for_each(|group| write_lost(group, &mut text));
@@ -104,7 +107,7 @@ fn table(cluster: &ClusterStatus) -> String {
 }
 
 /// What tells a group from others in a text, where there are several: `, group 2`.
-fn of_group(group: &GroupStatus) -> String {
+pub(super) fn of_group(group: &GroupStatus) -> String {
     group.group.map_or(String::new(), |group| format!(", group {group}"))
 }
 
@@ -139,6 +142,7 @@ fn describe_quorum(group: &GroupStatus) -> String {
     let left = match (state, failures_survivable) {
         (QuorumState::Lost, _) => "appends wait".to_owned(),
         (QuorumState::VotesLost, _) if group.leader.is_none() => "appends wait".to_owned(),
+        _ if lacks_room(group) => "but appends wait because disks are full".to_owned(),
         (_, 0) => "no other member may fail".to_owned(),
         (_, 1) => "1 more member may fail".to_owned(),
         (_, more) => format!("{more} more members may fail"),
@@ -149,6 +153,17 @@ fn describe_quorum(group: &GroupStatus) -> String {
         line.push_str(&step);
     }
     line
+}
+
+/// Whether the leader's disk is full, or so many are that the other voters are no accept quorum.
+fn lacks_room(group: &GroupStatus) -> bool {
+    let answers = group.nodes.iter().filter_map(|node| node.status.as_ref());
+    let is_learner = |of: &NodeStatus| {
+        of.members.iter().any(|own| own.id == of.node && own.role == MemberRole::Learner)
+    };
+    let (full, free): (Vec<_>, Vec<_>) =
+        answers.filter(|of| !is_learner(of)).partition(|of| of.disk_full);
+    full.iter().any(|of| Some(of.node) == group.leader || free.len() < of.accept_quorum)
 }
 
 /// Which nodes to start, and what gives the others their votes back.
@@ -471,6 +486,7 @@ mod tests {
         assert_eq!(lags, [Some(100), Some(0)]);
         let text = table(&status);
         assert_eq!(text.matches("disk is full").count(), 1, "{text}");
+        assert!(text.contains("2 of 2 votes, but appends wait because disks are full"), "{text}");
         assert!(text.contains("\nnode 2: its disk is full"), "{text}");
         assert!(text.contains("\nnode 2: keeps 192 MiB"), "{text}");
         assert!(text.contains("because node 3 may ask for slots from 41 on"), "{text}");

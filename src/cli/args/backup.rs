@@ -75,6 +75,9 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "N", default_value_t = 0,
           value_parser = clap::value_parser!(u64).range(..=u64::from(u32::MAX)))]
     pub bump_revision: u64,
+    /// Leave out the access tokens, so that the old cluster's secrets do not open the new one
+    #[arg(long)]
+    pub without_tokens: bool,
     /// Finish a restore that was cut short; nobody else may have used the cluster since
     #[arg(long)]
     pub resume: bool,

@@ -141,6 +141,14 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
+    /// Confirms that the members' clocks are right, after `status` has reported a jump
+    ///
+    /// Retention by age follows the clocks at once, which may delete records. If wrong clocks have
+    /// moved the cluster's time ahead, it is set back.
+    ConfirmClock {
+        #[command(flatten)]
+        target: TargetArgs,
+    },
     /// Shows the version of each member, and the feature level of the cluster
     Upgrade {
         /// Raise the level to the highest that a member knows; all must. There is no way back

@@ -10,7 +10,7 @@ use loggos_base::limits::GROUPS_MAX;
 use loggos_io::LogSync;
 #[cfg(feature = "mutants")]
 use loggos_mutants::Mutant;
-use loggos_node::node::COMPACTION_SLACK_BYTES;
+use loggos_node::node::{CLOCK_JUMP_HOLD, COMPACTION_SLACK_BYTES};
 use loggos_node::wire::status::MemberRole;
 use loggos_sys::uring::UringOptions;
 
@@ -136,6 +136,10 @@ pub(crate) struct ServeArgs {
     /// a name that cannot be resolved, or means no address of this host, its port on all addresses]
     #[arg(long, value_name = "HOST:PORT")]
     pub listen: Option<HostPort>,
+    /// Reach these members at new addresses, when too many have moved for `member set-address`.
+    /// Give the same list to every node; a node logs when it has recorded them
+    #[arg(long, value_name = "1=HOST:PORT,…")]
+    pub addresses: Option<MemberList>,
     /// Serve HTTP here, too: a JSON API, the S2 API, metrics and a status page. It asks for
     /// TLS and tokens as the node does [default: no HTTP]
     #[arg(long, value_name = "HOST:PORT")]
@@ -161,6 +165,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "PPM", default_value_t = 1000,
           value_parser = clap::value_parser!(u32).range(0..=100_000))]
     pub clock_drift_ppm: u32,
+    /// When the clocks of a majority jump forward, retention by age ignores the jump for so many
+    /// seconds, or until `cluster confirm-clock`
+    #[arg(long, value_name = "SECONDS", default_value_t = CLOCK_JUMP_HOLD.as_secs())]
+    pub clock_jump_hold: u64,
     /// How much this node is wanted as the leader: a leader of lower priority transfers the
     /// leadership to a connected node of higher priority that is up to date, when it has led for
     /// ten election timeouts (longer each time after that node has lost the leadership again soon)
@@ -238,6 +246,7 @@ impl ServeArgs {
         let options = ServeOptions {
             data: self.data,
             listen: self.listen,
+            addresses: self.addresses.map(|list| list.0).unwrap_or_default(),
             gateways: GatewayAddresses::new(self.http, self.etcd),
             join: self
                 .join_as
@@ -247,6 +256,7 @@ impl ServeArgs {
             election_timeout: self.election_timeout,
             heartbeat_interval: self.heartbeat_interval,
             clock_drift_ppm: self.clock_drift_ppm,
+            clock_jump_hold: Duration::from_secs(self.clock_jump_hold),
             priority: self.priority,
             verify_at_start: self.verify_at_start,
             scrub_interval: (self.scrub_days > 0.0)

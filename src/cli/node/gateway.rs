@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use loggos_client::ClientOptions;
 use loggos_gateway::{Api, Gateway, GatewayOptions, HttpsOptions};
-use loggos_log::Identity;
 use loggos_security::{Credentials, Reloader};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -103,17 +102,17 @@ pub(crate) fn listen(gateways: &GatewayAddresses) -> Result<Vec<(Api, TcpListene
     Ok(listeners)
 }
 
-/// Starts the gateways of a node that listens at `node` for its clients.
+/// Starts the gateways of a node that listens at `node` for its clients. `others` are the addresses
+/// of the other members.
 pub(crate) fn start_beside_node(
     listeners: Vec<(Api, TcpListener)>,
     node: &ListenAddress,
-    identity: &Identity,
+    others: impl Iterator<Item = String>,
     security: &NodeSecurity,
     connections_max: usize,
 ) -> Result<Vec<Gateway>, CliError> {
     let own = node.reached_at();
-    let others = identity.members.iter().filter(|member| member.node != identity.node);
-    let targets = std::iter::once(own.clone()).chain(others.map(|member| member.address.clone()));
+    let targets = std::iter::once(own.clone()).chain(others);
     let options = GatewayOptions {
         targets: targets.collect(),
         client: client_options(&security.credentials()),

@@ -17,6 +17,7 @@ use tracing::warn;
 
 use crate::cli::admin::members::HostPort;
 use crate::cli::error::CliError;
+use crate::cli::options::ServeOptions;
 
 /// How long an address in use is tried before it is refused.
 const IN_USE_MAX: Duration = Duration::from_secs(5);
@@ -42,14 +43,17 @@ impl ListenAddress {
     /// # Errors
     /// When the flag names what cannot be found, or the node is in no list.
     pub(crate) fn of(
-        flag: Option<&HostPort>,
+        options: &ServeOptions,
         identity: &Identity,
     ) -> Result<ListenAddress, CliError> {
-        if let Some(told) = flag {
+        if let Some(told) = &options.listen {
             let addresses = told.resolve_all().map_err(CliError::usage)?;
             return Ok(ListenAddress::Fixed(told.clone(), addresses));
         }
-        let address: HostPort = identity.address().parse().map_err(CliError::usage)?;
+        let address = match options.address_of(identity.node) {
+            Some(new) => new.clone(),
+            None => identity.address().parse().map_err(CliError::usage)?,
+        };
         Ok(match address.literal() {
             Some(literal) => ListenAddress::Fixed(address, vec![literal]),
             None => ListenAddress::Named(address),

@@ -7,6 +7,7 @@
 //! Guarantee: the decision is written nowhere unless every directory fits it. An abandoned member
 //! that comes back has the old id, and is refused.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use loggos_base::{Abandonment, BlockPool, ClusterId, Founding, GroupId, LogId, NodeId};
@@ -29,6 +30,11 @@ const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps what is 
                        on may be given out a second time, fencing tokens may go back, and so may \
                        trims. Never start an abandoned member again.";
 
+const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was still fetching them. \
+                           Unless another survivor has them, they cannot be read, and no member \
+                           can be added until you give them up. Once the survivors run, `loggos \
+                           status` prints the command for that.";
+
 /// How far a log is known as chosen on one survivor.
 #[derive(Debug, Serialize)]
 struct LogPositions {
@@ -36,6 +42,47 @@ struct LogPositions {
     node: u16,
     first: u64,
     tail: u64,
+    /// The records between these two that the survivor had not fetched yet, or keeps no more.
+    missing: Vec<PositionRange>,
+}
+
+/// The positions from `first` to `last`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+struct PositionRange {
+    first: u64,
+    last: u64,
+}
+
+impl LogPositions {
+    fn holds(&self, position: u64) -> bool {
+        (self.first..self.tail).contains(&position)
+            && !self.missing.iter().any(|gap| (gap.first..=gap.last).contains(&position))
+    }
+}
+
+/// The kept records of one log that none of its `copies` holds.
+fn lost_in_all(copies: &[&LogPositions]) -> Vec<PositionRange> {
+    let kept_from = copies.iter().map(|copy| copy.first).max().unwrap_or(0);
+    let gaps = copies.iter().flat_map(|copy| &copy.missing);
+    let edges = gaps.flat_map(|gap| [gap.first, gap.last + 1]);
+    let edges = edges.chain(copies.iter().flat_map(|copy| [copy.first, copy.tail]));
+    let edges = Vec::from_iter(BTreeSet::from_iter(edges.filter(|edge| *edge >= kept_from)));
+    let mut lost: Vec<PositionRange> = Vec::new();
+    for pair in edges.windows(2).filter(|pair| !copies.iter().any(|copy| copy.holds(pair[0]))) {
+        match lost.last_mut() {
+            Some(before) if before.last + 1 == pair[0] => before.last = pair[1] - 1,
+            _ => lost.push(PositionRange { first: pair[0], last: pair[1] - 1 }),
+        }
+    }
+    lost
+}
+
+/// Records that no survivor on this host has.
+#[derive(Debug, Serialize)]
+struct LostRange<'a> {
+    name: &'a str,
+    #[serde(flatten)]
+    positions: PositionRange,
 }
 
 /// A data directory that is locked, and was read.
@@ -62,7 +109,7 @@ impl Survivor {
         for group in (0..identity.group_count).map(GroupId) {
             let options = NodeOptions::of_disk(&identity, group, BlockPool::new(0), 0);
             let node = Node::open(&mut io, options).and_then(|node| node.check().map(|()| node));
-            let node = node.map_err(|failure| describe(&failure))?;
+            let mut node = node.map_err(|failure| describe(&failure))?;
             if !node.identity().is_admitted() {
                 return Err(CliError::failed(format!(
                     "it has not finished joining group {group}: abandon this member too"
@@ -72,14 +119,21 @@ impl Survivor {
                 node.report().status(io.now()).members.iter().map(|member| NodeId(member.id)),
             );
             is_witness |= node.identity().is_witness();
+            let gaps = node.find_gaps(&mut io).map_err(CliError::failed)?;
+            let mut missing: BTreeMap<LogId, Vec<PositionRange>> = BTreeMap::new();
+            for (log, gap) in gaps.kept(node.machine().logs()) {
+                let gap = PositionRange { first: gap.start, last: gap.end - 1 };
+                missing.entry(log).or_default().push(gap);
+            }
             // Log 0 exists in group 0 only.
             let all = node.machine().logs().by_name_after("");
             let all = all.filter(|(log, _)| *log != LogId(0) || group.0 == 0);
-            logs.extend(all.map(|(_, log)| LogPositions {
+            logs.extend(all.map(|(id, log)| LogPositions {
                 name: log.config.name.clone(),
                 node: identity.node.0,
                 first: log.first.0,
                 tail: log.tail.0,
+                missing: missing.remove(&id).unwrap_or_default(),
             }));
         }
         Ok(Survivor { io, _lock, identity, founding, members, is_witness, logs })
@@ -152,25 +206,38 @@ fn report(
 ) -> Result<(), CliError> {
     let mut logs: Vec<_> = here.iter().flat_map(|of| &of.logs).collect();
     logs.sort_by_key(|log| (&log.name, log.node));
+    let lost = logs.chunk_by(|a, b| a.name == b.name).flat_map(|copies| {
+        let name = &copies[0].name;
+        lost_in_all(copies).into_iter().map(|positions| LostRange { name, positions })
+    });
+    let lost = Vec::from_iter(lost);
     let mut output = Output::stdout();
     if !args.dry_run {
         output.set_effect(format!("the cluster goes on as {cluster}"));
     }
     if args.json {
-        output.json(
-            &json!({ "cluster_id": (!args.dry_run).then(|| cluster.to_string()), "logs": logs }),
-        )?;
+        let cluster_id = (!args.dry_run).then(|| cluster.to_string());
+        output.json(&json!({ "cluster_id": cluster_id, "logs": logs, "lost": lost }))?;
     } else {
         let mut rows = vec![["log", "node", "first", "tail"].map(str::to_owned)];
-        rows.extend(logs.iter().map(|LogPositions { name, node, first, tail }| {
+        rows.extend(logs.iter().map(|LogPositions { name, node, first, tail, .. }| {
             [name.clone(), node.to_string(), first.to_string(), tail.to_string()]
         }));
         let mut text = String::new();
         write_rows(&rows, &mut text);
+        if !lost.is_empty() {
+            text.push_str("\nnone of these directories has the following records:\n");
+        }
+        for LostRange { name, positions: PositionRange { first, last } } in &lost {
+            text.push_str(&format!("  positions {first} to {last} of the log {name:?}\n"));
+        }
         output.write(text.as_bytes())?;
     }
     output.flush()?;
     note!("{WARNING}");
+    if !lost.is_empty() {
+        note!("{GAPS_ADVICE}");
+    }
     if args.dry_run {
         note!("No member was abandoned: this was a dry run.");
     } else if here.len() < decision.survivors.len() {
@@ -179,4 +246,25 @@ fn report(
         note!("The cluster's id is {cluster} now. Start all survivors, and restart their clients.");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_are_lost_only_if_every_copy_lacks_them() {
+        let range = |&(first, last): &(u64, u64)| PositionRange { first, last };
+        let copy = |first, tail, missing: &[(u64, u64)]| LogPositions {
+            name: String::new(),
+            node: 1,
+            first,
+            tail,
+            missing: missing.iter().map(range).collect(),
+        };
+        let (fetching, behind) = (copy(10, 100, &[(10, 19), (40, 89)]), copy(0, 60, &[(5, 14)]));
+        assert_eq!(lost_in_all(&[&fetching]), [(10, 19), (40, 89)].each_ref().map(range));
+        assert_eq!(lost_in_all(&[&fetching, &behind]), [(10, 14), (60, 89)].each_ref().map(range));
+        assert_eq!(lost_in_all(&[&fetching, &copy(0, 95, &[])]), []);
+    }
 }

@@ -66,7 +66,7 @@ pub(crate) fn check(
     settings: &str,
 ) -> Result<(), CliError> {
     let (_, identity, _) = check_data(options)?;
-    let listen = listen::ListenAddress::of(options.listen.as_ref(), &identity)?;
+    let listen = listen::ListenAddress::of(options, &identity)?;
     NodeSecurity::load(security, &identity, exposed(options, &listen)?)?;
     let mut output = Output::stdout();
     output.write(settings.as_bytes())?;
@@ -111,7 +111,7 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
     let lock = lock_data_dir(&options.data).map_err(CliError::usage)?;
     let identity = DataDir::open(&mut storage).map_err(|error| unusable(options, &error))?;
     resources::watch_disk(options.data.clone()).map_err(CliError::failed)?;
-    let listen = listen::ListenAddress::of(options.listen.as_ref(), &identity)?;
+    let listen = listen::ListenAddress::of(options, &identity)?;
     let security = NodeSecurity::load(security, &identity, exposed(options, &listen)?)?;
     let reloader = security.reloader().cloned();
     reloader.iter().for_each(|reloader| resources::watch_certificates(reloader.certificates()));
@@ -124,8 +124,14 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
     let options = options.clone();
     let (connections_max, http_connections_max) =
         permit_connections(usize::from(group_count), identity.members.len(), !http.is_empty())?;
+    let others =
+        identity.members.iter().filter(|member| member.node != identity.node).map(|other| {
+            options
+                .address_of(other.node)
+                .map_or_else(|| other.address.clone(), ToString::to_string)
+        });
     let gateways =
-        gateway::start_beside_node(http, &listen, &identity, &security, http_connections_max)?;
+        gateway::start_beside_node(http, &listen, others, &security, http_connections_max)?;
     if let Some(join) = options.join {
         membership::join_in_background(
             &identity,
@@ -533,6 +539,9 @@ fn node_options(
     node.paxos.election_timeout = options.election_timeout;
     node.paxos.heartbeat_interval = options.heartbeat_interval;
     node.paxos.clock_drift_ppm_max = options.clock_drift_ppm;
+    node.clock_jump_hold = options.clock_jump_hold;
+    let moved = options.addresses.iter().map(|member| (member.node, member.address.to_string()));
+    node.identity.new_addresses = moved.collect();
     node.paxos.priority = options.priority.unwrap_or(0);
     node.spreads_leaders = options.priority.is_none() && disk.group_count > 1;
     node.log.verify_at_start = options.verify_at_start;
