@@ -4,6 +4,7 @@
 //! Clients write what they saw into its history. The first violation ends the run.
 
 mod agreement;
+mod backups;
 pub(super) mod bounds;
 mod catalog;
 pub(super) mod connections;
@@ -37,6 +38,7 @@ use super::model::{Model, check_configuration};
 use super::plan::Plan;
 use crate::parts::coverage::{Branch, Check, Coverage};
 use crate::parts::history::{History, ObservedReply, ReadTimestamps};
+use crate::parts::record::Record;
 use crate::parts::time::Time;
 use loggos_base::{Ballot, Checksum, Instant, LogId, NodeId, Position, Slot};
 use loggos_io::ConnId;
@@ -79,6 +81,7 @@ pub(super) struct Checker {
     values: values::Values,
     model: Model,
     catalog: catalog::Catalog,
+    backups: backups::Backups,
     replies: replies::Replies,
     promises: promises::Promises,
     watermarks: watermarks::Watermarks,
@@ -101,6 +104,7 @@ impl Checker {
             values: values::Values::default(),
             model: Model::new(logs_max, sessions_max, results_max),
             catalog: catalog::Catalog::new(group == 0),
+            backups: backups::Backups::new(group == 0),
             replies: replies::Replies::default(),
             promises: promises::Promises::new(nodes, plan.founders()),
             watermarks: watermarks::Watermarks::new(nodes),
@@ -225,6 +229,7 @@ impl Checker {
             }
             self.applied_at.push(now);
             self.catalog.chosen(now, &steps);
+            self.backups.chosen(&self.model);
             self.replies.chosen(now, &steps);
             self.values.chosen(applied, &steps, &self.history)?;
         }
@@ -330,6 +335,12 @@ impl Checker {
         Ok(())
     }
 
+    /// The record that was chosen for this position, and its timestamp.
+    pub(super) fn record(&self, log: LogId, position: Position) -> Option<(Record, u64)> {
+        let content = self.values.log(log).get(position.0 as usize).copied();
+        content.zip(self.model.timestamp(log, position))
+    }
+
     pub(super) fn has_log(&self, log: LogId) -> bool {
         self.model.has_log(log)
     }
@@ -356,7 +367,7 @@ impl Checker {
 
     // ---- the end ----------------------------------------------------------------------------
 
-    /// Checks that a node whose disk was never damaged finds the records.
+    /// Checks that a node finds the records.
     ///
     /// # Errors
     /// The first violation.
@@ -394,6 +405,8 @@ impl Checker {
         self.promises.check_rounds(history, coverage)?;
         trims::check(history, unreliable_clocks, coverage)?;
         self.catalog.check(history, unreliable_clocks, coverage)?;
+        let chosen = |log, position| self.record(log, position);
+        self.backups.check(&history.backups, &self.applied_at, chosen, coverage)?;
         let (model, calls, applied_at) = (self.model.keys(), &history.key_calls, &self.applied_at);
         keys::KeyHistory { model, calls, applied_at, unreliable_clocks }.check(coverage)?;
         freshness::check(history, unreliable_clocks, coverage)

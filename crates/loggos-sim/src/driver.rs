@@ -4,5 +4,6 @@ pub(crate) mod faults;
 pub(crate) mod founding;
 pub(crate) mod operator;
 pub(crate) mod phases;
+pub(crate) mod recovery_drill;
 pub(crate) mod scenarios;
 pub(crate) mod simulator;

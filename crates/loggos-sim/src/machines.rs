@@ -4,6 +4,7 @@ pub(crate) mod client;
 pub(crate) mod clock;
 pub(crate) mod cluster;
 pub(crate) mod library;
+pub(crate) mod lone_node;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod sim_io;

@@ -443,6 +443,11 @@ impl Model {
         (decided, is_new)
     }
 
+    /// Each log with its first position, its tail and its fence.
+    pub(super) fn listing(&self) -> impl Iterator<Item = (LogId, [u64; 3])> + '_ {
+        self.logs.iter().map(|(id, log)| (*id, [log.first.0, log.tail.0, log.fence.0]))
+    }
+
     /// Whether there is such a log.
     pub(super) fn has_log(&self, log: LogId) -> bool {
         self.logs.contains_key(&log)

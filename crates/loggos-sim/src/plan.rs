@@ -219,7 +219,8 @@ impl Plan {
 
     /// Where the members change: whether a disk may be damaged, which every epoch must survive.
     pub(crate) fn keeps_three_voters(&self) -> bool {
-        self.nodes >= 3 && self.drawn.has(Fault::PowerCutAllBitRot)
+        let damages = [Fault::PowerCutAllBitRot, Fault::DamageSealed];
+        self.nodes >= 3 && damages.into_iter().any(|class| self.drawn.has(class))
     }
 
     /// The number of hosts: nodes, then clients, then library clients.

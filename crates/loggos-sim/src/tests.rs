@@ -1,6 +1,8 @@
 //! Tests that run the production server in small simulated worlds of their own.
 
 mod access;
+mod clocks;
 mod conformance;
 mod full_disk;
 mod groups;
+mod lone;

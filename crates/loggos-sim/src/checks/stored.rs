@@ -1,8 +1,8 @@
 //! Stored records are found.
 //!
-//! Property: a node that runs on an undamaged disk finds the kept records of every log that it
-//! knows, in memory or by the index of its log's files. It is asked at the end of a run,
-//! after it has lost power and started again.
+//! Property: a node finds the kept records of every log that it knows, in memory or by the index of
+//! its log's files, unless its disk was damaged and it reports that it lacks some. The healed
+//! quorum is asked after it has lost power and started again, and every node at the end of the run.
 
 use loggos_base::{LogId, Position};
 use loggos_node::node::Node;

@@ -18,6 +18,7 @@ use loggos_base::{Configuration, Member, MemberChange, NodeId};
 use loggos_log::DataDir;
 use loggos_node::node::{ChangeRefusal, ChangeStep, Rejection};
 use loggos_paxos::Role;
+use loggos_protocol::FEATURE_LEVEL_MAX;
 
 use crate::checks::Violation;
 use crate::machines::cluster::{Cluster, FaultStep, Phase, SimEvent, pairs};
@@ -139,16 +140,18 @@ impl Operator {
         Vec::new()
     }
 
-    /// A `careful` change leaves three voters at least, no witness, and majorities.
+    /// A `careful` change leaves three voters at least, one witness at most, and quorums that can
+    /// do without any one voter.
     fn draw(&mut self, current: &Configuration, is_careful: bool) -> Vec<MemberChange> {
         let rng = &mut self.rng;
         let [one, other] =
             [(); 2].map(|()| &current.members[rng.below(current.members.len() as u64) as usize]);
         let is_unused =
             |of: &&Member| current.member(of.node).is_none() && !current.has_removed(of.node);
+        let may_witness = !is_careful || current.members.iter().all(|of| !of.is_witness);
         let new = self.spares.iter().find(is_unused).map(|spare| Member {
             votes: is_careful || rng.below(4) > 0,
-            is_witness: !is_careful && rng.below(4) == 0,
+            is_witness: may_witness && rng.below(4) == 0,
             ..spare.clone()
         });
         let may_shrink = !is_careful || current.voters().count() > 3;
@@ -161,7 +164,8 @@ impl Operator {
             }
             (4, _) if may_shrink => votes(None, Some(one.node)),
             (5..=7, _) if !other.votes => votes(Some(other.node), Some(one.node)),
-            (8, _) if !is_careful => vec![MemberChange::SetAcceptQuorum(rng.below(4) as u8)],
+            (8, _) if is_careful => vec![MemberChange::SetAcceptQuorum(2 * rng.below(2) as u8)],
+            (8, _) => vec![MemberChange::SetAcceptQuorum(rng.below(4) as u8)],
             (9, _) => {
                 let host = HostId(one.node.0 - 1);
                 let is_named = one.address == name_of(host);
@@ -170,6 +174,9 @@ impl Operator {
             }
             _ if !one.votes => votes(Some(one.node), None),
             (10, _) => vec![MemberChange::SetLease(rng.below(256) as u8)],
+            (11, _) if current.feature_level < FEATURE_LEVEL_MAX => {
+                vec![MemberChange::RaiseFeatureLevel(current.feature_level + 1)]
+            }
             _ => Vec::new(),
         }
     }
@@ -200,7 +207,7 @@ impl Operator {
             Ok(ChangeStep::Done) => {
                 cluster.epochs_mut(group).check_established(id, epoch)?;
                 cluster.hit(branch_of(&step));
-                cluster.count(Branch::WitnessVotes, newest.voters().any(|of| of.is_witness).into());
+                count_layout(cluster, &newest);
                 self.steps.pop_front();
             }
             Err(Rejection::Change(ChangeRefusal::NoQuorum { .. })) => {}
@@ -242,6 +249,18 @@ impl Operator {
     }
 }
 
+/// Counts the unusual sets of voters that a change has led to.
+fn count_layout(cluster: &mut Cluster, current: &Configuration) {
+    let has_witness = current.voters().any(|of| of.is_witness);
+    let is_flexible = current.accept_quorum_wanted > 0;
+    let is_damaged =
+        |of: &Member| cluster.node(usize::from(of.node.0) - 1).disk_health().is_damaged();
+    let has_damage = current.voters().any(is_damaged);
+    cluster.count(Branch::WitnessVotes, has_witness.into());
+    cluster.count(Branch::DamageBesideWitness, (has_damage && has_witness).into());
+    cluster.count(Branch::DamageBesideQuorum, (has_damage && is_flexible).into());
+}
+
 fn branch_of(step: &MemberChange) -> Branch {
     match step {
         MemberChange::Add(_) => Branch::MemberAdded,
@@ -250,7 +269,7 @@ fn branch_of(step: &MemberChange) -> Branch {
         MemberChange::SetAddress(..) => Branch::AddressSet,
         MemberChange::SetAcceptQuorum(_) => Branch::QuorumSet,
         MemberChange::SetLease(_) => Branch::LeaseSet,
-        MemberChange::RaiseFeatureLevel(_) => unreachable!("all nodes are of one version"),
+        MemberChange::RaiseFeatureLevel(_) => Branch::FeatureLevelRaised,
     }
 }
 

@@ -13,6 +13,7 @@ use super::faults::{Faults, start_waits_until, stops, wrong_disks};
 use super::founding::Founding;
 use super::operator::{self, Operator};
 use super::phases::{Phases, Standstill};
+use super::recovery_drill::RecoveryDrill;
 use super::scenarios::Scenario;
 use crate::checks::Violation;
 use crate::machines::cluster::{Cluster, Phase, SimEvent};
@@ -31,6 +32,7 @@ pub(crate) struct Simulator {
     founding: Founding,
     operator: Operator,
     faults: Faults,
+    drill: RecoveryDrill,
     scenario: Scenario,
     phases: Phases,
     standstill: Standstill,
@@ -44,6 +46,7 @@ impl Simulator {
         Founding::schedule(&mut cluster);
         Simulator {
             operator: Operator::new(cluster.plan()),
+            drill: RecoveryDrill::new(cluster.plan()),
             cluster,
             founding,
             faults,
@@ -242,6 +245,7 @@ impl Simulator {
         } else {
             cluster.node(node).check_stops_after_failure()?;
             cluster.observe_node(node)?;
+            self.drill.after_turn(cluster, node)?;
             if self.founding.after_turn(cluster, node)? {
                 self.begin();
             }

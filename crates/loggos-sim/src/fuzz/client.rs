@@ -246,7 +246,10 @@ impl Drive<'_> {
                 Response::LogsReply { .. } => kind == Kind::Logs,
                 Response::Done { .. } => matches!(kind, Kind::Done | Kind::Follow),
                 Response::LeadershipTransferred { .. } => kind == Kind::Lead,
-                Response::Founded { .. } | Response::Tokens { .. } | Response::Keys { .. } => false,
+                Response::Founded { .. }
+                | Response::Tokens { .. }
+                | Response::StoredTokens { .. }
+                | Response::Keys { .. } => false,
                 Response::Failed { .. } => true,
             };
             assert!(fits, "a request of kind {kind:?} is answered by {response:?}");

@@ -5,6 +5,7 @@
 //! on, it advances to the next event or timer. Its timers have a resolution of a millisecond, so a
 //! task learns of an event up to that much later. The same seed gives the same run.
 
+mod backups;
 mod keys;
 mod network;
 mod workload;
@@ -56,6 +57,7 @@ struct ClientSetup {
     /// The checklist includes a follower. Not where nodes accept few of them.
     must_follow: bool,
     uses_keys: bool,
+    takes_backups: bool,
     /// The runtime's time at the begin of the run.
     began: Option<Instant>,
     exactly_once: bool,
@@ -146,6 +148,9 @@ impl LibraryClients {
                 if setup.uses_keys {
                     keys::start(&client, &setup, &reports).await;
                 }
+                if setup.takes_backups {
+                    tokio::spawn(backups::run(client.clone(), setup.clone(), reports.clone()));
+                }
                 workload::run(client, setup, reports).await;
             });
         }
@@ -192,6 +197,7 @@ impl LibraryClients {
                     coverage.hit(Check::LibraryCall);
                 }
                 Report::Keys(call) => history.key_calls.push(*call),
+                Report::Backup(point) => history.backups.push(point),
                 Report::Trimmed { log, first } => history.told_trims.push((log, first)),
                 Report::Complaint(text) => {
                     return Err(Violation::new("library", format!("client {id}: {text}")));
@@ -255,6 +261,7 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
         fenced: workload.fenced_log && !is_default && log == workload.logs,
         // All clients of a run do, or none.
         uses_keys: Rng::new(Stream::Library.seed(plan.seed, 9)).below(3) > 0,
+        takes_backups: follows && Rng::new(!seed).below(2) == 0,
         began: None,
         log: (!is_default).then(|| log_name(log, group, plan.groups as u16)),
         exactly_once: workload.session_timeout.is_some(),

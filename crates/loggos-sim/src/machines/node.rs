@@ -12,7 +12,7 @@ mod wrong_disk;
 
 pub(crate) use disk_health::{DiskHealth, corruption_flags, error_count, file_of_group};
 pub(crate) use process::{GroupServer, Process, StopProgress};
-pub(crate) use startup::{CLUSTER, draw_incarnation, format_request};
+pub(crate) use startup::{CLUSTER, draw_incarnation, format_request, open_unaudited};
 pub(crate) use turns::Turns;
 pub(crate) use wrong_disk::{OwnDisk, WrongDisk};
 
@@ -276,8 +276,12 @@ impl SimNode {
     /// Why the start is refused.
     pub(crate) fn open_copy(&self, plan: &Plan, group: GroupId) -> Result<Node, NodeFailure> {
         let _span = tracing::info_span!("copy", node = self.id.0).entered();
-        let mut io = SimIo::new(self.disk().after_power_cut(), Port::new(self.host), Instant(0));
-        startup::open_unaudited(&mut io, plan, group)
+        open_unaudited(&mut self.copy_io(), plan, group)
+    }
+
+    /// A host of its own with what a power cut right now would leave of the disk.
+    pub(crate) fn copy_io(&self) -> SimIo {
+        SimIo::new(self.disk().after_power_cut(), Port::new(self.host), Instant(0))
     }
 
     /// Ends the process, with or without a loss of power. Returns whether there was one.

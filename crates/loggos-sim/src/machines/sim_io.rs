@@ -189,6 +189,9 @@ impl Disk for SimIo {
     fn allocate(&mut self, token: Token, file: FileId, length: u64) {
         self.disk.allocate(token, file, length);
     }
+    fn allocate_ahead(&mut self, token: Token, file: FileId, length: u64) {
+        self.disk.allocate_ahead(token, file, length);
+    }
     fn flush(&mut self, token: Token, file: FileId) {
         self.disk.flush(token, file);
     }

@@ -13,6 +13,7 @@ use loggos_testkit::disk::{DiskOptions, SimDisk};
 use super::network::Port;
 use super::sim_io::SimIo;
 use crate::parts::host::HostId;
+use crate::parts::time::Time;
 
 pub(crate) fn address() -> SocketAddr {
     SocketAddr::from(([10, 0, 0, 1], 7101))
@@ -33,12 +34,20 @@ pub(crate) fn start(group_count: u16) -> (Vec<Server>, SimIo) {
         preallocate_bytes: 0,
     };
     DataDir::format(&mut disk, &request).expect("an empty disk can be formatted");
+    restart(disk, 0)
+}
+
+/// Starts the server of each group at time 1, on a disk that [`start`] has formatted. The host's
+/// time of day is ahead by `offset_ms`.
+pub(crate) fn restart(disk: SimDisk, offset_ms: i64) -> (Vec<Server>, SimIo) {
     let mut io = SimIo::new(disk, Port::new(HostId(0)), Instant(1));
+    io.time_of_day_offset_ms = offset_ms;
+    io.begin_turn(Time(1), Instant(1));
     let found = DataDir::load(&mut io).expect("a formatted directory is loaded");
-    let members = vec![(node, found.incarnation)];
+    let members = vec![(found.node, found.incarnation)];
     let founding = Some(Founding { cluster: ClusterId(1), members });
     let identity = NodeIdentity { founding, ..NodeIdentity::of_disk(&found) };
-    let servers = (0..group_count).map(GroupId).map(|group| {
+    let servers = (0..found.group_count).map(GroupId).map(|group| {
         let pool = BlockPool::new(1 << 20);
         let options = NodeOptions::new(identity.clone(), pool.clone(), 1);
         let mut options = options.for_group(group);

@@ -27,6 +27,7 @@ fn decided_by(outcome: CommandOutcome) -> Decision {
         | CommandOutcome::Configured(_)
         | CommandOutcome::Started(_)
         | CommandOutcome::Token(_)
+        | CommandOutcome::TimeReset
         | CommandOutcome::Founded => Decision::Done,
         CommandOutcome::SessionRefused | CommandOutcome::LogRefused => {
             refused(ErrorCode::LimitReached, 0)

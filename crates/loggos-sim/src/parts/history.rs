@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use loggos_base::{FenceToken, LogId, Position, Sequence, SessionId};
+use loggos_client::LogStatus;
 use loggos_client::kv::{
     self, Change, KeyRange, KvError, Range, RangeResult, Rejection, Replied, Revision,
 };
@@ -162,6 +163,26 @@ pub struct Listing {
     pub logs: Vec<ListedLog>,
 }
 
+/// A record in a backup.
+#[derive(Clone, Copy, Debug)]
+pub struct CopiedRecord {
+    /// Its log's number within the group.
+    pub log: LogId,
+    pub position: Position,
+    pub timestamp_ms: u64,
+    /// `None` if no client makes such a record.
+    pub content: Option<Record>,
+}
+
+/// One group's part of a backup that has succeeded.
+#[derive(Clone, Debug)]
+pub struct BackupPoint {
+    pub invoked: Time,
+    pub logs: Vec<LogStatus>,
+    /// The records that it adds to the points before.
+    pub records: Vec<CopiedRecord>,
+}
+
 /// The history of one group's clients.
 #[derive(Clone, Debug, Default)]
 pub struct History {
@@ -176,6 +197,8 @@ pub struct History {
     pub told_trims: Vec<(LogId, Position)>,
     /// What clients were told of the group's logs.
     pub listings: Vec<Listing>,
+    /// In the order in which they ended.
+    pub backups: Vec<BackupPoint>,
     /// Timestamps that the checker has not looked at yet.
     pub timestamps: Vec<ReadTimestamps>,
     /// Replies that the checker has not checked yet.

@@ -114,7 +114,7 @@ impl Focus {
         let of_hosts = [Kill, PowerCut, PowerCutAll, PowerCutAllBitRot, Pause, DiskStall, HostSlow];
         let aimed =
             [Succession, LeftBehind, AwayForLong, AwayForLong, SnapshotStruck, CrashInStart];
-        let all = of_network.into_iter().chain(of_hosts).chain(aimed);
+        let all = of_network.into_iter().chain(of_hosts).chain(aimed).chain([DamageSealed]);
         all.filter(|_| self == Focus::Members && rng.below(3) == 0)
             .fold(FaultSet::NONE, FaultSet::with)
     }

@@ -43,6 +43,8 @@ pub(crate) enum Stream {
     Settling = 4 << 40,
     /// Whether the members change, who founds the cluster, and what the operator asks for.
     Members = 9 << 40,
+    /// Whether and when `loggos recover` is tried on a copy of a disk.
+    Drill = 10 << 40,
     /// The first client's workload; the others follow.
     Client = 0x100,
     /// The first node's disk; the others follow.

@@ -179,7 +179,7 @@ fn peer_connects_under_back_pressure() {
 /// The checkpoint of a clean stop was not simulated, since no node was asked to stop.
 #[test]
 fn clean_stop_leaves_a_checkpoint() {
-    let coverage = scenario(0..6, |plan| {
+    let coverage = scenario(0..12, |plan| {
         plan.faults = FaultSet::NONE.with(Fault::StoppedCleanly);
         plan.environment = Environment::default();
         plan.strike_every = Duration::from_millis(50);

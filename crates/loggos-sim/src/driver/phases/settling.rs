@@ -136,6 +136,7 @@ impl Settling {
                 .try_for_each(|check| check(cluster))
             {
                 Ok(()) => {
+                    cluster.check_stored(&Vec::from_iter(0..cluster.plan().nodes))?;
                     cluster.hit(Check::RestReached);
                     let is_unaided = !restarts(cluster.plan());
                     cluster.count(Check::RestWithoutRestart, u64::from(is_unaided));

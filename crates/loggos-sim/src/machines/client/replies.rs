@@ -657,6 +657,7 @@ impl Reply {
             | Response::Done { .. }
             | Response::Founded { .. }
             | Response::Keys { .. }
+            | Response::StoredTokens { .. }
             | Response::Tokens { .. } => Reply::Other,
             Response::Failed { error, leader, detail, .. } => {
                 Reply::Failed(*error, *leader, *detail)

@@ -416,8 +416,12 @@ impl Cluster {
             coverage.add(Check::ScrubChecked, u64::from(progress.scrubbed > 0));
         }
         holdings::check(observed, group, &self.plan, coverage)?;
+        let served = observed.process_mut().expect("it runs").group_mut(group);
+        let keeps_less = served.observe_keep_from();
         let nodes = &self.nodes;
-        votes::check_witness(nodes, node, group, checker)?;
+        if keeps_less {
+            votes::check_witness(nodes, (node, group), &self.plan, checker, coverage)?;
+        }
         let clock = |id: NodeId| nodes[usize::from(id.0) - 1].clock_time(now);
         let is_unreliable = |id: NodeId| nodes[usize::from(id.0) - 1].clock().is_unreliable(now);
         if let Some(granted) = granted {
@@ -539,12 +543,15 @@ impl Cluster {
     /// # Errors
     /// The first violation.
     pub(crate) fn check_stored(&mut self, nodes: &[usize]) -> Result<(), Violation> {
-        let nodes = nodes.iter().map(|node| &self.nodes[*node]);
-        let sound = nodes.filter(|node| !node.disk_health().is_damaged());
-        for process in sound.filter_map(SimNode::process) {
-            for (group, checker) in process.groups().iter().zip(&self.checkers) {
-                if !group.node().identity().is_witness() {
-                    checker.check_stored(group.node(), &mut self.coverage)?;
+        for node in nodes.iter().map(|node| &self.nodes[*node]) {
+            let is_damaged = node.disk_health().is_damaged();
+            let groups = node.process().into_iter().flat_map(|process| process.groups());
+            for (replica, checker) in groups.map(|group| group.node()).zip(&self.checkers) {
+                // A damaged node may lack records, as long as it does not claim to have them.
+                let is_excused = is_damaged && !replica.kept_slots().holds_all_records();
+                if !replica.identity().is_witness() && !is_excused {
+                    checker.check_stored(replica, &mut self.coverage)?;
+                    self.coverage.add(Check::DamagedStoredChecked, is_damaged.into());
                 }
             }
         }

@@ -6,17 +6,18 @@
 //! - Before a node sends its first acceptance at a ballot, its promise file holds that ballot.
 //! - When a node regains its vote, its disk holds every chosen slot whose acceptance it had sent
 //!   and lost (`paxos/truncation.rs`).
-//! - A witness lets no slot go that a running voter has not applied.
+//! - A witness lets no slot go that a voter would lack after a power cut.
 
 use std::collections::BTreeMap;
 
-use loggos_base::{Ballot, Checksum, GroupId, Member, Slot};
+use loggos_base::{Ballot, Checksum, GroupId, Slot};
 use loggos_log::format::classify::{FileKind, promise_in};
 use loggos_log::inspect::inspect;
 
 use crate::checks::{Checker, Violation};
 use crate::machines::node::{SimNode, file_of_group};
-use crate::parts::coverage::{Branch, Coverage};
+use crate::parts::coverage::{Branch, Check, Coverage};
+use crate::plan::Plan;
 
 const NAME: &str = "votes";
 
@@ -102,30 +103,35 @@ fn check_holds(
 /// Checks a group of a running node, if it is a witness in the newest epoch.
 pub(super) fn check_witness(
     nodes: &[SimNode],
-    index: usize,
-    group: usize,
+    (index, group): (usize, usize),
+    plan: &Plan,
     checker: &Checker,
+    coverage: &mut Coverage,
 ) -> Result<(), Violation> {
-    let replica = |index: usize| Some(nodes[index].process()?.group(group).node());
+    let witness = nodes[index].process().expect("it runs").group(group).node();
     let newest = &checker.epochs().newest().configuration;
-    let witness = replica(index)
-        .filter(|of| of.identity().is_witness() && of.machine().epoch() == newest.epoch);
-    let Some(witness) =
-        witness.filter(|of| of.kept_slots().keep_from() > of.machine().first_needed_slot())
-    else {
+    let (needed, kept) = (witness.machine().first_needed_slot(), witness.kept_slots().keep_from());
+    if witness.machine().epoch() != newest.epoch || kept <= needed {
         return Ok(());
-    };
-    let lacks = |voter: &&Member| {
-        let voter = replica(usize::from(voter.node.0) - 1);
-        voter.is_some_and(|of| of.watermarks().applied.next() < witness.kept_slots().keep_from())
-    };
-    let Some(voter) = newest.members.iter().filter(|of| of.may_lead()).find(lacks) else {
-        return Ok(());
-    };
-    let text = format!(
-        "witness {} keeps slots from {} on",
-        nodes[index].id(),
-        witness.kept_slots().keep_from()
-    );
-    Err(Violation::new(NAME, format!("{text}, and node {} lacks earlier ones", voter.node)))
+    }
+    let voters = newest.members.iter().filter(|of| of.may_lead());
+    let voters = voters.map(|of| &nodes[usize::from(of.node.0) - 1]);
+    // Damage may have come after the voter's report.
+    for voter in voters.filter(|of| !of.disk_health().is_damaged() && of.wrong_disk().is_none()) {
+        let lacks = match voter.open_copy(plan, GroupId(group as u16)) {
+            Ok(restarted) => {
+                let from = needed.max(restarted.machine().first_needed_slot());
+                let missing = restarted.kept_slots().first_missing_from(from);
+                missing.unwrap_or(restarted.watermarks().applied.next())
+            }
+            Err(_) => needed,
+        };
+        if lacks < kept {
+            let text = format!("witness {} keeps slots from {kept} on", nodes[index].id());
+            let text = format!("{text}, and node {} would restart without {lacks}", voter.id());
+            return Err(Violation::new(NAME, text));
+        }
+        coverage.hit(Check::WitnessChecked);
+    }
+    Ok(())
 }

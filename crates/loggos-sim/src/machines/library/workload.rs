@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use super::ClientSetup;
 use crate::machines::client::checklist::{Checklist, Demand, POLL_WAIT_MS, log_of_checklist};
 use crate::machines::client::{EASE_PAUSE_MAX, fence_at};
-use crate::parts::history::{KeyCall, Kind, Outcome};
+use crate::parts::history::{BackupPoint, KeyCall, Kind, Outcome};
 use crate::parts::record::{Record, ValueId};
 use crate::parts::time::Time;
 
@@ -53,6 +53,7 @@ pub(super) enum Report {
     },
     /// A call of a key space has ended.
     Keys(Box<KeyCall>),
+    Backup(BackupPoint),
     /// Something that no correct library does.
     Complaint(String),
 }
@@ -175,6 +176,11 @@ impl Reports {
             wanted.list.done(Demand::Follow);
         }
         wanted.goal = None;
+    }
+
+    /// Whether a checklist has ever begun.
+    pub(super) fn has_checklist(&self) -> bool {
+        self.wanted().list.number() > 0
     }
 
     pub(super) fn missing(&self) -> Vec<Demand> {

@@ -236,6 +236,8 @@ pub(crate) struct GroupServer {
     sessions: SessionsStatus,
     /// What it reports of its disk, and whether it holds all its records.
     report: (Holdings, bool),
+    /// On a witness: the first slot that it kept when it was last observed.
+    keep_from: Option<Slot>,
 }
 
 impl GroupServer {
@@ -253,6 +255,7 @@ impl GroupServer {
             compared: Slot::NONE,
             sessions: SessionsStatus::default(),
             report: (node.kept_slots().holdings(), node.kept_slots().holds_all_records()),
+            keep_from: None,
             server,
         }
     }
@@ -314,6 +317,13 @@ impl GroupServer {
         let report =
             (self.node().kept_slots().holdings(), self.node().kept_slots().holds_all_records());
         std::mem::replace(&mut self.report, report) != report
+    }
+
+    /// Whether it is a witness whose first kept slot has changed since the last call.
+    pub(crate) fn observe_keep_from(&mut self) -> bool {
+        let node = self.node();
+        let keep_from = node.identity().is_witness().then(|| node.kept_slots().keep_from());
+        std::mem::replace(&mut self.keep_from, keep_from) != keep_from && keep_from.is_some()
     }
 
     /// The roles before and after a change since the last call.

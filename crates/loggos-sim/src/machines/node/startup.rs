@@ -74,7 +74,7 @@ pub(super) fn open(
 }
 
 /// Opens one group for a check, which looks at nothing but the result.
-pub(super) fn open_unaudited(
+pub(crate) fn open_unaudited(
     io: &mut SimIo,
     plan: &Plan,
     group: GroupId,
@@ -90,8 +90,8 @@ fn options(plan: &Plan, disk: DiskIdentity, group: GroupId, life: u64) -> NodeOp
     let stream = usize::from(id.0) + 100 * life as usize + 40_000_000 * usize::from(group.0);
     let seed = Stream::Node.seed(plan.seed, stream);
     let mut options = NodeOptions::of_disk(&disk, group, pool, seed);
-    let Config { id, members, .. } = options.paxos;
-    options.paxos = Config { id, members, ..plan.core.clone() };
+    let Config { id, members, abandonment, .. } = options.paxos;
+    options.paxos = Config { id, members, abandonment, ..plan.core.clone() };
     options.spreads_leaders = plan.groups > 1;
     let log = &plan.log;
     options.log.entry_bytes_max = log.entry_bytes_max;

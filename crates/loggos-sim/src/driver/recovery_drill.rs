@@ -1,0 +1,203 @@
+//! Runs `loggos recover` on a copy of one node's disk, as if all other members were lost for good.
+//!
+//! A recovery may lose acknowledged records, so it cannot take place in the world that the other
+//! checks watch. The drill starts the survivor in a world of its own, and the run goes on as
+//! before. It takes place at a drawn moment, and when a node first fetches old slots after a
+//! snapshot.
+//!
+//! Properties of the survivor:
+//!
+//! - It becomes the only member, and leads.
+//! - Its status names the records that were reported as missing before the recovery.
+//! - Once these are abandoned it holds every record, so members can be added again.
+//! - The kept positions can be read. Exactly the missing records are marked as lost, and the others
+//!   that it had applied have their content and their timestamp.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use loggos_base::rng::Rng;
+use loggos_base::{Abandonment, ClusterId, Founding, GroupId, Instant, LogId, Position};
+use loggos_log::DataDir;
+use loggos_node::node::{Gaps, Node, NodeFailure};
+use loggos_node::server::Server;
+use loggos_node::wire::status::ResourceStatus;
+
+use crate::checks::{Checker, Violation};
+use crate::machines::cluster::{Cluster, Phase};
+use crate::machines::lone_node::{LoneNode, ReadRecord};
+use crate::machines::node::{SimNode, open_unaudited};
+use crate::machines::sim_io::SimIo;
+use crate::parts::coverage::Check;
+use crate::parts::fault_class::Fault;
+use crate::parts::time::Time;
+use crate::plan::{Plan, Stream};
+
+const NAME: &str = "recover";
+const GROUP: GroupId = GroupId(0);
+/// The drill at a drawn moment takes place in one run of so many.
+const DRAWN_ONE_IN: u64 = 4;
+/// How long each step may take, without faults.
+const STEP_WITHIN: Duration = Duration::from_secs(60);
+/// Each log is read at so many positions at most, evenly spread.
+const READS_MAX: u64 = 12;
+
+/// When the drills of a run take place.
+pub(crate) struct RecoveryDrill {
+    drawn_at: Option<Time>,
+    has_met_gaps: bool,
+}
+
+impl RecoveryDrill {
+    pub(crate) fn new(plan: &Plan) -> RecoveryDrill {
+        let rng = &mut Stream::Drill.rng(plan.seed);
+        let at = Time::default() + rng.between(Duration::ZERO, plan.safety);
+        let drawn_at = (rng.below(DRAWN_ONE_IN) == 0).then_some(at);
+        RecoveryDrill { drawn_at, has_met_gaps: false }
+    }
+
+    /// Runs the drill on this node, which has just taken a turn, if it is time.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub(crate) fn after_turn(
+        &mut self,
+        cluster: &mut Cluster,
+        index: usize,
+    ) -> Result<(), Violation> {
+        let (node, now) = (cluster.node(index), cluster.now());
+        let Some(process) = node.process().filter(|_| cluster.phase() == Phase::Safety) else {
+            return Ok(());
+        };
+        let running = process.group(0).node();
+        let is_drawn = self.drawn_at.is_some_and(|at| at <= now);
+        let has_gaps = !self.has_met_gaps
+            && running.report().counters().snapshots.backfilled > 0
+            && running.kept_slots().missing_slots() > 0;
+        if !(is_drawn || has_gaps) || node.disk_health().is_damaged() || has_newer_leader(cluster) {
+            return Ok(());
+        }
+        self.drawn_at.take_if(|_| is_drawn);
+        self.has_met_gaps |= has_gaps;
+        let _span = tracing::info_span!("drill", node = node.id().0).entered();
+        let violation = |why| Violation::new(NAME, format!("node {} at {now}: {why}", node.id()));
+        let Some(mut survivor) = Survivor::recover(node, cluster.plan()).map_err(violation)? else {
+            return Ok(());
+        };
+        let had_gaps = !survivor.missing().is_empty();
+        survivor.check(&cluster.checkers()[0]).map_err(violation)?;
+        cluster.hit(Check::RecoveryDrilled);
+        cluster.count(Check::RecoveryHadGaps, had_gaps.into());
+        Ok(())
+    }
+}
+
+/// Whether a node may have accepted a command that it would stop at.
+fn has_newer_leader(cluster: &Cluster) -> bool {
+    cluster.plan().faults.has(Fault::NewerCommand)
+}
+
+/// The node after `loggos recover`, and what that command has reported.
+struct Survivor {
+    lone: LoneNode,
+    gaps: Gaps,
+    tails: BTreeMap<LogId, Position>,
+}
+
+impl Survivor {
+    /// Does what the command does, and starts the node. `None` where the command refuses.
+    fn recover(node: &SimNode, plan: &Plan) -> Result<Option<Survivor>, String> {
+        let mut io = node.copy_io();
+        let opened = open_unaudited(&mut io, plan, GROUP);
+        let mut stopped = match opened.and_then(|node| node.check().map(|()| node)) {
+            Err(NodeFailure::Removed { .. }) => return Ok(None),
+            opened => opened.map_err(|failure| format!("it does not open: {failure}"))?,
+        };
+        let identity = stopped.identity();
+        let abandoned = identity.member_ids().into_iter().filter(|id| *id != node.id());
+        let decision = Abandonment { abandoned: abandoned.collect(), survivors: vec![node.id()] };
+        let can_survive = identity.is_admitted() && !identity.is_witness();
+        let Some(founding) = identity.founding.clone() else { return Ok(None) };
+        if !can_survive || decision.abandoned.is_empty() {
+            return Ok(None);
+        }
+        let gaps = stopped.find_gaps(&mut io).map_err(|error| error.to_string())?;
+        let logs = stopped.machine().logs().by_name_after("");
+        let tails = logs.map(|(id, log)| (id, log.tail)).collect();
+        let founding = Founding { cluster: ClusterId(!founding.cluster.0), ..founding };
+        DataDir::write_founding(&mut io, &founding, &decision)
+            .map_err(|error| error.to_string())?;
+
+        io.disk.kill(&mut Rng::new(plan.seed));
+        let mut io = SimIo::new(io.disk, io.port, Instant(1));
+        let started = open_unaudited(&mut io, plan, GROUP);
+        let started = started.map_err(|failure| format!("it does not start: {failure}"))?;
+        let pool = started.options().pool.clone();
+        let server = Server::new(started, pool, Instant(1), ResourceStatus::default);
+        Ok(Some(Survivor { lone: LoneNode::new(server, io), gaps, tails }))
+    }
+
+    /// The reported records that are still kept.
+    fn missing(&self) -> Vec<(LogId, Range<u64>)> {
+        self.gaps.kept(self.lone.node().machine().logs()).collect()
+    }
+
+    fn wait_until(&mut self, what: &str, is_reached: fn(&Node) -> bool) -> Result<(), String> {
+        let is_reached = self.lone.run_until(STEP_WITHIN, |lone| is_reached(lone.node()));
+        is_reached.then_some(()).ok_or_else(|| format!("it does not {what}"))
+    }
+
+    fn check(&mut self, checker: &Checker) -> Result<(), String> {
+        self.wait_until("lead alone", |node| {
+            node.leads() && node.identity().member_ids().len() == 1
+        })?;
+        let status = self.lone.node().report().status(self.lone.now()).damage;
+        let named = status.lost.iter().map(|lost| lost.first..lost.last + 1);
+        let missing = self.missing();
+        let reported = missing.iter().map(|(_, gap)| gap.clone()).take(status.lost.len().max(1));
+        if !named.eq(reported) {
+            return Err(format!("{missing:?} were missing, and its status has {:?}", status.lost));
+        }
+        if let Some(lost) = status.lost.first() {
+            let abandoned = self.lone.ask(|client| client.abandon((), lost.slot));
+            abandoned.map_err(|code| format!("it refuses to abandon {lost:?}: {code:?}"))?;
+        }
+        self.wait_until("hold all records", |node| node.kept_slots().holds_all_records())?;
+        for (log, tail) in self.tails.clone() {
+            let edges = missing.iter().filter(|(of, _)| *of == log);
+            let edges = edges.flat_map(|(_, gap)| [gap.start.saturating_sub(1), gap.end - 1]);
+            let spread = (0..tail.0).step_by(tail.0.div_ceil(READS_MAX).max(1) as usize);
+            for from in spread.chain(edges.take(READS_MAX as usize)) {
+                self.check_read(checker, log, Position(from))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_read(&mut self, checker: &Checker, log: LogId, from: Position) -> Result<(), String> {
+        let read = self.lone.read(log, from);
+        let first = self.lone.node().machine().logs().first(log);
+        if first.is_none_or(|first| from < first) {
+            return Ok(());
+        }
+        let read = read.ok().filter(|records| !records.is_empty());
+        let read = read.ok_or_else(|| format!("record {from} of log {log} cannot be read"))?;
+        let missing = self.missing();
+        for (position, found) in (from.0..self.tails[&log].0).zip(read) {
+            let is_lost = missing.iter().any(|(of, gap)| *of == log && gap.contains(&position));
+            let chosen = checker.record(log, Position(position));
+            let is_right = match found {
+                ReadRecord { is_lost: true, .. } => is_lost,
+                ReadRecord { content, timestamp_ms, .. } => {
+                    !is_lost && content.map(|content| (content, timestamp_ms)) == chosen
+                }
+            };
+            if !is_right {
+                let text = format!("record {position} of log {log} is {found:?}");
+                return Err(format!("{text}; chosen: {chosen:?}, reported as missing: {is_lost}"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,63 @@
+//! The task of a library client that takes one backup after the other, with the code of `loggos
+//! backup`. What it has copied of its own group is checked at the end (`checks/backups.rs`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_base::rng::Rng;
+use loggos_base::{LogId, Position};
+use loggos_client::copy::{Copied, CopyError, LogCopier, Run};
+use loggos_client::{Client, LogStatus};
+use loggos_protocol::Records;
+use tokio::time::sleep;
+
+use super::ClientSetup;
+use super::workload::{Report, Reports};
+use crate::parts::history::{BackupPoint, CopiedRecord};
+use crate::parts::record::Record;
+
+const ATTEMPTS: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The pause after a run, in which trims can overtake the copy.
+const THROTTLE_MAX: Duration = Duration::from_millis(3);
+
+/// Takes points until the checklists begin.
+pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports>) {
+    let rng = &mut Rng::new(setup.seed ^ 1 << 50);
+    let mut before: Vec<LogStatus> = Vec::new();
+    loop {
+        sleep(rng.between(Duration::ZERO, PAUSE_MAX)).await;
+        let (invoked, mut records) = (setup.now(), Vec::new());
+        let mut copier = LogCopier::new(&client, &before, ATTEMPTS);
+        loop {
+            if reports.has_checklist() {
+                return;
+            }
+            match copier.step().await {
+                Ok(Copied::Run(group, run)) => {
+                    records.extend(records_of(&run).filter(|_| group == setup.group));
+                    sleep(rng.between(Duration::ZERO, THROTTLE_MAX)).await;
+                }
+                Ok(Copied::Point(logs)) => {
+                    let own = logs.iter().filter(|log| LogId(log.log).group() == setup.group);
+                    let point = BackupPoint { invoked, logs: own.cloned().collect(), records };
+                    reports.push(Report::Backup(point));
+                    break before = logs;
+                }
+                Err(error @ CopyError::MissingRecord(..)) => {
+                    return reports.push(Report::Complaint(format!("a backup fails: {error}")));
+                }
+                Err(CopyError::Overtaken(_) | CopyError::Client(_)) => break,
+            }
+        }
+    }
+}
+
+fn records_of(run: &Run) -> impl Iterator<Item = CopiedRecord> + '_ {
+    (run.first..).zip(Records::new(&run.block)).map(|(position, record)| CopiedRecord {
+        log: LogId(run.log).within_group(),
+        position: Position(position),
+        timestamp_ms: run.timestamp_ms,
+        content: record.ok().and_then(|record| Record::read(&record.parts().ok()?)),
+    })
+}
