@@ -4,6 +4,7 @@ mod deprecated_client;
 mod examples;
 mod http;
 mod keys;
+mod limits;
 mod parameters;
 mod public_paths;
 mod s2;

@@ -1,5 +1,6 @@
 //! Clusters whose processes, disks or networks fail.
 
+mod clocks;
 mod crashes;
 mod forged;
 mod full_disks;

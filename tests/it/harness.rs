@@ -438,6 +438,15 @@ impl Cluster {
         wait_for("a leader", || self.leader())
     }
 
+    /// Runs a command, whose words are separated by spaces, against the cluster. Returns its
+    /// standard output, or its standard error if it fails.
+    pub(crate) fn command(&self, line: &str) -> Result<String, String> {
+        let targets = self.targets();
+        let output = run(&Vec::from_iter(line.split(' ').chain(["--target", &targets])));
+        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    }
+
     pub(crate) fn client(&self) -> Client {
         Client::connect(self.addresses(), secure::options()).expect("the cluster answers")
     }

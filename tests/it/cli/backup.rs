@@ -263,6 +263,35 @@ fn backup_and_restore_name_the_state_that_is_left_out() {
     assert_eq!(command(&target, &["kv", "get", "a", "--space", "config"]).stdout, b"1\n");
 }
 
+#[test]
+fn access_tokens_open_the_restored_cluster_unless_they_are_left_out() {
+    let dir = scratch_dir();
+    secure::choose(Some(&Keys::make(dir.path().join("keys"), "test", 1)));
+    let source = Cluster::start(1);
+    let set = folder(&source);
+    let secret =
+        source.command("token create reader --allow read --log default").expect("root may");
+    append(&source, 0..1);
+    let said = messages(&command(&source, &["backup", "--to", &set]), 0);
+    assert!(!said.contains("access tokens ("), "{said}");
+    let stored = std::fs::read_to_string(format!("{set}/point-000001")).expect("it is there");
+    assert!(!stored.contains(secret.trim()), "the set has only a hash of the secret");
+
+    for (flags, is_open) in [(&[][..], true), (&["--without-tokens"], false)] {
+        let target = Cluster::start(1);
+        assert_eq!(restore(&target, &set, flags), Some(0));
+        assert!(contents(&target)["default"] == contents(&source)["default"]);
+        let is_permitted = |args: &[&str]| {
+            let mut command = loggos();
+            command.env_remove("LOGGOS_TOKEN_FILE").env("LOGGOS_TOKEN", secret.trim());
+            command.args(args).args(["--target", &target.targets()]);
+            command.output().expect("it starts").status.success()
+        };
+        assert_eq!(is_permitted(&["tail"]), is_open);
+        assert!(!is_permitted(&["trim", "--before", "1"]));
+    }
+}
+
 /// The cluster requires tokens, so an audit record could spoil the restored timestamps.
 #[test]
 fn old_set_of_100_000_logs_is_restored_with_its_timestamps() {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use loggos_client::blocking::Client;
-use loggos_client::{ClientOptions, ReadLevel};
+use loggos_client::{ClientOptions, LOST_HEADER, LogId, Position, ReadLevel};
 use serde_json::Value;
 
 use crate::harness;
-use crate::harness::segments::{append, check_records};
+use crate::harness::segments::{append, check_records, read_own};
 use crate::harness::{Cluster, free_ports, run, wait_for};
 
 /// The report, or the message of a refusal.
@@ -95,4 +95,48 @@ fn recovered_cluster_refuses_its_former_life_and_grows_again() {
     }
     append(&cluster, 4..5);
     check_records(&cluster, new, 0..4);
+}
+
+#[test]
+fn survivor_names_the_records_that_it_had_not_fetched_and_grows_again() {
+    const KEPT: std::ops::Range<u64> = 30..90;
+    let mut cluster = Cluster::formatted_with(3, &["--segment-bytes", "4194304"]);
+    (1..3).for_each(|index| cluster.start_node_with(index, &["--held-bytes", "0"]));
+    append(&cluster, 0..KEPT.end);
+    cluster.client().trim(Position(KEPT.start), None).expect("it leads");
+    wait_for("the others have dropped their first slots", || {
+        (1..3)
+            .all(|index| cluster.nodes[index].status().is_some_and(|of| of.trimmed > 0))
+            .then_some(())
+    });
+    cluster.start_node(0);
+    wait_for("it fetches the old records", || {
+        cluster.nodes[0].log().contains("a snapshot is installed").then_some(())
+    });
+    (0..3).for_each(|index| cluster.kill_node(index));
+
+    let report = recover(&cluster, 0, "--abandon-members 2,3").expect("it fits");
+    let position = |range: &Value, name| range[name].as_u64().expect("a position");
+    let lost = report["lost"].as_array().expect("a list").iter();
+    let lost = Vec::from_iter(lost.flat_map(|of| position(of, "first")..=position(of, "last")));
+    assert!(!lost.is_empty() && lost.iter().all(|at| KEPT.contains(at)), "{report}");
+    cluster.start_node(0);
+    append(&cluster, KEPT.end..KEPT.end + 1);
+    let slot = cluster.nodes[0].status().expect("it leads").damage.lost[0].slot;
+    let status = cluster.command("status").unwrap_or_else(|why| why);
+    assert!(status.contains(&format!("log abandon --group 0 --slots {slot}")), "{status}");
+    cluster.command(&format!("log abandon --slots {slot}")).expect("the slot is lost");
+
+    let new = cluster.format_newcomer(format!("127.0.0.1:{}", free_ports(1)[0]));
+    cluster.start_node_with(new, &["--join-as", "voter"]);
+    wait_for("it has joined", || cluster.nodes[new].log().contains("is a member").then_some(()));
+    for position in KEPT {
+        if lost.contains(&position) {
+            let read = read_own(&cluster, new, LogId(0), position).expect("it has a mark");
+            let mark = read.iter().next().expect("at least one record");
+            assert!(mark.headers.get(LOST_HEADER).is_some(), "{position}");
+        } else {
+            check_records(&cluster, new, position..position + 1);
+        }
+    }
 }

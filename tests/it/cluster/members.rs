@@ -133,6 +133,30 @@ fn lone_node_moves_to_another_host_and_address() {
 }
 
 #[test]
+fn all_members_move_at_once() {
+    let mut cluster = started(3, &["--groups", "2"]);
+    append(&cluster, 0..3);
+    (0..3).for_each(|index| cluster.kill_node(index));
+    cluster.nodes.iter_mut().for_each(|node| node.address = free_address());
+    let list = cluster.nodes.iter().map(|node| format!("{}={}", node.id, node.address));
+    let list = Vec::from_iter(list).join(",");
+    (0..3).for_each(|index| cluster.start_node_with(index, &["--addresses", &list]));
+    append(&cluster, 3..4);
+    wait_for("every group of every node has recorded the addresses", || {
+        let count = |node: &NodeProcess| node.log().matches("addresses are recorded").count();
+        cluster.nodes.iter().all(|node| count(node) == 2).then_some(())
+    });
+
+    cluster.nodes.iter().for_each(NodeProcess::terminate);
+    cluster.nodes.iter_mut().for_each(|node| assert!(node.wait().success()));
+    (0..3).for_each(|index| cluster.start_node(index));
+    append(&cluster, 4..5);
+    cluster.wait_until_equal();
+    check_records(&cluster, 0, 0..5);
+    wait_for("the other group has a leader too", || cluster.nodes[0].status_of_group(1)?.leader);
+}
+
+#[test]
 fn witness_keeps_only_what_a_voter_lacks() {
     let mut cluster = started(2, &SMALL_SEGMENTS);
     let add = format!("member add {} --witness", newcomer(&mut cluster));

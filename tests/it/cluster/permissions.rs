@@ -549,6 +549,8 @@ fn requests_that_administer_the_cluster() {
         row(ADMIN, &[], |by, name| by.native(by.client.audit("somebody", "trim", name))),
         row(ADMIN, &[], |by, _| by.native(by.client.transfer_leadership(NodeId(1)))),
         row(ADMIN, &[], |by, _| by.native(by.client.abandon(1))),
+        row(ADMIN, &[], |by, _| by.native(by.client.confirm_clock())),
+        row(ADMIN, &[], |by, _| by.native(by.client.export_tokens())),
         row(ADMIN, &[], |by, _| by.native(by.client.restore(Bytes::from_static(b"no batch")))),
         row(ADMIN, &[], |by, _| by.native(by.log("loggos/audit/0").trim(Position(0), None))),
         row(ADMIN, &[], |by, _| {
