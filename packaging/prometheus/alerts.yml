@@ -34,6 +34,22 @@ groups:
           summary: "Node {{ $labels.node }} has {{ $value | humanizePercentage }} of its disk left"
           description: Trim logs or set a retention, or make the disk larger.
 
+      - alert: LoggosClocksJumped
+        expr: (loggos_clock_jump_seconds > 0 or loggos_time_ahead_seconds > 0) and on (node, group) loggos_role{role="leader"}
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clocks and the time of group {{ $labels.group }} are {{ $value | humanizeDuration }} apart"
+          description: Correct the clocks before retention follows them, or run `loggos cluster confirm-clock`.
+
+      - alert: LoggosLimitNear
+        expr: max by (group, limit, key_space) (loggos_limit_used / loggos_limit_max) >= 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Group {{ $labels.group }} uses {{ $value | humanizePercentage }} of the limit {{ $labels.limit }}"
+          description: See "Limits" in docs/operations.md.
+
       - alert: LoggosDamageUnrepaired
         expr: loggos_unrepaired_slots > 0
         for: 10m

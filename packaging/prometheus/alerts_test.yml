@@ -16,7 +16,13 @@ tests:
       - { series: 'loggos_space_held_bytes{node="1"}', values: 1073741824x400 }
       - { series: 'loggos_stage_seconds_total{node="1",stage="quorum"}', values: 0+2x400 }
       - { series: 'loggos_stage_passes_total{node="1",stage="quorum"}', values: 0+10x400 }
+      - { series: 'loggos_clock_jump_seconds{node="1",group="0"}', values: 86400x400 }
+      - { series: 'loggos_limit_used{node="1",group="0",limit="logs"}', values: 80x400 }
+      - { series: 'loggos_limit_max{node="1",group="0",limit="logs"}', values: 100x400 }
       # These are sound.
+      - { series: 'loggos_time_ahead_seconds{node="1",group="0"}', values: 0x400 }
+      - { series: 'loggos_limit_used{node="1",group="0",limit="sessions"}', values: 79x400 }
+      - { series: 'loggos_limit_max{node="1",group="0",limit="sessions"}', values: 100x400 }
       - { series: 'loggos_leader{node="1",group="1"}', values: 1x400 }
       - { series: 'loggos_peer_lag_slots{node="1",group="0",peer="3"}', values: 5x400 }
       - { series: 'loggos_disk_bytes{node="2"}', values: 100x400 }
@@ -24,4 +30,4 @@ tests:
     promql_expr_test:
       - expr: count(count by (alertname) (ALERTS{alertstate="firing"}) == 1)
         eval_time: 390m
-        exp_samples: [{ value: 10 }]
+        exp_samples: [{ value: 12 }]
