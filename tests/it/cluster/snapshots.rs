@@ -1,10 +1,13 @@
 //! A member that was away until the others had dropped what it has missed: it gets a snapshot, with
 //! real processes, and is a full member again.
 
-use loggos_client::Position;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use crate::harness::segments::{append, check_records, segments};
-use crate::harness::{Cluster, format_node_with, run, wait_for};
+use loggos_client::{LogId, Position, ReadLevel};
+
+use crate::harness::segments::{append, check_records, read_own, segments};
+use crate::harness::{Cluster, format_node_with, free_ports, run, wait_for};
 
 const SEGMENT_BYTES: &str = "4194304";
 const HELD_SEGMENTS: usize = 2;
@@ -67,4 +70,52 @@ fn member_that_was_away_for_long_gets_a_snapshot() {
     });
     let wiped = wait_for("it answers", || cluster.nodes[away].status());
     assert_eq!((wiped.applied, wiped.snapshot), (0, None));
+}
+
+/// A slot with records of thousands of logs has a large layout: about 20 bytes for each record.
+#[test]
+fn checkpoints_of_a_newcomer_do_not_grow_with_the_slots_that_it_fetches() {
+    const RECORDS_MIN: u64 = 2_000_000;
+    /// The table of layouts, the state, and the index of the open segments.
+    const CHECKPOINT_BYTES_MAX: u64 = 24 << 20;
+    let mut cluster = Cluster::formatted_with(1, &["--segment-bytes", SEGMENT_BYTES]);
+    cluster.start_node(0);
+    append(&cluster, 0..20);
+    let client = cluster.client();
+    client.trim(Position(20), None).expect("it leads");
+    wait_for("the first slots are gone", || (cluster.nodes[0].status()?.trimmed > 0).then_some(()));
+    let logs = || client.list_logs(ReadLevel::ReadIndex).expect("it leads");
+    while logs().iter().map(|log| log.tail).sum::<u64>() < RECORDS_MIN {
+        let load = "bench --logs 4000 --record-bytes 32 --inflight 4096 --duration 2 --warmup 0";
+        cluster.command(load).expect("it leads");
+    }
+
+    let new = cluster.format_newcomer(format!("127.0.0.1:{}", free_ports(1)[0]));
+    cluster.start_node(new);
+    wait_for("the newcomer answers", || cluster.nodes[new].status());
+    let (folder, is_added) = (cluster.nodes[new].data.join("group-0000"), AtomicBool::new(false));
+    let (added, largest) = std::thread::scope(|scope| {
+        let watcher = scope.spawn(|| {
+            let mut largest = 0;
+            while !is_added.load(Ordering::Relaxed) {
+                let size = folder.join("checkpoint-0").metadata().map_or(0, |file| file.len());
+                largest = largest.max(size);
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            largest
+        });
+        let added =
+            cluster.command(&format!("member add 2={} --wait 100", cluster.nodes[new].address));
+        is_added.store(true, Ordering::Relaxed);
+        (added, watcher.join().expect("it only looks"))
+    });
+    added.expect("it catches up");
+    assert!((1..=CHECKPOINT_BYTES_MAX).contains(&largest), "{largest}");
+
+    cluster.kill_node(new);
+    cluster.start_node(new);
+    cluster.wait_until_equal();
+    for log in logs().iter().filter(|log| log.first < log.tail).step_by(500) {
+        assert!(!read_own(&cluster, new, LogId(log.log), 0).expect("it has all").is_empty());
+    }
 }
