@@ -72,12 +72,12 @@ fn member_that_was_away_for_long_gets_a_snapshot() {
     assert_eq!((wiped.applied, wiped.snapshot), (0, None));
 }
 
-/// A slot with records of thousands of logs has a large layout: about 20 bytes for each record.
+/// A slot with records of thousands of logs has a large layout: about 12 bytes for each record.
 #[test]
 fn checkpoints_of_a_newcomer_do_not_grow_with_the_slots_that_it_fetches() {
-    const RECORDS_MIN: u64 = 2_000_000;
+    const RECORDS_MIN: u64 = 2_400_000;
     /// The table of layouts, the state, and the index of the open segments.
-    const CHECKPOINT_BYTES_MAX: u64 = 24 << 20;
+    const CHECKPOINT_BYTES_MAX: u64 = 21 << 20;
     let mut cluster = Cluster::formatted_with(1, &["--segment-bytes", SEGMENT_BYTES]);
     cluster.start_node(0);
     append(&cluster, 0..20);
