@@ -168,8 +168,9 @@ impl<V: Value> Candidacy<V> {
 
     /// A candidate that lacks more than what is in flight when a leader dies leaves the first
     /// campaign to others, once: whoever leads must learn the chosen prefix first, and the cluster
-    /// would wait for it. One that needs a snapshot leaves every campaign to those who have just
-    /// granted it theirs.
+    /// would wait for it. One that needs a snapshot leaves every campaign to the voters that know
+    /// more. If only members without a vote do, their damaged logs may never complete a snapshot,
+    /// while a campaign finds the missing slots among what the voters have accepted.
     fn campaign_or_defer(
         &mut self,
         ballot: Ballot,
@@ -179,7 +180,12 @@ impl<V: Value> Candidacy<V> {
         let view = &replica.view;
         let known = view.peer_indices().map(|peer| view.peer(peer).chosen()).max();
         let is_far = known.is_some_and(|known| is_far_behind(replica.chosen(), known, view));
-        if replica.snapshot_source().is_some() || is_far && replica.election.defer() {
+        let is_voter_ahead = view
+            .peer_indices()
+            .map(|peer| view.peer(peer))
+            .any(|peer| peer.is_connected() && peer.has_vote() && peer.chosen() > replica.chosen());
+        let awaits_snapshot = replica.snapshot_source().is_some() && is_voter_ahead;
+        if awaits_snapshot || is_far && replica.election.defer() {
             return Outcome::Deferred;
         }
         *self = Candidacy::preparing(ballot, Release::NONE, replica);

@@ -197,3 +197,10 @@ fn clean_stop_leaves_a_checkpoint() {
 fn pushes_stay_within_credit() {
     expect_clean(710_005);
 }
+
+/// Only a member without a vote knew the last slots as chosen, and had lost them. The two voters
+/// waited for its snapshot for ever, although one of them had accepted those slots.
+#[test]
+fn voters_do_not_wait_for_the_snapshot_of_a_damaged_member() {
+    expect_clean(1_000_145);
+}
