@@ -11,9 +11,10 @@
 //! Where the chain ends (`scan.rs` classifies that) the log may have to be truncated:
 //!
 //! - A torn tail was never acknowledged: the node keeps its vote.
-//! - Damage above the checkpoints, in segments that are not sealed, of a node that has peers: the
-//!   truncated entries may have been acknowledged. The node starts without a vote until it has
-//!   recovered them (`truncation.rs`).
+//! - Damage above the checkpoints, of a node that has peers: the truncated entries may have been
+//!   acknowledged. The node starts without a vote until it has recovered them (`truncation.rs`).
+//!   Sealed segments behind the damage are truncated too. A member that catches up seals its
+//!   segments out of order, so that is an ordinary place for damage.
 //! - Any other damage is refused ([`LogError::Corrupt`]): below a checkpoint, of the promise file,
 //!   and all damage of a cluster of one.
 //!
@@ -414,7 +415,7 @@ impl<S: Storage> Recovery<'_, S> {
                 Some(segment_end) => segment_end,
                 None => {
                     reader.read_ahead = READ_AHEAD_BYTES;
-                    self.scan_or_take(&mut reader, &location)?
+                    self.scan_segment(&mut reader, &location)?
                 }
             };
             if self.found.last().is_some_and(|found| found.footer.is_some()) {
@@ -480,8 +481,21 @@ impl<S: Storage> Recovery<'_, S> {
                 }
                 Some(error.to_string())
             }
+            // The entries that are missing were durable.
+            FoundFooter::Valid(trailer, _) if trailer.count as usize > entries.len() => {
+                if !self.options.has_peers {
+                    let why = format!("{}; the index footer proves that it was durable", end.why);
+                    let damage = Damage::new(&reader.name, end.offset, end.slot, why);
+                    return Err(LogError::Corrupt(damage));
+                }
+                if let Some(end) = self.take_despite_damage(reader, location, start)? {
+                    return Ok(end);
+                }
+                end.kind = EndKind::Damaged;
+                None
+            }
             FoundFooter::Valid(trailer, rows) => {
-                if self.is_footer_of(&trailer, &rows, &entries, &start, &end, reader)? {
+                if self.is_footer_of(&trailer, &rows, &entries, &start, reader) {
                     // The chain ends where the footer begins: nothing is torn.
                     end.kind = EndKind::Empty;
                     self.add_by_footer(location, &trailer, &rows, false, start);
@@ -510,32 +524,22 @@ impl<S: Storage> Recovery<'_, S> {
 
     /// Whether a footer with these `rows` lists the `entries` of its segment, which were scanned
     /// from `start` on.
-    ///
-    /// # Errors
-    /// It lists more: then the missing ones were durable.
     fn is_footer_of(
         &self,
         trailer: &Trailer,
         rows: &[IndexEntry],
         entries: &[FoundEntry],
         start: &Chain,
-        end: &ChainEnd,
         reader: &SegmentReader,
-    ) -> Result<bool, LogError> {
-        let count = entries.len() as u64;
-        if u64::from(trailer.count) > count {
-            let ChainEnd { offset, slot, why, .. } = end;
-            let why = format!("{why}; the index footer proves that it was durable");
-            return Err(LogError::Corrupt(Damage::new(&reader.name, *offset, *slot, why)));
-        }
+    ) -> bool {
         let chosen_max = entries.iter().map(|entry| entry.chosen).max().unwrap_or_default();
         let found = entries.iter().map(|entry| (entry.slot, entry.ballot, entry.value_size));
-        Ok(u64::from(trailer.count) == count
+        trailer.count as usize == entries.len()
             && trailer.first_sequence == start.sequence
             && trailer.last == self.chain.previous
             && (trailer.chosen_max == Slot::NONE || trailer.chosen_max == chosen_max)
             && footer::tail_of(trailer, rows, reader.length).is_ok()
-            && footer::lists(rows, found))
+            && footer::lists(rows, found)
     }
 
     // ---- the end of the chain ---------------------------------------------------------------
@@ -551,7 +555,7 @@ impl<S: Storage> Recovery<'_, S> {
         let covering = checkpoints.proof_of(missing, &self.found);
         let is_covered = covering.is_some();
         let mut proof = self.flag_proof_of(missing).or(covering);
-        let (mut ranges, mut is_sealed) = (Vec::new(), false);
+        let mut ranges = Vec::new();
         let first = self.start.segment;
         let last = self.found.last().map_or(first - 1, |found| found.number);
         for behind in last.max(first)..=self.last_segment() {
@@ -571,7 +575,6 @@ impl<S: Storage> Recovery<'_, S> {
             }
             let from = scanned.map_or(0, |found| found.tail);
             let found = scan_behind(&mut reader, self.storage, &location, from, missing)?;
-            is_sealed |= found.sealed;
             proof = proof.or(found.proof);
             ranges
                 .extend(found.ranges.into_iter().map(|(offset, length)| (behind, offset, length)));
@@ -590,7 +593,7 @@ impl<S: Storage> Recovery<'_, S> {
             }
         };
         let damage = Damage::new(&self.name(*number), end.offset, end.slot, why);
-        if is_covered || is_sealed || !self.options.has_peers {
+        if is_covered || !self.options.has_peers {
             return Err(LogError::Corrupt(damage));
         }
         let (kind, what) = (TruncationKind::Damaged, damage.to_string());

@@ -364,8 +364,6 @@ fn find_footer<S: Storage>(
 pub(crate) struct Leftovers {
     /// The first proof that the missing entry was durable.
     pub proof: Option<String>,
-    /// The segment has an intact index footer.
-    pub sealed: bool,
     /// The blocks that are not zero or cannot be read: offset and length of each contiguous range.
     pub ranges: Vec<(u64, u64)>,
 }
@@ -497,7 +495,6 @@ pub(crate) fn scan_behind<S: Storage>(
     if let FoundFooter::Valid(trailer, _) = footer
         && trailer.first_sequence + u64::from(trailer.count) > missing
     {
-        found.sealed = true;
         found.proof.get_or_insert_with(|| format!("the index footer of {}", reader.name));
     }
     Ok(found)

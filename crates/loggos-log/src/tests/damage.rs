@@ -419,22 +419,78 @@ fn unreadable_tail_costs_the_vote() {
     }
 }
 
+/// Whichever segments are sealed, and wherever the log ends, one flipped bit does not keep a node
+/// with peers from starting. If it loses entries, it loses its vote too.
 #[test]
-fn damage_below_the_tail_is_refused_or_repaired() {
-    for region in [Region::Header, Region::Payload] {
-        for seed in 0..10 {
-            let mut fixture = filled(seed);
-            fixture.options.has_peers = true;
-            let flipped = fixture.disk.flip_bit(region, &mut Rng::new(seed)).unwrap();
-            match fixture.recover_quietly() {
-                Err(LogError::Corrupt(_)) => {}
-                // Above the checkpoints, in a segment that is not sealed.
-                Ok(found) if found.truncation.is_some() => {}
-                // The scrub finds it, and it is repaired.
-                Ok(found) => assert!(found.entries >= 12, "{flipped:?}"),
-                Err(error) => panic!("{flipped:?}: {error}"),
+fn no_single_flip_prevents_a_start() {
+    let (mut cut, mut whole) = (0, 0);
+    for (seed, shape) in (0..).zip([Shape::InOrder, Shape::FirstUnsealed, Shape::EndsSealed]) {
+        for checkpoint_bytes_min in [None, options().checkpoint_bytes_min] {
+            let options = LogOptions { has_peers: true, checkpoint_bytes_min, ..options() };
+            if checkpoint_bytes_min.is_some() && shape == Shape::EndsSealed {
+                // The checkpoints would prove that the second segment was begun.
+                continue;
+            }
+            let intact = || shape.log(seed, options.clone());
+            let entries = intact().recover_quietly().unwrap().entries;
+            let file = Fixture::segment(1);
+            let headers = entries_in(&intact(), &file);
+            let values = headers.iter().map(|at| at + ENTRY_HEADER_SIZE as u64);
+            for at in [0, 1200].into_iter().chain(headers.iter().map(|at| at + 20)).chain(values) {
+                let place = format!("{shape:?}, checkpoints {checkpoint_bytes_min:?}, at {at}");
+                let mut fixture = intact();
+                fixture.disk.flip_at(&file, at, 1);
+                let found = fixture.recover_quietly().unwrap_or_else(|e| panic!("{place}: {e}"));
+                let kind = found.truncation.map(|cut| cut.kind);
+                let expected = (found.entries < entries).then_some(TruncationKind::Damaged);
+                assert_eq!(kind, expected, "{place}");
+                *if kind.is_some() { &mut cut } else { &mut whole } += 1;
+                fixture.power_loss(&mut Rng::new(at));
+                let again = fixture.recover_quietly().unwrap_or_else(|e| panic!("{place}: {e}"));
+                assert_eq!((again.entries, again.torn_bytes), (found.entries, 0), "{place}");
             }
         }
+    }
+    assert!(cut > 10 && whole > 10, "{cut} cut, {whole} whole");
+}
+
+/// Which segments of a log are sealed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Shape {
+    InOrder,
+    /// A later one is sealed before the first, as when a member catches up.
+    FirstUnsealed,
+    /// The first one is sealed, and the second was never begun.
+    EndsSealed,
+}
+
+impl Shape {
+    fn log(self, seed: u64, options: LogOptions) -> Fixture {
+        let mut fixture = Fixture::new(seed, options);
+        for size in [100, 9000, 3000, 11_700, 15_800, 7000, 15_800, 15_000, 15_800, 15_800, 300] {
+            fixture.play(&[Append(size), Drain, Apply(1), Idle(5)], u32::MAX);
+        }
+        fixture.idle(Duration::from_millis(200), u32::MAX);
+        let stats = fixture.log().stats();
+        assert!(stats.indexed_segments >= 2, "{stats:?}");
+        fixture.kill(&mut Rng::new(seed));
+        fixture.disk.set_check_overwrites(false);
+        let zeros = vec![0; fixture.options.segment_bytes as usize];
+        match self {
+            Shape::InOrder => {}
+            Shape::FirstUnsealed => {
+                let footer = zeros.len() - BLOCK_SIZE;
+                put_block(&mut fixture, &Fixture::segment(1), footer as u64, &zeros[footer..]);
+            }
+            Shape::EndsSealed => {
+                for name in fixture.disk.file_names() {
+                    if name.ends_with(".log") && name != Fixture::segment(1) {
+                        fixture.replace(&name, &zeros);
+                    }
+                }
+            }
+        }
+        fixture
     }
 }
 

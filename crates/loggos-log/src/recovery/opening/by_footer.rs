@@ -80,23 +80,20 @@ impl<S: Storage> Recovery<'_, S> {
         EntryHeader::decode(block).ok().map(|(_, checksum)| checksum)
     }
 
-    /// Scans a segment entry by entry. If some are damaged that its footer lists, and the node has
-    /// peers, it is taken over by the footer all the same: the scrub finds the damage again, and
-    /// the peers have the entries.
-    pub(super) fn scan_or_take(
+    /// Takes over a segment in which a scan from `start` on has met damage, if its footer is
+    /// confirmed. The scrub finds the damage again, and the peers have the entries.
+    pub(super) fn take_despite_damage(
         &mut self,
         reader: &mut SegmentReader,
         location: &BlockLocation,
-    ) -> Result<ChainEnd, LogError> {
-        let chain = self.chain;
-        let result = self.scan_segment(reader, location);
-        if self.options.has_peers && matches!(result, Err(LogError::Corrupt(_))) {
-            self.chain = chain;
-            if let Some(end) = self.take_linked(reader, location, true)? {
-                return Ok(end);
-            }
+        start: Chain,
+    ) -> Result<Option<ChainEnd>, LogError> {
+        let scanned = std::mem::replace(&mut self.chain, start);
+        let taken = self.take_linked(reader, location, true)?;
+        if taken.is_none() {
+            self.chain = scanned;
         }
-        result
+        Ok(taken)
     }
 
     /// Takes over the next segment, whose header is damaged, if its footer and the segment behind
