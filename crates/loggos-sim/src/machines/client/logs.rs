@@ -71,6 +71,11 @@ impl KnownLogs {
         }
     }
 
+    /// Whether the client has seen this log exist.
+    pub(super) fn was_created(&self, log: LogId) -> bool {
+        self.current.iter().chain(&self.deleted).any(|known| known.id == Some(log))
+    }
+
     /// What is known of a log that the client has sent a request for.
     pub(super) fn requested(&mut self, log: LogId) -> &mut KnownLog {
         let mut all = self.current.iter_mut().chain(&mut self.deleted);

@@ -222,8 +222,13 @@ impl SimClient {
                     Kind::Read { level: ReadLevel::Local, .. }
                         | Kind::Tail { level: ReadLevel::Local, .. }
                 );
-                // A node that is far behind does not know the log yet.
-                if is_local { self.leave(target) } else { self.forget_log(operation.log) }
+                if !is_local {
+                    self.forget_log(operation.log);
+                } else if self.logs.was_created(operation.log) {
+                    // The node is far behind. If the client left over a log that nobody has, it
+                    // could leave every node before the creation of its first log is answered.
+                    self.leave(target);
+                }
             }
             self.end_call(slot, now, context);
         }
