@@ -91,17 +91,10 @@ fn seed_of_clock() -> u64 {
 fn limits(args: &SimArgs) -> Result<Limits, CliError> {
     let mut limits = Limits::default();
     if !args.only.is_empty() {
-        limits.faults = FaultSet::NONE;
-        for name in args.only.iter().filter(|name| *name != NO_FAULT) {
-            limits.faults = limits.faults.with(fault_of(name)?);
-        }
+        limits.faults = faults_of(&args.only)?;
     }
-    for name in &args.without {
-        limits.faults = limits.faults.without(fault_of(name)?);
-    }
-    for name in &args.repeat {
-        limits.repeated = limits.repeated.with(fault_of(name)?);
-    }
+    limits.faults = faults_of(&args.without)?.iter().fold(limits.faults, FaultSet::without);
+    limits.repeated = faults_of(&args.repeat)?;
     limits.focus = args.focus.as_deref().map(focus_of).transpose()?;
     let at_least_one = |value: Option<usize>, default| value.unwrap_or(default).max(1);
     limits.nodes_max = at_least_one(args.nodes_max, limits.nodes_max);
@@ -122,9 +115,24 @@ fn limits(args: &SimArgs) -> Result<Limits, CliError> {
     Ok(limits)
 }
 
-fn fault_of(name: &str) -> Result<Fault, CliError> {
-    let named = Fault::ALL.iter().find(|fault| fault.name() == name);
-    named.copied().ok_or_else(|| CliError::usage(format!("{name:?} is no fault's name")))
+/// The faults in a list that was split at its commas. Some names contain a comma themselves.
+fn faults_of(pieces: &[String]) -> Result<FaultSet, CliError> {
+    let (mut faults, mut rest) = (FaultSet::NONE, pieces);
+    while let Some(first) = rest.first() {
+        let begins_rest = |name: &str| {
+            let parts = name.split(',').map(str::trim);
+            parts.eq(rest.iter().map(|piece| piece.trim()).take(name.split(',').count()))
+        };
+        if let Some(fault) = Fault::ALL.iter().find(|fault| begins_rest(fault.name())) {
+            faults = faults.with(*fault);
+            rest = &rest[fault.name().split(',').count()..];
+        } else if first == NO_FAULT {
+            rest = &rest[1..];
+        } else {
+            return Err(CliError::usage(format!("{first:?} is no fault's name")));
+        }
+    }
+    Ok(faults)
 }
 
 fn focus_of(name: &str) -> Result<Focus, CliError> {

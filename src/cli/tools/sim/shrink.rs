@@ -3,7 +3,7 @@
 //! Each candidate runs in a process of its own, so that a panic that ends the process is a failure
 //! like any other.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use loggos_sim::Limits;
 use loggos_sim::campaigns::shrink::shrink;
@@ -66,12 +66,14 @@ fn run_apart(seed: u64, limits: &Limits) -> Result<Option<(String, String)>, Cli
     let mut command = Command::new(program);
     command.args(["sim", "--json", "--threads", "1", "--seed", &seed.to_string()]);
     command.args(words(&flags_of(limits)));
-    let output = command.stderr(Stdio::null()).output().map_err(failed)?;
+    let output = command.output().map_err(failed)?;
     if output.status.success() {
         return Ok(None);
     }
     if output.status.code() != Some(i32::from(Exit::Found.code())) {
-        return Err(CliError::failed(format!("a candidate ended with {}", output.status)));
+        let (status, stderr) = (output.status, String::from_utf8_lossy(&output.stderr));
+        let why = stderr.lines().last().unwrap_or_default();
+        return Err(CliError::failed(format!("a candidate ended with {status}: {why}")));
     }
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     Ok(Some(match serde_json::from_slice::<Value>(&output.stdout) {
@@ -110,5 +112,15 @@ mod tests {
         assert_eq!(words(&flags_of(&limits)), ["--without", "process killed"]);
         let limits = Limits { faults: FaultSet::NONE, ..Limits::default() };
         assert_eq!(words(&flags_of(&limits)), ["--only", "none"]);
+    }
+
+    #[test]
+    fn every_fault_is_read_as_it_is_written() {
+        for fault in Fault::ALL {
+            let faults = FaultSet::NONE.with(*fault).with(Fault::Kill);
+            let flags = words(&flags_of(&Limits { faults, ..Limits::default() }));
+            let pieces: Vec<String> = flags[1].split(',').map(str::to_owned).collect();
+            assert_eq!(super::super::faults_of(&pieces).unwrap(), faults, "{pieces:?}");
+        }
     }
 }
