@@ -24,6 +24,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::rc::Rc;
+#[cfg(test)]
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,13 +35,13 @@ use rustix::time::Timespec;
 
 use crate::shared::migration::{HandoffMessage, MIGRATIONS_MAX};
 use crate::shared::poll::BusyPoll;
-use crate::shared::resolver::Mailbox;
+use crate::shared::resolver::Lookups;
 use crate::shared::{
-    DirLock, DirectStorage, DrainStatus, MigrationEndpoint, Resolver, SocketOptions, Waker,
-    read_clock, read_time_of_day_ms, voluntary_switches,
+    DirLock, DirectStorage, DrainStatus, MigrationEndpoint, Resolver, SleepDetector, SocketOptions,
+    Waker, read_clock, read_time_of_day_ms,
 };
 use loggos_base::Instant;
-use loggos_io::{Clock, Event, Io, LogSync, LookupId, Wait};
+use loggos_io::{Clock, Event, Io, LogSync, Wait};
 
 use disk::Operations;
 use disk_threads::{DiskThreads, JobId};
@@ -134,14 +135,10 @@ pub struct Posix {
     now: Instant,
     options: PosixOptions,
     poll: BusyPoll,
-    /// The number of voluntary context switches of this thread when it was last read.
-    switches: i64,
+    sleeps: SleepDetector,
     /// Events that arose outside a turn; the next turn returns them.
     deferred: Vec<Event<Chunk>>,
-    /// Where the results of look-ups arrive, and the number of look-ups in flight.
-    mailbox: Arc<Mailbox>,
-    lookups_inflight: usize,
-    lookups_started: u64,
+    lookups: Lookups,
     /// The data directory's lock, held until no operation is in flight.
     lock: Option<OwnedFd>,
     /// The channels to the other threads of the process, if there are several.
@@ -161,7 +158,6 @@ impl Posix {
     /// When the data directory cannot be opened for O_DIRECT in the log's blocks, or the process
     /// has no descriptors or threads left.
     pub fn new(data_dir: Option<&Path>, options: PosixOptions) -> Result<Posix, PosixError> {
-        assert!(options.connections_max <= 1 << 16, "too many connections");
         let waker = Waker::new().map_err(setup("cannot make an eventfd"))?;
         #[cfg(test)]
         let faults = Arc::new(tests::Faults::default());
@@ -173,8 +169,7 @@ impl Posix {
         let (storage, disk) = match data_dir {
             None => (DirectStorage::none(), None),
             Some(path) => {
-                let opened = DirectStorage::new(path)
-                    .and_then(|storage| storage.check_alignment().map(|()| storage));
+                let opened = DirectStorage::for_log(path);
                 let storage = opened.map_err(|source| PosixError::DataDir {
                     path: path.display().to_string(),
                     source,
@@ -194,14 +189,12 @@ impl Posix {
             operations: Operations::default(),
             sockets: Sockets::new(options.connections_max),
             recv: RecvPool::new(options.recv_buffers, options.recv_buffer_bytes),
-            mailbox: Mailbox::new(waker.clone()),
-            lookups_inflight: 0,
-            lookups_started: 0,
+            lookups: Lookups::new(options.resolver.clone(), waker.clone()),
             waker,
             drain_status: DrainStatus::default(),
             now: read_clock(),
             poll: BusyPoll::new(options.busy_poll_max),
-            switches: 0,
+            sleeps: SleepDetector::default(),
             options,
             deferred: Vec::new(),
             lock: None,
@@ -249,25 +242,6 @@ impl Posix {
     pub fn start_serving(&mut self) {
         if let Some(endpoint) = &self.migration {
             endpoint.start_serving();
-        }
-    }
-
-    /// Starts a look-up of a name.
-    fn start_look_up(&mut self, name: &str) -> LookupId {
-        self.lookups_started += 1;
-        self.lookups_inflight += 1;
-        let lookup = LookupId(self.lookups_started);
-        self.options.resolver.ask(name, lookup, &self.mailbox);
-        lookup
-    }
-
-    fn take_lookups(&mut self, events: &mut Vec<Event<Chunk>>) {
-        if self.lookups_inflight == 0 {
-            return;
-        }
-        for (lookup, found) in self.mailbox.take() {
-            self.lookups_inflight -= 1;
-            events.push(Event::LookedUp { lookup, addresses: found.map_err(io::Error::other) });
         }
     }
 
@@ -327,7 +301,7 @@ impl Posix {
         self.receive(events);
         self.take_finished(events);
         self.receive_connections(events);
-        self.take_lookups(events);
+        self.lookups.take_results(events);
         Ok(())
     }
 
@@ -359,12 +333,6 @@ impl Posix {
     fn announce_sleep(&mut self) -> bool {
         self.disk.as_mut().is_none_or(DiskThreads::announce_sleep)
             && self.migration.as_mut().is_none_or(MigrationEndpoint::announce_sleep)
-    }
-
-    /// Whether this thread has slept since the last call.
-    fn has_slept(&mut self) -> bool {
-        let switches = voluntary_switches();
-        std::mem::replace(&mut self.switches, switches) != switches
     }
 
     /// Waits until no disk thread uses memory of this value. Returns whether that is so.
@@ -436,7 +404,7 @@ impl Io for Posix {
         // After everything that this turn returns. Otherwise a request could arrive after the
         // reading by which its lease is checked, when that lease is over.
         self.now = read_clock().max(self.now);
-        if self.operations.writes() > 0 && !has_yielded && !(waits && self.has_slept()) {
+        if self.operations.writes() > 0 && !has_yielded && !(waits && self.sleeps.has_slept()) {
             // A disk thread whose write has ended needs a processor to go on. A loop that never
             // sleeps could keep it waiting until the timer tick.
             rustix::thread::sched_yield();

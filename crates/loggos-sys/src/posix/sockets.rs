@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::time::Duration;
 
 use loggos_base::{GroupId, Instant};
 use loggos_io::{CloseReason, ConnId, Event, LookupId, MIGRATION_BYTES_MAX, Net, SendPart};
@@ -19,18 +18,15 @@ use rustix::net::{
 };
 
 use super::{Chunk, Posix};
+use crate::shared::connections::{ConnectionTable, INDEX_BITS};
 use crate::shared::migration::{Dispatched, HandoffMessage};
-use crate::shared::socket_options::{configure, family, set_buffers, shutdown};
+use crate::shared::socket_options::{ACCEPT_RETRY, configure, family, listen, shutdown};
 
-/// The pause before accepting again after the process has run out of descriptors or memory.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// The most connections that are accepted in one turn.
 const ACCEPTS_MAX: usize = 64;
 /// The most buffers that one connection fills in one turn, so that it does not starve the others.
 const READS_MAX: usize = 8;
 
-/// The bits of a [`ConnId`] that are its index; the others are its serial number, from 1.
-const INDEX_BITS: u32 = 16;
 /// What epoll returns for the waker. Listeners follow, by index; all of them are below any id of a
 /// connection.
 pub(super) const WAKER: u64 = 0;
@@ -39,7 +35,6 @@ pub(super) const WAKER: u64 = 0;
 const ENDED: EventFlags = EventFlags::RDHUP.union(EventFlags::HUP).union(EventFlags::ERR);
 
 struct Conn {
-    id: ConnId,
     fd: OwnedFd,
     is_connecting: bool,
     /// There may be something to read. Cleared by a read that finds less than it could take: epoll
@@ -90,12 +85,7 @@ struct Listener {
 
 /// All sockets of one thread.
 pub(super) struct Sockets {
-    conns: Vec<Option<Conn>>,
-    free: Vec<u16>,
-    live: usize,
-    max: usize,
-    /// Only grows: it makes each [`ConnId`] unique.
-    next_serial: u64,
+    conns: ConnectionTable<Conn>,
     listeners: Vec<Listener>,
     /// Connections that are to be read, the next one first.
     readable: VecDeque<ConnId>,
@@ -106,11 +96,7 @@ pub(super) struct Sockets {
 impl Sockets {
     pub(crate) fn new(max: usize) -> Sockets {
         Sockets {
-            conns: Vec::new(),
-            free: Vec::new(),
-            live: 0,
-            max,
-            next_serial: 1,
+            conns: ConnectionTable::new(max),
             listeners: Vec::new(),
             readable: VecDeque::new(),
             unsent: Vec::new(),
@@ -132,26 +118,9 @@ impl Sockets {
         !self.readable.is_empty()
     }
 
-    fn take_id(&mut self, index: u16) -> ConnId {
-        let serial = self.next_serial;
-        self.next_serial += 1;
-        assert!(serial < 1 << (64 - INDEX_BITS), "connection numbers do not run out");
-        ConnId(serial << INDEX_BITS | u64::from(index))
-    }
-
     /// Registers a socket, unless there are too many.
     fn insert(&mut self, fd: OwnedFd, is_connecting: bool) -> Option<ConnId> {
-        if self.live >= self.max {
-            return None;
-        }
-        let index = self.free.pop().unwrap_or_else(|| {
-            self.conns.push(None);
-            (self.conns.len() - 1) as u16
-        });
-        let id = self.take_id(index);
-        self.live += 1;
-        self.conns[usize::from(index)] = Some(Conn {
-            id,
+        self.conns.insert(Conn {
             fd,
             is_connecting,
             is_readable: false,
@@ -160,22 +129,12 @@ impl Sockets {
             paused: false,
             sending: None,
             failed: None,
-        });
-        Some(id)
+        })
     }
 
     /// The connection, unless it has ended.
     fn get(&mut self, id: ConnId) -> Option<&mut Conn> {
-        let index = (id.0 & ((1 << INDEX_BITS) - 1)) as usize;
-        self.conns.get_mut(index)?.as_mut().filter(|conn| conn.id == id)
-    }
-
-    fn remove(&mut self, id: ConnId) -> Option<Conn> {
-        self.get(id)?;
-        let index = (id.0 & ((1 << INDEX_BITS) - 1)) as u16;
-        self.free.push(index);
-        self.live -= 1;
-        self.conns[usize::from(index)].take()
+        self.conns.get(id)
     }
 
     /// Queues a connection that may have something to read, unless it is paused.
@@ -203,7 +162,7 @@ impl Posix {
         let flags = EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET;
         // What is there already is reported at the next look.
         if let Err(error) = epoll::add(&self.epoll, fd, EventData::new_u64(id.0), flags) {
-            self.sockets.remove(id);
+            self.sockets.conns.remove(id);
             return Err(error.into());
         }
         Ok(Some(id))
@@ -340,7 +299,7 @@ impl Posix {
 
     /// Reports that a connection has ended, and lets go of it.
     fn report_closed(&mut self, id: ConnId, reason: CloseReason, events: &mut Vec<Event<Chunk>>) {
-        let conn = self.sockets.remove(id).expect("a connection ends once");
+        let conn = self.sockets.conns.remove(id).expect("a connection ends once");
         // A failed send came first, and says more than the end of the stream that it has caused.
         let reason = conn.failed.map_or(reason, CloseReason::Failed);
         events.push(Event::Closed { conn: id, reason });
@@ -419,13 +378,8 @@ impl Net for Posix {
 
     fn listen(&mut self, address: SocketAddr) -> io::Result<SocketAddr> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let fd = rustix::net::socket_with(family(&address), SocketType::STREAM, flags, None)?;
-        sockopt::set_socket_reuseaddr(&fd, true)?;
-        // Inherited by accepted sockets, and only effective on the window before listening.
-        set_buffers(&fd, &self.options.sockets);
-        rustix::net::bind(&fd, &address)?;
-        rustix::net::listen(&fd, self.options.listen_backlog)?;
-        let bound = SocketAddr::try_from(rustix::net::getsockname(&fd)?)?;
+        let (fd, bound) =
+            listen(address, flags, self.options.listen_backlog, &self.options.sockets)?;
         let number = self.sockets.listeners.len() as u64 + 1;
         assert!(number >> INDEX_BITS == 0, "few addresses are listened at");
         epoll::add(&self.epoll, &fd, EventData::new_u64(number), EventFlags::IN | EventFlags::ET)?;
@@ -434,13 +388,12 @@ impl Net for Posix {
     }
 
     fn look_up(&mut self, name: &str) -> LookupId {
-        self.start_look_up(name)
+        self.lookups.start(name)
     }
 
     fn connect(&mut self, address: SocketAddr) -> ConnId {
         self.start_connect(address).unwrap_or_else(|error| {
-            // An id without an index: no connection is open under it.
-            let conn = self.sockets.take_id(u16::MAX);
+            let conn = self.sockets.conns.unused_id();
             let reason = CloseReason::Failed(error);
             self.deferred.push(Event::Closed { conn, reason });
             conn
@@ -487,7 +440,7 @@ impl Net for Posix {
         let Some(state) = self.sockets.get(conn) else { return };
         assert!(state.sending.is_none(), "nothing was sent on a connection that is migrated");
         assert!(!state.is_connecting, "it was accepted here");
-        let Some(Conn { fd, .. }) = self.sockets.remove(conn) else { return };
+        let Some(Conn { fd, .. }) = self.sockets.conns.remove(conn) else { return };
         // The other thread watches it from now on, and finds there what nobody has read.
         if epoll::delete(&self.epoll, &fd).is_ok() {
             self.send_connection(fd, group, received);
@@ -498,7 +451,7 @@ impl Net for Posix {
         self.deferred.retain(
             |event| !matches!(event, Event::Closed { conn: closed, .. } if *closed == conn),
         );
-        if let Some(state) = self.sockets.remove(conn) {
+        if let Some(state) = self.sockets.conns.remove(conn) {
             shutdown(&state.fd);
         }
     }

@@ -15,8 +15,22 @@ pub(crate) fn read_time_of_day_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
+/// Finds out whether its thread has slept, from the kernel's count of context switches.
+#[derive(Default)]
+pub(crate) struct SleepDetector {
+    switches: i64,
+}
+
+impl SleepDetector {
+    /// Whether this thread has slept since the last call.
+    pub(crate) fn has_slept(&mut self) -> bool {
+        let switches = voluntary_switches();
+        std::mem::replace(&mut self.switches, switches) != switches
+    }
+}
+
 /// How often this thread has gone to sleep voluntarily.
-pub(crate) fn voluntary_switches() -> i64 {
+fn voluntary_switches() -> i64 {
     // SAFETY: all zeros is a valid `rusage`, and the call writes nothing else.
     unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();

@@ -1,10 +1,11 @@
-//! What both backends use: files, locks, clocks, name look-ups, and the migration of connections
+//! What both backends use: files, locks, clocks, sockets, name look-ups, and the migration of connections
 //! between threads.
 
 #![allow(unsafe_code)]
 
 pub(crate) mod channel;
 mod clock;
+pub(crate) mod connections;
 mod drain;
 pub mod kernel;
 pub mod lock;
@@ -19,7 +20,7 @@ pub(crate) mod sync;
 pub(crate) mod wake;
 pub(crate) mod waker;
 
-pub(crate) use clock::{read_clock, read_time_of_day_ms, voluntary_switches};
+pub(crate) use clock::{SleepDetector, read_clock, read_time_of_day_ms};
 pub use drain::DrainStatus;
 pub use lock::{DirLock, lock_data_dir, lock_data_dir_to_read};
 pub use migration::{MigrationEndpoint, migration_endpoints};

@@ -11,7 +11,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
 
-use loggos_io::LookupId;
+use loggos_io::{Event, LookupId};
 
 use super::Waker;
 
@@ -45,6 +45,42 @@ impl Mailbox {
     /// Takes the results that have arrived.
     pub fn take(&self) -> Vec<(LookupId, Found)> {
         std::mem::take(&mut *lock(&self.answers))
+    }
+}
+
+/// The look-ups of one event loop.
+pub(crate) struct Lookups {
+    resolver: Resolver,
+    mailbox: Arc<Mailbox>,
+    inflight: usize,
+    started: u64,
+}
+
+impl Lookups {
+    /// `waker` wakes the loop when a result has arrived.
+    pub(crate) fn new(resolver: Resolver, waker: Waker) -> Lookups {
+        Lookups { resolver, mailbox: Mailbox::new(waker), inflight: 0, started: 0 }
+    }
+
+    pub(crate) fn start(&mut self, name: &str) -> LookupId {
+        self.started += 1;
+        self.inflight += 1;
+        let lookup = LookupId(self.started);
+        self.resolver.ask(name, lookup, &self.mailbox);
+        lookup
+    }
+
+    /// Adds an event for each result that has arrived. Returns whether there was any.
+    pub(crate) fn take_results<C>(&mut self, events: &mut Vec<Event<C>>) -> bool {
+        if self.inflight == 0 {
+            return false;
+        }
+        let before = self.inflight;
+        for (lookup, found) in self.mailbox.take() {
+            self.inflight -= 1;
+            events.push(Event::LookedUp { lookup, addresses: found.map_err(io::Error::other) });
+        }
+        self.inflight < before
     }
 }
 

@@ -1,10 +1,14 @@
 //! The settings of every socket, and the plain system calls on sockets.
 
+use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
-use rustix::net::{AddressFamily, Shutdown, sockopt};
+use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, sockopt};
+
+/// The pause before accepting again after the process has run out of descriptors or memory.
+pub(crate) const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// TCP keepalive: silence before the first probe, time between probes, and probes before the
 /// connection fails.
@@ -39,7 +43,24 @@ pub(crate) fn configure(fd: &OwnedFd, options: &SocketOptions) {
     set_buffers(fd, options);
 }
 
-pub(crate) fn set_buffers(fd: &OwnedFd, options: &SocketOptions) {
+/// Opens a listening socket. Returns it with the address that it is bound to.
+pub(crate) fn listen(
+    address: SocketAddr,
+    flags: SocketFlags,
+    backlog: i32,
+    options: &SocketOptions,
+) -> io::Result<(OwnedFd, SocketAddr)> {
+    let fd = rustix::net::socket_with(family(&address), SocketType::STREAM, flags, None)?;
+    sockopt::set_socket_reuseaddr(&fd, true)?;
+    // Inherited by accepted sockets, and only effective on the window before listening.
+    set_buffers(&fd, options);
+    rustix::net::bind(&fd, &address)?;
+    rustix::net::listen(&fd, backlog)?;
+    let bound = SocketAddr::try_from(rustix::net::getsockname(&fd)?)?;
+    Ok((fd, bound))
+}
+
+fn set_buffers(fd: &OwnedFd, options: &SocketOptions) {
     if let Some(bytes) = options.send_buffer_bytes {
         let _ = sockopt::set_socket_send_buffer_size(fd, bytes);
     }

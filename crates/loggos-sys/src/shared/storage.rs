@@ -124,8 +124,15 @@ impl DirectStorage {
         }
     }
 
+    /// Opens a data directory for a log, if its file system can hold one.
+    pub(crate) fn for_log(path: &Path) -> io::Result<DirectStorage> {
+        let storage = DirectStorage::new(path)?;
+        storage.check_alignment()?;
+        Ok(storage)
+    }
+
     /// Refuses a file system whose O_DIRECT needs a coarser alignment than the log's blocks.
-    pub(crate) fn check_alignment(&self) -> io::Result<()> {
+    fn check_alignment(&self) -> io::Result<()> {
         let Some((path, _)) = &self.root else { return Ok(()) };
         match direct_io_alignment(path)? {
             Some(alignment) if alignment.exceeds(BLOCK_SIZE) => Err(io::Error::other(format!(

@@ -29,26 +29,25 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use io_uring::types::{CancelBuilder, Fd};
 use io_uring::{opcode, squeue};
 
 use loggos_base::Instant;
-use loggos_io::{Clock, CloseReason, Event, Io, LookupId, Net, SendPart, Wait};
+use loggos_io::{Clock, CloseReason, Event, Io, Net, SendPart, Wait};
 
 use crate::shared::migration::{HandoffMessage, MIGRATIONS_MAX};
 use crate::shared::poll::BusyPoll;
-use crate::shared::resolver::Mailbox;
+use crate::shared::resolver::Lookups;
 use ops::{Op, OpId, OpSlab, UNTRACKED};
 use recv::{BUFFER_GROUP, RecvPool};
 use ring::{Completion, Ring};
 use sockets::Sockets;
 
 use crate::shared::{
-    DirLock, DirectStorage, DrainStatus, MigrationEndpoint, Waker, read_clock, read_time_of_day_ms,
-    voluntary_switches,
+    DirLock, DirectStorage, DrainStatus, MigrationEndpoint, SleepDetector, Waker, read_clock,
+    read_time_of_day_ms,
 };
 
 pub use error::UringError;
@@ -90,14 +89,10 @@ pub struct Uring {
     /// Writes in flight. While there are any, a turn that did not sleep yields.
     writes_inflight: usize,
     poll: BusyPoll,
-    /// The number of voluntary context switches of this thread when it was last read.
-    switches: i64,
+    sleeps: SleepDetector,
     /// Events that arose outside a turn; the next turn returns them.
     deferred: Vec<Event<RecvChunk>>,
-    /// Where the results of look-ups arrive, and the number of look-ups in flight.
-    mailbox: Arc<Mailbox>,
-    lookups_inflight: usize,
-    lookups_started: u64,
+    lookups: Lookups,
     completions: Vec<Completion>,
     iovecs_kept: Vec<kernel_memory::IoVecs>,
     /// A submission failed outside a turn; the next turn reports it.
@@ -120,10 +115,9 @@ impl Uring {
     pub fn new(data_dir: Option<&Path>, options: UringOptions) -> Result<Uring, UringError> {
         assert!(options.connections_max <= UringOptions::CONNECTIONS_LIMIT, "too many connections");
         let storage = match data_dir {
-            None => crate::shared::DirectStorage::none(),
+            None => DirectStorage::none(),
             Some(path) => {
-                let opened = crate::shared::DirectStorage::new(path)
-                    .and_then(|storage| storage.check_alignment().map(|()| storage));
+                let opened = DirectStorage::for_log(path);
                 opened.map_err(|source| UringError::DataDir {
                     path: path.display().to_string(),
                     source,
@@ -139,24 +133,22 @@ impl Uring {
         };
         let (ring, recv) = ring::wait_for_memory(make, std::thread::sleep)?;
         let poll = BusyPoll::new(options.busy_poll_max);
-        let waker = crate::shared::Waker::new().map_err(UringError::setup("making an eventfd"))?;
+        let waker = Waker::new().map_err(UringError::setup("making an eventfd"))?;
         let mut uring = Uring {
             ring,
             ops: OpSlab::default(),
             storage,
             sockets: Sockets::new(options.connections_max),
             recv,
-            mailbox: Mailbox::new(waker.clone()),
-            lookups_inflight: 0,
-            lookups_started: 0,
+            lookups: Lookups::new(options.resolver.clone(), waker.clone()),
             waker,
-            drain_status: crate::shared::DrainStatus::default(),
+            drain_status: DrainStatus::default(),
             now: read_clock(),
             options,
             stats: UringStats::default(),
             writes_inflight: 0,
             poll,
-            switches: 0,
+            sleeps: SleepDetector::default(),
             deferred: Vec::new(),
             completions: Vec::new(),
             iovecs_kept: Vec::new(),
@@ -249,7 +241,7 @@ impl Uring {
     /// Announces to the other threads of the process that this one may sleep. Returns whether it
     /// may: no connection waits for it.
     fn may_sleep(&mut self) -> bool {
-        self.migration.as_mut().is_none_or(crate::shared::MigrationEndpoint::announce_sleep)
+        self.migration.as_mut().is_none_or(MigrationEndpoint::announce_sleep)
     }
 
     /// Takes over the connections that other threads have sent.
@@ -323,12 +315,8 @@ impl Uring {
             return;
         }
         let may_have_slept = wait != Wait::No && self.now.since(entered) > SLEEP_MIN;
-        if may_have_slept {
-            let switches = voluntary_switches();
-            if switches != self.switches {
-                self.switches = switches;
-                return;
-            }
+        if may_have_slept && self.sleeps.has_slept() {
+            return;
         }
         self.stats.yields += 1;
         rustix::thread::sched_yield();
@@ -379,32 +367,6 @@ impl Uring {
         match self.sockets.next_deadline() {
             None => Some(duration),
             Some(deadline) => Some(duration.min(deadline.since(read_clock()))),
-        }
-    }
-
-    /// Starts a look-up of a name.
-    fn start_look_up(&mut self, name: &str) -> LookupId {
-        self.lookups_started += 1;
-        self.lookups_inflight += 1;
-        let lookup = LookupId(self.lookups_started);
-        self.options.resolver.ask(name, lookup, &self.mailbox);
-        lookup
-    }
-
-    /// Returns the results of look-ups. To be called after the completions of a turn: one of them
-    /// ends its sleep for a result. So the clock is read again: its last reading is older than the
-    /// result.
-    fn take_lookups(&mut self, events: &mut Vec<Event<RecvChunk>>) {
-        if self.lookups_inflight == 0 {
-            return;
-        }
-        let results = self.mailbox.take();
-        if !results.is_empty() {
-            self.now = read_clock().max(self.now);
-        }
-        for (lookup, found) in results {
-            self.lookups_inflight -= 1;
-            events.push(Event::LookedUp { lookup, addresses: found.map_err(io::Error::other) });
         }
     }
 
@@ -573,7 +535,11 @@ impl Io for Uring {
             self.complete(completion, events);
         }
         self.completions = completions;
-        self.take_lookups(events);
+        // After the completions, since one of them ends the sleep for a result. The last reading of
+        // the clock may be older than that result.
+        if self.lookups.take_results(events) {
+            self.now = read_clock().max(self.now);
+        }
         if !has_yielded {
             self.yield_to_the_disk(wait, entered);
         }

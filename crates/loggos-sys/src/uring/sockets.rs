@@ -9,30 +9,24 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
-use std::time::Duration;
 
 use io_uring::types::Fd;
 use io_uring::{cqueue, opcode};
 use loggos_base::{GroupId, Instant};
 use loggos_io::{CloseReason, ConnId, Event, LookupId, MIGRATION_BYTES_MAX, Net, SendPart};
-use rustix::net::{SocketFlags, SocketType, sockopt};
+use rustix::net::{SocketFlags, SocketType};
 
 use super::kernel_memory::{AcceptState, SendState, SocketAddress};
 use super::ops::{Op, OpId, UNTRACKED};
 use super::recv::{BUFFER_GROUP, RecvPool};
 use super::ring::Completion;
 use super::{ATTEMPTS_MAX, RecvChunk, Uring};
+use crate::shared::connections::ConnectionTable;
 use crate::shared::migration::{Dispatched, HandoffMessage, Refused, WakeTarget};
-use crate::shared::socket_options::{configure, family, set_buffers, shutdown};
-
-/// The pause before accepting again after the process has run out of descriptors or memory.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+use crate::shared::socket_options::{ACCEPT_RETRY, configure, family, listen, shutdown};
 
 /// In one turn at least so many starved receives are armed again.
 const REARM_MIN: usize = 16;
-
-/// The bits of a [`ConnId`] that are its index; the others are its serial number.
-const INDEX_BITS: u32 = 16;
 
 /// The state of a connection's receiving side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +42,6 @@ enum Receiving {
 }
 
 struct Conn {
-    id: ConnId,
     fd: OwnedFd,
     receiving: Receiving,
     connecting: Option<OpId>,
@@ -80,12 +73,7 @@ struct Listener {
 
 /// All sockets of one thread.
 pub(super) struct Sockets {
-    conns: Vec<Option<Conn>>,
-    free: Vec<u16>,
-    live: usize,
-    max: usize,
-    /// Only grows: it makes each [`ConnId`] unique.
-    next_serial: u64,
+    conns: ConnectionTable<Conn>,
     listeners: Vec<Listener>,
     /// Connections whose receive found no buffer, oldest first.
     starved: VecDeque<ConnId>,
@@ -94,11 +82,7 @@ pub(super) struct Sockets {
 impl Sockets {
     pub(super) fn new(max: usize) -> Sockets {
         Sockets {
-            conns: Vec::new(),
-            free: Vec::new(),
-            live: 0,
-            max,
-            next_serial: 1,
+            conns: ConnectionTable::new(max),
             listeners: Vec::new(),
             starved: VecDeque::new(),
         }
@@ -106,13 +90,13 @@ impl Sockets {
 
     /// Whether no connection is left, closing ones included.
     pub(super) fn is_empty(&self) -> bool {
-        self.live == 0
+        self.conns.len() == 0
     }
 
     /// All connections, closing ones included.
     #[cfg(test)]
     pub(super) fn all(&self) -> Vec<ConnId> {
-        self.conns.iter().flatten().map(|conn| conn.id).collect()
+        self.conns.ids()
     }
 
     /// When something must be done without a completion.
@@ -125,26 +109,9 @@ impl Sockets {
         !self.starved.is_empty() && recv.available() > 0
     }
 
-    fn take_id(&mut self, index: u16) -> ConnId {
-        let serial = self.next_serial;
-        self.next_serial += 1;
-        assert!(serial < 1 << (64 - INDEX_BITS), "connection numbers do not run out");
-        ConnId(serial << INDEX_BITS | u64::from(index))
-    }
-
     /// Registers a socket, unless there are too many.
     fn insert(&mut self, fd: OwnedFd) -> Option<ConnId> {
-        if self.live >= self.max {
-            return None;
-        }
-        let index = self.free.pop().unwrap_or_else(|| {
-            self.conns.push(None);
-            (self.conns.len() - 1) as u16
-        });
-        let id = self.take_id(index);
-        self.live += 1;
-        self.conns[usize::from(index)] = Some(Conn {
-            id,
+        self.conns.insert(Conn {
             fd,
             receiving: Receiving::Idle,
             connecting: None,
@@ -154,14 +121,12 @@ impl Sockets {
             migrating: None,
             failed: None,
             over: false,
-        });
-        Some(id)
+        })
     }
 
     /// The connection, closing or not.
     fn get(&mut self, id: ConnId) -> Option<&mut Conn> {
-        let index = (id.0 & ((1 << INDEX_BITS) - 1)) as usize;
-        self.conns.get_mut(index)?.as_mut().filter(|conn| conn.id == id)
+        self.conns.get(id)
     }
 
     /// The connection, if events of it may still come.
@@ -196,10 +161,7 @@ impl Sockets {
     /// Removes a connection that is sent to another thread.
     fn take_migrating(&mut self, id: ConnId) -> Option<(OwnedFd, GroupId, Vec<u8>)> {
         let Migrating { group, received } = *self.live(id)?.migrating.take()?;
-        let index = (id.0 & ((1 << INDEX_BITS) - 1)) as u16;
-        let conn = self.conns[usize::from(index)].take().expect("found above");
-        self.free.push(index);
-        self.live -= 1;
+        let conn = self.conns.remove(id).expect("found above");
         Some((conn.fd, group, received))
     }
 
@@ -209,10 +171,7 @@ impl Sockets {
         let receiving = matches!(conn.receiving, Receiving::Armed(_) | Receiving::Cancelling(_));
         let idle = !receiving && conn.connecting.is_none() && conn.sending.is_none();
         if conn.over && idle {
-            let index = (id.0 & ((1 << INDEX_BITS) - 1)) as u16;
-            self.conns[usize::from(index)] = None;
-            self.free.push(index);
-            self.live -= 1;
+            self.conns.remove(id);
         }
     }
 }
@@ -579,14 +538,8 @@ impl Net for Uring {
     type Chunk = RecvChunk;
 
     fn listen(&mut self, address: SocketAddr) -> io::Result<SocketAddr> {
-        let (stream, cloexec) = (SocketType::STREAM, SocketFlags::CLOEXEC);
-        let fd = rustix::net::socket_with(family(&address), stream, cloexec, None)?;
-        sockopt::set_socket_reuseaddr(&fd, true)?;
-        // Inherited by accepted sockets, and only effective on the window before listening.
-        set_buffers(&fd, &self.options.sockets());
-        rustix::net::bind(&fd, &address)?;
-        rustix::net::listen(&fd, self.options.listen_backlog)?;
-        let bound = SocketAddr::try_from(rustix::net::getsockname(&fd)?)?;
+        let (backlog, options) = (self.options.listen_backlog, self.options.sockets());
+        let (fd, bound) = listen(address, SocketFlags::CLOEXEC, backlog, &options)?;
         let state = Some(Box::new(AcceptState { address: SocketAddress::empty() }));
         self.sockets.listeners.push(Listener { fd, retry_at: None, state });
         self.arm_accept(self.sockets.listeners.len() - 1);
@@ -594,13 +547,12 @@ impl Net for Uring {
     }
 
     fn look_up(&mut self, name: &str) -> LookupId {
-        self.start_look_up(name)
+        self.lookups.start(name)
     }
 
     fn connect(&mut self, address: SocketAddr) -> ConnId {
         self.start_connect(address).unwrap_or_else(|error| {
-            // An id without an index: no connection is open under it.
-            let conn = self.sockets.take_id(u16::MAX);
+            let conn = self.sockets.conns.unused_id();
             let reason = CloseReason::Failed(error);
             self.deferred.push(Event::Closed { conn, reason });
             conn
