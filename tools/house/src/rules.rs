@@ -3,11 +3,10 @@
 mod arrows;
 mod circles;
 mod comments;
+mod lines;
 mod links;
 mod modules;
 mod results;
-mod sizes;
-mod spread;
 mod words;
 
 use crate::Rule;
@@ -32,7 +31,7 @@ pub(crate) const ALL: &[Rule] = &[
     Rule {
         name: "lines",
         asks: "No line of code is longer than 100 characters",
-        check: sizes::lines,
+        check: lines::check,
     },
     Rule {
         name: "links",
@@ -53,12 +52,6 @@ pub(crate) const ALL: &[Rule] = &[
         name: "results",
         asks: "results/ holds at most 60 files and 2 MB, and raw reports packed",
         check: results::check,
-    },
-    Rule { name: "sizes", asks: "No file of code is longer than 800 lines", check: sizes::files },
-    Rule {
-        name: "spread",
-        asks: "No type has its methods in more than three files",
-        check: spread::check,
     },
     Rule {
         name: "words",

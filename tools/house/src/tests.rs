@@ -69,29 +69,9 @@ fn words_in_names_messages_and_over_lines_are_found() {
 }
 
 #[test]
-fn long_lines_and_files_are_found() {
+fn long_lines_are_found() {
     let long = format!("{}\n{}\n", "ä".repeat(100), "b".repeat(101));
     assert_eq!(found("lines", &[("tests/a.rs", &long)]), ["tests/a.rs:2: 101 characters"]);
-    assert_eq!(found("sizes", &[("src/a.rs", &"a\n".repeat(800))]), [""; 0]);
-    assert_eq!(found("sizes", &[("src/a.rs", &"a\n".repeat(801))]), ["src/a.rs:0: 801 lines"]);
-}
-
-#[test]
-fn spread_types_are_found() {
-    let own = "impl<T: Into<u8>> Core<T> {\n}\nimpl Debug for Core {\n}\n";
-    let trait_only = "impl Debug for Core {\n}\n";
-    let mut files = vec![
-        ("src/p/a.rs", own),
-        ("src/p/b.rs", own),
-        ("src/p/c.rs", own),
-        ("src/p/d.rs", trait_only),
-    ];
-    // Another type of the same name, and tests.
-    files.extend([("src/q/a.rs", own), ("src/p/tests/e.rs", own)]);
-    assert_eq!(found("spread", &files), [""; 0]);
-    files.push(("src/p/e.rs", own));
-    let wanted = ["src/p/Core:0: src/p/a.rs, src/p/b.rs, src/p/c.rs, src/p/e.rs"];
-    assert_eq!(found("spread", &files), wanted);
 }
 
 #[test]
