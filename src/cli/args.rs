@@ -14,6 +14,7 @@ mod security;
 #[cfg(feature = "sim")]
 mod sim;
 mod time_of_day;
+mod units;
 
 pub(super) use backup::{BackupArgs, RestoreArgs};
 pub(super) use bench::{AgentArgs, BenchArgs, BenchRole, JanitorArgs, ListenArgs};
@@ -34,8 +35,6 @@ pub(super) use security::{
 pub(super) use sim::SimArgs;
 use time_of_day::TimeOfDay;
 pub(super) use time_of_day::now_ms;
-
-use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
@@ -154,26 +153,10 @@ pub(super) enum Generated {
     },
 }
 
-fn seconds(text: &str) -> Result<Duration, String> {
-    let number: f64 = text.trim_end_matches('s').parse().map_err(|_| "not a number of seconds")?;
-    Duration::try_from_secs_f64(number).map_err(|_| "not a length of time".to_owned())
-}
-
-/// The units of a length of time, in seconds.
-const TIME_UNITS: [(&str, u64); 4] = [("s", 1), ("m", 60), ("h", 3600), ("d", 24 * 3600)];
-
 fn positive(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(number) if number > 0.0 && number < f64::INFINITY => Ok(number),
         _ => Err("not a number above 0".to_owned()),
-    }
-}
-
-fn milliseconds(text: &str) -> Result<Duration, String> {
-    let number: u64 = text.parse().map_err(|_| "not a whole number of milliseconds")?;
-    match number {
-        1..=3_600_000 => Ok(Duration::from_millis(number)),
-        _ => Err("give 1 to 3600000 ms".to_owned()),
     }
 }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 use clap::Args;
 use loggos_base::limits::MIB;
 
-use super::{TargetArgs, TimeOfDay, seconds};
+use super::units::{bytes_in, seconds};
+use super::{TargetArgs, TimeOfDay};
 use crate::cli::admin::members::HostPort;
 
 const BACKUP_EXAMPLES: &str = "Example:
@@ -24,7 +25,7 @@ pub(crate) struct BackupArgs {
     pub to: String,
     /// Copy so many bytes a second at most, so that appends keep their latency
     #[arg(long, value_name = "BYTES", default_value_t = 64 * MIB as u64,
-          value_parser = clap::value_parser!(u64).range(1..))]
+          value_parser = bytes_in(1..=u64::MAX))]
     pub bytes_per_s: u64,
     /// Fail after this many attempts in which a trim, a deletion or a history compaction removed
     /// data before it was copied

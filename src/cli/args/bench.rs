@@ -3,13 +3,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::TypedValueParser;
 use clap::{Args, Subcommand};
 use loggos_base::limits::{GROUPS_MAX, MEMBERS_MAX};
 use loggos_loadgen::http::{Protocol, STAMP_BYTES};
 use loggos_loadgen::workload::{Pacing, ReadFrom, ReadLevel, Workload};
 
 use super::super::error::CliError;
-use super::{PREALLOCATE_BYTES_MAX, positive, seconds};
+use super::units::{bytes_in, seconds};
+use super::{PREALLOCATE_BYTES_MAX, positive};
 use crate::cli::admin::members::HostPort;
 use crate::cli::node::backend::IoFlag;
 
@@ -57,7 +59,7 @@ pub(crate) struct BenchArgs {
     /// Bytes of log that each node of the embedded cluster has filled with zeros ahead; see format
     /// [default: what an idle node fills ahead, see serve; less where the disk is nearly full]
     #[arg(long, value_name = "BYTES", conflicts_with = "target",
-          value_parser = clap::value_parser!(u64).range(..=PREALLOCATE_BYTES_MAX))]
+          value_parser = bytes_in(0..=PREALLOCATE_BYTES_MAX))]
     pub preallocate_bytes: Option<u64>,
     /// Load this running cluster instead: HOST:PORT with commas between
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
@@ -93,7 +95,8 @@ pub(crate) struct BenchArgs {
     /// Size of each record in bytes, up to 1048576. Lists of sizes, depths and rates are a sweep:
     /// each combination is run in turn on the one cluster, up to 256 of them; with --json one
     /// object a line
-    #[arg(long, value_name = "BYTES,…", default_value = "256", value_delimiter = ',')]
+    #[arg(long, value_name = "BYTES,…", default_value = "256", value_delimiter = ',',
+          value_parser = bytes_in(0..=u64::MAX).map(|bytes| bytes as usize))]
     pub record_bytes: Vec<usize>,
     /// The measured phase in seconds [default: 10; 3 with --ramp, of each step]
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]

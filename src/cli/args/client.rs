@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::TypedValueParser;
 use clap::{Args, Subcommand};
 use loggos_base::limits::RECORD_BYTES_MAX;
 use loggos_base::records::KEY_HEADER;
@@ -12,7 +13,8 @@ use loggos_client::{Headers, NewRecord, Retention};
 use loggos_loadgen::workload::ReadLevel;
 
 use super::super::error::CliError;
-use super::{TIME_UNITS, TimeOfDay, seconds};
+use super::TimeOfDay;
+use super::units::{Limit, age, bytes_in, count, seconds, size};
 use crate::cli::admin::members::HostPort;
 
 /// Where a cluster is.
@@ -183,10 +185,6 @@ impl ReadArgs {
     }
 }
 
-/// A limit of a log's retention; `None` lifts it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Limit(pub(crate) Option<u64>);
-
 /// How much of a log is kept.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct RetentionArgs {
@@ -210,36 +208,6 @@ impl RetentionArgs {
             records: self.retention_records.map_or(present.records, |limit| limit.0),
         }
     }
-}
-
-/// A number above 0 with one of these units behind it, or `none`.
-fn limit(text: &str, units: &[(&str, u64)]) -> Result<Limit, String> {
-    if text == "none" {
-        return Ok(Limit(None));
-    }
-    let unit = units.iter().find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit)));
-    let (number, unit) = unit.unwrap_or((text, 1));
-    let number = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-    match number {
-        Some(number) if number > 0 => Ok(Limit(Some(number))),
-        _ => {
-            let names: Vec<&str> = units.iter().map(|(name, _)| *name).collect();
-            let unit = if names.is_empty() { "" } else { " with a unit of " };
-            Err(format!("give a whole number above 0{unit}{}, or none", names.join(", ")))
-        }
-    }
-}
-
-pub(super) fn age(text: &str) -> Result<Limit, String> {
-    limit(text, &TIME_UNITS)
-}
-
-pub(super) fn size(text: &str) -> Result<Limit, String> {
-    limit(text, &[("K", 1 << 10), ("M", 1 << 20), ("G", 1 << 30), ("T", 1 << 40)])
-}
-
-pub(super) fn count(text: &str) -> Result<Limit, String> {
-    limit(text, &[])
 }
 
 const LOG_EXAMPLES: &str = "Examples:
@@ -276,7 +244,8 @@ pub(crate) enum LogCommand {
         #[command(flatten)]
         target: TargetArgs,
         /// The largest record that it takes, in bytes, up to 1048576
-        #[arg(long, value_name = "BYTES", default_value_t = RECORD_BYTES_MAX as u32)]
+        #[arg(long, value_name = "BYTES", default_value_t = RECORD_BYTES_MAX as u32,
+              value_parser = bytes_in(0..=u32::MAX.into()).map(|bytes| bytes as u32))]
         record_bytes_max: u32,
         /// How much of it is kept.
         #[command(flatten)]
@@ -497,18 +466,6 @@ mod tests {
     use super::super::super::error::Exit;
     use super::super::Command;
     use super::super::tests::parse;
-    use super::*;
-
-    #[test]
-    fn retention_takes_units() {
-        assert_eq!(age("7d"), Ok(Limit(Some(7 * 24 * 3600))));
-        assert_eq!((age("90s"), age("90")), (Ok(Limit(Some(90))), Ok(Limit(Some(90)))));
-        assert_eq!((size("10G"), size("none")), (Ok(Limit(Some(10 << 30))), Ok(Limit(None))));
-        for wrong in ["", "0d", "-1d", "1.5h", "7 d", "7w", "99999999999999999d"] {
-            assert!(age(wrong).is_err(), "{wrong}");
-        }
-        assert!(count("5G").is_err());
-    }
 
     #[test]
     fn headers_stand_behind_the_key_in_their_order() {

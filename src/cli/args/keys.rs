@@ -9,8 +9,8 @@ use clap::{Args, Subcommand};
 use loggos_client::kv::{DEFAULT_SPACE, KeyRange};
 use loggos_loadgen::workload::ReadLevel;
 
-use super::client::{Limit, TargetArgs, count, size};
-use super::seconds;
+use super::client::TargetArgs;
+use super::units::{Limit, count, seconds, size};
 
 pub(super) const KV_EXAMPLES: &str = "Examples:
   loggos kv put config/colour blue --target 127.0.0.1:7400

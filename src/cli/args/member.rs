@@ -7,7 +7,8 @@ use clap::{Args, Subcommand};
 use loggos_base::ClusterId;
 use loggos_node::wire::status::MemberRole;
 
-use super::{TargetArgs, seconds};
+use super::TargetArgs;
+use super::units::seconds;
 use crate::cli::admin::members::{Member, MemberList};
 
 const MEMBER_EXAMPLES: &str = "Example, to replace the dead node 3 by a new host:

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::{CredentialArgs, seconds};
+use super::CredentialArgs;
+use super::units::seconds;
 use crate::cli::admin::members::HostPort;
 
 const EXAMPLES: &str = "Examples:

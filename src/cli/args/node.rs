@@ -19,7 +19,8 @@ use super::super::options::{
     FormatOptions, GatewayAddresses, JoinOptions, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX,
     SEGMENT_BYTES_MIN, ServeOptions,
 };
-use super::{PREALLOCATE_BYTES_MAX, milliseconds};
+use super::PREALLOCATE_BYTES_MAX;
+use super::units::{bytes_in, milliseconds};
 use crate::cli::admin::members::{HostPort, MemberList};
 use crate::cli::node::backend::IoFlag;
 use crate::cli::options::LogSyncFlag;
@@ -61,12 +62,12 @@ pub(crate) struct FormatArgs {
     pub groups: u16,
     /// Size of a log segment in bytes, a multiple of 4096
     #[arg(long, value_name = "BYTES", default_value_t = SEGMENT_BYTES_DEFAULT,
-          value_parser = clap::value_parser!(u64).range(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX))]
+          value_parser = bytes_in(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX))]
     pub segment_bytes: u64,
     /// Fill so many bytes of log with zeros ahead, in whole segments: until they are used up, large
     /// writes get the disk's whole bandwidth
     #[arg(long, value_name = "BYTES", default_value_t = 0,
-          value_parser = clap::value_parser!(u64).range(..=PREALLOCATE_BYTES_MAX))]
+          value_parser = bytes_in(0..=PREALLOCATE_BYTES_MAX))]
     pub preallocate_bytes: u64,
     /// What is shown to the cluster of --join.
     #[command(flatten)]
@@ -195,22 +196,24 @@ pub(crate) struct ServeArgs {
     /// While a group's log is written, read its old records at this rate: for clients, for members
     /// that catch up, and for the compaction. Each may always read three times what is appended
     #[arg(long, value_name = "BYTES", default_value_t = loggos_log::SCAN_BYTES_PER_S_DEFAULT,
-          value_parser = clap::value_parser!(u64).range(1..))]
+          value_parser = bytes_in(1..=u64::MAX))]
     pub scan_bytes_per_s: u64,
     /// While nothing is appended, fill so many bytes of log with zeros ahead, of all groups
     /// together, at most 128 segments of each: a burst then gets the disk's whole bandwidth. Two
     /// segments are preallocated in any case [default: 1073741824, or an eighth of what is free at
     /// the start, whichever is less]
     #[arg(long, alias = "fill-ahead-bytes", value_name = "BYTES",
-          value_parser = clap::value_parser!(u64).range(..=PREALLOCATE_BYTES_MAX))]
+          value_parser = bytes_in(0..=PREALLOCATE_BYTES_MAX))]
     pub preallocate_bytes: Option<u64>,
     /// Keep no more than so many bytes of log that no record needs, of all groups together, for
     /// members that are away. One that was away for longer gets a snapshot when it comes back
-    #[arg(long, value_name = "BYTES", default_value_t = 1 << 30)]
+    #[arg(long, value_name = "BYTES", default_value_t = 1 << 30,
+          value_parser = bytes_in(0..=u64::MAX))]
     pub held_bytes: u64,
     /// Compact the log when it takes so many bytes more than 1.5 times its kept records, in all
     /// groups together; at least four segments for each. The leader's value counts
-    #[arg(long, value_name = "BYTES", default_value_t = COMPACTION_SLACK_BYTES)]
+    #[arg(long, value_name = "BYTES", default_value_t = COMPACTION_SLACK_BYTES,
+          value_parser = bytes_in(0..=u64::MAX))]
     pub compaction_slack_bytes: u64,
     /// How many us a group's thread looks for news before it sleeps, at most; 0: never. An idle
     /// node does not

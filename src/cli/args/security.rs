@@ -8,7 +8,8 @@ use loggos_base::{Action, Quota};
 use loggos_security::TlsMode;
 
 use super::TimeOfDay;
-use super::client::{CredentialArgs, TLS_HEADING, TargetArgs, age, count, size};
+use super::client::{CredentialArgs, TLS_HEADING, TargetArgs};
+use super::units::{age, count, size};
 use crate::cli::admin::members::HostPort;
 
 const QUOTA_HEADING: &str = "Limits of one token, or of one address without a token";

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use toml::value::{Date, Datetime, Offset, Time};
 
-use super::TIME_UNITS;
+use super::units::duration;
 
 /// What is said of any other text.
 const FORMS: &str = "give 90s, 30m, 2h or 7d for so long ago, a time like 2026-01-31T12:00:00Z, or \
@@ -47,9 +47,7 @@ pub(crate) fn now_ms() -> u64 {
 }
 
 fn ago(text: &str) -> Option<u64> {
-    let unit = TIME_UNITS.iter().find_map(|(unit, size)| Some((text.strip_suffix(unit)?, *size)));
-    let (number, size_s) = unit?;
-    number.parse::<u64>().ok()?.checked_mul(size_s)?.checked_mul(1000)
+    duration(text)?.as_millis().try_into().ok()
 }
 
 /// A date and a time with its offset, as RFC 3339 has them; TOML has the same.
@@ -91,7 +89,7 @@ mod tests {
         }
         assert_eq!(at("2023-11-14T22:13:20.25Z"), Ok(1_700_000_000_250));
         let too_old = "1969-12-31T00:00:00Z";
-        for wrong in ["", "soon", "-2h", "1.5h", "2026-01-31", "12:00:00", too_old] {
+        for wrong in ["", "soon", "-2h", "2M", "2026-01-31", "12:00:00", too_old] {
             assert_eq!(at(wrong), Err(FORMS), "{wrong}");
         }
     }

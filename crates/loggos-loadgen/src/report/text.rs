@@ -270,15 +270,5 @@ pub fn count(value: f64) -> String {
 
 /// Bytes in the decimal unit that fits.
 pub fn bytes(value: f64) -> String {
-    const UNITS: [&str; 5] = ["B", "kB", "MB", "GB", "TB"];
-    let mut value = value;
-    let mut unit = 0;
-    while value >= 1000.0 && unit + 1 < UNITS.len() {
-        value /= 1000.0;
-        unit += 1;
-    }
-    match unit {
-        0 => format!("{value:.0} B"),
-        _ => format!("{value:.1} {}", UNITS[unit]),
-    }
+    bytesize::ByteSize(value.round() as u64).display().si().to_string()
 }

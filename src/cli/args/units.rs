@@ -1,0 +1,137 @@
+//! Sizes and lengths of time as flags take them.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+
+/// The value of a flag that sets a limit. `None`: there is no limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Limit(pub Option<u64>);
+
+/// A number of bytes: `4096`, `64MiB`, `1.5GB`. A single letter is a binary unit, as for `dd`.
+fn bytes(text: &str) -> Option<u64> {
+    let is_letter = text.ends_with(|last: char| "KMGTP".contains(last.to_ascii_uppercase()));
+    let size: ByteSize = format!("{text}{}", if is_letter { "iB" } else { "" }).parse().ok()?;
+    // A product that is too large saturates.
+    (size.0 < u64::MAX || text.parse::<u64>().is_ok()).then_some(size.0)
+}
+
+/// The parser for a number of bytes within a range.
+pub(super) fn bytes_in(
+    range: RangeInclusive<u64>,
+) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync {
+    move |text| {
+        let bytes = bytes(text).ok_or("give a size such as 4096, 64M or 1.5GB")?;
+        range.contains(&bytes).then_some(bytes).ok_or(format!("{bytes} is not in {range:?}"))
+    }
+}
+
+/// A length of time with units: `90s`, `1h30m`, `7 days`.
+pub(super) fn duration(text: &str) -> Option<Duration> {
+    // The parser takes `M` for months, but people who type `30M` mean minutes.
+    humantime::parse_duration(text).ok().filter(|_| !text.contains('M'))
+}
+
+/// A length of time, in seconds unless it has a unit.
+pub(super) fn seconds(text: &str) -> Result<Duration, String> {
+    match text.trim_end_matches('s').parse() {
+        Ok(number) => Duration::try_from_secs_f64(number).ok(),
+        Err(_) => duration(text),
+    }
+    .ok_or_else(|| "give a number of seconds, or a time such as 500ms or 5m".to_owned())
+}
+
+/// A length of time of up to an hour, in milliseconds unless it has a unit.
+pub(super) fn milliseconds(text: &str) -> Result<Duration, String> {
+    let time = text.parse().ok().map(Duration::from_millis).or_else(|| duration(text));
+    let time = time.filter(|time| time.subsec_nanos() % 1_000_000 == 0);
+    match time.ok_or("not a whole number of milliseconds")? {
+        time if (1..=3_600_000).contains(&time.as_millis()) => Ok(time),
+        _ => Err("give 1 to 3600000 ms".to_owned()),
+    }
+}
+
+/// `none`, or the `number` that the text was read as, which must be above 0.
+fn limit(text: &str, number: Option<u64>, forms: &str) -> Result<Limit, String> {
+    match number {
+        _ if text == "none" => Ok(Limit(None)),
+        Some(1..) => Ok(Limit(number)),
+        _ => Err(format!("give {forms}, or none")),
+    }
+}
+
+/// A limit in seconds.
+pub(super) fn age(text: &str) -> Result<Limit, String> {
+    let whole = || duration(text).filter(|time| time.subsec_nanos() == 0);
+    let seconds = text.parse().ok().or_else(|| Some(whole()?.as_secs()));
+    limit(text, seconds, "a time above 0 in whole seconds, such as 90s, 30m, 12h or 7d")
+}
+
+/// A limit in bytes.
+pub(super) fn size(text: &str) -> Result<Limit, String> {
+    limit(text, bytes(text), "a size above 0, such as 4096, 500M or 10G")
+}
+
+/// A limit without a unit.
+pub(super) fn count(text: &str) -> Result<Limit, String> {
+    limit(text, text.parse().ok(), "a whole number above 0")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ages_take_units() {
+        for (text, seconds) in [
+            ("90", 90),
+            ("90s", 90),
+            ("30m", 1800),
+            ("1.5h", 5400),
+            ("1h 30m", 5400),
+            ("7d", 7 * 24 * 3600),
+            ("7 days", 7 * 24 * 3600),
+            ("2w", 14 * 24 * 3600),
+        ] {
+            assert_eq!(age(text), Ok(Limit(Some(seconds))), "{text}");
+        }
+        for wrong in ["", "0d", "-1d", "30M", "1500ms", "7x", "99999999999999999d"] {
+            assert!(age(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn sizes_take_binary_and_decimal_units() {
+        for (text, bytes) in [
+            ("1", 1),
+            ("18446744073709551615", u64::MAX),
+            ("10G", 10 << 30),
+            ("10g", 10 << 30),
+            ("64 MiB", 64 << 20),
+            ("1.5K", 1536),
+            ("1.5GB", 1_500_000_000),
+        ] {
+            assert_eq!(size(text), Ok(Limit(Some(bytes))), "{text}");
+        }
+        assert_eq!(size("none"), Ok(Limit(None)));
+        for wrong in ["", "0", "G", "-1K", "5X", "99999999999T", "18446744073709551616"] {
+            assert!(size(wrong).is_err(), "{wrong}");
+        }
+        assert_eq!(bytes_in(0..=1024)("2K"), Err("2048 is not in 0..=1024".to_owned()));
+        assert!(count("5G").is_err());
+    }
+
+    #[test]
+    fn a_bare_number_has_the_unit_of_its_flag() {
+        let ms = Duration::from_millis;
+        let times = ["2", "2s", "0.5", "500ms", "1m"].map(|text| seconds(text).unwrap());
+        assert_eq!(times, [2000, 2000, 500, 500, 60_000].map(ms));
+        let times = ["2", "2ms", "2s"].map(|text| milliseconds(text).unwrap());
+        assert_eq!(times, [2, 2, 2000].map(ms));
+        for wrong in ["", "soon", "-1", "inf"] {
+            assert!(seconds(wrong).is_err() && milliseconds(wrong).is_err(), "{wrong}");
+        }
+        assert!(["0", "1.5", "500us", "2h"].iter().all(|text| milliseconds(text).is_err()));
+    }
+}
