@@ -204,10 +204,9 @@ pub fn verify_over(entry: &[u8], value_size: usize, is_old: IsOld<'_>) -> EntryI
 
 /// Whether every byte is zero.
 pub fn is_zero(bytes: &[u8]) -> bool {
-    // In chunks of 32: this runs over whole segments at start.
-    let (words, tail) = bytes.as_chunks::<32>();
-    words.iter().all(|word| word.iter().fold(0, |all, byte| all | byte) == 0)
-        && tail.iter().all(|byte| *byte == 0)
+    // A start checks whole segments, and the C library compares with the widest vectors there are.
+    static ZEROS: [u8; BLOCK_SIZE] = [0; BLOCK_SIZE];
+    bytes.chunks(BLOCK_SIZE).all(|chunk| *chunk == ZEROS[..chunk.len()])
 }
 
 #[cfg(test)]

@@ -309,7 +309,7 @@ impl SimDisk {
     /// A disk of its own with what a power cut right now would leave of this one for sure.
     pub fn after_power_cut(&self) -> SimDisk {
         let mut disk = SimDisk::new(0, DiskOptions::default());
-        disk.restore_copy(&self.save_copy());
+        disk.take_copy(self.save_copy());
         disk
     }
 
@@ -318,10 +318,13 @@ impl SimDisk {
     /// # Panics
     /// While a process uses it: [`SimDisk::kill`] first.
     pub fn restore_copy(&mut self, copy: &DiskCopy) {
+        self.take_copy(copy.clone());
+    }
+
+    fn take_copy(&mut self, copy: DiskCopy) {
         self.assert_unused();
         self.counters.hit(counts::COPY_RESTORED);
-        self.names = copy.names.clone();
-        self.files = copy.files.clone();
+        (self.names, self.files) = (copy.names, copy.files);
         let highest = self.files.keys().next_back().map_or(0, |inode| inode.0);
         self.next_inode = self.next_inode.max(highest + 1);
         self.collect_garbage();

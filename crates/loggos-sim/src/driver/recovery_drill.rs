@@ -27,7 +27,7 @@ use loggos_node::wire::status::ResourceStatus;
 use crate::checks::{Checker, Violation};
 use crate::machines::cluster::{Cluster, Phase};
 use crate::machines::lone_node::{LoneNode, ReadRecord};
-use crate::machines::node::{SimNode, open_unaudited};
+use crate::machines::node::{SimNode, new_pool, open_unaudited};
 use crate::machines::sim_io::SimIo;
 use crate::parts::coverage::Check;
 use crate::parts::fault_class::Fault;
@@ -109,7 +109,7 @@ impl Survivor {
     /// Does what the command does, and starts the node. `None` where the command refuses.
     fn recover(node: &SimNode, plan: &Plan) -> Result<Option<Survivor>, String> {
         let mut io = node.copy_io();
-        let opened = open_unaudited(&mut io, plan, GROUP);
+        let opened = open_unaudited(&mut io, plan, GROUP, new_pool());
         let mut stopped = match opened.and_then(|node| node.check().map(|()| node)) {
             Err(NodeFailure::Removed { .. }) => return Ok(None),
             opened => opened.map_err(|failure| format!("it does not open: {failure}"))?,
@@ -131,7 +131,7 @@ impl Survivor {
 
         io.disk.kill(&mut Rng::new(plan.seed));
         let mut io = SimIo::new(io.disk, io.port, Instant(1));
-        let started = open_unaudited(&mut io, plan, GROUP);
+        let started = open_unaudited(&mut io, plan, GROUP, new_pool());
         let started = started.map_err(|failure| format!("it does not start: {failure}"))?;
         let pool = started.options().pool.clone();
         let server = Server::new(started, pool, Instant(1), ResourceStatus::default);

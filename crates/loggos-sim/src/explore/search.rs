@@ -13,7 +13,6 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::hash::{BuildHasherDefault, Hasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
@@ -26,36 +25,8 @@ use super::{Bounds, Checks, Progress, REPLICAS_MAX, Report, Violation};
 /// Worlds between two reports of progress.
 const PROGRESS_WORLDS: usize = 1 << 14;
 
-/// Hashes numbers and their keys fast; nobody chooses them to collide.
-#[derive(Clone, Copy, Default)]
-struct Mixer(u64);
-
-impl Mixer {
-    fn mix(&mut self, word: u64) {
-        let wide = u128::from(self.0 ^ word ^ 0x9e37_79b9_7f4a_7c15) * 0xd6e8_feb8_6659_fd93_u128;
-        self.0 = (wide as u64) ^ ((wide >> 64) as u64);
-    }
-}
-
-impl Hasher for Mixer {
-    fn write(&mut self, bytes: &[u8]) {
-        for chunk in bytes.chunks(8) {
-            let mut word = [0; 8];
-            word[..chunk.len()].copy_from_slice(chunk);
-            self.mix(u64::from_le_bytes(word));
-        }
-    }
-
-    fn write_u32(&mut self, word: u32) {
-        self.mix(u64::from(word));
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
-type Map<K, V> = HashMap<K, V, BuildHasherDefault<Mixer>>;
+/// Nobody chooses these keys to collide, so they get a fast hash.
+type Map<K, V> = rustc_hash::FxHashMap<K, V>;
 
 /// A step: what happens, to which replica, and whether its writes wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -12,12 +12,12 @@ mod wrong_disk;
 
 pub(crate) use disk_health::{DiskHealth, corruption_flags, error_count, file_of_group};
 pub(crate) use process::{GroupServer, Process, StopProgress};
-pub(crate) use startup::{CLUSTER, draw_incarnation, format_request, open_unaudited};
+pub(crate) use startup::{CLUSTER, draw_incarnation, format_request, new_pool, open_unaudited};
 pub(crate) use turns::Turns;
 pub(crate) use wrong_disk::{OwnDisk, WrongDisk};
 
 use loggos_base::rng::Rng;
-use loggos_base::{GroupId, Instant, NodeId, Slot};
+use loggos_base::{BlockPool, GroupId, Instant, NodeId, Slot};
 use loggos_io::{Event, Net};
 use loggos_log::DataDir;
 use loggos_node::node::{Node, NodeFailure};
@@ -69,6 +69,9 @@ pub(crate) struct SimNode {
     /// The product's counters of all processes that have ended.
     coverage: Coverage,
     events: Vec<Event<Chunk>>,
+    /// The buffers of the checks that open a copy of the disk. New ones would cost more than a
+    /// check.
+    copy_pool: BlockPool,
 }
 
 impl SimNode {
@@ -84,6 +87,7 @@ impl SimNode {
         DataDir::format(&mut disk, &format_request(plan, id, draw_incarnation(rng)))
             .expect("an empty disk without faults is formatted");
         SimNode {
+            copy_pool: new_pool(),
             id,
             host,
             clock: NodeClock::new(Time::default(), rng.below(1 << 40), assumed),
@@ -276,7 +280,7 @@ impl SimNode {
     /// Why the start is refused.
     pub(crate) fn open_copy(&self, plan: &Plan, group: GroupId) -> Result<Node, NodeFailure> {
         let _span = tracing::info_span!("copy", node = self.id.0).entered();
-        open_unaudited(&mut self.copy_io(), plan, group)
+        open_unaudited(&mut self.copy_io(), plan, group, self.copy_pool.clone())
     }
 
     /// A host of its own with what a power cut right now would leave of the disk.

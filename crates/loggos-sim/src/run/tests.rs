@@ -198,6 +198,12 @@ fn pushes_stay_within_credit() {
     expect_clean(710_005);
 }
 
+/// On slow links, a simulated client left each node before its first log was created.
+#[test]
+fn client_waits_for_its_first_log() {
+    expect_clean(2_001_358);
+}
+
 /// Only a member without a vote knew the last slots as chosen, and had lost them. The two voters
 /// waited for its snapshot for ever, although one of them had accepted those slots.
 #[test]

@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use loggos_base::limits::BLOCK_SIZE;
 use loggos_base::rng::Rng;
+use loggos_base::sectors::is_zero;
 
 /// The smallest unit that a power loss leaves whole, in bytes.
 pub(super) const SECTOR_SIZE: usize = 512;
@@ -22,8 +23,7 @@ pub(super) type Block = Option<Rc<[u8; BLOCK_SIZE]>>;
 /// Makes a block of exactly [`BLOCK_SIZE`] bytes.
 pub(super) fn block_of(bytes: &[u8]) -> Block {
     let array: &[u8; BLOCK_SIZE] = bytes.try_into().expect("whole blocks are stored");
-    let zero = array.as_chunks::<32>().0.iter().all(|chunk| *chunk == [0; 32]);
-    (!zero).then(|| Rc::new(*array))
+    (!is_zero(array)).then(|| Rc::new(*array))
 }
 
 fn bytes_of(block: &Block) -> &[u8; BLOCK_SIZE] {

@@ -61,8 +61,8 @@ pub(super) fn open(
     let identity = DataDir::open(io).map_err(|error| DownReason::Refused(error.to_string()))?;
     let groups = (0..identity.group_count).map(GroupId);
     let open = |group| {
-        let options = options(plan, identity.clone(), group, life);
-        let pool = options.pool.clone();
+        let pool = new_pool();
+        let options = options(plan, identity.clone(), group, life, pool.clone());
         io.group = group;
         let node = Node::open(io, options).map_err(|failure| match failure {
             NodeFailure::NewerVersion { slot, .. } => DownReason::NeedsNewer(slot),
@@ -78,15 +78,25 @@ pub(crate) fn open_unaudited(
     io: &mut SimIo,
     plan: &Plan,
     group: GroupId,
+    pool: BlockPool,
 ) -> Result<Node, NodeFailure> {
     let identity = DataDir::open(io).map_err(NodeFailure::Founding)?;
     io.group = group;
-    Node::open(io, NodeOptions { audit: false, ..options(plan, identity, group, 0) })
+    Node::open(io, NodeOptions { audit: false, ..options(plan, identity, group, 0, pool) })
 }
 
-fn options(plan: &Plan, disk: DiskIdentity, group: GroupId, life: u64) -> NodeOptions {
+pub(crate) fn new_pool() -> BlockPool {
+    BlockPool::new(POOL_IDLE_BYTES_MAX)
+}
+
+fn options(
+    plan: &Plan,
+    disk: DiskIdentity,
+    group: GroupId,
+    life: u64,
+    pool: BlockPool,
+) -> NodeOptions {
     let (id, segment_bytes) = (disk.node, disk.segment_bytes);
-    let pool = BlockPool::new(POOL_IDLE_BYTES_MAX);
     let stream = usize::from(id.0) + 100 * life as usize + 40_000_000 * usize::from(group.0);
     let seed = Stream::Node.seed(plan.seed, stream);
     let mut options = NodeOptions::of_disk(&disk, group, pool, seed);
