@@ -1,5 +1,5 @@
-//! What both backends use: files, locks, clocks, sockets, name look-ups, and the migration of connections
-//! between threads.
+//! What both backends use: files, locks, clocks, sockets, name look-ups, and the migration of
+//! connections between threads.
 
 #![allow(unsafe_code)]
 
