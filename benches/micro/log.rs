@@ -19,6 +19,9 @@ use loggos::uring::DirectStorage;
 
 /// Entries that the lookups search.
 const LOOKUP_ENTRIES: u64 = 100_000;
+/// `cargo test` only checks that a benchmark runs. It gets so many times less log, which is
+/// formatted on a real disk.
+const TEST_SHRINK: u64 = 16;
 /// Records in each entry.
 const RECORDS: u32 = 64;
 
@@ -135,12 +138,17 @@ impl Appender {
     }
 }
 
+/// The size to use in this run, for a benchmark of this size.
+fn scaled(size: u64) -> u64 {
+    if std::env::args().any(|flag| flag == "--bench") { size } else { size / TEST_SHRINK }
+}
+
 /// Append, place, stamp, submit, acknowledge, apply.
 pub(crate) fn append(c: &mut Criterion) {
     let mut group = c.benchmark_group("log append 3 KiB");
     let value = vec![7; 3 << 10];
     for depth in [1, 16, 64] {
-        let mut appender = Appender::new(64 << 20);
+        let mut appender = Appender::new(scaled(64 << 20));
         group.throughput(Throughput::Elements(depth));
         group.bench_function(format!("depth {depth}"), |b| {
             b.iter(|| appender.append(depth, &value));
@@ -151,8 +159,8 @@ pub(crate) fn append(c: &mut Criterion) {
 
 /// From a position to its slot, with many entries in memory.
 pub(crate) fn lookup(c: &mut Criterion) {
-    let mut appender = Appender::new(1 << 30);
-    (0..LOOKUP_ENTRIES / 64).for_each(|_| appender.append(64, &[7; 100]));
+    let mut appender = Appender::new(scaled(1 << 30));
+    (0..scaled(LOOKUP_ENTRIES) / 64).for_each(|_| appender.append(64, &[7; 100]));
     let (log, tail) = (&appender.log, appender.next.0);
     let mut rng = Rng::new(1);
     c.bench_function("index/slot of a position", |b| {

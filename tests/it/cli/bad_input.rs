@@ -275,9 +275,14 @@ fn an_oversized_record_is_refused_and_the_connection_stays() {
 fn an_unreachable_target_is_named() {
     let port = free_ports(1)[0];
     let target = format!("127.0.0.1:{port}");
-    for command in [&["tail"][..], &["status"], &["read", "--from", "0"], &["bench"]] {
-        let args = [command, &["--target", &target]].concat();
-        assert_refused(&run(&args), 2, &[&target]);
+    // Each waits for its default timeout, so they run side by side.
+    let commands = [&["tail"][..], &["status"], &["read", "--from", "0"], &["bench"]];
+    let waiting = commands.map(|command| {
+        let target = target.clone();
+        harness::spawn(move || run(&[command, &["--target", &target]].concat()))
+    });
+    for command in waiting {
+        assert_refused(&command.join().expect("it ends"), 2, &[&target]);
     }
 }
 

@@ -301,13 +301,13 @@ fn an_interrupted_bench_reports_what_it_measured() {
 #[test]
 fn sim_prints_a_trace_hash_that_replays() {
     let hash = |more: &[&str]| {
-        let args = ["sim", "--seed", "7", "--runs", "3", "--json"];
+        let args = ["sim", "--seed", "13", "--runs", "3", "--json"];
         let output = run(&[&args[..], more].concat());
         objects(&output)[0]["trace_hash"].as_str().expect("a hash").to_owned()
     };
     let first = hash(&["--threads", "1"]);
     assert_eq!(first, hash(&["--threads", "2"]));
-    let text = stdout(&run(&["sim", "--seed", "7", "--runs", "3"]));
+    let text = stdout(&run(&["sim", "--seed", "13", "--runs", "3"]));
     assert!(text.contains(&format!("trace hash: {first}")), "{text}");
 }
 

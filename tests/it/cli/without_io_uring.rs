@@ -51,7 +51,8 @@ fn bench_runs_and_names_its_backend() {
     let dir = scratch_dir();
     let data = dir.path().to_str().expect("a plain path");
     let output = without_io_uring(libc::EPERM, || {
-        run(&["bench", "--data", data, "--duration", "1", "--warmup", "0.2", "--json"])
+        let flags = ["--preallocate-bytes", "0", "--duration", "1", "--warmup", "0.2", "--json"];
+        run(&[&["bench", "--data", data], &flags[..]].concat())
     });
     let report = json(&output);
     assert_eq!(warnings(&stderr(&output)).len(), 1, "{}", stderr(&output));
