@@ -534,7 +534,8 @@ impl SegmentAllocator {
     ) -> Result<Option<(u64, FileId)>, LogFailure> {
         self.in_flight = false;
         let allocation = self.allocation.as_mut().expect("a step belongs to an allocation");
-        let doing = format!("preallocating {}", segment_name(allocation.number));
+        let number = allocation.number;
+        let doing = || format!("preallocating {}", segment_name(number));
         allocation.reserved |= allocation.stage == AllocationStage::Reserve && event.result.is_ok();
         let done = match (allocation.stage, event.result) {
             (_, Ok(done)) => done,
@@ -553,18 +554,18 @@ impl SegmentAllocator {
             }
             // Nothing was done: not even the folder to be flushed was opened.
             (_, Err(error)) if error.is_out_of_files() => {
-                self.wait(now, &doing, &error, shared, Some(reader), disk);
+                self.wait(now, &doing(), &error, shared, Some(reader), disk);
                 return Ok(None);
             }
             // A failed flush is never repeated: what it has lost is unknown.
             (AllocationStage::Flush | AllocationStage::SyncFolder, Err(error)) => {
-                return Err(LogFailure::failed(&doing, &error));
+                return Err(LogFailure::failed(&doing(), &error));
             }
             (_, Err(error)) if error.is_full() => {
-                self.wait(now, &doing, &error, shared, Some(reader), disk);
+                self.wait(now, &doing(), &error, shared, Some(reader), disk);
                 return Ok(None);
             }
-            (_, Err(error)) => return Err(LogFailure::failed(&doing, &error)),
+            (_, Err(error)) => return Err(LogFailure::failed(&doing(), &error)),
         };
         match allocation.stage {
             AllocationStage::Adopt => allocation.stage = AllocationStage::Open,
@@ -586,7 +587,7 @@ impl SegmentAllocator {
                 // Nothing here is acknowledged, so a short write goes on from where it ended.
                 let whole = done as usize / BLOCK_SIZE * BLOCK_SIZE;
                 if whole == 0 {
-                    return Err(LogFailure::short(&doing, done, allocation.chunk as u32));
+                    return Err(LogFailure::short(&doing(), done, allocation.chunk as u32));
                 }
                 allocation.filled += whole as u64;
                 self.pause_until = Some(now + allocation.pause);

@@ -374,12 +374,13 @@ impl Writer {
     ) -> Result<Option<AppendId>, LogFailure> {
         let write = self.writes.iter_mut().find(|write| write.number == number);
         let write = write.expect("the completion is of a write in flight");
-        let doing = format!("writing {}", segment_name(write.segment));
-        let done = event.result.map_err(|error| LogFailure::failed(&doing, &error))?;
+        let segment = write.segment;
+        let doing = || format!("writing {}", segment_name(segment));
+        let done = event.result.map_err(|error| LogFailure::failed(&doing(), &error))?;
         let (_, needs_flush) = write_mode(shared.options.log_sync);
         match write.stage {
             WriteStage::Writing if done != write.bytes => {
-                return Err(LogFailure::short(&doing, done, write.bytes));
+                return Err(LogFailure::short(&doing(), done, write.bytes));
             }
             WriteStage::Writing if needs_flush => {
                 write.stage = WriteStage::Flushing;

@@ -47,9 +47,10 @@ impl MemberClocks {
         let recent = self.reports.iter().filter(|report| age(report) <= REPORT_AGE_MAX);
         let present = recent
             .map(|report| report.time_of_day_ms.saturating_add(age(report).as_millis() as u64));
-        let mut clocks: Vec<u64> = present.chain([own_ms]).collect();
-        clocks.sort_unstable();
-        clocks.len().checked_sub(quorum).map(|at| clocks[at])
+        // This runs for every batch. With few members, counting is cheaper than allocating.
+        let clocks = present.chain([own_ms]);
+        let reached_by = |time_ms: u64| clocks.clone().filter(|clock| *clock >= time_ms).count();
+        clocks.clone().filter(|clock| reached_by(*clock) >= quorum).max()
     }
 }
 
