@@ -416,6 +416,22 @@ impl Cluster {
         child.wait().expect("our own child can be waited for");
     }
 
+    /// Stops the only node with SIGTERM. A stop abandons its checkpoint if the disk is slow, so the
+    /// node is started and stopped again until it does not report that.
+    pub(crate) fn stop_without_abandoning_a_checkpoint(&mut self) {
+        wait_for("a stop finishes its checkpoint", || {
+            let logged = self.nodes[0].log().len();
+            self.nodes[0].terminate();
+            assert_eq!(self.nodes[0].wait().code(), Some(0));
+            if !self.nodes[0].log()[logged..].contains("abandoning an unfinished checkpoint") {
+                return Some(());
+            }
+            self.start_node(0);
+            self.wait_for_leader();
+            None
+        });
+    }
+
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }

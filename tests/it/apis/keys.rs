@@ -174,8 +174,7 @@ fn large_ranges_come_whole_and_outlive_a_restart() {
     for number in 0..20_u8 {
         runtime.block_on(space.put(vec![b'k', number], vec![20 - number; 500_000])).unwrap();
     }
-    cluster.nodes[0].terminate();
-    assert!(cluster.nodes[0].wait().success());
+    cluster.stop_without_abandoning_a_checkpoint();
     assert!(cluster.nodes[0].log().contains("checkpoint number"));
     cluster.start_node(0);
     let read = |range| {

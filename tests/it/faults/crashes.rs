@@ -193,8 +193,7 @@ fn a_node_that_is_asked_to_stop_leaves_little_to_replay() {
     for _ in 0..20 {
         client.append(&[&record, &record]).expect("it is appended");
     }
-    cluster.nodes[0].terminate();
-    assert_eq!(cluster.nodes[0].wait().code(), Some(0));
+    cluster.stop_without_abandoning_a_checkpoint();
     let log = cluster.nodes[0].log();
     assert!(log.contains("checkpoint number=1"), "{log}");
     cluster.start_node(0);

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use loggos_base::Instant;
+use tracing::info;
 
 use crate::node::Node;
 
@@ -73,6 +74,9 @@ impl Shutdown {
             }
             _ => StopStage::Leaving,
         };
+        if self.stage == StopStage::Leaving && node.log().is_writing_checkpoint() {
+            info!("abandoning an unfinished checkpoint: the next start replays more of the log");
+        }
     }
 
     /// Whether the next stage can begin.
