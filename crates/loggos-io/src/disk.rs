@@ -148,6 +148,9 @@ pub struct DiskEvent {
 
 /// Synchronous file operations, for the start, `format` and `inspect`. They block the thread, and
 /// are not used while the node serves.
+///
+/// Take it as `&mut dyn Storage`. Every operation is a system call, so static dispatch gains
+/// nothing, and would compile the whole recovery once for each backend.
 pub trait Storage {
     /// Opens a file of the data directory.
     fn open(&mut self, name: &str, options: FileOptions) -> io::Result<FileId>;

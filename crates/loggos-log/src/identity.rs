@@ -242,8 +242,8 @@ impl DataDir {
     /// # Errors
     /// The directory is not empty (except for the lock file, and what mkfs creates), or the request
     /// is invalid.
-    pub fn format<S: Storage>(
-        storage: &mut S,
+    pub fn format(
+        storage: &mut dyn Storage,
         request: &FormatRequest,
     ) -> Result<Identity, IdentityError> {
         DataDir::format_for(storage, request, None)
@@ -253,8 +253,8 @@ impl DataDir {
     ///
     /// # Errors
     /// As there.
-    pub fn format_for<S: Storage>(
-        storage: &mut S,
+    pub fn format_for(
+        storage: &mut dyn Storage,
         request: &FormatRequest,
         founding: Option<Founding>,
     ) -> Result<Identity, IdentityError> {
@@ -291,8 +291,8 @@ impl DataDir {
     ///
     /// # Errors
     /// The next start may find the old reachability or the new one.
-    pub fn set_reachability<S: Storage>(
-        storage: &mut S,
+    pub fn set_reachability(
+        storage: &mut dyn Storage,
         reachability: Reachability,
     ) -> Result<(), IdentityError> {
         let identity = Identity { reachability: Some(reachability), ..DataDir::load(storage)? };
@@ -303,7 +303,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The directory is not formatted, or both copies of a file are damaged.
-    pub fn load<S: Storage>(storage: &mut S) -> Result<Identity, IdentityError> {
+    pub fn load(storage: &mut dyn Storage) -> Result<Identity, IdentityError> {
         DataDir::read(storage).map(|(identity, _)| identity)
     }
 
@@ -313,7 +313,7 @@ impl DataDir {
     /// # Errors
     /// As there, or the copy cannot be written. A lack of room is no error: the next start tries
     /// again.
-    pub fn open<S: Storage>(storage: &mut S) -> Result<Identity, IdentityError> {
+    pub fn open(storage: &mut dyn Storage) -> Result<Identity, IdentityError> {
         let (identity, bad_copies) = DataDir::read(storage)?;
         for copy in bad_copies {
             let (file, why) = (copy.name, copy.reason());
@@ -329,8 +329,8 @@ impl DataDir {
     }
 
     /// As [`DataDir::load`], with the copies that [`DataDir::open`] writes again.
-    pub(super) fn read<S: Storage>(
-        storage: &mut S,
+    pub(super) fn read(
+        storage: &mut dyn Storage,
     ) -> Result<(Identity, Vec<BadCopy>), IdentityError> {
         let names = storage.list("").map_err(io_error("listing the directory"))?;
         let found = IDENTITY_TEXT.read(storage, &names, parse)?;
@@ -367,7 +367,7 @@ impl DataDir {
     /// # Errors
     /// The founding may not be durable: nothing may rely on it. After a shortage
     /// ([`IdentityError::is_shortage`]) it may be tried again, which begins with a new file.
-    pub fn adopt<S: Storage>(storage: &mut S, founding: &Founding) -> Result<(), IdentityError> {
+    pub fn adopt(storage: &mut dyn Storage, founding: &Founding) -> Result<(), IdentityError> {
         DataDir::write_founding(storage, founding, &Abandonment::default())
     }
 
@@ -375,8 +375,8 @@ impl DataDir {
     ///
     /// # Errors
     /// As there.
-    pub fn write_founding<S: Storage>(
-        storage: &mut S,
+    pub fn write_founding(
+        storage: &mut dyn Storage,
         founding: &Founding,
         decision: &Abandonment,
     ) -> Result<(), IdentityError> {
@@ -443,7 +443,7 @@ fn check_request(request: &FormatRequest) -> Result<Identity, IdentityError> {
     Err(IdentityError::Request(problem.to_owned()))
 }
 
-fn write_identity<S: Storage>(storage: &mut S, identity: &Identity) -> Result<(), IdentityError> {
+fn write_identity(storage: &mut dyn Storage, identity: &Identity) -> Result<(), IdentityError> {
     let document = Document {
         format: FORMAT_VERSION,
         cluster: identity.cluster.clone(),

@@ -63,8 +63,8 @@ pub(crate) type InspectVisitor<'a> = dyn FnMut(&InspectedSlot<'_>) + 'a;
 /// # Errors
 /// It is no data directory (never formatted, or of another version), or cannot be listed. Damage
 /// and unreadable files are in the report.
-pub fn inspect<S: Storage>(
-    storage: &mut S,
+pub fn inspect(
+    storage: &mut dyn Storage,
     visitor: &mut InspectVisitor<'_>,
 ) -> Result<InspectReport, IdentityError> {
     let folders = group_folders(storage)?;
@@ -123,7 +123,7 @@ pub fn inspect<S: Storage>(
 }
 
 /// The groups' folders that exist, by number.
-fn group_folders<S: Storage>(storage: &mut S) -> Result<Vec<GroupId>, IdentityError> {
+fn group_folders(storage: &mut dyn Storage) -> Result<Vec<GroupId>, IdentityError> {
     let listing = |source| IdentityError::Io { what: "listing the directory".into(), source };
     let names = storage.list("").map_err(listing)?;
     let number = |name: &String| name.strip_prefix(GROUP_PREFIX)?.parse().ok().map(GroupId);

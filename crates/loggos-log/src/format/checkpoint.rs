@@ -205,8 +205,8 @@ pub(crate) struct CheckpointFile {
 }
 
 /// Reads the headers of the checkpoints in a folder, by name. A damaged one is no error.
-pub(crate) fn read_headers<S: Storage>(
-    storage: &mut S,
+pub(crate) fn read_headers(
+    storage: &mut dyn Storage,
     folder: &str,
     names: &[String],
     owner: &Owner,
@@ -235,10 +235,10 @@ pub(crate) fn read_headers<S: Storage>(
     files.collect()
 }
 
-fn with_file<S: Storage, T>(
-    storage: &mut S,
+fn with_file<T>(
+    storage: &mut dyn Storage,
     name: &str,
-    with: impl FnOnce(&mut S, FileId) -> Result<T, Unusable>,
+    with: impl FnOnce(&mut dyn Storage, FileId) -> Result<T, Unusable>,
 ) -> Result<T, Unusable> {
     let file = storage.open(name, FileOptions::Read)?;
     let result = with(storage, file);
@@ -262,14 +262,14 @@ impl CheckpointBody {
 }
 
 /// Reads and verifies the rest of a checkpoint.
-pub(crate) fn read_body<S: Storage>(
-    storage: &mut S,
+pub(crate) fn read_body(
+    storage: &mut dyn Storage,
     name: &str,
     header: &CheckpointHeader,
     pool: &BlockPool,
 ) -> Result<CheckpointBody, Unusable> {
     let size = header.body_bytes();
-    let mut buffer = pool.take(MIB);
+    let mut buffer = pool.take(size.clamp(BLOCK_SIZE, MIB));
     let bytes = with_file(storage, name, |storage, file| {
         // The header was checked against the file's length, so the file has so many bytes.
         let mut bytes = Vec::with_capacity(size);

@@ -31,8 +31,8 @@ pub(crate) fn get_text(block: &[u8], at: usize) -> Result<String, String> {
 }
 
 /// Reads the file `name` and decodes what it has of its block.
-pub(crate) fn read<S: Storage, T>(
-    storage: &mut S,
+pub(crate) fn read<T>(
+    storage: &mut dyn Storage,
     name: &str,
     pool: &BlockPool,
     decode: impl FnOnce(&[u8]) -> Result<T, String>,
@@ -48,11 +48,7 @@ pub(crate) fn read<S: Storage, T>(
 ///
 /// # Errors
 /// The file may still exist.
-pub(crate) fn remove<S: Storage>(
-    storage: &mut S,
-    folder: &str,
-    file: &str,
-) -> Result<(), LogError> {
+pub(crate) fn remove(storage: &mut dyn Storage, folder: &str, file: &str) -> Result<(), LogError> {
     let name = join(folder, file);
     storage.remove(&name).map_err(LogError::io(format!("removing {name}")))?;
     storage.sync_folder(folder).map_err(LogError::io(format!("flushing {folder}")))

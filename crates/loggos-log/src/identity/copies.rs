@@ -51,7 +51,7 @@ impl BadCopy {
     }
 
     /// Writes it again, durably.
-    pub(super) fn rewrite<S: Storage>(&self, storage: &mut S) -> Result<(), IdentityError> {
+    pub(super) fn rewrite(&self, storage: &mut dyn Storage) -> Result<(), IdentityError> {
         write_text(storage, self.name, &self.text)
     }
 }
@@ -77,9 +77,9 @@ impl TextFile {
     ///
     /// # Errors
     /// Neither is intact, or the directory is not for this version.
-    pub(super) fn read<S: Storage, T>(
+    pub(super) fn read<T>(
         &self,
-        storage: &mut S,
+        storage: &mut dyn Storage,
         names: &[String],
         parse: impl Fn(&str) -> Result<T, IdentityError>,
     ) -> Result<Option<(T, Option<BadCopy>)>, IdentityError> {
@@ -130,9 +130,9 @@ impl TextFile {
     ///
     /// # Errors
     /// The text may not be durable in either copy.
-    pub(super) fn write<S: Storage>(
+    pub(super) fn write(
         &self,
-        storage: &mut S,
+        storage: &mut dyn Storage,
         document: &impl Serialize,
     ) -> Result<(), IdentityError> {
         let body = toml::to_string(document)
@@ -168,7 +168,7 @@ pub(super) fn verified(text: &str) -> Result<String, String> {
 }
 
 /// The file's text, if it is UTF-8.
-fn read_text<S: Storage>(storage: &mut S, name: &str) -> Result<Option<String>, IdentityError> {
+fn read_text(storage: &mut dyn Storage, name: &str) -> Result<Option<String>, IdentityError> {
     let file = storage.open(name, FileOptions::Read).map_err(io_error(name))?;
     let mut buffer = BlockPool::new(0).take(TEXT_BYTES_MAX);
     let size = storage.read_at(file, 0, &mut buffer, TEXT_BYTES_MAX);
@@ -178,7 +178,7 @@ fn read_text<S: Storage>(storage: &mut S, name: &str) -> Result<Option<String>, 
 }
 
 /// Writes a text under a temporary name, and renames it when it is durable.
-fn write_text<S: Storage>(storage: &mut S, name: &str, text: &str) -> Result<(), IdentityError> {
+fn write_text(storage: &mut dyn Storage, name: &str, text: &str) -> Result<(), IdentityError> {
     let temporary = format!("{name}.new");
     // A crash may have left one, or a disk that was full.
     let names = storage.list("").map_err(io_error("listing the directory"))?;

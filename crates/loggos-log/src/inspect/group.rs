@@ -83,8 +83,8 @@ struct End {
 }
 
 /// Inspects the log of one group, file by file.
-pub(super) struct GroupInspection<'a, S: Storage> {
-    storage: &'a mut S,
+pub(super) struct GroupInspection<'a> {
+    storage: &'a mut dyn Storage,
     pool: &'a BlockPool,
     expected: Expected,
     files: Vec<SegmentFile>,
@@ -117,14 +117,14 @@ pub(super) struct Inspected {
     pub mended: Vec<Damage>,
 }
 
-impl<'a, S: Storage> GroupInspection<'a, S> {
+impl<'a> GroupInspection<'a> {
     pub(super) fn new<'v: 'a>(
-        storage: &'a mut S,
+        storage: &'a mut dyn Storage,
         pool: &'a BlockPool,
         folder: &str,
         expected: Expected,
         visitor: &'a mut InspectVisitor<'v>,
-    ) -> GroupInspection<'a, S> {
+    ) -> GroupInspection<'a> {
         let group = expected.group;
         // The visitor outlives the inspection; only its own lifetime is shortened here.
         let visitor: &'a mut InspectVisitor<'a> = shorten(visitor);

@@ -119,8 +119,8 @@ struct Verdict {
     record: Option<TruncationRecord>,
 }
 
-struct Recovery<'a, S: Storage> {
-    storage: &'a mut S,
+struct Recovery<'a> {
+    storage: &'a mut dyn Storage,
     folder: &'a str,
     options: &'a LogOptions,
     start: LogStart,
@@ -141,8 +141,8 @@ struct Recovery<'a, S: Storage> {
 }
 
 /// Opens the log in a folder. With `restore`, the start goes on from a checkpoint.
-pub(crate) fn open<S: Storage>(
-    storage: &mut S,
+pub(crate) fn open(
+    storage: &mut dyn Storage,
     folder: &str,
     mut options: LogOptions,
     restore: Option<&mut RestoreState<'_>>,
@@ -263,7 +263,7 @@ pub(crate) fn open<S: Storage>(
     Ok((opened, recovered))
 }
 
-impl<S: Storage> Recovery<'_, S> {
+impl Recovery<'_> {
     // ---- the segments' files ----------------------------------------------------------------
 
     fn name(&self, number: u64) -> String {

@@ -21,8 +21,8 @@ pub(crate) type ReplayVisitor<'a> =
     dyn FnMut(Slot, Ballot, &Batch) -> Result<Rc<SlotLayout>, String> + 'a;
 
 /// Replays the slots above the applied one, up to `through`. Returns the bytes of their entries.
-pub(crate) fn replay<S: Storage>(
-    storage: &mut S,
+pub(crate) fn replay(
+    storage: &mut dyn Storage,
     shared: &mut Shared,
     footers: &mut FooterCache,
     through: Slot,
@@ -36,8 +36,8 @@ pub(crate) fn replay<S: Storage>(
 }
 
 /// Hands `visit` the layout of every applied entry, from memory or from the footers.
-pub(crate) fn visit_layouts<S: Storage>(
-    storage: &mut S,
+pub(crate) fn visit_layouts(
+    storage: &mut dyn Storage,
     shared: &mut Shared,
     footers: &mut FooterCache,
     visit: &mut dyn FnMut(Slot, &SlotLayout),
@@ -59,8 +59,8 @@ pub(crate) fn visit_layouts<S: Storage>(
     result
 }
 
-struct Replay<'a, S: Storage> {
-    storage: &'a mut S,
+struct Replay<'a> {
+    storage: &'a mut dyn Storage,
     shared: &'a mut Shared,
     footers: &'a mut FooterCache,
     through: Slot,
@@ -71,7 +71,7 @@ struct Replay<'a, S: Storage> {
     bytes: u64,
 }
 
-impl<S: Storage> Replay<'_, S> {
+impl Replay<'_> {
     fn run(&mut self, visitor: &mut ReplayVisitor<'_>) -> Result<(), LogError> {
         let mut slot = self.shared.index.applied();
         while slot < self.through {

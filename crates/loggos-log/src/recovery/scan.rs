@@ -87,9 +87,9 @@ impl SegmentReader {
     }
 
     /// The `length` bytes at `offset` (whole blocks); fewer only at the end of the file.
-    pub(crate) fn at<S: Storage>(
+    pub(crate) fn at(
         &mut self,
-        storage: &mut S,
+        storage: &mut dyn Storage,
         offset: u64,
         length: usize,
     ) -> Result<&[u8], LogError> {
@@ -122,7 +122,7 @@ impl SegmentReader {
     }
 
     /// What the segment held before, if it is recycled.
-    fn old_sectors<S: Storage>(&mut self, storage: &mut S) -> Result<OldSectors, LogError> {
+    fn old_sectors(&mut self, storage: &mut dyn Storage) -> Result<OldSectors, LogError> {
         let segment_bytes = self.length;
         let measuring = LogError::io(format!("measuring {}", self.name));
         let file_bytes = storage.len(self.file).map_err(measuring)?;
@@ -204,9 +204,9 @@ pub(crate) enum EndKind {
 /// Scans the entries from the offset `from` on while they continue the chain, up to the one before
 /// the sequence `until`: nothing is read behind that. A scan from the segment's start knows where
 /// the segment is full and no further entry can be.
-pub(crate) fn scan_entries<S: Storage>(
+pub(crate) fn scan_entries(
     reader: &mut SegmentReader,
-    storage: &mut S,
+    storage: &mut dyn Storage,
     location: &BlockLocation,
     from: u64,
     until: u64,
@@ -326,17 +326,17 @@ pub(crate) enum FoundFooter {
 }
 
 /// Reads and verifies the footer of a segment.
-pub(crate) fn read_footer<S: Storage>(
+pub(crate) fn read_footer(
     reader: &mut SegmentReader,
-    storage: &mut S,
+    storage: &mut dyn Storage,
     location: &BlockLocation,
 ) -> FoundFooter {
     find_footer(reader, storage, location).unwrap_or_else(FoundFooter::Unread)
 }
 
-fn find_footer<S: Storage>(
+fn find_footer(
     reader: &mut SegmentReader,
-    storage: &mut S,
+    storage: &mut dyn Storage,
     location: &BlockLocation,
 ) -> Result<FoundFooter, LogError> {
     let Some(last) = reader.length.checked_sub(BLOCK_SIZE as u64) else {
@@ -409,9 +409,9 @@ const IN_FLIGHT_SEGMENTS: u64 = WRITES_UNACKNOWLEDGED_MAX as u64 + 1;
 /// blank space, or a misdirected write. It is found and truncated when the log's end comes near.
 /// Until then no scan comes there, and then nothing continues the chain that was not written for
 /// this very location and after this very entry.
-pub(crate) fn is_blank<S: Storage>(
+pub(crate) fn is_blank(
     reader: &mut SegmentReader,
-    storage: &mut S,
+    storage: &mut dyn Storage,
     distance: u64,
 ) -> Result<bool, LogError> {
     let bytes = match distance {
@@ -437,9 +437,9 @@ pub(crate) fn is_blank<S: Storage>(
     Ok(blank)
 }
 
-fn is_unwritten_at<S: Storage>(
+fn is_unwritten_at(
     reader: &mut SegmentReader,
-    storage: &mut S,
+    storage: &mut dyn Storage,
     offset: u64,
     length: usize,
     old: &OldSectors,
@@ -457,9 +457,9 @@ fn is_unwritten_at<S: Storage>(
 /// Each block is checked alone, since behind damage it is unknown where entries start. A client
 /// could store a forged header in a record. Bound to this segment, offset and generation, it could
 /// at worst make a torn tail look like damage, never the other way round.
-pub(crate) fn scan_behind<S: Storage>(
+pub(crate) fn scan_behind(
     reader: &mut SegmentReader,
-    storage: &mut S,
+    storage: &mut dyn Storage,
     location: &BlockLocation,
     from: u64,
     missing: u64,
@@ -583,9 +583,9 @@ pub(crate) fn check_start(
 ///
 /// The header is written together with the segment's first entry. If the header of either is blank,
 /// that write was not durable, whatever is in the place of the other.
-pub(crate) fn classify_invalid_start<S: Storage>(
+pub(crate) fn classify_invalid_start(
     reader: &mut SegmentReader,
-    storage: &mut S,
+    storage: &mut dyn Storage,
     blank: bool,
 ) -> Result<EndKind, LogError> {
     let unread_is_damage = reader.unread_is_damage;

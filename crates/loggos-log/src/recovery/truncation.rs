@@ -73,8 +73,8 @@ fn decode(owner: &Owner, bytes: &[u8]) -> Result<TruncationRecord, String> {
 ///
 /// # Errors
 /// The record may not survive: nothing may be truncated.
-pub(crate) fn write<S: Storage>(
-    storage: &mut S,
+pub(crate) fn write(
+    storage: &mut dyn Storage,
     folder: &str,
     options: &LogOptions,
     record: &TruncationRecord,
@@ -91,7 +91,7 @@ pub(crate) fn write<S: Storage>(
     storage.sync_folder(folder).map_err(LogError::io(format!("flushing {folder}")))
 }
 
-fn open_or_create<S: Storage>(storage: &mut S, name: &str) -> io::Result<FileId> {
+fn open_or_create(storage: &mut dyn Storage, name: &str) -> io::Result<FileId> {
     match storage.open(name, FileOptions::ReadWrite) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             storage.open(name, FileOptions::CreateNew)
@@ -101,8 +101,8 @@ fn open_or_create<S: Storage>(storage: &mut S, name: &str) -> io::Result<FileId>
 }
 
 /// Allocates the block for the next record, unless it exists. A full disk is not an error here.
-pub(crate) fn reserve<S: Storage>(
-    storage: &mut S,
+pub(crate) fn reserve(
+    storage: &mut dyn Storage,
     folder: &str,
     options: &LogOptions,
 ) -> Result<(), LogError> {
@@ -130,8 +130,8 @@ pub(crate) fn reserve<S: Storage>(
 }
 
 /// The record, if it is among the names of the folder.
-pub(crate) fn find<S: Storage>(
-    storage: &mut S,
+pub(crate) fn find(
+    storage: &mut dyn Storage,
     folder: &str,
     names: &[String],
     owner: &Owner,
@@ -153,7 +153,7 @@ pub(crate) fn find<S: Storage>(
 ///
 /// # Errors
 /// The record may still exist: fatal for the process, and the next start finds out.
-pub(crate) fn remove<S: Storage>(storage: &mut S, folder: &str) -> Result<(), LogError> {
+pub(crate) fn remove(storage: &mut dyn Storage, folder: &str) -> Result<(), LogError> {
     let (name, reserve) = (join(folder, TRUNCATION_FILE), join(folder, TRUNCATION_RESERVE));
     match storage.rename(&name, &reserve) {
         // Even a name can need room.

@@ -72,8 +72,8 @@ fn decode(owner: &Owner, bytes: &[u8]) -> Result<CorruptionFlag, String> {
 ///
 /// # Errors
 /// The flag may not survive, or not even exist.
-pub(crate) fn write<S: Storage>(
-    storage: &mut S,
+pub(crate) fn write(
+    storage: &mut dyn Storage,
     folder: &str,
     options: &LogOptions,
     what: &str,
@@ -99,8 +99,8 @@ pub(crate) fn write<S: Storage>(
 }
 
 /// The flag, if it is among the names of the folder.
-pub(crate) fn find<S: Storage>(
-    storage: &mut S,
+pub(crate) fn find(
+    storage: &mut dyn Storage,
     folder: &str,
     names: &[String],
     owner: &Owner,
@@ -117,7 +117,7 @@ pub(crate) fn find<S: Storage>(
 }
 
 /// Removes the flag, durably.
-pub(crate) fn remove<S: Storage>(storage: &mut S, folder: &str) -> Result<(), LogError> {
+pub(crate) fn remove(storage: &mut dyn Storage, folder: &str) -> Result<(), LogError> {
     described_file::remove(storage, folder, CORRUPTION_FLAG_FILE)
 }
 

@@ -62,8 +62,8 @@ pub(crate) struct SpaceReserve {
 
 impl SpaceReserve {
     /// Takes over the files that are among the `names` in the folder.
-    pub(crate) fn find<S: Storage>(
-        storage: &mut S,
+    pub(crate) fn find(
+        storage: &mut dyn Storage,
         folder: &str,
         names: &[String],
     ) -> Result<SpaceReserve, LogError> {

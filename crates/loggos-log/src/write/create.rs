@@ -13,8 +13,8 @@ use crate::recovery::truncation;
 const ZERO_BYTES: usize = MIB;
 
 /// Creates the folder of a new log, with its promise file and so many `segments`.
-pub(crate) fn create_log<S: Storage>(
-    storage: &mut S,
+pub(crate) fn create_log(
+    storage: &mut dyn Storage,
     folder: &str,
     options: &LogOptions,
     segments: u64,
@@ -36,8 +36,8 @@ pub(crate) fn create_log<S: Storage>(
 
 /// Creates a segment full of zeros. It is whole and durable once it has its name, and the name is
 /// durable once the folder is flushed.
-pub(crate) fn create_segment<S: Storage>(
-    storage: &mut S,
+pub(crate) fn create_segment(
+    storage: &mut dyn Storage,
     folder: &str,
     number: u64,
     options: &LogOptions,
@@ -53,8 +53,8 @@ pub(crate) fn create_segment<S: Storage>(
 }
 
 /// Overwrites `length` bytes at `offset` with zeros.
-pub(crate) fn write_zeros<S: Storage>(
-    storage: &mut S,
+pub(crate) fn write_zeros(
+    storage: &mut dyn Storage,
     file: FileId,
     name: &str,
     (offset, length): (u64, u64),

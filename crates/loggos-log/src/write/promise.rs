@@ -128,8 +128,8 @@ impl PromiseRecord {
 }
 
 /// Creates the promise file of a new log. Its name is durable once the folder has been flushed.
-pub(crate) fn create<S: Storage>(
-    storage: &mut S,
+pub(crate) fn create(
+    storage: &mut dyn Storage,
     folder: &str,
     options: &LogOptions,
 ) -> Result<(), LogError> {
@@ -144,8 +144,8 @@ pub(crate) fn create<S: Storage>(
 }
 
 /// Writes and flushes the copies one after the other, in this order.
-fn write_copies<S: Storage>(
-    storage: &mut S,
+fn write_copies(
+    storage: &mut dyn Storage,
     file: FileId,
     options: &LogOptions,
     record: &PromiseRecord,
@@ -164,8 +164,8 @@ fn write_copies<S: Storage>(
 }
 
 /// Reads both copies, each of which may be damaged.
-pub(crate) fn read_copies<S: Storage>(
-    storage: &mut S,
+pub(crate) fn read_copies(
+    storage: &mut dyn Storage,
     name: &str,
     file: FileId,
     pool: &BlockPool,
@@ -195,8 +195,8 @@ pub(crate) struct FoundPromise {
 ///
 /// # Errors
 /// [`LogError::Corrupt`] when both copies are damaged.
-pub(crate) fn read<S: Storage>(
-    storage: &mut S,
+pub(crate) fn read(
+    storage: &mut dyn Storage,
     folder: &str,
     options: &LogOptions,
 ) -> Result<FoundPromise, LogError> {
@@ -219,9 +219,9 @@ impl FoundPromise {
     /// They are also written again when the highest ballot of an entry, `ballot_min`, is above the
     /// promise: so the promise covers the entries that may be lost. `loses`: damaged entries are
     /// about to be truncated; the record counts that.
-    pub(crate) fn repair<S: Storage>(
+    pub(crate) fn repair(
         self,
-        storage: &mut S,
+        storage: &mut dyn Storage,
         options: &LogOptions,
         ballot_min: Ballot,
         loses: bool,

@@ -17,9 +17,9 @@ const NAME: &str = "inspect";
 ///
 /// # Errors
 /// What is damaged or differs.
-pub(crate) fn check<S: Storage>(
+pub(crate) fn check(
     node: NodeId,
-    storage: &mut S,
+    storage: &mut dyn Storage,
     truth: &dyn Fn(GroupId, Slot) -> Option<Checksum>,
 ) -> Result<(), Violation> {
     let mut differs = None;

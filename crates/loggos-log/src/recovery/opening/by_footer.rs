@@ -5,7 +5,6 @@
 
 use loggos_base::Checksum;
 use loggos_base::limits::BLOCK_SIZE;
-use loggos_io::Storage;
 
 use super::Recovery;
 use super::segments::{FoundIndex, FoundSegment};
@@ -18,7 +17,7 @@ use crate::recovery::scan::{
     Chain, ChainEnd, EndKind, FoundFooter, SegmentReader, generation_of, header_at, read_footer,
 };
 
-impl<S: Storage> Recovery<'_, S> {
+impl Recovery<'_> {
     /// Takes over the segment, whose header continues the chain, without reading its entries, if
     /// both its footer and the next segment confirm them. The footer alone is not enough: one from
     /// another life of this log may be intact, and list other entries.

@@ -49,8 +49,8 @@ pub(crate) struct Checkpoints<'a> {
 
 impl<'a> Checkpoints<'a> {
     /// Reads the headers of the checkpoints among the `names` in the folder.
-    pub(super) fn read<S: Storage>(
-        storage: &mut S,
+    pub(super) fn read(
+        storage: &mut dyn Storage,
         folder: &'a str,
         options: &'a LogOptions,
         names: &[String],
@@ -176,9 +176,9 @@ impl<'a> Checkpoints<'a> {
     ///
     /// # Errors
     /// None is usable, and the log does not begin with slot 1.
-    pub(super) fn restore<S: Storage>(
+    pub(super) fn restore(
         &mut self,
-        storage: &mut S,
+        storage: &mut dyn Storage,
         found: &[FoundSegment],
         start: &LogStart,
         restore: &mut RestoreState<'_>,
@@ -236,9 +236,9 @@ impl<'a> Checkpoints<'a> {
     }
 
     /// With `may_lack`, the log may lack slots that the checkpoint covers.
-    fn restore_one<S: Storage>(
+    fn restore_one(
         &self,
-        storage: &mut S,
+        storage: &mut dyn Storage,
         name: &str,
         header: &CheckpointHeader,
         (found, start): (&[FoundSegment], &LogStart),
@@ -264,7 +264,7 @@ impl<'a> Checkpoints<'a> {
     /// Removes each checkpoint that was read and is wrong, durably. This very start may mend what a
     /// checkpoint was dismissed for, a footer for example, and the next start would then not
     /// dismiss it. (Those older than the restored one were not checked.)
-    pub(super) fn remove_wrong<S: Storage>(&self, storage: &mut S) -> Result<(), LogError> {
+    pub(super) fn remove_wrong(&self, storage: &mut dyn Storage) -> Result<(), LogError> {
         if self.wrong.is_empty() {
             return Ok(());
         }
