@@ -13,8 +13,8 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::rc::Rc;
 
 use loggos_paxos::Message;
 
@@ -52,7 +52,8 @@ enum Action {
 #[derive(Clone)]
 struct Outcome {
     replica: u32,
-    sent: Rc<[u16]>,
+    /// Indexes into [`Search::sent`].
+    sent: Range<u32>,
     delayed: bool,
 }
 
@@ -79,7 +80,13 @@ struct Search<'a> {
     /// By replica: the messages that are addressed to it.
     addressed: [MessageSet; REPLICAS_MAX],
     message_numbers: HashMap<(usize, usize, Message<Tag>), u16>,
-    outcomes: Map<(u32, Step), Result<Outcome, String>>,
+    /// By replica state. A world looks up many steps of the same few states, so a small table for
+    /// each state stays in the processor's cache where a single large one would not.
+    outcomes: Vec<Map<Step, Outcome>>,
+    /// The numbers of the messages that the outcomes send.
+    sent: Vec<u16>,
+    /// The steps that break a property of one replica, by its state.
+    broken: Map<(u32, Step), String>,
     /// By the states of the replicas: the worlds that no other covers, and how many slots are
     /// chosen there.
     known: Map<[u32; REPLICAS_MAX], (usize, Vec<WorldState>)>,
@@ -123,7 +130,9 @@ impl Search<'_> {
             messages: Vec::new(),
             addressed: Default::default(),
             message_numbers: HashMap::new(),
-            outcomes: Map::default(),
+            outcomes: Vec::new(),
+            sent: Vec::new(),
+            broken: Map::default(),
             known: Map::default(),
             origins: Vec::new(),
             waiting: Vec::new(),
@@ -212,6 +221,7 @@ impl Search<'_> {
                 let number = self.locals.len() as u32;
                 entry.insert(number);
                 self.locals.push(local);
+                self.outcomes.push(Map::default());
                 number
             }
         }
@@ -231,12 +241,26 @@ impl Search<'_> {
 
     /// What the step makes of the replica, remembered.
     fn outcome(&mut self, number: u32, step: Step) -> Result<Outcome, BrokenStep> {
-        if let Some(outcome) = self.outcomes.get(&(number, step)) {
-            return outcome.clone().map_err(|what| (step, what));
+        match self.outcomes[number as usize].get(&step) {
+            Some(outcome) => Ok(outcome.clone()),
+            None => self.remember(number, step).map_err(|what| (step, what)),
         }
-        let outcome = self.compute(number, step);
-        self.outcomes.insert((number, step), outcome.clone());
-        outcome.map_err(|what| (step, what))
+    }
+
+    #[cold]
+    fn remember(&mut self, number: u32, step: Step) -> Result<Outcome, String> {
+        if let Some(what) = self.broken.get(&(number, step)) {
+            return Err(what.clone());
+        }
+        let outcome = self.compute(number, step).inspect_err(|what| {
+            self.broken.insert((number, step), what.clone());
+        })?;
+        self.outcomes[number as usize].insert(step, outcome.clone());
+        Ok(outcome)
+    }
+
+    fn sent_by(&self, outcome: &Outcome) -> &[u16] {
+        &self.sent[outcome.sent.start as usize..outcome.sent.end as usize]
     }
 
     fn compute(&mut self, number: u32, step: Step) -> Result<Outcome, String> {
@@ -255,7 +279,10 @@ impl Search<'_> {
         }
         numbers.sort_unstable();
         numbers.dedup();
-        Ok(Outcome { replica: self.number_local(local), sent: numbers.into(), delayed })
+        let start = self.sent.len() as u32;
+        self.sent.extend(numbers);
+        let end = u32::try_from(self.sent.len()).expect("small worlds send few messages");
+        Ok(Outcome { replica: self.number_local(local), sent: start..end, delayed })
     }
 
     fn event(&self, action: Action) -> Event {
@@ -358,14 +385,17 @@ impl Search<'_> {
         let unchanged = outcome.replica == world.replicas[replica];
         if step.delay && !outcome.delayed
             || unchanged
-                && outcome.sent.iter().all(|message| world.rest.messages_sent.has(*message))
+                && self
+                    .sent_by(&outcome)
+                    .iter()
+                    .all(|message| world.rest.messages_sent.has(*message))
         {
             return Ok(None);
         }
         let mut next = World { replicas: world.replicas, rest: world.rest.clone() };
         next.replicas[replica] = outcome.replica;
         next.rest.left = left;
-        for message in &*outcome.sent {
+        for message in self.sent_by(&outcome) {
             self.check_transfer_target(&next, *message).map_err(|what| (step, what))?;
             self.send(&mut next.rest.messages_sent, *message).map_err(|what| (step, what))?;
         }
@@ -422,7 +452,7 @@ impl Search<'_> {
             if outcome.replica != number {
                 continue;
             }
-            for sent in &*outcome.sent {
+            for sent in self.sent_by(&outcome) {
                 let messages_sent = &mut world.rest.messages_sent;
                 if self.send(messages_sent, *sent).map_err(|what| (step, what))? {
                     open.push(*sent);
