@@ -30,5 +30,5 @@ pub mod run;
 mod tests;
 
 pub use campaigns::seeds::{Summary, run_seeds};
-pub use plan::{Focus, Limits};
+pub use plan::{Environment, Focus, Limits, Plan};
 pub use run::{Finding, Report};

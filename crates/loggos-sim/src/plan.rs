@@ -10,7 +10,8 @@ pub(super) mod scenario;
 mod stream;
 mod workload;
 
-pub(super) use environment::{CONSTANT_FAULTS, Environment};
+pub(super) use environment::CONSTANT_FAULTS;
+pub use environment::Environment;
 pub use focus::Focus;
 pub(super) use replica::LogPlan;
 pub(super) use stream::Stream;

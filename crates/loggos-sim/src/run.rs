@@ -66,7 +66,7 @@ pub fn run(seed: u64, limits: &Limits) -> Report {
 }
 
 /// Runs a plan, which a test may have changed.
-pub(crate) fn run_plan(plan: Plan) -> Report {
+pub fn run_plan(plan: Plan) -> Report {
     let seed = plan.seed;
     RUNNING.set(Some(seed));
     let _span = tracing::info_span!("world", seed).entered();
@@ -103,6 +103,3 @@ pub(crate) fn run_plan(plan: Plan) -> Report {
         violation,
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -29,7 +29,7 @@ pub const ROUND_TRIP_MS_MAX: u64 = 200;
 /// What every message takes besides its distance: the way within a datacentre.
 const LOCAL_LATENCY: Duration = Duration::from_micros(125);
 /// What a write takes, and a flush.
-const DISK_STEP: Duration = Duration::from_micros(250);
+pub const DISK_STEP: Duration = Duration::from_micros(250);
 /// What an append may take besides: three wakes of a node, of up to 60 us each, and the transfer of
 /// a block. It is less than another round trip or flush would take.
 const WAKES_MAX: Duration = Duration::from_micros(200);
@@ -81,7 +81,7 @@ pub fn run(seed: u64, distances: &Distances) -> Result<Vec<Commits>, Violation> 
 }
 
 /// Three nodes with even disks on an even network, and one client with one append in flight.
-fn plan(seed: u64) -> Plan {
+pub fn plan(seed: u64) -> Plan {
     let mut plan = Plan::draw(seed, &Limits { faults: FaultSet::NONE, ..Limits::default() });
     (plan.nodes, plan.groups, plan.clients, plan.library_clients) = (SITES.len(), 1, 1, 0);
     (plan.safety, plan.operations_max) = (LOAD_TIME, u64::MAX);
@@ -119,7 +119,7 @@ fn plan(seed: u64) -> Plan {
     plan
 }
 
-fn measure(
+pub fn measure(
     plan: Plan,
     distances: &Distances,
     leader: usize,
@@ -162,28 +162,4 @@ fn move_apart(
         cluster.begin_lasting_fault(FaultTarget::Link(from, to), one_way.as_nanos() as u64);
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn distances() -> Distances {
-        Distances([10, 50, 70].map(Duration::from_millis))
-    }
-
-    #[test]
-    fn commit_waits_for_the_nearest_peer_only() {
-        let commits = run(1, &distances()).unwrap();
-        let millis: Vec<u128> = commits.iter().map(|case| case.measured.as_millis()).collect();
-        assert_eq!(millis, [11, 21, 61, 21, 11, 81, 101, 121, 51]);
-    }
-
-    #[test]
-    fn time_of_a_second_flush_is_a_violation() {
-        let mut plan = plan(1);
-        plan.disk_timing.flush = (DISK_STEP * 2, DISK_STEP * 2);
-        let violation = measure(plan, &distances(), 0, 1).unwrap_err();
-        assert!(violation.to_string().contains("from B to A"), "{violation}");
-    }
 }

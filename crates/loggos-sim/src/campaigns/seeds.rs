@@ -95,20 +95,3 @@ pub fn run_seeds(
     });
     summary.into_inner().expect("no worker panics while it adds")
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn threads_change_nothing() {
-        let run = |threads| {
-            let summary = run_seeds(40, 6, threads, 1, &Limits::default(), &|_| {});
-            assert!(summary.failure.is_none());
-            (summary.trace_hash, summary.events, summary.progress)
-        };
-        let one = run(1);
-        assert_eq!(one, run(1));
-        assert_eq!(one, run(2));
-    }
-}

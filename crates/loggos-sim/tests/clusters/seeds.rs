@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use loggos_base::limits::KIB;
-
-use super::*;
-use crate::parts::coverage::{Branch, Check, Coverage};
-use crate::parts::fault_class::{Fault, FaultSet};
-use crate::plan::{Environment, Focus};
+use loggos_sim::parts::coverage::{Branch, Check, Coverage};
+use loggos_sim::parts::fault_class::{Fault, FaultSet};
+use loggos_sim::run::{run, run_plan};
+use loggos_sim::{Environment, Focus, Limits, Plan, Report, run_seeds};
 
 fn expect_clean(seed: u64) -> Report {
     clean(run(seed, &Limits::default()))
@@ -209,4 +208,16 @@ fn client_waits_for_its_first_log() {
 #[test]
 fn voters_do_not_wait_for_the_snapshot_of_a_damaged_member() {
     expect_clean(1_000_145);
+}
+
+#[test]
+fn threads_change_nothing() {
+    let run = |threads| {
+        let summary = run_seeds(40, 6, threads, 1, &Limits::default(), &|_| {});
+        assert!(summary.failure.is_none());
+        (summary.trace_hash, summary.events, summary.progress)
+    };
+    let one = run(1);
+    assert_eq!(one, run(1));
+    assert_eq!(one, run(2));
 }

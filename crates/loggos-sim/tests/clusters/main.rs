@@ -1,0 +1,6 @@
+//! Tests that simulate whole clusters.
+//!
+//! They link the library. As unit tests they would make cargo optimise the whole simulator twice.
+
+mod datacentres;
+mod seeds;
