@@ -24,16 +24,19 @@ impl Hasher for IdHasher {
         bytes.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
     }
 
+    #[inline]
     fn write_u32(&mut self, number: u32) {
         self.write_u64(u64::from(number));
     }
 
+    #[inline]
     fn write_u64(&mut self, number: u64) {
         // The table takes its place from the low bits and a tag from the high ones.
         let spread = (self.0 ^ number).wrapping_mul(SPREAD);
         self.0 = spread ^ spread >> 32;
     }
 
+    #[inline]
     fn finish(&self) -> u64 {
         self.0
     }

@@ -68,6 +68,7 @@ const fn padding_at(value_size: usize) -> usize {
 
 /// The size of the entry on disk for a value of this size: header, value, table and padding, in
 /// whole blocks.
+#[inline]
 pub const fn entry_size(value_size: usize) -> usize {
     block_align(padding_at(value_size))
 }

@@ -4,6 +4,11 @@
 //! identity: values are told apart by (slot, ballot), never by checksum.
 
 use std::fmt;
+use std::sync::LazyLock;
+
+/// A new hasher detects the processor's features, which costs half as much as hashing a frame's
+/// header. A clone of this one does not.
+static EMPTY: LazyLock<crc32fast::Hasher> = LazyLock::new(crc32fast::Hasher::new);
 
 /// A CRC-32 of some bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -11,8 +16,9 @@ pub struct Checksum(pub u32);
 
 impl Checksum {
     /// The checksum of `bytes`.
+    #[inline]
     pub fn of(bytes: &[u8]) -> Checksum {
-        Checksum(crc32fast::hash(bytes))
+        Checksum::of_parts(&[bytes])
     }
 
     /// The checksum of the bytes that this is of, followed by `bytes`.
@@ -23,8 +29,9 @@ impl Checksum {
     }
 
     /// The checksum of the concatenation of `parts`.
+    #[inline]
     pub fn of_parts(parts: &[&[u8]]) -> Checksum {
-        let mut hasher = crc32fast::Hasher::new();
+        let mut hasher = EMPTY.clone();
         for part in parts {
             hasher.update(part);
         }

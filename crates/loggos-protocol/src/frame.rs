@@ -66,6 +66,7 @@ pub(crate) fn check_start(bytes: &[u8]) -> Result<(), WireError> {
 impl Header {
     /// Reads the sizes so that the meta can be waited for. Nothing of it is trusted before
     /// [`Header::verify`]; the limits bound what is waited for until then.
+    #[inline]
     pub(crate) fn parse(
         bytes: &[u8; FRAME_HEADER_SIZE],
         payload_max: usize,
@@ -176,6 +177,7 @@ impl FrameEncoder {
 
     /// Makes room for a header, and returns where it begins. The meta is written behind it, then
     /// [`FrameEncoder::finish`] fills it in.
+    #[inline]
     pub fn begin(out: &mut Vec<u8>) -> usize {
         let start = out.len();
         out.extend_from_slice(&[0; FRAME_HEADER_SIZE]);

@@ -110,6 +110,7 @@ impl SessionId {
 
 impl Sequence {
     /// The number after this one.
+    #[inline]
     pub fn next(self) -> Sequence {
         Sequence(self.0.checked_add(1).expect("sequences do not run out"))
     }
@@ -117,6 +118,7 @@ impl Sequence {
 
 impl Position {
     /// The position `count` records further on.
+    #[inline]
     pub fn plus(self, count: u64) -> Position {
         Position(self.0.checked_add(count).expect("positions do not run out"))
     }

@@ -20,6 +20,7 @@ macro_rules! kinds {
             pub const ALL: &[FrameKind] = &[$(FrameKind::$name,)*];
 
             /// The kind with this number.
+            #[inline]
             pub fn from_number(number: u16) -> Option<FrameKind> {
                 match number {
                     $($number => Some(FrameKind::$name),)*
@@ -188,10 +189,12 @@ impl FrameKind {
             || matches!(self, SnapshotChunk | CoveredLayout | CoveredSlot | FoundedAs | Layouts)
     }
     /// A request of a client.
+    #[inline]
     pub fn is_request(self) -> bool {
         (64..80).contains(&(self as u16)) || (96..112).contains(&(self as u16))
     }
     /// A response to a client.
+    #[inline]
     pub fn is_response(self) -> bool {
         (80..96).contains(&(self as u16))
     }

@@ -32,7 +32,8 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use loggos_base::{
-    AppendConditions, FenceToken, LogId, Position, Sequence, SessionConfig, SessionId, TokenId,
+    AppendConditions, FenceToken, IdMap, LogId, Position, Sequence, SessionConfig, SessionId,
+    TokenId,
 };
 
 use super::outcome::{AppendRejection, AppendResult, PositionRange, numbers_of};
@@ -224,7 +225,7 @@ pub(super) enum DuplicateCheck {
 /// The open sessions of a group, with the results that they remember.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sessions {
-    open: HashMap<SessionId, Session>,
+    open: IdMap<SessionId, Session>,
     /// The sessions with a nonce.
     by_nonce: HashMap<u128, SessionId>,
     /// The sessions without results, the oldest first.
