@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-use loggos_io::Io;
 use loggos_node::wire::status::IoBackend;
+use loggos_reactor::Reactor;
 use loggos_sys::posix::{Posix, PosixOptions};
 use loggos_sys::shared::{DirLock, DrainStatus, MigrationEndpoint, Resolver, Waker};
 use loggos_sys::uring::baseline::{self, BaselineError, HardwareBaseline};
@@ -90,9 +90,9 @@ pub(crate) struct BackendOptions {
     pub resolver: Resolver,
 }
 
-/// What `serve` needs of a backend besides [`Io`]. The methods do what those of [`Uring`] of the
+/// What `serve` needs of a backend besides its loop. The methods do what those of [`Uring`] of the
 /// same names do.
-pub(crate) trait Backend: Io + Sized {
+pub(crate) trait Backend: Reactor {
     /// Its name in `status`.
     const NAME: IoBackend;
 

@@ -18,7 +18,7 @@ use loggos_log::{
     SCRUB_BYTES_PER_S,
 };
 use loggos_node::node::{Node, NodeFailure, NodeOptions};
-use loggos_node::server::{CONNECTIONS_MAX, ConnectionLimits, Server, run as run_server};
+use loggos_node::server::{CONNECTIONS_MAX, ConnectionLimits, Server};
 use loggos_node::wire::status::IoBackend;
 use loggos_security::{Reloader, Secured, TlsLayer};
 use loggos_sys::posix::Posix;
@@ -516,7 +516,7 @@ fn serve_on<B: Backend>(
     let running =
         Running { group, waker: io.backend().waker(), drain_status: io.backend().drain_status() };
     drop(progress.send(Progress::Running(running)));
-    run_server(io, &mut server).map_err(|failure| {
+    B::serve(io, &mut server).map_err(|failure| {
         error!(
             %group, %failure,
             "the node stops; what it had not answered is unknown to its clients"
