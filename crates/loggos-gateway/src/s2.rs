@@ -6,6 +6,7 @@
 mod append;
 mod basins;
 mod catalog;
+mod clock;
 mod error;
 mod extract;
 mod grant;

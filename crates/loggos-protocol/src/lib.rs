@@ -47,6 +47,8 @@ mod messages;
 mod quota;
 mod records;
 mod status;
+#[doc(hidden)]
+pub mod steady_clock;
 #[cfg(test)]
 mod tests;
 mod timestamps;

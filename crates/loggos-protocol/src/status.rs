@@ -146,7 +146,7 @@ pub struct ClockStatus {
     pub jump_ms: u64,
     /// How long the jump must still persist before the node accepts it.
     pub accepted_in_ms: u64,
-    /// The node did not see the clocks jump. They were this far ahead of the newest record when it
+    /// The node did not see the clocks jump. They were this far ahead of the records when it
     /// started, as they also are after a long time without appends.
     pub jump_at_start: bool,
     /// How far the group's time is ahead of the clocks, after records were dated by wrong clocks.

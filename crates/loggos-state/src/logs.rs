@@ -14,7 +14,7 @@ use loggos_base::{
     Retention, Slot, SlotLayout, Span,
 };
 
-use super::kept_records::{self, IndexPoint, KeptRecords};
+use super::kept_records::{self, KeptRecords};
 use super::outcome::{AppendRejection, AppendResult, PositionRange};
 use super::relocation::{KeptRun, Relocation};
 use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder};
@@ -423,30 +423,33 @@ impl Logs {
     ///
     /// The sparse index tells it: at least what the retention asks for is kept, and little more.
     pub fn expired(&self, log: LogId, now_ms: Option<u64>) -> Option<Position> {
-        let Retention { age_s, bytes, records } = self.settings.get(&log)?.config.retention;
+        let Retention { bytes, records, .. } = self.settings.get(&log)?.config.retention;
         let (state, first) = (self.tails.get(log)?, self.kept.first(log)?);
         let points = self.kept.points(log);
-        let latest = |goes: &dyn Fn(&IndexPoint) -> bool| {
-            points.iter().rev().find(|point| goes(point)).map(|point| point.first)
-        };
         let by_records = records.and_then(|records| {
             let excess = (state.tail.0 - first.0).saturating_sub(records);
             (excess > records / 8).then(|| first.plus(excess))
         });
         let by_bytes = bytes.and_then(|bytes| {
             let all = points.last()?.bytes + u64::from(state.bytes);
-            latest(&|point| all - point.bytes >= bytes)
+            Some(points.iter().rfind(|point| all - point.bytes >= bytes)?.first)
         });
-        let by_age = age_s.zip(now_ms).and_then(|(age_s, now_ms)| {
-            let oldest_ms = now_ms.checked_sub(age_s.checked_mul(1000)?)?;
-            if state.timestamp_ms < oldest_ms {
-                Some(state.tail)
-            } else {
-                // What is before a point is at least as old as its records.
-                latest(&|point| point.timestamp_ms < oldest_ms)
-            }
-        });
+        let by_age = now_ms.and_then(|now_ms| self.expired_by_age(log, now_ms));
         [by_records, by_bytes, by_age].into_iter().flatten().max().filter(|before| *before > first)
+    }
+
+    /// As [`Logs::expired`], by the age of the records alone.
+    pub fn expired_by_age(&self, log: LogId, now_ms: u64) -> Option<Position> {
+        let age_s = self.settings.get(&log)?.config.retention.age_s?;
+        let oldest_ms = now_ms.checked_sub(age_s.checked_mul(1000)?)?;
+        let state = self.tails.get(log)?;
+        let before = if state.timestamp_ms < oldest_ms {
+            state.tail
+        } else {
+            // The records before a point are at least as old as its own.
+            self.kept.points(log).iter().rfind(|point| point.timestamp_ms < oldest_ms)?.first
+        };
+        (before > self.kept.first(log)?).then_some(before)
     }
 
     /// The most bytes that the logs take in a snapshot.

@@ -31,7 +31,7 @@ pub(super) fn write_clocks(groups: &[GroupStatus], text: &mut String) {
     {
         let (jump, wait) = (about(jump_ms), about(accepted_in_ms));
         let what = if jump_at_start {
-            format!("were {jump} ahead of the newest record when the leader started")
+            format!("were {jump} ahead of the records when the leader started")
         } else {
             format!("have jumped forward by {jump}")
         };

@@ -5,8 +5,10 @@ use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
 use loggos_client::{Position, ReadOptions};
+use serde_json::{Value, json};
 
-use crate::harness::{self, Cluster, loggos, secure, wait_for};
+use crate::harness::http::{try_request, wait_until_ready};
+use crate::harness::{self, Cluster, free_ports, loggos, secure, wait_for};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
@@ -14,6 +16,8 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 struct WithWrongClocks {
     cluster: Cluster,
     offset_file: PathBuf,
+    /// The gateway of the first node.
+    http: String,
 }
 
 impl WithWrongClocks {
@@ -26,7 +30,8 @@ impl WithWrongClocks {
         let library = String::from_utf8(found.ok()?.stdout).expect("it is a path");
         let cluster = Cluster::formatted(nodes);
         let offset_file = cluster.dir.path().join("offset");
-        let mut wrong = WithWrongClocks { cluster, offset_file };
+        let http = format!("127.0.0.1:{}", free_ports(1)[0]);
+        let mut wrong = WithWrongClocks { cluster, offset_file, http };
         wrong.set(offset);
         for index in 0..nodes {
             let mut command = loggos();
@@ -35,7 +40,8 @@ impl WithWrongClocks {
                 command.env("FAKETIME_TIMESTAMP_FILE", &wrong.offset_file);
                 command.envs([("FAKETIME_NO_CACHE", "1"), ("DONT_FAKE_MONOTONIC", "1")]);
             }
-            wrong.cluster.spawn(index, command, &[]);
+            let flags = ["--http", &wrong.http];
+            wrong.cluster.spawn(index, command, if index == 0 { &flags } else { &[] });
         }
         Some(wrong)
     }
@@ -102,4 +108,31 @@ fn time_that_ran_ahead_is_set_back_and_its_backup_is_restored() {
     target.command(&format!("restore --from {}", set.display())).expect("the set is whole");
     assert_eq!(append_and_compare(&target), 0);
     assert_eq!(harness::read_all(&target.nodes[0].address).len(), 3);
+}
+
+#[test]
+fn jump_at_an_s2_gateway_misdates_no_record_and_deletes_no_stream() {
+    let Some(wrong) = WithWrongClocks::start(1, "+0") else { return };
+    wait_until_ready(&wrong.http);
+    let ask = |request: &str, body: Value| {
+        let headers = [("content-type", "application/json"), ("s2-basin", "of-tests")];
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        try_request(&wrong.http, request, &headers, body.as_bytes()).expect("it answers")
+    };
+    ask("PUT /v1/basins/of-tests", json!({})).ok();
+    for (stream, age_s) in [("a-day", 86_400), ("a-second", 1)] {
+        let config = json!({"delete_on_empty": {"min_age_secs": age_s}});
+        ask(&format!("PUT /v1/streams/{stream}"), config).ok();
+    }
+    wait_for("the sweeper has found both empty", || {
+        (ask("GET /v1/streams/a-second", Value::Null).status == 404).then_some(())
+    });
+
+    wrong.set("+365d");
+    // The sweeper looks every two seconds.
+    std::thread::sleep(Duration::from_secs(3));
+    let ack = ask("POST /v1/streams/a-day/records", json!({"records": [{"body": "x"}]})).ok();
+    let now_ms = UNIX_EPOCH.elapsed().expect("it is later").as_millis() as u64;
+    let timestamp_ms = ack["start"]["timestamp"].as_u64().expect("it is dated");
+    assert!(timestamp_ms.abs_diff(now_ms) < DAY_MS, "{ack}");
 }

@@ -13,11 +13,12 @@ use s2_common::basin::BasinName;
 use s2_common::config;
 
 use super::catalog::{BASINS, Basin, Entry, basin_key};
+use super::clock::now_ms;
 use super::error::{S2Result, refuse_encryption};
 use super::extract::{JsonBody, Named, optional_header, query};
 use super::grant::Grant;
 use super::service::{Provision, Provisioned, Shared, date, page};
-use super::store::{Store, check_storage_class, now_ms};
+use super::store::{Store, check_storage_class};
 
 fn info(name: BasinName, basin: &Basin) -> BasinInfo {
     let (created_at, deleted_at) = (date(basin.created_ms), basin.deleted_ms.map(date));

@@ -20,12 +20,13 @@ use s2_common::record::MeteredSize;
 use s2_common::stream::{ReadBatch, ReadEnd, ReadFrom, ReadSessionOutput, ReadStart};
 use tokio::sync::{mpsc, watch};
 
+use super::clock::now_ms;
 use super::error::{S2Error, S2Result, refuse_encryption};
 use super::extract::{StreamPath, query};
 use super::grant::Grant;
 use super::reader::{Reader, open};
 use super::service::{S2S, Shared};
-use super::store::{Store, now_ms};
+use super::store::Store;
 use crate::app::stopped;
 use crate::body::{EVENT_STREAM, session_response};
 use crate::limits::READ_WAIT_MAX;

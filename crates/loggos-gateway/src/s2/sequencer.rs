@@ -20,10 +20,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::catalog::{Phase, StreamEnd};
+use super::clock::now_ms;
 use super::error::{S2Error, S2Result};
 use super::record::{Effects, Input, ROUND_BYTES_MAX, timestamp_of};
 use super::round::{Outcome, Round};
-use super::store::{Store, StreamRef, nonce, now_ms};
+use super::store::{Store, StreamRef, nonce};
 use crate::limits::{OPERATION_TIME_MAX, QUEUED_BYTES_MAX};
 
 /// What a job takes beside its records.

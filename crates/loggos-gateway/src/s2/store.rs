@@ -5,7 +5,6 @@
 //! finish what one that died has begun.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use loggos_client::{
     AppendError, Client, ClientError, FenceToken, LogConfig, LogId, LogStatus, Position, ReadLevel,
@@ -17,6 +16,7 @@ use s2_common::config::{BasinConfig, OptionalStreamConfig};
 use tokio::sync::Notify;
 
 use super::catalog::{Basin, Catalog, Entry, Phase, Stream, View, basin_of};
+use super::clock::now_ms;
 use super::error::{S2Error, S2Result};
 use crate::app::App;
 
@@ -26,10 +26,6 @@ const NAME_CHARS_MAX: usize = 128;
 const STORAGE_CLASSES: [&str; 2] = ["express", "standard"];
 /// How often work on a log begins again because others have changed its stream meanwhile.
 const ATTEMPTS_MAX: usize = 16;
-
-pub(super) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
-}
 
 /// A number that no other gateway draws: the standard library's keys come from the kernel.
 pub(super) fn nonce() -> u64 {

@@ -9,8 +9,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::catalog::{BASINS, Entry, Phase, Stream, View, stream_key};
+use super::clock::{self, now_ms};
 use super::error::S2Result;
-use super::store::{Store, StreamRef, nonce, now_ms};
+use super::store::{Store, StreamRef, nonce};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Entries that one sweep looks at. The next one goes on behind them.
@@ -20,6 +21,8 @@ const ENTRIES_MAX: usize = 1000;
 pub(super) async fn run(store: Arc<Store>) {
     let mut after = String::new();
     loop {
+        // An idle gateway must notice jumps too.
+        clock::read();
         if timeout(INTERVAL, store.sweep.notified()).await.is_ok() {
             // A basin was deleted, and basins come first.
             after.clear();
@@ -79,7 +82,8 @@ async fn delete_basin(store: &Store, key: &str) -> S2Result<()> {
 
 async fn delete_if_empty(store: &Store, stream: &StreamRef, entry: &Stream) -> S2Result<()> {
     let age_s = entry.config.delete_on_empty.as_ref().map_or(0, |config| config.min_age_secs);
-    let is_young = |(_, since_ms): (u64, u64)| now_ms().saturating_sub(since_ms) / 1000 < age_s;
+    let is_young =
+        |(_, since_ms): (u64, u64)| !clock::read().has_passed(Duration::from_secs(age_s), since_ms);
     if age_s == 0 || entry.empty_since.is_some_and(is_young) {
         return Ok(());
     }

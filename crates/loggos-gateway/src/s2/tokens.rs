@@ -13,12 +13,12 @@ use s2_api::v1::access::{
 use s2_api::v1::error::ErrorCode;
 use s2_common::access::AccessTokenId;
 
+use super::clock::now_ms;
 use super::error::{S2Error, S2Result};
 use super::extract::{JsonBody, Named, query};
 use super::grant::Grant;
 use super::scope::{Issued, Scope};
 use super::service::{date, page};
-use super::store::now_ms;
 
 /// A token that nobody would ask for would only seem to guard something.
 async fn client(grant: &Grant) -> S2Result<Client> {

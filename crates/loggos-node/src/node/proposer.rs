@@ -58,7 +58,7 @@ impl Proposer {
             ticker: Ticker::default(),
             retention: RetentionSchedule::default(),
             retention_trims: 0,
-            time_of_day: TimeOfDay::new(options, own_ms, newest_ms),
+            time_of_day: TimeOfDay::new(options, now, own_ms, newest_ms),
             disk_stall_timeout: options.paxos.disk_stall_timeout,
         }
     }
@@ -145,7 +145,15 @@ impl Proposer {
     /// Trims the logs that keep more than their retention permits.
     fn trim_expired(&mut self, now: Instant, context: &BatchContext<'_>) {
         let clocks = (context.clocks, context.identity.clock_quorum());
-        let now_ms = self.time_of_day.ageing_ms(now, clocks);
+        let mut ageing_ms = self.time_of_day.ageing_ms(now, clocks);
+        // In later rounds, a log is overdue because its retention was shortened or it was restored.
+        let is_first_round = !self.retention.has_finished_a_round();
+        let now_ms = |log| {
+            if is_first_round {
+                ageing_ms = self.time_of_day.hold_if_overdue(now, ageing_ms, context.machine, log);
+            }
+            ageing_ms
+        };
         let (logs, is_disk_full) = (context.machine.logs(), !context.log.has_room());
         let trims = self.retention.trim_expired(now, now_ms, is_disk_full, logs, &mut self.appends);
         self.retention_trims += trims as u64;

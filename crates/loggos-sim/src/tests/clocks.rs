@@ -76,6 +76,22 @@ fn lasting_jump_deletes_once_it_has_persisted_or_is_confirmed() {
     }
 }
 
+/// The newest record has the wrong time too, so the start cannot find the jump by that.
+#[test]
+fn restart_does_not_end_the_wait_after_a_jump() {
+    let mut lone = with_records();
+    lone.io.time_of_day_offset_ms = YEAR_MS;
+    lone.run(120);
+    assert_eq!(append_and_compare(&mut lone), 0);
+    lone.run(2);
+    lone.io.disk.kill(&mut Rng::new(1));
+    let mut lone = LoneNode::leading(restart(lone.io.disk, YEAR_MS + 125_000));
+    lone.run(3500);
+    assert_eq!((first(&lone), clock(&lone).jump_ms as i64 / DAY_MS), (0, 365));
+    lone.run(200);
+    assert!(first(&lone) > 0);
+}
+
 #[test]
 fn start_after_two_months_serves_at_once_and_deletes_later() {
     let mut lone = with_records();

@@ -46,14 +46,19 @@ impl RetentionSchedule {
         self.due_at <= now
     }
 
-    /// Adds the trims that are due to the open batch, as far as that has room. `now_ms`: the time
-    /// of day by the clocks of a quorum; without it, no record is too old.
+    /// Whether this node has looked at all logs since it started.
+    pub(crate) fn has_finished_a_round(&self) -> bool {
+        self.due_at != Instant::default()
+    }
+
+    /// Adds the trims that are due to the open batch, as far as that has room. `now_ms` returns the
+    /// time of day by which a log's age is measured; without it, no record is too old.
     ///
     /// Returns how many it has added.
     pub(crate) fn trim_expired(
         &mut self,
         now: Instant,
-        now_ms: Option<u64>,
+        mut now_ms: impl FnMut(LogId) -> Option<u64>,
         is_disk_full: bool,
         logs: &Logs,
         appends: &mut AppendBatcher,
@@ -68,7 +73,7 @@ impl RetentionSchedule {
                 self.next = log;
                 return trims;
             }
-            let Some(before) = logs.expired(log, now_ms) else { continue };
+            let Some(before) = logs.expired(log, now_ms(log)) else { continue };
             // The log's own token: whoever has fenced it wants its retention, too.
             let fence = logs.get(log).map(|state| state.fence);
             let conditions = AppendConditions { fence, ..AppendConditions::default() };
@@ -121,7 +126,7 @@ mod tests {
         slot: u64,
     ) -> usize {
         let now = Instant(1);
-        schedule.trim_expired(now, None, is_disk_full, machine.logs(), appends);
+        schedule.trim_expired(now, |_| None, is_disk_full, machine.logs(), appends);
         if appends.is_empty() {
             return 0;
         }

@@ -12,70 +12,28 @@
 //! A start cannot tell wrong clocks from a long time without appends. It dates records by the
 //! clocks, and treats their distance from the newest record as a jump for retention alone.
 //!
-//! Every member watches the clocks, so a new leader knows of a jump that it saw as a follower.
+//! Every member watches the clocks, so a new leader knows of a jump that it saw as a follower. A
+//! member that started after the jump infers it from the logs: [`TimeOfDay::hold_if_overdue`].
 
 use std::time::Duration;
 
-use loggos_base::Instant;
+use loggos_base::{Instant, LogId};
 use loggos_protocol::ClockStatus;
+use loggos_protocol::steady_clock::{DATING_HOLD, STEP_MS_MAX, SteadyClock, offset_of, time_ms_of};
+use loggos_state::StateMachine;
 use tracing::warn;
 
 use crate::node::peers::member_clocks::MemberClocks;
 use crate::node::{NodeIdentity, NodeOptions};
 
-/// A smaller change of the clocks is not a jump.
-const STEP_MS_MAX: u64 = 5000;
 /// At a start, the clocks may be this far ahead of the newest record.
 const START_STEP_MS_MAX: u64 = 5 * 60 * 1000;
-/// How long a jump must persist before records are dated by it.
-const DATING_HOLD: Duration = Duration::from_secs(60);
 /// How often a replica that proposes nothing looks at the clocks.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A time of day minus the monotonic clock, in milliseconds.
-type Offset = i128;
-
-fn offset_of(now: Instant, time_ms: u64) -> Offset {
-    i128::from(time_ms) - i128::from(now.0 / 1_000_000)
-}
-
-fn time_ms_of(now: Instant, offset: Offset) -> u64 {
-    (offset + i128::from(now.0 / 1_000_000)).clamp(0, u64::MAX.into()) as u64
-}
-
-fn is_near(a: Offset, b: Offset) -> bool {
-    a.abs_diff(b) <= STEP_MS_MAX.into()
-}
-
-/// A clock that follows a jump only after it has persisted for `hold`.
-#[derive(Debug)]
-struct SteadyClock {
-    hold: Duration,
-    /// `None` before the first observation.
-    trusted: Option<Offset>,
-    /// The offset that is not trusted yet, and since when it has been observed.
-    jump: Option<(Offset, Instant)>,
-}
-
-impl SteadyClock {
-    fn new(hold: Duration) -> SteadyClock {
-        SteadyClock { hold, trusted: None, jump: None }
-    }
-
-    fn observe(&mut self, now: Instant, offset: Offset) {
-        let same_jump = self.jump.filter(|(jump, _)| is_near(*jump, offset));
-        let since = same_jump.map_or(now, |(_, since)| since);
-        let is_jump = self.trusted.is_some_and(|trusted| !is_near(trusted, offset));
-        if is_jump && now.since(since) < self.hold {
-            self.jump = Some((offset, since));
-        } else {
-            self.trust(offset);
-        }
-    }
-
-    fn trust(&mut self, offset: Offset) {
-        (self.trusted, self.jump) = (Some(offset), None);
-    }
+/// The monotonic clock, as a [`SteadyClock`] takes it.
+fn monotonic(now: Instant) -> Duration {
+    now.since(Instant(0))
 }
 
 /// The time of day, as one replica judges it.
@@ -89,21 +47,33 @@ pub(crate) struct TimeOfDay {
     newest_at_start_ms: u64,
     /// The jump of `ageing` is the distance that the start has found.
     is_jump_at_start: bool,
+    started: Instant,
     watch_at: Instant,
 }
 
 impl TimeOfDay {
-    pub(crate) fn new(options: &NodeOptions, own_ms: u64, newest_ms: u64) -> TimeOfDay {
-        TimeOfDay::with_hold(options.clock_jump_hold, own_ms, newest_ms)
+    pub(crate) fn new(
+        options: &NodeOptions,
+        now: Instant,
+        own_ms: u64,
+        newest_ms: u64,
+    ) -> TimeOfDay {
+        TimeOfDay::with_hold(options.clock_jump_hold, now, own_ms, newest_ms)
     }
 
-    fn with_hold(hold: Duration, own_ms: u64, newest_at_start_ms: u64) -> TimeOfDay {
+    fn with_hold(
+        hold: Duration,
+        started: Instant,
+        own_ms: u64,
+        newest_at_start_ms: u64,
+    ) -> TimeOfDay {
         TimeOfDay {
             own_ms,
             dating: SteadyClock::new(hold.min(DATING_HOLD)),
             ageing: SteadyClock::new(hold),
             newest_at_start_ms,
             is_jump_at_start: false,
+            started,
             watch_at: Instant::default(),
         }
     }
@@ -124,6 +94,7 @@ impl TimeOfDay {
     fn observe(&mut self, now: Instant, clocks: &MemberClocks, quorum: usize) -> bool {
         self.watch_at = now + WATCH_INTERVAL;
         let Some(quorum_ms) = clocks.quorum_ms(now, self.own_ms, quorum) else { return false };
+        let now = monotonic(now);
         // The own clock is more exact than a report, so it counts unless it disagrees.
         let agrees = quorum_ms.abs_diff(self.own_ms) <= STEP_MS_MAX;
         self.dating.observe(now, offset_of(now, if agrees { self.own_ms } else { quorum_ms }));
@@ -159,7 +130,8 @@ impl TimeOfDay {
         newest_ms: u64,
     ) -> u64 {
         self.observe(now, clocks, quorum);
-        let time_ms = self.dating.trusted.map_or(self.own_ms, |offset| time_ms_of(now, offset));
+        let time_ms =
+            self.dating.trusted.map_or(self.own_ms, |offset| time_ms_of(monotonic(now), offset));
         // The state machine lets no timestamp go back, but a slot that it need not correct has a
         // smaller layout. A time that is far ahead is not repeated, since it may just be set back.
         if newest_ms.abs_diff(time_ms) <= STEP_MS_MAX { time_ms.max(newest_ms) } else { time_ms }
@@ -174,7 +146,37 @@ impl TimeOfDay {
     ) -> Option<u64> {
         self.observe(now, clocks, quorum).then_some(())?;
         let trusted = self.ageing.trusted?;
-        Some(time_ms_of(now, self.ageing.jump.map_or(trusted, |(jump, _)| jump.min(trusted))))
+        Some(time_ms_of(
+            monotonic(now),
+            self.ageing.jump.map_or(trusted, |(jump, _)| jump.min(trusted)),
+        ))
+    }
+
+    /// Holds retention back if `log` should have been trimmed long before `ageing_ms`, and this node
+    /// started too recently to know why it was not. Returns the time for ageing that applies then.
+    ///
+    /// Example: the clocks jump by a year, a minute later a record is dated by them, and the leader
+    /// restarts. The clocks now agree with the newest record, and only the records that the leader
+    /// had spared show the jump.
+    pub(crate) fn hold_if_overdue(
+        &mut self,
+        now: Instant,
+        ageing_ms: Option<u64>,
+        machine: &StateMachine,
+        log: LogId,
+    ) -> Option<u64> {
+        let time_ms = ageing_ms.unwrap_or(self.own_ms.max(machine.timestamp_ms()));
+        let logs = machine.logs();
+        if now.since(self.started) >= self.ageing.hold
+            || logs.expired_by_age(log, time_ms.saturating_sub(START_STEP_MS_MAX)).is_none()
+        {
+            return ageing_ms;
+        }
+        let oldest_ms = logs.timestamp_ms_min(log, logs.first(log)?);
+        let held = offset_of(monotonic(now), oldest_ms);
+        self.ageing.trusted = Some(self.ageing.trusted.map_or(held, |trusted| trusted.min(held)));
+        self.is_jump_at_start = true;
+        ageing_ms.and(Some(oldest_ms))
     }
 
     /// Trusts the clocks as they are now. Returns `false` if too few members have reported theirs.
@@ -194,12 +196,12 @@ impl TimeOfDay {
 
     /// `newest_ms`: the timestamp of the last applied slot.
     pub(crate) fn status(&self, now: Instant, newest_ms: u64) -> ClockStatus {
-        let mut status = ClockStatus::default();
+        let (mut status, now) = (ClockStatus::default(), monotonic(now));
         if let (Some((jump, since)), Some(trusted)) = (self.ageing.jump, self.ageing.trusted)
             && jump > trusted
         {
             status.jump_ms = u64::try_from(jump - trusted).unwrap_or(u64::MAX);
-            let left = self.ageing.hold.saturating_sub(now.since(since));
+            let left = self.ageing.hold.saturating_sub(now.saturating_sub(since));
             status.accepted_in_ms = left.as_millis() as u64;
             status.jump_at_start = self.is_jump_at_start;
         }
@@ -235,7 +237,7 @@ mod tests {
     }
 
     fn started(newest_ms: u64) -> TimeOfDay {
-        TimeOfDay::with_hold(Duration::from_secs(HOLD_S), TODAY_MS, newest_ms)
+        TimeOfDay::with_hold(Duration::from_secs(HOLD_S), Instant(0), TODAY_MS, newest_ms)
     }
 
     #[test]
