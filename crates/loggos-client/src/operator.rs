@@ -231,7 +231,7 @@ impl Client {
         options: ChangeOptions,
         mut on_wait: impl FnMut(GroupId, &str),
     ) -> Result<(), ClientError> {
-        self.check_leavers(steps).await?;
+        self.check_steps(steps).await?;
         let (groups, began, mut has_proposed) = (self.group_count().await?, Instant::now(), false);
         let failed = |has_proposed, error| match error {
             ClientError::OutcomeUnknown { .. } => error,
@@ -263,14 +263,27 @@ impl Client {
         Ok(())
     }
 
-    /// A leader calls it done that a stranger does not vote. An id that was never used is a slip.
-    async fn check_leavers(&self, steps: &[MemberChange]) -> Result<(), ClientError> {
-        let next_node = self.of_group(GroupId(0)).status().await?.next_node;
+    /// Refuses the mistakes that a leader would accept.
+    async fn check_steps(&self, steps: &[MemberChange]) -> Result<(), ClientError> {
+        let status = self.of_group(GroupId(0)).status().await?;
+        let can_spare = |node: NodeId| {
+            let voters = status.members.iter().filter(|member| member.role != MemberRole::Learner);
+            let others = voters.filter(|member| member.id != node.0).count();
+            others >= status.accept_quorum.max(status.prepare_quorum)
+        };
         for step in steps {
-            if let MemberChange::SetVotes { demote: Some(node), .. } = step
-                && next_node.is_some_and(|next| node.0 >= next)
-            {
-                return Err(refused(format!("there has never been a node {node}")));
+            match step {
+                // A leader would report success, since an unknown node has no vote.
+                MemberChange::SetVotes { demote: Some(node), .. }
+                    if status.next_node.is_some_and(|next| node.0 >= next) =>
+                {
+                    return Err(refused(format!("there has never been a node {node}")));
+                }
+                // An address may change before its node moves, unless every quorum needs the node.
+                MemberChange::SetAddress(node, address) if !can_spare(*node) => {
+                    self.identify(*node, address, MemberRole::Voter).await?;
+                }
+                _ => {}
             }
         }
         Ok(())

@@ -59,6 +59,9 @@ pub struct Reachability {
     pub address: String,
     /// Whether there are other members, which can repair damage.
     pub has_peers: bool,
+    /// Whether those members are all learners.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_only_learners: bool,
 }
 
 /// The owner of a data directory.

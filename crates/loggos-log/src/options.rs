@@ -165,6 +165,9 @@ pub struct LogOptions {
     /// it and reports it ([`super::LogRecovered::truncation`]); without peers it refuses to open
     /// the log.
     pub has_peers: bool,
+    /// No peer votes. The end of this log may then be the only copy of acknowledged records, and no
+    /// leader could give this replica its vote back, so a start truncates no damage.
+    pub has_only_learners: bool,
     /// Where buffers come from.
     pub pool: BlockPool,
 }
@@ -199,6 +202,7 @@ impl LogOptions {
             scrub_bytes_per_s: SCRUB_BYTES_PER_S,
             scrub_interval: None,
             has_peers: false,
+            has_only_learners: false,
             pool,
         }
     }

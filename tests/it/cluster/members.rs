@@ -6,19 +6,22 @@ use std::time::Duration;
 
 use loggos::base::rng::Rng;
 use loggos_client::blocking::Client;
-use loggos_client::{ClientOptions, LogConfig, Position};
+use loggos_client::{ChangeOptions, ClientOptions, LogConfig, MemberChange, NodeId, Position};
 use serde_json::{Value, json};
 
 use crate::harness;
 use crate::harness::history::History;
 use crate::harness::http::send;
-use crate::harness::segments::{append, check_records, segments};
+use crate::harness::segments::{
+    append, check_records, entry_offsets, flip, segment_numbers, segment_path, segments,
+};
 use crate::harness::{
     Cluster, NodeProcess, TEST_TIMEOUT, check_cluster, free_ports, linearizable_readers, read_log,
     run, wait_for, writer,
 };
 
 const SMALL_SEGMENTS: [&str; 2] = ["--segment-bytes", "4194304"];
+const EXIT_DAMAGED: Option<i32> = Some(6);
 const EXIT_REMOVED: Option<i32> = Some(8);
 
 fn started(nodes: usize, flags: &[&str]) -> Cluster {
@@ -262,8 +265,35 @@ fn wrong_peer_urls_cannot_cost_the_quorum() {
             });
         }
         assert_ne!(update(2, &free_address()), 200, "nobody else could vote with node 1");
+        let moved = [MemberChange::SetAddress(NodeId(2), free_address())];
+        let options = ChangeOptions { if_epoch: None, wait: TEST_TIMEOUT };
+        cluster.client().change_members(&moved, options, |_, _| {}).expect_err("nobody is there");
         append(&cluster, 0..1);
     }
+}
+
+#[test]
+fn only_voter_does_not_cut_the_records_that_its_learner_lacks() {
+    let mut cluster = Cluster::start(1);
+    let add = format!("member add {} --learner", newcomer(&mut cluster));
+    assert_eq!(roles(&cluster, &add), "1v 2l");
+    cluster.kill_node(1);
+    append(&cluster, 0..6);
+    cluster.kill_node(0);
+
+    let data = cluster.nodes[0].data.clone();
+    let segment = segment_numbers(&data).into_iter().min().expect("there is a log");
+    let bytes = std::fs::read(segment_path(&data, segment)).expect("the node does not run");
+    let mut entries = entry_offsets(&bytes).into_iter();
+    let header = entries.find(|offset| *offset > 1_500_000).expect("six megabytes are written");
+    flip(&data, segment, header + 20);
+    cluster.start_node(0);
+    assert_eq!(cluster.nodes[0].wait().code(), EXIT_DAMAGED);
+
+    flip(&data, segment, header + 20);
+    cluster.start_node(0);
+    append(&cluster, 6..7);
+    check_records(&cluster, 0, 0..7);
 }
 
 /// Repeats a command until it is done. The leader is killed at some moment of it.

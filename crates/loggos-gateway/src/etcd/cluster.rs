@@ -77,13 +77,6 @@ pub(super) async fn update(
 ) -> Result<MemberListResponse, EtcdError> {
     let (node, address) = (node_of(&at, request.id).await?, address_of(&request.peer_urls)?);
     at.caller.require_admin()?;
-    // As in etcd, the address may change before the node moves, unless the group cannot spare it.
-    let status = at.space.client().status().await?;
-    let voters = status.members.iter().filter(|member| member.role != MemberRole::Learner);
-    let others = voters.filter(|member| member.id != node.0).count();
-    if others < status.accept_quorum.max(status.prepare_quorum) {
-        at.space.client().identify(node, address, MemberRole::Voter).await?;
-    }
     change(at, &[MemberChange::SetAddress(node, address.to_owned())]).await
 }
 

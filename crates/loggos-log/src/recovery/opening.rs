@@ -593,7 +593,7 @@ impl Recovery<'_> {
             }
         };
         let damage = Damage::new(&self.name(*number), end.offset, end.slot, why);
-        if is_covered || !self.options.has_peers {
+        if is_covered || !self.options.has_peers || self.options.has_only_learners {
             return Err(LogError::Corrupt(damage));
         }
         let (kind, what) = (TruncationKind::Damaged, damage.to_string());

@@ -107,6 +107,7 @@ impl NodeOptions {
         options.log.segment_bytes = disk.segment_bytes;
         if let Some(reachability) = &disk.reachability {
             options.log.has_peers = reachability.has_peers;
+            options.log.has_only_learners = reachability.has_only_learners;
             options.reachability = Some(reachability.clone());
         }
         options.paxos.abandonment.clone_from(&disk.abandonment);

@@ -57,7 +57,9 @@ pub(super) fn open_log<I: Io>(io: &mut I, options: &NodeOptions) -> Result<Opene
     let applied = applier.machine().applied();
     match replayed {
         Err(LogError::Corrupt(damage))
-            if options.log.has_peers && damage.slot == Some(applied.next().0) =>
+            if options.log.has_peers
+                && !options.log.has_only_learners
+                && damage.slot == Some(applied.next().0) =>
         {
             recovered.truncation = Some(log.end_replay_at(io, &damage)?);
             recovered.chosen = applied;

@@ -4,7 +4,7 @@
 //! Only the node of group 0 writes it. Writing the file blocks, so no other change of the members
 //! does.
 
-use loggos_base::{GroupId, Instant};
+use loggos_base::{Configuration, GroupId, Instant};
 use loggos_io::Io;
 use loggos_log::{DataDir, IdentityError, RESOURCE_RETRY_INTERVAL, Reachability};
 use tracing::{info, warn};
@@ -24,7 +24,10 @@ pub(crate) struct MemberFile {
 fn reachability(identity: &NodeIdentity) -> Reachability {
     let own = identity.members.iter().find(|(id, _)| *id == identity.node);
     let address = own.map(|(_, address)| address.clone()).unwrap_or_default();
-    Reachability { address, has_peers: identity.members.len() > 1 }
+    let has_peers = identity.members.len() > 1;
+    let votes_alone = |known: &Configuration| known.voters().all(|of| of.node == identity.node);
+    let has_only_learners = has_peers && identity.configuration.as_ref().is_some_and(votes_alone);
+    Reachability { address, has_peers, has_only_learners }
 }
 
 impl MemberFile {
