@@ -73,3 +73,19 @@ fn full_key_space_names_its_quota() {
     assert!(refused.json().to_string().contains("`key_space_quota`"), "{}", refused.json());
     check_reported(&gateways, "key_space_quota");
 }
+
+#[test]
+fn number_of_key_spaces_is_named() {
+    let gateways = Gateways::start(&[]);
+    gateways.cluster.client().block_on(async |client| {
+        for number in 0..1024 {
+            let space = KeySpace::open(client, &format!("space-{number}")).await.expect("it leads");
+            space.put("a", "1").await.expect("there is room");
+        }
+    });
+    let refusal = gateways.cluster.command("kv put a 1 --space one-more").expect_err("it is full");
+    assert!(refusal.contains("`key_spaces`"), "{refusal}");
+    let status = gateways.cluster.command("status").expect("it leads");
+    assert!(status.contains("limit `key_spaces`"), "{status}");
+    gateways.cluster.command("kv put a 2 --space space-0").expect("it exists");
+}

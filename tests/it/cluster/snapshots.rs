@@ -111,6 +111,8 @@ fn checkpoints_of_a_newcomer_do_not_grow_with_the_slots_that_it_fetches() {
     });
     added.expect("it catches up");
     assert!((1..=CHECKPOINT_BYTES_MAX).contains(&largest), "{largest}");
+    let [old_segments, new_segments] = [0, new].map(|index| segments(&cluster.nodes[index].data));
+    assert!(new_segments <= 2 * old_segments, "{new_segments} segments for {old_segments}");
 
     cluster.kill_node(new);
     cluster.start_node(new);
