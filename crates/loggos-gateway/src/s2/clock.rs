@@ -58,7 +58,7 @@ pub(super) fn read() -> Reading {
     clock.read(STARTED.elapsed(), host_ms)
 }
 
-/// Milliseconds since 1970.
+/// The time of day, in milliseconds since 1970.
 pub(super) fn now_ms() -> u64 {
     read().time_ms
 }

@@ -52,7 +52,7 @@ enum Action {
 #[derive(Clone)]
 struct Outcome {
     replica: u32,
-    /// Indexes into [`Search::sent`].
+    /// Where its messages are in [`Search::sent`].
     sent: Range<u32>,
     delayed: bool,
 }

@@ -152,7 +152,7 @@ impl TimeOfDay {
         ))
     }
 
-    /// Holds retention back if `log` should have been trimmed long before `ageing_ms`, and this node
+    /// Delays retention if `log` should have been trimmed long before `ageing_ms`, and this node
     /// started too recently to know why it was not. Returns the time for ageing that applies then.
     ///
     /// Example: the clocks jump by a year, a minute later a record is dated by them, and the leader
