@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use loggos::base::{AppendConditions, LogId, Sequence, SessionConfig, SessionId};
-use loggos_client::{ClientConnection, Incoming, Response};
+use loggos_client::{ClientConnection, ErrorCode, Incoming, Response};
 
 use crate::harness;
 use crate::harness::{Cluster, loggos, wait_for};
@@ -28,6 +28,8 @@ enum Told {
     Session(SessionId),
     Appended,
     Done,
+    /// A leader whose disk is slow transfers its leadership, even in a healthy cluster.
+    LeaderChanged,
     Failed,
 }
 
@@ -61,6 +63,10 @@ impl Appender {
                         Response::SessionOpened { session, .. } => Told::Session(session),
                         Response::Appended { .. } => Told::Appended,
                         Response::Done { .. } => Told::Done,
+                        Response::Failed {
+                            error: ErrorCode::NotLeader | ErrorCode::OutcomeUnknown,
+                            ..
+                        } => Told::LeaderChanged,
                         _ => Told::Failed,
                     },
                     _ => Told::Failed,
@@ -80,45 +86,53 @@ impl Appender {
     }
 }
 
-/// One appender from its connection to its end; what it was told that it should not have been.
-fn append_once(address: &str, number: u64, is_killed: bool) -> Option<String> {
+/// One appender from its connection to its end. Repeating it finds the same session.
+fn append_once(address: &str, number: u64, is_killed: bool) -> Result<(), Told> {
     let mut appender = Appender::connect(address);
     let opened = appender.open(u128::from(number) + 1);
     let Told::Session(session) = opened else {
-        return Some(format!("appender {number} is refused a session: {opened:?}"));
+        return Err(opened);
     };
     let conditions =
         AppendConditions { session, sequence: Sequence(1), ..AppendConditions::default() };
     appender.connection.append((), LogId(0), conditions, &[b"a record"]).expect("it stands");
     let appended = appender.talk();
     if appended != Told::Appended {
-        return Some(format!("appender {number} is refused: {appended:?}"));
+        return Err(appended);
     }
     if !is_killed {
         appender.connection.close_session((), session).expect("it stands");
-        assert_eq!(appender.talk(), Told::Done);
+        assert!(matches!(appender.talk(), Told::Done | Told::LeaderChanged));
     }
-    None
+    Ok(())
 }
 
 #[test]
 fn short_lived_writers_are_never_refused() {
     let whole: Option<u64> = harness::number(APPENDERS_VARIABLE);
     let cluster = Cluster::start(3);
-    let leader = cluster.wait_for_leader();
-    let address = cluster.addresses()[leader].clone();
+    let find_leader = || &cluster.nodes[cluster.wait_for_leader()];
     let count = whole.unwrap_or(SAMPLE);
     // Of the whole a fifth dies; of the sample all do, or they would not come to enough.
     let killed_every = if whole.is_some() { 5 } else { 1 };
     let next = AtomicU64::new(0);
     let run = || {
-        let mut refused = Vec::new();
+        let (mut refused, mut leader) = (Vec::new(), find_leader());
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
             if number >= count || !refused.is_empty() {
                 return refused;
             }
-            refused.extend(append_once(&address, number, number.is_multiple_of(killed_every)));
+            let result = wait_for("a leader answers", || {
+                let result =
+                    append_once(&leader.address, number, number.is_multiple_of(killed_every));
+                if result == Err(Told::LeaderChanged) {
+                    leader = find_leader();
+                    return None;
+                }
+                Some(result)
+            });
+            refused.extend(result.err().map(|why| format!("appender {number}: {why:?}")));
         }
     };
     let refused: Vec<String> = std::thread::scope(|scope| {
@@ -126,7 +140,7 @@ fn short_lived_writers_are_never_refused() {
         threads.into_iter().flat_map(|thread| thread.join().expect("no panic")).collect()
     });
     assert!(refused.is_empty(), "{refused:?}");
-    let status = cluster.nodes[leader].status().expect("the leader answers");
+    let status = find_leader().status().expect("the leader answers");
     println!("{count} appenders: {:?}", status.sessions);
     assert_eq!(status.sessions.opened, count);
     assert_eq!(status.sessions.refused, 0);

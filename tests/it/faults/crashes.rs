@@ -215,8 +215,9 @@ fn a_follower_killed_and_long_away_catches_up() {
     let leader = loaded.cluster.wait_for_leader();
     let follower = (leader + 1) % 3;
     loaded.cluster.kill_node(follower);
-    // Far more slots than the leader keeps for a peer.
-    loaded.wait_for_progress(6000);
+    // Far more slots than the leader keeps for a peer. In steps, because a single wait would
+    // assert the speed of the disk.
+    (0..12).for_each(|_| loaded.wait_for_progress(500));
     loaded.cluster.start_node(follower);
     loaded.wait_for_progress(500);
     loaded.check();
