@@ -468,6 +468,7 @@ impl Node {
                 self.peers.push(*id, &state_hash(hash));
             }
         }
+        self.snapshots.on_applied(&layout);
         self.log.set_layout(slot, layout);
         let outcomes = (self.applier.outcomes(), self.applier.machine().keys().replies());
         self.proposer.appends.on_applied(slot, outcomes, &mut self.replies);

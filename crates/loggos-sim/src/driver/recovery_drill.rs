@@ -8,12 +8,13 @@
 //! Properties of the survivor:
 //!
 //! - It becomes the only member, and leads.
-//! - Its status names the records that were reported as missing before the recovery.
+//! - Its status names the records that were reported as missing before the recovery, except for
+//!   those with copies in slots that it had accepted but did not know to be chosen.
 //! - Once these are abandoned it holds every record, so members can be added again.
 //! - The kept positions can be read. Exactly the missing records are marked as lost, and the others
 //!   that it had applied have their content and their timestamp.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use loggos_log::DataDir;
 use loggos_node::node::{Gaps, Node, NodeFailure};
 use loggos_node::server::Server;
 use loggos_node::wire::status::ResourceStatus;
+use loggos_state::KeptRun;
 
 use crate::checks::{Checker, Violation};
 use crate::machines::cluster::{Cluster, Phase};
@@ -98,11 +100,17 @@ fn has_newer_leader(cluster: &Cluster) -> bool {
     cluster.plan().faults.has(Fault::NewerCommand)
 }
 
+/// Every single position in these gaps.
+fn positions(gaps: &[(LogId, Range<u64>)]) -> BTreeSet<(LogId, Position)> {
+    gaps.iter().flat_map(|(log, gap)| gap.clone().map(|at| (*log, Position(at)))).collect()
+}
+
 /// The node after `loggos recover`, and what that command has reported.
 struct Survivor {
     lone: LoneNode,
     gaps: Gaps,
     tails: BTreeMap<LogId, Position>,
+    runs: BTreeMap<LogId, Vec<KeptRun>>,
 }
 
 impl Survivor {
@@ -123,8 +131,9 @@ impl Survivor {
             return Ok(None);
         }
         let gaps = stopped.find_gaps(&mut io).map_err(|error| error.to_string())?;
-        let logs = stopped.machine().logs().by_name_after("");
-        let tails = logs.map(|(id, log)| (id, log.tail)).collect();
+        let logs = stopped.machine().logs();
+        let tails = logs.by_name_after("").map(|(id, log)| (id, log.tail)).collect();
+        let runs = logs.ids().into_iter().map(|id| (id, logs.runs(id).collect())).collect();
         let founding = Founding { cluster: ClusterId(!founding.cluster.0), ..founding };
         DataDir::write_founding(&mut io, &founding, &decision)
             .map_err(|error| error.to_string())?;
@@ -135,12 +144,36 @@ impl Survivor {
         let started = started.map_err(|failure| format!("it does not start: {failure}"))?;
         let pool = started.options().pool.clone();
         let server = Server::new(started, pool, Instant(1), ResourceStatus::default);
-        Ok(Some(Survivor { lone: LoneNode::new(server, io), gaps, tails }))
+        Ok(Some(Survivor { lone: LoneNode::new(server, io), gaps, tails, runs }))
     }
 
     /// The reported records that are still kept.
     fn missing(&self) -> Vec<(LogId, Range<u64>)> {
         self.gaps.kept(self.lone.node().machine().logs()).collect()
+    }
+
+    /// Works the gaps out again, now that the accepted slots are applied. They may differ from the
+    /// reported ones only by records that those slots have relocated.
+    fn update_gaps(&mut self) -> Result<(), String> {
+        let reported = self.missing();
+        if reported.is_empty() {
+            return Ok(());
+        }
+        let gaps = self.lone.server.node_mut().find_gaps(&mut self.lone.io);
+        self.gaps = gaps.map_err(|error| error.to_string())?;
+        let missing = self.missing();
+        let (before, after) = (positions(&reported), positions(&missing));
+        let was_relocated = |&(log, position): &(LogId, Position)| {
+            let is_old = |run: KeptRun| {
+                self.runs[&log].iter().any(|old| (old.end, old.slot) == (run.end, run.slot))
+            };
+            let mut runs = self.lone.node().machine().logs().runs(log);
+            runs.find(|run| position < run.end).is_some_and(|run| !run.is_original && !is_old(run))
+        };
+        if !after.is_subset(&before) || !before.difference(&after).all(was_relocated) {
+            return Err(format!("{reported:?} were reported as missing, and {missing:?} are"));
+        }
+        Ok(())
     }
 
     fn wait_until(&mut self, what: &str, is_reached: fn(&Node) -> bool) -> Result<(), String> {
@@ -152,6 +185,7 @@ impl Survivor {
         self.wait_until("lead alone", |node| {
             node.leads() && node.identity().member_ids().len() == 1
         })?;
+        self.update_gaps()?;
         let status = self.lone.node().report().status(self.lone.now()).damage;
         let named = status.lost.iter().map(|lost| lost.first..lost.last + 1);
         let missing = self.missing();

@@ -210,6 +210,13 @@ fn voters_do_not_wait_for_the_snapshot_of_a_damaged_member() {
     expect_clean(1_000_145);
 }
 
+/// A survivor had accepted copies of records that it lacked. After it had applied them, its status
+/// still named those records as missing.
+#[test]
+fn relocated_records_are_not_reported_as_missing() {
+    expect_clean(5_002_738);
+}
+
 #[test]
 fn threads_change_nothing() {
     let run = |threads| {

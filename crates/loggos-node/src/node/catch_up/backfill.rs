@@ -97,6 +97,11 @@ impl Backfill {
         self.gaps.as_ref().filter(|_| self.is_exhausted)
     }
 
+    /// A slot was applied, and may hold copies of missing records.
+    pub(crate) fn on_applied(&mut self, layout: &SlotLayout) {
+        self.gaps.iter_mut().for_each(|gaps| gaps.note_applied(layout));
+    }
+
     /// A newer snapshot has replaced the state that the gaps were worked out for.
     pub(crate) fn forget_gaps(&mut self) {
         self.gaps = None;

@@ -48,10 +48,20 @@ impl Gaps {
     /// The log holds this slot. Only the newest copy of a record counts, because the compaction
     /// looks for no other.
     pub(crate) fn note_held(&mut self, slot: Slot, layout: &SlotLayout) {
+        self.close(layout, |gap| gap.is_original != layout.is_relocated() && gap.slot <= slot);
+    }
+
+    /// A slot was applied after the gaps were worked out. Any copies in it are the newest ones.
+    pub(crate) fn note_applied(&mut self, layout: &SlotLayout) {
+        self.close(layout, |_| layout.is_relocated());
+    }
+
+    /// Removes the records of `layout` from the gaps for which they count.
+    fn close(&mut self, layout: &SlotLayout, counts_for: impl Fn(&KeptRun) -> bool) {
         for span in &layout.spans {
             let Some(gaps) = self.by_log.get_mut(&span.log) else { continue };
             let cut = |gap: &KeptRun| {
-                if gap.is_original == layout.is_relocated() || slot < gap.slot {
+                if !counts_for(gap) {
                     return [Some(*gap), None];
                 }
                 let before = KeptRun { end: gap.end.min(span.first), ..*gap };
@@ -110,5 +120,8 @@ mod tests {
         let ends =
             [3, 4, 10, 24, 25].map(|at| gaps.end_of(LogId(0), Position(at)).map(|end| end.0));
         assert_eq!(ends, [None, Some(10), None, Some(25), None]);
+
+        gaps.note_applied(&copy(4, 16));
+        assert_eq!(gaps.by_log[&LogId(0)], [run(20, 25, 20, true), run(30, 40, 20, true)]);
     }
 }

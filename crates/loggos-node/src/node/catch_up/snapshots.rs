@@ -489,6 +489,10 @@ impl Snapshots {
         self.backfill.on_written(upto);
     }
 
+    pub(crate) fn on_applied(&mut self, layout: &SlotLayout) {
+        self.backfill.on_applied(layout);
+    }
+
     /// Both checkpoints hold the snapshot. Returns its state, unless the node has `applied` as much
     /// meanwhile, or leads.
     pub(crate) fn on_durable(
