@@ -453,6 +453,25 @@ impl<T> AppendQueue<T> {
         self.entries.iter().find_map(|entry| entry.tag.as_ref())
     }
 
+    #[cfg(feature = "tokio")]
+    pub(crate) fn oldest_mut(&mut self) -> Option<&mut T> {
+        self.entries.iter_mut().find_map(|entry| entry.tag.as_mut())
+    }
+
+    /// Removes the first `records` of that append, which take `bytes`, and returns whether it did.
+    /// While an earlier try may have an effect, a retry must carry the same records: it may be
+    /// answered with the result of that try.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn withdraw_from_oldest(&mut self, records: u32, bytes: usize) -> bool {
+        let oldest = self.entries.iter_mut().find(|entry| entry.tag.is_some());
+        let Some(entry) = oldest.filter(|entry| entry.open_tries == 0) else { return false };
+        if entry.void.is_none() {
+            entry.ask.records -= records;
+            entry.ask.block = entry.ask.block.slice(bytes..);
+        }
+        true
+    }
+
     /// The caller of the oldest append gives up. Returns its tag and what is to be said: that it
     /// had no effect if it never left, else that nobody knows; its number is then used up by a
     /// void, so that those behind it come to their turn.

@@ -17,8 +17,9 @@ use loggos_protocol::{
 
 use crate::addresses::AddressBook;
 use crate::appends::AppendRequest;
+use crate::callers::Job;
 use crate::connection::{ReadRequest, SubmitError, block_size};
-use crate::driver::{Driver, Job, SESSION_CLOSE_MAX};
+use crate::driver::{Driver, SESSION_CLOSE_MAX};
 use crate::error::{AppendError, ClientError};
 use crate::find_time::find_time;
 use crate::follower::Follower;
@@ -93,7 +94,8 @@ impl Inner {
 /// A client of one log of one cluster. Clones, and the clients of other logs made from it, share a
 /// connection and a session for each group of logs that they need; calls run concurrently,
 /// pipelined, and appends to the logs of one group take effect in the order in which they were
-/// called.
+/// called. Appends that are queued at the same time are merged into one request where possible, so
+/// there is no need to batch them by hand.
 ///
 /// Needs a `tokio` runtime with IO and time. Every call may be dropped half way; a dropped append
 /// has an unknown outcome.

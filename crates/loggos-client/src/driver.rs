@@ -1,5 +1,5 @@
-//! The task that carries a client's appends: it owns their queue, finds the leader, sends, and
-//! sends again.
+//! The task that carries a client's appends: it owns their queue, merges them into runs, finds the
+//! leader, sends, and sends again.
 //!
 //! Started by the [`super::Client`] at its first append; ends when the last handle is dropped and
 //! nothing is left to answer. Guarantee: every append handed in is answered once, at the latest
@@ -11,14 +11,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use loggos_protocol::{ErrorCode, NodeId, Position, SessionConfig};
+use loggos_protocol::{ErrorCode, NodeId, SessionConfig};
 
-use crate::appends::{AppendQueue, AppendReply, AppendRequest, ToSend, Verdict};
+use crate::appends::{AppendQueue, AppendReply, ToSend, Verdict};
+use crate::callers::{self, Callers, Job};
 use crate::error::{AppendError, ClientError};
 use crate::link::{Backoff, Link};
+use crate::runs::RunPlanner;
 use crate::session::{Back, NoAnswer, Operation, Reply, ReplyTo, Session, Submission};
 
 /// Appends that wait for a number, at most; the session's window is full meanwhile.
@@ -27,31 +29,14 @@ const BACKLOG_MAX: usize = 1024;
 /// The longest that a client which ends waits for its session to be closed.
 pub(crate) const SESSION_CLOSE_MAX: Duration = Duration::from_millis(500);
 
-/// What becomes of an append.
-pub(crate) type AppendResult = Result<Position, AppendError>;
-
-/// An append on its way to the driver.
-#[derive(Debug)]
-pub(crate) struct Job {
-    pub(crate) ask: AppendRequest,
-    pub(crate) deadline: Instant,
-    pub(crate) reply: oneshot::Sender<AppendResult>,
-}
-
-/// Who waits for an append, and until when.
-#[derive(Debug)]
-struct Waiting {
-    deadline: Instant,
-    reply: oneshot::Sender<AppendResult>,
-}
-
 pub(crate) struct Driver {
     link: Arc<Link>,
     jobs: mpsc::Receiver<Job>,
     /// Whether a handle is left.
     is_open: bool,
     config: SessionConfig,
-    queue: AppendQueue<Waiting>,
+    queue: AppendQueue<Callers>,
+    planner: RunPlanner,
     /// Appends that the queue has no room for yet. Their time is over in the order in which they
     /// came: all calls of a client have the same time.
     backlog: VecDeque<Job>,
@@ -84,6 +69,7 @@ impl Driver {
             is_open: true,
             config,
             queue: AppendQueue::new(config),
+            planner: RunPlanner::default(),
             backlog: VecDeque::new(),
             backoff: Backoff::new(seed),
             pause_until: None,
@@ -96,7 +82,7 @@ impl Driver {
         loop {
             if self.queue.is_empty() && self.backlog.is_empty() {
                 match self.jobs.recv().await {
-                    Some(job) => self.take(job),
+                    Some(job) => self.backlog.push_back(job),
                     None => {
                         if self.queue.session().is_some()
                             && let Ok(session) =
@@ -110,6 +96,7 @@ impl Driver {
             }
             self.take_more();
             self.give_up_late();
+            self.fill_queue();
             let deadline = match self.next_deadline() {
                 Some(deadline) => deadline,
                 // Only voids are left. They are for those who append later, if somebody can.
@@ -144,28 +131,25 @@ impl Driver {
         }
     }
 
-    fn take(&mut self, job: Job) {
-        self.backlog.push_back(job);
-        self.fill_queue();
-    }
-
-    /// Gives numbers to those that wait for one, as far as the window has room.
+    /// Merges the backlog into runs and numbers them, as far as the window has room.
     fn fill_queue(&mut self) {
-        while self.queue.has_room() {
-            let Some(Job { ask, deadline, reply }) = self.backlog.pop_front() else { return };
-            self.queue.push(Waiting { deadline, reply }, ask);
+        while self.queue.has_room()
+            && let Some((callers, request)) = Callers::take_run(&mut self.backlog, &self.planner)
+        {
+            self.queue.push(callers, request);
         }
     }
 
     /// When the time of the next append is over.
     fn next_deadline(&self) -> Option<Instant> {
-        let queued = self.queue.oldest().map(|waiting| waiting.deadline);
+        let queued = self.queue.oldest().map(Callers::deadline);
         let behind = self.backlog.front().map(|job| job.deadline);
         queued.into_iter().chain(behind).min()
     }
 
     /// Sends and receives on one connection until there is a reason to leave it.
     async fn serve(&mut self, session: &Arc<Session>) -> LeaveReason {
+        self.planner.set_limits(&session.welcome.limits);
         let (to, mut back) = mpsc::unbounded_channel();
         let left = loop {
             self.fill_queue();
@@ -208,7 +192,12 @@ impl Driver {
                 job = self.jobs.recv(), if self.is_open && self.backlog.len() < BACKLOG_MAX => {
                     match job {
                         Some(job) => {
-                            self.take(job);
+                            self.backlog.push_back(job);
+                            // Tasks that are ready to run may add to the run. A lone append does
+                            // not wait for them.
+                            if !self.queue.is_empty() {
+                                tokio::task::yield_now().await;
+                            }
                             self.take_more();
                         }
                         None => self.is_open = false,
@@ -236,12 +225,12 @@ impl Driver {
     }
 
     fn take_more(&mut self) {
-        while self.backlog.len() < BACKLOG_MAX {
-            match self.jobs.try_recv() {
-                Ok(job) => self.take(job),
-                Err(_) => return,
-            }
+        while self.backlog.len() < BACKLOG_MAX
+            && let Ok(job) = self.jobs.try_recv()
+        {
+            self.backlog.push_back(job);
         }
+        self.fill_queue();
     }
 
     /// Sends as much as the connection takes at once.
@@ -325,9 +314,11 @@ impl Driver {
                     Verdict::Done { tag, result } => {
                         self.backoff.reset();
                         self.redirected = false;
-                        if let Some(waiting) = tag {
-                            // Whoever dropped the call does not care.
-                            let _ = waiting.reply.send(result);
+                        if let Some(callers) = tag {
+                            if result.is_ok() {
+                                self.planner.on_appended(callers.run());
+                            }
+                            callers.finish(&result);
                         }
                         return None;
                     }
@@ -356,7 +347,7 @@ impl Driver {
             // know none, are not asked in a hot loop.
             if leader.is_none() || self.redirected {
                 let pause = Instant::now() + self.backoff.next();
-                let deadline = self.queue.oldest().map_or(pause, |waiting| waiting.deadline);
+                let deadline = self.queue.oldest().map_or(pause, Callers::deadline);
                 sleep_until(pause.min(deadline)).await;
             }
             self.redirected = true;
@@ -368,8 +359,8 @@ impl Driver {
 
     fn tell_doubtful(&mut self) {
         while let Some((tag, error)) = self.queue.take_doubtful() {
-            if let Some(waiting) = tag {
-                let _ = waiting.reply.send(Err(error));
+            if let Some(callers) = tag {
+                callers.finish(&Err(error));
             }
         }
     }
@@ -377,7 +368,7 @@ impl Driver {
     /// Answers those whose time is over.
     fn give_up_late(&mut self) {
         let now = Instant::now();
-        while self.queue.oldest().is_some_and(|waiting| waiting.deadline <= now) {
+        while self.queue.oldest().is_some_and(|callers| callers.deadline() <= now) {
             let why = self.last_failure.clone();
             self.fail_oldest(AppendError::Unavailable(ClientError::Unavailable { why }));
         }
@@ -392,13 +383,10 @@ impl Driver {
 
     /// Answers the oldest append, which had `no_effect` if it certainly had none.
     fn fail_oldest(&mut self, no_effect: AppendError) {
-        if let Some((waiting, certain)) = self.queue.give_up_oldest() {
-            let error = if certain {
-                no_effect
-            } else {
-                AppendError::OutcomeUnknown { why: self.last_failure.clone() }
-            };
-            let _ = waiting.reply.send(Err(error));
-        }
+        let unknown = || AppendError::OutcomeUnknown { why: self.last_failure.clone() };
+        callers::fail_oldest(
+            &mut self.queue,
+            |certain| if certain { no_effect } else { unknown() },
+        );
     }
 }

@@ -41,11 +41,15 @@ mod headers;
 mod inflight;
 mod new_record;
 mod reused_buffer;
+#[doc(hidden)]
+pub mod runs;
 
 #[cfg(feature = "tokio")]
 mod addresses;
 #[cfg(feature = "blocking")]
 pub mod blocking;
+#[cfg(feature = "tokio")]
+mod callers;
 #[cfg(feature = "tokio")]
 mod client;
 #[cfg(feature = "tokio")]

@@ -70,6 +70,7 @@ impl<'a> FramedRecord<'a> {
     ///
     /// # Errors
     /// When it has a malformed envelope. No append takes such a record.
+    #[inline]
     pub fn parts(&self) -> Result<RecordParts<'a>, EnvelopeError> {
         let bytes = &self.framed[RECORD_PREFIX_SIZE..];
         if self.has_envelope { RecordParts::read(bytes) } else { Ok(RecordParts::plain(bytes)) }
@@ -126,6 +127,7 @@ pub fn check_record_block(block: &[u8], stated: u32) -> Result<(), RecordsError>
 }
 
 /// The first record of a block, and the rest of the block.
+#[inline]
 pub fn split_record(block: &[u8]) -> Result<(FramedRecord<'_>, &[u8]), RecordsError> {
     let prefix = block.first_chunk().ok_or(RecordsError::Truncated)?;
     let length = u32::from_le_bytes(*prefix);

@@ -231,7 +231,7 @@ impl Checker {
             self.catalog.chosen(now, &steps);
             self.backups.chosen(&self.model);
             self.replies.chosen(now, &steps);
-            self.values.chosen(applied, &steps, &self.history)?;
+            self.values.chosen(applied, &steps, &self.history, coverage)?;
         }
         Ok(())
     }

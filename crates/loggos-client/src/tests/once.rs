@@ -165,3 +165,29 @@ async fn an_expired_session_is_followed_by_another_for_what_is_certain() {
     assert!(matches!(error, AppendError::OutcomeUnknown { .. }), "{error:?}");
     tokio::task::spawn_blocking(move || join(server)).await.unwrap();
 }
+
+#[tokio::test]
+async fn queued_appends_share_a_request_but_not_with_one_that_may_be_too_large() {
+    let (address, server) = alone(|listener, welcome| {
+        let mut served = Served::welcome(&listener, &welcome);
+        served.grant(1);
+        let first = served.next();
+        served.answer(&first.appended(0));
+        let [run, large, last] = [2, 1, 1].map(|count| {
+            let got = served.next();
+            assert!(matches!(&got, Got::Append { records, .. } if records.len() == count));
+            got
+        });
+        served.answer(&run.appended(1));
+        served.answer(&last.appended(3));
+        served.answer(&large.failed(ErrorCode::TooLarge, None));
+        let void = served.next();
+        served.answer(&void.failed(ErrorCode::TooLarge, None));
+    });
+    let client = Client::connect([address], once()).await.unwrap();
+    let append = async |record: &str| client.append(&[record]).await.ok().map(|at| at.first.0);
+    assert_eq!(append("four").await, Some(0));
+    let positions = tokio::join!(append("a"), append("bb"), append("large"), append("c"));
+    assert_eq!(positions, (Some(1), Some(2), None, Some(3)));
+    tokio::task::spawn_blocking(move || join(server)).await.unwrap();
+}

@@ -5,17 +5,19 @@
 //! that append and in their order. It appears once, at the position that the reference model
 //! computes. Exactly the commands that the model refuses are refused. An append that was reported
 //! to have had no effect never appears. In sessions, the appends of a client take effect in the
-//! order of their invocation.
+//! order of their invocation. A command may be a run of several whole appends, which one client has
+//! made in a session, with the command's fence and without `if_tail`.
 
 use std::collections::BTreeMap;
 
 use loggos_base::records::RecordParts;
-use loggos_base::{LogId, Position, Slot};
+use loggos_base::{LogId, Position, SessionId, Slot};
 use loggos_node::node::AppliedSlot;
 
 use super::Violation;
-use crate::model::batch::Command;
+use crate::model::batch::{Append, Command};
 use crate::model::{Step, check_layout};
+use crate::parts::coverage::{Check, Coverage};
 use crate::parts::history::{History, Kind, Outcome};
 use crate::parts::record::{Record, ValueId};
 
@@ -68,16 +70,24 @@ impl Values {
         applied: &AppliedSlot,
         steps: &[Step<'_>],
         history: &History,
+        coverage: &mut Coverage,
     ) -> Result<(), Violation> {
         self.learn_invocations(history);
         let slot = applied.slot;
         let bad = |text: String| Violation::new(NAME, format!("slot {slot}: {text}"));
         check_layout(steps, &applied.layout).map_err(bad)?;
         for step in steps.iter().filter(|step| step.adds) {
-            if let Command::Append(append) = &step.command
-                && !append.records.is_empty()
-            {
-                self.check_append(slot, append.log, &append.records, history)?;
+            if let Command::Append(append) = &step.command {
+                let (mut rest, mut merged) = (&append.records[..], Vec::new());
+                while !rest.is_empty() {
+                    merged.push(self.check_append(slot, append.log, &mut rest, history)?);
+                }
+                if merged.len() > 1 {
+                    if !is_valid_run(append, &merged) {
+                        return Err(bad(format!("these must not share a command: {merged:?}")));
+                    }
+                    coverage.hit(Check::RunChecked);
+                }
             }
             if let Command::Relocate(copies) = &step.command {
                 let originals = self.log(copies.log)[copies.first.0 as usize..].iter();
@@ -92,13 +102,14 @@ impl Values {
         Ok(())
     }
 
-    fn check_append(
+    /// Checks the append at the front of `records`, removes it from there, and returns it.
+    fn check_append<'h>(
         &mut self,
         slot: Slot,
         log: LogId,
-        records: &[RecordParts<'_>],
-        history: &History,
-    ) -> Result<(), Violation> {
+        records: &mut &[RecordParts<'_>],
+        history: &'h History,
+    ) -> Result<&'h Kind, Violation> {
         let bad = |text: String| Violation::new(NAME, format!("slot {slot}: {text}"));
         let named = records.first().and_then(Record::read);
         let Some(Record { value, .. }) = named else {
@@ -106,13 +117,13 @@ impl Values {
         };
         let sent = self.sent.get(&value).map(|index| &history.operations[*index]);
         let operation = sent.filter(|sent| sent.log == log).map(|sent| &sent.kind);
-        let Some(Kind::Append { first, records: count, size, .. }) = operation else {
+        let Some(kind @ Kind::Append { first, records: count, size, .. }) = operation else {
             return Err(bad(format!("{value} starts no append that was sent to log {log}")));
         };
-        if records.len() != *count as usize {
+        let Some(own) = records.split_off(..*count as usize) else {
             return Err(bad(format!("{value} came with {} of {count} records", records.len())));
-        }
-        for (index, record) in records.iter().enumerate() {
+        };
+        for (index, record) in own.iter().enumerate() {
             let value = ValueId { number: first.number + index as u32, ..*first };
             let sent = value.sized(*size);
             if Record::read(record) != Some(sent) {
@@ -129,7 +140,7 @@ impl Values {
             }
             values.push(sent);
         }
-        Ok(())
+        Ok(kind)
     }
 
     /// What was answered as without effect is not there.
@@ -148,4 +159,18 @@ impl Values {
         }
         Ok(())
     }
+}
+
+/// Whether these appends may be merged into this command.
+fn is_valid_run(command: &Append<'_>, appends: &[&Kind]) -> bool {
+    let client = |append: &Kind| match append {
+        Kind::Append { first, if_tail: None, fence, .. }
+            if fence.unwrap_or_default() == command.fence =>
+        {
+            Some(first.client)
+        }
+        _ => None,
+    };
+    let first = client(appends[0]).filter(|_| command.session != SessionId::NONE);
+    first.is_some() && appends.iter().all(|append| client(append) == first)
 }

@@ -65,6 +65,8 @@ struct ClientSetup {
     operation_timeout: Duration,
     workers: u32,
     think_max: Duration,
+    /// The workers begin their calls at the same moments, so that their appends form runs.
+    works_in_bursts: bool,
     records_max: u64,
     record_bytes_max: usize,
 }
@@ -271,6 +273,7 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
             .max((plan.net.latency_max + plan.net.distance_max) * 16),
         workers: 1 + rng.below(3) as u32,
         think_max: Duration::from_millis([20, 50, 200][rng.below(3) as usize]),
+        works_in_bursts: rng.below(2) == 0,
         records_max: workload.records_max,
         record_bytes_max: workload.record_bytes_max,
     }

@@ -235,6 +235,7 @@ named! {
         DamagedStoredChecked = "records found stored on a disk that had been damaged",
         RecoveryDrilled = "survivor found to go on alone after a recovery",
         RecoveryHadGaps = "survivor found to name and abandon its missing records",
+        RunChecked = "run found to consist of whole appends of one client",
         BackupChecked = "backup found complete as of its slot",
         CheckpointChecked = "checkpoint found to hold the state of its slot",
         SnapshotChecked = "snapshot found to hold the state of its slot",

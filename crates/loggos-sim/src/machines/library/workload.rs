@@ -276,7 +276,12 @@ async fn work(worker: u32, setup: ClientSetup, log: Arc<Log>, reports: Arc<Repor
         // the others: seed 357.
         let is_at_ease = reports.wanted().list.is_done();
         let think_max = if is_at_ease { EASE_PAUSE_MAX } else { setup.think_max };
-        sleep(rng.between(Duration::ZERO, think_max)).await;
+        let mut pause = rng.between(Duration::ZERO, think_max);
+        if setup.works_in_bursts && setup.workers > 1 {
+            let period_ns = think_max.as_nanos() as u64 / 2;
+            pause = Duration::from_nanos(period_ns - setup.now().0 % period_ns);
+        }
+        sleep(pause).await;
         if !reports.goes_on.load(Ordering::Relaxed) {
             continue;
         }
