@@ -11,24 +11,29 @@
 //!   before it sends anything more (`session_sequencer`).
 //! - A lost connection makes every operation sent on it unknown: it is never sent again, since it
 //!   may have been chosen.
+//!
+//! Appends that are due together are merged into runs by the client library's rules. Each is still
+//! counted and timed by itself.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+mod payload;
+mod shared;
 
-use loggos_base::records::{FramedRecord, RECORD_PREFIX_SIZE, Records, push_record};
-use loggos_base::rng::Rng;
-use loggos_base::{GroupId, LogId, Position, SessionId};
+use loggos_base::records::{FramedRecord, RECORD_PREFIX_SIZE, Records};
+use loggos_base::{GroupId, Position, SessionId};
+use loggos_client::runs::{AppendShape, Run, RunPlanner};
 use loggos_client::{
     ClientConnection, ConnectionError, ErrorCode, Incoming, ReadRequest, Response, SubmitError,
 };
 
 use super::clock::Nanos;
-use super::histogram::Latencies;
-use super::history::{Kind, Operation, Outcome, Recorder, ValueId};
+use super::history::{Kind, Operation, Outcome, ValueId};
 use super::schedule::Schedule;
 use super::session_sequencer::SessionSequencer;
-use super::stats::{Loss, Phases, Tally};
-use super::workload::{Pacing, STAMP_BYTES, Workload};
+use super::stats::{Loss, Phases};
+use super::workload::{Pacing, Workload};
+use payload::{fill_stamps, fill_values, template_block};
+
+pub(crate) use shared::{Shared, group_of};
 
 /// How long an operation may be answered "try again" before it counts as failed, and how long an
 /// answer may take before the connection counts as lost.
@@ -37,8 +42,6 @@ pub(crate) const OPERATION_TIMEOUT_NS: u64 = 10_000_000_000;
 pub(crate) const GRACE_NS: u64 = 100_000_000;
 /// Output waiting for the socket at which nothing more is encoded.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
-/// Reads choose their position among this many records before the tail.
-const READ_SPAN_RECORDS: u64 = 64 * 1024;
 /// The most bytes that one read asks for.
 const READ_BYTES_MAX: u32 = 1 << 20;
 /// The tag of the wish for a session; those of operations are their places.
@@ -58,115 +61,6 @@ pub(crate) enum LinkError {
     /// An answer has been due for too long.
     #[error("no answer for {} s", OPERATION_TIMEOUT_NS / 1_000_000_000)]
     Timeout,
-}
-
-/// What the connections of one worker share.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    /// Which of the workers it is.
-    pub worker: u32,
-    /// What became of its appends.
-    pub appends: Tally,
-    /// What became of its reads.
-    pub reads: Tally,
-    /// Of the measured phase of an open loop: from when an operation was due until it was sent.
-    pub lag: Latencies,
-    /// The history, when it is recorded.
-    pub recorder: Option<Recorder>,
-    /// The first error that a node answered with, for the user.
-    pub first_error: Option<String>,
-    value_next: u64,
-    process_next: u32,
-    process_stride: u32,
-    logs: Arc<[LogId]>,
-    /// The tail that is known of each log.
-    tails: Vec<u64>,
-    /// Of each group, in order: its logs by their index, and which of them is next.
-    groups: Vec<(GroupId, Vec<u32>, usize)>,
-    rng: Rng,
-}
-
-impl Shared {
-    /// The state of worker `worker`, where all numbers of workers are below `worker_count`, over
-    /// `logs`.
-    ///
-    /// # Panics
-    /// When its number is not.
-    pub(crate) fn new(
-        worker: u32,
-        worker_count: u32,
-        logs: Arc<[LogId]>,
-        recorder: Option<Recorder>,
-    ) -> Shared {
-        assert!(!logs.is_empty(), "operations go to some log");
-        Shared {
-            worker,
-            appends: Tally::default(),
-            reads: Tally::default(),
-            lag: Latencies::new(),
-            recorder,
-            first_error: None,
-            value_next: 0,
-            process_next: worker,
-            process_stride: worker_count,
-            tails: vec![0; logs.len()],
-            groups: by_group(&logs, worker as usize, worker_count as usize),
-            logs,
-            rng: Rng::new(u64::from(worker)),
-        }
-    }
-
-    /// A process number that nobody else has.
-    fn new_process(&mut self) -> u32 {
-        let process = self.process_next;
-        self.process_next = process.wrapping_add(self.process_stride);
-        process
-    }
-
-    /// The index of the next operation's log, on a connection to `group`.
-    fn next_log(&mut self, group: GroupId) -> u32 {
-        let (_, logs, next) =
-            self.groups.iter_mut().find(|(of, ..)| *of == group).expect("a connection has logs");
-        let log = logs[*next];
-        *next = if *next + 1 == logs.len() { 0 } else { *next + 1 };
-        log
-    }
-
-    /// The position of the next read: among the last records known.
-    fn read_from(&mut self, log: u32) -> Position {
-        let tail = self.tails[log as usize];
-        let span = tail.clamp(1, READ_SPAN_RECORDS);
-        Position(tail.max(1) - span + self.rng.below(span))
-    }
-
-    fn saw_tail(&mut self, log: u32, tail: u64) {
-        let known = &mut self.tails[log as usize];
-        *known = tail.max(*known);
-    }
-}
-
-/// The group that connection `index` goes to: those of the logs in turn.
-pub(crate) fn group_of(logs: &[LogId], index: usize) -> GroupId {
-    let mut groups: Vec<GroupId> = logs.iter().map(|log| log.group()).collect();
-    groups.sort_unstable();
-    groups.dedup();
-    groups[index % groups.len()]
-}
-
-/// The logs by group; workers go through them at different places.
-fn by_group(logs: &[LogId], worker: usize, worker_count: usize) -> Vec<(GroupId, Vec<u32>, usize)> {
-    // Else the place to begin at could be behind the last log.
-    assert!(worker < worker_count, "worker {worker} of {worker_count}");
-    let mut groups = BTreeMap::<GroupId, Vec<u32>>::new();
-    for (index, log) in logs.iter().enumerate() {
-        groups.entry(log.group()).or_default().push(index as u32);
-    }
-    let start = |logs: &Vec<u32>| logs.len() * worker / worker_count;
-    let placed = groups.into_iter().map(|(group, logs)| {
-        let next = start(&logs);
-        (group, logs, next)
-    });
-    placed.collect()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,8 +86,10 @@ struct InFlight {
     what: What,
     /// The log, by its index.
     log: u32,
-    /// The session that it was sent in last.
+    /// The session that its request was sent in last. Only the first append of a run has it.
     session: SessionId,
+    /// The next append of its run.
+    next: Option<u32>,
     process: u32,
     /// The intended time in an open loop: latencies count from here.
     started: Nanos,
@@ -209,6 +105,15 @@ impl InFlight {
         let log = (logs > 1).then_some(self.log);
         Operation { process: self.process, invoke: self.invoked, outcome, log, kind }
     }
+}
+
+/// A run that further appends may still join.
+#[derive(Debug)]
+struct OpenRun {
+    run: Run,
+    /// The places of its first and last append.
+    first: u32,
+    last: u32,
 }
 
 /// The operations of one connection.
@@ -234,6 +139,11 @@ pub(crate) struct Link {
     sequencer: SessionSequencer,
     /// The record block of an append, as it is sent.
     block: Vec<u8>,
+    planner: RunPlanner,
+    /// There is none outside [`Link::fill`].
+    open_run: Option<OpenRun>,
+    /// The records of the open run.
+    run_block: Vec<u8>,
 }
 
 impl Link {
@@ -259,6 +169,7 @@ impl Link {
             what: What::Append { value: 0 },
             log: 0,
             session: SessionId::NONE,
+            next: None,
             process: shared.new_process(),
             started: Nanos(0),
             invoked: Nanos(0),
@@ -273,6 +184,9 @@ impl Link {
             parked: Vec::with_capacity(workload.inflight),
             sequencer: SessionSequencer::new(workload),
             block: template_block(workload, index),
+            planner: RunPlanner::default(),
+            open_run: None,
+            run_block: Vec::new(),
             workload: workload.clone(),
             phases,
             schedule,
@@ -286,6 +200,7 @@ impl Link {
 
     /// A new connection to a leader stands.
     pub(crate) fn connected(&mut self, connection: ClientConnection<u32>) {
+        self.planner.set_limits(&connection.limits());
         self.connection = Some(Box::new(connection));
         self.sequencer.reconnected();
         self.redirected = false;
@@ -387,7 +302,7 @@ impl Link {
             flight.invoked = now;
             self.send(slot, now, shared)?;
         }
-        Ok(())
+        self.close_run(shared)
     }
 
     /// When the next operation is held to start, if it may be sent at `now`.
@@ -415,25 +330,65 @@ impl Link {
         (What::Append { value }, log)
     }
 
+    /// Adds an operation to the open run, begins a run with it, or submits it alone.
     fn send(&mut self, slot: u32, now: Nanos, shared: &Shared) -> Result<(), LinkError> {
+        let flight = &mut self.flights[slot as usize];
+        (flight.state, flight.sent, flight.next) = (State::Sent, now, None);
+        self.sent_count += 1;
+        let mut shape = None;
+        if let What::Append { value } = flight.what {
+            if self.workload.history {
+                fill_values(&mut self.block, &self.workload, shared.worker, value);
+            }
+            if let Some(at) = self.workload.stamp_at() {
+                fill_stamps(&mut self.block, &self.workload, at, flight.started);
+            }
+            let log = shared.logs[flight.log as usize];
+            shape =
+                self.workload.has_runs().then(|| AppendShape::new(log, None, None, &self.block));
+        }
+        if let (Some(open), Some(shape)) = (&mut self.open_run, shape)
+            && open.run.try_add(shape)
+        {
+            self.flights[open.last as usize].next = Some(slot);
+            open.last = slot;
+            self.run_block.extend_from_slice(&self.block);
+            return Ok(());
+        }
+        let closed = self.close_run(shared);
+        if closed.is_err() || !self.may_submit() {
+            self.release(slot, State::Retry);
+            return closed;
+        }
+        let Some(shape) = shape.filter(AppendShape::can_merge) else {
+            return self.submit(slot, shared);
+        };
+        self.open_run = Some(OpenRun { run: self.planner.begin(shape), first: slot, last: slot });
+        self.run_block.extend_from_slice(&self.block);
+        Ok(())
+    }
+
+    /// Submits the open run, if there is one.
+    fn close_run(&mut self, shared: &Shared) -> Result<(), LinkError> {
+        let Some(open) = self.open_run.take() else { return Ok(()) };
+        let submitted = self.submit(open.first, shared);
+        self.run_block.clear();
+        submitted
+    }
+
+    /// Encodes the request for an operation, or for the run that it begins.
+    fn submit(&mut self, slot: u32, shared: &Shared) -> Result<(), LinkError> {
         let connection = self.connection.as_mut().expect("`can_send` has seen a connection");
         let flight = &mut self.flights[slot as usize];
-        flight.state = State::Sent;
-        flight.sent = now;
-        self.sent_count += 1;
         let log = shared.logs[flight.log as usize];
         let records = self.workload.records_per_append as u32;
         let submitted = match flight.what {
-            What::Append { value } => {
-                if self.workload.history {
-                    fill_values(&mut self.block, &self.workload, shared.worker, value);
-                }
-                if let Some(at) = self.workload.stamp_at() {
-                    fill_stamps(&mut self.block, &self.workload, at, flight.started);
-                }
+            What::Append { .. } => {
+                let block = if self.run_block.is_empty() { &self.block } else { &self.run_block };
+                let appends = (block.len() / self.block.len()) as u32;
                 let conditions = self.sequencer.next_conditions();
                 flight.session = conditions.session;
-                connection.append_block(slot, log, conditions, records, &self.block)
+                connection.append_block(slot, log, conditions, appends * records, block)
             }
             What::Read { from } => {
                 let ask = ReadRequest {
@@ -451,9 +406,18 @@ impl Link {
             Ok(_) => Ok(()),
             Err((slot, error)) => {
                 // It was not sent: it waits for another connection.
-                self.release(slot, State::Retry);
+                self.for_each_in_run(slot, |link, slot| link.release(slot, State::Retry));
                 Err(error.into())
             }
+        }
+    }
+
+    /// Visits the operations of the request that begins with `first`, in order.
+    fn for_each_in_run(&mut self, first: u32, mut visit: impl FnMut(&mut Link, u32)) {
+        let mut next = Some(first);
+        while let Some(slot) = next {
+            next = self.flights[slot as usize].next;
+            visit(self, slot);
         }
     }
 
@@ -503,13 +467,20 @@ impl Link {
         let flight = self.flights[slot as usize];
         assert_eq!(flight.state, State::Sent, "only what was sent is answered");
         match (*response, flight.what) {
-            (Response::Appended { first, records, .. }, What::Append { value }) => {
-                let bytes = (self.workload.records_per_append * self.workload.record_bytes) as u64;
-                let records = u64::from(records);
-                shared.appends.ok(&self.phases, flight.started, now, records, bytes);
-                shared.saw_tail(flight.log, first.0.saturating_add(records));
-                self.note_append(&flight, value, Outcome::Ok(now), Some(first), shared);
-                self.release(slot, State::Free);
+            (Response::Appended { mut first, .. }, What::Append { .. }) => {
+                let records = self.workload.records_per_append as u64;
+                let bytes = records * self.workload.record_bytes as u64;
+                self.for_each_in_run(slot, |link, slot| {
+                    let flight = &link.flights[slot as usize];
+                    let What::Append { value } = flight.what else {
+                        unreachable!("a run consists of appends")
+                    };
+                    shared.appends.ok(&link.phases, flight.started, now, records, bytes);
+                    link.note_append(flight, value, Outcome::Ok(now), Some(first), shared);
+                    link.release(slot, State::Free);
+                    first = Position(first.0.saturating_add(records));
+                });
+                shared.saw_tail(flight.log, first.0);
             }
             (Response::Records { first, records, tail, block, .. }, What::Read { from }) => {
                 let prefixes = u64::from(records) * RECORD_PREFIX_SIZE as u64;
@@ -520,8 +491,13 @@ impl Link {
                 self.note_read(&flight, from, Outcome::Ok(now), block, eof, shared);
                 self.release(slot, State::Free);
             }
-            (Response::Failed { error, text, .. }, _) => {
-                self.refused(slot, error, text, now, shared);
+            (Response::Failed { error, text, .. }, what) => {
+                if let What::Append { .. } = what {
+                    self.sequencer.has_gap(flight.session);
+                }
+                self.for_each_in_run(slot, |link, slot| {
+                    link.refused(slot, error, text, now, shared)
+                });
             }
             _ => unreachable!("the connection checks that an answer is of its request's kind"),
         }
@@ -539,9 +515,6 @@ impl Link {
         let in_time = now.since(flight.started) < OPERATION_TIMEOUT_NS;
         let is_append = matches!(flight.what, What::Append { .. });
         let was_left = is_append && self.workload.sessions && is_of_session(error);
-        if is_append {
-            self.sequencer.has_gap(flight.session);
-        }
         if was_left && in_time {
             // Never sent in that session again: it goes into the next one.
             return self.release(slot, State::Retry);
@@ -691,60 +664,7 @@ impl Link {
     }
 }
 
-/// A record block with bytes that do not compress.
-fn template_block(workload: &Workload, index: usize) -> Vec<u8> {
-    let mut rng = Rng::new(index as u64);
-    let mut block = Vec::with_capacity(workload.block_bytes());
-    for _ in 0..workload.records_per_append {
-        let mut record = vec![0; workload.record_bytes];
-        for chunk in record.chunks_mut(8) {
-            chunk.copy_from_slice(&rng.next_u64().to_le_bytes()[..chunk.len()]);
-        }
-        push_record(&mut block, &record);
-    }
-    block
-}
-
 /// Whether an answer says that an append was not in turn in its session, which is left then.
 fn is_of_session(error: ErrorCode) -> bool {
     matches!(error, ErrorCode::OutOfOrder | ErrorCode::SessionExpired)
-}
-
-/// Writes the time `started` at byte `at` of each record of `block`.
-fn fill_stamps(block: &mut [u8], workload: &Workload, at: usize, started: Nanos) {
-    let at = RECORD_PREFIX_SIZE + at;
-    for entry in block.chunks_mut(RECORD_PREFIX_SIZE + workload.record_bytes) {
-        entry[at..at + STAMP_BYTES].copy_from_slice(&started.0.to_le_bytes());
-    }
-}
-
-/// Writes the values from `value` on over the records of `block`.
-fn fill_values(block: &mut [u8], workload: &Workload, worker: u32, value: u64) {
-    let stride = RECORD_PREFIX_SIZE + workload.record_bytes;
-    for (index, entry) in block.chunks_mut(stride).enumerate() {
-        let record = &mut entry[RECORD_PREFIX_SIZE..][..workload.value_bytes()];
-        ValueId { worker, number: value + index as u64 }.fill(record);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn workers_begin_at_different_logs_and_always_at_one_that_is_there() {
-        let log = |index: u16| LogId::of_group(GroupId(index % 2), LogId(1));
-        let logs: Vec<LogId> = (0..7).map(log).collect();
-        for worker_count in 1..20 {
-            let begins = (0..worker_count).map(|worker| by_group(&logs, worker, worker_count));
-            let mut starts = std::collections::BTreeSet::new();
-            for groups in begins {
-                let sizes: Vec<_> = groups.iter().map(|(_, logs, _)| logs.len()).collect();
-                assert_eq!(sizes, [4, 3]);
-                assert!(groups.iter().all(|(_, logs, next)| *next < logs.len()), "{groups:?}");
-                starts.insert(groups[0].2);
-            }
-            assert_eq!(starts.len(), worker_count.min(4), "of {worker_count}");
-        }
-    }
 }

@@ -36,6 +36,7 @@ fn workload(duration_ms: u64) -> Workload {
     Workload {
         connections: 2,
         inflight: 8,
+        sessions: false,
         duration: Duration::from_millis(duration_ms),
         warmup: Duration::from_millis(100),
         ..Workload::default()
@@ -127,7 +128,7 @@ fn no_effect_is_tried_again_and_other_errors_count() {
 #[test]
 fn in_sessions_numbers_are_in_turn_and_a_gap_ends_the_session() {
     let server = NullServer::start(1);
-    let numbered = Workload { sessions: true, ..workload(300) };
+    let numbered = Workload { sessions: true, no_runs: true, ..workload(300) };
     let (result, _) = run_on(&server, numbered.clone());
     assert!(result.appends.ok > 100);
     assert_eq!((result.appends.failed, result.appends.unknown), (0, 0), "{:?}", result.first_error);
@@ -146,6 +147,24 @@ fn in_sessions_numbers_are_in_turn_and_a_gap_ends_the_session() {
     // Whatever was numbered took its turn once.
     let next: u64 = server.behaviour.sessions.lock().unwrap().values().map(|s| s.0 - 1).sum();
     assert!(next <= server.behaviour.tail.load(Ordering::SeqCst));
+}
+
+#[test]
+fn runs_take_one_number_and_count_each_append() {
+    let server = NullServer::start(1);
+    let merged = Workload { sessions: true, warmup: Duration::ZERO, ..workload(300) };
+    let (result, _) = run_on(&server, merged.clone());
+    let runs: u64 = server.behaviour.sessions.lock().unwrap().values().map(|s| s.0 - 1).sum();
+    let tail = || server.behaviour.tail.load(Ordering::SeqCst);
+    assert!(runs > 0);
+    assert_eq!((result.appends.ok, tail()), (8 * runs, 8 * runs));
+
+    // Every append of a refused run is sent again.
+    server.behaviour.fail_every.store(5, Ordering::SeqCst);
+    let (result, _) = run_on(&server, merged);
+    assert!(server.behaviour.session_last.load(Ordering::SeqCst) > 4);
+    assert_eq!((result.appends.failed, result.appends.unknown), (0, 0));
+    assert_eq!(result.appends.ok, tail() - 8 * runs);
 }
 
 #[test]

@@ -1,5 +1,4 @@
-//! A connection's session (`bench --sessions`): which number its next append carries, and when a
-//! new session is needed.
+//! A connection's session: which number its next append carries, and when a new one is needed.
 //!
 //! Used by `link`. A session takes its numbers without a gap, and an append that ends any other way
 //! than with a position leaves one. The load generator never sends a number twice, so it leaves

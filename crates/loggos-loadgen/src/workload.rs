@@ -107,6 +107,10 @@ pub struct Workload {
     pub history: bool,
     /// Whether each connection numbers its appends in a session.
     pub sessions: bool,
+    /// Whether every append is a request of its own, even in a session. It is sent to agents only
+    /// when it is set, because older ones refuse unknown fields.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_runs: bool,
     /// Logs that operations go to, in turn; 1: the log `default`.
     pub logs: usize,
     /// Followers, each over a connection of its own.
@@ -127,7 +131,8 @@ impl Default for Workload {
             level: ReadLevel::Local,
             read_from: ReadFrom::Leader,
             history: false,
-            sessions: false,
+            sessions: true,
+            no_runs: false,
             logs: 1,
             follow: 0,
         }
@@ -165,6 +170,11 @@ pub enum WorkloadError {
 }
 
 impl Workload {
+    /// Whether appends are merged into runs. As in the client library, that needs a session.
+    pub(crate) fn has_runs(&self) -> bool {
+        self.sessions && !self.no_runs
+    }
+
     /// Bytes of one append's record block, length prefixes included.
     pub(crate) fn block_bytes(&self) -> usize {
         self.records_per_append * (self.record_bytes + RECORD_PREFIX_SIZE)

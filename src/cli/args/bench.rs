@@ -130,9 +130,16 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_enum, default_value_t = ReadFrom::Leader)]
     pub read_from: ReadFrom,
     /// Number each connection's appends in a session, as the client library does: the cluster
-    /// sees to it that each takes effect once
+    /// sees to it that each takes effect once [default: on with --protocol native]
     #[arg(long)]
     pub sessions: bool,
+    /// Append without sessions, and therefore without runs
+    #[arg(long, conflicts_with = "sessions")]
+    pub no_sessions: bool,
+    /// Send each append as a request of its own [default: appends that are due together on a
+    /// connection are merged into a run, as in the client library]
+    #[arg(long)]
+    pub no_runs: bool,
     /// Spread the operations over this many logs in turn, up to 10000: bench-0000, bench-0001 …,
     /// made first where they are not there; 1 is the log `default`
     #[arg(long, value_name = "N", default_value_t = 1)]
@@ -295,6 +302,8 @@ impl BenchArgs {
             (!self.agents.is_empty(), "--agents"),
             (self.history.is_some(), "--history"),
             (self.sessions, "--sessions"),
+            (self.no_sessions, "--no-sessions"),
+            (self.no_runs, "--no-runs"),
             (self.append_percent < 100, "--append-percent"),
             (self.connections.iter().any(|count| *count < self.logs), "--logs above --connections"),
             (self.follow > 0 && is_short, "--follow with records as short as these"),
@@ -321,7 +330,8 @@ impl BenchArgs {
             level: self.level,
             read_from: self.read_from,
             history: self.history.is_some(),
-            sessions: self.sessions,
+            sessions: !self.no_sessions && self.protocol == Protocol::Native,
+            no_runs: self.no_runs,
             logs: self.logs.max(usize::from(self.groups)),
             follow: self.follow,
             ..Workload::default()

@@ -85,6 +85,9 @@ impl Report {
         if w.sessions {
             write!(out, ", in sessions")?;
         }
+        if w.sessions && !w.runs {
+            write!(out, " without runs")?;
+        }
         if w.logs > 1 {
             write!(out, ", over {} logs", count(w.logs as f64))?;
         }
