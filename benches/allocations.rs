@@ -183,7 +183,6 @@ fn start_node(index: usize, dir: &Path, addresses: &[SocketAddr]) -> (Waker, Joi
     let addresses: Vec<(NodeId, SocketAddr)> =
         addresses.iter().enumerate().map(|(i, a)| (NodeId(i as u16 + 1), *a)).collect();
     let identity = NodeIdentity {
-        new_addresses: Vec::new(),
         cluster_name: "bench".to_owned(),
         cluster: ClusterDigest::of_name("bench"),
         incarnation: Incarnation(u128::from(node.0)),

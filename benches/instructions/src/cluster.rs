@@ -33,7 +33,6 @@ impl Replica {
         let ids = || (1..=NODES as u16).map(NodeId);
         let members = ids().map(|id| (id, Incarnation(id.0.into()))).collect();
         let identity = NodeIdentity {
-            new_addresses: Vec::new(),
             cluster_name: "bench".to_owned(),
             cluster: ClusterDigest::of_name("bench"),
             incarnation: Incarnation(node.0.into()),

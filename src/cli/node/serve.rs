@@ -541,7 +541,7 @@ fn node_options(
     node.paxos.clock_drift_ppm_max = options.clock_drift_ppm;
     node.clock_jump_hold = options.clock_jump_hold;
     let moved = options.addresses.iter().map(|member| (member.node, member.address.to_string()));
-    node.identity.new_addresses = moved.collect();
+    node.new_addresses = moved.collect();
     node.paxos.priority = options.priority.unwrap_or(0);
     node.spreads_leaders = options.priority.is_none() && disk.group_count > 1;
     node.log.verify_at_start = options.verify_at_start;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use loggos_base::limits::{APPEND_BYTES_MAX, MIB};
 use loggos_base::sectors::value_bytes_max;
-use loggos_base::{BlockPool, ClusterId, GroupId};
+use loggos_base::{BlockPool, ClusterId, GroupId, NodeId};
 use loggos_log::{Identity, LogOptions, Reachability};
 use loggos_paxos::{Config, ConfigError};
 use loggos_state::{
@@ -29,6 +29,9 @@ pub struct NodeOptions {
     pub identity: NodeIdentity,
     /// What the data directory says beside `identity`, where the members have changed.
     pub reachability: Option<Reachability>,
+    /// Addresses that the operator has given at the start. They take precedence over those in
+    /// `identity`, and the leader writes them to the configuration.
+    pub new_addresses: Vec<(NodeId, String)>,
     /// The group that this replica belongs to.
     pub group: GroupId,
     /// The parameters of the consensus core.
@@ -80,6 +83,7 @@ impl NodeOptions {
             paxos: Config::new(identity.node, identity.member_ids()),
             spreads_leaders: false,
             reachability: None,
+            new_addresses: Vec::new(),
             log,
             identity,
             group,
@@ -139,5 +143,17 @@ impl NodeOptions {
     /// The folder of the group's log within the data directory.
     pub fn folder(&self) -> String {
         format!("group-{:04}", self.group.0)
+    }
+
+    /// The address that the operator has given for this member, if any.
+    pub(crate) fn new_address_of(&self, node: NodeId) -> Option<&String> {
+        self.new_addresses.iter().find(|(id, _)| *id == node).map(|(_, address)| address)
+    }
+
+    /// The members, with the addresses at which they are reached.
+    pub(crate) fn addresses(&self) -> Vec<(NodeId, String)> {
+        let reached =
+            |(id, at): &(NodeId, String)| (*id, self.new_address_of(*id).unwrap_or(at).clone());
+        self.identity.members.iter().map(reached).collect()
     }
 }

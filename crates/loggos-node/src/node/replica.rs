@@ -79,9 +79,7 @@ pub struct Node {
     /// The role last reported by the core.
     role: Role,
     checkpoints: CheckpointSchedule,
-    /// When the leader next compares the members' addresses with [`NodeIdentity::new_addresses`].
-    ///
-    /// [`NodeIdentity::new_addresses`]: super::NodeIdentity::new_addresses
+    /// When the leader next compares the members' addresses with [`NodeOptions::new_addresses`].
     compare_addresses_at: Instant,
     /// What the log has lost is repaired: its record must be removed.
     must_remove_truncation_record: bool,
@@ -116,14 +114,7 @@ impl Node {
         let core = Core::new(config, state, now, options.seed)?;
         let life = Rng::new(options.seed ^ 0x6c69_6665).next_u64() | 1;
         let election_timeout = options.paxos.election_timeout;
-        let peers = Peers::new(
-            options.identity.clone(),
-            options.group,
-            options.pool.clone(),
-            election_timeout,
-            options.seed ^ 0x7065_6572,
-            log.extent(life),
-        );
+        let peers = Peers::new(&options, log.extent(life));
         let newest_ms = applier.machine().timestamp_ms();
         let mut node = Node {
             role: core.role(),

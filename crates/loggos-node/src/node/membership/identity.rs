@@ -33,9 +33,6 @@ pub struct NodeIdentity {
     pub node: NodeId,
     /// The newest known members with their addresses, sorted by id; this node is among them.
     pub members: Vec<(NodeId, String)>,
-    /// Addresses that the operator has given at the start. They take precedence over those in
-    /// `members`, and the leader writes them to the configuration.
-    pub new_addresses: Vec<(NodeId, String)>,
     /// The number of groups of the cluster.
     pub group_count: u16,
     /// The founding of the cluster; `None` while the node is blank.
@@ -63,21 +60,8 @@ impl NodeIdentity {
             configuration: None,
             node: disk.node,
             members: disk.members.iter().map(|of| (of.node, of.address.clone())).collect(),
-            new_addresses: Vec::new(),
             group_count: disk.group_count,
         }
-    }
-
-    /// The address that the operator has given for this member, if any.
-    pub(crate) fn new_address_of(&self, node: NodeId) -> Option<&String> {
-        self.new_addresses.iter().find(|(id, _)| *id == node).map(|(_, address)| address)
-    }
-
-    /// The members, with the addresses at which they are reached.
-    pub(crate) fn addresses(&self) -> Vec<(NodeId, String)> {
-        let reached =
-            |(id, at): &(NodeId, String)| (*id, self.new_address_of(*id).unwrap_or(at).clone());
-        self.members.iter().map(reached).collect()
     }
 
     /// The ids of all members, this node included.
@@ -233,7 +217,7 @@ impl NodeIdentity {
                 cluster: self.cluster,
                 cluster_name: self.cluster_name.clone(),
                 group_count: self.group_count,
-                members: self.addresses(),
+                members: self.members.clone(),
                 leader,
                 limits,
             }),
@@ -404,7 +388,6 @@ mod tests {
     fn identity(node: u16) -> NodeIdentity {
         let members = (1..=3).map(|id| (NodeId(id), format!("127.0.0.1:{id}"))).collect();
         NodeIdentity {
-            new_addresses: Vec::new(),
             cluster_name: "test".to_owned(),
             cluster: ClusterDigest::of_name("test"),
             incarnation: Incarnation(u128::from(node)),

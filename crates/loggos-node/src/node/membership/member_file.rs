@@ -35,7 +35,7 @@ impl MemberFile {
     pub(crate) fn new(options: &NodeOptions) -> MemberFile {
         let written =
             options.reachability.clone().unwrap_or_else(|| reachability(&options.identity));
-        let awaits_addresses = !options.identity.new_addresses.is_empty();
+        let awaits_addresses = !options.new_addresses.is_empty();
         MemberFile { written, due_at: None, awaits_addresses }
     }
 
@@ -45,9 +45,10 @@ impl MemberFile {
 
     /// Logs once that a start no longer needs `--addresses`. To be called only when the log holds
     /// these members durably.
-    pub(crate) fn report_addresses(&mut self, group: GroupId, identity: &NodeIdentity) {
+    pub(crate) fn report_addresses(&mut self, options: &NodeOptions) {
+        let group = options.group;
         let is_written = group != GroupId(0) || self.due_at.is_none();
-        if self.awaits_addresses && is_written && identity.addresses() == identity.members {
+        if self.awaits_addresses && is_written && options.addresses() == options.identity.members {
             self.awaits_addresses = false;
             info!(%group, "the new addresses are recorded");
         }

@@ -23,6 +23,7 @@ use super::member_clocks::MemberClocks;
 use super::member_coverage::{Holdings, MemberCoverage};
 use super::peer_durability::PeerDurability;
 use super::peer_events::{PeerEvent, PeerOrigin, PeerState};
+use crate::node::NodeOptions;
 use crate::node::membership::identity::NodeIdentity;
 use crate::wire::{
     Alive, FrameDecoder, FrameKind, HelloRole, Standing, WireError, decode_alive, decode_message,
@@ -57,17 +58,13 @@ pub(crate) struct Peers {
 
 impl Peers {
     /// No member is connected; [`Peers::tick`] dials. `extent`: how far this node's disk has come.
-    pub(crate) fn new(
-        identity: NodeIdentity,
-        group: GroupId,
-        pool: BlockPool,
-        election_timeout: Duration,
-        seed: u64,
-        extent: Extent,
-    ) -> Peers {
-        let others = identity.addresses().into_iter().filter(|(id, _)| *id != identity.node);
+    pub(crate) fn new(options: &NodeOptions, extent: Extent) -> Peers {
+        let (identity, group, pool) =
+            (options.identity.clone(), options.group, options.pool.clone());
+        let others = options.addresses().into_iter().filter(|(id, _)| *id != identity.node);
         let outbound: Vec<_> = others.map(|(id, address)| Outbound::new(id, address)).collect();
-        let (timing, rng) = (Timing::of(election_timeout), Rng::new(seed));
+        let timing = Timing::of(options.paxos.election_timeout);
+        let rng = Rng::new(options.seed ^ 0x7065_6572);
         let (inbound, durability) = (IdMap::default(), PeerDurability::new(identity.node, extent));
         let coverage = MemberCoverage::new(outbound.iter().map(Outbound::id));
         let clocks = MemberClocks::default();
@@ -98,10 +95,10 @@ impl Peers {
             || self.closing.contains(&conn)
     }
 
-    /// Takes over the members of this identity. Returns those that are not connected any more.
-    pub(crate) fn set_members(&mut self, identity: &NodeIdentity) -> Vec<NodeId> {
+    /// Takes over the members of these options. Returns those that are not connected any more.
+    pub(crate) fn set_members(&mut self, options: &NodeOptions) -> Vec<NodeId> {
         let Peers { outbound, inbound, closing, .. } = self;
-        let addresses = identity.addresses();
+        let (identity, addresses) = (&options.identity, options.addresses());
         let gone: Vec<_> = outbound.extract_if(.., |peer| !peer.is_among(&addresses)).collect();
         closing.extend(gone.iter().flat_map(Outbound::conns));
         closing.extend(

@@ -287,6 +287,9 @@ impl Node {
         let limits = Limits { append_bytes_max, ..Limits::default() };
         let identity = &self.options.identity;
         let mut reply = identity.reply_to(hello, self.options.group, self.core.leader(), limits);
+        if let HelloReply::Welcome(welcome) = &mut reply {
+            welcome.members = self.options.addresses();
+        }
         if let HelloReply::Welcome(welcome) = &mut reply
             && let HelloRole::Peer { node, standing, .. } = &hello.role
         {

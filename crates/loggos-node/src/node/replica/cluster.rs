@@ -129,7 +129,7 @@ impl Node {
             return Err(Rejection::NotLeader { hint: self.core.leader() });
         }
         if let MemberChange::SetAddress(node, address) = change
-            && self.identity().new_address_of(*node).is_some_and(|given| given != address)
+            && self.options.new_address_of(*node).is_some_and(|given| given != address)
         {
             return Err(Rejection::Change(ChangeRefusal::AddressGiven(*node)));
         }
@@ -163,7 +163,7 @@ impl Node {
     /// as soon as the member answers there.
     pub(super) fn record_new_addresses(&mut self, now: Instant) {
         let identity = &self.options.identity;
-        if identity.new_addresses.is_empty() || now < self.compare_addresses_at {
+        if self.options.new_addresses.is_empty() || now < self.compare_addresses_at {
             return;
         }
         self.compare_addresses_at = now + self.options.paxos.election_timeout;
@@ -175,7 +175,7 @@ impl Node {
             (identity.newest_configuration(), |node| self.progress_of(now, node));
         let mut next = current.clone();
         for member in next.members.iter_mut().filter(|member| progress(member.node).answers) {
-            identity.new_address_of(member.node).inspect(|new| member.address.clone_from(new));
+            self.options.new_address_of(member.node).inspect(|new| member.address.clone_from(new));
         }
         // In an idle group, a restart would forget the last epoch until another slot follows it.
         let would_forget = |of: MemberProgress| of.answers && of.held < current.epoch;
@@ -265,7 +265,7 @@ impl Node {
                 self.applier.halt_at_level(known.feature_level);
             }
         }
-        let disconnected = self.peers.set_members(identity);
+        let disconnected = self.peers.set_members(&self.options);
         self.inputs.extend(disconnected.into_iter().map(Input::PeerDisconnected));
         self.applier.set_members(&members);
         self.checkpoints.set_members(identity.node, &members);
@@ -286,7 +286,7 @@ impl Node {
         if self.options.group == GroupId(0) {
             self.member_file.write_if_due(io, identity).map_err(NodeFailure::Members)?;
         }
-        self.member_file.report_addresses(self.options.group, identity);
+        self.member_file.report_addresses(&self.options);
         Ok(())
     }
 }

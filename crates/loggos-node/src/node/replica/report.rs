@@ -208,7 +208,7 @@ impl NodeReport<'_> {
 
     fn members_status(&self, now: Instant) -> Vec<MemberStatus> {
         let (core, identity) = (self.core.status(), &self.options.identity);
-        let addresses = identity.addresses();
+        let addresses = self.options.addresses();
         let members = addresses.iter().map(|(id, address)| {
             let role = self.options.identity.role_of(*id).unwrap_or_default();
             if *id == identity.node {
