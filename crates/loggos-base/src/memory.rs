@@ -47,6 +47,22 @@ struct PoolInner {
     live_bytes: Cell<usize>,
 }
 
+impl PoolInner {
+    /// Frees idle buffers down to the limit, from the sizes that take the most memory. Otherwise
+    /// the buffers of an earlier load could fill the pool, and the current load would reuse none.
+    fn trim(&self) {
+        while self.idle_bytes.get() > self.idle_bytes_max {
+            let fullest =
+                (0..CLASS_COUNT).max_by_key(|class| self.free[*class].borrow().len() << class);
+            let class = fullest.expect("there are classes");
+            let pointer = self.free[class].borrow_mut().pop().expect("some bytes are idle");
+            self.idle_bytes.update(|bytes| bytes - (BLOCK_SIZE << class));
+            // SAFETY: it was allocated with this class's layout, and `free` was its only owner.
+            unsafe { dealloc(pointer.as_ptr(), layout(class)) }
+        }
+    }
+}
+
 impl Drop for PoolInner {
     fn drop(&mut self) {
         for (class, free) in self.free.iter().enumerate() {
@@ -175,10 +191,10 @@ impl Drop for BlockBuf {
         let capacity = self.capacity();
         if let Some(pool) = self.pool.upgrade() {
             pool.live_bytes.set(pool.live_bytes.get() - capacity);
-            if pool.idle_bytes.get() + capacity <= pool.idle_bytes_max {
+            if capacity <= pool.idle_bytes_max {
                 pool.idle_bytes.set(pool.idle_bytes.get() + capacity);
                 pool.free[self.class].borrow_mut().push(self.pointer);
-                return;
+                return pool.trim();
             }
         }
         // SAFETY: allocated with this class's layout in `take`; `self` is the only owner and
@@ -384,6 +400,16 @@ impl PayloadBuffer for BlockBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn full_pool_makes_room_for_another_size() {
+        let pool = BlockPool::new(8 * BLOCK_SIZE);
+        drop([(); 8].map(|()| pool.take(BLOCK_SIZE)));
+        drop(pool.take(2 * BLOCK_SIZE));
+        assert_eq!(pool.idle_bytes(), 8 * BLOCK_SIZE);
+        let _reused = pool.take(2 * BLOCK_SIZE);
+        assert_eq!(pool.idle_bytes(), 6 * BLOCK_SIZE);
+    }
 
     #[test]
     fn buffers_are_aligned_and_come_back() {
