@@ -6,6 +6,7 @@
 //! come in order (after a change of leader). The latest entry of a slot counts until the slot is
 //! applied. From then on its value cannot change, and a later entry only repeats it.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
@@ -65,6 +66,9 @@ pub(crate) struct Index {
     segment_bytes: u64,
     /// By number, without gaps. The last one is the active segment.
     segments: VecDeque<Segment>,
+    /// At least this many of the first segments have their footer. Every turn looks for a footer
+    /// to write, and must not scan the whole log for it.
+    leading_footers: Cell<usize>,
     /// The checksum of the header before the first entry.
     before: Checksum,
     /// The entry that holds each slot, for the segments in memory.
@@ -93,6 +97,7 @@ impl Index {
             segment_bytes,
             segments: VecDeque::from([first]),
             before,
+            leading_footers: Cell::new(0),
             latest: BTreeMap::new(),
             positions: PositionIndex::default(),
             applied: Slot::NONE,
@@ -547,7 +552,10 @@ impl Index {
                 && segment.last_sequence() <= durable
                 && !awaits(segment)
         };
-        self.segments.iter().find(ready).map(|segment| segment.number)
+        let rest = || self.segments.range(self.leading_footers.get()..);
+        let written = rest().take_while(|segment| segment.footer == FooterState::Written).count();
+        self.leading_footers.update(|count| count + written);
+        rest().find(ready).map(|segment| segment.number)
     }
 
     /// The footer of the segment is on disk: its entries leave memory.
@@ -657,6 +665,7 @@ impl Index {
     pub(crate) fn remove_first(&mut self) -> Segment {
         assert!(self.segments.len() > 1, "the active segment is never removed");
         let first = self.segments.pop_front().expect("there is a segment");
+        self.leading_footers.update(|count| count.saturating_sub(1));
         assert_eq!(first.footer, FooterState::Written, "its entries have left memory");
         self.before = first.last;
         first
