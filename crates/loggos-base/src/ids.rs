@@ -46,6 +46,7 @@ impl Slot {
     pub const MAX: Slot = Slot(1 << 62);
 
     /// The slot after this one.
+    #[inline]
     pub fn next(self) -> Slot {
         Slot(self.0.checked_add(1).expect("slot numbers do not run out"))
     }

@@ -18,7 +18,12 @@ impl Checksum {
     /// The checksum of `bytes`.
     #[inline]
     pub fn of(bytes: &[u8]) -> Checksum {
-        Checksum::of_parts(&[bytes])
+        if bytes.is_empty() {
+            return Checksum(0);
+        }
+        let mut hasher = EMPTY.clone();
+        hasher.update(bytes);
+        Checksum(hasher.finalize())
     }
 
     /// The checksum of the bytes that this is of, followed by `bytes`.

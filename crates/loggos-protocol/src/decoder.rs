@@ -300,6 +300,7 @@ impl<B: PayloadBuffer> FrameDecoder<B> {
     }
 }
 
+#[inline]
 fn check_payload(kind: FrameKind, header: &Header, payload: &[u8]) -> Result<(), WireError> {
     if kind.has_value() || Checksum::of(payload) == header.payload_checksum {
         Ok(())

@@ -43,15 +43,31 @@ pub(crate) struct Header {
     pub(crate) payload_checksum: Checksum,
 }
 
+#[inline]
 fn u16_at(bytes: &[u8], offset: usize) -> u16 {
     u16::from_le_bytes([bytes[offset], bytes[offset + 1]])
 }
 
+#[inline]
 fn u32_at(bytes: &[u8], offset: usize) -> u32 {
-    u32::from_le_bytes(std::array::from_fn(|index| bytes[offset + index]))
+    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
+}
+
+/// The checksum of a header's checked bytes and its meta. Starting a CRC costs more than copying a
+/// short meta, so the two are joined first.
+#[inline]
+fn head_checksum(checked: &[u8], meta: &[u8]) -> Checksum {
+    let mut buffer = [0; 96];
+    let Some(joined) = buffer.get_mut(..CHECKED_SIZE + meta.len()) else {
+        return Checksum::of_parts(&[checked, meta]);
+    };
+    joined[..CHECKED_SIZE].copy_from_slice(checked);
+    joined[CHECKED_SIZE..].copy_from_slice(meta);
+    Checksum::of(joined)
 }
 
 /// Refuses a stream that cannot be frames as early as its first bytes show it.
+#[inline]
 pub(crate) fn check_start(bytes: &[u8]) -> Result<(), WireError> {
     let length = bytes.len().min(MAGIC.len());
     if bytes[..length] != MAGIC[..length] {
@@ -92,10 +108,11 @@ impl Header {
     }
 
     /// Checks header and meta (`head`, both together), the order, and the kind.
+    #[inline]
     pub(crate) fn verify(&self, head: &[u8], expected: u32) -> Result<FrameKind, WireError> {
         let (checked, rest) = head.split_at(CHECKED_SIZE);
         let (stated, meta) = rest.split_at(4);
-        if Checksum::of_parts(&[checked, meta]) != Checksum(u32_at(stated, 0)) {
+        if head_checksum(checked, meta) != Checksum(u32_at(stated, 0)) {
             return Err(WireError::HeaderChecksum);
         }
         if self.sequence != expected {
@@ -119,6 +136,7 @@ impl PayloadStamp {
     pub const NONE: PayloadStamp = PayloadStamp { size: 0, checksum: Checksum(0) };
 
     /// Takes the size and checksum of `payload`.
+    #[inline]
     pub fn of(payload: &[u8]) -> PayloadStamp {
         PayloadStamp { size: payload.len(), checksum: Checksum::of(payload) }
     }
@@ -209,7 +227,7 @@ impl FrameEncoder {
         header[16..20].copy_from_slice(&(payload.size as u32).to_le_bytes());
         header[20..24].copy_from_slice(&payload.checksum.0.to_le_bytes());
         header[24..28].fill(0);
-        let checksum = Checksum::of_parts(&[&header[..CHECKED_SIZE], meta]);
+        let checksum = head_checksum(&header[..CHECKED_SIZE], meta);
         header[CHECKED_SIZE..].copy_from_slice(&checksum.0.to_le_bytes());
         self.next_sequence = self.next_sequence.wrapping_add(1);
     }

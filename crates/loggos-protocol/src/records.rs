@@ -99,6 +99,7 @@ pub fn push_record_parts(block: &mut Vec<u8>, record: &RecordParts<'_>) {
 }
 
 /// Checks that `block` holds `stated` whole records within the limits of one append.
+#[inline]
 pub fn check_record_block(block: &[u8], stated: u32) -> Result<(), RecordsError> {
     if block.len() > APPEND_BYTES_MAX {
         return Err(RecordsError::BlockTooLarge(block.len()));

@@ -317,7 +317,8 @@ impl BatchBuilder {
     /// # Panics
     /// When it does not fit: see [`BatchBuilder::fits`].
     pub fn push(&mut self, command: &Command<'_>) {
-        let command = &command.canonical();
+        let command =
+            if command.kind == CommandKind::Append { command } else { &command.canonical() };
         let size = command.size();
         assert!(self.fits(command.block.len()), "a command of {size} bytes fits the batch");
         assert!(command.kind.has_records() || command.records == 0, "its kind has records");
@@ -335,17 +336,20 @@ impl BatchBuilder {
         header[16..24].copy_from_slice(&conditions.sequence.0.to_le_bytes());
         header[24..28].copy_from_slice(&command.records.to_le_bytes());
         header[28..32].copy_from_slice(&(command.block.len() as u32).to_le_bytes());
-        let if_tail = conditions.if_tail.map(|position| (FLAG_IF_TAIL, position.0));
-        let fence = conditions.fence.map(|token| (FLAG_FENCE, token.0));
-        let token = (command.token != TokenId::NONE).then_some((FLAG_TOKEN, command.token.0));
-        for (flag, value) in [if_tail, fence, token].into_iter().flatten() {
-            header[1] |= flag;
-            let (condition, behind) = rest.split_at_mut(CONDITION_SIZE);
-            condition.copy_from_slice(&value.to_le_bytes());
-            rest = behind;
+        // This zeroes the padding. The other bytes of the last word are overwritten below.
+        if let Some(last_word) = rest.last_chunk_mut() {
+            *last_word = [0; ALIGNMENT];
         }
+        let mut put = |flag: u8, value: Option<u64>| {
+            let Some(value) = value else { return };
+            header[1] |= flag;
+            let condition = rest.split_off_mut(..CONDITION_SIZE).expect("its size is counted");
+            condition.copy_from_slice(&value.to_le_bytes());
+        };
+        put(FLAG_IF_TAIL, conditions.if_tail.map(|position| position.0));
+        put(FLAG_FENCE, conditions.fence.map(|token| token.0));
+        put(FLAG_TOKEN, (command.token != TokenId::NONE).then_some(command.token.0));
         rest[..command.block.len()].copy_from_slice(command.block);
-        rest[command.block.len()..].fill(0);
         if command.log != LogId(0) {
             self.logs.insert(command.log);
         }
@@ -542,15 +546,55 @@ impl<'a> BatchView<'a> {
     }
 }
 
+#[inline]
 fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
 }
 
+#[inline]
 fn u64_at(bytes: &[u8], offset: usize) -> u64 {
     u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("eight bytes"))
 }
 
+/// The first command in `bytes`, and the rest.
+#[inline(always)]
 fn split_command(bytes: &[u8]) -> Result<(Command<'_>, &[u8]), BatchError> {
+    match split_plain_append(bytes) {
+        Some(split) => Ok(split),
+        None => split_any_command(bytes),
+    }
+}
+
+/// A shortcut for the usual command: a valid append without conditions or a token.
+#[inline(always)]
+fn split_plain_append(bytes: &[u8]) -> Option<(Command<'_>, &[u8])> {
+    let (header, rest) = bytes.split_first_chunk::<COMMAND_HEADER_SIZE>()?;
+    if header[..2] != [CommandKind::Append as u8, 0] {
+        return None;
+    }
+    let block_bytes = u32_at(header, 28) as usize;
+    let (padded, rest) = rest.split_at_checked(block_bytes.checked_next_multiple_of(ALIGNMENT)?)?;
+    let zero_bits = u64::from_le_bytes(*padded.last_chunk()?).leading_zeros() as usize;
+    if zero_bits < 8 * (padded.len() - block_bytes) {
+        return None;
+    }
+    let (log, records) = (LogId(u32_at(header, 4)), u32_at(header, 24));
+    let append = Command::append(log, records, &padded[..block_bytes]);
+    Some((Command { conditions: session_fields(header), ..append }, rest))
+}
+
+#[inline]
+fn session_fields(header: &[u8; COMMAND_HEADER_SIZE]) -> AppendConditions {
+    AppendConditions {
+        session: SessionId(u64_at(header, 8)),
+        sequence: Sequence(u64_at(header, 16)),
+        unanswered: u16::from_le_bytes([header[2], header[3]]),
+        if_tail: None,
+        fence: None,
+    }
+}
+
+fn split_any_command(bytes: &[u8]) -> Result<(Command<'_>, &[u8]), BatchError> {
     let (header, rest) =
         bytes.split_first_chunk::<COMMAND_HEADER_SIZE>().ok_or(BatchError::Inconsistent)?;
     let kind = CommandKind::ALL
@@ -572,13 +616,8 @@ fn split_command(bytes: &[u8]) -> Result<(Command<'_>, &[u8]), BatchError> {
     }
     let (block, rest) = rest.split_at(padded);
     let (block, padding) = block.split_at(block_bytes);
-    let conditions = AppendConditions {
-        session: SessionId(u64_at(header, 8)),
-        sequence: Sequence(u64_at(header, 16)),
-        unanswered: u16::from_le_bytes([header[2], header[3]]),
-        if_tail: if_tail.map(Position),
-        fence: fence.map(FenceToken),
-    };
+    let (if_tail, fence) = (if_tail.map(Position), fence.map(FenceToken));
+    let conditions = AppendConditions { if_tail, fence, ..session_fields(header) };
     let (log, has_no_token) = (LogId(u32_at(header, 4)), token == Some(TokenId::NONE.0));
     let token = token.map_or(TokenId::NONE, TokenId);
     let command = Command { kind, log, conditions, token, records, block };

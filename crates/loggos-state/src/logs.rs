@@ -255,6 +255,7 @@ impl Logs {
     }
 
     /// Appends records, which arrived then, if the conditions hold.
+    #[inline(always)]
     pub(super) fn append(
         &mut self,
         (slot, timestamp_ms): (Slot, u64),

@@ -129,7 +129,7 @@ impl Session {
     fn forget_before(&mut self, wanted: Sequence) -> u64 {
         let oldest = self.last.0 + 1 - self.results.len() as u64;
         let known = wanted.0.saturating_sub(oldest).min(self.results.len() as u64);
-        self.results.drain(..known as usize);
+        (0..known).for_each(|_| _ = self.results.pop_front());
         known
     }
 
@@ -490,6 +490,7 @@ impl Sessions {
     }
 
     /// Remembers the result of a new command.
+    #[inline(always)]
     pub(super) fn remember(&mut self, conditions: &AppendConditions, result: AppendResult) {
         let session =
             self.open.get_mut(&conditions.session).expect("the session was checked before");

@@ -310,6 +310,7 @@ impl StateMachine {
     }
 
     /// Applies a command that is no append. `sealed_ms` is the timestamp of its batch.
+    #[inline(never)]
     fn change(&mut self, command: &Command<'_>, sealed_ms: u64) -> CommandOutcome {
         match command.kind {
             CommandKind::Append => unreachable!("it has a place in its session"),
@@ -404,20 +405,20 @@ impl StateMachine {
             Err(refusal) => CommandOutcome::Rejected(refusal),
         };
         let now = (self.applied, self.timestamp_ms);
-        let mut append =
-            || permitted.and_then(|()| self.logs.append(now, *log, conditions, *records, block));
-        if conditions.session == SessionId::NONE {
-            return (outcome(append()), true);
-        }
-        match self.sessions.check(conditions, command.token, self.time_ms) {
-            DuplicateCheck::New => {
-                let result = append();
-                self.sessions.remember(conditions, result);
-                (outcome(result), true)
+        let has_session = conditions.session != SessionId::NONE;
+        if has_session {
+            match self.sessions.check(conditions, command.token, self.time_ms) {
+                DuplicateCheck::New => {}
+                DuplicateCheck::Duplicate(result) => return (outcome(result), false),
+                DuplicateCheck::Rejected(refusal) => return (outcome(Err(refusal)), true),
             }
-            DuplicateCheck::Duplicate(result) => (outcome(result), false),
-            DuplicateCheck::Rejected(refusal) => (CommandOutcome::Rejected(refusal), true),
         }
+        let result =
+            permitted.and_then(|()| self.logs.append(now, *log, conditions, *records, block));
+        if has_session {
+            self.sessions.remember(conditions, result);
+        }
+        (outcome(result), true)
     }
 }
 

@@ -133,6 +133,7 @@ impl Accounts {
         self.throttled.insert((until, principal));
     }
 
+    #[inline]
     pub(super) fn is_throttled(&self, principal: Principal) -> bool {
         !self.throttled.is_empty()
             && self.all.get(&principal).is_some_and(|account| account.throttled_until.is_some())

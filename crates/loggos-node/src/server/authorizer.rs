@@ -86,8 +86,14 @@ impl Authorizer {
         self.next_expiry_ms = self.next_expiry_ms.min(token.expires_ms.unwrap_or(u64::MAX));
     }
 
+    /// Whether a token has changed or expired since the last [`Authorizer::close_invalid`].
+    #[inline]
+    pub(super) fn must_check(&self, node: &Node) -> bool {
+        node.machine().tokens().version() != self.checked || self.next_expiry_ms <= self.now_ms
+    }
+
     /// Closes the connections whose token has been revoked or has expired, and returns them. Their
-    /// clients learn why at the next handshake. Costs nothing while no token changes.
+    /// clients learn why at the next handshake.
     pub(super) fn close_invalid<N: Net>(
         &mut self,
         net: &mut N,
@@ -95,9 +101,6 @@ impl Authorizer {
         clients: &mut Clients,
     ) -> Vec<ConnId> {
         let version = node.machine().tokens().version();
-        if version == self.checked && self.now_ms < self.next_expiry_ms {
-            return Vec::new();
-        }
         (self.checked, self.next_expiry_ms) = (version, u64::MAX);
         let mut invalid = Vec::new();
         for principal in clients.accounts().principals() {
@@ -116,6 +119,7 @@ impl Authorizer {
     // ---- the audit log ----------------------------------------------------------------------
 
     /// Whether only the server may append to this log, and nobody may delete it.
+    #[inline]
     pub(super) fn is_audit_log(&mut self, node: &Node, log: LogId) -> bool {
         self.options.requires_token() && self.audit_log.is(node.machine().logs(), log)
     }

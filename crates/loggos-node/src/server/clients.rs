@@ -53,11 +53,29 @@ pub(super) enum Input {
     TooMuch,
 }
 
+/// How the next frame of a connection is treated.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum NextFrame {
+    Handshake,
+    /// It is a request, which is charged to the principal if that has a quota.
+    Request {
+        principal: Principal,
+        is_metered: bool,
+    },
+    /// It waits until the client has taken its replies, or is no longer throttled.
+    WaitsForClient,
+    /// It waits until the node has room.
+    WaitsForRoom,
+    /// The connection is being closed or migrated, and gets no further reply from here.
+    Ignored,
+}
+
 /// A connection that has not turned out to be a peer's.
 #[derive(Debug)]
 struct Client {
     phase: Phase,
-    decoder: FrameDecoder,
+    /// `None` while its input is being decoded.
+    decoder: Option<Box<FrameDecoder>>,
     encoder: FrameEncoder,
     queue: SendQueue,
     from: SocketAddr,
@@ -89,7 +107,7 @@ impl Client {
         decoder.limit_payload(0);
         Client {
             phase: Phase::Handshake,
-            decoder,
+            decoder: Some(Box::new(decoder)),
             encoder: FrameEncoder::new(),
             queue: SendQueue::default(),
             from,
@@ -103,6 +121,19 @@ impl Client {
             backlog_decoded: 0,
             is_paused: false,
             is_dirty: false,
+        }
+    }
+
+    #[inline]
+    fn takes_replies(&self, accounts: &Accounts, limits: &ServerLimits) -> bool {
+        self.queue.queued_bytes() < limits.client_queue_bytes_max
+            && !self.principal.is_some_and(|of| accounts.is_throttled(of))
+    }
+
+    #[inline]
+    fn mark_dirty(&mut self, conn: ConnId, dirty: &mut Vec<ConnId>) {
+        if !std::mem::replace(&mut self.is_dirty, true) {
+            dirty.push(conn);
         }
     }
 }
@@ -345,6 +376,7 @@ impl Clients {
     // ---- input ------------------------------------------------------------------------------
 
     /// Bytes have arrived. `may_migrate`: the connection may be for another group's thread.
+    #[inline]
     pub(super) fn on_received(&mut self, conn: ConnId, bytes: &[u8], may_migrate: bool) -> Input {
         // A connection that is being closed, or was, has nothing more to say.
         let Some(client) = self.conns.get_mut(&conn) else { return Input::Done };
@@ -365,13 +397,35 @@ impl Clients {
         if is_migrating { Input::Done } else { Input::Decode }
     }
 
-    /// Takes the decoder while a frame of `input` is handled.
-    pub(super) fn take_decoder(&mut self, conn: ConnId, input: &[u8]) -> FrameDecoder {
-        let client = self.client_mut(conn);
-        let decoder = std::mem::take(&mut client.decoder);
-        let queued = if input.is_empty() { 0 } else { client.queue.queued_bytes() };
-        self.bytes_at_request_max = self.bytes_at_request_max.max(queued);
-        decoder
+    /// Takes the decoder out, because the frames borrow it. `None`: the connection has ended.
+    #[inline]
+    pub(super) fn take_decoder(&mut self, conn: ConnId) -> Option<Box<FrameDecoder>> {
+        self.conns.get_mut(&conn)?.decoder.take()
+    }
+
+    /// Decides about the next frame with a single lookup. `has_room`: the node takes appends.
+    #[inline]
+    pub(super) fn next_frame(
+        &mut self,
+        conn: ConnId,
+        has_room: bool,
+        limits: &ServerLimits,
+    ) -> NextFrame {
+        let Some(client) = self.conns.get(&conn) else { return NextFrame::Ignored };
+        match client.phase {
+            Phase::Client if !client.takes_replies(&self.accounts, limits) => {
+                NextFrame::WaitsForClient
+            }
+            Phase::Client if !has_room => NextFrame::WaitsForRoom,
+            Phase::Client => {
+                let queued = client.queue.queued_bytes();
+                self.bytes_at_request_max = self.bytes_at_request_max.max(queued);
+                let principal = client.principal.expect("requests follow the handshake");
+                NextFrame::Request { principal, is_metered: client.is_metered }
+            }
+            Phase::Handshake => NextFrame::Handshake,
+            Phase::Delayed | Phase::Migrating(_) | Phase::Closing => NextFrame::Ignored,
+        }
     }
 
     pub(super) fn bytes_at_request_max(&self) -> usize {
@@ -379,20 +433,16 @@ impl Clients {
     }
 
     /// Gives the decoder back, if the connection still exists.
-    pub(super) fn return_decoder(&mut self, conn: ConnId, decoder: FrameDecoder) {
+    #[inline]
+    pub(super) fn return_decoder(&mut self, conn: ConnId, decoder: Box<FrameDecoder>) {
         if let Some(client) = self.conns.get_mut(&conn) {
-            client.decoder = decoder;
+            client.decoder = Some(decoder);
         }
     }
 
-    /// Counts a client's request of so many bytes. Returns whose it is.
-    pub(super) fn on_request(&mut self, conn: ConnId, bytes: usize) -> Principal {
-        let client = self.client_mut(conn);
-        let principal = client.principal.expect("requests follow the handshake");
-        if client.is_metered {
-            self.accounts.charge(principal, Usage::Request(bytes));
-        }
-        principal
+    /// Counts a request of this many bytes against the principal's quota.
+    pub(super) fn charge_request(&mut self, principal: Principal, bytes: usize) {
+        self.accounts.charge(principal, Usage::Request(bytes));
     }
 
     /// Keeps `rest` of the input for later, and stops receiving.
@@ -434,10 +484,7 @@ impl Clients {
 
     /// Whether the client may be sent more: few enough bytes wait for it, and it is not throttled.
     pub(super) fn takes_replies(&self, conn: ConnId, limits: &ServerLimits) -> bool {
-        self.conns.get(&conn).is_some_and(|client| {
-            client.queue.queued_bytes() < limits.client_queue_bytes_max
-                && !client.principal.is_some_and(|of| self.accounts.is_throttled(of))
-        })
+        self.conns.get(&conn).is_some_and(|client| client.takes_replies(&self.accounts, limits))
     }
 
     /// How many requests were answered with each error, without those that none was.
@@ -457,12 +504,13 @@ impl Clients {
             self.charge_read(conn, block.len());
             is_large = block.len() > SPARE_BUFFER_BYTES_MAX;
         }
-        if let Some(Client { encoder, queue, .. }) = self.conns.get_mut(&conn) {
+        if let Some(client) = self.conns.get_mut(&conn) {
+            let Client { encoder, queue, .. } = client;
             if is_large {
                 queue.begin_buffer(self.buffers.take());
             }
             queue.encode(|out| encode_response(response, group, encoder, out));
-            self.mark_dirty(conn);
+            client.mark_dirty(conn, &mut self.dirty);
         }
     }
 
@@ -496,6 +544,7 @@ impl Clients {
 
     /// A send has completed. Returns whether it was one of these connections'; otherwise gives the
     /// parts back.
+    #[inline]
     pub(super) fn on_sent(
         &mut self,
         conn: ConnId,
@@ -508,15 +557,13 @@ impl Clients {
             }
         }
         client.queue.on_sent(parts);
-        self.mark_dirty(conn);
+        client.mark_dirty(conn, &mut self.dirty);
         Ok(())
     }
 
     fn mark_dirty(&mut self, conn: ConnId) {
-        if let Some(client) = self.conns.get_mut(&conn)
-            && !std::mem::replace(&mut client.is_dirty, true)
-        {
-            self.dirty.push(conn);
+        if let Some(client) = self.conns.get_mut(&conn) {
+            client.mark_dirty(conn, &mut self.dirty);
         }
     }
 

@@ -19,6 +19,7 @@ use crate::node::{ChangeStep, CommandFailure, Rejection};
 use crate::wire::{ErrorCode, RequestId, Response};
 
 /// Checks an append; its record block may have at most `bytes_max` bytes.
+#[inline]
 pub(super) fn check_append(append: &Command<'_>, bytes_max: usize) -> Result<(), RequestError> {
     // An append without records takes its place in its session, or sets a fence.
     let may_be_empty =

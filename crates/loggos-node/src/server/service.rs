@@ -291,7 +291,11 @@ impl Server {
     }
 
     /// To be called before anything is served, if slots may have been applied since the last call.
+    #[inline(always)]
     fn close_invalid<I: Io>(&mut self, io: &mut I) {
+        if !self.authorizer.must_check(&self.node) {
+            return;
+        }
         for conn in self.authorizer.close_invalid(io, &self.node, &mut self.clients) {
             self.drop_reads(conn);
         }

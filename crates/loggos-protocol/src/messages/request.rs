@@ -594,6 +594,7 @@ fn level(fields: &mut FieldReader<'_>) -> Result<ReadLevel, WireError> {
     ReadLevel::from_number(number).ok_or_else(|| fields.malformed("an unknown read level"))
 }
 
+#[inline]
 fn append<'f>(
     request: RequestId,
     fields: &mut FieldReader<'f>,

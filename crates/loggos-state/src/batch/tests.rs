@@ -203,3 +203,18 @@ fn noop_has_no_commands() {
     let view = BatchView::parse(noop.value()).unwrap();
     assert_eq!((view.records(), view.commands().count()), (0, 0));
 }
+
+#[test]
+fn shortcut_for_appends_agrees_with_the_full_parser() {
+    for size in 1..=17 {
+        let mut builder = BatchBuilder::new(BlockPool::new(0));
+        builder.push(&Command::append(LogId(3), 1, &vec![0xff; size]));
+        let command = builder.seal(0).value()[BATCH_HEADER_SIZE..].to_vec();
+        assert!(split_plain_append(&command).is_some());
+        for bit in 0..8 * command.len() {
+            let mut changed = command.clone();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(split_command(&changed), split_any_command(&changed), "{size}, bit {bit}");
+        }
+    }
+}

@@ -86,6 +86,7 @@ impl AppendBatcher {
     }
 
     /// Adds a command to the open batch.
+    #[inline]
     pub(crate) fn push(&mut self, now: Instant, handle: RequestHandle, command: &Command<'_>) {
         if self.builder.is_empty() {
             self.open_since = now;

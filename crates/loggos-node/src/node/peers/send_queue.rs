@@ -34,7 +34,7 @@ pub(crate) struct SendQueue {
     padding_bytes: usize,
     in_flight_padding_bytes: usize,
     spare_buffers: Vec<Vec<u8>>,
-    spare_lists: Vec<Vec<SendPart>>,
+    spare_list: Vec<SendPart>,
 }
 
 impl SendQueue {
@@ -88,11 +88,15 @@ impl SendQueue {
     }
 
     /// Starts a send of what is queued, unless one is in flight.
+    #[inline(always)]
     pub(crate) fn flush<N: Net>(&mut self, net: &mut N, conn: ConnId) {
-        if self.in_flight || self.queued_bytes == 0 {
-            return;
+        if !self.in_flight && self.queued_bytes > 0 {
+            self.start_send(net, conn);
         }
-        let mut parts = self.spare_lists.pop().unwrap_or_default();
+    }
+
+    fn start_send<N: Net>(&mut self, net: &mut N, conn: ConnId) {
+        let mut parts = std::mem::take(&mut self.spare_list);
         let (mut bytes, mut padding) = (0, 0);
         while let Some(part) = self.queue.pop_front() {
             bytes += part.bytes().len();
@@ -112,6 +116,7 @@ impl SendQueue {
     }
 
     /// The send in flight has completed. Its parts are reused.
+    #[inline]
     pub(crate) fn on_sent(&mut self, mut parts: Vec<SendPart>) {
         assert!(self.in_flight, "a completion belongs to a send");
         self.in_flight = false;
@@ -127,12 +132,11 @@ impl SendQueue {
                 self.spare_buffers.push(bytes);
             }
         }
-        if self.spare_lists.is_empty() {
-            self.spare_lists.push(parts);
-        }
+        self.spare_list = parts;
     }
 }
 
+#[inline]
 fn padding_of(part: &SendPart) -> usize {
     part.memory_size() - part.bytes().len()
 }

@@ -47,6 +47,7 @@ fn frees_space(kind: CommandKind) -> bool {
 impl Node {
     /// Whether an append of any permitted size would be accepted now, or rejected for a reason that
     /// waiting does not change. Otherwise the client sockets are not read: back-pressure.
+    #[inline]
     pub(crate) fn has_append_room(&self) -> bool {
         !self.takes_appends() || self.proposer.appends.has_room() || self.core.can_propose()
     }
@@ -69,6 +70,7 @@ impl Node {
     ///
     /// # Errors
     /// When this replica does not lead, or has no room.
+    #[inline]
     pub fn submit(
         &mut self,
         now: Instant,
@@ -80,6 +82,7 @@ impl Node {
 
     /// As [`Node::submit`]. A command that `frees_space`, or belongs to one that does, is taken on
     /// a full disk.
+    #[inline]
     pub(crate) fn submit_as(
         &mut self,
         now: Instant,

@@ -12,7 +12,7 @@ use loggos_io::{Channel, ConnId, Io, Net, Source};
 
 use super::Server;
 use crate::server::accounts::Principal;
-use crate::server::clients::{Input, Phase};
+use crate::server::clients::{Input, NextFrame, Phase};
 use crate::server::error::{RequestError, refusal};
 use crate::wire::hello::decode_hello;
 use crate::wire::{
@@ -98,57 +98,55 @@ impl Server {
     /// Decodes frames until the bytes end, or there is no room for what they ask. Returns the bytes
     /// that must wait for room.
     fn decode<'b, I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &'b [u8]) -> &'b [u8] {
+        let Some(mut decoder) = self.clients.take_decoder(conn) else { return &[] };
         let mut rest = bytes;
-        loop {
-            if !rest.is_empty() && !self.may_read(conn) {
-                let takes_replies = self.clients.takes_replies(conn, &self.limits);
-                self.clients_held_back += u64::from(!takes_replies);
-                return rest;
+        while !rest.is_empty() {
+            let next = self.clients.next_frame(conn, self.node.has_append_room(), &self.limits);
+            match next {
+                NextFrame::Handshake | NextFrame::Request { .. } => {}
+                NextFrame::Ignored => {
+                    rest = &[];
+                    break;
+                }
+                NextFrame::WaitsForRoom => break,
+                NextFrame::WaitsForClient => {
+                    self.clients_held_back += 1;
+                    break;
+                }
             }
-            if !self.decode_frame(io, conn, &mut rest) {
-                return &[];
-            }
-        }
-    }
-
-    /// Decodes and serves the next frame. Returns whether another one may follow.
-    fn decode_frame<I: Io>(&mut self, io: &mut I, conn: ConnId, rest: &mut &[u8]) -> bool {
-        // A connection that is being closed or migrated gets no further reply from here.
-        let Some(phase @ (Phase::Handshake | Phase::Client)) = self.clients.phase(conn) else {
-            return false;
-        };
-        // Taken out, because the frame borrows it.
-        let mut decoder = self.clients.take_decoder(conn, rest);
-        let result = match decoder.next(rest, &self.pool) {
-            Ok(None) => Ok(false),
-            Ok(Some(frame)) if phase == Phase::Client => {
-                self.on_frame(io, conn, &frame).map(|()| true)
-            }
-            Ok(Some(frame)) => match self.on_handshake(io, conn, &frame) {
-                HandshakeOutcome::OtherGroup(group) => {
+            let served = match (&decoder.next(&mut rest, &self.pool), next) {
+                (Ok(None), _) => break,
+                (Ok(Some(frame)), NextFrame::Request { principal, is_metered }) => {
+                    if is_metered {
+                        let bytes = frame.meta.len() + frame.payload().len();
+                        self.clients.charge_request(principal, bytes);
+                    }
+                    self.on_frame(io, conn, principal, frame).map(|()| None)
+                }
+                (Ok(Some(frame)), _) => Ok(Some(self.on_handshake(io, conn, frame))),
+                (Err(error), _) => Err(*error),
+            };
+            match served {
+                Ok(None) => {}
+                Ok(Some(HandshakeOutcome::Stays)) => decoder.limit_payload(APPEND_BYTES_MAX),
+                Ok(Some(HandshakeOutcome::OtherGroup(group))) => {
                     self.clients.migrate(conn, group);
                     self.migrating.push(conn);
-                    return false;
                 }
-                HandshakeOutcome::Peer(peer) => {
+                Ok(Some(HandshakeOutcome::Peer(peer))) => {
                     self.clients.remove(conn);
                     decoder.limit_payload(PAYLOAD_SIZE_MAX);
-                    self.node.adopt_peer(io, conn, peer, decoder, rest);
-                    return false;
+                    self.node.adopt_peer(io, conn, peer, *decoder, rest);
+                    return &[];
                 }
-                HandshakeOutcome::Stays => {
-                    decoder.limit_payload(APPEND_BYTES_MAX);
-                    Ok(true)
+                Err(error) => {
+                    let error = RequestError::new(ErrorCode::BadRequest, error.to_string());
+                    self.clients.refuse_garbage(io, conn, error);
                 }
-            },
-            Err(error) => Err(error),
-        };
+            }
+        }
         self.clients.return_decoder(conn, decoder);
-        result.unwrap_or_else(|error| {
-            let error = RequestError::new(ErrorCode::BadRequest, error.to_string());
-            self.clients.refuse_garbage(io, conn, error);
-            false
-        })
+        rest
     }
 
     /// Serves a frame of a client, which must be for this group.
@@ -156,16 +154,18 @@ impl Server {
         &mut self,
         io: &mut I,
         conn: ConnId,
+        principal: Principal,
         frame: &Frame<'_>,
     ) -> Result<(), WireError> {
         if frame.group != self.node.options().group {
             let why = "it is for another group";
             return Err(WireError::Malformed { kind: frame.kind, why });
         }
-        self.on_request(io, conn, frame)
+        self.on_request(io, conn, principal, frame)
     }
 
     /// Replies to a handshake, unless the thread of another group must.
+    #[cold]
     fn on_handshake<I: Io>(
         &mut self,
         io: &mut I,

@@ -44,13 +44,36 @@ impl Server {
         &mut self,
         io: &mut I,
         conn: ConnId,
+        principal: Principal,
         frame: &Frame<'_>,
     ) -> Result<(), WireError> {
-        let now = io.now();
         let request = decode_request(frame)?;
+        let handle = RequestHandle { conn, request: request.id().0 };
+        let caller = Caller { handle, principal, now: io.now() };
+        // The usual request. Without a token or a fence there is nothing to authorize or audit.
+        if let Request::Append { request: id, log, conditions, records, block } = request
+            && conditions.fence.is_none()
+            && principal.token() == TokenId::NONE
+        {
+            let append = Command { conditions, ..Command::append(log, records, block) };
+            if let Err(error) = self.check(&request).and_then(|()| self.append(caller, append)) {
+                self.clients.fail(conn, id, error);
+            }
+            return Ok(());
+        }
+        self.serve_request(io, caller, request)
+    }
+
+    /// Checks and serves a request of any kind.
+    #[inline(never)]
+    fn serve_request<I: Io>(
+        &mut self,
+        io: &mut I,
+        caller: Caller,
+        request: Request<'_>,
+    ) -> Result<(), WireError> {
+        let Caller { handle: RequestHandle { conn, .. }, principal, now } = caller;
         let id = request.id();
-        let principal = self.clients.on_request(conn, frame.meta.len() + frame.payload().len());
-        let caller = Caller { handle: RequestHandle { conn, request: id.0 }, principal, now };
         let checked = self.check(&request);
         if checked.is_ok()
             && self.check_side_effects(principal, &request).is_err()
@@ -151,6 +174,7 @@ impl Server {
     }
 
     /// Checks what can be checked of every request.
+    #[inline(always)]
     fn check(&self, request: &Request<'_>) -> Result<(), RequestError> {
         if self.node.identity().is_blank()
             && !matches!(request, Request::Status { .. } | Request::Init { .. })
@@ -250,22 +274,28 @@ impl Server {
         Ok(false)
     }
 
+    /// Hands the node an append, whose log still has the number that clients know it by.
+    #[inline(always)]
+    fn append(&mut self, caller: Caller, mut append: Command<'_>) -> Result<(), RequestError> {
+        let log = self.numbers.for_append(append.log);
+        // Only the server appends to the audit log.
+        append.log = if self.authorizer.is_audit_log(&self.node, log) { NO_LOG } else { log };
+        check_append(&append, self.node.options().append_bytes_max)?;
+        Ok(self.node.submit(caller.now, caller.handle, &append)?)
+    }
+
     /// Hands the node a request that changes something. Its reply follows once that is done.
     fn submit<I: Io>(
         &mut self,
         io: &I,
-        Caller { handle, principal, now }: Caller,
+        caller @ Caller { handle, principal, now }: Caller,
         request: &Request<'_>,
     ) -> Result<(), RequestError> {
         let token = principal.token();
         let submitted = match *request {
             Request::Append { log, conditions, records, block, .. } => {
-                let log = self.numbers.for_append(log);
-                // Only the server appends to the audit log.
-                let log = if self.authorizer.is_audit_log(&self.node, log) { NO_LOG } else { log };
                 let append = Command { conditions, token, ..Command::append(log, records, block) };
-                check_append(&append, self.node.options().append_bytes_max)?;
-                self.node.submit(now, handle, &append)
+                return self.append(caller, append);
             }
             Request::ChangeKeys { block, .. } => {
                 let scope = self.authorizer.token_of(&self.node, principal)?;
