@@ -1,9 +1,11 @@
 //! `loggos read` and `loggos tail`.
 
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use loggos_base::Position;
 use loggos_base::limits::{APPEND_RECORDS_MAX, MIB};
+use loggos_client::blocking::Client;
 use loggos_client::{
     AsRecord, ClientError, ErrorCode, LogStatus, ReadOptions, Record, RecordBatch, RecordParts,
 };
@@ -25,41 +27,81 @@ const FOLLOW_WAIT: Duration = Duration::from_secs(1);
 pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
     let (from, to) = args.range()?;
     let client = select_log(connect_to_stay(&args.target)?, &args.log)?;
-    let mut output = Output::stdout();
-    let mut next = match args.since {
+    let next = match args.since {
         None => from,
         Some(time) => {
             let found = client.find_time(time.to_ms(crate::cli::args::now_ms()), args.level.into());
             found.map_err(|error| describe(&error, args.level))?
         }
     };
-    // Without --from, it begins with the oldest record that is kept.
-    let mut skips_trimmed = args.skip_trimmed || args.from.is_none();
-    // Ends at `to`, at the tail unless it is followed, or with an error.
-    while to.is_none_or(|to| next < to) && !(args.follow && output.is_closed()) {
-        let wanted = to.map_or(u64::MAX, |to| to.0 - next.0).min(APPEND_RECORDS_MAX as u64);
-        let options = ReadOptions {
-            level: args.level.into(),
-            records_max: wanted as u32,
-            bytes_max: MIB as u32,
-            wait: if args.follow { FOLLOW_WAIT } else { Duration::ZERO },
-        };
-        let batch = match client.read(next, options) {
-            Err(ClientError::Trimmed { first }) if skips_trimmed && first > next => {
-                next = first;
-                continue;
-            }
-            result => result.map_err(|error| describe(&error, args.level))?,
-        };
-        skips_trimmed = args.skip_trimmed;
+    let scan = Scan {
+        next,
+        to,
+        level: args.level,
+        follows: args.follow,
+        skips_trimmed: args.skip_trimmed,
+        begins_at_oldest: args.from.is_none(),
+    };
+    // The next batch is fetched while this one is printed. The thread is not joined when the output
+    // fails, because it may be waiting for a node.
+    let (sender, batches) = sync_channel(1);
+    let fetcher = std::thread::Builder::new().spawn(move || scan.fetch(&client, &sender));
+    let fetcher = fetcher.map_err(CliError::failed)?;
+    let mut output = Output::stdout();
+    for batch in batches {
         print(&mut output, &batch, to, args.json)?;
         output.flush()?;
-        next = batch.next().max(next);
-        if !args.follow && (batch.is_empty() || next >= batch.tail()) {
-            break;
+        if args.follow && output.is_closed() {
+            return Ok(());
         }
     }
-    Ok(())
+    fetcher.join().expect("fetching does not panic").map_err(|error| describe(&error, args.level))
+}
+
+/// The records that are left to read.
+struct Scan {
+    next: Position,
+    to: Option<Position>,
+    level: ReadLevel,
+    follows: bool,
+    skips_trimmed: bool,
+    /// Nothing was read yet, and the user has named no position.
+    begins_at_oldest: bool,
+}
+
+impl Scan {
+    /// Sends batches up to `to`, up to the tail unless the log is followed, or until nobody
+    /// receives them.
+    fn fetch(
+        mut self,
+        client: &Client,
+        batches: &SyncSender<RecordBatch>,
+    ) -> Result<(), ClientError> {
+        while self.to.is_none_or(|to| self.next < to) {
+            let wanted = self.to.map_or(u64::MAX, |to| to.0 - self.next.0);
+            let options = ReadOptions {
+                level: self.level.into(),
+                records_max: wanted.min(APPEND_RECORDS_MAX as u64) as u32,
+                bytes_max: MIB as u32,
+                wait: if self.follows { FOLLOW_WAIT } else { Duration::ZERO },
+            };
+            let may_skip = self.skips_trimmed || self.begins_at_oldest;
+            let batch = match client.read(self.next, options) {
+                Err(ClientError::Trimmed { first }) if may_skip && first > self.next => {
+                    self.next = first;
+                    continue;
+                }
+                result => result?,
+            };
+            self.begins_at_oldest = false;
+            self.next = batch.next().max(self.next);
+            let is_last = !self.follows && (batch.is_empty() || self.next >= batch.tail());
+            if batches.send(batch).is_err() || is_last {
+                break;
+            }
+        }
+        Ok(())
+    }
 }
 
 fn print(
