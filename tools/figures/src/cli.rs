@@ -12,6 +12,7 @@ use crate::scenarios::gateway::GatewayArgs;
 use crate::scenarios::keys::KeysArgs;
 use crate::scenarios::life::LifeArgs;
 use crate::scenarios::members::MembersArgs;
+use crate::scenarios::pairs::PairsArgs;
 use crate::scenarios::reuse::ReuseArgs;
 use crate::scenarios::security::SecurityArgs;
 
@@ -65,6 +66,8 @@ pub enum Command {
     Reuse(ReuseArgs),
     /// Runs two builds of Loggos under the same loads, in turn
     Builds(BuildsArgs),
+    /// Compares two builds or two sets of flags in alternating pairs, with a confidence interval
+    Pairs(PairsArgs),
     /// Predicts the matrix of a cluster from the report of `loggos doctor --json` on one host
     Predict(PredictArgs),
     /// Loads another system; `hosts --peers` runs it on the load host

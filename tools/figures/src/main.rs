@@ -55,6 +55,7 @@ fn run(command: Command) -> Result<(), Error> {
         Command::Life(args) => scenarios::life::run(&args, &host::watch_signals()?),
         Command::Reuse(args) => scenarios::reuse::run(&args, &host::watch_signals()?),
         Command::Builds(args) => scenarios::builds::run(&args, &host::watch_signals()?),
+        Command::Pairs(args) => scenarios::pairs::run(&args, &host::watch_signals()?),
         Command::Compare(args) => compare::run(&args),
         Command::Plot(args) => report::regenerate(&args.dir),
         Command::Page(args) => page::run(&args),

@@ -6,5 +6,6 @@ pub mod gateway;
 pub mod keys;
 pub mod life;
 pub mod members;
+pub mod pairs;
 pub mod reuse;
 pub mod security;
