@@ -111,10 +111,10 @@ pub struct WorkloadReport {
     pub level: Option<&'static str>,
     pub read_from: Option<&'static str>,
     pub sessions: bool,
-    pub runs: bool,
     pub logs: usize,
     pub follow: usize,
     pub protocol: &'static str,
+    pub runs: bool,
 }
 
 impl From<&Workload> for WorkloadReport {
@@ -318,6 +318,8 @@ pub struct BaselineReport {
     pub shared_commit_us: f64,
     /// The bandwidth of durable 1 MiB overwrites of three writers together.
     pub shared_bytes_per_s: f64,
+    /// The mean bandwidth of one writer on fresh blocks, over up to two seconds.
+    pub sustained_bytes_per_s: f64,
 }
 
 impl BaselineReport {

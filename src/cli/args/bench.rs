@@ -149,7 +149,7 @@ pub(crate) struct BenchArgs {
     /// --history)
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub follow: usize,
-    /// Measure the host's hardware baseline first, on the same disk (about 3 s; longer while
+    /// Measure the host's hardware baseline first, on the same disk (about 8 s; longer while
     /// other programs are busy, which would spoil it)
     #[arg(long)]
     pub floor: bool,

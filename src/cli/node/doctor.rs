@@ -65,6 +65,11 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<(), CliError> {
         Ok(floor) => {
             let warning = floor.warning().map(|text| Finding { severity: Severity::Advice, text });
             findings.extend(warning);
+            if floor.prefers_fsync() {
+                let text = "a write and an fsync are faster than RWF_DSYNC on this disk: start the \
+                            nodes with --log-sync write-then-fsync";
+                findings.push(Finding { severity: Severity::Advice, text: text.to_owned() });
+            }
             Some(floor)
         }
         Err(error) => {
@@ -226,8 +231,11 @@ fn write_text(out: &mut String, diagnosis: &Diagnosis) -> std::fmt::Result {
             "durable 4 KiB write",
             format!("p50 {:.1} us, p99 {:.1} us", write.us_p50, write.us_p99),
         )?;
+        let fsync = floor.write_then_fsync;
+        row("… with an fsync", format!("p50 {:.1} us, p99 {:.1} us", fsync.us_p50, fsync.us_p99))?;
         row("durable bandwidth", format!("{}/s", bytes(floor.durable_bytes_per_s)))?;
         row("… to fresh blocks", format!("{}/s", bytes(floor.fresh_bytes_per_s)))?;
+        row("… sustained", format!("{}/s", bytes(floor.sustained_bytes_per_s)))?;
         let (write, rate) = (floor.shared.durable_write, bytes(floor.shared.durable_bytes_per_s));
         row("three writers", format!("4 KiB p50 {:.1} us, {rate}/s together", write.us_p50))?;
         let trip = floor.round_trip;

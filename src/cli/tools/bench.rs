@@ -330,6 +330,7 @@ impl Bench<'_> {
                     round_trip_us_p50: floor.round_trip.us_p50,
                     durable_bytes_per_s: floor.durable_bytes_per_s,
                     fresh_bytes_per_s: floor.fresh_bytes_per_s,
+                    sustained_bytes_per_s: floor.sustained_bytes_per_s,
                     shared_write_us_p50: floor.shared.durable_write.us_p50,
                     shared_bytes_per_s: floor.shared.durable_bytes_per_s,
                     ..BaselineReport::default()

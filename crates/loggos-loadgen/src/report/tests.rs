@@ -13,6 +13,7 @@ const BASELINE: BaselineReport = BaselineReport {
     shared_write_us_p50: 210.0,
     shared_commit_us: 0.0,
     shared_bytes_per_s: 2.4e9,
+    sustained_bytes_per_s: 1.1e9,
 };
 
 fn report() -> Report {
@@ -65,15 +66,16 @@ const GOLDEN: &str = concat!(
     r#""preallocate_bytes":0,"io":"posix"},"#,
     r#""workload":{"connections":4,"inflight":64,"records_per_append":1,"record_bytes":256,"#,
     r#""duration_s":10.0,"warmup_s":2.0,"loop":"closed","rate_per_s":null,"#,
-    r#""append_percent":100,"level":null,"read_from":null,"sessions":false,"logs":1,"follow":0,"#,
-    r#""protocol":"native"},"#,
+    r#""append_percent":100,"level":null,"read_from":null,"sessions":true,"logs":1,"follow":0,"#,
+    r#""protocol":"native","runs":true},"#,
     r#""appends":{"ok":1234567,"failed":0,"unknown":0,"per_s":123456.7,"records_per_s":0.0,"#,
     r#""bytes_per_s":0.0,"latency_us":{"p50":0.0,"p90":0.0,"p99":0.0,"p999":0.0,"#,
     r#""p9999":0.0,"max":0.0,"mean":0.0}},"reads":null,"#,
     r#""batching":{"slots":0,"records_per_slot_mean":0.0,"durable_writes":0,"log_bytes":0},"#,
     r#""floor":{"durable_write_us_p50":130.0,"round_trip_us_p50":35.0,"commit_us":200.0,"#,
     r#""durable_bytes_per_s":2200000000.0,"fresh_bytes_per_s":1900000000.0,"#,
-    r#""shared_write_us_p50":210.0,"shared_commit_us":280.0,"shared_bytes_per_s":2400000000.0},"#,
+    r#""shared_write_us_p50":210.0,"shared_commit_us":280.0,"shared_bytes_per_s":2400000000.0,"#,
+    r#""sustained_bytes_per_s":1100000000.0},"#,
     r#""resources":{"server_cpu_s":1.5,"server_rss_bytes_max":1,"loadgen_cpu_s":0.5,"#,
     r#""server_cpu_us_per_append":1.5,"loadgen_cpu_us_per_op":0.5},"follow":null,"stages":null,"#,
     r#""pace":null,"agents":null,"interrupted":false}"#,

@@ -214,12 +214,13 @@ impl Report {
             writeln!(
                 out,
                 "baseline  durable write {:.1} us, round trip {:.1} us, lone commit {:.1} us, \
-                 {}/s durable, {}/s to fresh blocks",
+                 {}/s durable, {}/s to fresh blocks, {}/s sustained",
                 floor.durable_write_us_p50,
                 floor.round_trip_us_p50,
                 floor.commit_us,
                 bytes(floor.durable_bytes_per_s),
-                bytes(floor.fresh_bytes_per_s)
+                bytes(floor.fresh_bytes_per_s),
+                bytes(floor.sustained_bytes_per_s)
             )?;
             writeln!(
                 out,

@@ -7,13 +7,14 @@
 //!
 //! What exactly is measured:
 //! - a durable O_DIRECT overwrite of 4 KiB in a zero-filled file, one in flight. The thread sleeps
-//!   until it completes, on whatever processor the scheduler chooses, as for the log;
+//!   until it completes, on whatever processor the scheduler chooses, as for the log. Both modes
+//!   of `--log-sync` are timed;
 //! - durable 1 MiB overwrites, one or two in flight: the best round counts;
 //! - a TCP round trip of 64 bytes between two threads that sleep until woken, each bound to a
 //!   processor of its own ([`round_trip`] says why);
 //! - durable 1 MiB writes to blocks that were reserved and never written, two in flight: the best
 //!   part counts. A log only grows, so its large writes get this once nothing is left that was
-//!   filled with zeros ahead;
+//!   filled with zeros ahead. The mean over a longer run is reported too;
 //! - the first two again, by three writers at once ([`shared_disk`]).
 //!
 //! The first three take turns in short rounds; the rest comes after them. A round in which other
@@ -34,7 +35,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use loggos_io::Io;
+use loggos_io::{Io, LogSync};
 
 pub(super) use background_cpu::BackgroundCpu;
 use disk::DiskBench;
@@ -96,10 +97,14 @@ pub struct Latency {
 pub struct HardwareBaseline {
     /// A durable O_DIRECT overwrite of 4 KiB, one in flight.
     pub durable_write: Latency,
+    /// The same as a write and an fsync, instead of one write with `RWF_DSYNC`.
+    pub write_then_fsync: Latency,
     /// Durable overwrites of 1 MiB: bytes a second at the best depth.
     pub durable_bytes_per_s: f64,
     /// Durable writes of 1 MiB to blocks that were only reserved: bytes a second.
     pub fresh_bytes_per_s: f64,
+    /// The mean rate of such writes over a longer time, instead of the best burst.
+    pub sustained_bytes_per_s: f64,
     /// The disk under three writers at once.
     pub shared: SharedDisk,
     /// A TCP round trip of 64 bytes over loopback between two threads that sleep until woken.
@@ -115,6 +120,14 @@ pub struct HardwareBaseline {
 }
 
 impl HardwareBaseline {
+    /// Whether a write and an fsync are clearly faster than the default, which takes less CPU time.
+    pub fn prefers_fsync(&self) -> bool {
+        let fsync = self.write_then_fsync;
+        self.warning().is_none()
+            && fsync.count > 0
+            && fsync.us_p50 < 0.9 * self.durable_write.us_p50
+    }
+
     /// Why this measurement cannot be trusted: other programs kept the host busy all the time.
     pub fn warning(&self) -> Option<String> {
         (self.background_cpu > QUIET_SHARE_MAX).then(|| {
@@ -130,6 +143,7 @@ impl HardwareBaseline {
 /// The measurements of one round.
 struct Round {
     writes: Vec<Duration>,
+    fsynced_writes: Vec<Duration>,
     bytes_per_s: f64,
     trips: Vec<Duration>,
     background_cpu: f64,
@@ -159,7 +173,8 @@ pub fn measure<I: Io>(
     while quiet < ROUNDS as usize && rounds.len() < ROUNDS_MAX {
         let watch = BackgroundCpu::watch();
         let round = Round {
-            writes: disk.durable_writes(share)?,
+            writes: disk.durable_writes(LogSync::Dsync, share)?,
+            fsynced_writes: disk.durable_writes(LogSync::WriteThenFsync, share / 2)?,
             bytes_per_s: disk.durable_bandwidth(share)?,
             trips: trips.run(share)?,
             background_cpu: watch.share(),
@@ -173,7 +188,13 @@ pub fn measure<I: Io>(
     // Before the fresh blocks: the disk is busy for a while after their file is removed.
     let shared = shared_disk::measure(dir, duration, &open)?;
     let fresh_bytes_per_s = disk.fresh_bandwidth(duration)?;
-    Ok(HardwareBaseline { fresh_bytes_per_s, shared, ..summarise(&rounds, trips.cpus) })
+    let sustained_bytes_per_s = disk.sustained_bandwidth(duration * 2)?;
+    Ok(HardwareBaseline {
+        fresh_bytes_per_s,
+        sustained_bytes_per_s,
+        shared,
+        ..summarise(&rounds, trips.cpus)
+    })
 }
 
 fn summarise(rounds: &[Round], round_trip_cpus: Option<[usize; 2]>) -> HardwareBaseline {
@@ -183,8 +204,10 @@ fn summarise(rounds: &[Round], round_trip_cpus: Option<[usize; 2]>) -> HardwareB
     let background: f64 = rounds.iter().map(|round| round.background_cpu).sum();
     HardwareBaseline {
         durable_write: pooled(|round| &round.writes),
+        write_then_fsync: pooled(|round| &round.fsynced_writes),
         durable_bytes_per_s: rounds.iter().map(|round| round.bytes_per_s).fold(0.0, f64::max),
         fresh_bytes_per_s: 0.0,
+        sustained_bytes_per_s: 0.0,
         shared: SharedDisk::default(),
         round_trip: pooled(|round| &round.trips),
         round_trip_cpus,
@@ -223,6 +246,7 @@ mod tests {
         assert!(baseline.durable_write.count > 0 && baseline.durable_write.us_p50 > 5.0);
         assert!(baseline.durable_write.us_p99 >= baseline.durable_write.us_p50);
         assert!(baseline.durable_bytes_per_s > 0.0 && baseline.fresh_bytes_per_s > 0.0);
+        assert!(baseline.write_then_fsync.us_p50 > 5.0 && baseline.sustained_bytes_per_s > 0.0);
         let shared = baseline.shared;
         assert!(shared.durable_write.us_p50 > 5.0 && shared.durable_bytes_per_s > 0.0);
         assert!(baseline.round_trip.count > 0 && baseline.round_trip.us_p50 > 1.0);
@@ -252,6 +276,7 @@ mod tests {
         let micros = |list: &[u64]| list.iter().map(|us| Duration::from_micros(*us)).collect();
         let round = |writes: &[u64], bytes_per_s, background_cpu| Round {
             writes: micros(writes),
+            fsynced_writes: micros(&[100]),
             bytes_per_s,
             trips: micros(&[10]),
             background_cpu,
@@ -263,5 +288,7 @@ mod tests {
         assert_eq!(baseline.warning(), None);
         let busy = summarise(&[round(&[4000], 1e9, 0.9)], None);
         assert!(busy.warning().unwrap().contains("90% of a processor"));
+        let slow_dsync = summarise(&[round(&[4000], 1e9, 0.0)], None);
+        assert_eq!([baseline, busy, slow_dsync].map(|of| of.prefers_fsync()), [false, false, true]);
     }
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use loggos_base::limits::{BLOCK_SIZE, MIB};
 use loggos_base::{BlockBuf, BlockPool};
-use loggos_io::{Event, FileId, FileOptions, Io, Storage, Sync, Token, Wait, WritePart};
+use loggos_io::{Event, FileId, FileOptions, Io, LogSync, Storage, Sync, Token, Wait, WritePart};
 
 use super::{BaselineError, SAMPLES_MAX, STALL_MAX};
 
@@ -26,6 +26,9 @@ const BANDWIDTH_DEPTHS: [u64; 2] = [1, 2];
 
 /// The most that is written to fresh blocks, in bytes.
 const FRESH_BYTES_MAX: u64 = 512 * MIB as u64;
+
+/// The same for the sustained rate.
+const SUSTAINED_BYTES_MAX: u64 = 4096 * MIB as u64;
 
 /// Parts of the time for fresh blocks; the best counts.
 const FRESH_PARTS: u32 = 4;
@@ -77,6 +80,7 @@ impl<I: Io> DiskBench<I> {
     /// When a write fails or takes too long.
     pub(super) fn durable_writes(
         &mut self,
+        log_sync: LogSync,
         duration: Duration,
     ) -> Result<Vec<Duration>, BaselineError> {
         let mut samples = Vec::new();
@@ -85,7 +89,15 @@ impl<I: Io> DiskBench<I> {
         while started.elapsed() < duration && samples.len() < SAMPLES_MAX {
             let begin = Instant::now();
             let offset = (self.operations % blocks) * BLOCK_SIZE as u64;
-            self.submit(self.file, offset, BLOCK_SIZE);
+            match log_sync {
+                LogSync::Dsync => self.submit(self.file, offset, BLOCK_SIZE, Sync::Durable),
+                LogSync::WriteThenFsync => {
+                    self.submit(self.file, offset, BLOCK_SIZE, Sync::Cached);
+                    self.complete_one()?;
+                    let token = self.token();
+                    self.io.flush(token, self.file);
+                }
+            }
             self.complete_one()?;
             samples.push(begin.elapsed());
         }
@@ -125,18 +137,39 @@ impl<I: Io> DiskBench<I> {
     /// # Errors
     /// When there is no room, a write fails or takes too long.
     pub(super) fn fresh_bandwidth(&mut self, duration: Duration) -> Result<f64, BaselineError> {
+        self.best_fresh_part(FRESH_BYTES_MAX, FRESH_PARTS, duration)
+    }
+
+    /// The mean rate of such writes over all of `duration`, or until the file is full. A cache that
+    /// absorbs a burst helps less here.
+    ///
+    /// # Errors
+    /// When a write fails or takes too long.
+    pub(super) fn sustained_bandwidth(&mut self, duration: Duration) -> Result<f64, BaselineError> {
+        // A node may be running on this disk.
+        let bytes = SUSTAINED_BYTES_MAX.min(self.io.free_bytes()? / 4);
+        self.best_fresh_part(bytes.next_multiple_of(BANDWIDTH_WRITE_BYTES as u64), 1, duration)
+    }
+
+    /// Writes up to `bytes` to a new file, and returns the rate in the best of so many `parts`.
+    fn best_fresh_part(
+        &mut self,
+        bytes: u64,
+        parts: u32,
+        duration: Duration,
+    ) -> Result<f64, BaselineError> {
         const NAME: &str = "fresh";
         let file = self.io.open(NAME, FileOptions::CreateNew)?;
         let token = self.token();
-        self.io.allocate(token, file, FRESH_BYTES_MAX);
+        self.io.allocate(token, file, bytes);
         match self.complete_one() {
             Err(BaselineError::Disk(error))
                 if error.source.kind() == io::ErrorKind::Unsupported => {}
             result => result?,
         }
-        let mut places = (0..FRESH_BYTES_MAX).step_by(BANDWIDTH_WRITE_BYTES);
-        let (mut best, share) = (0.0_f64, duration / FRESH_PARTS);
-        for _ in 0..FRESH_PARTS {
+        let mut places = (0..bytes).step_by(BANDWIDTH_WRITE_BYTES);
+        let (mut best, share) = (0.0_f64, duration / parts);
+        for _ in 0..parts {
             best = best.max(self.bandwidth_at(file, &mut places, 2, share)?);
         }
         Storage::close(&mut self.io, file);
@@ -158,7 +191,7 @@ impl<I: Io> DiskBench<I> {
             while inflight < depth
                 && let Some(offset) = places.next()
             {
-                self.submit(file, offset, BANDWIDTH_WRITE_BYTES);
+                self.submit(file, offset, BANDWIDTH_WRITE_BYTES, Sync::Durable);
                 inflight += 1;
             }
             if inflight == 0 {
@@ -175,10 +208,10 @@ impl<I: Io> DiskBench<I> {
         Ok(rate)
     }
 
-    fn submit(&mut self, file: FileId, offset: u64, length: usize) {
+    fn submit(&mut self, file: FileId, offset: u64, length: usize, sync: Sync) {
         let part = WritePart::Buffer(Rc::clone(&self.buffer), length);
         let token = self.token();
-        self.io.write(token, file, offset, vec![part], Sync::Durable);
+        self.io.write(token, file, offset, vec![part], sync);
     }
 
     fn token(&mut self) -> Token {

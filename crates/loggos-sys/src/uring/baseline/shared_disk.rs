@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Barrier;
 use std::time::Duration;
 
-use loggos_io::Io;
+use loggos_io::{Io, LogSync};
 use serde::Serialize;
 
 use super::disk::DiskBench;
@@ -39,7 +39,8 @@ pub(super) fn measure<I: Io>(
     let write = || {
         let disk = DiskBench::new(dir, open);
         together.wait();
-        let small = disk.and_then(|mut disk| Ok((disk.durable_writes(duration / 2)?, disk)));
+        let small = disk
+            .and_then(|mut disk| Ok((disk.durable_writes(LogSync::Dsync, duration / 2)?, disk)));
         together.wait();
         let (samples, mut disk) = small?;
         Ok::<_, BaselineError>((samples, disk.overwrite_bandwidth(2, duration / 2)?))
