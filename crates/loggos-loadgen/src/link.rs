@@ -200,7 +200,7 @@ impl Link {
 
     /// A new connection to a leader stands.
     pub(crate) fn connected(&mut self, connection: ClientConnection<u32>) {
-        self.planner.set_limits(&connection.limits());
+        self.planner.set_limits(connection.limits());
         self.connection = Some(Box::new(connection));
         self.sequencer.reconnected();
         self.redirected = false;
