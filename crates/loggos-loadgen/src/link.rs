@@ -386,7 +386,7 @@ impl Link {
             What::Append { .. } => {
                 let block = if self.run_block.is_empty() { &self.block } else { &self.run_block };
                 let appends = (block.len() / self.block.len()) as u32;
-                let conditions = self.sequencer.next_conditions();
+                let conditions = self.sequencer.next_conditions(connection.inflight_count());
                 flight.session = conditions.session;
                 connection.append_block(slot, log, conditions, appends * records, block)
             }

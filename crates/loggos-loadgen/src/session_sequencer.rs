@@ -100,11 +100,11 @@ impl SessionSequencer {
         self.state = State::Wanted;
     }
 
-    /// The conditions of the next append.
+    /// The conditions of the next append, while this many requests await their answers.
     ///
     /// # Panics
     /// When no append may be sent.
-    pub(crate) fn next_conditions(&mut self) -> AppendConditions {
+    pub(crate) fn next_conditions(&mut self, outstanding: usize) -> AppendConditions {
         let session = match self.state {
             State::Off => return AppendConditions::default(),
             State::Open(session) => session,
@@ -112,7 +112,7 @@ impl SessionSequencer {
         };
         let sequence = self.next;
         self.next = sequence.next();
-        let unanswered = (sequence.0 - 1).min(self.inflight) as u16;
+        let unanswered = (sequence.0 - 1).min(self.inflight).min(outstanding as u64) as u16;
         AppendConditions { session, sequence, unanswered, ..AppendConditions::default() }
     }
 
@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(sequencer.opening_since(), Some(Nanos(5)));
         sequencer.opened(SessionId(7));
         let sent: Vec<(u64, u16)> = (0..4)
-            .map(|_| sequencer.next_conditions())
+            .map(|_| sequencer.next_conditions(usize::MAX))
             .map(|conditions| (conditions.sequence.0, conditions.unanswered))
             .collect();
         assert_eq!(sent, [(1, 0), (2, 1), (3, 2), (4, 2)]);
@@ -165,7 +165,7 @@ mod tests {
         assert!(sequencer.is_wanted());
         assert_eq!((sequencer.take_left(), sequencer.take_left()), (Some(SessionId(7)), None));
         sequencer.opened(SessionId(8));
-        assert_eq!(sequencer.next_conditions().sequence, Sequence(1));
+        assert_eq!(sequencer.next_conditions(usize::MAX).sequence, Sequence(1));
         sequencer.reconnected();
         assert!(sequencer.is_wanted());
     }
@@ -178,16 +178,25 @@ mod tests {
             assert_eq!(config.validate(), Ok(()));
             sequencer.opened(SessionId(1));
             sequencer.next = Sequence(1 << 20);
-            assert!(u32::from(sequencer.next_conditions().unanswered) < config.window);
+            assert!(u32::from(sequencer.next_conditions(usize::MAX).unanswered) < config.window);
         }
     }
 
     #[test]
-    fn without_sessions_appends_carry_none() {
+    fn cluster_remembers_only_the_outstanding_runs() {
         let mut sequencer = SessionSequencer::new(&Workload::default());
+        sequencer.opened(SessionId(1));
+        let unanswered = [0, 1, 2, 1, 0].map(|runs| sequencer.next_conditions(runs).unanswered);
+        assert_eq!(unanswered, [0, 1, 2, 1, 0]);
+    }
+
+    #[test]
+    fn without_sessions_appends_carry_none() {
+        let mut sequencer =
+            SessionSequencer::new(&Workload { sessions: false, ..Workload::default() });
         sequencer.reconnected();
         sequencer.has_gap(SessionId::NONE);
         assert!(sequencer.is_ready());
-        assert_eq!(sequencer.next_conditions(), AppendConditions::default());
+        assert_eq!(sequencer.next_conditions(usize::MAX), AppendConditions::default());
     }
 }

@@ -44,7 +44,8 @@ pub struct NodeOptions {
     pub pool: BlockPool,
     /// Memory that the cache of recently applied slots may keep alive, in bytes.
     pub cache_bytes_max: usize,
-    /// The largest record block of one append, in bytes. Clients learn it at the handshake.
+    /// The largest record block of one append, in bytes. Clients learn it at the handshake. Must be
+    /// the same on every replica, because a client retries a run unchanged at the next leader.
     pub append_bytes_max: usize,
     /// The hash of the state is compared with the peers' at multiples of so many slots. Must be the
     /// same on every replica.
