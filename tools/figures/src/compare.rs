@@ -204,6 +204,9 @@ fn remark(name: &str, a: &Group<'_>, b: &Group<'_>) -> Option<String> {
     if load_a.duration_s != load_b.duration_s {
         differ.push(format!("{} s and {} s", short(load_a.duration_s), short(load_b.duration_s)));
     }
+    if load_a.runs != load_b.runs {
+        differ.push("with and without runs".to_owned());
+    }
     let (ahead_a, ahead_b) = (run_a.cluster.preallocate_bytes, run_b.cluster.preallocate_bytes);
     // Reports from before could not be of a log that was.
     if ahead_a.unwrap_or(0) != ahead_b.unwrap_or(0) {

@@ -154,6 +154,7 @@ impl Installed {
                 duration_s: load.duration.as_secs_f64(),
                 warmup_s: load.warmup.as_secs_f64(),
                 rate_per_s: None,
+                runs: false,
             },
             appends,
             floor: None,

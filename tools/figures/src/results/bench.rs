@@ -93,6 +93,9 @@ pub struct WorkloadReport {
     /// Of an open loop.
     #[serde(default)]
     pub rate_per_s: Option<f64>,
+    /// Whether appends were merged into runs. Older builds and other systems do not say.
+    #[serde(default)]
+    pub runs: bool,
 }
 
 /// What became of the operations.
