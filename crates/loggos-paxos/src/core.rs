@@ -506,6 +506,11 @@ impl<V: Value> Core<V> {
         self.replica.acceptor.report()
     }
 
+    /// The value that this replica has accepted for one of those slots.
+    pub fn accepted_value(&self, slot: Slot) -> Option<V> {
+        self.replica.acceptor.accepted_value(slot).map(|(_, value)| value)
+    }
+
     /// What it has counted since it started.
     pub fn counters(&self) -> &CoreCounters {
         &self.replica.counters

@@ -10,7 +10,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use loggos_base::{Abandonment, BlockPool, ClusterId, Founding, GroupId, LogId, NodeId};
+use loggos_base::{
+    Abandonment, BlockPool, ClusterId, Configuration, Founding, GroupId, LogId, NodeId,
+};
 use loggos_io::Clock;
 use loggos_log::{DataDir, Identity};
 use loggos_node::node::{Node, NodeOptions};
@@ -93,6 +95,8 @@ struct Survivor {
     founding: Founding,
     /// The members of any of its groups.
     members: Vec<NodeId>,
+    /// The configurations that any of its groups has applied or accepted.
+    configurations: Vec<Configuration>,
     is_witness: bool,
     logs: Vec<LogPositions>,
 }
@@ -106,6 +110,7 @@ impl Survivor {
         let blank = || CliError::failed("it is blank: abandon this member too");
         let founding = identity.founding.clone().ok_or_else(blank)?;
         let (mut members, mut is_witness, mut logs) = (Vec::new(), false, Vec::new());
+        let mut configurations = Vec::new();
         for group in (0..identity.group_count).map(GroupId) {
             let options = NodeOptions::of_disk(&identity, group, BlockPool::new(0), 0);
             let node = Node::open(&mut io, options).and_then(|node| node.check().map(|()| node));
@@ -118,6 +123,7 @@ impl Survivor {
             members.extend(
                 node.report().status(io.now()).members.iter().map(|member| NodeId(member.id)),
             );
+            configurations.extend(node.held_configurations());
             is_witness |= node.identity().is_witness();
             let gaps = node.find_gaps(&mut io).map_err(CliError::failed)?;
             let mut missing: BTreeMap<LogId, Vec<PositionRange>> = BTreeMap::new();
@@ -136,7 +142,7 @@ impl Survivor {
                 missing: missing.remove(&id).unwrap_or_default(),
             }));
         }
-        Ok(Survivor { io, _lock, identity, founding, members, is_witness, logs })
+        Ok(Survivor { io, _lock, identity, founding, members, configurations, is_witness, logs })
     }
 }
 
@@ -180,11 +186,16 @@ fn decide(args: &RecoverArgs, here: &[Survivor]) -> Result<Abandonment, String> 
     let members: Vec<NodeId> = here.iter().flat_map(|of| of.members.iter().copied()).collect();
     let is_unnamed =
         |node: &&NodeId| !decision.abandoned.contains(node) && !decision.survivors.contains(node);
+    let is_removed = |node: &&NodeId| {
+        here.iter().flat_map(|of| &of.configurations).any(|held| held.has_removed(**node))
+    };
     let is_repeated = here.iter().any(|of| of.identity.abandonment == decision);
     if here.iter().any(|of| of.founding.members != here[0].founding.members) {
         Err("the directories belong to different clusters".to_owned())
     } else if decision.concerns(&decision.survivors) {
         Err("a node cannot both survive and be abandoned".to_owned())
+    } else if let Some(node) = decision.survivors.iter().find(is_removed) {
+        Err(format!("the log holds the removal of node {node}, so it cannot survive: abandon it"))
     } else if let Some(node) = members.iter().find(is_unnamed) {
         Err(format!(
             "node {node} is a member too: name it with --data, --survivors or --abandon-members"

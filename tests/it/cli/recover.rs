@@ -140,3 +140,22 @@ fn survivor_names_the_records_that_it_had_not_fetched_and_grows_again() {
         }
     }
 }
+
+#[test]
+fn removed_member_is_refused_as_a_survivor() {
+    let mut cluster = Cluster::start(4);
+    append(&cluster, 0..1);
+    cluster.kill_node(3);
+    cluster.command("member remove 4").expect("three voters are left");
+    // Node 1 is needed for this append, so its log holds the removal afterwards.
+    cluster.kill_node(2);
+    append(&cluster, 1..2);
+    (0..2).for_each(|index| cluster.kill_node(index));
+    let refusal = recover(&cluster, 0, "--abandon-members 2,3 --survivors 1,4").unwrap_err();
+    assert!(refusal.contains("the removal of node 4"), "{refusal}");
+
+    recover(&cluster, 0, "--abandon-members 2,3,4").expect("nothing was changed");
+    cluster.start_node(0);
+    append(&cluster, 2..3);
+    check_records(&cluster, 0, 0..3);
+}

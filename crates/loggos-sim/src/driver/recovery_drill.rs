@@ -125,7 +125,8 @@ impl Survivor {
         let identity = stopped.identity();
         let abandoned = identity.member_ids().into_iter().filter(|id| *id != node.id());
         let decision = Abandonment { abandoned: abandoned.collect(), survivors: vec![node.id()] };
-        let can_survive = identity.is_admitted() && !identity.is_witness();
+        let is_removed = stopped.held_configurations().iter().any(|of| of.has_removed(node.id()));
+        let can_survive = identity.is_admitted() && !identity.is_witness() && !is_removed;
         let Some(founding) = identity.founding.clone() else { return Ok(None) };
         if !can_survive || decision.abandoned.is_empty() {
             return Ok(None);

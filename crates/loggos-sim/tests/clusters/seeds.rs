@@ -217,6 +217,12 @@ fn relocated_records_are_not_reported_as_missing() {
     expect_clean(5_002_738);
 }
 
+/// A survivor had accepted its own removal. After the recovery it chose that slot and stopped.
+#[test]
+fn member_that_has_accepted_its_removal_is_no_survivor() {
+    expect_clean(7_000_873);
+}
+
 #[test]
 fn threads_change_nothing() {
     let run = |threads| {

@@ -13,7 +13,7 @@ use loggos_base::{
 use loggos_io::Io;
 use loggos_log::{DataDir, IdentityError};
 use loggos_paxos::{Input, Role};
-use loggos_state::CommandKind;
+use loggos_state::{CommandKind, configuration_of};
 use tracing::info;
 
 use super::Node;
@@ -192,6 +192,16 @@ impl Node {
             now,
             value_of(CommandKind::Configure, &next.encode(), &self.options.pool),
         )
+    }
+
+    /// The configuration in force, and later ones that are accepted but not known to be chosen. The
+    /// first leader after `loggos recover` chooses those too.
+    pub fn held_configurations(&self) -> Vec<Configuration> {
+        let values =
+            self.core.accepted().into_iter().filter_map(|of| self.core.accepted_value(of.slot));
+        let accepted = values.filter_map(|value| configuration_of(value.value()));
+        let later = accepted.filter(|next| next.epoch > self.machine().epoch());
+        self.machine().configuration().cloned().into_iter().chain(later).collect()
     }
 
     /// The first leader after `loggos recover` makes the survivors the members.
