@@ -463,7 +463,15 @@ impl Cluster {
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }
 
+    /// A client that waits as long as [`wait_for`] does. All nodes share one disk, so no quorum can
+    /// commit while that disk stalls.
     pub(crate) fn client(&self) -> Client {
+        let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..secure::options() };
+        Client::connect(self.addresses(), options).expect("the cluster answers")
+    }
+
+    /// A client with the library's own timeouts, for tests of how quickly a cluster reacts.
+    pub(crate) fn default_client(&self) -> Client {
         Client::connect(self.addresses(), secure::options()).expect("the cluster answers")
     }
 

@@ -42,7 +42,7 @@ impl Load {
         let stop = Arc::new(AtomicBool::new(false));
         let seen = Arc::new(Mutex::new(Seen::default()));
         let writers = (0..WRITERS).map(|writer| {
-            let (client, stop, seen) = (cluster.client(), stop.clone(), seen.clone());
+            let (client, stop, seen) = (cluster.default_client(), stop.clone(), seen.clone());
             harness::spawn(move || write(&client, writer, &stop, &seen))
         });
         let writers = writers.collect();
@@ -103,7 +103,7 @@ fn longest_gap(seen: &Seen, from: Instant, to: Instant) -> Duration {
 fn the_leadership_goes_round_under_load_and_no_append_is_lost_or_in_doubt() {
     let cluster = Cluster::start(3);
     let mut leader = cluster.wait_for_leader();
-    let hand = cluster.client();
+    let hand = cluster.default_client();
     let load = Load::start(&cluster);
     load.progress();
     let began = round(&cluster);
@@ -207,7 +207,7 @@ fn the_command_says_who_leads_or_why_not() {
     let said = String::from_utf8_lossy(&dead.stderr).into_owned();
     assert!(said.contains("has not taken over"), "{said}");
     // The leader stays the leader, and commits.
-    cluster.client().append(&[b"still"]).expect("two of three are a quorum");
+    cluster.default_client().append(&[b"still"]).expect("two of three are a quorum");
     assert_eq!(cluster.wait_for_leader(), next);
 }
 
@@ -218,10 +218,10 @@ fn the_node_of_the_highest_priority_comes_to_lead_and_comes_back() {
         cluster.start_node_with(index, &["--priority", priority]);
     }
     wait_for("node 3 leads", || (cluster.leader() == Some(2)).then_some(()));
-    cluster.client().append(&[b"one"]).expect("it commits");
+    cluster.default_client().append(&[b"one"]).expect("it commits");
     cluster.kill_node(2);
     wait_for("node 2 leads", || (cluster.leader() == Some(1)).then_some(()));
-    cluster.client().append(&[b"two"]).expect("it commits");
+    cluster.default_client().append(&[b"two"]).expect("it commits");
     cluster.start_node_with(2, &["--priority", "7"]);
     wait_for("node 3 leads again", || (cluster.leader() == Some(2)).then_some(()));
     assert_eq!(cluster.wait_until_equal(), 2);

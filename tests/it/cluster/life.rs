@@ -78,7 +78,10 @@ fn kills_and_flipped_bits_lose_nothing() {
     let steps = || progress.0.load(Ordering::Relaxed);
     let wait_for_steps = |count: u64| {
         let until = steps() + count;
-        wait_for("appends go on", || (steps() >= until).then_some(()));
+        wait_for("appends go on", || {
+            assert!(!writer.is_finished(), "an append has failed");
+            (steps() >= until).then_some(())
+        });
     };
     let rng = &mut Rng::new(rounds);
     for _ in 0..rounds {

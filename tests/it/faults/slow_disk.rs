@@ -142,6 +142,17 @@ fn a_leader_whose_disk_hangs_is_followed_by_another_and_comes_back() {
     loaded.cluster.wait_until_equal();
 }
 
+#[test]
+fn appends_resume_soon_after_all_disks_have_hung() {
+    let Some(loaded) = Loaded::start() else { return };
+    loaded.disks.iter().for_each(Disk::hang);
+    wait_for("the leader steps down", || loaded.cluster.leader().is_none().then_some(()));
+    loaded.disks.iter().for_each(Disk::go_on);
+    loaded.cluster.default_client().append(&["after"]).expect("a leader is elected in time");
+    // The append that has waited all along succeeds too, and so do those behind it.
+    loaded.median(Instant::now());
+}
+
 /// Records that are read back, each in a slot of its own: a read of the log's files for each.
 const STORED: usize = 1000;
 
