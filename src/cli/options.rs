@@ -14,6 +14,7 @@ use loggos_gateway::Api;
 use loggos_io::LogSync;
 use loggos_log::{PREALLOCATE_BYTES_DEFAULT, segment_bytes_min};
 use loggos_node::wire::status::MemberRole;
+use loggos_protocol::Compression;
 
 use super::admin::members::{HostPort, Member, MemberList};
 use super::node::backend::IoFlag;
@@ -72,6 +73,8 @@ pub(crate) struct ServeOptions {
     pub addresses: Vec<Member>,
     /// Where to serve HTTP, and etcd's clients.
     pub gateways: GatewayAddresses,
+    /// How they compress their appends.
+    pub gateway_compression: Compression,
     /// How the node asks to be added to its cluster; none: it does not.
     pub join: Option<JoinOptions>,
     /// The backend for disk and network; none: io_uring where it works.
@@ -278,6 +281,7 @@ mod tests {
             addresses: Vec::new(),
             clock_jump_hold: Duration::ZERO,
             gateways: GatewayAddresses::default(),
+            gateway_compression: Compression::None,
             join: None,
             io: None,
             log_sync: LogSync::Dsync,

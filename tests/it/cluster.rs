@@ -2,6 +2,7 @@
 
 mod admission;
 mod compaction;
+mod compression;
 mod conditions;
 mod groups;
 mod identity;

@@ -50,8 +50,9 @@ pub const SESSION_CONFIG_SIZE: usize = SessionConfig::ENCODED_SIZE;
 pub mod records {
     pub use loggos_protocol::push_record;
     pub use loggos_protocol::{
-        FramedRecord, HeaderList, KEY_HEADER, LOST_HEADER, RECORD_PREFIX_SIZE, RecordParts,
-        Records, RecordsError, Timestamps, check_record_block, push_header, push_record_parts,
+        Codecs, CompressedBlock, Compression, CompressionError, FramedRecord, HeaderList,
+        KEY_HEADER, LOST_HEADER, Piece, RECORD_PREFIX_SIZE, RecordParts, Records, RecordsError,
+        Timestamps, check_record_block, push_compressed, push_header, push_record_parts,
         push_timestamp,
     };
 }

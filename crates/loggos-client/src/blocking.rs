@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tokio::runtime::{Builder, Runtime};
 
 use loggos_protocol::{
-    ClusterId, FenceToken, GroupId, LogConfig, LogId, LogStatus, Member, MemberChange, MemberRole,
-    NodeId, NodeStatus, Position, ReadLevel, Retention, Secret, Token,
+    ClusterId, Compression, FenceToken, GroupId, LogConfig, LogId, LogStatus, Member, MemberChange,
+    MemberRole, NodeId, NodeStatus, Position, ReadLevel, Retention, Secret, Token,
 };
 
 use crate::{
@@ -51,6 +51,14 @@ impl Client {
             .map_err(|error| ClientError::Unavailable { why: format!("no event loop: {error}") })?;
         let client = runtime.block_on(crate::Client::connect(targets, options))?;
         Ok(Client { client, runtime: Arc::new(runtime) })
+    }
+
+    /// As [`crate::Client::set_compression`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn set_compression(&self, compression: Compression) -> Result<(), ClientError> {
+        self.runtime.block_on(self.client.set_compression(compression))
     }
 
     /// As [`crate::Client::close`]: ends the session.

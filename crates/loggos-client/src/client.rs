@@ -5,14 +5,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use loggos_protocol::{
-    APPEND_BYTES_MAX, APPEND_RECORDS_MAX, AppendConditions, ClusterDigest, ClusterId, ErrorCode,
-    FenceToken, GROUPS_MAX, GroupId, LogConfig, LogId, LogStatus, NodeId, NodeStatus, Position,
-    RECORD_BYTES_MAX, ReadLevel, Retention, SessionConfig, push_record_parts,
+    APPEND_BYTES_MAX, APPEND_RECORDS_MAX, AppendConditions, ClusterDigest, ClusterId, Compression,
+    ErrorCode, FenceToken, GROUPS_MAX, GroupId, LogConfig, LogId, LogStatus, NodeId, NodeStatus,
+    Position, RECORD_BYTES_MAX, ReadLevel, Retention, SessionConfig, push_record_parts,
 };
 
 use crate::addresses::AddressBook;
@@ -57,6 +57,7 @@ struct Inner {
     group_count: OnceLock<u16>,
     seeds: AtomicU64,
     keys: Shared,
+    compression: watch::Sender<Compression>,
 }
 
 /// What leads to one group: a connection, and a session for its appends.
@@ -84,7 +85,8 @@ impl Inner {
             let (addresses, options) = (self.addresses.clone(), self.options.clone());
             let cluster = options.cluster.as_deref().map(ClusterDigest::of_name);
             let (transport, token) = (options.transport.clone(), options.token.clone());
-            let destination = Destination { transport, cluster, group, token };
+            let compression = self.compression.subscribe();
+            let destination = Destination { transport, cluster, group, token, compression };
             let link = Arc::new(Link::new(addresses, options, destination, self.seed()));
             GroupEnd { link, driver: OnceLock::new() }
         })
@@ -146,6 +148,7 @@ impl Client {
             group_count: OnceLock::new(),
             seeds: AtomicU64::new((nonce as u64).rotate_left(32)),
             keys: Shared::new(nonce),
+            compression: watch::Sender::default(),
         };
         let client = Client { inner: Arc::new(inner), log: LogId(0) };
         client.group_count().await?;
@@ -298,6 +301,22 @@ impl Client {
             self.append_without_session(ask).await?
         };
         Ok(Appended { first, count })
+    }
+
+    /// Compresses later appends of this client and of all its handles. Appends that are merged
+    /// into a run are compressed together. Readers need no setting, and may be of any version.
+    ///
+    /// The first use raises the cluster's feature level to [`Compression::FEATURE_LEVEL`], which
+    /// cannot be undone. That needs an administrator's token, and every member must know the level.
+    ///
+    /// # Errors
+    /// When the cluster does not answer, or its level cannot be raised. The setting is unchanged.
+    pub async fn set_compression(&self, compression: Compression) -> Result<(), ClientError> {
+        if !compression.is_none() {
+            self.require_feature_level("compression", Compression::FEATURE_LEVEL).await?;
+        }
+        self.inner.compression.send_replace(compression);
+        Ok(())
     }
 
     /// Takes over the log's fence with `token`, without a record. Returns the log's tail.

@@ -11,12 +11,13 @@
 use std::fmt;
 
 use loggos_protocol::{
-    AccessRequest, AppendConditions, AppendHead, ClusterDigest, Epoch, FenceToken, Frame,
-    FrameDecoder, FrameEncoder, GroupId, Hello, HelloReply, HelloRole, Limits, LogConfig, LogId,
-    MemberChange, NodeId, PROTOCOL_VERSION, Position, RECORD_BYTES_MAX, RECORD_PREFIX_SIZE,
-    ReadLevel, RefuseReason, Request, RequestId, Response, Retention, Secret, SessionConfig,
-    SessionId, Welcome, WireError, decode_hello_reply, decode_response, encode_append,
-    encode_hello, encode_request, push_record_parts,
+    AccessRequest, AppendConditions, AppendHead, ClusterDigest, Codecs, Compression, Epoch,
+    FenceToken, Frame, FrameDecoder, FrameEncoder, GroupId, Hello, HelloReply, HelloRole, Limits,
+    LogConfig, LogId, MemberChange, NodeId, PROTOCOL_VERSION, Position, RECORD_BYTES_MAX,
+    RECORD_PREFIX_SIZE, ReadLevel, RefuseReason, Request, RequestId, Response, Retention, Secret,
+    SessionConfig, SessionId, Welcome, WireError, decode_hello_reply, decode_response,
+    decompress_records, encode_append, encode_hello_with_codecs, encode_request, push_compressed,
+    push_record_parts,
 };
 
 use crate::inflight::{Expected, Slab};
@@ -120,6 +121,9 @@ pub struct ClientConnection<T> {
     state: State,
     limits: Limits,
     group: GroupId,
+    compression: Compression,
+    /// The uncompressed records of the current append or reply.
+    plain: Vec<u8>,
 }
 
 impl<T> fmt::Debug for ClientConnection<T> {
@@ -167,7 +171,7 @@ impl<T> ClientConnection<T> {
         let mut output = Vec::new();
         let role = HelloRole::Client;
         let hello = Hello { protocol_version: PROTOCOL_VERSION, cluster, role, group, token };
-        encode_hello(&hello, &mut encoder, &mut output);
+        encode_hello_with_codecs(&hello, Codecs::BUILT_IN, &mut encoder, &mut output);
         ClientConnection {
             encoder,
             decoder: FrameDecoder::new(),
@@ -177,7 +181,15 @@ impl<T> ClientConnection<T> {
             state: State::Handshaking,
             limits: Limits::default(),
             group,
+            compression: Compression::None,
+            plain: Vec::new(),
         }
+    }
+
+    /// Compresses the records of later appends, wherever that makes them smaller. A cluster below
+    /// [`Compression::FEATURE_LEVEL`] rejects such appends. Replies are always decompressed.
+    pub fn set_compression(&mut self, compression: Compression) {
+        self.compression = compression;
     }
 
     /// Whether the hello has been answered and requests may be submitted.
@@ -302,7 +314,14 @@ impl<T> ClientConnection<T> {
         let records = records as u32;
         let request = self.slab.insert(tag, Expected::Append { records });
         let head = AppendHead { request, log, conditions, records };
-        encode_append(&head, self.group, &mut self.encoder, &mut self.output, put_block);
+        encode_append(&head, self.group, &mut self.encoder, &mut self.output, |out| {
+            if self.compression.is_none() {
+                return put_block(out);
+            }
+            self.plain.clear();
+            put_block(&mut self.plain);
+            push_compressed(out, self.compression, &self.plain);
+        });
         Ok(request)
     }
 
@@ -629,14 +648,14 @@ impl<T> ClientConnection<T> {
     ) -> Result<(), ConnectionError> {
         let mut rest = bytes;
         while self.state != State::Ended {
-            let ClientConnection { decoder, spare, slab, state, limits, .. } = self;
+            let ClientConnection { decoder, spare, slab, state, limits, plain, .. } = self;
             let result = match decoder.next(&mut rest, spare) {
                 Ok(None) => return Ok(()),
                 Err(error) => Err(error.into()),
                 Ok(Some(frame)) if *state == State::Handshaking => {
                     finish_handshake(&frame, slab, state, limits, &mut on_incoming)
                 }
-                Ok(Some(frame)) => answer(&frame, slab, &mut on_incoming),
+                Ok(Some(frame)) => answer(&frame, slab, plain, &mut on_incoming),
             };
             if let Err(error) = result {
                 self.state = State::Ended;
@@ -725,9 +744,14 @@ fn finish_handshake<T>(
 fn answer<T>(
     frame: &Frame<'_, ReusedBuffer>,
     slab: &mut Slab<T>,
+    plain: &mut Vec<u8>,
     on_incoming: &mut impl FnMut(Incoming<'_, T>),
 ) -> Result<(), ConnectionError> {
-    let response = decode_response(frame)?;
+    let mut response = decode_response(frame)?;
+    if let Response::Records { block, .. } = &mut response {
+        *block = decompress_records(block, plain)
+            .map_err(|_| ConnectionError::WrongAnswer("its records cannot be decompressed"))?;
+    }
     let id = response.id();
     let expected = slab.expected(id).ok_or(ConnectionError::UnknownRequest(id))?;
     match (&response, expected) {

@@ -38,7 +38,7 @@ pub(crate) async fn connect<T>(
             _ => failed(&error),
         }
     };
-    let Destination { transport, cluster, group, token } = destination;
+    let Destination { transport, cluster, group, token, .. } = destination;
     let dialled = transport.dial_group(target.to_owned(), *group).await;
     let mut stream = dialled.map_err(broken)?;
     let mut connection =

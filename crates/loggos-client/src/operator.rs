@@ -393,6 +393,24 @@ impl Client {
         Ok(secret)
     }
 
+    /// Raises the feature level, unless every group has reached it.
+    pub(crate) async fn require_feature_level(
+        &self,
+        feature: &str,
+        level: u16,
+    ) -> Result<(), ClientError> {
+        for group in (0..self.group_count().await?).map(GroupId) {
+            if self.of_group(group).status().await?.feature_level < level {
+                return self.raise_feature_level(level).await.map_err(|error| {
+                    let remedy = "run `loggos cluster upgrade --finalize`";
+                    let text = format!("{feature} needs feature level {level}: {remedy} ({error})");
+                    ClientError::Server { code: ErrorCode::Unsupported, text }
+                });
+            }
+        }
+        Ok(())
+    }
+
     /// For the first use of a feature. Every member must answer, and know the level.
     pub(crate) async fn raise_feature_level(&self, level: u16) -> Result<(), ClientError> {
         let options = ChangeOptions { if_epoch: None, wait: UPGRADE_TIME_MAX };

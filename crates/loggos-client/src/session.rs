@@ -15,14 +15,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::AsyncReadExt;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use loggos_protocol::kv::{self, Encoded};
 use loggos_protocol::{
-    AccessRequest, AppendConditions, ClusterId, Epoch, ErrorCode, FenceToken, LogConfig, LogId,
-    LogStatus, MemberChange, NodeId, NodeStatus, Position, ReadLevel, RequestId, Response,
-    Retention, Sequence, SessionConfig, SessionId, StoredToken, Token, Welcome,
+    AccessRequest, AppendConditions, ClusterId, Compression, Epoch, ErrorCode, FenceToken,
+    LogConfig, LogId, LogStatus, MemberChange, NodeId, NodeStatus, Position, ReadLevel, RequestId,
+    Response, Retention, Sequence, SessionConfig, SessionId, StoredToken, Token, Welcome,
 };
 
 use crate::addresses::AddressBook;
@@ -285,6 +285,7 @@ impl Session {
         let task = Task {
             connection,
             commands: receiver,
+            compression: destination.compression.clone(),
             is_open: true,
             outgoing: Vec::new(),
             written: 0,
@@ -405,6 +406,7 @@ impl Submission<'_> {
 struct Task {
     connection: ClientConnection<ReplyTo>,
     commands: mpsc::Receiver<Command>,
+    compression: watch::Receiver<Compression>,
     /// Whether a handle is left.
     is_open: bool,
     outgoing: Vec<u8>,
@@ -542,6 +544,7 @@ impl Task {
         let (connection, reply) = (&mut self.connection, command.reply);
         let submitted = match command.operation {
             Operation::Append { log, conditions, records, block } => {
+                connection.set_compression(*self.compression.borrow());
                 connection.append_block(reply, log, conditions, records, &block)
             }
             Operation::Read(ask) => connection.read(reply, &ask),

@@ -13,10 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 
-use loggos_protocol::{ClusterDigest, GroupId, Secret};
+use loggos_protocol::{ClusterDigest, Compression, GroupId, Secret};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
+use tokio::sync::watch;
 
 /// The two directions of a connection.
 pub struct Connection {
@@ -158,4 +159,5 @@ pub(crate) struct Destination {
     pub(crate) cluster: Option<ClusterDigest>,
     pub(crate) group: GroupId,
     pub(crate) token: Option<Secret>,
+    pub(crate) compression: watch::Receiver<Compression>,
 }

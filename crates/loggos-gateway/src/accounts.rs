@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use loggos_client::{Client, ClientOptions, Quota, Secret, Token};
+use loggos_client::{Client, ClientOptions, Compression, Quota, Secret, Token};
 use loggos_protocol::Meter;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -69,9 +69,14 @@ impl Account {
         }
     }
 
-    pub(crate) fn clients(&self, targets: &[String], options: &ClientOptions) -> &Clients {
+    pub(crate) fn clients(
+        &self,
+        targets: &[String],
+        options: &ClientOptions,
+        codec: Compression,
+    ) -> &Clients {
         let options = || ClientOptions { token: Some(self.secret.clone()), ..options.clone() };
-        self.clients.get_or_init(|| Clients::new(targets, options()))
+        self.clients.get_or_init(|| Clients::new(targets, options(), codec))
     }
 
     /// Fails unless the token is valid now.

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use loggos_client::{Client, ClientOptions, ClusterStatus, LogId};
+use loggos_client::{Client, ClientOptions, ClusterStatus, Compression, LogId};
 use tokio::sync::{OnceCell, Semaphore, watch};
 use tokio::time::Instant;
 
@@ -34,6 +34,8 @@ type KnownStatus = Option<(Instant, Arc<ClusterStatus>)>;
 #[derive(Debug)]
 pub(crate) struct App {
     pub(crate) options: GatewayOptions,
+    /// How appends are compressed.
+    pub(crate) codec: Compression,
     pub(crate) requests: RequestMetrics,
     /// Turns true when the gateway is to end.
     pub(crate) stop: watch::Receiver<bool>,
@@ -52,7 +54,11 @@ pub(crate) struct App {
 
 impl App {
     /// Must be called on the gateway's runtime.
-    pub(crate) fn new(mut options: GatewayOptions, stop: watch::Receiver<bool>) -> App {
+    pub(crate) fn new(
+        mut options: GatewayOptions,
+        codec: Compression,
+        stop: watch::Receiver<bool>,
+    ) -> App {
         options.client.operation_timeout = OPERATION_TIME_MAX;
         let factor = options.api.factor();
         // Each of them may wait for new records.
@@ -60,8 +66,9 @@ impl App {
         let observer = ClientOptions { allow_blank: true, ..options.client.clone() };
         App {
             accounts: Accounts::new(options.quota),
-            clients: Clients::new(&options.targets, options.client.clone()),
-            observer: Connecting::start(options.targets.clone(), observer),
+            clients: Clients::new(&options.targets, options.client.clone(), codec),
+            observer: Connecting::start(options.targets.clone(), observer, Compression::None),
+            codec,
             options,
             requests: RequestMetrics::default(),
             stop,

@@ -119,8 +119,8 @@ impl Caller {
     }
 
     fn clients(&self) -> Option<&Clients> {
-        let options = &self.app.options;
-        self.account.as_ref().map(|account| account.clients(&options.targets, &options.client))
+        let App { options, codec, .. } = &*self.app;
+        Some(self.account.as_ref()?.clients(&options.targets, &options.client, *codec))
     }
 
     /// A client of the cluster that shows its token.

@@ -3,10 +3,11 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use loggos_client::{Client, ClientError, ClientOptions};
+use loggos_client::{Client, ClientError, ClientOptions, Compression};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::compression;
 use crate::limits::CONNECT_WAIT_MAX;
 
 /// Between two attempts to reach the cluster for the first time.
@@ -18,15 +19,22 @@ pub(crate) struct Connecting(watch::Receiver<Result<Client, ClientError>>);
 
 impl Connecting {
     /// Tries until a node answers, in the background.
-    pub(crate) fn start(targets: Vec<String>, options: ClientOptions) -> Connecting {
+    pub(crate) fn start(
+        targets: Vec<String>,
+        options: ClientOptions,
+        codec: Compression,
+    ) -> Connecting {
         let why = "no node has answered yet".to_owned();
         let (sender, receiver) = watch::channel(Err(ClientError::Unavailable { why }));
         tokio::spawn(async move {
             while !sender.is_closed() {
                 let attempt = Client::connect(targets.clone(), options.clone()).await;
-                let is_connected = attempt.is_ok();
-                drop(sender.send_replace(attempt));
-                if is_connected {
+                drop(sender.send_replace(attempt.clone()));
+                if let Ok(client) = attempt {
+                    tokio::select! {
+                        () = compression::enable(client, codec) => {}
+                        () = sender.closed() => {}
+                    }
                     // From here on the client finds the nodes again by itself.
                     return;
                 }
@@ -64,8 +72,8 @@ pub(crate) struct Clients {
 
 impl Clients {
     /// Must be called on the gateway's runtime.
-    pub(crate) fn new(targets: &[String], options: ClientOptions) -> Clients {
-        let requests = Connecting::start(targets.to_vec(), options.clone());
+    pub(crate) fn new(targets: &[String], options: ClientOptions, codec: Compression) -> Clients {
+        let requests = Connecting::start(targets.to_vec(), options.clone(), codec);
         Clients { targets: targets.to_vec(), options, requests, followers: OnceLock::new() }
     }
 
@@ -74,7 +82,8 @@ impl Clients {
     }
 
     pub(crate) async fn for_followers(&self) -> Result<Client, ClientError> {
-        let start = || Connecting::start(self.targets.clone(), self.options.clone());
+        let start =
+            || Connecting::start(self.targets.clone(), self.options.clone(), Compression::None);
         self.followers.get_or_init(start).client().await
     }
 }

@@ -15,6 +15,7 @@ mod app;
 mod body;
 mod caller;
 mod cluster;
+mod compression;
 mod connecting;
 mod connection;
 mod consensus;

@@ -13,6 +13,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
+use loggos_client::Compression;
 use tokio::net::TcpStream;
 use tokio::runtime::Builder;
 use tokio::sync::watch;
@@ -63,6 +64,19 @@ impl Gateway {
     /// # Errors
     /// When the process can have no thread, or no event loop.
     pub fn start(listener: TcpListener, options: GatewayOptions) -> io::Result<Gateway> {
+        Gateway::start_with_compression(listener, options, Compression::None)
+    }
+
+    /// As [`Gateway::start`], for a gateway that compresses the records of its appends (see
+    /// [`loggos_client::Client::set_compression`]).
+    ///
+    /// # Errors
+    /// As there.
+    pub fn start_with_compression(
+        listener: TcpListener,
+        options: GatewayOptions,
+        codec: Compression,
+    ) -> io::Result<Gateway> {
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
         let runtime = Builder::new_multi_thread()
@@ -77,7 +91,7 @@ impl Gateway {
         };
         let thread = std::thread::Builder::new().name("loggos-http-main".to_owned());
         let thread = thread.spawn(move || {
-            runtime.block_on(serve(listener, options, stopping));
+            runtime.block_on(serve(listener, options, codec, stopping));
             // Whatever is left has had its time.
             runtime.shutdown_background();
         })?;
@@ -107,10 +121,11 @@ impl Gateway {
 async fn serve(
     listener: tokio::net::TcpListener,
     options: GatewayOptions,
+    codec: Compression,
     mut stopping: watch::Receiver<bool>,
 ) {
     let mut open = OpenConnections { taken: Vec::new(), count: options.connections_max };
-    let app = Arc::new(App::new(options, stopping.clone()));
+    let app = Arc::new(App::new(options, codec, stopping.clone()));
     let router = match app.options.api {
         Api::Http => router(app.clone()),
         Api::Etcd => etcd::router(app.clone()),

@@ -26,6 +26,7 @@ pub mod logs;
 pub mod null;
 #[cfg(test)]
 mod null_server;
+pub mod payload;
 pub mod ramp;
 pub mod report;
 pub mod run;

@@ -15,7 +15,7 @@
 //! Appends that are due together are merged into runs by the client library's rules. Each is still
 //! counted and timed by itself.
 
-mod payload;
+mod blocks;
 mod shared;
 
 use loggos_base::records::{FramedRecord, RECORD_PREFIX_SIZE, Records};
@@ -31,7 +31,7 @@ use super::schedule::Schedule;
 use super::session_sequencer::SessionSequencer;
 use super::stats::{Loss, Phases};
 use super::workload::{Pacing, Workload};
-use payload::{fill_stamps, fill_values, template_block};
+use blocks::{fill_stamps, fill_values};
 
 pub(crate) use shared::{Shared, group_of};
 
@@ -137,8 +137,6 @@ pub(crate) struct Link {
     paused: bool,
     append_credit: u32,
     sequencer: SessionSequencer,
-    /// The record block of an append, as it is sent.
-    block: Vec<u8>,
     planner: RunPlanner,
     /// There is none outside [`Link::fill`].
     open_run: Option<OpenRun>,
@@ -183,7 +181,6 @@ impl Link {
             retry: Vec::with_capacity(workload.inflight),
             parked: Vec::with_capacity(workload.inflight),
             sequencer: SessionSequencer::new(workload),
-            block: template_block(workload, index),
             planner: RunPlanner::default(),
             open_run: None,
             run_block: Vec::new(),
@@ -199,7 +196,8 @@ impl Link {
     }
 
     /// A new connection to a leader stands.
-    pub(crate) fn connected(&mut self, connection: ClientConnection<u32>) {
+    pub(crate) fn connected(&mut self, mut connection: ClientConnection<u32>) {
+        connection.set_compression(self.workload.compression);
         self.planner.set_limits(connection.limits());
         self.connection = Some(Box::new(connection));
         self.sequencer.reconnected();
@@ -331,28 +329,28 @@ impl Link {
     }
 
     /// Adds an operation to the open run, begins a run with it, or submits it alone.
-    fn send(&mut self, slot: u32, now: Nanos, shared: &Shared) -> Result<(), LinkError> {
+    fn send(&mut self, slot: u32, now: Nanos, shared: &mut Shared) -> Result<(), LinkError> {
         let flight = &mut self.flights[slot as usize];
         (flight.state, flight.sent, flight.next) = (State::Sent, now, None);
         self.sent_count += 1;
         let mut shape = None;
         if let What::Append { value } = flight.what {
+            let block = shared.blocks.advance();
             if self.workload.history {
-                fill_values(&mut self.block, &self.workload, shared.worker, value);
+                fill_values(block, &self.workload, shared.worker, value);
             }
             if let Some(at) = self.workload.stamp_at() {
-                fill_stamps(&mut self.block, &self.workload, at, flight.started);
+                fill_stamps(block, &self.workload, at, flight.started);
             }
             let log = shared.logs[flight.log as usize];
-            shape =
-                self.workload.has_runs().then(|| AppendShape::new(log, None, None, &self.block));
+            shape = self.workload.has_runs().then(|| AppendShape::new(log, None, None, block));
         }
         if let (Some(open), Some(shape)) = (&mut self.open_run, shape)
             && open.run.try_add(shape)
         {
             self.flights[open.last as usize].next = Some(slot);
             open.last = slot;
-            self.run_block.extend_from_slice(&self.block);
+            self.run_block.extend_from_slice(shared.blocks.current());
             return Ok(());
         }
         let closed = self.close_run(shared);
@@ -364,7 +362,7 @@ impl Link {
             return self.submit(slot, shared);
         };
         self.open_run = Some(OpenRun { run: self.planner.begin(shape), first: slot, last: slot });
-        self.run_block.extend_from_slice(&self.block);
+        self.run_block.extend_from_slice(shared.blocks.current());
         Ok(())
     }
 
@@ -384,8 +382,9 @@ impl Link {
         let records = self.workload.records_per_append as u32;
         let submitted = match flight.what {
             What::Append { .. } => {
-                let block = if self.run_block.is_empty() { &self.block } else { &self.run_block };
-                let appends = (block.len() / self.block.len()) as u32;
+                let single = shared.blocks.current();
+                let block = if self.run_block.is_empty() { single } else { &self.run_block };
+                let appends = (block.len() / single.len()) as u32;
                 let conditions = self.sequencer.next_conditions(connection.inflight_count());
                 flight.session = conditions.session;
                 connection.append_block(slot, log, conditions, appends * records, block)

@@ -115,6 +115,8 @@ pub struct WorkloadReport {
     pub follow: usize,
     pub protocol: &'static str,
     pub runs: bool,
+    pub payload: &'static str,
+    pub compression: &'static str,
 }
 
 impl From<&Workload> for WorkloadReport {
@@ -140,6 +142,8 @@ impl From<&Workload> for WorkloadReport {
             }),
             sessions: workload.sessions,
             runs: workload.has_runs(),
+            payload: workload.payload.name(),
+            compression: workload.compression.name(),
             logs: workload.logs,
             follow: workload.follow,
             protocol: "native",

@@ -288,6 +288,7 @@ struct Worker {
 impl Worker {
     fn new(mut plan: WorkerPlan, phases: Phases, timer: Timer) -> Worker {
         let mut shared = Shared::new(
+            &plan.workload,
             plan.worker,
             plan.worker_count,
             Arc::clone(&plan.logs),

@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use loggos_base::limits::{APPEND_BYTES_MAX, APPEND_RECORDS_MAX, RECORD_BYTES_MAX};
 use loggos_base::records::RECORD_PREFIX_SIZE;
+use loggos_client::Compression;
+use loggos_client::runs::RUN_BYTES_MAX;
 use serde::{Deserialize, Serialize};
+
+use crate::payload::Payload;
 
 /// The most connections of one run.
 pub const CONNECTIONS_MAX: usize = 1024;
@@ -111,6 +115,12 @@ pub struct Workload {
     /// when it is set, because older ones refuse unknown fields.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_runs: bool,
+    /// The data that is cut into records.
+    #[serde(default, skip_serializing_if = "Payload::is_random")]
+    pub payload: Payload,
+    /// How each append or run is compressed.
+    #[serde(default, skip_serializing_if = "Compression::is_none")]
+    pub compression: Compression,
     /// Logs that operations go to, in turn; 1: the log `default`.
     pub logs: usize,
     /// Followers, each over a connection of its own.
@@ -133,6 +143,8 @@ impl Default for Workload {
             history: false,
             sessions: true,
             no_runs: false,
+            payload: Payload::Random,
+            compression: Compression::None,
             logs: 1,
             follow: 0,
         }
@@ -167,6 +179,12 @@ pub enum WorkloadError {
         /// The record block, length prefixes included.
         block: usize,
     },
+    /// The payload would repeat within one compressed block.
+    #[error(
+        "the --payload file needs at least {0} bytes: a shorter one would be repeated, and \
+         compress far better than real data"
+    )]
+    PayloadTooShort(usize),
 }
 
 impl Workload {
@@ -249,6 +267,12 @@ impl Workload {
         if block > APPEND_BYTES_MAX {
             let (records, bytes) = (self.records_per_append, self.record_bytes);
             return Err(WorkloadError::AppendTooLarge { records, bytes, block });
+        }
+        let needed = block.max(2 * RUN_BYTES_MAX);
+        if !self.compression.is_none()
+            && matches!(&self.payload, Payload::File(bytes) if bytes.len() < needed)
+        {
+            return Err(WorkloadError::PayloadTooShort(needed));
         }
         Ok(self)
     }

@@ -20,8 +20,8 @@ use crate::status::MemberRole;
 
 /// The highest feature level that this version knows. It also works at every lower one, and a
 /// cluster is founded at level 0. Level 1 has tokens, keys, and more logs. At level 2, a group's
-/// time can be set back.
-pub const FEATURE_LEVEL_MAX: u16 = 2;
+/// time can be set back. Level 3 has compressed records.
+pub const FEATURE_LEVEL_MAX: u16 = 3;
 
 /// So many removed nodes are listed. Then every free id below the list counts as removed too.
 const REMOVED_MAX: usize = 256;

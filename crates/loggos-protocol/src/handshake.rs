@@ -7,8 +7,9 @@
 //! ```text
 //! Hello       protocol u16, role u8 (1 peer, 2 client), cluster name known u8, its digest u64,
 //!             node u16, to u16, members digest u64, group count u16        (0 for clients),
-//!             group u16        (left out by a client without a token when it is group 0)
-//!   client:   its token's secret as a text, if it has one
+//!             group u16        (a client leaves it out when it is 0 and nothing follows)
+//!   client:   its token's secret as a text (empty: none), the codecs that it reads u8
+//!                                            (each left out when it is none and nothing follows)
 //!   peer:     standing, founding it has accepted (length u16, bytes),
 //!             configuration (length u16, bytes; empty in epoch 0), highest feature level u16
 //!                                            (both left out when they are empty and 0)
@@ -24,6 +25,7 @@
 //! extent      life u64 (0: not known), losses u32, promises u64, entries u64
 //! ```
 
+use crate::compression::Codecs;
 use crate::configuration::Configuration;
 use crate::decoder::{Frame, PayloadBuffer};
 use crate::error::WireError;
@@ -291,6 +293,17 @@ const ROLE_CLIENT: u8 = 2;
 
 /// Adds the frame of `hello` to the end of `out`.
 pub fn encode_hello(hello: &Hello, encoder: &mut FrameEncoder, out: &mut Vec<u8>) {
+    encode_hello_with_codecs(hello, Codecs::default(), encoder, out);
+}
+
+/// As [`encode_hello`], for a client that accepts replies with records compressed in these codecs
+/// (see [`crate::decompress_records`]).
+pub fn encode_hello_with_codecs(
+    hello: &Hello,
+    codecs: Codecs,
+    encoder: &mut FrameEncoder,
+    out: &mut Vec<u8>,
+) {
     let start = FrameEncoder::begin(out);
     out.put_u16(hello.protocol_version);
     let role = match hello.role {
@@ -318,6 +331,10 @@ pub fn encode_hello(hello: &Hello, encoder: &mut FrameEncoder, out: &mut Vec<u8>
             out.put_bytes(&configuration.as_ref().map(Configuration::encode).unwrap_or_default());
             out.put_u16(*feature_level_max);
         }
+    } else if codecs != Codecs::default() {
+        out.put_u16(hello.group.0);
+        out.put_text(hello.token.as_ref().map_or("", Secret::expose), Secret::BYTES_MAX);
+        out.put_u8(codecs.0);
     } else if hello.group != GroupId(0) || hello.token.is_some() {
         out.put_u16(hello.group.0);
         hello.token.iter().for_each(|token| out.put_text(token.expose(), Secret::BYTES_MAX));
@@ -332,6 +349,16 @@ pub fn encode_hello(hello: &Hello, encoder: &mut FrameEncoder, out: &mut Vec<u8>
 /// [`WireError::UnexpectedKind`] when it is no hello, [`WireError::Malformed`] when it cannot be
 /// read.
 pub fn decode_hello<B: PayloadBuffer>(frame: &Frame<'_, B>) -> Result<Hello, WireError> {
+    decode_hello_with_codecs(frame).map(|(hello, _)| hello)
+}
+
+/// As [`decode_hello`], and also returns the codecs that a client can decompress.
+///
+/// # Errors
+/// As there.
+pub fn decode_hello_with_codecs<B: PayloadBuffer>(
+    frame: &Frame<'_, B>,
+) -> Result<(Hello, Codecs), WireError> {
     let kind = frame.kind;
     if kind != FrameKind::Hello {
         return Err(WireError::UnexpectedKind { kind, expected: "a hello" });
@@ -367,9 +394,10 @@ pub fn decode_hello<B: PayloadBuffer>(frame: &Frame<'_, B>) -> Result<Hello, Wir
         ROLE_CLIENT => HelloRole::Client,
         _ => return Err(fields.malformed("an unknown role")),
     };
-    let may_have_token = role == HelloRole::Client && protocol_version == PROTOCOL_VERSION;
-    let token = Secret::read(&mut fields).ok().filter(|_| may_have_token);
-    Ok(Hello { protocol_version, cluster, role, group, token })
+    let is_known_client = role == HelloRole::Client && protocol_version == PROTOCOL_VERSION;
+    let token = Secret::read(&mut fields).ok().filter(|_| is_known_client);
+    let codecs = Codecs(fields.u8().ok().filter(|_| is_known_client).unwrap_or(0));
+    Ok((Hello { protocol_version, cluster, role, group, token }, codecs))
 }
 
 /// Adds the frame of `reply` to the end of `out`.

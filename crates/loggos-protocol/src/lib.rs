@@ -29,6 +29,8 @@
 #![warn(unreachable_pub)]
 
 mod checksum;
+mod compressed_block;
+mod compression;
 mod conditions;
 mod configuration;
 mod decoder;
@@ -55,6 +57,10 @@ mod timestamps;
 mod tokens;
 
 pub use checksum::Checksum;
+pub use compressed_block::{
+    CompressedBlock, CompressionError, Piece, decompress_records, push_compressed,
+};
+pub use compression::{Codecs, Compression};
 pub use conditions::{AppendConditions, LogConfig, Retention, SessionConfig};
 pub use configuration::{Configuration, FEATURE_LEVEL_MAX, Member, MemberChange, split_address};
 pub use decoder::{Frame, FrameDecoder, PayloadBuffer};
@@ -66,8 +72,8 @@ pub use founding::Founding;
 pub use frame::{FRAME_HEADER_SIZE, FrameEncoder, PayloadStamp};
 pub use handshake::{
     CLUSTER_NAME_BYTES_MAX, Hello, HelloReply, HelloRole, Limits, PROTOCOL_VERSION, RefuseReason,
-    Standing, Welcome, decode_hello, decode_hello_reply, encode_hello, encode_hello_reply,
-    members_digest,
+    Standing, Welcome, decode_hello, decode_hello_reply, decode_hello_with_codecs, encode_hello,
+    encode_hello_reply, encode_hello_with_codecs, members_digest,
 };
 pub use ids::{
     ClusterDigest, ClusterId, DEFAULT_LOG_NAME, Epoch, FenceToken, GroupId, Incarnation, LogId,

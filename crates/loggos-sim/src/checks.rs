@@ -36,6 +36,7 @@ use std::fmt;
 
 use super::model::{Model, check_configuration};
 use super::plan::Plan;
+use crate::model::compressed::decompress;
 use crate::parts::coverage::{Branch, Check, Coverage};
 use crate::parts::history::{History, ObservedReply, ReadTimestamps};
 use crate::parts::record::Record;
@@ -220,9 +221,18 @@ impl Checker {
                 let is_new = self.epochs_mut().chosen(next, (slot, now))?;
                 coverage.add(Branch::EpochBegun, u64::from(is_new));
             }
-            let steps = self.model.apply(applied.batch.value());
-            let steps =
-                steps.map_err(|text| Violation::new("model", format!("slot {slot}: {text}")))?;
+            let invalid = |text| Violation::new("model", format!("slot {slot}: {text}"));
+            let plain = decompress(applied.batch.value()).map_err(invalid)?;
+            if plain.is_some() {
+                let is_copy = applied.layout.is_relocated();
+                coverage.hit(if is_copy {
+                    Branch::CompressedRelocated
+                } else {
+                    Branch::CompressedAppended
+                });
+            }
+            let value = plain.as_deref().unwrap_or(applied.batch.value());
+            let steps = self.model.apply(value).map_err(invalid)?;
             if applied.layout.is_relocated() {
                 let refused = steps.iter().filter(|step| !step.adds).count();
                 coverage.add(Branch::RelocationRefused, refused as u64);

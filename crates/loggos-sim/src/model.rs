@@ -19,6 +19,7 @@
 //!   permits records of that size. The first condition that does not hold decides the error.
 
 pub(super) mod batch;
+pub(crate) mod compressed;
 mod copies;
 mod keys;
 mod snapshot;

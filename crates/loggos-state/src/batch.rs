@@ -18,8 +18,9 @@
 //!                                      ..  block, zero-padded to 8 bytes
 //! ```
 //!
-//! The block of an append is a record block. That of other commands depends on their kind. Fields
-//! that a kind does not use are zero, padding included.
+//! The block of an append is a record block, which may be compressed from feature level 3 on. That
+//! of other commands depends on their kind. Fields that a kind does not use are zero, padding
+//! included.
 //!
 //! The empty value is the no-op. The checksum of a batch is in the header of the entry or frame
 //! that contains it.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_base::limits::{
     APPEND_BYTES_MAX, LOG_NAME_BYTES_MAX, LOGS_PER_BATCH_MAX, RECORD_BYTES_MAX,
 };
-use loggos_base::records::{FramedRecord, Records, Timestamps};
+use loggos_base::records::{CompressedBlock, Piece, RECORD_PREFIX_SIZE, Timestamps};
 use loggos_base::{
     AppendConditions, DEFAULT_LOG_NAME, FenceToken, IdMap, LogConfig, LogId, LogMap, Position,
     Retention, Slot, SlotLayout, Span,
@@ -90,8 +90,11 @@ impl LogSettings {
 
     fn check_sizes(&self, block: &[u8]) -> Result<(), AppendRejection> {
         let limit = self.config.record_bytes_max as usize;
-        let too_large = |record: FramedRecord<'_>| record.size() > limit;
-        if limit < RECORD_BYTES_MAX && Records::new(block).map_while(Result::ok).any(too_large) {
+        let too_large = |piece: Piece<'_>| match piece {
+            Piece::Record(framed) => framed.len() - RECORD_PREFIX_SIZE > limit,
+            Piece::Compressed(block) => block.largest_record_bytes > limit,
+        };
+        if limit < RECORD_BYTES_MAX && Piece::all(block).any(too_large) {
             return Err(AppendRejection::RecordTooLarge { limit: self.config.record_bytes_max });
         }
         Ok(())
@@ -101,6 +104,19 @@ impl LogSettings {
     fn accept_fence(&mut self, token: Option<FenceToken>) {
         self.fence = self.fence.max(token.unwrap_or_default());
     }
+}
+
+/// The uncompressed size of an append's records. Retention counts this size, so a log keeps the
+/// same records however they are stored. Otherwise it would trim some after a restore, which does
+/// not compress.
+#[inline]
+fn plain_bytes(block: &[u8]) -> usize {
+    if CompressedBlock::begins(block)
+        && let Ok(compressed) = CompressedBlock::parse(block)
+    {
+        return compressed.plain_bytes;
+    }
+    block.len()
 }
 
 /// The logs of a group.
@@ -290,7 +306,7 @@ impl Logs {
                     self.spans.push(Span { log, first, records });
                 }
             }
-            let bytes = block.len() as u32;
+            let bytes = plain_bytes(block) as u32;
             if state.note_from <= slot || state.bytes.checked_add(bytes).is_none() {
                 state.note_from = self.kept.add(log, (slot, timestamp_ms), first, state.bytes);
                 state.bytes = 0;

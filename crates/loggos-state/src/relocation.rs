@@ -18,7 +18,7 @@
 //! to 9 in slot 7 and 10 to 19 in slot 8, and dies. Its successor fills slot 7 with a no-op. Slot 8
 //! is chosen, does not continue the lap, and has no effect: the old slots stay.
 
-use loggos_base::records::{Records, Timestamps};
+use loggos_base::records::{Piece, Timestamps};
 use loggos_base::{Position, Slot};
 
 use super::snapshot::{DecodeError, Decoder, Encoder};
@@ -38,7 +38,7 @@ pub struct Relocation<'a> {
     pub rest_from: Slot,
     /// When the records arrived.
     pub timestamps: Timestamps<'a>,
-    /// The record block. It is empty where only `rest_from` is new.
+    /// Records and compressed blocks. It is empty where only `rest_from` is new.
     pub records: &'a [u8],
 }
 
@@ -68,14 +68,26 @@ impl<'a> Relocation<'a> {
         is_whole.then_some(Relocation { first, rest_from, timestamps, records: rest })
     }
 
-    /// The records that arrived together: how many, when, and their record block.
+    /// The records that arrived together: how many, when, and their bytes. A compressed block is
+    /// returned by itself.
     pub(super) fn arrivals(&self) -> impl Iterator<Item = (u32, u64, &'a [u8])> + use<'a> {
-        let mut rest = self.records;
-        self.timestamps.runs().map(move |(records, timestamp_ms)| {
-            let taken = Records::new(rest).map_while(Result::ok).take(records as usize);
-            let (block, behind) = rest.split_at(taken.map(|record| record.framed().len()).sum());
-            rest = behind;
-            (records, timestamp_ms, block)
+        let (mut rest, mut runs) = (self.records, self.timestamps.runs());
+        let (mut left, mut timestamp_ms) = (0, 0);
+        std::iter::from_fn(move || {
+            while left == 0 {
+                (left, timestamp_ms) = runs.next()?;
+            }
+            let (records, bytes) = match Piece::all(rest).next()? {
+                Piece::Compressed(block) => (block.records, block.framed().len()),
+                Piece::Record(_) => Piece::all(rest)
+                    .take(left as usize)
+                    .take_while(|piece| matches!(piece, Piece::Record(_)))
+                    .fold((0, 0), |(count, bytes), piece| {
+                        (count + 1, bytes + piece.framed().len())
+                    }),
+            };
+            left = left.checked_sub(records)?;
+            Some((records, timestamp_ms, rest.split_off(..bytes)?))
         })
     }
 }

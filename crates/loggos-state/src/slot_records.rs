@@ -4,6 +4,9 @@
 //! Reads and the compaction use it. Guarantee: commands that had no effect are left out, and the
 //! records of each log come in the order of their positions.
 
+use std::borrow::Cow;
+
+use loggos_base::records::CompressedBlock;
 use loggos_base::{LogId, Position, SlotLayout};
 
 use super::batch::BatchView;
@@ -16,7 +19,28 @@ pub struct StoredRecords<'a> {
     pub records: u32,
     /// When they arrived, in milliseconds since 1970.
     pub timestamp_ms: u64,
+    /// Either uncompressed records, or one compressed block.
     pub block: &'a [u8],
+}
+
+/// Why stored records can be decompressed. Checksums have covered them ever since.
+const VALIDATED: &str = "the leader decompressed the block before proposing it";
+
+impl<'a> StoredRecords<'a> {
+    /// The block's header, if it is compressed.
+    #[inline]
+    pub fn compressed(&self) -> Option<CompressedBlock<'a>> {
+        CompressedBlock::begins(self.block)
+            .then(|| CompressedBlock::parse(self.block).expect(VALIDATED))
+    }
+
+    /// The record block, decompressed if necessary.
+    pub fn plain(&self) -> Cow<'a, [u8]> {
+        let Some(compressed) = self.compressed() else { return Cow::Borrowed(self.block) };
+        let mut plain = Vec::new();
+        compressed.decompress(&mut plain).expect(VALIDATED);
+        Cow::Owned(plain)
+    }
 }
 
 /// Calls `visit` for the records in the `value` of a slot, until it returns `false`. Returns

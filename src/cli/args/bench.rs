@@ -7,7 +7,9 @@ use clap::builder::TypedValueParser;
 use clap::{Args, Subcommand};
 use loggos_base::limits::{GROUPS_MAX, MEMBERS_MAX};
 use loggos_loadgen::http::{Protocol, STAMP_BYTES};
+use loggos_loadgen::payload::Payload;
 use loggos_loadgen::workload::{Pacing, ReadFrom, ReadLevel, Workload};
+use loggos_protocol::Compression;
 
 use super::super::error::CliError;
 use super::units::{bytes_in, seconds};
@@ -98,6 +100,14 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "BYTES,…", default_value = "256", value_delimiter = ',',
           value_parser = bytes_in(0..=u64::MAX).map(|bytes| bytes as usize))]
     pub record_bytes: Vec<usize>,
+    /// The data that is cut into records: random bytes, a generated request log in JSON, or the
+    /// first 16 MiB of a file
+    #[arg(long, value_name = "random|json|FILE", default_value = "random", value_parser = payload)]
+    pub payload: Payload,
+    /// Compress each append or run: none, lz4 or zstd.
+    /// The first use raises the cluster's feature level to 3
+    #[arg(long, value_name = "CODEC", default_value_t)]
+    pub compression: Compression,
     /// The measured phase in seconds [default: 10; 3 with --ramp, of each step]
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub duration: Option<Duration>,
@@ -224,6 +234,15 @@ pub(crate) struct ListenArgs {
     pub exit_with_parent: Option<u32>,
 }
 
+fn payload(text: &str) -> Result<Payload, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "random" => Ok(Payload::Random),
+        "json" => Ok(Payload::Json),
+        _ => Payload::read(text.as_ref())
+            .map_err(|error| format!("{error}; give random, json or a file")),
+    }
+}
+
 /// `HOST:PORT` where the port may be 0.
 fn listen_address(text: &str) -> Result<String, String> {
     let fine = match text.rsplit_once(':') {
@@ -240,6 +259,9 @@ impl BenchArgs {
     /// Exit 2 when one cannot be generated.
     pub(crate) fn workloads(&self) -> Result<Vec<Workload>, CliError> {
         self.check_protocol()?;
+        if matches!(self.payload, Payload::File(_)) && !self.agents.is_empty() {
+            return Err(CliError::usage("files are not sent to --agents; use --payload json"));
+        }
         let pacings: Vec<Pacing> = match &self.rate[..] {
             [] => vec![Pacing::Closed],
             rates => rates.iter().map(|&rate_per_s| Pacing::Open { rate_per_s }).collect(),
@@ -304,6 +326,8 @@ impl BenchArgs {
             (self.sessions, "--sessions"),
             (self.no_sessions, "--no-sessions"),
             (self.no_runs, "--no-runs"),
+            (self.payload != Payload::Random, "--payload"),
+            (!self.compression.is_none(), "--compression"),
             (self.append_percent < 100, "--append-percent"),
             (self.connections.iter().any(|count| *count < self.logs), "--logs above --connections"),
             (self.follow > 0 && is_short, "--follow with records as short as these"),
@@ -332,6 +356,8 @@ impl BenchArgs {
             history: self.history.is_some(),
             sessions: !self.no_sessions && self.protocol == Protocol::Native,
             no_runs: self.no_runs,
+            payload: self.payload.clone(),
+            compression: self.compression,
             logs: self.logs.max(usize::from(self.groups)),
             follow: self.follow,
             ..Workload::default()

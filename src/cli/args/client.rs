@@ -11,6 +11,7 @@ use loggos_base::records::KEY_HEADER;
 use loggos_base::{DEFAULT_LOG_NAME, Position};
 use loggos_client::{Headers, NewRecord, Retention};
 use loggos_loadgen::workload::ReadLevel;
+use loggos_protocol::Compression;
 
 use super::super::error::CliError;
 use super::TimeOfDay;
@@ -99,6 +100,10 @@ pub(crate) struct AppendArgs {
     /// time at which it arrives]
     #[arg(long, value_name = "MS")]
     pub timestamp: Option<u64>,
+    /// Compress the records on the network and on disk: none, lz4 or zstd.
+    /// The first use raises the cluster's feature level to 3
+    #[arg(long, value_name = "CODEC", default_value_t)]
+    pub compression: Compression,
     /// Print one JSON object for each append, a line each:
     /// {"log":0,"name":"default","first":7,"count":2} [default: a position a line]
     #[arg(long)]

@@ -12,6 +12,7 @@ use loggos_io::LogSync;
 use loggos_mutants::Mutant;
 use loggos_node::node::{CLOCK_JUMP_HOLD, COMPACTION_SLACK_BYTES};
 use loggos_node::wire::status::MemberRole;
+use loggos_protocol::Compression;
 use loggos_sys::uring::UringOptions;
 
 use super::super::error::CliError;
@@ -149,6 +150,10 @@ pub(crate) struct ServeArgs {
     /// [default: none]
     #[arg(long, value_name = "HOST:PORT")]
     pub etcd: Option<HostPort>,
+    /// Compress the records that are appended through --http: none, lz4 or zstd.
+    /// The first use raises the cluster's feature level to 3
+    #[arg(long, value_name = "CODEC", default_value_t)]
+    pub gateway_compression: Compression,
     /// How to work with disk and network [default: uring, or posix where the host forbids io_uring]
     #[arg(long, value_enum)]
     pub io: Option<IoFlag>,
@@ -251,6 +256,7 @@ impl ServeArgs {
             listen: self.listen,
             addresses: self.addresses.map(|list| list.0).unwrap_or_default(),
             gateways: GatewayAddresses::new(self.http, self.etcd),
+            gateway_compression: self.gateway_compression,
             join: self
                 .join_as
                 .map(|role| JoinOptions { role, replaces: self.replaces.map(NodeId) }),

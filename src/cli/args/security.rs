@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use loggos_base::{Action, Quota};
+use loggos_protocol::Compression;
 use loggos_security::TlsMode;
 
 use super::TimeOfDay;
@@ -105,6 +106,10 @@ pub(crate) struct GatewayArgs {
     /// Where to listen for clients of etcd v3, by gRPC and as JSON
     #[arg(long, value_name = "HOST:PORT")]
     pub etcd: Option<HostPort>,
+    /// Compress the records that are appended through --http: none, lz4 or zstd.
+    /// The first use raises the cluster's feature level to 3
+    #[arg(long, value_name = "CODEC", default_value_t)]
+    pub compression: Compression,
     /// The cluster's name; nodes of another one are refused [default: any]
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,

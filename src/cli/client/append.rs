@@ -27,6 +27,7 @@ const INPUT_BYTES: usize = 256 * 1024;
 /// Appends what the flags or standard input give.
 pub(crate) fn run(args: &AppendArgs) -> Result<(), CliError> {
     let client = select_log(connect(&args.target)?, &args.log)?;
+    client.set_compression(args.compression).map_err(CliError::failed)?;
     let result = append(args, &client);
     // The cluster need not hold the session of a command that is over until its time-out.
     client.close();

@@ -6,7 +6,7 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use loggos_client::ClientOptions;
+use loggos_client::{ClientOptions, Compression};
 use loggos_gateway::{Api, Gateway, GatewayOptions, HttpsOptions};
 use loggos_security::{Credentials, Reloader};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -56,7 +56,7 @@ pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
         https,
         ..GatewayOptions::default()
     };
-    let gateways = start(listen(&addresses)?, &options)?;
+    let gateways = start(listen(&addresses)?, &options, args.compression)?;
     for signal in signals.forever() {
         if signal != SIGHUP {
             info!(signal, "asked to stop");
@@ -110,6 +110,7 @@ pub(crate) fn start_beside_node(
     others: impl Iterator<Item = String>,
     security: &NodeSecurity,
     connections_max: usize,
+    codec: Compression,
 ) -> Result<Vec<Gateway>, CliError> {
     let own = node.reached_at();
     let targets = std::iter::once(own.clone()).chain(others);
@@ -122,7 +123,7 @@ pub(crate) fn start_beside_node(
         connections_max: (connections_max / listeners.len().max(1)).max(1),
         ..GatewayOptions::default()
     };
-    start(listeners, &options)
+    start(listeners, &options, codec)
 }
 
 /// How many clients the gateway of a node takes, in a process that may open so many files.
@@ -134,10 +135,11 @@ pub(crate) fn connections_within(files: u64) -> usize {
 fn start(
     listeners: Vec<(Api, TcpListener)>,
     options: &GatewayOptions,
+    codec: Compression,
 ) -> Result<Vec<Gateway>, CliError> {
     let start = |(api, listener)| {
-        let gateway = Gateway::start(listener, GatewayOptions { api, ..options.clone() });
-        let gateway = gateway
+        let options = GatewayOptions { api, ..options.clone() };
+        let gateway = Gateway::start_with_compression(listener, options, codec)
             .map_err(|error| CliError::failed(format!("cannot start the HTTP gateway: {error}")))?;
         match api {
             Api::Http => info!(http = %gateway.address(), "serving HTTP"),

@@ -40,7 +40,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-use loggos_base::records::{RecordParts, Records};
+use loggos_base::records::{Piece, RecordParts, Records};
 use loggos_base::{LogId, Position, SlotLayout};
 use loggos_log::Damage;
 use loggos_log::inspect::{
@@ -208,6 +208,20 @@ impl RecordCount {
     }
 }
 
+/// The uncompressed records of a command. The caller reports invalid bytes at its end.
+fn plain_records(mut block: &[u8]) -> Result<Vec<u8>, CliError> {
+    let mut plain = Vec::new();
+    for piece in Piece::all(block) {
+        match piece {
+            Piece::Record(framed) => plain.extend_from_slice(framed),
+            Piece::Compressed(block) => block.decompress(&mut plain).map_err(CliError::failed)?,
+        }
+        block = &block[piece.framed().len()..];
+    }
+    plain.extend_from_slice(block);
+    Ok(plain)
+}
+
 fn print_records(
     output: &mut Output,
     slot: &InspectedSlot<'_>,
@@ -224,7 +238,8 @@ fn print_records(
         }
         let relocation = command.relocation();
         let refused = layout.is_some_and(|layout| layout.is_refused(index));
-        for record in Records::new(relocation.map_or(command.block, |copies| copies.records)) {
+        let plain = plain_records(relocation.map_or(command.block, |copies| copies.records))?;
+        for record in Records::new(&plain) {
             let record = record.map_err(CliError::failed)?;
             let RecordParts { headers, client_timestamp_ms, body } =
                 record.parts().map_err(CliError::failed)?;

@@ -130,8 +130,14 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
                 .address_of(other.node)
                 .map_or_else(|| other.address.clone(), ToString::to_string)
         });
-    let gateways =
-        gateway::start_beside_node(http, &listen, others, &security, http_connections_max)?;
+    let gateways = gateway::start_beside_node(
+        http,
+        &listen,
+        others,
+        &security,
+        http_connections_max,
+        options.gateway_compression,
+    )?;
     if let Some(join) = options.join {
         membership::join_in_background(
             &identity,

@@ -87,6 +87,10 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), CliError> {
     if let Some(client) = client.as_ref().filter(|_| args.local_tokens) {
         credentials.token = Some(create_token(client)?);
     }
+    if let Some(client) = client.as_ref().filter(|_| !args.null) {
+        // This raises the feature level for the connections of the load.
+        client.set_compression(args.compression).map_err(CliError::failed)?;
+    }
     if let Some((size, client)) = args.accept_quorum.zip(client.as_ref()) {
         let steps = [MemberChange::SetAcceptQuorum(size)];
         client
@@ -308,6 +312,9 @@ impl Bench<'_> {
         let run = measured.run;
         let mut load = WorkloadReport::from(workload);
         load.protocol = self.args.protocol.name();
+        if self.args.protocol != Protocol::Native {
+            load.payload = "constant";
+        }
         load.duration_s = run.measured.as_secs_f64();
         Report {
             version: env!("CARGO_PKG_VERSION").to_owned(),

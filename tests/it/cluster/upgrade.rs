@@ -4,6 +4,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use loggos_client::Compression;
+
 use crate::harness;
 use crate::harness::history::History;
 use crate::harness::{Cluster, check_cluster, linearizable_readers, run, wait_for, writer};
@@ -15,13 +17,17 @@ enum Version {
 }
 use Version::{New, Old};
 
+fn old_program() -> Command {
+    Command::new(std::env::var_os("LOGGOS_OLD").expect("it names a program"))
+}
+
 fn restart(cluster: &mut Cluster, index: usize, version: Version) {
     if cluster.nodes[index].is_running() {
         cluster.nodes[index].terminate();
         assert!(cluster.nodes[index].wait().success());
     }
     let program = match version {
-        Old => Command::new(std::env::var_os("LOGGOS_OLD").expect("it names a program")),
+        Old => old_program(),
         New => harness::loggos(),
     };
     cluster.spawn(index, program, &[]);
@@ -59,6 +65,7 @@ fn upgrade_is_taken_back_and_then_finalized_under_load() {
     if old_level < new_level {
         let early = finalize();
         assert!(String::from_utf8_lossy(&early.stderr).contains("upgrade it first"), "{early:?}");
+        assert!(client.set_compression(Compression::Lz4).is_err(), "one member is too old");
     }
     if old_level == 0 {
         assert!(!create_token().status.success(), "the old version would not know the command");
@@ -82,4 +89,11 @@ fn upgrade_is_taken_back_and_then_finalized_under_load() {
     readers.into_iter().for_each(|reader| reader.join().expect("it reads"));
     writers.into_iter().for_each(|writer| _ = writer.join().expect("it appends"));
     check_cluster(&cluster, &history);
+
+    // The old version's client reads compressed records.
+    let record = "compressed ".repeat(100);
+    client.set_compression(Compression::Zstd).expect("the upgrade is finalized");
+    let from = client.append(&[&record]).expect("a quorum runs").first.to_string();
+    let read = old_program().args(["read", "--from", &from, "--target", &targets]).output();
+    assert!(String::from_utf8_lossy(&read.expect("it runs").stdout).contains(&record));
 }

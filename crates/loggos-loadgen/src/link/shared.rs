@@ -6,9 +6,11 @@ use std::sync::Arc;
 use loggos_base::rng::Rng;
 use loggos_base::{GroupId, LogId, Position};
 
+use super::blocks::Blocks;
 use crate::histogram::Latencies;
 use crate::history::Recorder;
 use crate::stats::Tally;
+use crate::workload::Workload;
 
 /// Reads choose their position among this many records before the tail.
 const READ_SPAN_RECORDS: u64 = 64 * 1024;
@@ -28,6 +30,7 @@ pub(crate) struct Shared {
     pub recorder: Option<Recorder>,
     /// The first error that a node answered with, for the user.
     pub first_error: Option<String>,
+    pub(super) blocks: Blocks,
     pub(super) value_next: u64,
     process_next: u32,
     process_stride: u32,
@@ -46,6 +49,7 @@ impl Shared {
     /// # Panics
     /// When its number is not.
     pub(crate) fn new(
+        workload: &Workload,
         worker: u32,
         worker_count: u32,
         logs: Arc<[LogId]>,
@@ -59,6 +63,7 @@ impl Shared {
             lag: Latencies::new(),
             recorder,
             first_error: None,
+            blocks: Blocks::new(workload, worker),
             value_next: 0,
             process_next: worker,
             process_stride: worker_count,

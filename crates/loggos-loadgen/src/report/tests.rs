@@ -67,7 +67,7 @@ const GOLDEN: &str = concat!(
     r#""workload":{"connections":4,"inflight":64,"records_per_append":1,"record_bytes":256,"#,
     r#""duration_s":10.0,"warmup_s":2.0,"loop":"closed","rate_per_s":null,"#,
     r#""append_percent":100,"level":null,"read_from":null,"sessions":true,"logs":1,"follow":0,"#,
-    r#""protocol":"native","runs":true},"#,
+    r#""protocol":"native","runs":true,"payload":"random","compression":"none"},"#,
     r#""appends":{"ok":1234567,"failed":0,"unknown":0,"per_s":123456.7,"records_per_s":0.0,"#,
     r#""bytes_per_s":0.0,"latency_us":{"p50":0.0,"p90":0.0,"p99":0.0,"p999":0.0,"#,
     r#""p9999":0.0,"max":0.0,"mean":0.0}},"reads":null,"#,

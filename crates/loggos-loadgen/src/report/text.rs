@@ -88,6 +88,12 @@ impl Report {
         if w.sessions && !w.runs {
             write!(out, " without runs")?;
         }
+        if matches!(w.payload, "json" | "file") {
+            write!(out, ", {} payload", w.payload)?;
+        }
+        if w.compression != "none" {
+            write!(out, ", compressed with {}", w.compression)?;
+        }
         if w.logs > 1 {
             write!(out, ", over {} logs", count(w.logs as f64))?;
         }

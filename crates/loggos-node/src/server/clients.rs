@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
+use loggos_base::records::Codecs;
 use loggos_base::{Ballot, GroupId, IdMap, Instant, LogId, Quota};
 use loggos_io::{CloseReason, ConnId, Io, MIGRATION_BYTES_MAX, Net, SendPart};
 use tracing::{debug, warn};
@@ -84,6 +85,8 @@ struct Client {
     principal: Option<Principal>,
     /// Its principal has a limit on requests or bytes.
     is_metered: bool,
+    /// The codecs that it can decompress.
+    codecs: Codecs,
     /// Its hello, while the reply is delayed.
     delayed: Option<Box<Hello>>,
     last_audited: Option<Box<(Ballot, AuditEntry)>>,
@@ -114,6 +117,7 @@ impl Client {
             handshake_deadline,
             principal: None,
             is_metered: false,
+            codecs: Codecs::default(),
             delayed: None,
             last_audited: None,
             to_migrate: Vec::new(),
@@ -206,6 +210,15 @@ impl Clients {
     /// Whose a connection is; `None` unless it is a client's, and open.
     pub(super) fn principal(&self, conn: ConnId) -> Option<Principal> {
         self.conns.get(&conn)?.principal
+    }
+
+    /// The codecs that a client has named in its hello.
+    pub(super) fn codecs(&self, conn: ConnId) -> Codecs {
+        self.conns.get(&conn).map(|client| client.codecs).unwrap_or_default()
+    }
+
+    pub(super) fn set_codecs(&mut self, conn: ConnId, codecs: Codecs) {
+        self.client_mut(conn).codecs = codecs;
     }
 
     pub(super) fn address(&mut self, conn: ConnId) -> SocketAddr {

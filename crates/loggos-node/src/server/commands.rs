@@ -7,15 +7,16 @@
 
 use std::borrow::Cow;
 
-use loggos_base::records::{RecordsError, check_record_block};
+use loggos_base::records::{CompressedBlock, CompressionError, RecordsError, check_record_block};
 use loggos_base::{LogId, NodeId, SessionId};
 use loggos_state::{
     AppendRejection, Command, CommandOutcome, PositionRange, StateMachine, TokenOutcome,
 };
 
+use super::ServerLimits;
 use super::error::RequestError;
 use super::log_numbers::LogNumbers;
-use crate::node::{ChangeStep, CommandFailure, Rejection};
+use crate::node::{ChangeStep, CommandFailure, Node, Rejection};
 use crate::wire::{ErrorCode, RequestId, Response};
 
 /// Checks an append; its record block may have at most `bytes_max` bytes.
@@ -26,20 +27,53 @@ pub(super) fn check_append(append: &Command<'_>, bytes_max: usize) -> Result<(),
         append.conditions.session != SessionId::NONE || append.conditions.fence.is_some();
     let is_empty = append.records == 0 && append.block.is_empty() && may_be_empty;
     if !is_empty && let Err(error) = check_record_block(append.block, append.records) {
-        let code = match error {
-            RecordsError::RecordTooLarge(_)
-            | RecordsError::BlockTooLarge(_)
-            | RecordsError::TooMany(_) => ErrorCode::TooLarge,
-            _ => ErrorCode::BadRequest,
-        };
-        return Err(RequestError::new(code, error.to_string()));
+        return Err(invalid_records(error.into()));
     }
-    if append.block.len() > bytes_max {
-        let text =
-            format!("{} bytes are over this node's limit of {bytes_max}", append.block.len());
+    check_size(append.block.len(), bytes_max)
+}
+
+/// Checks an append whose block is compressed. Replicas and readers trust its header, so it is
+/// decompressed once here.
+pub(super) fn check_compressed_append(
+    node: &Node,
+    limits: &ServerLimits,
+    append: &Command<'_>,
+) -> Result<(), RequestError> {
+    if node.feature_level() < limits.compression_feature_level {
+        // Only the leader is sure of the level.
+        if !node.leads() {
+            return Err(node.not_leader().into());
+        }
+        let text = "compression needs feature level 3: run `loggos cluster upgrade --finalize`";
+        return Err(RequestError::new(ErrorCode::Unsupported, text));
+    }
+    let block = CompressedBlock::parse(append.block).map_err(invalid_records)?;
+    if (block.records, block.framed().len()) != (append.records, append.block.len()) {
+        return Err(invalid_records(CompressionError::Mismatch));
+    }
+    check_size(block.plain_bytes, node.options().append_bytes_max)?;
+    block.decompress(&mut Vec::new()).map_err(invalid_records)
+}
+
+#[inline]
+fn check_size(bytes: usize, bytes_max: usize) -> Result<(), RequestError> {
+    if bytes > bytes_max {
+        let text = format!("{bytes} bytes are over this node's limit of {bytes_max}");
         return Err(RequestError::new(ErrorCode::TooLarge, text));
     }
     Ok(())
+}
+
+fn invalid_records(error: CompressionError) -> RequestError {
+    use RecordsError::{BlockTooLarge, RecordTooLarge, TooMany};
+    let code = match error {
+        CompressionError::Records(RecordTooLarge(_) | BlockTooLarge(_) | TooMany(_)) => {
+            ErrorCode::TooLarge
+        }
+        CompressionError::UnknownCodec(_) => ErrorCode::Unsupported,
+        _ => ErrorCode::BadRequest,
+    };
+    RequestError::new(code, error.to_string())
 }
 
 /// The error for invalid arguments of a command.

@@ -3,7 +3,7 @@
 //! Driven by [`super::reads`]. A read collects records until it reaches one of its limits or the
 //! tail. It may take the first slots from the log's files and the rest from the cache.
 
-use loggos_base::records::Records;
+use loggos_base::records::{Codecs, Records};
 use loggos_base::{Instant, LogId, Position, SlotLayout};
 use loggos_io::ConnId;
 use loggos_state::{StoredRecords, visit_records};
@@ -34,6 +34,10 @@ pub(super) struct RecordRead {
     pub(super) from: Position,
     /// The records collected so far: those from `from` on.
     block: Vec<u8>,
+    /// Their uncompressed size, which limits and credit count.
+    bytes: usize,
+    /// Blocks in these codecs are sent as they are stored, where all their records are wanted.
+    codecs: Codecs,
     /// When they arrived: see [`Timestamps`].
     timestamps: Vec<u8>,
     records: u32,
@@ -59,12 +63,19 @@ impl RecordRead {
             log,
             from,
             block: Vec::new(),
+            bytes: 0,
+            codecs: Codecs::default(),
             timestamps: Vec::new(),
             records: 0,
             records_max: if records_max == 0 { u32::MAX } else { records_max },
             bytes_max,
             deadline: None,
         }
+    }
+
+    /// The same read, for a client that can decompress these codecs.
+    pub(super) fn with_codecs(self, codecs: Codecs) -> RecordRead {
+        RecordRead { codecs, ..self }
     }
 
     /// The same read, for a follower.
@@ -97,13 +108,13 @@ impl RecordRead {
     /// Whether a limit has been reached.
     pub(super) fn is_full(&self) -> bool {
         self.records >= self.records_max
-            || self.block.len() >= self.bytes_max
+            || self.bytes >= self.bytes_max
             || self.timestamps.len() >= TIMESTAMPS_BYTES_MAX
     }
 
-    /// The size of the collected records in bytes.
+    /// The uncompressed size of the collected records in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.block.len()
+        self.bytes
     }
 
     /// The reply with the collected records. `tail`: the tail of the log.
@@ -125,14 +136,19 @@ impl RecordRead {
     fn collect_stored(&mut self, stored: StoredRecords<'_>) -> bool {
         let StoredRecords { first, records, timestamp_ms, block, .. } = stored;
         let before = self.records;
+        let compressed = stored.compressed();
+        let bytes = compressed.map_or(block.len(), |block| block.plain_bytes);
         let takes_all = first == self.next()
             && records <= self.records_max - self.records
-            && self.block.len() + block.len() <= self.bytes_max;
+            && self.bytes + bytes <= self.bytes_max
+            && compressed.is_none_or(|block| self.codecs.contains(block.codec));
         if takes_all {
             self.block.extend_from_slice(block);
             self.records += records;
+            self.bytes += bytes;
         }
-        let had_room = first.plus(records.into()) <= self.next() || self.collect_some(first, block);
+        let had_room =
+            first.plus(records.into()) <= self.next() || self.collect_some(first, &stored.plain());
         if self.records > before {
             push_timestamp(&mut self.timestamps, self.records - before, timestamp_ms);
         }
@@ -145,12 +161,13 @@ impl RecordRead {
         for record in Records::new(block).map_while(Result::ok) {
             if position == self.next() {
                 let size = record.framed().len();
-                let fits = self.is_empty() || self.block.len() + size <= self.bytes_max;
+                let fits = self.is_empty() || self.bytes + size <= self.bytes_max;
                 if self.records >= self.records_max || !fits {
                     return false;
                 }
                 self.block.extend_from_slice(record.framed());
                 self.records += 1;
+                self.bytes += size;
             }
             position = position.plus(1);
         }
@@ -192,6 +209,46 @@ mod tests {
             .map(|record| record.unwrap().parts().unwrap().body)
             .map(|body| u64::from_le_bytes(body.try_into().unwrap()))
             .collect()
+    }
+
+    #[test]
+    fn compressed_blocks_are_sent_whole_only_to_clients_that_know_the_codec() {
+        use loggos_protocol::{Compression, decompress_records, push_compressed};
+
+        let plain = |positions: std::ops::Range<u8>| {
+            let mut block = Vec::new();
+            positions.for_each(|position| push_record(&mut block, &[position; 96]));
+            block
+        };
+        let collect = |mut read: RecordRead| {
+            for (first, codec) in [(0, Compression::Lz4), (4, Compression::Zstd)] {
+                let block = &mut Vec::new();
+                push_compressed(block, codec, &plain(first..first + 4));
+                let (log, first) = (LogId(0), Position(first.into()));
+                if !read.collect_stored(StoredRecords {
+                    log,
+                    first,
+                    records: 4,
+                    timestamp_ms: 1,
+                    block,
+                }) {
+                    break;
+                }
+            }
+            read
+        };
+        for (from, to) in (0..8).flat_map(|from| (from + 1..=8).map(move |to| (from, to))) {
+            let expected = plain(from..to);
+            for (records_max, bytes_max) in [(u32::from(to - from), ALL), (0, expected.len())] {
+                let read = || read(from.into(), records_max, bytes_max);
+                assert_eq!(collect(read()).block, expected);
+                let new = collect(read().with_codecs(Codecs::BUILT_IN));
+                assert_eq!(decompress_records(&new.block, &mut Vec::new()), Ok(&expected[..]));
+                assert_eq!(new.bytes(), expected.len());
+                let has_whole_block = (from == 0 && to >= 4) || (from <= 4 && to == 8);
+                assert_eq!(new.block.len() < expected.len(), has_whole_block, "{from}..{to}");
+            }
+        }
     }
 
     #[test]

@@ -441,7 +441,8 @@ impl SimClient {
         let cluster = Some(self.location.cluster).filter(|_| self.id.is_multiple_of(2));
         // With room for repetitions while the first try is in flight.
         let inflight = 4 * self.slots.len() + 8;
-        let protocol = ClientConnection::of_group(cluster, self.location.group, inflight);
+        let mut protocol = ClientConnection::of_group(cluster, self.location.group, inflight);
+        protocol.set_compression(self.habits.compression());
         self.logs.begin_connection();
         self.creating = false;
         self.link = Some(Link {

@@ -172,6 +172,8 @@ named! {
         WitnessVotes = "change done with a witness among the voters",
         QuorumSet = "accept quorum set",
         LeaseSet = "length of leases set",
+        CompressedAppended = "compressed records appended",
+        CompressedRelocated = "compressed records relocated",
         FeatureLevelRaised = "feature level raised",
         DamageBesideWitness = "change of the members beside a damaged disk and a witness",
         DamageBesideQuorum = "change of the members beside a damaged disk and a flexible quorum",

@@ -68,7 +68,7 @@ impl Record {
         bytes.extend_from_slice(&number.to_le_bytes());
         let mut content = self.content();
         while bytes.len() < size {
-            bytes.extend_from_slice(&content.next_u64().to_le_bytes());
+            bytes.extend_from_slice(&content().to_le_bytes());
         }
         bytes.truncate(size);
         bytes
@@ -100,17 +100,19 @@ impl Record {
         };
         let mut content = record.content();
         let (words, tail) = rest.as_chunks::<8>();
-        let is_content = words.iter().all(|word| u64::from_le_bytes(*word) == content.next_u64())
-            && content.next_u64().to_le_bytes().starts_with(tail);
+        let is_content = words.iter().all(|word| u64::from_le_bytes(*word) == content())
+            && content().to_le_bytes().starts_with(tail);
         (envelope_is_right && is_content).then_some(record)
     }
 
-    /// What follows behind the name.
-    fn content(self) -> Rng {
+    /// The words behind the name. Every other record repeats one word, so that it compresses.
+    fn content(self) -> impl FnMut() -> u64 {
         let ValueId { client, number } = self.value;
         let name = u64::from(client) << 32 | u64::from(number);
         // Mixed once: neighbours' streams must not be one stream, a step apart.
-        Rng::new(Rng::new(name << 16 ^ u64::from(self.size)).next_u64())
+        let seed = Rng::new(name << 16 ^ u64::from(self.size)).next_u64();
+        let mut rng = Rng::new(seed);
+        move || if number.is_multiple_of(2) { seed } else { rng.next_u64() }
     }
 }
 

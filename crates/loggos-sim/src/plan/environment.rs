@@ -126,7 +126,11 @@ pub struct LimitsPlan {
 impl Default for Environment {
     fn default() -> Environment {
         let limits = LimitsPlan {
-            server: ServerLimits { keys_feature_level: 0, ..ServerLimits::default() },
+            server: ServerLimits {
+                keys_feature_level: 0,
+                compression_feature_level: 0,
+                ..ServerLimits::default()
+            },
             // A state of some KiB is sent in many chunks, any of which may be lost.
             node: NodeLimits {
                 snapshot_chunk_bytes: SNAPSHOT_CHUNK_BYTES,

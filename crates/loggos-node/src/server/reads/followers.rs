@@ -163,7 +163,8 @@ impl ReadService {
             }
             let credit_bytes = usize::try_from(follower.credit_bytes).unwrap_or(usize::MAX);
             let bytes_max = credit_bytes.min(self.limits.read_bytes_max);
-            let mut read = RecordRead::new(key, log, follower.next, 0, bytes_max).for_follower();
+            let read = RecordRead::new(key, log, follower.next, 0, bytes_max);
+            let mut read = read.for_follower().with_codecs(at.clients.codecs(conn));
             if !at.collect_cached(&mut read) {
                 follower.is_reading = true;
                 return self.read_disk(at, read);

@@ -9,12 +9,12 @@
 use loggos_base::limits::{APPEND_BYTES_MAX, KIB};
 use loggos_base::{GroupId, NodeId, Quota};
 use loggos_io::{Channel, ConnId, Io, Net, Source};
+use loggos_protocol::decode_hello_with_codecs;
 
 use super::Server;
 use crate::server::accounts::Principal;
 use crate::server::clients::{Input, NextFrame, Phase};
 use crate::server::error::{RequestError, refusal};
-use crate::wire::hello::decode_hello;
 use crate::wire::{
     ErrorCode, Frame, Hello, HelloReply, HelloRole, PAYLOAD_SIZE_MAX, PROTOCOL_VERSION,
     RefuseReason, Standing, WireError,
@@ -172,8 +172,8 @@ impl Server {
         conn: ConnId,
         frame: &Frame<'_>,
     ) -> HandshakeOutcome {
-        let hello = match decode_hello(frame) {
-            Ok(hello) => hello,
+        let (hello, codecs) = match decode_hello_with_codecs(frame) {
+            Ok(decoded) => decoded,
             Err(error) => {
                 return self.refuse(io, conn, &refusal(RefuseReason::Malformed, error.to_string()));
             }
@@ -190,6 +190,7 @@ impl Server {
             };
         }
         let HelloRole::Peer { node, standing, feature_level_max, .. } = hello.role else {
+            self.clients.set_codecs(conn, codecs);
             let is_unknown = |secret| self.authorizer.identify(&self.node, secret).is_none();
             if options.requires_token() && hello.token.as_ref().is_some_and(is_unknown) {
                 self.clients.delay(io.now(), conn, hello);

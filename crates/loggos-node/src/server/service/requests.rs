@@ -8,7 +8,7 @@ use loggos_base::{
     Slot, Token, TokenId,
 };
 use loggos_io::{ConnId, Io};
-use loggos_protocol::ClockStatus;
+use loggos_protocol::{ClockStatus, CompressedBlock};
 use loggos_state::{Command, CommandKind, CommandOutcome, LogState};
 
 use super::Server;
@@ -18,8 +18,8 @@ use crate::server::accounts::Principal;
 use crate::server::authorizer::Caller;
 use crate::server::backups::RestoreLimits;
 use crate::server::commands::{
-    change_response, check_append, failure_error, invalid_argument, no_room_for_log,
-    outcome_response,
+    change_response, check_append, check_compressed_append, failure_error, invalid_argument,
+    no_room_for_log, outcome_response,
 };
 use crate::server::error::RequestError;
 use crate::server::keys::{check_change, check_query, respond};
@@ -92,6 +92,7 @@ impl Server {
                 let log = log.within_group();
                 let bytes_max = self.limits.read_bytes(bytes_max);
                 let read = RecordRead::new((conn, request), log, from, records_max, bytes_max);
+                let read = read.with_codecs(self.clients.codecs(conn));
                 let wait = Duration::from_millis(u64::from(wait_ms));
                 self.await_read_index(io, level, AwaitingReadIndex::Read(read, wait));
             }
@@ -280,7 +281,11 @@ impl Server {
         let log = self.numbers.for_append(append.log);
         // Only the server appends to the audit log.
         append.log = if self.authorizer.is_audit_log(&self.node, log) { NO_LOG } else { log };
-        check_append(&append, self.node.options().append_bytes_max)?;
+        if CompressedBlock::begins(append.block) {
+            check_compressed_append(&self.node, &self.limits, &append)?;
+        } else {
+            check_append(&append, self.node.options().append_bytes_max)?;
+        }
         Ok(self.node.submit(caller.now, caller.handle, &append)?)
     }
 

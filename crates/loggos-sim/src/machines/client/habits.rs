@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use loggos_base::records::Compression;
 use loggos_base::rng::Rng;
 use loggos_base::{Sequence, SessionId};
 
@@ -30,6 +31,7 @@ pub(super) enum Habit {
 #[derive(Debug)]
 pub(super) struct Habits {
     rng: Rng,
+    compression: Compression,
     reads_slowly: bool,
     abandons: bool,
     manages_logs: bool,
@@ -50,6 +52,7 @@ impl Habits {
     pub(super) fn none() -> Habits {
         Habits {
             rng: Rng::new(0),
+            compression: Compression::None,
             reads_slowly: false,
             abandons: false,
             manages_logs: false,
@@ -67,7 +70,10 @@ impl Habits {
         let has = |class: Fault| plan.faults.has(class);
         let trims_logs = has(Fault::LogTrimmed);
         let has_any = has(Fault::AppendAbandoned) || has(Fault::LogsManaged) || trims_logs;
+        // In a quarter of the runs, the clients use the codecs in turn.
+        let codecs = if plan.seed % 4 == 3 { Compression::ALL } else { &[Compression::None] };
         Habits {
+            compression: codecs[(index + 1) % codecs.len()],
             rng: Rng::new(Stream::Habits.seed(plan.seed, index)),
             reads_slowly: has(Fault::ClientReadsSlowly) && index.is_multiple_of(2),
             abandons: has(Fault::AppendAbandoned) && has_session,
@@ -78,6 +84,10 @@ impl Habits {
             next_at: if has_any { Time::default() } else { Time(u64::MAX) },
             ..Habits::none()
         }
+    }
+
+    pub(super) fn compression(&self) -> Compression {
+        self.compression
     }
 
     pub(super) fn rng(&mut self) -> &mut Rng {

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use loggos_base::limits::KIB;
 use loggos_base::records::{
-    HeaderList, LOST_HEADER, RecordParts, Records, Timestamps, push_header, push_record_parts,
-    push_timestamp,
+    Compression, HeaderList, LOST_HEADER, Piece, RecordParts, Records, Timestamps, push_compressed,
+    push_header, push_record_parts, push_timestamp,
 };
 use loggos_base::{LogId, Position, Slot, SlotLayout, Span};
 use loggos_log::{LayoutLookup, Log};
@@ -83,19 +83,29 @@ impl Copies {
         self.rest_from.is_none() && span.holds(span.log, self.next)
     }
 
-    /// Adds the wanted ones of these records. Returns their bytes.
+    /// Adds the wanted ones of these records. Returns their bytes. Compressed records stay so.
     fn add(&mut self, stored: StoredRecords<'_>) -> usize {
-        let (before, mut count) = (self.block.len(), 0);
-        let records = Records::new(stored.block).map_while(Result::ok);
-        for (position, record) in (stored.first.0..self.run.end.0).zip(records) {
-            if position == self.next.0 {
-                self.block.extend_from_slice(record.framed());
-                (self.next, self.last_ms) = (self.next.plus(1), Some(stored.timestamp_ms));
-                count += 1;
-            }
+        let end = self.run.end.min(stored.first.plus(stored.records.into()));
+        if !(stored.first..end).contains(&self.next) {
+            return 0;
         }
+        let (before, count) = (self.block.len(), (end.0 - self.next.0) as u32);
+        if count == stored.records {
+            self.block.extend_from_slice(stored.block);
+        } else {
+            let plain = stored.plain();
+            let offset_of = |position: Position| -> usize {
+                let records = Records::new(&plain).map_while(Result::ok);
+                records
+                    .take((position.0 - stored.first.0) as usize)
+                    .map(|record| record.framed().len())
+                    .sum()
+            };
+            let codec = stored.compressed().map_or(Compression::None, |block| block.codec);
+            push_compressed(&mut self.block, codec, &plain[offset_of(self.next)..offset_of(end)]);
+        }
+        (self.next, self.last_ms) = (end, Some(stored.timestamp_ms));
         match self.arrivals.back_mut() {
-            _ if count == 0 => {}
             Some((records, at)) if *at == stored.timestamp_ms => *records += count,
             _ => self.arrivals.push_back((count, stored.timestamp_ms)),
         }
@@ -107,23 +117,23 @@ impl Copies {
         !self.arrivals.is_empty() || self.rest_from > Some(self.run.slot)
     }
 
-    /// The number of records and the block of the next command, with as many records as `fits`
-    /// permits for the size of the block. `None`: not even one.
+    /// The number of records and the block of the next command, with as many pieces as `fits`
+    /// permits for the size of the block and their number. `None`: not even one.
     fn take(&mut self, fits: impl Fn(usize, u32) -> bool) -> Option<(u32, Vec<u8>)> {
         let rest = &self.block[self.taken_bytes..];
         let (mut count, mut bytes, mut runs) = (0, 0, Vec::new());
-        for record in Records::new(rest).map_while(Result::ok) {
-            let with_it = bytes + record.framed().len();
-            if !fits(Relocation::OVERHEAD_BYTES + runs.len() + with_it, count + 1) {
+        for (pieces, piece) in (1..).zip(Piece::all(rest)) {
+            let with_it = bytes + piece.framed().len();
+            if !fits(Relocation::OVERHEAD_BYTES + runs.len() + with_it, pieces) {
                 break;
             }
             let (left, timestamp_ms) = self.arrivals.front_mut().expect("each record has one");
-            push_timestamp(&mut runs, 1, *timestamp_ms);
-            *left -= 1;
+            push_timestamp(&mut runs, piece.records(), *timestamp_ms);
+            *left -= piece.records();
             if *left == 0 {
                 self.arrivals.pop_front();
             }
-            (count, bytes) = (count + 1, with_it);
+            (count, bytes) = (count + piece.records(), with_it);
         }
         if count == 0 && !(rest.is_empty() && fits(Relocation::OVERHEAD_BYTES, 0)) {
             return None;
@@ -361,9 +371,9 @@ impl Round {
     /// Moves the next commands to the empty `builder`. It stays empty when none is left.
     pub(super) fn fill(&mut self, builder: &mut BatchBuilder, value_bytes_max: usize) {
         while let Some(mut next) = self.logs.first_entry() {
-            let fits = |bytes: usize, records: u32| {
+            let fits = |bytes: usize, pieces: u32| {
                 let size = builder.size() + command_size_max(bytes);
-                let is_alone = builder.is_empty() && records <= 1;
+                let is_alone = builder.is_empty() && pieces <= 1;
                 builder.fits(bytes) && size <= value_bytes_max && (is_alone || size <= BATCH_BYTES)
             };
             let Some((records, block)) = next.get_mut().take(fits) else { return };

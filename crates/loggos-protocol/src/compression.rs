@@ -1,0 +1,126 @@
+//! The codecs with which a client may compress the records of an append.
+
+use std::fmt;
+use std::str::FromStr;
+
+/// How the records of an append are compressed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Compression {
+    /// Records are sent and stored as they are.
+    #[default]
+    None = 0,
+    /// The LZ4 block format, which is the faster codec.
+    Lz4 = 1,
+    /// A Zstandard frame, which is smaller. It needs the crate feature `zstd`.
+    #[cfg(feature = "zstd")]
+    Zstd = 2,
+}
+
+impl Compression {
+    /// A cluster accepts compressed appends from this feature level on.
+    pub const FEATURE_LEVEL: u16 = 3;
+
+    /// Every choice in this build. Its index is its number in the protocol.
+    pub const ALL: &[Compression] = &[
+        Compression::None,
+        Compression::Lz4,
+        #[cfg(feature = "zstd")]
+        Compression::Zstd,
+    ];
+
+    /// The name that flags and reports use.
+    pub fn name(self) -> &'static str {
+        match self {
+            Compression::None => "none",
+            Compression::Lz4 => "lz4",
+            #[cfg(feature = "zstd")]
+            Compression::Zstd => "zstd",
+        }
+    }
+
+    /// Whether this is [`Compression::None`].
+    pub fn is_none(&self) -> bool {
+        *self == Compression::None
+    }
+
+    /// Adds the compressed form of `plain` to `out`, and returns its size. `out` may have further
+    /// bytes behind it.
+    pub(crate) fn compress(self, plain: &[u8], out: &mut Vec<u8>) -> Option<usize> {
+        let start = out.len();
+        out.resize(start + lz4_flex::block::get_maximum_output_size(plain.len()), 0);
+        let room = &mut out[start..];
+        match self {
+            Compression::None => None,
+            Compression::Lz4 => lz4_flex::block::compress_into(plain, room).ok(),
+            #[cfg(feature = "zstd")]
+            Compression::Zstd => zstd::compress(plain, room),
+        }
+    }
+
+    /// Decompresses `data` into `room`, and returns the size. Fails if it does not fit.
+    pub(crate) fn decompress(self, data: &[u8], room: &mut [u8]) -> Option<usize> {
+        match self {
+            Compression::None => None,
+            Compression::Lz4 => lz4_flex::block::decompress_into(data, room).ok(),
+            #[cfg(feature = "zstd")]
+            Compression::Zstd => zstd::decompress(data, room),
+        }
+    }
+}
+
+impl fmt::Display for Compression {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl FromStr for Compression {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Compression, String> {
+        let all = Compression::ALL.iter().copied();
+        all.clone().find(|codec| codec.name().eq_ignore_ascii_case(name)).ok_or_else(|| {
+            format!("expected one of: {}", Vec::from_iter(all.map(Compression::name)).join(", "))
+        })
+    }
+}
+
+/// The codecs that a client can decompress. It names them in its hello, with a bit for each.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Codecs(pub(crate) u8);
+
+impl Codecs {
+    /// The codecs of this build.
+    pub const BUILT_IN: Codecs = Codecs((1 << Compression::ALL.len()) - 2);
+
+    /// Whether `codec` is among them.
+    pub fn contains(self, codec: Compression) -> bool {
+        self.0 >> codec as u8 & 1 == 1
+    }
+}
+
+#[cfg(feature = "zstd")]
+mod zstd {
+    use std::cell::RefCell;
+
+    use zstd::zstd_safe::{CCtx, DCtx};
+
+    /// Higher levels gain little on blocks as small as a run.
+    const LEVEL: i32 = 1;
+
+    // Creating a context costs more than compressing a small block.
+    thread_local! {
+        static COMPRESSOR: RefCell<CCtx<'static>> = RefCell::default();
+        static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::default();
+    }
+
+    pub(super) fn compress(plain: &[u8], room: &mut [u8]) -> Option<usize> {
+        COMPRESSOR.with_borrow_mut(|context| context.compress(room, plain, LEVEL).ok())
+    }
+
+    pub(super) fn decompress(data: &[u8], room: &mut [u8]) -> Option<usize> {
+        DECOMPRESSOR.with_borrow_mut(|context| context.decompress(room, data).ok())
+    }
+}

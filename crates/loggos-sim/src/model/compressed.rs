@@ -1,0 +1,50 @@
+//! Rewrites a batch without compression. The model sees only that form, so every check also shows
+//! that compression changes neither the state nor any reply.
+
+use loggos_base::records::CompressedBlock;
+
+use super::batch::Bytes;
+
+const APPEND: u8 = 1;
+const RELOCATE: u8 = 9;
+
+/// The batch with all of its records decompressed, or `None` if it has no compressed ones.
+pub(crate) fn decompress(value: &[u8]) -> Result<Option<Vec<u8>>, String> {
+    let Some((header, commands)) = value.split_at_checked(40) else { return Ok(None) };
+    let (mut plain, mut commands, mut has_changed) = (header.to_vec(), Bytes(commands), false);
+    while let [kind, flags, ..] = *commands.0 {
+        plain.extend_from_slice(commands.take(28)?);
+        let (size_at, size) = (plain.len(), commands.number(4)? as usize);
+        plain.extend_from_slice(&[0; 4]);
+        plain.extend_from_slice(commands.take(8 * flags.count_ones() as usize)?);
+        let block_at = plain.len();
+        let mut block = Bytes(&commands.take(size.next_multiple_of(8))?[..size]);
+        let records_at = match kind {
+            APPEND => 0,
+            RELOCATE => 20 + Bytes(block.0.get(16..).unwrap_or_default()).number(4)? as usize,
+            _ => size,
+        };
+        plain.extend_from_slice(block.take(records_at)?);
+        while !block.0.is_empty() {
+            let length = Bytes(block.0).number(4)?;
+            let piece = block.take(4 + (length & 0x3fff_ffff) as usize)?;
+            if length >> 30 == 1 {
+                let result = CompressedBlock::parse(piece).and_then(|of| of.decompress(&mut plain));
+                result.map_err(|error| error.to_string())?;
+                has_changed = true;
+            } else {
+                plain.extend_from_slice(piece);
+            }
+        }
+        set_size(&mut plain, size_at, block_at);
+        plain.resize(plain.len().next_multiple_of(8), 0);
+    }
+    set_size(&mut plain, 16, 0);
+    Ok(has_changed.then_some(plain))
+}
+
+/// Writes the number of bytes from `start` on into the field at `field_at`.
+fn set_size(bytes: &mut [u8], field_at: usize, start: usize) {
+    let size = (bytes.len() - start) as u32;
+    bytes[field_at..][..4].copy_from_slice(&size.to_le_bytes());
+}
