@@ -269,7 +269,9 @@ impl Node {
                 LogEvent::Durable(upto) => {
                     self.snapshots.on_written(upto);
                     while let Some(then) = self.writes.next_durable_entry(upto) {
-                        self.latencies.record(CommitStage::Write, now.since(then.since));
+                        let took = now.since(then.since);
+                        self.latencies.record(CommitStage::Write, took);
+                        self.log.note_write_latency(took);
                         self.durable_epoch = self.durable_epoch.max(then.epoch);
                         self.on_durable(now, then);
                     }
