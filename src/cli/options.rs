@@ -17,7 +17,7 @@ use loggos_node::wire::status::MemberRole;
 use loggos_protocol::Compression;
 
 use super::admin::members::{HostPort, Member, MemberList};
-use super::node::backend::IoFlag;
+use super::node::backend::{IoFlag, NetworkCardOptions};
 
 /// The values of `--log-sync`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,6 +108,7 @@ pub(crate) struct ServeOptions {
     pub pin: Vec<usize>,
     /// How long a group's thread looks for news before it sleeps, at most.
     pub busy_poll: Duration,
+    pub network_card: NetworkCardOptions,
     /// The bug that is planted in every group's thread.
     #[cfg(feature = "mutants")]
     pub mutant: Option<loggos_mutants::Mutant>,
@@ -297,6 +298,7 @@ mod tests {
             compaction_slack_bytes: 0,
             pin: Vec::new(),
             busy_poll: Duration::ZERO,
+            network_card: NetworkCardOptions::default(),
             #[cfg(feature = "mutants")]
             mutant: None,
         };

@@ -23,7 +23,7 @@ use super::super::options::{
 use super::PREALLOCATE_BYTES_MAX;
 use super::units::{bytes_in, milliseconds};
 use crate::cli::admin::members::{HostPort, MemberList};
-use crate::cli::node::backend::IoFlag;
+use crate::cli::node::backend::{IoFlag, NetworkCardOptions};
 use crate::cli::options::LogSyncFlag;
 
 const FORMAT_EXAMPLES: &str = "Example, for the first of three nodes:
@@ -226,6 +226,8 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "US", default_value_t = BUSY_POLL_US_DEFAULT,
           value_parser = clap::value_parser!(u32).range(..=BUSY_POLL_US_MAX))]
     pub busy_poll: u32,
+    #[command(flatten)]
+    pub network_card: NetworkCardOptions,
     /// Pin the threads of the groups to these cores, from 0, in turn [default: not pinned]
     #[arg(long, value_name = "CORE,…", value_delimiter = ',')]
     pub pin: Vec<usize>,
@@ -275,6 +277,7 @@ impl ServeArgs {
             scan_bytes_per_s: self.scan_bytes_per_s,
             held_bytes: self.held_bytes,
             compaction_slack_bytes: self.compaction_slack_bytes,
+            network_card: self.network_card,
             pin: self.pin,
             busy_poll: Duration::from_micros(self.busy_poll.into()),
             #[cfg(feature = "mutants")]

@@ -79,6 +79,20 @@ pub(crate) fn measure_baseline(
     }
 }
 
+/// Options of io_uring that pay off only with a real network card.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::Args)]
+pub(crate) struct NetworkCardOptions {
+    /// Send large batches to the other members without copying them. This saves CPU on a real
+    /// network card, and costs some over loopback. It has no effect with TLS
+    #[arg(long)]
+    pub zero_copy_send: bool,
+    /// Poll the network card's receive queues for this many us before sleeping, instead of waiting
+    /// for an interrupt; 0: never. Needs Linux 6.9
+    #[arg(long, value_name = "US", default_value_t = 0,
+          value_parser = clap::value_parser!(u32).range(..=10_000))]
+    pub napi_poll: u32,
+}
+
 /// What a group's thread is given for its backend.
 #[derive(Clone, Debug)]
 pub(crate) struct BackendOptions {
@@ -88,6 +102,7 @@ pub(crate) struct BackendOptions {
     pub connections_max: usize,
     /// Resolves the names of peers.
     pub resolver: Resolver,
+    pub network_card: NetworkCardOptions,
 }
 
 /// What `serve` needs of a backend besides its loop. The methods do what those of [`Uring`] of the
@@ -120,10 +135,19 @@ impl Backend for Uring {
     const NAME: IoBackend = IoBackend::Uring;
 
     fn start(data: &Path, options: BackendOptions) -> Result<Uring, CliError> {
-        let BackendOptions { busy_poll_max, connections_max, resolver } = options;
+        let BackendOptions { busy_poll_max, connections_max, resolver, network_card } = options;
         let rest = UringOptions::default();
         let options = UringOptions { busy_poll_max, connections_max, resolver, ..rest };
-        Uring::new(Some(data), options).map_err(CliError::usage)
+        let mut uring = Uring::new(Some(data), options).map_err(CliError::usage)?;
+        if network_card.zero_copy_send {
+            uring.enable_zero_copy_send();
+        }
+        if network_card.napi_poll > 0 {
+            uring.enable_napi_polling(network_card.napi_poll).map_err(|error| {
+                CliError::usage(format!("--napi-poll needs Linux 6.9 with busy polling: {error}"))
+            })?;
+        }
+        Ok(uring)
     }
 
     fn hold_lock(&mut self, lock: &DirLock) -> Result<(), CliError> {
@@ -151,7 +175,10 @@ impl Backend for Posix {
     const NAME: IoBackend = IoBackend::Posix;
 
     fn start(data: &Path, options: BackendOptions) -> Result<Posix, CliError> {
-        let BackendOptions { busy_poll_max, connections_max, resolver } = options;
+        let BackendOptions { busy_poll_max, connections_max, resolver, network_card } = options;
+        if network_card != NetworkCardOptions::default() {
+            tracing::warn!("--zero-copy-send and --napi-poll have no effect without io_uring");
+        }
         let rest = PosixOptions::default();
         let options = PosixOptions { busy_poll_max, connections_max, resolver, ..rest };
         Posix::new(Some(data), options).map_err(CliError::usage)

@@ -460,6 +460,7 @@ fn serve_group<B: Backend>(
     pin(&options.pin, group);
     let backend = BackendOptions {
         busy_poll_max: options.busy_poll,
+        network_card: options.network_card,
         connections_max: *connections_max,
         resolver: resolver.clone(),
     };

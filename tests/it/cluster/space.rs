@@ -18,7 +18,8 @@ fn trimming_frees_disk_space() {
     let segment_bytes = SEGMENT_BYTES.to_string();
     let flags = ["--segment-bytes", &segment_bytes];
     let mut cluster = Cluster::formatted_with(3, &flags);
-    (0..3).for_each(|index| cluster.start_node(index));
+    // Batches of this size are also what zero-copy sends are for.
+    (0..3).for_each(|index| cluster.start_node_with(index, &["--zero-copy-send"]));
     append(&cluster, 0..100);
     let before: Vec<usize> = cluster.nodes.iter().map(|node| segments(&node.data)).collect();
     assert!(before.iter().all(|count| *count >= 25), "{before:?}");

@@ -3,6 +3,7 @@
 //! It belongs to the operation slab ([`super::ops`]) while an operation is in flight.
 
 use std::net::SocketAddr;
+use std::rc::Rc;
 
 use loggos_io::SendPart;
 
@@ -80,8 +81,11 @@ pub(super) struct AcceptState {
 
 /// A send in flight: the bytes, and how many of them have been sent.
 pub(super) struct SendState {
-    /// Owns what `iovecs` points to.
+    /// Owns what `iovecs` points to, unless `lent` does.
     pub(super) parts: Vec<SendPart>,
+    /// The same bytes, for a send that began as a [zero-copy](super::zero_copy) one.
+    pub(super) lent: Option<Rc<[SendPart]>>,
+    pub(super) is_zero_copy: bool,
     pub(super) iovecs: IoVecs,
     /// The first of `iovecs` that is not sent completely.
     pub(super) first: usize,
@@ -92,20 +96,27 @@ impl SendState {
     pub(super) fn new() -> Box<SendState> {
         // SAFETY: a message header of zeros and null pointers is valid.
         let message = unsafe { std::mem::zeroed() };
-        Box::new(SendState { parts: Vec::new(), iovecs: Vec::new(), first: 0, message })
+        Box::new(SendState {
+            parts: Vec::new(),
+            lent: None,
+            is_zero_copy: false,
+            iovecs: Vec::new(),
+            first: 0,
+            message,
+        })
     }
 
-    pub(super) fn load(&mut self, parts: Vec<SendPart>) {
+    pub(super) fn load(&mut self, parts: Vec<SendPart>, lent: Option<Rc<[SendPart]>>) {
         self.iovecs.clear();
         self.first = 0;
-        for part in &parts {
+        for part in lent.as_deref().unwrap_or(&parts) {
             let bytes = part.bytes();
             if !bytes.is_empty() {
                 let iov_base = bytes.as_ptr().cast_mut().cast();
                 self.iovecs.push(libc::iovec { iov_base, iov_len: bytes.len() });
             }
         }
-        self.parts = parts;
+        (self.is_zero_copy, self.parts, self.lent) = (lent.is_some(), parts, lent);
     }
 
     /// Skips `count` bytes that were sent. Returns whether all have been sent now.

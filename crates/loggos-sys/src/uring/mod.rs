@@ -24,6 +24,7 @@ pub(crate) mod sockets;
 mod stats;
 #[cfg(test)]
 pub mod tests;
+mod zero_copy;
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -31,7 +32,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use io_uring::types::{CancelBuilder, Fd};
+use io_uring::types::{CancelBuilder, Fd, Napi};
 use io_uring::{opcode, squeue};
 
 use loggos_base::Instant;
@@ -99,6 +100,8 @@ pub struct Uring {
     broken: Option<io::Error>,
     /// The data directory's lock is registered with the ring.
     holds_lock: bool,
+    /// Batches of at least this size are sent without a copy.
+    zero_copy_bytes_min: Option<usize>,
     /// The channels to the other threads of the process, if there are several.
     migration: Option<MigrationEndpoint>,
     #[cfg(test)]
@@ -154,6 +157,7 @@ impl Uring {
             iovecs_kept: Vec::new(),
             broken: None,
             holds_lock: false,
+            zero_copy_bytes_min: None,
             migration: None,
             #[cfg(test)]
             faults: tests::Faults::default(),
@@ -180,6 +184,21 @@ impl Uring {
         registered.map_err(UringError::setup("registering the lock file"))?;
         self.holds_lock = true;
         Ok(())
+    }
+
+    /// Lets the network card read large batches where they are, instead of copying them into the
+    /// socket. Over loopback the kernel copies them anyway, at a higher cost.
+    pub fn enable_zero_copy_send(&mut self) {
+        self.zero_copy_bytes_min = Some(zero_copy::BATCH_BYTES_MIN);
+    }
+
+    /// Lets the kernel poll the network card's receive queues for this many microseconds before the
+    /// thread sleeps. Loopback has no such queues.
+    ///
+    /// # Errors
+    /// When the kernel is older than 6.9, or was built without busy polling.
+    pub fn enable_napi_polling(&mut self, poll_us: u32) -> io::Result<()> {
+        self.ring.submitter().register_napi(&mut Napi::new().set_busy_poll_timeout(poll_us))
     }
 
     /// A handle that wakes this loop from other threads.
@@ -299,7 +318,8 @@ impl Uring {
             Op::Accept { .. } => self.complete_accept(id, result, events),
             Op::Connect { .. } => self.complete_connect(id, result, events),
             Op::Receive { .. } => self.complete_receive(id, completion, events),
-            Op::Send { .. } => self.complete_send(id, result, events),
+            Op::Send { .. } => self.complete_send(id, completion, events),
+            Op::Lent { .. } => drop(self.ops.remove(id)),
             Op::Message { .. } => self.complete_message(id, result),
             _ => self.complete_disk(id, result, events),
         }
@@ -407,7 +427,7 @@ impl Uring {
     }
 
     /// Cancels everything and waits until the kernel uses no memory of this ring. Returns whether
-    /// that is so.
+    /// that is so. The memory of zero-copy sends does not count: only a peer can release it.
     fn drain(&mut self) -> bool {
         // Never submitted, so no completion will come.
         for user_data in self.ring.forget_pending() {
@@ -418,7 +438,7 @@ impl Uring {
         }
         let deadline = read_clock() + DRAIN_MAX;
         let (mut completions, mut reported) = (Vec::new(), 0);
-        while self.ops.len() > 0 && read_clock() < deadline {
+        while self.ops.len() > self.ops.lent_count() && read_clock() < deadline {
             if reported != self.ops.len() {
                 reported = self.ops.len();
                 self.drain_status.set(Some(self.ops.describe()));
@@ -448,10 +468,12 @@ impl Uring {
                         sockets::close_raw(completion.result);
                     }
                     self.forget(op);
+                } else if let Op::Send { .. } = self.ops.get(id) {
+                    zero_copy::take_send(&mut self.ops, id);
                 }
             }
         }
-        self.ops.len() == 0
+        self.ops.len() == self.ops.lent_count()
     }
 
     /// Drops an operation without reporting its result.
@@ -480,8 +502,8 @@ impl Drop for Uring {
             // releases it when it destroys the ring, some time later.
             drop(self.ring.submitter().unregister_files());
         }
-        if !drained || !unregistered {
-            // The kernel may still write: leak the memory instead of freeing it.
+        if !drained || !unregistered || self.ops.len() > 0 {
+            // The kernel may still use the memory: leak it instead of freeing it.
             std::mem::forget(std::mem::take(&mut self.ops));
             std::mem::forget(Rc::clone(&self.recv));
         }

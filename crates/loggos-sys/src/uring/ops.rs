@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::os::fd::OwnedFd;
+use std::rc::Rc;
 
 use loggos_base::{BlockBuf, GroupId};
-use loggos_io::{ConnId, FileId, FileOptions, Sync, Token, WritePart};
+use loggos_io::{ConnId, FileId, FileOptions, SendPart, Sync, Token, WritePart};
 
 use super::kernel_memory::{AcceptState, IoVecs, SendState, SocketAddress};
 
@@ -81,6 +82,11 @@ pub(super) enum Op {
         conn: ConnId,
         state: Box<SendState>,
     },
+    /// What remains of a zero-copy send until the peer has acknowledged it.
+    #[allow(dead_code, reason = "the kernel reads the bytes")]
+    Lent {
+        parts: Rc<[SendPart]>,
+    },
     Wake {
         value: Box<u64>,
     },
@@ -105,7 +111,7 @@ impl Op {
             Op::Accept { .. } => "accept",
             Op::Connect { .. } => "connect",
             Op::Receive { .. } => "receive",
-            Op::Send { .. } => "send",
+            Op::Send { .. } | Op::Lent { .. } => "send",
             Op::Wake { .. } | Op::Message { .. } => "wake",
         }
     }
@@ -185,6 +191,11 @@ impl OpSlab {
     /// The number of operations in the slab.
     pub(super) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
+    }
+
+    /// How many of them are [`Op::Lent`].
+    pub(super) fn lent_count(&self) -> usize {
+        self.slots.iter().filter(|slot| matches!(slot.op, Some(Op::Lent { .. }))).count()
     }
 
     /// The operations in the slab by kind: "2 x write, 1 x flush".

@@ -20,7 +20,7 @@ use super::kernel_memory::{AcceptState, SendState, SocketAddress};
 use super::ops::{Op, OpId, UNTRACKED};
 use super::recv::{BUFFER_GROUP, RecvPool};
 use super::ring::Completion;
-use super::{ATTEMPTS_MAX, RecvChunk, Uring};
+use super::{ATTEMPTS_MAX, RecvChunk, Uring, zero_copy};
 use crate::shared::connections::ConnectionTable;
 use crate::shared::migration::{Dispatched, HandoffMessage, Refused, WakeTarget};
 use crate::shared::socket_options::{ACCEPT_RETRY, configure, family, listen, shutdown};
@@ -485,29 +485,45 @@ impl Uring {
         let message: *const libc::msghdr = &state.message;
         let fd = Fd(self.sockets.of_op(*conn).fd.as_raw_fd());
         let flags = (libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32;
-        self.submit(id, opcode::SendMsg::new(fd, message).flags(flags).build());
+        let entry = if state.is_zero_copy {
+            opcode::SendMsgZc::new(fd, message).flags(flags).build()
+        } else {
+            opcode::SendMsg::new(fd, message).flags(flags).build()
+        };
+        self.submit(id, entry);
     }
 
     pub(super) fn complete_send(
         &mut self,
-        id: OpId,
-        result: i32,
+        mut id: OpId,
+        Completion { result, flags, .. }: Completion,
         events: &mut Vec<Event<RecvChunk>>,
     ) {
+        if cqueue::more(flags) {
+            let send = zero_copy::take_send(&mut self.ops, id);
+            id = self.ops.insert(send);
+        }
         let attempt = self.ops.attempt(id);
         let Op::Send { conn, state } = self.ops.get(id) else {
             unreachable!("the operation is a send")
         };
         let (conn, over) = (*conn, self.sockets.of_op(*conn).over);
-        let again = matches!(-result, libc::EINTR | libc::EAGAIN) && attempt <= ATTEMPTS_MAX;
+        // The limit on locked memory is reached, or the socket cannot send without copying.
+        let falls_back = matches!(-result, libc::ENOMEM | libc::ENOBUFS | libc::EOPNOTSUPP)
+            && state.is_zero_copy;
+        state.is_zero_copy &= result >= 0;
+        let again = falls_back
+            || (matches!(-result, libc::EINTR | libc::EAGAIN) && attempt <= ATTEMPTS_MAX);
         let unfinished = if result >= 0 { !state.advance(result as usize) } else { again };
         if unfinished && !over {
             self.stats.retries += u64::from(again);
+            self.sockets.of_op(conn).sending = Some(id);
             return self.submit_send(id);
         }
         let Op::Send { mut state, .. } = self.ops.remove(id) else { unreachable!("checked above") };
         let parts = std::mem::take(&mut state.parts);
         state.iovecs.clear();
+        state.lent = None;
         let connection = self.sockets.of_op(conn);
         connection.sending = None;
         connection.send_state = Some(state);
@@ -569,7 +585,8 @@ impl Net for Uring {
             return;
         }
         let mut send_state = state.send_state.take().unwrap_or_else(SendState::new);
-        send_state.load(parts);
+        let lent = self.zero_copy_bytes_min.and_then(|bytes| zero_copy::lend(&parts, bytes));
+        send_state.load(parts, lent);
         assert!(!send_state.iovecs.is_empty(), "a send has bytes");
         let id = self.ops.insert(Op::Send { conn, state: send_state });
         self.sockets.of_op(conn).sending = Some(id);

@@ -15,5 +15,6 @@ mod polling;
 mod setup;
 pub(crate) mod support;
 mod trace;
+mod zero_copy;
 
 pub(in crate::uring) use faults::Faults;

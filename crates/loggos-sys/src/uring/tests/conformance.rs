@@ -30,7 +30,8 @@ struct Rings {
     dir: TempDir,
 }
 
-/// As a server's; or queues, buffers and sockets so small that each is full all the time.
+/// As a server's; or queues, buffers and sockets so small that each is full all the time. World 2
+/// also has the options for network cards.
 fn options_of(world: u64) -> UringOptions {
     let resolver = Resolver::with(|name| match name {
         KNOWN_NAME => Ok(vec![SocketAddr::from((Ipv4Addr::LOCALHOST, 7400))]),
@@ -38,7 +39,7 @@ fn options_of(world: u64) -> UringOptions {
     });
     let usual = UringOptions { resolver, ..UringOptions::default() };
     match world {
-        0 => usual,
+        0 | 2 => usual,
         _ => UringOptions {
             submission_entries: 4,
             completion_entries: 8,
@@ -70,7 +71,7 @@ impl Rings {
 
 impl Fixture for Rings {
     type Io = Uring;
-    const WORLDS: u64 = 2;
+    const WORLDS: u64 = 3;
     const PATH_BYTES_MAX: usize = 16 << 20;
 
     fn is_available() -> bool {
@@ -88,6 +89,12 @@ impl Fixture for Rings {
         endpoints.zip(0..).for_each(|(endpoint, thread)| {
             rings.io(thread).set_migration_endpoint(endpoint);
         });
+        for ring in rings.rings.iter_mut().flatten().filter(|_| world == 2) {
+            ring.zero_copy_bytes_min = Some(0);
+            if let Err(error) = ring.enable_napi_polling(50) {
+                println!("this kernel has no NAPI polling: {error}");
+            }
+        }
         rings
     }
 
