@@ -124,8 +124,12 @@ pub struct HostsArgs {
 pub enum PeerName {
     /// etcd, by puts to its keys
     Etcd,
+    /// The same, with queued puts merged into transactions
+    EtcdBatched,
     /// Apache ZooKeeper, by writes to its nodes
     Zookeeper,
+    /// The same, with queued writes merged into transactions
+    ZookeeperBatched,
     /// NATS JetStream, by messages to a replicated stream; it answers before it flushes
     Nats,
     /// The same with `sync_interval: always`

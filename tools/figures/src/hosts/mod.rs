@@ -109,7 +109,7 @@ fn measure_all(session: &Session<'_>, args: &HostsArgs, stop: &Stop) -> Result<(
 fn count_runs(args: &HostsArgs, plan: &Plan) -> usize {
     let systems = |settings: Settings| match settings.load {
         Load::Depth(_) => 1 + args.peers.len(),
-        Load::Rate { .. } => 1,
+        Load::Connections(_) | Load::Rate { .. } => 1,
     };
     let pass: usize = plan.nodes.iter().flat_map(|&nodes| plan.chosen(nodes)).map(systems).sum();
     pass * args.sweep.repeat as usize + plan.at_distance().count() * args.rtt.len()

@@ -55,7 +55,7 @@ fn loads(plan: &Plan, nodes: usize) -> Vec<Load> {
         runs::Load::Depth(depth) => {
             Some(Load::new(depth, run.record_bytes, run.warmup_s, run.duration_s))
         }
-        runs::Load::Rate { .. } => None,
+        runs::Load::Connections(_) | runs::Load::Rate { .. } => None,
     });
     loads.collect()
 }

@@ -38,6 +38,9 @@ pub struct Settings {
 pub enum Load {
     /// So many in flight on all connections, always.
     Depth(usize),
+    /// This many connections with one operation in flight each, so that none can be merged.
+    #[cfg_attr(not(feature = "peers"), expect(dead_code, reason = "only `peers` has this load"))]
+    Connections(usize),
     /// At a rate, whatever comes back: `percent` of the knee's.
     Rate {
         /// Percent of the knee.
@@ -60,6 +63,7 @@ impl Settings {
     pub fn name(&self) -> String {
         match self.load {
             Load::Depth(depth) => closed_name(self.nodes, self.record_bytes, depth),
+            Load::Connections(count) => format!("n{}-b{}-c{count}", self.nodes, self.record_bytes),
             Load::Rate { percent, .. } => {
                 format!("n{}-b{}-rate{percent}", self.nodes, self.record_bytes)
             }
@@ -69,6 +73,7 @@ impl Settings {
     pub fn connections(&self) -> usize {
         match self.load {
             Load::Depth(depth) => connections(depth),
+            Load::Connections(count) => count,
             Load::Rate { .. } => connections(OPEN_LOOP_INFLIGHT),
         }
     }
@@ -94,6 +99,7 @@ impl Settings {
         flag("connections", self.connections().to_string());
         match self.load {
             Load::Depth(depth) => flag("inflight", (depth / self.connections()).to_string()),
+            Load::Connections(_) => flag("inflight", 1.to_string()),
             Load::Rate { per_s, .. } => {
                 flag("inflight", OPEN_LOOP_INFLIGHT.to_string());
                 flag("rate", format!("{per_s:.0}"));

@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::error::Error;
+use crate::local::runs::connections;
 use crate::os::host::Stop;
 use crate::results::bench::{LatencyReport, OperationsReport};
 use crate::results::loads::{BASE_BYTES, BASE_DEPTH};
@@ -34,6 +35,11 @@ const HEAT_MAX: Duration = Duration::from_secs(10);
 /// Between two looks at the user's wish to stop.
 const STOP_PAUSE: Duration = Duration::from_millis(100);
 
+/// The name of a key in etcd and ZooKeeper.
+pub fn path(key: usize) -> String {
+    format!("/figures/{key:04}")
+}
+
 /// One connection to a system.
 pub trait Target: Clone + Send + Sync + 'static {
     /// Stores `value` under the key of that number, durably as far as the system is; done when the
@@ -45,6 +51,7 @@ pub trait Target: Clone + Send + Sync + 'static {
 pub struct Load {
     /// In flight on all connections.
     pub depth: usize,
+    pub connections: usize,
     /// Bytes of a value.
     pub record_bytes: usize,
     pub warmup: Duration,
@@ -54,7 +61,7 @@ pub struct Load {
 impl Load {
     pub fn new(depth: usize, record_bytes: usize, warmup_s: f64, duration_s: f64) -> Load {
         let [warmup, duration] = [warmup_s, duration_s].map(Duration::from_secs_f64);
-        Load { depth, record_bytes, warmup, duration }
+        Load { depth, connections: connections(depth), record_bytes, warmup, duration }
     }
 
     /// What a fresh cluster gets before runs of this duration: a JVM compiles its code meanwhile.
@@ -272,7 +279,7 @@ mod tests {
 
     fn load() -> Load {
         let duration = Duration::from_millis(500);
-        Load { depth: 8, record_bytes: 100, warmup: duration / 2, duration }
+        Load { depth: 8, connections: 2, record_bytes: 100, warmup: duration / 2, duration }
     }
 
     fn measure(hangs: bool) -> Measured {

@@ -1,9 +1,10 @@
 //! etcd: how a member is started, and its client, `etcd-client`.
 
 use bytes::Bytes;
-use etcd_client::{Client, KvClient};
+use etcd_client::{Client, KvClient, Txn, TxnOp};
 
-use super::drive::{KEYS, Target};
+use super::batched::PutMany;
+use super::drive::{KEYS, Target, path};
 use super::server::{self, About, Server};
 use crate::local::etcd::find_leader;
 use crate::os::shell::quoted;
@@ -59,8 +60,15 @@ pub struct EtcdConnection {
 
 impl Target for EtcdConnection {
     async fn put(&self, key: usize, value: Bytes) -> Result<(), String> {
-        let key = format!("/figures/{key:04}");
         let mut kv = self.kv.clone();
-        kv.put(key, value, None).await.map(|_| ()).map_err(|error| error.to_string())
+        kv.put(path(key), value, None).await.map(|_| ()).map_err(|error| error.to_string())
+    }
+}
+
+impl PutMany for EtcdConnection {
+    async fn put_many(&self, pairs: Vec<(usize, Bytes)>) -> Result<(), String> {
+        let puts = pairs.into_iter().map(|(key, value)| TxnOp::put(path(key), value, None));
+        let txn = Txn::new().and_then(Vec::from_iter(puts));
+        self.kv.clone().txn(txn).await.map(|_| ()).map_err(|error| error.to_string())
     }
 }

@@ -20,9 +20,9 @@ use crate::report::page;
 use crate::report::plots::write_histogram;
 use crate::results::bench::BenchReport;
 use crate::results::history;
-use crate::results::loads::closed_name;
 use crate::results::record::{Kind, Meta, Results, Run, RunRecord};
 
+mod batched;
 pub mod drive;
 mod etcd;
 mod nats;
@@ -37,8 +37,14 @@ use system::Installed;
 
 /// Members of every cluster.
 const NODES: usize = 3;
-/// Depth and record size of each run, in the order in which they are made.
-const SHAPES: [(usize, usize); 4] = [(256, 256), (4096, 256), (256, 16384), (1, 256)];
+/// Load and record size of each run, in the order in which they are made.
+const SHAPES: [(LoggosLoad, usize); 5] = [
+    (LoggosLoad::Depth(256), 256),
+    (LoggosLoad::Depth(4096), 256),
+    (LoggosLoad::Connections(256), 256),
+    (LoggosLoad::Depth(256), 16384),
+    (LoggosLoad::Depth(1), 256),
+];
 
 /// Everything that a peer's measurement needs.
 struct Session<'a> {
@@ -173,19 +179,23 @@ impl Session<'_> {
         self.results.write_meta(&self.meta)
     }
 
+    fn settings(&self) -> [Settings; SHAPES.len()] {
+        let (duration_s, warmup_s) = (self.args.duration, self.warmup.as_secs_f64());
+        SHAPES.map(|(load, record_bytes)| Settings {
+            nodes: NODES,
+            record_bytes,
+            load,
+            duration_s,
+            warmup_s,
+            floor: true,
+        })
+    }
+
     /// One pass of Loggos over all shapes; gives its last report, for what it says of the machine.
     fn loggos(&self, runner: &Runner, pass: u32) -> Result<BenchReport, Error> {
         let mut last = None;
-        for (depth, record_bytes) in SHAPES {
+        for settings in self.settings() {
             self.stop.check()?;
-            let settings = Settings {
-                nodes: NODES,
-                record_bytes,
-                load: LoggosLoad::Depth(depth),
-                duration_s: self.args.duration,
-                warmup_s: self.warmup.as_secs_f64(),
-                floor: true,
-            };
             let run = runner.run(&settings, pass)?;
             history::announce(&self.results, &self.meta, &run)?;
             last = Some(run.bench);
@@ -201,14 +211,17 @@ impl Session<'_> {
         let commands: Vec<_> = services.iter().map(|service| service.command.clone()).collect();
         let duration = Duration::from_secs_f64(self.args.duration);
         peer.load(&addresses, &mut services, &Load::heat(duration), self.stop).await?;
-        for (depth, record_bytes) in SHAPES {
-            let load = Load { depth, record_bytes, warmup: self.warmup, duration };
+        for settings in self.settings() {
+            let (connections, record_bytes) = (settings.connections(), settings.record_bytes);
+            let depth =
+                if let LoggosLoad::Depth(depth) = settings.load { depth } else { connections };
+            let load = Load { depth, connections, record_bytes, warmup: self.warmup, duration };
             let started = host::now();
             let measured = peer.load(&addresses, &mut services, &load, self.stop).await?;
             let remarks = measured.remarks();
             let Measured { operations, histogram, usage, began, .. } = measured;
             // Named like the run of Loggos that it is compared with.
-            let (raw, name) = (self.results.raw(), closed_name(NODES, record_bytes, depth));
+            let (raw, name) = (self.results.raw(), settings.name());
             let file = format!("{}-{name}-r{turn}.hlog", peer.name());
             write_histogram(&raw.join(&file), &histogram, began, self.args.duration)?;
             let record = RunRecord {

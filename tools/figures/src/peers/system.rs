@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::batched::{self, Batched};
 use super::drive::{Load, Measured, Usage, drive, runtime};
 use super::etcd::{self, EtcdConnection};
 use super::nats::{self, NatsConnection};
@@ -15,7 +16,6 @@ use super::server::{About, Client, Server};
 use super::zookeeper::{self, ZooKeeperConnection};
 use crate::args::{DriveArgs, PeerName};
 use crate::error::Error;
-use crate::local::runs::connections;
 use crate::os::host::Stop;
 use crate::os::process::cpu_s;
 use crate::os::service::{Service, cpu_s_of, wait_until};
@@ -35,6 +35,8 @@ impl PeerName {
         match self {
             PeerName::Etcd => etcd::about(),
             PeerName::Zookeeper => zookeeper::about(),
+            PeerName::EtcdBatched => batched::about(etcd::about()),
+            PeerName::ZookeeperBatched => batched::about(zookeeper::about()),
             PeerName::Nats => nats::about(false),
             PeerName::NatsSyncAlways => nats::about(true),
             PeerName::S2Lite => s2_lite::about(),
@@ -54,8 +56,10 @@ impl PeerName {
     /// Shell that becomes the server at `index`, with all its files in `folder`.
     pub fn serve_script(self, folder: &str, index: usize, servers: &[Server]) -> String {
         let serve = match self {
-            PeerName::Etcd => etcd::serve_script(index, servers),
-            PeerName::Zookeeper => zookeeper::serve_script(index, servers),
+            PeerName::Etcd | PeerName::EtcdBatched => etcd::serve_script(index, servers),
+            PeerName::Zookeeper | PeerName::ZookeeperBatched => {
+                zookeeper::serve_script(index, servers)
+            }
             PeerName::Nats => nats::serve_script(index, servers, false),
             PeerName::NatsSyncAlways => nats::serve_script(index, servers, true),
             PeerName::S2Lite => s2_lite::serve_script(&servers[index]),
@@ -77,6 +81,12 @@ impl PeerName {
             PeerName::Zookeeper => {
                 load_leader::<ZooKeeperConnection>(addresses, services, load, stop).await
             }
+            PeerName::EtcdBatched => {
+                load_leader::<Batched<EtcdConnection>>(addresses, services, load, stop).await
+            }
+            PeerName::ZookeeperBatched => {
+                load_leader::<Batched<ZooKeeperConnection>>(addresses, services, load, stop).await
+            }
             PeerName::S2Lite => load_leader::<S2Connection>(addresses, services, load, stop).await,
             PeerName::Nats | PeerName::NatsSyncAlways => {
                 load_leader::<NatsConnection>(addresses, services, load, stop).await
@@ -94,7 +104,7 @@ async fn load_leader<C: Client>(
     let find = async || C::find_leader(addresses).await;
     let leader = wait_until("the cluster", READY_TIMEOUT, services, stop, find).await?;
     let mut clients = Vec::new();
-    for _ in 0..connections(load.depth) {
+    for _ in 0..load.connections {
         let client = C::connect(&leader).await;
         clients.push(client.map_err(|why| Error::Failed(format!("{leader}: {why}")))?);
     }
@@ -135,7 +145,7 @@ impl Installed {
         appends: OperationsReport,
         usage: Usage,
     ) -> BenchReport {
-        let connections = connections(load.depth);
+        let connections = load.connections;
         BenchReport {
             version: self.version.clone(),
             commit: String::new(),

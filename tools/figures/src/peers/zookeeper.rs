@@ -8,7 +8,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use super::drive::{KEYS, Target};
+use super::batched::PutMany;
+use super::drive::{KEYS, Target, path};
 use super::server::{self, About, Server, write_script};
 
 /// For a four-letter word and its answer.
@@ -42,7 +43,7 @@ pub fn serve_script(index: usize, servers: &[Server]) -> String {
     let mut config = format!(
         "tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir=./data\nclientPort={port}\n\
          clientPortAddress={host}\nforceSync=yes\nadmin.enableServer=false\n\
-         4lw.commands.whitelist=srvr\n"
+         4lw.commands.whitelist=srvr\nmaxClientCnxns=0\n"
     );
     for (id, server) in (1..).zip(servers) {
         config.push_str(&format!("server.{id}={}:{}\n", server.for_members(), server.ports[2]));
@@ -94,10 +95,6 @@ fn mode(answer: &str) -> Option<&str> {
     answer.lines().find_map(|line| line.strip_prefix("Mode:")).map(str::trim)
 }
 
-fn path(key: usize) -> String {
-    format!("/figures/{key:04}")
-}
-
 /// Makes the nodes that the load writes to, unless an earlier load has.
 async fn create_nodes(client: &Client) -> Result<(), String> {
     if matches!(client.check_stat(&path(KEYS - 1)).await, Ok(Some(_))) {
@@ -127,6 +124,16 @@ impl Target for ZooKeeperConnection {
     async fn put(&self, key: usize, value: Bytes) -> Result<(), String> {
         let set = self.client.set_data(&path(key), &value, None);
         set.await.map(|_| ()).map_err(|error| error.to_string())
+    }
+}
+
+impl PutMany for ZooKeeperConnection {
+    async fn put_many(&self, pairs: Vec<(usize, Bytes)>) -> Result<(), String> {
+        let mut writer = self.client.new_multi_writer();
+        for (key, value) in pairs {
+            writer.add_set_data(&path(key), &value, None).map_err(|error| error.to_string())?;
+        }
+        writer.commit().await.map(|_| ()).map_err(|error| error.to_string())
     }
 }
 

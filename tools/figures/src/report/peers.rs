@@ -36,17 +36,20 @@ pub fn peers(meta: &Meta, runs: &[Run]) -> String {
          machine with them. **lost**: failed and unknown, never in a latency or a rate.\n",
     );
     text.push_str(crate::results::model::EXPLANATION);
-    let mut shapes: BTreeMap<(usize, usize), Vec<&Run>> = BTreeMap::new();
+    let mut shapes: BTreeMap<(usize, usize, bool), Vec<&Run>> = BTreeMap::new();
     for run in runs {
-        let key = (run.bench.workload.record_bytes, run.bench.depth());
+        let load = &run.bench.workload;
+        let key =
+            (load.record_bytes, run.bench.depth(), load.connections > 1 && load.inflight == 1);
         shapes.entry(key).or_default().push(run);
     }
     let mut words = Vec::new();
     let mut tables = String::new();
-    for ((record_bytes, depth), mut rows) in shapes {
+    for ((record_bytes, depth, is_spread), mut rows) in shapes {
         // Pass 1 of Loggos, the first peer, pass 2 of Loggos, and so on.
         rows.sort_by_key(|run| (run.record.repeat, run.record.system != LOGGOS));
-        let shape = format!("{} in flight, {}", count(depth as f64), size(record_bytes));
+        let what = if is_spread { "connections with one in flight each" } else { "in flight" };
+        let shape = format!("{} {what}, {}", count(depth as f64), size(record_bytes));
         tables.push_str(&format!("\n## {shape}\n\n{}", table(&rows)));
         for peer in rows.iter().filter(|run| run.record.system != LOGGOS) {
             words.extend(judgements(peer, &rows, &shape));
