@@ -582,11 +582,6 @@ impl Log {
         self.reader.poll(now, self.writer.appended_bytes(), &mut self.shared, disk, out);
     }
 
-    /// An entry took this long to become durable. Scans slow down when they make that worse.
-    pub fn note_write_latency(&mut self, took: Duration) {
-        self.reader.note_write_latency(took, &self.shared);
-    }
-
     // ---- status -----------------------------------------------------------------------------
 
     /// How far the directory has come, as far as its disk has acknowledged it.

@@ -59,7 +59,7 @@ pub(super) const FREE_SEGMENTS_MIN: u64 = 16;
 pub const RECYCLE_BYTES_MAX: u64 = 768 * MIB as u64;
 
 /// The default of [`ReadLimits::scan_bytes_per_s`].
-pub const SCAN_BYTES_PER_S_DEFAULT: u64 = 1024 * MIB as u64;
+pub const SCAN_BYTES_PER_S_DEFAULT: u64 = 128 * MIB as u64;
 
 /// How many bytes per second the scrubs of all logs of a process read together.
 pub const SCRUB_BYTES_PER_S: u64 = 32 * MIB as u64;
@@ -93,7 +93,7 @@ pub struct ReadLimits {
     pub files_cached_max: usize,
     /// How much a scan reads at once, in whole blocks.
     pub chunk_bytes: usize,
-    /// The highest rate of all scans together while the log is written, unless it grows faster.
+    /// How fast all scans together read while the log is written, unless it grows faster.
     pub scan_bytes_per_s: u64,
 }
 

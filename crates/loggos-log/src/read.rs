@@ -3,5 +3,4 @@
 pub(crate) mod footer_cache;
 pub(crate) mod read_ahead;
 pub(crate) mod reads;
-mod scan_rate;
 pub(crate) mod scan_throttle;

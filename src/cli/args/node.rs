@@ -198,9 +198,8 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "DAYS", default_value_t = SCRUB_DAYS_DEFAULT,
           value_parser = scrub_days)]
     pub scrub_days: f64,
-    /// While a group's log is written, read its old records at most at this rate, and more slowly
-    /// when commits suffer: for clients, for members that catch up, and for the compaction. Each
-    /// may always read three times what is appended
+    /// While a group's log is written, read its old records at this rate: for clients, for members
+    /// that catch up, and for the compaction. Each may always read three times what is appended
     #[arg(long, value_name = "BYTES", default_value_t = loggos_log::SCAN_BYTES_PER_S_DEFAULT,
           value_parser = bytes_in(1..=u64::MAX))]
     pub scan_bytes_per_s: u64,

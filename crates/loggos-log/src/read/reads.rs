@@ -4,7 +4,6 @@
 
 use std::collections::HashMap;
 use std::rc::Rc;
-use std::time::Duration;
 
 use loggos_base::limits::KIB;
 use loggos_base::sectors::entry_size;
@@ -336,10 +335,6 @@ impl Reader {
             disk.read(shared.start(op), file, offset, shared.buffer(size), size);
         }
         None
-    }
-
-    pub(crate) fn note_write_latency(&mut self, took: Duration, shared: &Shared) {
-        self.ahead.note_write_latency(took, shared);
     }
 
     /// Ends reads whose entries were read ahead, and adds them to `out`.

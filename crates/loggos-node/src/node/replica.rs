@@ -269,9 +269,7 @@ impl Node {
                 LogEvent::Durable(upto) => {
                     self.snapshots.on_written(upto);
                     while let Some(then) = self.writes.next_durable_entry(upto) {
-                        let took = now.since(then.since);
-                        self.latencies.record(CommitStage::Write, took);
-                        self.log.note_write_latency(took);
+                        self.latencies.record(CommitStage::Write, now.since(then.since));
                         self.durable_epoch = self.durable_epoch.max(then.epoch);
                         self.on_durable(now, then);
                     }
