@@ -86,7 +86,9 @@ fn checkpoints_of_a_newcomer_do_not_grow_with_the_slots_that_it_fetches() {
     wait_for("the first slots are gone", || (cluster.nodes[0].status()?.trimmed > 0).then_some(()));
     let logs = || client.list_logs(ReadLevel::ReadIndex).expect("it leads");
     while logs().iter().map(|log| log.tail).sum::<u64>() < RECORDS_MIN {
-        let load = "bench --logs 4000 --record-bytes 32 --inflight 4096 --duration 2 --warmup 0";
+        // Each run would leave its sessions in the state, and a slower host needs more runs.
+        let load = "bench --no-sessions --logs 4000 --record-bytes 32 --inflight 4096 \
+                    --duration 2 --warmup 0";
         cluster.command(load).expect("it leads");
     }
 
