@@ -536,14 +536,17 @@ impl<'a> BatchView<'a> {
     /// The commands, in order.
     pub fn commands(&self) -> impl Iterator<Item = Command<'a>> + use<'a> {
         let mut rest = self.body;
-        std::iter::from_fn(move || {
-            if rest.is_empty() {
-                return None;
-            }
-            let (command, tail) = split_command(rest).expect("checked by `parse`");
-            rest = tail;
-            Some(command)
-        })
+        std::iter::from_fn(
+            #[inline(always)]
+            move || {
+                if rest.is_empty() {
+                    return None;
+                }
+                let (command, tail) = split_command(rest).expect("checked by `parse`");
+                rest = tail;
+                Some(command)
+            },
+        )
     }
 }
 

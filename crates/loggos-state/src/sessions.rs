@@ -29,6 +29,7 @@
 //! a sweep does not depend on the entries: after it exactly the expired sessions are gone. So a
 //! restored state machine, which builds its queue anew, continues alike.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use loggos_base::{
@@ -133,22 +134,17 @@ impl Session {
         known
     }
 
-    /// Whether the command is new. `has_room`: one more result may be remembered.
-    fn check(&self, conditions: &AppendConditions, has_room: bool) -> DuplicateCheck {
-        let next = self.last.next();
-        if conditions.sequence > next {
-            return DuplicateCheck::Rejected(AppendRejection::OutOfOrder { expected: next });
-        }
-        if conditions.sequence < next {
-            return match self.result(conditions.sequence) {
-                Some(result) => DuplicateCheck::Duplicate(result),
-                None => DuplicateCheck::Rejected(AppendRejection::Forgotten),
-            };
-        }
-        if self.results.len() >= self.config.window as usize || !has_room {
-            return DuplicateCheck::Rejected(AppendRejection::WindowFull);
-        }
-        DuplicateCheck::New
+    /// The answer to a command that cannot be applied now.
+    #[cold]
+    fn refuse(&self, sequence: Sequence) -> DuplicateCheck {
+        let expected = self.last.next();
+        let rejection = match (self.result(sequence), sequence.cmp(&expected)) {
+            (Some(result), _) => return DuplicateCheck::Duplicate(result),
+            (None, Ordering::Less) => AppendRejection::Forgotten,
+            (None, Ordering::Equal) => AppendRejection::WindowFull,
+            (None, Ordering::Greater) => AppendRejection::OutOfOrder { expected },
+        };
+        DuplicateCheck::Rejected(rejection)
     }
 
     fn result(&self, sequence: Sequence) -> Option<AppendResult> {
@@ -214,8 +210,8 @@ fn check_result(encoded: &EncodedResult) -> Result<(), DecodeError> {
 /// What a session knows of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DuplicateCheck {
-    /// It is new: apply it, and [`Sessions::remember`] the result.
-    New,
+    /// It was new, and has been applied with this result.
+    New(AppendResult),
     /// It was applied before, with this result.
     Duplicate(AppendResult),
     /// It must not be applied.
@@ -456,12 +452,15 @@ impl Sessions {
         Ok(sessions)
     }
 
-    /// Whether the command is new. Counts as a use of the session.
-    pub(super) fn check(
+    /// Calls `apply` if the command is new, and remembers the result. Counts as a use of the
+    /// session.
+    #[inline(always)]
+    pub(super) fn apply_once(
         &mut self,
         conditions: &AppendConditions,
         owner: TokenId,
         now_ms: u64,
+        apply: impl FnOnce() -> AppendResult,
     ) -> DuplicateCheck {
         let expired = DuplicateCheck::Rejected(AppendRejection::SessionExpired);
         let session = self.open.get_mut(&conditions.session);
@@ -475,8 +474,20 @@ impl Sessions {
         }
         session.used_ms = now_ms;
         self.results -= session.forget_before(conditions.wanted_from());
-        let check = session.check(conditions, self.results < self.limits.results_max);
-        if check != DuplicateCheck::New && session.results.is_empty() && !session.is_empty {
+        let has_room = self.results < self.limits.results_max
+            && session.results.len() < session.config.window as usize;
+        if has_room && conditions.sequence == session.last.next() {
+            let result = apply();
+            session.last = conditions.sequence;
+            session.results.push_back(encode_result(&result));
+            self.results += 1;
+            if std::mem::take(&mut session.is_empty) {
+                self.empty.remove(&conditions.session);
+            }
+            return DuplicateCheck::New(result);
+        }
+        let check = session.refuse(conditions.sequence);
+        if session.results.is_empty() && !session.is_empty {
             session.is_empty = true;
             self.empty.insert(conditions.session);
         }
@@ -487,20 +498,6 @@ impl Sessions {
             _ => {}
         }
         check
-    }
-
-    /// Remembers the result of a new command.
-    #[inline(always)]
-    pub(super) fn remember(&mut self, conditions: &AppendConditions, result: AppendResult) {
-        let session =
-            self.open.get_mut(&conditions.session).expect("the session was checked before");
-        assert_eq!(conditions.sequence, session.last.next(), "commands are applied in order");
-        session.last = conditions.sequence;
-        session.results.push_back(encode_result(&result));
-        self.results += 1;
-        if std::mem::take(&mut session.is_empty) {
-            self.empty.remove(&conditions.session);
-        }
     }
 }
 
@@ -521,22 +518,31 @@ mod tests {
         Ok(PositionRange { first: Position(first), records: 1 })
     }
 
+    impl Sessions {
+        fn assert_new(&mut self, conditions: &AppendConditions, now_ms: u64, result: AppendResult) {
+            let check = self.apply_once(conditions, NOBODY, now_ms, || result);
+            assert_eq!(check, DuplicateCheck::New(result));
+        }
+
+        fn check(&mut self, of: &AppendConditions, owner: TokenId, now_ms: u64) -> DuplicateCheck {
+            self.apply_once(of, owner, now_ms, || panic!("{of:?} was applied"))
+        }
+    }
+
     #[test]
     fn duplicate_gets_first_result() {
         let mut sessions = Sessions::default();
         let id = sessions.open(CONFIG, NOBODY, 0).unwrap();
         for sequence in 1..=3 {
             let conditions = conditions(id, sequence, 3);
-            assert_eq!(sessions.check(&conditions, NOBODY, 0), DuplicateCheck::New);
-            sessions.remember(&conditions, placed(sequence * 10));
+            sessions.assert_new(&conditions, 0, placed(sequence * 10));
         }
         for sequence in 1..=3 {
             let result = DuplicateCheck::Duplicate(placed(sequence * 10));
             assert_eq!(sessions.check(&conditions(id, sequence, 3), NOBODY, 0), result);
         }
         // The client has the first two.
-        assert_eq!(sessions.check(&conditions(id, 4, 1), NOBODY, 0), DuplicateCheck::New);
-        sessions.remember(&conditions(id, 4, 1), placed(40));
+        sessions.assert_new(&conditions(id, 4, 1), 0, placed(40));
         assert_eq!(
             sessions.check(&conditions(id, 3, 0), NOBODY, 0),
             DuplicateCheck::Duplicate(placed(30))
@@ -553,12 +559,11 @@ mod tests {
         assert_eq!(sessions.check(&conditions(id, 2, 1), NOBODY, 0), DuplicateCheck::Rejected(gap));
         for sequence in 1..=4 {
             let conditions = conditions(id, sequence, 10);
-            assert_eq!(sessions.check(&conditions, NOBODY, 0), DuplicateCheck::New);
-            sessions.remember(&conditions, placed(sequence));
+            sessions.assert_new(&conditions, 0, placed(sequence));
         }
         let full = DuplicateCheck::Rejected(AppendRejection::WindowFull);
         assert_eq!(sessions.check(&conditions(id, 5, 10), NOBODY, 0), full);
-        assert_eq!(sessions.check(&conditions(id, 5, 3), NOBODY, 0), DuplicateCheck::New);
+        sessions.assert_new(&conditions(id, 5, 3), 0, placed(5));
     }
 
     #[test]
@@ -566,8 +571,7 @@ mod tests {
         let mut sessions = Sessions::default();
         let expired = DuplicateCheck::Rejected(AppendRejection::SessionExpired);
         let id = sessions.open(CONFIG, NOBODY, 5000).unwrap();
-        assert_eq!(sessions.check(&conditions(id, 1, 0), NOBODY, 6000), DuplicateCheck::New);
-        sessions.remember(&conditions(id, 1, 0), placed(0));
+        sessions.assert_new(&conditions(id, 1, 0), 6000, placed(0));
         assert_eq!(sessions.check(&conditions(id, 1, 0), NOBODY, 7001), expired, "1001 ms later");
         assert_eq!(sessions.check(&conditions(id, 1, 0), NOBODY, 6500), expired, "and for ever");
         let id = sessions.open(CONFIG, NOBODY, 5000).unwrap();
@@ -585,8 +589,7 @@ mod tests {
     /// Carries out the next command of a session, which then holds its result.
     fn append(sessions: &mut Sessions, id: SessionId, sequence: u64, now_ms: u64) {
         let conditions = conditions(id, sequence, 10);
-        assert_eq!(sessions.check(&conditions, NOBODY, now_ms), DuplicateCheck::New);
-        sessions.remember(&conditions, placed(sequence));
+        sessions.assert_new(&conditions, now_ms, placed(sequence));
     }
 
     #[test]
@@ -643,8 +646,7 @@ mod tests {
         let full = DuplicateCheck::Rejected(AppendRejection::WindowFull);
         assert_eq!(sessions.check(&conditions(id, 9, 8), NOBODY, 0), full);
         // The client has some: the command behind them is taken.
-        assert_eq!(sessions.check(&conditions(id, 9, 5), NOBODY, 0), DuplicateCheck::New);
-        sessions.remember(&conditions(id, 9, 5), placed(9));
+        sessions.assert_new(&conditions(id, 9, 5), 0, placed(9));
         assert_eq!(sessions.results(), 6);
     }
 

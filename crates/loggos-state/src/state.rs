@@ -405,20 +405,16 @@ impl StateMachine {
             Err(refusal) => CommandOutcome::Rejected(refusal),
         };
         let now = (self.applied, self.timestamp_ms);
-        let has_session = conditions.session != SessionId::NONE;
-        if has_session {
-            match self.sessions.check(conditions, command.token, self.time_ms) {
-                DuplicateCheck::New => {}
-                DuplicateCheck::Duplicate(result) => return (outcome(result), false),
-                DuplicateCheck::Rejected(refusal) => return (outcome(Err(refusal)), true),
-            }
+        let mut apply =
+            || permitted.and_then(|()| self.logs.append(now, *log, conditions, *records, block));
+        if conditions.session == SessionId::NONE {
+            return (outcome(apply()), true);
         }
-        let result =
-            permitted.and_then(|()| self.logs.append(now, *log, conditions, *records, block));
-        if has_session {
-            self.sessions.remember(conditions, result);
+        match self.sessions.apply_once(conditions, command.token, self.time_ms, apply) {
+            DuplicateCheck::New(result) => (outcome(result), true),
+            DuplicateCheck::Duplicate(result) => (outcome(result), false),
+            DuplicateCheck::Rejected(refusal) => (outcome(Err(refusal)), true),
         }
-        (outcome(result), true)
     }
 }
 

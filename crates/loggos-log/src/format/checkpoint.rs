@@ -270,6 +270,7 @@ pub(crate) fn read_body(
 ) -> Result<CheckpointBody, Unusable> {
     let size = header.body_bytes();
     let mut buffer = pool.take(size.clamp(BLOCK_SIZE, MIB));
+    let mut checksum = Checksum::of(&[]);
     let bytes = with_file(storage, name, |storage, file| {
         // The header was checked against the file's length, so the file has so many bytes.
         let mut bytes = Vec::with_capacity(size);
@@ -280,11 +281,14 @@ pub(crate) fn read_body(
             if read < length {
                 return Err("the checkpoint is cut off".to_owned().into());
             }
-            bytes.extend_from_slice(&buffer[..length.min(size - bytes.len())]);
+            let piece = &buffer[..length.min(size - bytes.len())];
+            // While the piece is in the processor's cache.
+            checksum = checksum.then(piece);
+            bytes.extend_from_slice(piece);
         }
         Ok(bytes)
     })?;
-    if Checksum::of(&bytes) != header.body {
+    if checksum != header.body {
         return Err("the checkpoint's checksum does not match".to_owned().into());
     }
     let state_bytes = header.state_bytes as usize;

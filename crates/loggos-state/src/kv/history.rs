@@ -34,6 +34,10 @@ fn count_before(versions: &Versions, revision: Revision) -> usize {
     versions.binary_search_by(side).unwrap_or_else(|count| count)
 }
 
+fn newest(versions: &Versions) -> Option<&KeyValue> {
+    Some(&versions.back()?.kv)
+}
+
 /// The key as of `revision`, if it existed.
 fn as_of(versions: &Versions, revision: Revision) -> Option<&KeyValue> {
     let at = count_before(versions, revision.next()).checked_sub(1)?;
@@ -103,11 +107,6 @@ impl History {
         self.live.get(key).or_else(|| self.deleted.get(key))
     }
 
-    /// The newest version of a key, which may be a tombstone.
-    pub(super) fn newest(&self, key: &[u8]) -> Option<&KeyValue> {
-        Some(&self.versions(key)?.back()?.kv)
-    }
-
     /// The key as of `revision`, if it existed.
     pub(super) fn get(&self, key: &[u8], revision: Revision) -> Option<&KeyValue> {
         as_of(self.versions(key)?, revision)
@@ -148,36 +147,50 @@ impl History {
         Ok((first..self.changes.len()).map(|at| &self.changes[at].kv))
     }
 
-    /// Adds a version of the newest revision, or of the next one.
-    pub(super) fn push(&mut self, mut kv: KeyValue) {
-        assert!(
-            kv.mod_revision == self.revision || kv.mod_revision == self.revision.next(),
-            "revisions have no gaps"
-        );
-        self.revision = kv.mod_revision;
-        self.bytes += kv.size() as u64;
-        let (key, number) = (kv.key.clone(), self.written);
-        self.written += 1;
+    /// Adds the version that `make` derives from the newest one, which may be a tombstone. A key
+    /// that exists is looked up only once.
+    pub(super) fn put(
+        &mut self,
+        key: &[u8],
+        make: impl FnOnce(Option<&KeyValue>) -> Result<KeyValue, Rejection>,
+    ) -> Result<(), Rejection> {
+        let Some(versions) = self.live.get_mut(key) else {
+            return make(self.deleted.get(key).and_then(newest)).map(|kv| self.push(kv));
+        };
+        let version = Arc::new(Version { number: self.written, kv: make(newest(versions))? });
+        versions.push_back(version.clone());
+        self.note_change(version);
+        Ok(())
+    }
+
+    /// Adds a version that creates a key, or deletes one that exists.
+    pub(super) fn push(&mut self, kv: KeyValue) {
         let (to, from) = if kv.is_tombstone() {
             (&mut self.deleted, &mut self.live)
         } else {
             (&mut self.live, &mut self.deleted)
         };
-        let mut add = |versions: &mut Versions| {
-            // All versions share the memory of one key.
-            let key = versions.back().map_or_else(|| key.clone(), |last| last.kv.key.clone());
-            let version =
-                Arc::new(Version { number, kv: KeyValue { key, ..std::mem::take(&mut kv) } });
-            versions.push_back(version.clone());
-            self.changes.push_back(version);
-        };
-        if let Some(versions) = to.get_mut(&key[..]) {
-            return add(versions);
-        }
+        // All versions share the memory of one key.
         let (key, mut versions) =
-            from.remove_with_key(&key[..]).unwrap_or_else(|| (key.clone(), Versions::new()));
-        add(&mut versions);
-        to.insert(key, versions);
+            from.remove_with_key(&kv.key[..]).unwrap_or_else(|| (kv.key.clone(), Versions::new()));
+        let kv = KeyValue { key: key.clone(), ..kv };
+        let version = Arc::new(Version { number: self.written, kv });
+        versions.push_back(version.clone());
+        assert!(to.insert(key, versions).is_none(), "the key is created or deleted");
+        self.note_change(version);
+    }
+
+    /// Counts a new version, which is of the newest revision or of the next one.
+    fn note_change(&mut self, version: Arc<Version>) {
+        let revision = version.kv.mod_revision;
+        assert!(
+            revision == self.revision || revision == self.revision.next(),
+            "revisions have no gaps"
+        );
+        self.revision = revision;
+        self.bytes += version.kv.size() as u64;
+        self.written += 1;
+        self.changes.push_back(version);
     }
 
     /// Nothing below `revision` can be read from now on.
@@ -266,13 +279,13 @@ impl History {
                 }
             }
             let newest = versions.back().filter(|of| of.kv.mod_revision <= revision)?;
-            history.versions(&key).is_none().then_some(())?;
-            if newest.kv.is_tombstone() {
-                history.deleted.insert(key, versions);
+            let (own, other) = if newest.kv.is_tombstone() {
+                (&mut history.deleted, &history.live)
             } else {
                 on_live(&newest.kv)?;
-                history.live.insert(key, versions);
-            }
+                (&mut history.live, &history.deleted)
+            };
+            (!other.contains_key(&key) && own.insert(key, versions).is_none()).then_some(())?;
         }
         let revisions = changes.iter().flatten().map(|version| version.kv.mod_revision);
         let is_in_order = revisions.is_sorted() && compacted <= revision && revision.0 > 0;

@@ -150,27 +150,29 @@ impl<'a> Transaction<'a> {
     }
 
     fn put(&mut self, put: &Put) -> Result<Option<KeyValue>, Rejection> {
-        let (newest, revision) = (self.history.newest(&put.key), self.base.next());
-        if newest.is_some_and(|kv| kv.mod_revision == revision) {
-            return Err(Rejection::DuplicateKey);
-        }
-        let old = newest.filter(|kv| !kv.is_tombstone());
-        let value = put.value.as_ref().or(old.map(|kv| &kv.value));
-        let kv = KeyValue {
-            key: old.map_or(&put.key, |kv| &kv.key).clone(),
-            value: value.ok_or(Rejection::KeyNotFound)?.clone(),
-            create_revision: old.map_or(revision, |kv| kv.create_revision),
-            mod_revision: revision,
-            version: old.map_or(0, |kv| kv.version) + 1,
-            lease: put.lease.or(old.map(|kv| kv.lease)).ok_or(Rejection::KeyNotFound)?,
-        };
-        if self.history.bytes() + kv.size() as u64 > self.bytes_max {
-            return Err(Rejection::NoSpace);
-        }
-        let previous = old.filter(|_| put.returns_previous).cloned();
-        self.budget.spend(1, previous.as_ref().map_or(0, KeyValue::size))?;
-        self.leases.move_key(&kv.key, old.map_or(LeaseId::NONE, |kv| kv.lease), kv.lease)?;
-        self.history.push(kv);
+        let (revision, bytes, mut previous) = (self.base.next(), self.history.bytes(), None);
+        self.history.put(&put.key, |newest| {
+            if newest.is_some_and(|kv| kv.mod_revision == revision) {
+                return Err(Rejection::DuplicateKey);
+            }
+            let old = newest.filter(|kv| !kv.is_tombstone());
+            let value = put.value.as_ref().or(old.map(|kv| &kv.value));
+            let kv = KeyValue {
+                key: old.map_or(&put.key, |kv| &kv.key).clone(),
+                value: value.ok_or(Rejection::KeyNotFound)?.clone(),
+                create_revision: old.map_or(revision, |kv| kv.create_revision),
+                mod_revision: revision,
+                version: old.map_or(0, |kv| kv.version) + 1,
+                lease: put.lease.or(old.map(|kv| kv.lease)).ok_or(Rejection::KeyNotFound)?,
+            };
+            if bytes + kv.size() as u64 > self.bytes_max {
+                return Err(Rejection::NoSpace);
+            }
+            previous = old.filter(|_| put.returns_previous).cloned();
+            self.budget.spend(1, previous.as_ref().map_or(0, KeyValue::size))?;
+            self.leases.move_key(&kv.key, old.map_or(LeaseId::NONE, |kv| kv.lease), kv.lease)?;
+            Ok(kv)
+        })?;
         Ok(previous)
     }
 
