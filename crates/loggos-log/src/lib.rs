@@ -582,6 +582,12 @@ impl Log {
         self.reader.poll(now, self.writer.appended_bytes(), &mut self.shared, disk, out);
     }
 
+    /// A commit, or this replica's part of one, took this long. Scans slow down when they make that
+    /// worse.
+    pub fn note_commit_latency(&mut self, now: Instant, took: Duration) {
+        self.reader.note_commit_latency(now, took);
+    }
+
     // ---- status -----------------------------------------------------------------------------
 
     /// How far the directory has come, as far as its disk has acknowledged it.

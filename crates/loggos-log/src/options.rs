@@ -58,7 +58,7 @@ pub(super) const FREE_SEGMENTS_MIN: u64 = 16;
 /// once.
 pub const RECYCLE_BYTES_MAX: u64 = 768 * MIB as u64;
 
-/// The default of [`ReadLimits::scan_bytes_per_s`].
+/// The rate from which scans start to adapt, unless [`ReadLimits::scan_bytes_per_s`] fixes one.
 pub const SCAN_BYTES_PER_S_DEFAULT: u64 = 128 * MIB as u64;
 
 /// How many bytes per second the scrubs of all logs of a process read together.
@@ -93,7 +93,8 @@ pub struct ReadLimits {
     pub files_cached_max: usize,
     /// How much a scan reads at once, in whole blocks.
     pub chunk_bytes: usize,
-    /// How fast all scans together read while the log is written, unless it grows faster.
+    /// How fast all scans together read while the log is written, unless it grows faster. With 0,
+    /// the rate adapts to the latency of commits.
     pub scan_bytes_per_s: u64,
 }
 
@@ -104,7 +105,7 @@ impl Default for ReadLimits {
             footers_cached_max: 8,
             files_cached_max: 64,
             chunk_bytes: 512 * KIB,
-            scan_bytes_per_s: SCAN_BYTES_PER_S_DEFAULT,
+            scan_bytes_per_s: 0,
         }
     }
 }
@@ -224,7 +225,6 @@ impl LogOptions {
             (self.reads.reads_max >= 1, "at least one read must be allowed"),
             (self.reads.footers_cached_max >= 1, "at least one footer must be cached"),
             (self.reads.chunk_bytes.is_multiple_of(BLOCK_SIZE), "a chunk must be whole blocks"),
-            (self.reads.scan_bytes_per_s >= 1, "scan_bytes_per_s must not be 0"),
             (self.scrub_bytes_per_s >= 1, "scrub_bytes_per_s must not be 0"),
         ];
         match rules.into_iter().find(|(holds, _)| !holds) {

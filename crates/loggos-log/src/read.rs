@@ -3,4 +3,5 @@
 pub(crate) mod footer_cache;
 pub(crate) mod read_ahead;
 pub(crate) mod reads;
+mod scan_rate;
 pub(crate) mod scan_throttle;

@@ -199,9 +199,9 @@ pub(crate) struct ServeArgs {
           value_parser = scrub_days)]
     pub scrub_days: f64,
     /// While a group's log is written, read its old records at this rate: for clients, for members
-    /// that catch up, and for the compaction. Each may always read three times what is appended
-    #[arg(long, value_name = "BYTES", default_value_t = loggos_log::SCAN_BYTES_PER_S_DEFAULT,
-          value_parser = bytes_in(1..=u64::MAX))]
+    /// that catch up, and for the compaction. With 0, the rate adapts to the latency of commits.
+    /// Each reader may always read three times what is appended
+    #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = bytes_in(0..=u64::MAX))]
     pub scan_bytes_per_s: u64,
     /// While nothing is appended, fill so many bytes of log with zeros ahead, of all groups
     /// together, at most 128 segments of each: a burst then gets the disk's whole bandwidth. Two

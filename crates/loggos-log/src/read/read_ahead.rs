@@ -16,6 +16,7 @@ use loggos_base::limits::BLOCK_SIZE;
 use loggos_base::{BlockBuf, Instant};
 use loggos_io::{Disk, DiskEvent};
 
+use super::scan_rate::ScanRate;
 use super::scan_throttle::ScanThrottle;
 use crate::index::segment::FooterState;
 use crate::shared::{Op, Shared};
@@ -108,6 +109,7 @@ pub(crate) struct ReadAhead {
     /// No scan's share counts as lower: one that is new or has rested gets no long run.
     share_bytes_min: u64,
     throttle: ScanThrottle,
+    rate: ScanRate,
     /// The log is being written: a commit must not queue behind many chunks.
     is_yielding: bool,
 }
@@ -134,6 +136,12 @@ impl ReadAhead {
     pub(crate) fn note_appended(&mut self, now: Instant, appended_bytes: u64) {
         self.throttle.note_appended(now, appended_bytes, self.scans.len());
         self.is_yielding = self.throttle.is_yielding(now);
+    }
+
+    pub(crate) fn note_commit_latency(&mut self, now: Instant, took: Duration) {
+        if !self.scans.is_empty() {
+            self.rate.note_latency(now, took);
+        }
     }
 
     /// Ends the scans that nobody has used for a while.
@@ -252,7 +260,11 @@ impl ReadAhead {
         let scan = &mut self.scans[at];
         let (handle, wanted) = scan.waiting.pop_front().expect("it is ready");
         let size = wanted.end - wanted.start;
-        self.throttle.note_served(now, size, shared.options.reads.scan_bytes_per_s);
+        let bytes_per_s = match shared.options.reads.scan_bytes_per_s {
+            0 => self.rate.bytes_per_s(),
+            fixed => fixed,
+        };
+        self.throttle.note_served(now, size, bytes_per_s);
         self.share_bytes_min = self.share_bytes_min.max(scan.share_bytes);
         scan.share_bytes = self.share_bytes_min + size;
         let bytes = (!scan.has_failed).then(|| scan.copy(&wanted, shared));

@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use loggos_base::limits::KIB;
 use loggos_base::sectors::entry_size;
@@ -335,6 +336,10 @@ impl Reader {
             disk.read(shared.start(op), file, offset, shared.buffer(size), size);
         }
         None
+    }
+
+    pub(crate) fn note_commit_latency(&mut self, now: Instant, took: Duration) {
+        self.ahead.note_commit_latency(now, took);
     }
 
     /// Ends reads whose entries were read ahead, and adds them to `out`.

@@ -269,7 +269,9 @@ impl Node {
                 LogEvent::Durable(upto) => {
                     self.snapshots.on_written(upto);
                     while let Some(then) = self.writes.next_durable_entry(upto) {
-                        self.latencies.record(CommitStage::Write, now.since(then.since));
+                        let took = now.since(then.since);
+                        self.latencies.record(CommitStage::Write, took);
+                        self.log.note_commit_latency(now, took);
                         self.durable_epoch = self.durable_epoch.max(then.epoch);
                         self.on_durable(now, then);
                     }
@@ -343,7 +345,9 @@ impl Node {
             Effect::Persist { id, write, then } => self.persist(now, id, write, then),
             Effect::Send(out) => self.peers.push(out.to, &out.message),
             Effect::Chosen { slot, ballot, value } => {
-                self.latencies.on_chosen(slot, now);
+                if let Some(took) = self.latencies.on_chosen(slot, now) {
+                    self.log.note_commit_latency(now, took);
+                }
                 self.apply(slot, ballot, value);
             }
             Effect::SendChosen { to, first, last } => {

@@ -93,7 +93,7 @@ impl LogPlan {
             compaction_slack_segments: pick(checkpoints, &[4, 16, 1 << 20, 1 << 20]),
             compaction_round_bytes: pick(checkpoints, &[16 * KIB, 64 * KIB, MIB]),
             recycled_segments_max: pick(checkpoints, &[0, 1, 4, 12]),
-            scan_bytes_per_s: pick(checkpoints, &[4 * MIB, 128 * MIB]) as u64,
+            scan_bytes_per_s: pick(checkpoints, &[4 * MIB, 0]) as u64,
         }
     }
 }

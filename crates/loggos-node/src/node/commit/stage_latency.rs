@@ -110,15 +110,16 @@ impl StageLatencies {
         }
     }
 
-    /// `slot` is chosen: ends the stage of the quorum.
-    pub(crate) fn on_chosen(&mut self, slot: Slot, now: Instant) {
+    /// `slot` is chosen: ends the stage of the quorum, and returns its length on the leader.
+    pub(crate) fn on_chosen(&mut self, slot: Slot, now: Instant) -> Option<Duration> {
         self.chosen_at.get_or_insert(now);
         // Slots are chosen in order. Earlier leaders have proposed the slots before the first one
         // here.
-        if self.proposed.front().is_some_and(|proposed| proposed.slot == slot) {
-            let proposed = self.proposed.pop_front().expect("checked above");
-            self.record(CommitStage::Quorum, now.since(proposed.sealed_at));
-        }
+        let proposed = self.proposed.front().filter(|proposed| proposed.slot == slot)?;
+        let took = now.since(proposed.sealed_at);
+        self.proposed.pop_front();
+        self.record(CommitStage::Quorum, took);
+        Some(took)
     }
 
     /// The replies to everything chosen so far are queued to be sent.

@@ -19,7 +19,7 @@ use crate::report::lines::emit;
 
 /// The length of each load of commits, in seconds.
 const COMMITS_S: f64 = 5.0;
-/// The default rate at which a follower catches up, in MiB a second.
+/// The rate at which a follower starts to catch up, in MiB a second.
 const CATCH_UP_BLOCKS_PER_S: f64 = 128.0;
 /// The newest segments are left out of the disk's baseline: they may be in use, or still empty.
 const NEWEST_SEGMENTS: usize = 4;
