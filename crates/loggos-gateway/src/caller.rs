@@ -59,7 +59,8 @@ impl Caller {
         let secret = secret.ok_or_else(none)?;
         if secret != *own {
             let client = app.client().await?;
-            caller.account = Some(app.accounts.find(&client, secret, is_linearizable).await?);
+            caller.account =
+                Some(Box::pin(app.accounts.find(&client, secret, is_linearizable)).await?);
         }
         Ok(caller)
     }
@@ -166,7 +167,8 @@ impl Caller {
                 result => return result,
             }
         }
-        let found = self.find_log(name, ReadLevel::ReadIndex).await?;
+        // Rare steps are boxed, because every request moves its future several times.
+        let found = Box::pin(self.find_log(name, ReadLevel::ReadIndex)).await?;
         operation(client.of_log(LogId(found.log))).await.map_err(Into::into)
     }
 }

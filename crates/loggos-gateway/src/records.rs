@@ -4,7 +4,9 @@ use std::iter::from_fn;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::extract::Request;
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -205,9 +207,9 @@ pub(crate) async fn append(
     caller: Caller,
     InPath(name): InPath<String>,
     InQuery(query): InQuery<AppendQuery>,
-    headers: HeaderMap,
-    body: Body,
+    request: Request,
 ) -> JsonReply<Appended> {
+    let (Parts { headers, .. }, body) = request.into_parts();
     if is_form(&headers) {
         let why = "say what the body is: content-type application/json, or \
                    application/octet-stream for one record as it is";

@@ -122,18 +122,20 @@ pub(crate) fn fence<'de, D: Deserializer<'de>>(from: D) -> Result<Option<FenceTo
 
 /// Whether the body is said to be JSON.
 pub(crate) fn is_json(headers: &HeaderMap) -> bool {
-    media_type(headers) == "application/json"
+    media_type(headers).eq_ignore_ascii_case("application/json")
 }
 
 /// Whether the body comes from a form: `curl -d` says so of whatever it sends.
 pub(crate) fn is_form(headers: &HeaderMap) -> bool {
-    ["application/x-www-form-urlencoded", "multipart/form-data"].contains(&&*media_type(headers))
+    let (forms, found) =
+        (["application/x-www-form-urlencoded", "multipart/form-data"], media_type(headers));
+    forms.iter().any(|form| form.eq_ignore_ascii_case(found))
 }
 
-fn media_type(headers: &HeaderMap) -> String {
+fn media_type(headers: &HeaderMap) -> &str {
     let value = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let name = value.and_then(|value| value.split(';').next()).unwrap_or_default();
-    name.trim().to_ascii_lowercase()
+    name.trim()
 }
 
 /// The bytes that the body is said to have.

@@ -1,5 +1,6 @@
 //! What a gateway counts of its own requests.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use axum::http::StatusCode;
@@ -11,7 +12,7 @@ use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
 /// Label names with their values.
-pub(crate) type Labels = Vec<(&'static str, String)>;
+type Labels<const COUNT: usize> = [(&'static str, Cow<'static, str>); COUNT];
 
 /// All others count as one: a client may make up methods without end.
 const METHODS: [&str; 6] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
@@ -27,8 +28,8 @@ fn latency_histogram() -> Histogram {
 /// The requests of one gateway since it started.
 pub(crate) struct RequestMetrics {
     registry: Registry,
-    answered: Family<Labels, Counter>,
-    latency: Family<Labels, Histogram, fn() -> Histogram>,
+    answered: Family<Labels<3>, Counter>,
+    latency: Family<Labels<2>, Histogram, fn() -> Histogram>,
     in_flight: Gauge,
     pub(crate) authentication_failures: Counter,
     pub(crate) tls_failures: Counter,
@@ -77,7 +78,7 @@ impl Default for RequestMetrics {
 /// Counts a request as going on until it is dropped: a client may leave before the answer.
 pub(crate) struct Observed<'m> {
     metrics: &'m RequestMetrics,
-    labels: Labels,
+    labels: Labels<2>,
     since: Instant,
 }
 
@@ -89,17 +90,18 @@ impl RequestMetrics {
 
     pub(crate) fn begin(&self, method: &str, route: &str) -> Observed<'_> {
         self.in_flight.inc();
-        let method = if METHODS.contains(&method) { method } else { "other" };
-        let labels = vec![("method", method.to_owned()), ("route", route.to_owned())];
+        let method = METHODS.into_iter().find(|known| *known == method).unwrap_or("other");
+        let labels = [("method", method.into()), ("route", route.to_owned().into())];
         Observed { metrics: self, labels, since: Instant::now() }
     }
 }
 
 impl Observed<'_> {
-    pub(crate) fn answered(self, status: StatusCode) {
-        let mut labels = self.labels.clone();
+    pub(crate) fn answered(mut self, status: StatusCode) {
+        let labels = std::mem::take(&mut self.labels);
         self.metrics.latency.get_or_create(&labels).observe(self.since.elapsed().as_secs_f64());
-        labels.push(("status", status.as_str().to_owned()));
+        let [method, route] = labels;
+        let labels = [method, route, ("status", status.as_str().to_owned().into())];
         self.metrics.answered.get_or_create(&labels).inc();
     }
 }

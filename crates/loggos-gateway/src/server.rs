@@ -31,8 +31,8 @@ use crate::options::{Api, GatewayOptions};
 use crate::routes::router;
 use crate::{etcd, https};
 
-/// Threads of a gateway, whatever the host has: the node's own need the cores.
-const THREADS: usize = 2;
+/// A gateway takes a thread for every two cores, up to this many. The node needs the other cores.
+const THREADS_MAX: usize = 2;
 /// How long a gateway that ends waits for the requests that are going on.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(3);
 /// After a connection could not be taken, for want of files mostly.
@@ -79,8 +79,9 @@ impl Gateway {
     ) -> io::Result<Gateway> {
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let runtime = Builder::new_multi_thread()
-            .worker_threads(THREADS)
+            .worker_threads((cores / 2).clamp(1, THREADS_MAX))
             .thread_name("loggos-http")
             .enable_all()
             .build()?;

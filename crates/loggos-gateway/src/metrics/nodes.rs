@@ -9,11 +9,12 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
-use crate::request_metrics::Labels;
-
 /// Each node's address, with its status for one group, if it answered.
 #[derive(Debug)]
 pub(super) struct Nodes(pub(super) Vec<(String, Option<NodeStatus>)>);
+
+/// Label names with their values.
+type Labels = Vec<(&'static str, String)>;
 
 /// A value and what it is the value of.
 type Sample = (Labels, f64);

@@ -10,11 +10,11 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, Fuse};
 use futures_util::{FutureExt, StreamExt};
+use prost::Message;
 use s2_api::data::{Json, Proto};
 use s2_api::mime::{JsonOrProto, content_type, is_s2s_proto};
 use s2_api::v1::error::ErrorCode;
 use s2_api::v1::stream::extract::AppendRequestRejection;
-use s2_api::v1::stream::s2s::{CompressionAlgorithm, SessionMessage};
 use s2_api::v1::stream::{AppendAck, AppendInputStreamError, AppendRequest, proto};
 use s2_common::caps::RECORD_BATCH_MAX;
 use s2_common::stream::AppendInput;
@@ -36,6 +36,7 @@ use crate::request::{check_record_count, is_json};
 
 /// The largest batch in protobuf, as in a frame of a session.
 const PROTO_BYTES_MAX: usize = 2 << 20;
+const ACK_FRAME_BYTES_ESTIMATE: usize = 64;
 /// An append session ends after this long without a batch. SDKs then open another one.
 const SESSION_IDLE_MAX: Duration = Duration::from_secs(3600);
 
@@ -174,11 +175,35 @@ impl Session {
 }
 
 fn encode(Outcome { acks, error }: Outcome) -> Bytes {
-    let mut frames = Vec::new();
+    let mut frames = Vec::with_capacity(acks.len() * ACK_FRAME_BYTES_ESTIMATE);
     for ack in acks {
-        let ack = SessionMessage::regular(CompressionAlgorithm::None, &proto::AppendAck::from(ack));
-        frames.extend_from_slice(&ack.expect("six numbers fit a frame").encode());
+        // `SessionMessage` would allocate twice for each. A frame has three bytes of length, which
+        // count the byte of flags that follows them.
+        let ack = proto::AppendAck::from(ack);
+        frames.extend_from_slice(&((ack.encoded_len() as u32 + 1) << 8).to_be_bytes());
+        ack.encode(&mut frames).expect("a vector grows");
     }
     frames.extend_from_slice(&error.map(S2Error::frame).unwrap_or_default());
     frames.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use s2_api::v1::stream::s2s::{CompressionAlgorithm, SessionMessage};
+    use s2_common::record::StreamPosition;
+
+    use super::*;
+
+    #[test]
+    fn acknowledgements_are_framed_as_s2_frames_them() {
+        let acks = [0, 300, u64::MAX].map(|seq_num| {
+            let at = StreamPosition { seq_num, timestamp: seq_num };
+            s2_common::stream::AppendAck { start: at, end: at, tail: at }
+        });
+        let expected = acks
+            .clone()
+            .map(proto::AppendAck::from)
+            .map(|ack| SessionMessage::regular(CompressionAlgorithm::None, &ack).unwrap().encode());
+        assert_eq!(encode(Outcome { acks: acks.into(), error: None }), expected.concat());
+    }
 }

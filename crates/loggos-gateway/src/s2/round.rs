@@ -42,6 +42,7 @@ impl Round {
 
     /// Adds a client's inputs, up to the first that fails.
     pub(super) fn add(&mut self, inputs: &[Input]) -> Outcome {
+        self.records.reserve(inputs.iter().map(|input| input.records.len()).sum());
         let mut acks = Vec::with_capacity(inputs.len());
         let added = inputs.iter().try_for_each(|input| {
             self.check(input)?;
