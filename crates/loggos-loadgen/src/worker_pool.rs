@@ -74,7 +74,12 @@ impl WorkerPool {
         let WorkerPoolPlan { workload, connections, .. } = &plan;
         assert!(!connections.is_empty(), "a pool has something to do");
         assert!(connections.end <= workload.connections, "the load has these connections");
-        let count = worker::worker_count(plan.connections.len(), plan.cpus);
+        let count = if workload.compression.is_none() {
+            worker::worker_count(connections.len(), plan.cpus)
+        } else {
+            // Compressing takes more time than the cluster does, so no core is left to it alone.
+            connections.len().min(plan.cpus.max(1))
+        };
         let (ready_sender, ready) = sync_channel(count);
         let (interval_sender, intervals) = sync_channel(INTERVALS_QUEUED_MAX);
         let (phases, phases_receiver) = watch::channel(None);
