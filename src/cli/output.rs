@@ -14,6 +14,9 @@ use super::error::{CliError, Exit};
 /// Bytes gathered for one write.
 const BUFFER_BYTES: usize = 64 * 1024;
 
+/// The largest pipe that Linux gives an ordinary user by default.
+const PIPE_BYTES: usize = 1024 * 1024;
+
 /// Locked and buffered standard output.
 pub(super) struct Output {
     out: BufWriter<StdoutLock<'static>>,
@@ -26,6 +29,14 @@ impl Output {
     pub(super) fn stdout() -> Output {
         let out = BufWriter::with_capacity(BUFFER_BYTES, io::stdout().lock());
         Output { out, effect: None }
+    }
+
+    /// Standard output for a lot of data. A pipe is enlarged, so that its two ends wake each other
+    /// less often.
+    pub(super) fn bulk() -> Output {
+        // This fails if it is no pipe, or if the user's pipes are at their limit.
+        _ = rustix::pipe::fcntl_setpipe_size(io::stdout(), PIPE_BYTES);
+        Output::stdout()
     }
 
     /// From now on something has been done, in the words of `effect`: a whole sentence without its

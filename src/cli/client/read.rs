@@ -47,7 +47,7 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
     let (sender, batches) = sync_channel(1);
     let fetcher = std::thread::Builder::new().spawn(move || scan.fetch(&client, &sender));
     let fetcher = fetcher.map_err(CliError::failed)?;
-    let mut output = Output::stdout();
+    let mut output = Output::bulk();
     for batch in batches {
         print(&mut output, &batch, to, args.json)?;
         output.flush()?;
