@@ -201,6 +201,9 @@ pub struct PeersArgs {
     /// Only these [default: all that are installed]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub only: Vec<PeerName>,
+    /// Run only 256 in flight at 256 B, this many times on each peer, in turn with Loggos
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub pairs: Option<u32>,
     /// The measured phase of a run in seconds
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub duration: f64,

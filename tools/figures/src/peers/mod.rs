@@ -37,7 +37,7 @@ use system::Installed;
 
 /// Members of every cluster.
 const NODES: usize = 3;
-/// Load and record size of each run, in the order in which they are made.
+/// Load and record size of each run, in the order in which they are made. `--pairs` runs the first.
 const SHAPES: [(LoggosLoad, usize); 5] = [
     (LoggosLoad::Depth(256), 256),
     (LoggosLoad::Depth(4096), 256),
@@ -151,7 +151,8 @@ impl Session<'_> {
         let runtime = runtime()?;
         let host = self.loggos(runner, 1)?;
         let mut failed = Vec::new();
-        for (turn, system) in (1..).zip(systems) {
+        let turns = (0..self.args.pairs.unwrap_or(1)).flat_map(|_| systems);
+        for (turn, system) in (1..).zip(turns) {
             let name = system.peer.name();
             self.note(system.note())?;
             let measured = runtime.block_on(self.peer(system, turn, &host));
@@ -175,13 +176,16 @@ impl Session<'_> {
     }
 
     fn note(&mut self, note: String) -> Result<(), Error> {
-        self.meta.notes.push(note);
+        if !self.meta.notes.contains(&note) {
+            self.meta.notes.push(note);
+        }
         self.results.write_meta(&self.meta)
     }
 
-    fn settings(&self) -> [Settings; SHAPES.len()] {
+    fn settings(&self) -> impl Iterator<Item = Settings> {
         let (duration_s, warmup_s) = (self.args.duration, self.warmup.as_secs_f64());
-        SHAPES.map(|(load, record_bytes)| Settings {
+        let count = if self.args.pairs.is_some() { 1 } else { SHAPES.len() };
+        SHAPES.into_iter().take(count).map(move |(load, record_bytes)| Settings {
             nodes: NODES,
             record_bytes,
             load,
@@ -260,6 +264,9 @@ fn command_line(args: &PeersArgs) -> String {
         format!("figures peers --host-name {} --duration {}", args.output.host_name, args.duration);
     if let Some(warmup) = args.warmup {
         line.push_str(&format!(" --warmup {warmup}"));
+    }
+    if let Some(pairs) = args.pairs {
+        line.push_str(&format!(" --pairs {pairs}"));
     }
     if !args.only.is_empty() {
         let names: Vec<_> = args.only.iter().map(|name| name.name()).collect();
