@@ -30,11 +30,16 @@ fn filled(seed: u64, count: u64) -> Fixture {
 }
 
 fn finish(fixture: &mut Fixture, handle: u64) -> Result<ReadEntry, ReadError> {
+    let mut has_waited = false;
     loop {
         if let Some(at) = fixture.reads.iter().position(|(found, _)| *found == ReadHandle(handle)) {
             return fixture.reads.swap_remove(at).1;
         }
-        assert!(fixture.event(), "the read ends");
+        if !fixture.event() {
+            assert!(!std::mem::replace(&mut has_waited, true), "the read ends");
+            // Soon after an append, a scan waits for its throttle and not for the disk.
+            fixture.idle(Duration::from_millis(2), u32::MAX);
+        }
     }
 }
 
