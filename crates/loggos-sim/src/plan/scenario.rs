@@ -20,6 +20,8 @@ const SLOW_FACTOR: u32 = 100;
 /// Blocks of a segment beyond the least, so that segments are made faster than they are filled.
 const SEGMENT_BLOCKS_MORE: u64 = 1000;
 const BUSY_SEGMENT_BLOCKS_MORE: u64 = 2000;
+/// Enough slots per fetch for a replica that is behind to gain on the load.
+const FETCH_SLOTS_MIN: u64 = 16;
 /// A scenario lasts for many election timeouts, with many operations.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(300);
 
@@ -148,6 +150,9 @@ pub(super) fn shape(plan: &mut Plan, class: Fault, limits: &Limits) {
     plan.operations_max = u64::MAX;
     if class == Fault::LeaderDiskSlow {
         set_segments(plan, SEGMENT_BLOCKS_MORE);
+        // A member may have been down while the cluster was founded. Unless it catches up, every
+        // quorum needs the slow disk, whichever node leads.
+        plan.core.fetch_slots_max = plan.core.fetch_slots_max.max(FETCH_SLOTS_MIN);
         (plan.workload.records_max, plan.workload.think_max) = (1, Duration::from_millis(20));
     }
     if class == Fault::SecondFailure {
@@ -168,7 +173,7 @@ fn shape_second_failure(plan: &mut Plan) {
     let core = &mut plan.core;
     core.window_slots_max = core.window_slots_max.min(RETAINED_SLOTS_MAX);
     core.retained_slots_max = core.retained_slots_max.min(RETAINED_SLOTS_MAX);
-    core.fetch_slots_max = core.fetch_slots_max.max(16);
+    core.fetch_slots_max = core.fetch_slots_max.max(FETCH_SLOTS_MIN);
     core.retained_bytes_max = core.retained_bytes_max.max(RETAINED_BYTES_MIN);
     plan.cache_bytes_max = plan.cache_bytes_max.min(64 * KIB);
     set_segments(plan, BUSY_SEGMENT_BLOCKS_MORE);
