@@ -1,0 +1,99 @@
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ quote .Release.Name }}
+  labels: {{ include "loggos.labels" . }}
+spec:
+  serviceName: {{ quote .Release.Name }}
+  replicas: {{ int .Values.members }}
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{ include "loggos.labels" . }}
+  template:
+    metadata:
+      labels: {{ include "loggos.labels" . }}
+    spec:
+      # Service links would add variables that begin with LOGGOS_.
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      nodeSelector: {{ toJson .Values.nodeSelector }}
+      tolerations: {{ toJson .Values.tolerations }}
+      securityContext:
+        runAsNonRoot: true
+        fsGroup: 7400
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {{ toJson .Values.seccompProfile }}
+      {{- with .Values.antiAffinityKey }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: {{ quote . }}
+              labelSelector:
+                matchLabels: {{ include "loggos.labels" $ }}
+      {{- end }}
+      containers:
+        - name: loggos
+          image: {{ required "set image to a build of packaging/container/Containerfile" .Values.image | quote }}
+          command:
+            - sh
+            - -ec
+            - |
+              node=$((${HOSTNAME##*-} + 1))
+              {{- if .Values.tlsSecret }}
+              export LOGGOS_TLS_CERT=/tls/node-$node.pem LOGGOS_TLS_KEY=/tls/node-$node.key
+              {{- end }}
+              exec loggos serve --format-node "$node" "$@"
+            - loggos
+          args: {{ toJson .Values.extraArgs }}
+          env:
+            - { name: LOGGOS_FORMAT_CLUSTER, value: {{ quote .Release.Name }} }
+            - { name: LOGGOS_FORMAT_MEMBERS, value: {{ include "loggos.members" . | quote }} }
+            - { name: LOGGOS_FORMAT_GROUPS, value: {{ quote .Values.groups }} }
+            - { name: LOGGOS_HTTP, value: "0.0.0.0:7480" }
+            - { name: LOGGOS_ETCD, value: "0.0.0.0:2379" }
+            {{- if .Values.tlsSecret }}
+            - { name: LOGGOS_TLS_CA, value: /tls/ca.pem }
+            {{- end }}
+            {{- if .Values.rootTokenSecret }}
+            - { name: LOGGOS_ROOT_TOKEN_FILE, value: /auth/token }
+            # For the commands that an operator runs in the pod.
+            - { name: LOGGOS_TOKEN_FILE, value: /auth/token }
+            {{- end }}
+          ports:
+            - { name: native, containerPort: 7400 }
+            - { name: http, containerPort: 7480 }
+            - { name: etcd, containerPort: 2379 }
+          # The health checks need neither TLS nor a token.
+          startupProbe: { httpGet: { path: /healthz, port: http }, failureThreshold: 30 }
+          livenessProbe: { httpGet: { path: /healthz, port: http }, timeoutSeconds: 5 }
+          readinessProbe: { httpGet: { path: /readyz, port: http }, timeoutSeconds: 5 }
+          resources: {{ toJson .Values.resources }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            {{- if .Values.tlsSecret }}
+            - { name: tls, mountPath: /tls, readOnly: true }
+            {{- end }}
+            {{- if .Values.rootTokenSecret }}
+            - { name: auth, mountPath: /auth, readOnly: true }
+            {{- end }}
+      volumes:
+        {{- with .Values.tlsSecret }}
+        - { name: tls, secret: { secretName: {{ quote . }}, defaultMode: 0440 } }
+        {{- end }}
+        {{- with .Values.rootTokenSecret }}
+        - { name: auth, secret: { secretName: {{ quote . }}, defaultMode: 0440 } }
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata: { name: data }
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ quote .Values.storage.size }} }

@@ -1,0 +1,38 @@
+# Required: an image built from packaging/container/Containerfile, such as example.com/loggos:0.2.0.
+image: ""
+imagePullSecrets: []
+
+# These two apply when the volumes are formatted. Changing them later does not change the cluster.
+members: 3
+groups: 1
+
+storage:
+  size: 20Gi
+  # Empty for the default storage class.
+  className: ""
+
+resources:
+  requests: { cpu: "1", memory: 1Gi }
+
+# No two members share a value of this node label. Empty turns the rule off.
+antiAffinityKey: kubernetes.io/hostname
+nodeSelector: {}
+tolerations: []
+
+# The default profile forbids io_uring, so the nodes fall back to plain system calls.
+seccompProfile:
+  type: RuntimeDefault
+
+# A Secret with ca.pem, and node-N.pem and node-N.key for each member. It turns on TLS.
+tlsSecret: ""
+# A Secret with a single root token under the key "token". It turns on access tokens.
+rootTokenSecret: ""
+
+serviceMonitor:
+  enabled: false
+  labels: {}
+  # Required with rootTokenSecret: a Secret with any access token under the key "token".
+  tokenSecret: ""
+
+# More flags for `loggos serve`, such as ["--scrub-days=7"].
+extraArgs: []
