@@ -5,7 +5,9 @@
 
 mod backup;
 mod bench;
+mod bootstrap;
 mod client;
+mod dev;
 mod keys;
 mod member;
 mod migrate;
@@ -17,12 +19,13 @@ mod time_of_day;
 mod units;
 
 pub(super) use backup::{BackupArgs, RestoreArgs};
-pub(super) use bench::{AgentArgs, BenchArgs, BenchRole, JanitorArgs, ListenArgs};
+pub(super) use bench::{AgentArgs, BenchArgs, BenchRole, JanitorArgs, ListenArgs, ReportArgs};
 pub(super) use client::{
     AbandonArgs, AppendArgs, CredentialArgs, FILE_BYTES_MAX, FenceArgs, InitArgs, LogArgs,
-    LogCommand, LogNameArgs, ReadArgs, StatusArgs, TailArgs, TargetArgs, TransferLeaderArgs,
+    LogCommand, LogNameArgs, ReadArgs, StatusArgs, TARGET_DEFAULT, TailArgs, TargetArgs, TransferLeaderArgs,
     TrimArgs,
 };
+pub(super) use dev::DevArgs;
 pub(super) use keys::{ElectArgs, KvCommand, LockArgs, SpaceArgs};
 pub(super) use member::{ChangeArgs, ClusterCommand, MemberCommand, RecoverArgs};
 use member::{ClusterArgs, MemberArgs};
@@ -54,8 +57,10 @@ fn exit_codes() -> String {
     text.push_str(
         "\nEnvironment:\n  LOGGOS_LOG  what to log to standard error, as \
          tracing's filters (default: warn; for serve: info), e.g. LOGGOS_LOG=debug\n  \
-         LOGGOS_TOKEN  the token to show; also LOGGOS_TOKEN_FILE and LOGGOS_TLS_CA\n\n\
-         Examples:\n  loggos bench\n  loggos bench --target 10.0.0.1:7400,10.0.0.2:7400 --json\n  \
+         LOGGOS_TARGET  the default of --target (otherwise 127.0.0.1:7400)\n  \
+         LOGGOS_TOKEN  the access token; also LOGGOS_TOKEN_FILE and LOGGOS_TLS_CA\n\n\
+         Examples:\n  loggos dev\n  loggos bench\n  \
+         loggos bench --target 10.0.0.1:7400,10.0.0.2:7400 --json\n  \
          loggos doctor --data /var/lib/loggos\n",
     );
     text
@@ -73,6 +78,8 @@ pub(super) struct Cli {
 /// What `loggos` can do.
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
+    /// Runs a durable cluster on this host, with every API open, for development
+    Dev(DevArgs),
     /// Measures a cluster under load: an embedded one, or the one at --target
     Bench(Box<BenchArgs>),
     /// Makes a node's data directory
@@ -225,7 +232,7 @@ mod tests {
             "loggos format --data d --cluster c --node 1 --members 1=a:1 --groups 0",
             "loggos format --data d --cluster c --node 1 --members 1=a:1 --groups 65",
             "loggos bench --groups 2 --target a:1",
-            "loggos read",
+            "loggos read --target",
             "loggos read --target a:1 --since soon",
             "loggos read --target a:1 --since 2h --from 1",
             "loggos append --target a:1 --header name",

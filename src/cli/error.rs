@@ -83,6 +83,11 @@ impl CliError {
         CliError::new(Exit::Usage, message)
     }
 
+    /// A file or directory that the user named cannot be used: exit 2.
+    pub(crate) fn file(path: &std::path::Path, why: impl fmt::Display) -> CliError {
+        CliError::usage(format!("{}: {why}", path.display()))
+    }
+
     /// The operation failed without effect: exit 3.
     pub(crate) fn failed(message: impl fmt::Display) -> CliError {
         CliError::new(Exit::Failed, message)

@@ -14,6 +14,7 @@ mod logging;
 mod node;
 pub(crate) mod options;
 mod output;
+mod process;
 mod tools;
 
 use std::io::{self, IsTerminal};
@@ -98,6 +99,7 @@ fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
         Command::Elect(args) => client::locks::elect(&args),
         Command::Kv(command) => client::keys::run(&command),
         Command::Bench(args) => tools::bench::run(&args),
+        Command::Dev(args) => node::dev::run(&args),
         Command::Format(args) => node::format::run(args),
         Command::Member(args) => admin::membership::run(&args.command),
         Command::Cluster(args) => admin::membership::run_cluster(&args.command),

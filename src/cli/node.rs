@@ -1,6 +1,8 @@
 //! The commands that run on a host or work on its data directory.
 
 pub(crate) mod backend;
+pub(crate) mod bootstrap;
+pub(crate) mod dev;
 pub(crate) mod doctor;
 pub(crate) mod format;
 pub(crate) mod gateway;

@@ -77,6 +77,10 @@ pub(crate) struct ServeOptions {
     pub gateway_compression: Compression,
     /// How the node asks to be added to its cluster; none: it does not.
     pub join: Option<JoinOptions>,
+    /// How to format the directory if it is empty.
+    pub format: Option<FormatOptions>,
+    /// The file that permits this node to found the cluster once.
+    pub init_file: Option<PathBuf>,
     /// The backend for disk and network; none: io_uring where it works.
     pub io: Option<IoFlag>,
     /// How a batch becomes durable.
@@ -284,6 +288,8 @@ mod tests {
             gateways: GatewayAddresses::default(),
             gateway_compression: Compression::None,
             join: None,
+            format: None,
+            init_file: None,
             io: None,
             log_sync: LogSync::Dsync,
             election_timeout: Duration::from_millis(election_ms),

@@ -224,7 +224,7 @@ impl LocalCluster {
                 return Err(LocalError::Interrupted);
             }
             self.check()?;
-            let mut command = command(options);
+            let mut command = command_without_settings(&options.executable);
             command.args(["init", "--target", &targets, "--timeout", INIT_TIMEOUT_S]);
             command.args(self.keys.client_flags());
             let output = command.stdin(Stdio::null()).output();
@@ -406,7 +406,7 @@ fn serve(
     log: &Path,
 ) -> io::Result<Child> {
     let log = File::create(log)?;
-    command(options)
+    command_without_settings(&options.executable)
         .arg("serve")
         .args(flags)
         .args(http.map(|address| format!("--http={address}")))
@@ -423,11 +423,11 @@ fn serve(
         .spawn()
 }
 
-fn command(options: &LocalOptions) -> Command {
-    // Such variables are the settings of a cluster that this host may use besides.
+/// A command without the `LOGGOS_` variables, which may configure another cluster on this host.
+pub fn command_without_settings(executable: &Path) -> Command {
     let is_setting = |name: &str| name.starts_with("LOGGOS_") && name != "LOGGOS_LOG";
     let variables = std::env::vars_os().filter(|(name, _)| !name.to_str().is_some_and(is_setting));
-    let mut command = Command::new(&options.executable);
+    let mut command = Command::new(executable);
     command.env_clear().envs(variables);
     command
 }

@@ -7,6 +7,7 @@
 #[cfg(test)]
 mod tests;
 mod text;
+mod timeline;
 
 use serde::Serialize;
 
@@ -15,6 +16,7 @@ use super::workload::{Pacing, ReadFrom, Workload};
 use loggos_protocol::{IoBackend, StageStatus};
 
 pub use text::{bytes, count};
+pub use timeline::{Second, timeline};
 
 /// What `loggos bench --json` prints.
 #[derive(Clone, Debug, Serialize)]
@@ -49,6 +51,8 @@ pub struct Report {
     pub agents: Option<Vec<AgentReport>>,
     /// Whether the run was stopped early: then `workload.duration_s` says how long it was measured.
     pub interrupted: bool,
+    /// The operations that were acknowledged in each whole second of the measured phase.
+    pub timeline: Vec<Second>,
 }
 
 /// The host of the load generator.

@@ -28,6 +28,7 @@ const RAMP_WARMUP: Duration = Duration::from_secs(1);
 
 const BENCH_EXAMPLES: &str = "Examples:
   loggos bench                                three nodes here, 4 connections x 64 in flight, 10 s
+  loggos bench --local 1,3,5 --report out.html    compare cluster sizes, with plots
   loggos bench --local 1 --inflight 1 --connections 1 --floor    the price of a lone commit
   loggos bench --rate 50000 --duration 60     open loop: latency counts from the intended time
   loggos bench --target 10.0.0.1:7400 --json  a running cluster, one JSON object on stdout
@@ -42,10 +43,20 @@ pub(crate) struct BenchArgs {
     /// To be a part of somebody else's bench instead.
     #[command(subcommand)]
     pub role: Option<BenchRole>,
-    /// Nodes of the embedded cluster, 1 to 15
-    #[arg(long, value_name = "N", default_value_t = 3, conflicts_with = "target",
+    /// The number of nodes in the embedded cluster, 1 to 15. Several sizes are measured in turn
+    /// and compared in one table
+    #[arg(long, value_name = "N,…", default_value = "3", value_delimiter = ',',
+          conflicts_with = "target",
           value_parser = clap::value_parser!(u16).range(1..=MEMBERS_MAX as i64))]
-    pub local: u16,
+    pub local: Vec<u16>,
+    /// Measure everything this many times, alternating between the sizes, and report medians
+    #[arg(long, value_name = "N", default_value_t = 1,
+          value_parser = clap::value_parser!(u16).range(1..=100))]
+    pub repeat: u16,
+    /// Write a self-contained page with plots. A single closed loop on an embedded cluster is then
+    /// followed by four short runs at fixed rates
+    #[arg(long, value_name = "FILE.html")]
+    pub report: Option<PathBuf>,
     /// Groups of the embedded cluster, up to 64. With several, --logs is raised to as many
     #[arg(long, value_name = "G", default_value_t = 1, conflicts_with = "target",
           value_parser = clap::value_parser!(u16).range(1..=GROUPS_MAX as i64))]
@@ -193,6 +204,8 @@ pub(crate) struct BenchArgs {
 /// What else `loggos bench` can be.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchRole {
+    /// Compares runs that were saved with `loggos bench --json`
+    Report(ReportArgs),
     /// Runs a null server, for load generators on other hosts: it answers everything at once and
     /// stores nothing
     Null(ListenArgs),
@@ -202,6 +215,17 @@ pub(crate) enum BenchRole {
     /// Removes the data of a bench once that has been killed; started by `loggos bench` itself
     #[command(hide = true)]
     Janitor(JanitorArgs),
+}
+
+/// The flags of `loggos bench report`.
+#[derive(Debug, Args)]
+pub(crate) struct ReportArgs {
+    /// Saved runs, sweeps or ramps. Repeated runs within one file are combined
+    #[arg(value_name = "FILE.json", required = true)]
+    pub files: Vec<PathBuf>,
+    /// Also write a self-contained page with plots
+    #[arg(long, value_name = "FILE.html")]
+    pub report: Option<PathBuf>,
 }
 
 /// The flags of `loggos bench agent`.
@@ -253,6 +277,17 @@ fn listen_address(text: &str) -> Result<String, String> {
 }
 
 impl BenchArgs {
+    /// Whether the command measures several clusters, or one cluster several times.
+    pub(crate) fn compares(&self) -> bool {
+        self.local.len() > 1 || self.repeat > 1
+    }
+
+    /// Whether to add runs for the page. A running cluster gets only the load that was asked for.
+    pub(crate) fn measures_curve(&self) -> bool {
+        let records_one_run = self.history.is_some() || self.histogram.is_some();
+        self.report.is_some() && self.target.is_empty() && self.rate.is_empty() && !records_one_run
+    }
+
     /// The loads that the flags describe: one, or in a sweep each combination in turn.
     ///
     /// # Errors
@@ -282,7 +317,7 @@ impl BenchArgs {
         if runs > 1 && self.ramp {
             return Err(CliError::usage("--ramp is of one load; give one value to each flag"));
         }
-        if runs > 1 && (self.history.is_some() || self.histogram.is_some()) {
+        if (runs > 1 || self.compares()) && (self.history.is_some() || self.histogram.is_some()) {
             let message = "--history and --histogram hold one run; give one value to each flag";
             return Err(CliError::usage(message));
         }
@@ -376,7 +411,7 @@ mod tests {
     fn bench_flags_make_the_workload() {
         let Ok(Command::Bench(args)) = parse("loggos bench") else { panic!() };
         assert_eq!(args.workloads().unwrap(), [Workload::default()]);
-        assert_eq!(args.local, 3);
+        assert_eq!(args.local, [3]);
         let line = "loggos bench --rate 5e4 --duration 0.5s --history h --target a:1,b:2 \
                     --sessions --logs 1000 --follow 12";
         let Ok(Command::Bench(args)) = parse(line) else { panic!() };

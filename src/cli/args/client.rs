@@ -18,11 +18,15 @@ use super::TimeOfDay;
 use super::units::{Limit, age, bytes_in, count, seconds, size};
 use crate::cli::admin::members::HostPort;
 
+/// The first node of `loggos dev`.
+pub(crate) const TARGET_DEFAULT: &str = "127.0.0.1:7400";
+
 /// Where a cluster is.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TargetArgs {
     /// Nodes of the cluster, HOST:PORT with commas between; one that answers is enough
-    #[arg(long, value_name = "HOST:PORT,…", required = true, value_delimiter = ',')]
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',',
+          env = "LOGGOS_TARGET", hide_env_values = true, default_value = TARGET_DEFAULT)]
     pub target: Vec<HostPort>,
     /// How long an operation may take, retries included, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]

@@ -237,6 +237,8 @@ pub(crate) struct ServeArgs {
     #[cfg(feature = "mutants")]
     #[arg(long, value_name = "NAME", hide = true, value_parser = mutant)]
     pub mutant: Option<Mutant>,
+    #[command(flatten)]
+    pub bootstrap: super::bootstrap::BootstrapArgs,
     /// What it asks of those who connect.
     #[command(flatten)]
     pub security: super::NodeSecurityArgs,
@@ -254,6 +256,8 @@ impl ServeArgs {
     /// Exit 2 when the flags do not fit together.
     pub(crate) fn options(self) -> Result<ServeOptions, CliError> {
         let options = ServeOptions {
+            format: self.bootstrap.format_options(&self.data)?,
+            init_file: self.bootstrap.init_file,
             data: self.data,
             listen: self.listen,
             addresses: self.addresses.map(|list| list.0).unwrap_or_default(),

@@ -98,7 +98,8 @@ serves HTTPS. `docs/http.md` describes the API.";
 pub(crate) struct GatewayArgs {
     /// Nodes of the cluster, HOST:PORT with commas between; one that answers is enough, and it may
     /// start later
-    #[arg(long, value_name = "HOST:PORT,…", required = true, value_delimiter = ',')]
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',',
+          env = "LOGGOS_TARGET", hide_env_values = true, default_value = super::TARGET_DEFAULT)]
     pub target: Vec<HostPort>,
     /// Where to listen for HTTP/1.1 and HTTP/2
     #[arg(long, value_name = "HOST:PORT", required_unless_present = "etcd")]

@@ -111,7 +111,7 @@ fn founding_of(status: &NodeStatus) -> Option<Founding> {
 }
 
 /// Makes the directory if it is not there, and the member in it.
-fn make(options: &FormatOptions, founding: Option<Founding>) -> Result<(), CliError> {
+pub(super) fn make(options: &FormatOptions, founding: Option<Founding>) -> Result<(), CliError> {
     let data = options.data.display();
     let cannot = |error: &dyn std::fmt::Display| CliError::usage(format!("{data}: {error}"));
     make_folder(&options.data).map_err(|error| cannot(&error))?;

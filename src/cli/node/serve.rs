@@ -36,7 +36,7 @@ use tracing::{error, info, warn};
 
 use super::backend::{self, Backend, BackendOptions};
 use super::security::NodeSecurity;
-use super::{gateway, listen, resources};
+use super::{bootstrap, format, gateway, listen, resources};
 use crate::cli::admin::membership;
 use crate::cli::args::NodeSecurityArgs;
 use crate::cli::error::{CliError, Exit};
@@ -65,9 +65,14 @@ pub(crate) fn check(
     security: &NodeSecurityArgs,
     settings: &str,
 ) -> Result<(), CliError> {
-    let (_, identity, _) = check_data(options)?;
-    let listen = listen::ListenAddress::of(options, &identity)?;
-    NodeSecurity::load(security, &identity, exposed(options, &listen)?)?;
+    options.init_file.as_deref().map(bootstrap::is_permitted).transpose()?;
+    if options.format.is_some() && bootstrap::is_unformatted(&options.data) {
+        note!("the directory is not formatted yet, so it and the certificates were not checked");
+    } else {
+        let (_, identity, _) = check_data(options)?;
+        let listen = listen::ListenAddress::of(options, &identity)?;
+        NodeSecurity::load(security, &identity, exposed(options, &listen)?)?;
+    }
     let mut output = Output::stdout();
     output.write(settings.as_bytes())?;
     output.flush()
@@ -106,6 +111,10 @@ fn check_data(options: &ServeOptions) -> Result<(DirectStorage, DiskIdentity, u6
 
 /// Runs the node until a signal asks it to stop.
 pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result<(), CliError> {
+    if let Some(new) = options.format.as_ref().filter(|new| bootstrap::is_unformatted(&new.data)) {
+        format::make(new, None)?;
+        info!(data = %new.data.display(), "formatted the data directory");
+    }
     // A directory that is not formatted is not even locked.
     let (mut storage, _, free_bytes) = check_data(options)?;
     let lock = lock_data_dir(&options.data).map_err(CliError::usage)?;
@@ -145,6 +154,9 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
             join,
             security.credentials().client_options(),
         )?;
+    }
+    if let Some(file) = &options.init_file {
+        bootstrap::found_in_background(file, &identity, security.credentials().client_options())?;
     }
     let shared = Arc::new(Shared {
         options,

@@ -1,9 +1,11 @@
 //! `loggos bench`: the cluster, the baseline, the run, the report.
 
+mod compare;
 mod ramp;
 mod roles;
 mod steal;
 mod sweep;
+mod target;
 mod watch;
 
 use std::fs::File;
@@ -11,31 +13,29 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::cli::args::{BenchArgs, BenchRole};
-use crate::cli::client::targets::look_up;
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::CliError;
 use crate::cli::node::backend;
 use crate::cli::node::doctor::BASELINE_TIME;
-use crate::cli::options::preallocate_bytes_default;
 use crate::cli::output::Output;
-use loggos_base::{Action, GroupId, Secret, Token};
+use crate::cli::process::watch_signals;
+use loggos_base::{Action, Secret, Token};
 use loggos_client::blocking::Client;
 use loggos_client::{ChangeOptions, ClientOptions, MemberChange};
 use loggos_loadgen::agents::{self, AgentError};
 use loggos_loadgen::bench::{self, RunError};
 use loggos_loadgen::histogram::write_interval_log;
 use loggos_loadgen::http::{self, Protocol};
-use loggos_loadgen::local::{LEADER_TIMEOUT, LocalCluster, LocalError, LocalOptions};
+use loggos_loadgen::local::LocalCluster;
 use loggos_loadgen::logs::LogsError;
-use loggos_loadgen::null::{self, NullProcess};
+use loggos_loadgen::null;
 use loggos_loadgen::report::{
     BaselineReport, BatchingReport, ClusterReport, DURABILITY_FSYNC, DURABILITY_NULL,
-    DURABILITY_UNKNOWN, HostReport, Report, ResourcesReport, WorkloadReport, bytes, count,
+    DURABILITY_UNKNOWN, HostReport, Report, ResourcesReport, WorkloadReport, count, timeline,
 };
 use loggos_loadgen::run::{RunOptions, RunResult};
 use loggos_loadgen::worker_pool::WorkerPoolError;
@@ -44,12 +44,11 @@ use loggos_node::wire::status::{IoBackend, StageStatus};
 use loggos_security::Credentials;
 use loggos_sys::uring::baseline::HardwareBaseline;
 use loggos_sys::uring::host::{filesystem_of, probe, require_real_disk};
+use target::{Target, describe_local, start_target};
 use watch::Watch;
 
 /// How long a question for a node's counters may take.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two tries to give a group its leader.
-const LEADER_RETRY: Duration = Duration::from_millis(10);
 /// Files that are open besides the followers' sockets, at most.
 const FILES_BESIDES: usize = 2048;
 /// The commit that this was built from, where the build knew.
@@ -64,19 +63,54 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), CliError> {
         Some(BenchRole::Null(role)) => return roles::null(role),
         Some(BenchRole::Agent(role)) => return roles::agent(role),
         Some(BenchRole::Janitor(role)) => return roles::janitor(role),
+        Some(BenchRole::Report(args)) => return compare::run(args),
         None => {}
     }
     let workloads = args.workloads()?;
     let stop = watch_signals()?;
     permit_files(args.follow);
     // Before anything slow: a file that cannot be written is known at once.
+    args.report.as_deref().map(compare::check_page).transpose()?;
     let histogram = args.histogram.as_deref().map(create).transpose()?;
     let folder = folder(args)?;
     let io = backend::choose(args.io, |why| note!("{why}"));
     let floor = measure_baseline(args, folder.as_deref(), io)?;
     interrupted(&stop)?;
 
-    let target = start_target(args, folder.as_deref(), io, &stop)?;
+    let host = host_report(folder.as_deref(), io);
+    let setup = Setup { args, folder, floor, host, histogram, stop };
+    let mut reports = Vec::new();
+    // The sizes take turns, so that a machine whose speed drifts favours none of them.
+    let mut sizes = (0..args.repeat).flat_map(|_| &args.local);
+    let result = sizes.try_for_each(|&size| measure_cluster(&setup, size, &workloads, &mut reports));
+    // The runs before a failure are still worth reporting.
+    result.and(summarize(&setup, &reports))
+}
+
+/// Writes the page and prints the table that compare the runs, where the flags ask for them.
+fn summarize(setup: &Setup<'_>, reports: &[Report]) -> Result<(), CliError> {
+    if reports.is_empty() {
+        return Ok(());
+    }
+    if let Some(path) = &setup.args.report {
+        compare::write_page(path, &compare::of_reports(reports)?)?;
+    }
+    let mut output = setup.output();
+    if setup.args.compares() && !setup.args.json {
+        output.write(compare::of_reports(reports)?.to_text().as_bytes())?;
+    }
+    output.flush()
+}
+
+/// Starts a cluster of `size` nodes unless there is a target, and runs every load against it.
+fn measure_cluster(
+    setup: &Setup<'_>,
+    size: u16,
+    workloads: &[Workload],
+    reports: &mut Vec<Report>,
+) -> Result<(), CliError> {
+    let args = setup.args;
+    let target = start_target(args, size, setup.folder.as_deref(), setup.host.io, &setup.stop)?;
     let knows_nodes = args.protocol == Protocol::Native || args.target.is_empty();
     let mut credentials = match &target {
         Target::Local(cluster) => cluster.credentials().clone(),
@@ -97,11 +131,10 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), CliError> {
             .change_members(&steps, ChangeOptions::default(), |_, _| {})
             .map_err(CliError::usage)?;
     }
-    let host = host_report(folder.as_deref(), io);
-    let mut bench = Bench { args, target, credentials, client, floor, host, histogram, stop };
-    let result = match (args.ramp, &workloads[..]) {
-        (true, [workload]) => ramp::run(&bench, workload),
-        _ => sweep::run(&bench, &workloads),
+    let mut bench = Bench { setup, target, credentials, client };
+    let result = match (args.ramp, workloads) {
+        (true, [workload]) => ramp::run(&bench, workload, reports),
+        _ => sweep::run(&bench, workloads, reports),
     };
     if let (Err(_), Target::Local(cluster)) = (&result, &mut bench.target) {
         // A node that has died says more than what its clients saw of it.
@@ -113,62 +146,6 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), CliError> {
         note!("data and logs are kept in {}", path.display());
     }
     Ok(())
-}
-
-/// The cluster that is measured.
-enum Target {
-    /// One that the bench has started itself.
-    Local(LocalCluster),
-    /// Nothing but the load generator.
-    Null(NullProcess),
-    /// A running cluster, by addresses.
-    Elsewhere(Vec<String>),
-}
-
-impl Target {
-    fn addresses(&self) -> Vec<String> {
-        match self {
-            Target::Local(cluster) => cluster.addresses(),
-            Target::Null(server) => vec![server.address().to_owned()],
-            Target::Elsewhere(addresses) => addresses.clone(),
-        }
-    }
-
-    fn cluster(&self) -> Option<&LocalCluster> {
-        match self {
-            Target::Local(cluster) => Some(cluster),
-            Target::Null(_) | Target::Elsewhere(_) => None,
-        }
-    }
-
-    /// Stops what was started; where its data is, if that is kept.
-    fn stop(self) -> Result<Option<PathBuf>, CliError> {
-        match self {
-            Target::Local(cluster) => cluster.stop().map_err(|error| describe_local(&error)),
-            Target::Null(_) | Target::Elsewhere(_) => Ok(None),
-        }
-    }
-}
-
-fn start_target(
-    args: &BenchArgs,
-    folder: Option<&Path>,
-    io: IoBackend,
-    stop: &AtomicBool,
-) -> Result<Target, CliError> {
-    if args.null {
-        let server = NullProcess::start(&own_executable()?).map_err(CliError::failed)?;
-        return Ok(Target::Null(server));
-    }
-    match folder {
-        Some(folder) if args.target.is_empty() => {
-            start_cluster(args, folder, io, stop).map(Target::Local)
-        }
-        _ => {
-            look_up(&args.target, STATUS_TIMEOUT)?;
-            Ok(Target::Elsewhere(args.target.iter().map(ToString::to_string).collect()))
-        }
-    }
 }
 
 /// For the load: the root token would be spared the check of each command.
@@ -194,13 +171,9 @@ fn connect(addresses: &[String], credentials: &Credentials) -> Result<Client, Cl
 }
 
 /// What all runs of one command share.
-struct Bench<'a> {
+struct Setup<'a> {
     args: &'a BenchArgs,
-    target: Target,
-    /// What the load shows.
-    credentials: Credentials,
-    /// None where only gateways were named.
-    client: Option<Client>,
+    folder: Option<PathBuf>,
     floor: Option<HardwareBaseline>,
     host: HostReport,
     /// Where the latencies of the one run go.
@@ -208,24 +181,7 @@ struct Bench<'a> {
     stop: Arc<AtomicBool>,
 }
 
-impl Bench<'_> {
-    /// As [`Bench::measure`], where a part of a run is of no use.
-    fn measure_whole(&self, workload: &Workload) -> Result<Report, CliError> {
-        let report = self.measure(workload)?;
-        interrupted(&self.stop)?;
-        Ok(report)
-    }
-
-    /// Runs `workload` and reports what was found, until it was interrupted if it was.
-    fn measure(&self, workload: &Workload) -> Result<Report, CliError> {
-        let measured = self.run_load(workload)?;
-        warn_of_losses(&measured.run, workload);
-        if let Some((path, file)) = &self.histogram {
-            write_histogram(path, file, &measured.run)?;
-        }
-        Ok(self.report(workload, measured))
-    }
-
+impl Setup<'_> {
     /// Where and how reports are printed.
     fn output(&self) -> Output {
         let mut output = Output::stdout();
@@ -235,26 +191,56 @@ impl Bench<'_> {
         output
     }
 
+}
+
+/// A cluster that is ready to be measured.
+struct Bench<'a> {
+    setup: &'a Setup<'a>,
+    target: Target,
+    /// The load authenticates with these.
+    credentials: Credentials,
+    /// None where only gateways were named.
+    client: Option<Client>,
+}
+
+impl Bench<'_> {
+    /// As [`Bench::measure`], where a part of a run is of no use.
+    fn measure_whole(&self, workload: &Workload) -> Result<Report, CliError> {
+        let report = self.measure(workload)?;
+        interrupted(&self.setup.stop)?;
+        Ok(report)
+    }
+
+    /// Runs `workload` and reports what was found, until it was interrupted if it was.
+    fn measure(&self, workload: &Workload) -> Result<Report, CliError> {
+        let measured = self.run_load(workload)?;
+        warn_of_losses(&measured.run, workload);
+        if let Some((path, file)) = &self.setup.histogram {
+            write_histogram(path, file, &measured.run)?;
+        }
+        Ok(self.report(workload, measured))
+    }
+
     fn generate(&self, workload: &Workload, watch: &mut Watch<'_>) -> Result<RunResult, CliError> {
         let mut options = RunOptions {
             workload: workload.clone(),
             addresses: self.target.addresses(),
             credentials: self.credentials.clone(),
             cpus: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
-            io: self.host.io,
-            history: self.args.history.clone(),
+            io: self.setup.host.io,
+            history: self.setup.args.history.clone(),
         };
-        let agents: Vec<String> = self.args.agents.iter().map(ToString::to_string).collect();
-        if self.args.protocol != Protocol::Native {
+        let agents: Vec<String> = self.setup.args.agents.iter().map(ToString::to_string).collect();
+        if self.setup.args.protocol != Protocol::Native {
             options.addresses =
                 self.target.cluster().map_or(options.addresses, LocalCluster::gateways);
-            http::run(&options, self.args.protocol, watch, &self.stop).map_err(|error| {
+            http::run(&options, self.setup.args.protocol, watch, &self.setup.stop).map_err(|error| {
                 CliError::usage(format!("the gateways {}: {error}", options.addresses.join(", ")))
             })
         } else if agents.is_empty() {
-            bench::run(&options, watch, &self.stop).map_err(describe_run)
+            bench::run(&options, watch, &self.setup.stop).map_err(describe_run)
         } else {
-            agents::run(&options, &agents, watch, &self.stop).map_err(describe_agents)
+            agents::run(&options, &agents, watch, &self.setup.stop).map_err(describe_agents)
         }
     }
 
@@ -266,7 +252,7 @@ impl Bench<'_> {
         let run = self.generate(workload, &mut watch);
         watch.end();
         if !matches!(&run, Ok(run) if run.measured > Duration::ZERO) {
-            interrupted(&self.stop)?;
+            interrupted(&self.setup.stop)?;
         }
         let run = run?;
         // Of several groups the first one's leader, as an example of them.
@@ -282,7 +268,7 @@ impl Bench<'_> {
             ),
             _ => (None, None, None),
         };
-        let is_null = is_null || self.args.null;
+        let is_null = is_null || self.setup.args.null;
         Ok(Measured {
             run,
             is_null,
@@ -299,7 +285,7 @@ impl Bench<'_> {
     fn report(&self, workload: &Workload, measured: Measured) -> Report {
         let nodes = match &self.target {
             _ if measured.is_null => 0,
-            Target::Local(_) => usize::from(self.args.local),
+            Target::Local(cluster) => cluster.addresses().len(),
             _ => measured.nodes,
         };
         let durability = match self.client {
@@ -307,19 +293,19 @@ impl Bench<'_> {
             _ if measured.is_null => DURABILITY_NULL,
             _ => DURABILITY_FSYNC,
         };
-        let local = self.args.target.is_empty();
+        let local = self.setup.args.target.is_empty();
         let preallocate_bytes = self.target.cluster().map(LocalCluster::preallocate_bytes);
         let run = measured.run;
         let mut load = WorkloadReport::from(workload);
-        load.protocol = self.args.protocol.name();
-        if self.args.protocol != Protocol::Native {
+        load.protocol = self.setup.args.protocol.name();
+        if self.setup.args.protocol != Protocol::Native {
             load.payload = "constant";
         }
         load.duration_s = run.measured.as_secs_f64();
         Report {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             commit: COMMIT.to_owned(),
-            host: self.host.clone(),
+            host: self.setup.host.clone(),
             cluster: ClusterReport {
                 nodes,
                 groups: measured.groups.into(),
@@ -329,9 +315,9 @@ impl Bench<'_> {
                 io: measured.io,
             },
             workload: load,
-            interrupted: self.stop.load(Ordering::Relaxed),
+            interrupted: self.setup.stop.load(Ordering::Relaxed),
             batching: measured.batching,
-            floor: self.floor.as_ref().map(|floor| {
+            floor: self.setup.floor.as_ref().map(|floor| {
                 let parts = BaselineReport {
                     durable_write_us_p50: floor.durable_write.us_p50,
                     round_trip_us_p50: floor.round_trip.us_p50,
@@ -357,6 +343,7 @@ impl Bench<'_> {
             stages: measured.stages,
             pace: run.pace,
             agents: run.agents,
+            timeline: timeline(&run.intervals, run.measured),
         }
     }
 }
@@ -393,20 +380,6 @@ fn permit_files(followers: usize) {
     }
 }
 
-/// A flag that Ctrl-C and a request to end set; the second one ends the process at once.
-fn watch_signals() -> Result<Arc<AtomicBool>, CliError> {
-    let stop = Arc::new(AtomicBool::new(false));
-    let cannot = |error| CliError::failed(format!("cannot watch for signals: {error}"));
-    for signal in [SIGHUP, SIGINT, SIGTERM] {
-        let code = 128 + signal;
-        // In this order: the first signal only sets the flag. The kernel ends the nodes then.
-        signal_hook::flag::register_conditional_shutdown(signal, code, Arc::clone(&stop))
-            .map_err(cannot)?;
-        signal_hook::flag::register(signal, Arc::clone(&stop)).map_err(cannot)?;
-    }
-    Ok(stop)
-}
-
 fn interrupted(stop: &AtomicBool) -> Result<(), CliError> {
     if stop.load(Ordering::Relaxed) {
         Err(CliError::failed("interrupted; there is no report"))
@@ -418,7 +391,7 @@ fn interrupted(stop: &AtomicBool) -> Result<(), CliError> {
 fn create(path: &Path) -> Result<(PathBuf, File), CliError> {
     match File::create(path) {
         Ok(file) => Ok((path.to_owned(), file)),
-        Err(error) => Err(CliError::usage(format!("{}: {error}", path.display()))),
+        Err(error) => Err(CliError::file(path, error)),
     }
 }
 
@@ -467,85 +440,6 @@ fn measure_baseline(
         note!("warning: {warning}");
     }
     Ok(Some(floor))
-}
-
-fn own_executable() -> Result<PathBuf, CliError> {
-    std::env::current_exe()
-        .map_err(|error| CliError::failed(format!("the own executable is unknown: {error}")))
-}
-
-fn start_cluster(
-    args: &BenchArgs,
-    folder: &Path,
-    io: IoBackend,
-    stop: &AtomicBool,
-) -> Result<LocalCluster, CliError> {
-    let executable = own_executable()?;
-    let nodes = usize::from(args.local);
-    let noun = if nodes == 1 { "node" } else { "nodes" };
-    let parent = folder.to_owned();
-    let (groups, keep_data) = (args.groups, args.keep_data);
-    let preallocate_bytes = match args.preallocate_bytes {
-        Some(bytes) => bytes,
-        None => {
-            let free_bytes = filesystem_of(folder).map(|filesystem| filesystem.free_bytes);
-            preallocate_bytes_default(free_bytes.map_err(CliError::failed)?, nodes as u64)
-        }
-    };
-    note!(
-        "starting {nodes} {noun} in {}, each with {} of preallocated log …",
-        folder.display(),
-        bytes(preallocate_bytes as f64)
-    );
-    let (io, http) = (io.name(), args.http || args.protocol != Protocol::Native);
-    let options = LocalOptions {
-        executable,
-        nodes,
-        groups,
-        io,
-        preallocate_bytes,
-        parent,
-        keep_data,
-        http,
-        tls: args.local_tls,
-        tokens: args.local_tokens,
-    };
-    let cluster = LocalCluster::start(&options, stop).map_err(|error| describe_local(&error))?;
-    if groups > 1 {
-        spread_leaders(&cluster, groups)?;
-    }
-    Ok(cluster)
-}
-
-/// The leaders of several groups spread over the nodes by themselves, after a while. This is that
-/// while, so that a run has the same leaders from its beginning to its end.
-fn spread_leaders(cluster: &LocalCluster, groups: u16) -> Result<(), CliError> {
-    let client = Client::connect(cluster.addresses(), cluster.credentials().client_options());
-    let client = client.map_err(CliError::failed)?;
-    let members = client.members().map_err(CliError::failed)?;
-    for group in (0..groups).map(GroupId) {
-        let (node, _) = members[usize::from(group.0) % members.len()];
-        // A node that has just started may not be connected yet.
-        let give_up = Instant::now() + LEADER_TIMEOUT;
-        while let Err(error) = client.of_group(group).transfer_leadership(node) {
-            if Instant::now() >= give_up {
-                return Err(CliError::failed(format!("group {group}: {error}")));
-            }
-            std::thread::sleep(LEADER_RETRY);
-        }
-    }
-    Ok(())
-}
-
-fn describe_local(error: &LocalError) -> CliError {
-    let exit = match error {
-        LocalError::System { .. } | LocalError::Format { .. } => Exit::Usage,
-        LocalError::Ended { status, .. } if status.code() == Some(Exit::Disk.code().into()) => {
-            Exit::Disk
-        }
-        _ => Exit::Failed,
-    };
-    CliError::new(exit, format!("the embedded cluster: {error}"))
 }
 
 fn describe_run(error: RunError) -> CliError {

@@ -13,7 +13,7 @@ use crate::harness;
 use crate::harness::{Cluster, format_node, free_ports, run, scratch_dir, wait_for};
 
 /// The command must have failed with `code` and said one line with each of `words` in it.
-fn assert_refused(output: &Output, code: i32, words: &[&str]) {
+pub(super) fn assert_refused(output: &Output, code: i32, words: &[&str]) {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{stderr}");
     for word in words {

@@ -11,13 +11,13 @@ use serde_json::Value;
 use crate::harness;
 use crate::harness::{Cluster, loggos, run};
 
-fn stdout(output: &Output) -> String {
+pub(super) fn stdout(output: &Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
     String::from_utf8(output.stdout.clone()).expect("UTF-8")
 }
 
-fn reports(output: &Output) -> Vec<Value> {
+pub(super) fn reports(output: &Output) -> Vec<Value> {
     stdout(output).lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
 }
 

@@ -54,6 +54,7 @@ fn report() -> Report {
         stages: None,
         pace: None,
         agents: None,
+        timeline: vec![Second::default()],
         interrupted: false,
     }
 }
@@ -78,7 +79,7 @@ const GOLDEN: &str = concat!(
     r#""sustained_bytes_per_s":1100000000.0},"#,
     r#""resources":{"server_cpu_s":1.5,"server_rss_bytes_max":1,"loadgen_cpu_s":0.5,"#,
     r#""server_cpu_us_per_append":1.5,"loadgen_cpu_us_per_op":0.5},"follow":null,"stages":null,"#,
-    r#""pace":null,"agents":null,"interrupted":false}"#,
+    r#""pace":null,"agents":null,"interrupted":false,"timeline":[{"appends":0,"reads":0}]}"#,
 );
 
 #[test]

@@ -58,9 +58,9 @@ struct Step {
 }
 
 /// Finds the knee of `workload`, at whatever rate that has.
-pub(super) fn run(bench: &Bench<'_>, workload: &Workload) -> Result<(), CliError> {
-    let mut output = bench.output();
-    let json = bench.args.json;
+pub(super) fn run(bench: &Bench<'_>, workload: &Workload, reports: &mut Vec<Report>) -> Result<(), CliError> {
+    let mut output = bench.setup.output();
+    let json = bench.setup.args.json;
     let batch = workload.records_per_append as f64;
     let start_per_s = match workload.pacing {
         Pacing::Open { rate_per_s } => rate_per_s,
@@ -70,7 +70,7 @@ pub(super) fn run(bench: &Bench<'_>, workload: &Workload) -> Result<(), CliError
             START_PART * operations(&report).answered_per_s * batch
         }
     };
-    let p99_us_max = bench.args.ramp_p99_ms.map(|ms| ms * 1e3);
+    let p99_us_max = bench.setup.args.ramp_p99_ms.map(|ms| ms * 1e3);
     let mut ramp = Ramp::new((start_per_s / batch).max(1.0), p99_us_max);
     let mut steps: Vec<Step> = Vec::new();
     while let Some(rate) = ramp.next_rate() {
@@ -81,6 +81,7 @@ pub(super) fn run(bench: &Bench<'_>, workload: &Workload) -> Result<(), CliError
         note!("step {}: {} records/s", steps.len() + 1, count(offered));
         let open = Workload { pacing: Pacing::Open { rate_per_s: offered }, ..workload.clone() };
         let report = bench.measure_whole(&open)?;
+        reports.push(report.clone());
         let limit = ramp.found(&operations(&report));
         let kept = limit.is_none();
         if steps.is_empty() && !json {

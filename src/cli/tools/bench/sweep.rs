@@ -3,51 +3,85 @@
 //! Called by `loggos bench`. Each report is printed as soon as its run is over, so that what was
 //! measured is not lost when a later run fails.
 
+use std::time::Duration;
+
 use loggos_loadgen::report::{Report, count};
-use loggos_loadgen::workload::Workload;
+use loggos_loadgen::workload::{Pacing, RATE_PER_S_MAX, Workload};
 
 use super::Bench;
 use crate::cli::error::CliError;
 
-/// Measures each of `workloads` in turn.
-pub(super) fn run(bench: &Bench<'_>, workloads: &[Workload]) -> Result<(), CliError> {
-    let mut output = bench.output();
-    let mut reports: Vec<Report> = Vec::with_capacity(workloads.len());
+/// The loads that `--report` offers, as fractions of the closed loop's throughput.
+const CURVE_FRACTIONS: [f64; 4] = [0.1, 0.3, 0.5, 0.7];
+const CURVE_DURATION_MAX: Duration = Duration::from_secs(2);
+const CURVE_WARMUP_MAX: Duration = Duration::from_millis(500);
+
+/// Measures each of `workloads` in turn, and adds the reports to `all`.
+pub(super) fn run(bench: &Bench<'_>, workloads: &[Workload], all: &mut Vec<Report>) -> Result<(), CliError> {
+    let (args, mut output, first) = (bench.setup.args, bench.setup.output(), all.len());
     for (index, workload) in workloads.iter().enumerate() {
         if workloads.len() > 1 {
             note!("run {} of {}: {}", index + 1, workloads.len(), describe(workload));
         }
         let report = bench.measure(workload)?;
-        if bench.args.json {
+        if args.json {
             output.json(&report)?;
-        } else if workloads.len() == 1 {
+        } else if workloads.len() == 1 && !args.compares() {
             output.write(report.to_text().as_bytes())?;
         }
         output.flush()?;
-        reports.push(report);
-        if reports.last().is_some_and(|report| report.interrupted) {
+        all.push(report);
+        if all.last().is_some_and(|report| report.interrupted) {
             break;
         }
     }
-    if workloads.len() > 1 && !bench.args.json {
-        output.write(table(&reports).as_bytes())?;
+    let (earlier, reports) = all.split_at(first);
+    if workloads.len() > 1 && !args.json && !args.compares() {
+        output.write(table(reports).as_bytes())?;
         output.flush()?;
     }
-    match reports.last() {
-        Some(report) if report.interrupted => {
-            let what = "interrupted; the report is of what was measured until then";
-            // A cluster of its own is gone with what it held.
-            let has_effect = !bench.args.target.is_empty() && report.appends.ok > 0;
-            Err(if has_effect { CliError::unknown(what) } else { CliError::failed(what) })
-        }
-        _ => reports.iter().try_for_each(super::verdict),
+    if let Some(report) = reports.last().filter(|report| report.interrupted) {
+        let what = "interrupted; the report is of what was measured until then";
+        // A cluster of its own is gone with what it held.
+        let has_effect = !args.target.is_empty() && report.appends.ok > 0;
+        return Err(if has_effect { CliError::unknown(what) } else { CliError::failed(what) });
     }
+    reports.iter().try_for_each(super::verdict)?;
+    if let ([workload], [closed]) = (workloads, reports)
+        && args.measures_curve()
+        && earlier.iter().all(|report| report.cluster.nodes != closed.cluster.nodes)
+    {
+        for step in curve(workload, closed) {
+            note!("for the report: {}", describe(&step));
+            let report = bench.measure_whole(&step)?;
+            if args.json {
+                output.json(&report)?;
+                output.flush()?;
+            }
+            all.push(report);
+        }
+    }
+    Ok(())
+}
+
+/// Short open loops that show how latency grows with the offered load.
+fn curve(workload: &Workload, closed: &Report) -> [Workload; CURVE_FRACTIONS.len()] {
+    let operations = closed.appends.per_s + closed.reads.as_ref().map_or(0.0, |reads| reads.per_s);
+    CURVE_FRACTIONS.map(|fraction| {
+        let records = (operations * fraction).round().max(1.0) * workload.records_per_append as f64;
+        Workload {
+            pacing: Pacing::Open { rate_per_s: records.min(RATE_PER_S_MAX) },
+            duration: workload.duration.min(CURVE_DURATION_MAX),
+            warmup: workload.warmup.min(CURVE_WARMUP_MAX),
+            ..workload.clone()
+        }
+    })
 }
 
 fn describe(workload: &Workload) -> String {
     let rate = match workload.pacing {
-        loggos_loadgen::workload::Pacing::Closed => "closed loop".to_owned(),
-        loggos_loadgen::workload::Pacing::Open { rate_per_s } => {
+        Pacing::Closed => "closed loop".to_owned(),
+        Pacing::Open { rate_per_s } => {
             format!("{} records/s", count(rate_per_s))
         }
     };

@@ -1,0 +1,124 @@
+//! `loggos dev`: runs a durable cluster on loopback, with a `loggos serve` process for each node.
+
+mod layout;
+mod nodes;
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use loggos_client::blocking::Client;
+use loggos_client::{ClientError, ClientOptions, ReadLevel};
+use loggos_sys::shared::lock_data_dir;
+use loggos_sys::uring::host::require_real_disk;
+
+use super::{bootstrap, format};
+use crate::cli::args::{DevArgs, TARGET_DEFAULT};
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+use crate::cli::process::watch_signals;
+use layout::Layout;
+use nodes::{Nodes, POLL_INTERVAL};
+
+/// How long the nodes may take to open their logs and elect a leader.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// Short enough that Ctrl-C, or a node that cannot start, is noticed quickly.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs the cluster until a signal stops it.
+pub(crate) fn run(args: &DevArgs) -> Result<(), CliError> {
+    let (data, stop) = (&args.data, watch_signals()?);
+    // Mistakes in the flags are reported before anything is created.
+    Layout::load(args)?.check_ports()?;
+    format::make_folder(data).map_err(|error| CliError::file(data, error))?;
+    require_real_disk(data).map_err(CliError::usage)?;
+    let _lock = lock_data_dir(data).map_err(CliError::usage)?;
+    let mut layout = Layout::load(args)?;
+    layout.save(data)?;
+
+    let mut nodes = Nodes::start(data, layout)?;
+    if !wait_until_ready(&layout, &mut nodes, &stop)? {
+        return Ok(());
+    }
+    layout.is_founded = true;
+    layout.save(data)?;
+    let mut output = Output::stdout();
+    output.write(welcome(&layout, data).as_bytes())?;
+    output.flush()?;
+
+    while !stop.load(Ordering::Relaxed) {
+        nodes.supervise()?;
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    drop(nodes);
+    note!("The cluster has stopped. Its data is in {}.", data.display());
+    Ok(())
+}
+
+/// Returns false if a signal came first.
+fn wait_until_ready(
+    layout: &Layout,
+    nodes: &mut Nodes,
+    stop: &AtomicBool,
+) -> Result<bool, CliError> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    while !stop.load(Ordering::Relaxed) {
+        let result = probe(layout);
+        nodes.require_running()?;
+        match result {
+            Ok(()) => return Ok(true),
+            Err(error) if Instant::now() >= deadline => {
+                return Err(CliError::failed(format!("the cluster did not start: {error}")));
+            }
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
+        }
+    }
+    Ok(false)
+}
+
+/// Founds a new cluster, and checks that every node serves reads.
+fn probe(layout: &Layout) -> Result<(), ClientError> {
+    let options = ClientOptions {
+        operation_timeout: ATTEMPT_TIMEOUT,
+        pin_to_targets: true,
+        ..ClientOptions::default()
+    };
+    let targets = layout.addresses(layout.port);
+    if !layout.is_founded {
+        bootstrap::found(&targets[0], options.clone())?;
+    }
+    for target in targets {
+        Client::connect([target], options.clone())?.tail(ReadLevel::ReadIndex)?;
+    }
+    Ok(())
+}
+
+fn welcome(layout: &Layout, data: &Path) -> String {
+    let [native, http, etcd] =
+        [layout.port, layout.http_port, layout.etcd_port].map(|port| layout.addresses(port));
+    // The suggested commands must not reach another cluster that the environment names.
+    let is_default = native[0] == TARGET_DEFAULT && std::env::var_os("LOGGOS_TARGET").is_none();
+    let target = if is_default { String::new() } else { format!(" --target {}", native[0]) };
+    format!(
+        "The cluster is ready. Its data and the output of its nodes are in {}.
+
+  native    {}
+  HTTP, S2  {}
+  etcd      {}
+  console   http://{}/
+
+Try these in another terminal:
+
+  echo hello | loggos append{target}
+  loggos read{target}
+  loggos status{target}
+
+Press Ctrl-C to stop it.
+",
+        data.display(),
+        native.join(","),
+        http.join(","),
+        etcd.join(","),
+        http[0],
+    )
+}

@@ -1,0 +1,129 @@
+//! Chooses the plots of a comparison, and renders them with its tables as one HTML page.
+
+use super::plot::{Line, Plot, XAxis, YAxis, colour};
+use super::rows::{Comparison, LEGEND, Row, group_by};
+use crate::cli::error::CliError;
+
+const HEAD: &str = include_str!("head.html");
+/// In the order of [`Row::latencies_us`].
+const PERCENTILES: [&str; 6] = ["50", "90", "99", "99.9", "99.99", "max"];
+const P50: usize = 0;
+const P99: usize = 2;
+
+pub(super) fn render(comparison: &Comparison) -> Result<String, CliError> {
+    let (main, others) = comparison.main_and_other_rows();
+    let context: Vec<_> = comparison.context.iter().map(|line| escape(line)).collect();
+    let mut page = format!("{HEAD}<p>{}</p>\n", context.join("<br>"));
+    page += &table(comparison, &main);
+    page += &format!("<p>{LEGEND}</p>\n<div class=plots>\n");
+    let plots = by_size(&main, comparison.unit()).into_iter().chain([
+        by_percentile(&main),
+        over_time(&main, comparison.unit()),
+        by_offered_load(comparison, "Median latency against offered load", P50),
+        by_offered_load(comparison, "p99 latency against offered load", P99),
+    ]);
+    for plot in plots.filter(|plot| plot.points().next().is_some()) {
+        page += &figure(&plot)?;
+    }
+    page += "</div>\n";
+    if !others.is_empty() {
+        page += "<h2>At fixed rates</h2>\n";
+        page += "<p>Latency is counted from the time at which an operation was due.</p>\n";
+        page += &table(comparison, &others);
+    }
+    Ok(page)
+}
+
+fn by_size(rows: &[&Row], unit: &'static str) -> Vec<Plot> {
+    let rows: Vec<&Row> = rows.iter().copied().filter(|row| row.nodes() > 0).collect();
+    let mut sizes: Vec<u8> = rows.iter().map(|row| row.nodes()).collect();
+    sizes.sort_unstable();
+    sizes.dedup();
+    // A line joins the rows of several files, unless two of them have the same size.
+    let is_ambiguous = group_by(&rows, |row| (&row.load, row.rate(), row.nodes())).len() < rows.len();
+    let loads = group_by(&rows, |row| {
+        let source = is_ambiguous.then(|| row.runs[0].source.clone());
+        let rate = row.rate().map(|rate| format!("{rate:.0}/s"));
+        let parts = source.into_iter().chain([row.load.clone()]).chain(rate);
+        parts.filter(|part| !part.is_empty()).collect::<Vec<_>>()
+    });
+    let (mut throughput, mut latency) = (Vec::new(), Vec::new());
+    for (load, rows) in loads.iter().filter(|(_, rows)| rows.len() > 1) {
+        let line = |figure: &str, value: &dyn Fn(&Row) -> Option<f64>| {
+            let x = |row: &Row| sizes.partition_point(|size| *size < row.nodes()) as f64;
+            let name = [&load[..], &[figure.to_owned()]].concat().join(", ");
+            Line::new(name, rows.iter().map(|row| (x(row), value(row))))
+        };
+        throughput.push(line(unit, &Row::throughput));
+        latency.push(line("p50", &|row| row.latencies_us()[P50]));
+        latency.push(line("p99", &|row| row.latencies_us()[P99]));
+    }
+    let plot = |title, y_axis, lines| {
+        let x_axis = XAxis::Names(sizes.iter().map(u8::to_string).collect());
+        Plot { title, x_title: "nodes", x_axis, y_axis, lines }
+    };
+    vec![
+        plot("Throughput by cluster size", YAxis::Rate(unit), throughput),
+        plot("Latency by cluster size", YAxis::Latency, latency),
+    ]
+}
+
+fn by_percentile(rows: &[&Row]) -> Plot {
+    let line = |row: &&Row| Line::new(row.name(), (0..).map(f64::from).zip(row.latencies_us()));
+    Plot {
+        title: "Latency by percentile",
+        x_title: "percentile",
+        x_axis: XAxis::Names(PERCENTILES.map(str::to_owned).into()),
+        y_axis: YAxis::Latency,
+        lines: rows.iter().map(line).collect(),
+    }
+}
+
+fn over_time(rows: &[&Row], unit: &'static str) -> Plot {
+    let line = |row: &&Row| {
+        let seconds = row.runs.iter().flat_map(|run| run.timeline()).map(Some);
+        Line::new(row.name(), (1..).map(f64::from).zip(seconds))
+    };
+    Plot {
+        title: "Throughput over time",
+        x_title: "measured seconds",
+        x_axis: XAxis::Linear,
+        y_axis: YAxis::Rate(unit),
+        lines: rows.iter().map(line).collect(),
+    }
+}
+
+fn by_offered_load(comparison: &Comparison, title: &'static str, percentile: usize) -> Plot {
+    let clusters = group_by(&comparison.rows, |row| row.label.clone());
+    let lines = clusters.into_iter().map(|(label, rows)| {
+        let point = |row: &&Row| Some((row.rate()?, row.latencies_us()[percentile]));
+        Line::new(label, rows.iter().filter_map(point))
+    });
+    let lines = lines.collect();
+    Plot { title, x_title: "offered records/s", x_axis: XAxis::Linear, y_axis: YAxis::Latency, lines }
+}
+
+fn figure(plot: &Plot) -> Result<String, CliError> {
+    let svg = plot.to_svg().map_err(CliError::failed)?;
+    let mut html = format!("<figure><figcaption>{}</figcaption>{svg}<ul>", plot.title);
+    for (index, line) in plot.lines.iter().enumerate().filter(|(_, line)| !line.points.is_empty()) {
+        html += &format!("<li style=\"--line: #{:06x}\">{}</li>", colour(index), escape(&line.name));
+    }
+    Ok(html + "</ul></figure>\n")
+}
+
+fn table(comparison: &Comparison, rows: &[&Row]) -> String {
+    let mut html = "<div class=table tabindex=0><table>\n".to_owned();
+    for (index, row) in comparison.table(rows).iter().enumerate() {
+        let tag = if index == 0 { "th" } else { "td" };
+        html += "<tr>";
+        html.extend(row.iter().map(|cell| format!("<{tag}>{}</{tag}>", escape(cell))));
+        html += "</tr>\n";
+    }
+    html + "</table></div>\n"
+}
+
+/// Escapes the content of an element. No text from a run is ever put into an attribute.
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
