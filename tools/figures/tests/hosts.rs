@@ -236,6 +236,8 @@ fn lost_host_and_interruption_leave_nothing_behind() {
     let (status, said) = network.disturb(&resume, "leader killed", |_| ());
     assert_eq!((status.code(), network.left()), (Some(0), 0), "{said}");
     assert_eq!(fs::read(dir.join("raw/loggos-n1-b256-d1-r1.json")).unwrap(), first, "made once");
+    let page = fs::read_to_string(dir.join("report.html")).unwrap();
+    assert!(page.contains("Latency by percentile"));
     let text = fs::read_to_string(dir.join("README.md")).unwrap();
     for row in ["| 1  ", "| 3  ", "| h3  ", "| load1 "] {
         assert!(text.lines().any(|line| line.starts_with(row)), "{row} is missing from\n{text}");

@@ -131,6 +131,8 @@ fn finish(args: &HostsArgs, results: &Results, ran: Result<(), Error>) -> Result
         eprintln!("go on with: figures {}", words.join(" "));
     }
     ran.and(reported)?;
+    let loggos = host::repository().join(host::loggos(&args.output.paths)?);
+    tables::comparison::write(&loggos, &results.dir)?;
     println!("{}", host::from_repository(&results.dir).join("README.md").display());
     Ok(())
 }

@@ -72,8 +72,17 @@ pub fn watch_signals() -> Result<Stop, Error> {
     Ok(stop)
 }
 
-/// The repository that this tool belongs to.
+/// The `loggos` beside this program, if a package has installed it as `loggos-figures`.
+fn packaged_loggos() -> Option<PathBuf> {
+    let program = std::env::current_exe().ok()?;
+    program.ends_with("loggos-figures").then(|| program.with_file_name("loggos"))
+}
+
+/// The repository that this tool belongs to. A packaged tool works in the current directory.
 pub fn repository() -> PathBuf {
+    if packaged_loggos().is_some() {
+        return std::env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
+    }
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     package.ancestors().nth(2).unwrap_or(package).to_owned()
 }
@@ -98,10 +107,11 @@ pub fn commit() -> String {
         let output = Command::new("git").args(arguments).current_dir(repository()).output().ok()?;
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
-    let Some(commit) = git(&["rev-parse", "--short=12", "HEAD"]) else {
+    let commit = git(&["rev-parse", "--short=12", "HEAD"]);
+    let Some(commit) = commit.filter(|_| packaged_loggos().is_none()) else {
         return "unknown".to_owned();
     };
-    match git(&["status", "--porcelain", "--untracked-files=no"]) {
+    match git(&["status", "--porcelain", "--untracked-files=no", "--", ":!results"]) {
         Some(changes) if changes.is_empty() => commit,
         _ => format!("{commit}-dirty"),
     }
@@ -109,7 +119,7 @@ pub fn commit() -> String {
 
 /// The loggos to measure; built when none was named and there is none yet.
 pub fn loggos(args: &PathArgs) -> Result<PathBuf, Error> {
-    if let Some(path) = &args.loggos {
+    if let Some(path) = &args.loggos.clone().or_else(packaged_loggos) {
         return if path.is_file() {
             Ok(from_repository(path))
         } else {

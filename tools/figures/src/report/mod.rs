@@ -1,6 +1,7 @@
 //! A results directory's README.md and plots, made from its raw files and nothing else: what
 //! `matrix` and `peers` do at their end, and `plot` again at any time.
 
+pub mod comparison;
 mod hosts;
 pub mod lines;
 pub mod markdown;
