@@ -1,4 +1,4 @@
-//! Why a backup or a restore fails. Each message says what the operator can do.
+//! Backup and restore errors. Each message says what the operator can do.
 
 use loggos_client::kv::KvError;
 use loggos_client::{AppendError, ClientError};
@@ -7,17 +7,17 @@ use loggos_client::{AppendError, ClientError};
 pub(crate) enum BackupError {
     #[error("{name}: {source}")]
     Store { name: String, source: std::io::Error },
-    #[error("the set is damaged: {name} {why}; an earlier --point may be whole")]
+    #[error("the set is damaged: {name} {why}; an earlier --point may be intact")]
     Damaged { name: String, why: &'static str },
-    #[error("{0} has a format that only a newer version reads")]
+    #[error("{0} has a format that only a newer version can read")]
     NewerVersion(String),
-    #[error("the set is of cluster {0}, and this is another one: begin a new set")]
+    #[error("the set belongs to a different cluster, {0}: begin a new set")]
     OtherCluster(String),
     #[error("the set has no such point")]
     NoPoint,
     #[error("the cluster has been used: restore to a new one, or finish a restore with --resume")]
     Used,
-    #[error("the log {0:?} is not what was restored: has somebody else written to the cluster?")]
+    #[error("the log {0:?} is not what was restored: has another client written to the cluster?")]
     Differs(String),
     #[error("the log {0:?} has no record at position {1}, below its tail")]
     MissingRecord(String, u64),
@@ -32,7 +32,7 @@ pub(crate) enum BackupError {
          compacted while it was read; keep more history with `loggos kv space --history-revisions`"
     )]
     Compacted { space: String, attempts: u32 },
-    #[error("the key space {0:?} is not what was restored: has somebody else written to it?")]
+    #[error("the key space {0:?} is not what was restored: has another client written to it?")]
     KeysDiffer(String),
     #[error("the cluster has another access token named {0:?}: revoke it, or add --without-tokens")]
     TokenDiffers(String),

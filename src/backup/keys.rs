@@ -1,7 +1,7 @@
 //! Saves and restores key spaces: their keys as of one revision, their leases and their settings.
 //!
-//! An object holds keys in the encoding of the protocol, one after the other. A point lists all
-//! objects of a key space. They are those of the point before if the revision is the same.
+//! An object holds keys back to back, in the protocol's encoding. A point lists all objects of a
+//! key space. It reuses the previous point's objects if the revision is unchanged.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -67,7 +67,7 @@ impl SavedSpace {
             let bytes = object.read(store)?;
             let mut reader = Reader::new(&bytes);
             while !reader.rest().is_empty() {
-                let damaged = || BackupError::damaged(&object.name, "holds no keys");
+                let damaged = || BackupError::damaged(&object.name, "contains no keys");
                 keys.push(KeyValue::take(&mut reader).ok_or_else(damaged)?);
             }
         }

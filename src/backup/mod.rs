@@ -1,13 +1,13 @@
-//! Backups: the logs and keys of a running cluster in a folder or an object store, and back.
+//! Backs up a running cluster's logs and keys to a directory or object store, and restores them.
 //!
-//! `loggos backup` and `loggos restore` call it. It is a client like any other, and never sees a
-//! data directory. A *set* is a chain of *points*. Each point lists every log as it was after one
-//! slot of its group, and holds the records that came since the point before. It also holds
-//! every key space as of one revision.
+//! `loggos backup` and `loggos restore` call this module. It is an ordinary client and never opens
+//! a data directory. A *set* is a chain of *points*. Each point lists every log as of one slot of
+//! its group, and holds the records appended since the previous point. It also holds every key
+//! space as of one revision.
 //!
-//! Guarantee: a point has every record that its logs had at that slot, and exists only once all of
-//! its objects were read back. A restore verifies every object before it writes anything, and gives
-//! each record its position and its timestamp again.
+//! Guarantee: a point covers every record that its logs had at that slot, and exists only after all
+//! of its objects have been read back. A restore verifies every object before it writes anything,
+//! and preserves each record's position and timestamp.
 
 mod error;
 mod keys;

@@ -7,8 +7,8 @@
 //! keys-…         keys of one key space (`keys.rs`), in their order
 //! ```
 //!
-//! A point is written after its objects and never replaced. A backup that is cut short, or loses
-//! against another one, leaves only objects that no point names.
+//! A point is written after its objects and never replaced. A backup that is interrupted, or loses
+//! a race with another backup, leaves only objects that no point refers to.
 
 use bytes::Bytes;
 use loggos_base::Checksum;

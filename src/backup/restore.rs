@@ -1,9 +1,9 @@
-//! Restores a set to a new cluster, which may have other members and another number of groups.
+//! Restores a set to a new cluster, which may have different members and a different group count.
 //!
-//! It builds the batches itself, so that each has the timestamp of its records. Every append names
-//! its position, so one that is sent twice takes effect once, and a restore can be resumed. Fences
-//! and retentions come last: the one would refuse the appends, the other trim them. Keys come
-//! after the records, because a change of a key moves its group's timestamp to the present.
+//! The restore builds batches itself, so that each carries the timestamp of its records. Every
+//! append specifies its position, so duplicates have no effect and a restore can be resumed.
+//! Fencing tokens and retention are set last, because they would reject or trim the appends. Keys
+//! come after the records, because changing a key moves its group's timestamp to the present.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -277,7 +277,7 @@ impl RunSource for ObjectReader<'_> {
         }
         Run::read(&mut self.rest)
             .map(Some)
-            .ok_or_else(|| BackupError::damaged(self.name, "holds no records"))
+            .ok_or_else(|| BackupError::damaged(self.name, "contains no records"))
     }
 }
 

@@ -1,6 +1,6 @@
-//! Where a set is kept: a folder, or with the feature `object-storage` S3, GCS or Azure.
+//! Storage for a set: a directory or, with the `object-storage` feature, S3, GCS or Azure.
 //!
-//! Guarantee: an object is there whole or not at all, and durable when its write returns.
+//! Guarantee: objects are written atomically, and are durable when the write returns.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -37,7 +37,7 @@ impl Store {
         #[cfg(feature = "object-storage")]
         let opened = bucket::Bucket::at(place).map(Store::Bucket);
         #[cfg(not(feature = "object-storage"))]
-        let opened = Err(io::Error::other("build with `--features object-storage` for this"));
+        let opened = Err(io::Error::other("this needs a build with `--features object-storage`"));
         opened.map_err(failed(place))
     }
 
@@ -77,7 +77,9 @@ impl Store {
         };
         written.map_err(failed(name))?;
         if self.get(name)? != Some(bytes) {
-            return Err(failed(name)(io::Error::other("it reads back differently")));
+            return Err(failed(name)(io::Error::other(
+                "the data read back differs from the data written"
+            )));
         }
         Ok(())
     }

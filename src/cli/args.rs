@@ -1,7 +1,7 @@
-//! The flags of every command, with their help, units and defaults; turned into validated options.
+//! Defines every command's flags, help and defaults, and converts them to validated options.
 //!
-//! Called by [`super::main`]. Nothing here touches the disk or the network. The command line as a
-//! whole is here, and what several commands share; the flags of each are with their like.
+//! Called by [`super::main`]. Nothing here touches the disk or the network. This file has the list
+//! of commands and shared helpers. The submodules group the flags by topic.
 
 mod backup;
 mod bench;
@@ -50,23 +50,21 @@ fn exit_codes() -> String {
         text.push_str(&format!("  {}  {name:<8} {meaning}\n", exit.code()));
     }
     text.push_str(
-        "\nA closed pipe on standard output ends a command that only reads with 0 \
-         (`loggos read | head`), and one that has\nchanged something with 4. Nothing of the input \
-         is dropped with 0.\n",
+        "\nIf standard output is a closed pipe (`loggos read | head`), a read-only command exits \
+         with 0,\nand a command that changed something exits with 4. Exit 0 means that no input \
+         was dropped.\n",
     );
     text.push_str(
-        "\nEnvironment:\n  LOGGOS_LOG  what to log to standard error, as \
-         tracing's filters (default: warn; for serve: info), e.g. LOGGOS_LOG=debug\n  \
-         LOGGOS_TARGET  the default of --target (otherwise 127.0.0.1:7400)\n  \
-         LOGGOS_TOKEN  the access token; also LOGGOS_TOKEN_FILE and LOGGOS_TLS_CA\n\n\
-         Examples:\n  loggos dev\n  loggos bench\n  \
-         loggos bench --target 10.0.0.1:7400,10.0.0.2:7400 --json\n  \
-         loggos doctor --data /var/lib/loggos\n",
+        "\nEnvironment:\n  LOGGOS_LOG  the tracing filter for standard error, such as debug \
+         (default: warn; serve: info)\n  LOGGOS_TARGET  the default for --target (otherwise \
+         127.0.0.1:7400)\n  LOGGOS_TOKEN  the access token; also LOGGOS_TOKEN_FILE and \
+         LOGGOS_TLS_CA\n\nExamples:\n  loggos dev\n  loggos bench\n  loggos bench --target \
+         10.0.0.1:7400,10.0.0.2:7400 --json\n  loggos doctor --data /var/lib/loggos\n",
     );
     text
 }
 
-/// A replicated log: Multi-Paxos on io_uring, durable on a quorum before it answers.
+/// A Multi-Paxos replicated log on io_uring. Every acknowledged append is durable on a quorum.
 #[derive(Debug, Parser)]
 #[command(name = "loggos", version, after_help = exit_codes(), max_term_width = 100)]
 pub(super) struct Cli {
@@ -80,21 +78,21 @@ pub(super) struct Cli {
 pub(super) enum Command {
     /// Runs a durable cluster on this host, with every API open, for development
     Dev(DevArgs),
-    /// Measures a cluster under load: an embedded one, or the one at --target
+    /// Benchmarks an embedded cluster, or the running cluster at --target
     Bench(Box<BenchArgs>),
-    /// Makes a node's data directory
+    /// Creates a node's data directory
     Format(FormatArgs),
-    /// Founds a cluster once all of its members run; repeating it is safe
+    /// Founds a cluster once all of its members are running; safe to repeat
     Init(InitArgs),
     /// Runs a node of a cluster
     Serve(Box<ServeArgs>),
-    /// Serves HTTP for a cluster: a JSON API, the APIs of S2 and etcd, metrics and a status page
+    /// Serves HTTP for a cluster: a JSON API, the S2 and etcd APIs, metrics and a status page
     Gateway(GatewayArgs),
-    /// Appends standard input, a record a line, and prints the positions
+    /// Appends each line of standard input as a record, and prints the positions
     Append(AppendArgs),
-    /// Prints records of a log
+    /// Prints records from a log
     Read(ReadArgs),
-    /// Prints the next position to be given out, linearizable
+    /// Prints the position that the next record will get
     Tail(TailArgs),
     /// Lists, creates, describes and deletes the logs of a cluster
     Log(LogArgs),
@@ -103,43 +101,43 @@ pub(super) enum Command {
     /// Reads, changes and watches keys
     #[command(subcommand, after_help = keys::KV_EXAMPLES)]
     Kv(KvCommand),
-    /// Runs a command while it holds a lock
+    /// Runs a command while holding a lock
     Lock(LockArgs),
-    /// Campaigns in an election, or shows who leads it
+    /// Campaigns in an election, or shows its leader
     Elect(ElectArgs),
-    /// Shows the members of a cluster and how they are
+    /// Shows the members of a cluster and their health
     Status(StatusArgs),
-    /// Transfers the leadership to a node
+    /// Transfers leadership to a node
     #[command(name = "transfer-leader", alias = "lead")]
     TransferLeader(TransferLeaderArgs),
     /// Lists, adds, removes and replaces the members of a running cluster
     Member(MemberArgs),
     /// Changes the quorums of a running cluster, or finishes its upgrade
     Cluster(ClusterArgs),
-    /// Creates, lists and revokes tokens
+    /// Creates, lists and revokes access tokens
     #[command(subcommand, after_help = security::TOKEN_EXAMPLES)]
     Token(TokenCommand),
-    /// Makes a certificate authority, and certificates for nodes and clients
+    /// Creates a certificate authority, and certificates for nodes and clients
     #[command(subcommand, after_help = security::CERT_EXAMPLES)]
     Cert(CertCommand),
-    /// Prints who has asked to change logs, members or tokens
+    /// Prints the audit log of requests to change logs, members or access tokens
     Audit(AuditArgs),
-    /// Copies what is new in a running cluster to a folder or an object store
+    /// Backs up a running cluster incrementally, to a directory or an object store
     Backup(BackupArgs),
-    /// Verifies a backup, and writes it to a new cluster
+    /// Verifies a backup and restores it to a new cluster
     Restore(RestoreArgs),
-    /// Copies the logs of stopped nodes of version 0.1 (format 2) to a new cluster
+    /// Copies the logs of stopped version 0.1 nodes (format 2) to a new cluster
     Migrate(MigrateArgs),
-    /// Lets the survivors go on after a quorum is lost for good; records may be lost
+    /// Recovers a cluster that has permanently lost its quorum; records may be lost
     Recover(RecoverArgs),
     /// Reads a stopped node's log and verifies every checksum
     Inspect(InspectArgs),
-    /// Shows what this host offers, what it costs, and what to change
+    /// Checks this host, measures its hardware, and recommends changes
     Doctor(DoctorArgs),
-    /// Runs simulated clusters with every fault, from seeds, and checks what must hold
+    /// Runs seeded cluster simulations with injected faults, and checks their invariants
     #[cfg(feature = "sim")]
     Sim(SimArgs),
-    /// Makes completions for a shell, or man pages
+    /// Generates shell completions or man pages
     #[command(subcommand)]
     Generate(Generated),
 }
@@ -149,12 +147,12 @@ pub(super) enum Command {
 pub(super) enum Generated {
     /// Prints the completions for a shell
     Completions {
-        /// The shell that is to load them
+        /// The shell to generate completions for
         shell: clap_complete::Shell,
     },
     /// Writes a man page for each command
     Man {
-        /// The folder for them, such as /usr/local/share/man/man1
+        /// The output directory, such as /usr/local/share/man/man1
         #[arg(value_name = "DIR")]
         folder: std::path::PathBuf,
     },

@@ -1,5 +1,5 @@
-//! How a command ends: an exit code with a name, and one line that says what is wrong and what
-//! to do. Made by every command, turned into the process's end by [`super::main`].
+//! Command errors: a named exit code, and one line that says what is wrong and how to fix it.
+//! Commands return them, and [`super::main`] prints the message and returns the code.
 
 use std::fmt;
 
@@ -40,16 +40,16 @@ impl Exit {
     pub(crate) const ALL: [(Exit, &'static str, &'static str); 11] = [
         (Exit::Ok, "ok", "done"),
         (Exit::Found, "found", "damage or a violation was found (inspect, sim)"),
-        (Exit::Usage, "usage", "wrong flags, unusable directory or unreachable targets"),
-        (Exit::Failed, "failed", "the operation failed, certainly without effect"),
+        (Exit::Usage, "usage", "invalid flags, unusable directory or unreachable targets"),
+        (Exit::Failed, "failed", "the operation failed and had no effect"),
         (
             Exit::Unknown,
             "unknown",
-            "the operation may have taken effect, or a part of it has, or its output was lost",
+            "the operation may have taken effect, fully or partly, or its output was lost",
         ),
         (Exit::Disk, "disk", "the node stopped: a write or flush of its log failed"),
         (Exit::Corrupt, "corrupt", "the node's data is corrupted; it did not join"),
-        (Exit::Hung, "hung", "the node was asked to stop, and did not wait for what hung"),
+        (Exit::Hung, "hung", "the node was asked to stop, and exited without waiting for hung I/O"),
         (Exit::Removed, "removed", "the node was removed from its cluster; it stopped"),
         (Exit::Diverged, "diverged", "the node's state differs from its peers'; it stopped"),
         (Exit::NewerVersion, "newer-version", "the node's data needs a newer version; it stopped"),

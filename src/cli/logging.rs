@@ -57,7 +57,7 @@ const MOVED: &[(&str, &str)] = &[
 pub(super) fn init(default: &str) -> Result<(), CliError> {
     let text = std::env::var(VARIABLE).unwrap_or_else(|_| default.to_owned());
     let filter = EnvFilter::try_new(with_present_paths(&text)).map_err(|error| {
-        CliError::usage(format!("{VARIABLE}={text} is no filter: {error}; try `info`"))
+        CliError::usage(format!("{VARIABLE}={text} is not a valid filter: {error}; try `info`"))
     })?;
     let subscriber =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(LogWriter).with_timer(Timer);

@@ -1,7 +1,7 @@
-//! The command line: flags to options to run. Called by `main` only.
+//! The command line: parses flags into options and runs the command. Called only by `main`.
 //!
-//! Every command ends in an [`Exit`] code; what is wrong stands in one line on standard error.
-//! Results go to standard output, progress and logs to standard error.
+//! Every command ends with an [`Exit`] code. Results go to standard output. Progress, logs and
+//! one-line error messages go to standard error.
 
 #[macro_use]
 mod stderr;
@@ -154,12 +154,12 @@ fn ignore_hangups() -> Result<(), CliError> {
 
 /// Has the kernel kill this process when its parent ends, however that happens.
 fn follow_parent(parent: u32) -> Result<(), CliError> {
-    let cannot = |error| CliError::failed(format!("cannot follow the parent process: {error}"));
+    let cannot = |error| CliError::failed(format!("cannot monitor the parent process: {error}"));
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(cannot)?;
     // The parent may have ended before the line above: then somebody else is the parent now.
     let now = getppid().map(Pid::as_raw_nonzero).map_or(0, |pid| pid.get());
     match u32::try_from(now) {
         Ok(now) if now == parent => Ok(()),
-        _ => Err(CliError::failed(format!("the parent process {parent} has ended"))),
+        _ => Err(CliError::failed(format!("the parent process {parent} has exited"))),
     }
 }

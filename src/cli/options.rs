@@ -1,6 +1,5 @@
-//! Validated options of the commands: what [`super::args`] makes of the flags and the commands
-//! run with. A value of these types can be acted on; checks that need the disk or the network
-//! are the commands' own.
+//! The validated options that [`super::args`] builds from the flags. Checks that need the disk or
+//! the network are left to the commands.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -158,11 +157,11 @@ pub(crate) enum OptionsError {
     )]
     SegmentBytes(u64),
     /// A number of groups out of range.
-    #[error("--groups {0} is out of range; give 1 to {GROUPS_MAX}")]
+    #[error("--groups {0} is out of range; use 1 to {GROUPS_MAX}")]
     Groups(u16),
     /// The election timeout is too short for the heartbeats.
     #[error(
-        "--election-timeout {election_ms} ms is below three times --heartbeat-interval \
+        "--election-timeout {election_ms} ms is less than three times --heartbeat-interval \
          {heartbeat_ms} ms"
     )]
     Timeouts {
@@ -173,8 +172,8 @@ pub(crate) enum OptionsError {
     },
     /// A cluster's name that cannot be used.
     #[error(
-        "the cluster name `{0}` is not 1 to {CLUSTER_NAME_BYTES_MAX} letters, digits, `.`, `-` \
-         or `_`"
+        "the cluster name `{0}` must be 1 to {CLUSTER_NAME_BYTES_MAX} letters, digits, `.`, `-` or \
+         `_`"
     )]
     ClusterName(String),
 }

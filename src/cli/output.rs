@@ -1,8 +1,7 @@
-//! Standard output for commands: buffered, and quiet when the reader has gone (`loggos read |
-//! head`).
+//! Buffered standard output that tolerates a closed pipe (`loggos read | head`).
 //!
-//! A command that has changed something says so before it prints what came of it: if that cannot be
-//! printed then, it ends with the code for an unknown outcome, also when the reader has gone.
+//! A command that has changed something registers that effect before it prints the result. If
+//! printing then fails, even on a closed pipe, it exits with the code for an unknown outcome.
 
 use std::io::{self, BufWriter, StdoutLock, Write};
 
@@ -101,7 +100,7 @@ impl Output {
 fn output_error(error: &io::Error, effect: Option<&str>) -> CliError {
     match (error.kind(), effect) {
         (_, Some(effect)) => {
-            CliError::unknown(format!("{effect}, and standard output cannot be written: {error}"))
+            CliError::unknown(format!("{effect}, but standard output cannot be written: {error}"))
         }
         // Whoever reads has seen enough. No message: there is nothing wrong.
         (io::ErrorKind::BrokenPipe, None) => CliError::new(Exit::Ok, ""),

@@ -1,13 +1,14 @@
-//! Standard error of the whole process: the log, progress lines, error messages, and what a panic
-//! says. Used by every command.
+//! Standard error for the whole process: the log, progress lines, error messages, and panics. Used
+//! by every command.
 //!
-//! Guarantee: no thread ends or waits for long because standard error is closed, full, broken or
-//! not read. Writers put lines into a bounded queue; one thread of its own writes them. A line that
-//! does not fit into the queue, or that the system refuses, is dropped and counted. The count is
-//! written as a line of its own as soon as a write succeeds again.
+//! Guarantee: no thread dies or blocks for long because standard error is closed, full, broken or
+//! not read. Writers put lines into a bounded queue; a dedicated thread writes them. A line that
+//! does not fit into the queue, or whose write fails, is dropped and counted. The count is written
+//! on a separate line as soon as a write succeeds again.
 //!
 //! The descriptor itself stays as it was inherited: O_NONBLOCK would change it for every process
-//! that shares it. So the writing thread may block for ever; the process ends without it.
+//! that shares it. So the writing thread may block forever, and the process exits without joining
+//! it.
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Write};

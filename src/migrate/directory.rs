@@ -1,5 +1,5 @@
-//! The data directories of the old nodes: their locks, their identities, and whether they are a
-//! quorum of one cluster.
+//! Locks and identifies the old nodes' data directories, and checks that they form a quorum of one
+//! cluster.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;

@@ -1,4 +1,4 @@
-//! The reasons for which a migration stops.
+//! The errors that stop a migration.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -115,7 +115,7 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CliError> {
     let point = take_point(&client, &store, args.attempts, on_copied).map_err(failed)?;
     warn_of(&point.omissions());
     let (report, mut output) = (PointReport::of(&point), Output::stdout());
-    output.set_effect(format!("point {} is written", point.number));
+    output.set_effect(format!("point {} was written", point.number));
     if args.json {
         output.json(&report)?
     } else {
@@ -162,11 +162,11 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
         target.restore(&plan, &contents, on_read, revision_progress()).map_err(|error| {
             let advice = match error {
                 BackupError::NoRoom(_) | BackupError::TimestampsLost => "",
-                _ => ": repeat this with --resume",
+                _ => ": run the command again with --resume",
             };
-            CliError::unknown(format!("{error}; a part may be restored{advice}"))
+            CliError::unknown(format!("{error}; the set may be partly restored{advice}"))
         })?;
-        output.set_effect("the set is restored".to_owned());
+        output.set_effect("the set was restored".to_owned());
     }
     report(&mut output, &points, &contents, args.json)?;
     output.flush()

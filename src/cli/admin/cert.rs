@@ -41,7 +41,7 @@ pub(crate) fn run(command: &CertCommand) -> Result<(), CliError> {
             issue(Role::Client(name.clone()), &format!("client-{name}"), args)
         }
         CertCommand::Client { .. } => {
-            Err(CliError::usage("a client's name has 1 to 64 letters, digits, `.`, `-` or `_`"))
+            Err(CliError::usage("a client's name must be 1 to 64 letters, digits, `.`, `-` or `_`"))
         }
     }
 }
@@ -50,12 +50,12 @@ fn issue(role: Role, name: &str, args: &IssueArgs) -> Result<(), CliError> {
     let ca = args.dir.join("ca.pem");
     let files = TlsFiles { ca: ca.clone(), own: Some((ca, args.dir.join("ca.key"))) };
     let wrong =
-        |why: String| CliError::usage(format!("{why}; `loggos cert ca` makes an authority"));
+        |why: String| CliError::usage(format!("{why}; `loggos cert ca` creates an authority"));
     let pem = files.read().map_err(|error| wrong(error.to_string()))?;
     let own =
         Certificates::parse(&files, &pem).map_err(|error| wrong(error.to_string()))?.subject();
     let own = own.filter(|own| own.role == Role::Authority);
-    let own = own.ok_or_else(|| wrong(format!("{} names no cluster", files.ca.display())))?;
+    let own = own.ok_or_else(|| wrong(format!("{} does not name a cluster", files.ca.display())))?;
     let key = pem.own.map(|(_, key)| key).unwrap_or_default();
     let authority = Authority::of_key(&own.cluster, &String::from_utf8_lossy(&key));
     let authority = authority.map_err(|error| wrong(error.to_string()))?;

@@ -1,4 +1,4 @@
-//! `loggos init`: founds a cluster, once, when all of its members run.
+//! `loggos init`: founds a cluster, once, when all of its members are running.
 
 use loggos_client::{ClientError, ErrorCode};
 use serde_json::json;

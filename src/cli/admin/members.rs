@@ -1,6 +1,6 @@
 //! Addresses and member lists as users write them: `HOST:PORT` and `1=HOST:PORT,2=HOST:PORT`.
 //!
-//! Used as clap value parsers; names are resolved later, by whoever connects.
+//! Used as clap value parsers; names are resolved later, when connecting.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,16 +20,16 @@ pub(crate) enum AddressError {
     #[error("`{0}` is not N=HOST:PORT with N from 1 to 65535")]
     Member(String),
     /// A node's number twice.
-    #[error("node {0} is listed twice; every member has a number of its own")]
+    #[error("node {0} is listed twice; every member needs a unique number")]
     NodeTwice(NodeId),
     /// Two members have the same address.
-    #[error("{0} is listed twice; every member has an address of its own")]
+    #[error("{0} is listed twice; every member needs a unique address")]
     AddressTwice(HostPort),
     /// An address that every host has: peers could not dial it.
-    #[error("{0} is no host's address: give each member the one at which the others reach it")]
+    #[error("{0} is no host's address: use an address that the other members can reach")]
     Unspecified(HostPort),
     /// None, or more than [`MEMBERS_MAX`].
-    #[error("{0} members; a cluster has 1 to {MEMBERS_MAX}")]
+    #[error("{0} members; a cluster must have 1 to {MEMBERS_MAX}")]
     Count(usize),
     /// The host's name has no address.
     #[error("{0} cannot be resolved: {1}")]

@@ -1,7 +1,7 @@
-//! `loggos member` and `loggos cluster`: lists and changes the members of a running cluster.
-//! And `serve --join-as`, by which a new node asks for that itself.
+//! `loggos member` and `loggos cluster`, which list and change the members of a running cluster,
+//! and `serve --join-as`, with which a new node asks to be added.
 //!
-//! The client library takes the steps; here they are chosen, and their progress is shown.
+//! This module chooses the steps and reports progress. The client library performs them.
 
 use std::fs::File;
 use std::path::Path;
@@ -126,7 +126,7 @@ fn change(
     let mut output = Output::stdout();
     output.set_effect("the change is done".to_owned());
     list(&client, output, args.json).map_err(|error| {
-        CliError::unknown(format!("the change is done, and cannot be shown: {error}"))
+        CliError::unknown(format!("the change is done, but the result cannot be shown: {error}"))
     })
 }
 
@@ -158,7 +158,7 @@ struct ListedMember {
 impl Listing {
     fn ask(client: &Client) -> Result<Listing, CliError> {
         let status = client.cluster_status().map_err(CliError::failed)?;
-        Listing::of(&status).ok_or_else(|| CliError::failed("no member answers"))
+        Listing::of(&status).ok_or_else(|| CliError::failed("no member is reachable"))
     }
 
     /// The highest feature level that any member knows.

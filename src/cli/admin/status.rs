@@ -1,4 +1,4 @@
-//! `loggos status`: asks every member and puts the answers side by side.
+//! `loggos status`: queries every member and prints the results in one table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

@@ -1,4 +1,4 @@
-//! `loggos token` and `loggos audit`: who may do what, and who has done what.
+//! `loggos token` and `loggos audit`: manages access tokens and prints the audit log.
 
 use std::collections::VecDeque;
 
@@ -54,18 +54,19 @@ fn create(output: &mut Output, args: &CreateTokenArgs) -> Result<(), CliError> {
     token.validate().map_err(CliError::usage)?;
     match (token.has(Action::Admin), token.logs.is_empty() && token.basins.is_empty()) {
         (true, false) => {
-            return Err(CliError::usage("`admin` holds everywhere: give no --log or --basin"));
+            return Err(CliError::usage("`admin` applies everywhere: omit --log and --basin"));
         }
         (false, true) if !token.actions.is_empty() => {
-            return Err(CliError::usage("say where, with --log or --basin: '*' is all of them"));
+            return Err(CliError::usage("set a scope with --log or --basin; '*' matches all"));
         }
         _ => {}
     }
     let client = connect(&args.target)?;
     let secret = client.create_token(&token).map_err(|error| CliError::operation(&error))?;
-    output.set_effect(format!("there is a token {:?} whose secret is lost: revoke it", token.name));
+    output.set_effect(format!(
+        "the token {:?} was created, but its secret is lost: revoke it", token.name));
     if client.status().is_ok_and(|status| !status.security.requires_token) {
-        note!("loggos: the cluster asks nobody for a token until it runs with --root-token-file");
+        note!("loggos: the cluster does not require tokens until it runs with --root-token-file");
     }
     if args.json {
         let mut object = json!(token);

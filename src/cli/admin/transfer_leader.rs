@@ -30,7 +30,7 @@ pub(crate) fn run(args: &TransferLeaderArgs) -> Result<(), CliError> {
     let groups: Vec<GroupId> = match args.group {
         Some(group) if group >= count => {
             return Err(CliError::usage(format!(
-                "there is no group {group}: give 0 to {}",
+                "there is no group {group}: use 0 to {}",
                 count - 1
             )));
         }
@@ -88,7 +88,8 @@ fn wait_until_it_leads(
             return Ok(status);
         }
         if Instant::now() >= deadline {
-            let text = format!("node {} was told to take over, and does not lead yet", status.node);
+            let text = format!(
+                "node {} was told to take over, but is not the leader yet", status.node);
             return Err(CliError::unknown(text));
         }
         std::thread::sleep(ASK_INTERVAL);

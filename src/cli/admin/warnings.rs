@@ -1,4 +1,4 @@
-//! The lines of `loggos status` that warn of clocks and of limits.
+//! The warnings about clocks and limits in `loggos status`.
 
 use std::time::Duration;
 

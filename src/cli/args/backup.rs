@@ -12,7 +12,7 @@ use crate::cli::admin::members::HostPort;
 const BACKUP_EXAMPLES: &str = "Example:
   loggos backup --target 10.0.0.1:7400 --to /mnt/backups/orders
 
-Each run adds a point to the set, with all keys and the records that came since the last point.";
+Each run adds a point to the backup set, with all keys and the records since the previous point.";
 
 /// The flags of `loggos backup`.
 #[derive(Debug, Args)]
@@ -20,10 +20,11 @@ Each run adds a point to the set, with all keys and the records that came since 
 pub(crate) struct BackupArgs {
     #[command(flatten)]
     pub target: TargetArgs,
-    /// The set: a folder, or s3://, gs:// or az:// in a build with the feature object-storage
+    /// The backup set: a directory, or an s3://, gs:// or az:// URL in a build with the
+    /// object-storage feature
     #[arg(long, value_name = "DIR|URL")]
     pub to: String,
-    /// Copy so many bytes a second at most, so that appends keep their latency
+    /// Copy at most this many bytes per second, to protect the latency of appends
     #[arg(long, value_name = "BYTES", default_value_t = 64 * MIB as u64,
           value_parser = bytes_in(1..=u64::MAX))]
     pub bytes_per_s: u64,
@@ -41,16 +42,16 @@ const RESTORE_EXAMPLES: &str = "Examples:
   loggos restore --from /mnt/backups/orders --check
   loggos restore --from /mnt/backups/orders --target 10.0.1.1:7400 --until 2026-01-31T12:00:00Z
 
-The cluster must be founded and unused; it may have any size. Exit 1 when the set is damaged.";
+The cluster must be founded and unused, and can be any size. Exits with 1 if the set is damaged.";
 
 /// The flags of `loggos restore`.
 #[derive(Debug, Args)]
 #[command(after_help = RESTORE_EXAMPLES)]
 pub(crate) struct RestoreArgs {
-    /// The set that `loggos backup` has written
+    /// The backup set written by `loggos backup`
     #[arg(long, value_name = "DIR|URL")]
     pub from: String,
-    /// Nodes of the new cluster, HOST:PORT with commas between
+    /// Comma-separated addresses of nodes in the new cluster
     #[arg(
         long,
         value_name = "HOST:PORT,…",
@@ -58,7 +59,7 @@ pub(crate) struct RestoreArgs {
         required_unless_present = "check"
     )]
     pub target: Vec<HostPort>,
-    /// How long one request may take, retries included, in seconds
+    /// The timeout for each request in seconds, including retries
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
     pub timeout: Duration,
     /// Only verify the set, and show its points and what would be restored
@@ -67,25 +68,25 @@ pub(crate) struct RestoreArgs {
     /// Restore this point [default: the last one]
     #[arg(long, value_name = "N")]
     pub point: Option<usize>,
-    /// Restore the records that had arrived by then: 2h for so long ago, 2026-01-31T12:00:00Z, or
-    /// milliseconds since 1970 [default: all]
+    /// Restore only the records that had arrived by this time: an age such as 2h, a date such as
+    /// 2026-01-31T12:00:00Z, or milliseconds since 1970 [default: all]
     #[arg(long, value_name = "TIME")]
     pub until: Option<TimeOfDay>,
-    /// Raise the revision of every key space by this much more, to get past the fencing tokens
-    /// that locks handed out after the backup
+    /// Add this much to the revision of every key space, to skip the fencing tokens that locks
+    /// issued after the backup
     #[arg(long, value_name = "N", default_value_t = 0,
           value_parser = clap::value_parser!(u64).range(..=u64::from(u32::MAX)))]
     pub bump_revision: u64,
-    /// Leave out the access tokens, so that the old cluster's secrets do not open the new one
+    /// Omit the access tokens, so that the old cluster's secrets do not work on the new one
     #[arg(long)]
     pub without_tokens: bool,
-    /// Finish a restore that was cut short; nobody else may have used the cluster since
+    /// Finish an interrupted restore. No other client may have used the cluster in the meantime
     #[arg(long)]
     pub resume: bool,
     /// Print one JSON object [default: text]
     #[arg(long)]
     pub json: bool,
-    /// What is shown to the cluster.
+    /// The credentials for the cluster.
     #[command(flatten)]
     pub credentials: super::CredentialArgs,
 }

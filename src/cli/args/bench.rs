@@ -27,20 +27,20 @@ const RAMP_DURATION: Duration = Duration::from_secs(3);
 const RAMP_WARMUP: Duration = Duration::from_secs(1);
 
 const BENCH_EXAMPLES: &str = "Examples:
-  loggos bench                                three nodes here, 4 connections x 64 in flight, 10 s
+  loggos bench                                3 local nodes, 4 connections x 64 in flight, 10 s
   loggos bench --local 1,3,5 --report out.html    compare cluster sizes, with plots
-  loggos bench --local 1 --inflight 1 --connections 1 --floor    the price of a lone commit
+  loggos bench --local 1 --inflight 1 --connections 1 --floor    the latency of a single commit
   loggos bench --rate 50000 --duration 60     open loop: latency counts from the intended time
   loggos bench --target 10.0.0.1:7400 --json  a running cluster, one JSON object on stdout
-  loggos bench --record-bytes 64,1024 --inflight 1,16,256    six runs and a table of them
-  loggos bench --ramp                         the highest rate that the cluster keeps up with
-  loggos bench --null                         what the load generator can do by itself";
+  loggos bench --record-bytes 64,1024 --inflight 1,16,256    six runs and a summary table
+  loggos bench --ramp                         the highest rate that the cluster can sustain
+  loggos bench --null                         the limit of the load generator itself";
 
 /// The flags of `loggos bench`.
 #[derive(Debug, Args)]
 #[command(after_help = BENCH_EXAMPLES, args_conflicts_with_subcommands = true)]
 pub(crate) struct BenchArgs {
-    /// To be a part of somebody else's bench instead.
+    /// A subcommand to run instead of a benchmark.
     #[command(subcommand)]
     pub role: Option<BenchRole>,
     /// The number of nodes in the embedded cluster, 1 to 15. Several sizes are measured in turn
@@ -57,57 +57,58 @@ pub(crate) struct BenchArgs {
     /// followed by four short runs at fixed rates
     #[arg(long, value_name = "FILE.html")]
     pub report: Option<PathBuf>,
-    /// Groups of the embedded cluster, up to 64. With several, --logs is raised to as many
+    /// The number of groups in the embedded cluster, up to 64. --logs is raised to at least this
+    /// number
     #[arg(long, value_name = "G", default_value_t = 1, conflicts_with = "target",
           value_parser = clap::value_parser!(u16).range(1..=GROUPS_MAX as i64))]
     pub groups: u16,
-    /// How many nodes of the embedded cluster must hold an append, from 2 [default: a majority]
+    /// How many nodes of the embedded cluster must store an append, at least 2 [default: a
+    /// majority]
     #[arg(long, value_name = "Q", conflicts_with_all = ["target", "null"],
           value_parser = super::member::quorum)]
     pub accept_quorum: Option<u8>,
-    /// How the nodes of the embedded cluster, the load generator and --floor work with disk and
-    /// network [default: uring, or posix where the host forbids io_uring]
+    /// The I/O backend for the embedded cluster, the load generator and --floor [default: uring, or
+    /// posix if the host forbids io_uring]
     #[arg(long, value_enum)]
     pub io: Option<IoFlag>,
-    /// Bytes of log that each node of the embedded cluster has filled with zeros ahead; see format
-    /// [default: what an idle node fills ahead, see serve; less where the disk is nearly full]
+    /// Bytes of log to preallocate on each node of the embedded cluster; see `loggos format`
+    /// [default: as much as an idle node preallocates, or less if the disk is nearly full]
     #[arg(long, value_name = "BYTES", conflicts_with = "target",
           value_parser = bytes_in(0..=PREALLOCATE_BYTES_MAX))]
     pub preallocate_bytes: Option<u64>,
-    /// Load this running cluster instead: HOST:PORT with commas between
+    /// Benchmark the running cluster at these comma-separated addresses instead
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     pub target: Vec<HostPort>,
-    /// What the load speaks. All but native append over HTTP/2, and follow by Server-Sent Events;
-    /// --target then names gateways, or another server of S2
+    /// The protocol that the load uses. All except native append over HTTP/2 and subscribe with
+    /// Server-Sent Events; --target must then list gateways or another S2 server
     #[arg(long, value_enum, default_value_t = Protocol::Native)]
     pub protocol: Protocol,
-    /// Let the nodes of the embedded cluster serve HTTP, also where the load does not use it
+    /// Enable HTTP on the embedded cluster, even if the load does not use it
     #[arg(long, conflicts_with_all = ["target", "null"])]
     pub http: bool,
-    /// Measure the load generator itself: a null server, in a process of its own on this host,
-    /// answers everything at once and stores nothing
+    /// Measure the load generator itself, against a null server: a separate local process that
+    /// replies immediately and stores nothing
     #[arg(long, conflicts_with_all = ["target", "local", "groups", "preallocate_bytes", "keep_data",
           "follow", "history"])]
     pub null: bool,
-    /// Have these agents make the load, HOST:PORT with commas between (`loggos bench agent` on each
-    /// load host): each takes its share of the connections and of the rate, and the report is of
-    /// all together. Needs --target, which all of them must reach
+    /// Generate the load on these comma-separated agents (run `loggos bench agent` on each load
+    /// host). They share the connections and the rate, and the report combines their results.
+    /// Requires a --target that every agent can reach
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', requires = "target",
           conflicts_with_all = ["follow", "history"])]
     pub agents: Vec<HostPort>,
-    /// Connections; several numbers with commas between are a sweep, as below
+    /// The number of connections; a comma-separated list runs a sweep (see --record-bytes)
     #[arg(long, value_name = "N,…", default_value = "4", value_delimiter = ',')]
     pub connections: Vec<usize>,
-    /// Operations in flight on each connection; in an open loop the most
-    /// [default: 64; 1024 with --ramp]
+    /// Operations in flight on each connection; an upper limit in an open loop [default: 64; 1024
+    /// with --ramp]
     #[arg(long, value_name = "N,…", value_delimiter = ',')]
     pub inflight: Vec<usize>,
     /// Records in each append
     #[arg(long, value_name = "N,…", default_value = "1", value_delimiter = ',')]
     pub records_per_append: Vec<usize>,
-    /// Size of each record in bytes, up to 1048576. Lists of sizes, depths and rates are a sweep:
-    /// each combination is run in turn on the one cluster, up to 256 of them; with --json one
-    /// object a line
+    /// Size of each record in bytes, up to 1048576. Lists of sizes, depths and rates run a sweep:
+    /// up to 256 combinations, in turn on the same cluster. With --json, each prints one line
     #[arg(long, value_name = "BYTES,…", default_value = "256", value_delimiter = ',',
           value_parser = bytes_in(0..=u64::MAX).map(|bytes| bytes as usize))]
     pub record_bytes: Vec<usize>,
@@ -119,84 +120,84 @@ pub(crate) struct BenchArgs {
     /// The first use raises the cluster's feature level to 3
     #[arg(long, value_name = "CODEC", default_value_t)]
     pub compression: Compression,
-    /// The measured phase in seconds [default: 10; 3 with --ramp, of each step]
+    /// The length of the measured phase in seconds [default: 10; 3 per step with --ramp]
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub duration: Option<Duration>,
-    /// Load before the measured phase that is not counted, in seconds
-    /// [default: 2; 1 with --ramp, of each step]
+    /// Seconds of load before the measured phase [default: 2; 1 per step with --ramp]
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub warmup: Option<Duration>,
-    /// Open loop: start this many records a second at fixed times, and count latencies from
-    /// these [default: closed loop, as fast as answers come]
+    /// Run an open loop: send this many records per second on a fixed schedule, and measure latency
+    /// from the scheduled times [default: a closed loop, as fast as replies arrive]
     #[arg(long, value_name = "RECORDS/S,…", value_delimiter = ',')]
     pub rate: Vec<f64>,
-    /// Find the knee: offer rates that double from --rate on (or from an eighth of what a closed
-    /// loop reaches), then search between the last one that was kept up with and the first that
-    /// was not, to within 5%; up to 40 steps of --duration. A line for each; with --json one object
+    /// Find the highest sustainable rate (the knee). Starts at --rate, or at an eighth of the
+    /// closed-loop throughput, doubles the rate until the cluster falls behind, then narrows it
+    /// down to within 5%. Runs up to 40 steps of --duration and prints a line for each, or a single
+    /// object with --json
     #[arg(long, conflicts_with_all = ["history", "histogram", "follow"])]
     pub ramp: bool,
     /// With --ramp: the p99 in ms above which a rate is too high
     /// [default: 10 times the lowest p99 of any step]
     #[arg(long, value_name = "MS", requires = "ramp", value_parser = positive)]
     pub ramp_p99_ms: Option<f64>,
-    /// Appends among 100 operations; the rest are reads
+    /// The percentage of operations that are appends; the rest are reads
     #[arg(long, value_name = "PERCENT", default_value_t = 100)]
     pub append_percent: u8,
-    /// How fresh reads must be
+    /// The consistency level of reads
     #[arg(long, value_enum, default_value_t = ReadLevel::Local)]
     pub level: ReadLevel,
-    /// Who is asked for reads: the leader, over the connections of the appends; or any of the
-    /// nodes named, round and round, over connections of their own: --append-percent of the
-    /// connections (rounded up) then append only, and the others read only
+    /// Where to send reads. `leader` uses the same connections as the appends. `any` spreads
+    /// separate connections over the listed nodes: --append-percent of the connections (rounded up)
+    /// then only append, and the rest only read
     #[arg(long, value_enum, default_value_t = ReadFrom::Leader)]
     pub read_from: ReadFrom,
-    /// Number each connection's appends in a session, as the client library does: the cluster
-    /// sees to it that each takes effect once [default: on with --protocol native]
+    /// Use a session on each connection, as the client library does, so that each append takes
+    /// effect exactly once [default: on with --protocol native]
     #[arg(long)]
     pub sessions: bool,
     /// Append without sessions, and therefore without runs
     #[arg(long, conflicts_with = "sessions")]
     pub no_sessions: bool,
-    /// Send each append as a request of its own [default: appends that are due together on a
+    /// Send each append as a separate request [default: appends that are due together on a
     /// connection are merged into a run, as in the client library]
     #[arg(long)]
     pub no_runs: bool,
-    /// Spread the operations over this many logs in turn, up to 10000: bench-0000, bench-0001 …,
-    /// made first where they are not there; 1 is the log `default`
+    /// Spread the operations evenly over this many logs, up to 10000. They are named bench-0000,
+    /// bench-0001 and so on, and are created if necessary. 1 uses the log `default`
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub logs: usize,
-    /// Followers, up to 4096, over connections of their own, spread over the nodes and the logs;
-    /// reports how long records take to reach them. Records then need at least 8 bytes (24 with
-    /// --history)
+    /// Run this many subscribers, up to 4096, and report how long records take to reach them. They
+    /// use separate connections, spread over the nodes and logs. Records must then be at least 8
+    /// bytes long (24 with --history)
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub follow: usize,
-    /// Measure the host's hardware baseline first, on the same disk (about 8 s; longer while
-    /// other programs are busy, which would spoil it)
+    /// Measure the host's hardware baseline first, on the same disk (about 8 s; longer while other
+    /// programs keep the host busy)
     #[arg(long)]
     pub floor: bool,
-    /// Print the report as one JSON object [default: as text]
+    /// Print the report as one JSON object [default: text]
     #[arg(long)]
     pub json: bool,
-    /// Record every operation in FILE, a JSON object a line
+    /// Record every operation in FILE, one JSON object per line
     #[arg(long, value_name = "FILE")]
     pub history: Option<PathBuf>,
     /// Write latencies to FILE in HdrHistogram's interval log format, in nanoseconds
     #[arg(long, value_name = "FILE")]
     pub histogram: Option<PathBuf>,
-    /// Keep the embedded cluster's data and logs, and say where they are
+    /// Keep the embedded cluster's data and logs, and print their location
     #[arg(long, conflicts_with = "target")]
     pub keep_data: bool,
-    /// Folder on a real disk for the embedded cluster's data and for --floor
-    /// [default: the system's temporary folder, or this one where that is in memory]
+    /// A directory on a real disk, for the embedded cluster's data and for --floor [default: the
+    /// system's temporary directory, or the current directory if that is in memory]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// The embedded cluster requires TLS, from its members and from the load
+    /// Require TLS in the embedded cluster, for both members and clients
     #[arg(long, conflicts_with_all = ["target", "null"])]
     pub local_tls: bool,
-    /// The embedded cluster requires tokens; the load shows one with a scope
+    /// Require access tokens in the embedded cluster; the load uses a scoped token
     #[arg(long, conflicts_with_all = ["target", "null"])]
     pub local_tokens: bool,
-    /// What is shown to the cluster of --target.
+    /// The credentials for the cluster at --target.
     #[command(flatten)]
     pub credentials: super::CredentialArgs,
 }
@@ -206,13 +207,13 @@ pub(crate) struct BenchArgs {
 pub(crate) enum BenchRole {
     /// Compares runs that were saved with `loggos bench --json`
     Report(ReportArgs),
-    /// Runs a null server, for load generators on other hosts: it answers everything at once and
-    /// stores nothing
+    /// Runs a null server for load generators on other hosts. It replies immediately and stores
+    /// nothing
     Null(ListenArgs),
-    /// Makes a part of the load of a `loggos bench --agents …` on another host, one at a time.
-    /// With a token it serves only coordinators that have the same one
+    /// Generates load for `loggos bench --agents …` on another host, one benchmark at a time. With
+    /// an access token, it accepts only coordinators that have the same token
     Agent(AgentArgs),
-    /// Removes the data of a bench once that has been killed; started by `loggos bench` itself
+    /// Removes the data of a benchmark that was killed; started by `loggos bench` itself
     #[command(hide = true)]
     Janitor(JanitorArgs),
 }
@@ -234,7 +235,7 @@ pub(crate) struct AgentArgs {
     /// Where coordinators reach it.
     #[command(flatten)]
     pub listen: ListenArgs,
-    /// What is shown to the cluster.
+    /// The credentials for the cluster.
     #[command(flatten)]
     pub credentials: super::CredentialArgs,
 }
@@ -242,7 +243,7 @@ pub(crate) struct AgentArgs {
 /// What a janitor watches.
 #[derive(Debug, Args)]
 pub(crate) struct JanitorArgs {
-    /// The folder of the embedded cluster; its owner lives for as long as standard input is open
+    /// The embedded cluster's directory, which is in use for as long as standard input is open
     #[arg(value_name = "DIR")]
     pub folder: PathBuf,
 }
@@ -250,10 +251,10 @@ pub(crate) struct JanitorArgs {
 /// A part of a bench that waits for others.
 #[derive(Debug, Args)]
 pub(crate) struct ListenArgs {
-    /// Where to listen; port 0 is any free one. Printed once it listens
+    /// The address to listen on, printed at startup; port 0 picks a free port
     #[arg(long, value_name = "HOST:PORT", value_parser = listen_address)]
     pub listen: String,
-    /// End when the process with this id, which started this one, ends
+    /// Exit when the parent process with this id exits
     #[arg(long, value_name = "PID", hide = true)]
     pub exit_with_parent: Option<u32>,
 }
@@ -263,7 +264,7 @@ fn payload(text: &str) -> Result<Payload, String> {
         "random" => Ok(Payload::Random),
         "json" => Ok(Payload::Json),
         _ => Payload::read(text.as_ref())
-            .map_err(|error| format!("{error}; give random, json or a file")),
+            .map_err(|error| format!("{error}; expected random, json or a file")),
     }
 }
 
@@ -273,7 +274,8 @@ fn listen_address(text: &str) -> Result<String, String> {
         Some((_, "0")) => true,
         _ => text.parse::<HostPort>().is_ok(),
     };
-    fine.then(|| text.to_owned()).ok_or_else(|| "not HOST:PORT (port 0 is any free one)".to_owned())
+    fine.then(|| text.to_owned()).ok_or_else(||
+        "not HOST:PORT (port 0 picks a free port)".to_owned())
 }
 
 impl BenchArgs {
@@ -311,11 +313,13 @@ impl BenchArgs {
         let runs = lists.iter().fold(pacings.len(), |runs, list| runs.saturating_mul(list.len()));
         if runs > SWEEP_RUNS_MAX {
             let message =
-                format!("{runs} combinations are over {SWEEP_RUNS_MAX}; shorten the lists");
+                format!(
+                    "{runs} combinations exceed the limit of {SWEEP_RUNS_MAX}; shorten the lists"
+                );
             return Err(CliError::usage(message));
         }
         if runs > 1 && self.ramp {
-            return Err(CliError::usage("--ramp is of one load; give one value to each flag"));
+            return Err(CliError::usage("--ramp measures one load; give one value to each flag"));
         }
         if (runs > 1 || self.compares()) && (self.history.is_some() || self.histogram.is_some()) {
             let message = "--history and --histogram hold one run; give one value to each flag";
@@ -328,8 +332,8 @@ impl BenchArgs {
                     if connections < usize::from(self.groups) {
                         let groups = self.groups;
                         return Err(CliError::usage(format!(
-                            "--connections {connections} do not reach {groups} groups: each goes \
-                             to one of them"
+                            "--connections {connections} is too few for {groups} groups: each \
+                             group needs one"
                         )));
                     }
                     for &inflight in inflight {

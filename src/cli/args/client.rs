@@ -1,5 +1,5 @@
-//! The flags of what speaks to a running cluster: `loggos append`, `read`, `log`, `trim`, `tail`,
-//! `status` and `lead`.
+//! The flags of the client commands: `loggos append`, `read`, `log`, `trim`, `tail`, `status`,
+//! `init` and `transfer-leader`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,14 +24,14 @@ pub(crate) const TARGET_DEFAULT: &str = "127.0.0.1:7400";
 /// Where a cluster is.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TargetArgs {
-    /// Nodes of the cluster, HOST:PORT with commas between; one that answers is enough
+    /// Comma-separated addresses of nodes in the cluster; one reachable node is enough
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',',
           env = "LOGGOS_TARGET", hide_env_values = true, default_value = TARGET_DEFAULT)]
     pub target: Vec<HostPort>,
-    /// How long an operation may take, retries included, in seconds
+    /// The timeout for each operation in seconds, including retries
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub timeout: Duration,
-    /// What is shown to it.
+    /// The credentials for the cluster.
     #[command(flatten)]
     pub credentials: CredentialArgs,
 }
@@ -45,13 +45,14 @@ pub(crate) struct CredentialArgs {
     /// Use TLS, and trust the certificate authorities in this PEM file [default: LOGGOS_TLS_CA]
     #[arg(long, help_heading = TLS_HEADING, value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
-    /// Show this certificate, where nodes ask for one [default: LOGGOS_TLS_CERT]
+    /// Present this certificate if the nodes require one [default: LOGGOS_TLS_CERT]
     #[arg(long, help_heading = TLS_HEADING, value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
     /// The private key of --tls-cert [default: LOGGOS_TLS_KEY]
     #[arg(long, help_heading = TLS_HEADING, value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
-    /// Show the token in this file [default: LOGGOS_TOKEN_FILE, or the token in LOGGOS_TOKEN]
+    /// Authenticate with the access token in this file [default: LOGGOS_TOKEN_FILE, or the token in
+    /// LOGGOS_TOKEN]
     #[arg(long, help_heading = TLS_HEADING, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
 }
@@ -59,17 +60,17 @@ pub(crate) struct CredentialArgs {
 /// Which log of the cluster.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LogNameArgs {
-    /// The log, by name
+    /// The name of the log
     #[arg(long = "log", value_name = "NAME", default_value = DEFAULT_LOG_NAME)]
     pub name: String,
 }
 const APPEND_EXAMPLES: &str = "Examples:
-  printf 'one\\ntwo\\n' | loggos append --target 127.0.0.1:7400
-  loggos append --target 127.0.0.1:7400 --file photo.jpg --key photo-7 --header type=image/jpeg
+  printf 'one\\ntwo\\n' | loggos append
+  loggos append --file photo.jpg --key photo-7 --header type=image/jpeg
 
-Records are appended in their order, many at a time; a position is printed once its record is
-durable on a quorum. Exit 3 when the records after the last position printed were not appended, 4
-when that is unknown, or when positions could not be printed (the message says what was appended).";
+Records are appended in order, in batches. Each position is printed once its record is durable on a
+quorum. Exits with 3 if the records after the last printed position were not appended. Exits with 4
+if that is unknown, or if positions could not be printed (the message says what was appended).";
 
 /// The flags of `loggos append`.
 #[derive(Debug, Args)]
@@ -81,35 +82,36 @@ pub(crate) struct AppendArgs {
     /// Which log to append to.
     #[command(flatten)]
     pub log: LogNameArgs,
-    /// Append only if this is the next position, and then only right behind the records before;
-    /// exit 3 otherwise
+    /// Append only if this is the next position and no other writer's records come in between;
+    /// otherwise exit with 3
     #[arg(long, value_name = "P")]
     pub if_tail: Option<u64>,
-    /// Show this fencing token with each append (`loggos log fence` raises it without one): the log
-    /// takes it unless it has taken a higher one, and from then on refuses those who show a lower
-    /// one, or none
+    /// Send this fencing token with each append. The log accepts it unless it has seen a higher
+    /// one, and then rejects appends with a lower token or none. `loggos log fence` raises the
+    /// token without appending
     #[arg(long, value_name = "TOKEN", value_parser = clap::value_parser!(u64).range(1..))]
     pub fence: Option<u64>,
-    /// Append the whole of FILE as one record (at most 1048576 bytes) [default: standard input,
-    /// a record a line]
+    /// Append the whole of FILE as one record (at most 1048576 bytes) [default: standard input, one
+    /// record per line]
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// Give each record this key: the header `key`, which every protocol takes for a record's key
+    /// Give each record this key. It is stored in the header `key`, which every protocol treats as
+    /// the record's key
     #[arg(long, value_name = "K")]
     pub key: Option<String>,
     /// Give each record this header; may be repeated
     #[arg(long = "header", value_name = "K=V", value_parser = header)]
     pub headers: Vec<(String, String)>,
-    /// Give each record this time of your own, in milliseconds since 1970 [default: none, only the
-    /// time at which it arrives]
+    /// Give each record this client timestamp, in milliseconds since 1970 [default: none; only the
+    /// arrival time is stored]
     #[arg(long, value_name = "MS")]
     pub timestamp: Option<u64>,
     /// Compress the records on the network and on disk: none, lz4 or zstd.
     /// The first use raises the cluster's feature level to 3
     #[arg(long, value_name = "CODEC", default_value_t)]
     pub compression: Compression,
-    /// Print one JSON object for each append, a line each:
-    /// {"log":0,"name":"default","first":7,"count":2} [default: a position a line]
+    /// Print one line of JSON per append: {"log":0,"name":"default","first":7,"count":2} [default:
+    /// one position per line]
     #[arg(long)]
     pub json: bool,
 }
@@ -127,7 +129,7 @@ impl AppendArgs {
 fn header(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err("give a name and a value, as in type=image/jpeg".to_owned()),
+        _ => Err("expected a name and a value, as in type=image/jpeg".to_owned()),
     }
 }
 
@@ -135,14 +137,14 @@ fn header(text: &str) -> Result<(String, String), String> {
 pub(crate) const FILE_BYTES_MAX: u64 = RECORD_BYTES_MAX as u64;
 
 const READ_EXAMPLES: &str = "Examples:
-  loggos read --target 127.0.0.1:7400 --from 0 --to 100
-  loggos read --target 127.0.0.1:7400 --since 2h --follow --json
+  loggos read --from 0 --to 100
+  loggos read --since 2h --follow --json
 
-With --json, one object a line:
+With --json, each line is one object:
   {\"position\":7,\"timestamp_ms\":1700000000000,\"client_timestamp_ms\":null,
    \"headers\":[{\"name\":\"key\",\"value\":\"k\"}],\"value\":\"text\"}
-timestamp_ms is when the record arrived, client_timestamp_ms what its writer said. Bytes that are
-not UTF-8 come as \"value_hex\":\"ff00\".";
+timestamp_ms is the arrival time, and client_timestamp_ms is set by the writer. Bytes that are
+not UTF-8 are printed as \"value_hex\":\"ff00\".";
 
 /// The flags of `loggos read`.
 #[derive(Debug, Args)]
@@ -154,26 +156,26 @@ pub(crate) struct ReadArgs {
     /// Which log to read.
     #[command(flatten)]
     pub log: LogNameArgs,
-    /// The first position to print; exit 3 when it was trimmed [default: the oldest that is kept]
+    /// The first position to print; exit with 3 if it was trimmed [default: the oldest record]
     #[arg(long, value_name = "P")]
     pub from: Option<u64>,
-    /// Begin with the first record that arrived at this time or later: 90s, 30m, 2h or 7d ago,
-    /// 2026-01-31T12:00:00Z, or milliseconds since 1970
+    /// Start at the first record that arrived at or after this time: an age (90s, 30m, 2h, 7d), a
+    /// date such as 2026-01-31T12:00:00Z, or milliseconds since 1970
     #[arg(long, value_name = "TIME", conflicts_with = "from")]
     pub since: Option<TimeOfDay>,
     /// The position to stop before [default: the end of the log]
     #[arg(long, value_name = "Q")]
     pub to: Option<u64>,
-    /// Keep printing what is appended, until --to or for ever
+    /// Keep printing new records as they are appended, up to --to if it is set
     #[arg(long)]
     pub follow: bool,
-    /// Where the next record was trimmed, go on with the oldest one that is kept [default: exit 3]
+    /// If the next record was trimmed, skip to the oldest remaining one [default: exit with 3]
     #[arg(long)]
     pub skip_trimmed: bool,
-    /// How fresh the answer must be; `local` may be stale
+    /// The consistency level; `local` may return stale data
     #[arg(long, value_enum, default_value_t = ReadLevel::ReadIndex)]
     pub level: ReadLevel,
-    /// Print positions too, one JSON object a line [default: the bare records, one a line]
+    /// Print one JSON object per line, with the position [default: only the values, one per line]
     #[arg(long)]
     pub json: bool,
 }
@@ -197,13 +199,13 @@ impl ReadArgs {
 /// How much of a log is kept.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct RetentionArgs {
-    /// Keep records for so long: 90s, 30m, 12h, 7d, or none for ever [default: none]
+    /// Keep records for this long: 90s, 30m, 12h, 7d, or none for no limit [default: none]
     #[arg(long, value_name = "TIME", value_parser = age)]
     pub(crate) retention_age: Option<Limit>,
-    /// Keep the latest records with so many bytes: 500M, 10G, or none for all [default: none]
+    /// Keep this many bytes of the newest records: 500M, 10G, or none for no limit [default: none]
     #[arg(long, value_name = "BYTES", value_parser = size)]
     pub(crate) retention_bytes: Option<Limit>,
-    /// Keep so many of the latest records, or none for all [default: none]
+    /// Keep this many of the newest records, or none for no limit [default: none]
     #[arg(long, value_name = "N", value_parser = count)]
     pub(crate) retention_records: Option<Limit>,
 }
@@ -220,9 +222,9 @@ impl RetentionArgs {
 }
 
 const LOG_EXAMPLES: &str = "Examples:
-  loggos log create orders --retention-age 7d --target 127.0.0.1:7400
-  printf 'one\\ntwo\\n' | loggos append --log orders --target 127.0.0.1:7400
-  loggos log list --json --target 127.0.0.1:7400";
+  loggos log create orders --retention-age 7d
+  printf 'one\\ntwo\\n' | loggos append --log orders
+  loggos log list --json";
 
 /// The flags of `loggos log`.
 #[derive(Debug, Args)]
@@ -241,18 +243,18 @@ pub(crate) enum LogCommand {
         /// Which cluster to connect to.
         #[command(flatten)]
         target: TargetArgs,
-        /// Print one JSON object a line
+        /// Print one JSON object per line
         #[arg(long)]
         json: bool,
     },
-    /// Creates a log and prints its number; one that is there already is left as it is
+    /// Creates a log and prints its number; an existing log is left unchanged
     Create {
-        /// Its name: letters, digits, `.`, `-`, `_`, and `/` between its parts
+        /// The name of the log: letters, digits, `.`, `-`, `_`, and `/` between its parts
         name: String,
         /// Which cluster to connect to.
         #[command(flatten)]
         target: TargetArgs,
-        /// The largest record that it takes, in bytes, up to 1048576
+        /// The maximum record size in bytes, up to 1048576
         #[arg(long, value_name = "BYTES", default_value_t = RECORD_BYTES_MAX as u32,
               value_parser = bytes_in(0..=u32::MAX.into()).map(|bytes| bytes as u32))]
         record_bytes_max: u32,
@@ -260,7 +262,7 @@ pub(crate) enum LogCommand {
         #[command(flatten)]
         retention: RetentionArgs,
     },
-    /// Changes how much of a log is kept, and prints the log; what no flag names stays as it is
+    /// Changes a log's retention and prints the log; omitted settings stay unchanged
     Set {
         /// The name of the log
         name: String,
@@ -274,8 +276,8 @@ pub(crate) enum LogCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Prints one log, with its size and the times at which its oldest and its newest record
-    /// arrived; exit 3 when there is none of that name
+    /// Describes a log, with its size and the arrival times of its oldest and newest records; exits
+    /// with 3 if the log does not exist
     Show {
         /// The name of the log
         name: String,
@@ -286,14 +288,13 @@ pub(crate) enum LogCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Raises a log's fencing token without a record, and prints its next position: from then on
-    /// the log refuses appends that show a lower token, or none. Exit 3 when it has taken a higher
-    /// one
+    /// Raises a log's fencing token without appending, and prints the next position. The log then
+    /// rejects appends with a lower token or none. Exits with 3 if its token is already higher
     Fence(FenceArgs),
-    /// Gives up records that are damaged on every member, as `loggos status` lists them. Each keeps
+    /// Abandons records that are damaged on every member, as listed by `loggos status`. Each keeps
     /// its position, loses its body and gets the header `loggos-lost`. This cannot be undone
     Abandon(AbandonArgs),
-    /// Deletes a log with all of its records; exit 3 when there is none of that name
+    /// Deletes a log and all of its records; exits with 3 if the log does not exist
     Delete {
         /// The name of the log
         name: String,
@@ -305,21 +306,21 @@ pub(crate) enum LogCommand {
 
 /// The flags of `loggos log abandon`.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  loggos log abandon --slots 4711 --target 127.0.0.1:7400")]
+#[command(after_help = "Example:\n  loggos log abandon --slots 4711")]
 pub(crate) struct AbandonArgs {
     /// Which cluster to connect to.
     #[command(flatten)]
     pub target: TargetArgs,
-    /// The lost slots, with commas between them
+    /// The lost slots, separated by commas
     #[arg(long, value_name = "N,…", value_delimiter = ',', required = true)]
     pub slots: Vec<u64>,
-    /// The group that they belong to
+    /// The group that the slots belong to
     #[arg(long, value_name = "G", default_value_t = 0)]
     pub group: u16,
-    /// Go on although these members do not answer. They may hold the only intact copy
+    /// Proceed even though these members are unreachable. They may hold the only intact copy
     #[arg(long, value_name = "N,…", value_delimiter = ',')]
     pub without_nodes: Vec<u16>,
-    /// Print one JSON object a line: {"slot":4711,"log":"orders","first":80,"last":82}
+    /// Print one JSON object per line: {"slot":4711,"log":"orders","first":80,"last":82}
     #[arg(long)]
     pub json: bool,
 }
@@ -327,7 +328,7 @@ pub(crate) struct AbandonArgs {
 /// The flags of `loggos log fence`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Example:\n  loggos log fence --log orders --token 7 --target 127.0.0.1:7400"
+    after_help = "Example:\n  loggos log fence --log orders --token 7"
 )]
 pub(crate) struct FenceArgs {
     /// Which cluster to connect to.
@@ -336,7 +337,7 @@ pub(crate) struct FenceArgs {
     /// Which log to fence.
     #[command(flatten)]
     pub log: LogNameArgs,
-    /// The token, from 1
+    /// The fencing token, at least 1
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub token: u64,
     /// Print a JSON object: {"log":1,"name":"orders","tail":5,"fence":7}
@@ -345,15 +346,15 @@ pub(crate) struct FenceArgs {
 }
 
 const TRIM_EXAMPLES: &str = "Examples:
-  loggos trim --log orders --before 1000000 --strict --target 127.0.0.1:7400
-  loggos trim --log orders --all --target 127.0.0.1:7400
+  loggos trim --log orders --before 1000000 --strict
+  loggos trim --log orders --all
 
-Prints the position of the oldest record that is kept: --before, or more if the log was trimmed
-further already. Repeating a strict trim is safe. Exit 3 when the log was certainly not trimmed, 4
-when that is unknown.
+Prints the position of the oldest remaining record: --before, or more if the log was already
+trimmed further. Repeating a strict trim is safe. Exits with 3 if the log was not trimmed, and
+with 4 if the outcome is unknown.
 
-Without --strict, a position beyond the tail drops all records. The command then asks first at a
-terminal, and otherwise prints a warning.";
+Without --strict, a position beyond the tail drops all records. The command then asks for
+confirmation in a terminal, and otherwise prints a warning.";
 
 /// The flags of `loggos trim`.
 #[derive(Debug, Args)]
@@ -368,13 +369,13 @@ pub(crate) struct TrimArgs {
     /// The first position to keep
     #[arg(long, value_name = "P", required_unless_present = "all")]
     pub before: Option<u64>,
-    /// Exit 3 if --before is beyond the tail, instead of dropping all records
+    /// Exit with 3 if --before is beyond the tail, instead of dropping all records
     #[arg(long)]
     pub strict: bool,
     /// Drop all records, without asking
     #[arg(long, conflicts_with = "before")]
     pub all: bool,
-    /// Show this fencing token, as `loggos append` does; exit 3 when the log has taken a higher one
+    /// Send this fencing token, as `loggos append` does; exit with 3 if the log's token is higher
     #[arg(long, value_name = "TOKEN", value_parser = clap::value_parser!(u64).range(1..))]
     pub fence: Option<u64>,
     /// Print a JSON object: {"log":1,"name":"orders","first":1000000} [default: the position]
@@ -384,7 +385,7 @@ pub(crate) struct TrimArgs {
 
 /// The flags of `loggos tail`.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  loggos tail --target 127.0.0.1:7400")]
+#[command(after_help = "Example:\n  loggos tail")]
 pub(crate) struct TailArgs {
     /// Which cluster to connect to.
     #[command(flatten)]
@@ -392,7 +393,7 @@ pub(crate) struct TailArgs {
     /// Which log to ask about.
     #[command(flatten)]
     pub log: LogNameArgs,
-    /// How fresh the answer must be; `local` may be stale
+    /// The consistency level; `local` may return stale data
     #[arg(long, value_enum, default_value_t = ReadLevel::ReadIndex)]
     pub level: ReadLevel,
     /// Print a JSON object: {"log":0,"name":"default","first":0,"tail":7} [default: the position]
@@ -401,13 +402,13 @@ pub(crate) struct TailArgs {
 }
 
 const STATUS_HELP: &str = "Example:
-  loggos status --target 127.0.0.1:7400 --json
+  loggos status --json
 
-What to look at, below the table:
-  quorum healthy     every member has a vote
-  quorum degraded    a majority has one: start the nodes that are named
-  quorum votes-lost  damage has taken too many: keep the leader running, which gives them back
-  quorum lost        fewer than a majority answer: appends wait until you start more nodes";
+The line below the table shows the state of the quorum:
+  quorum healthy     every member can vote
+  quorum degraded    a majority can vote: start the listed nodes
+  quorum votes-lost  too many votes were lost to corruption: keep the leader running to restore them
+  quorum lost        no majority is reachable: appends wait until you start more nodes";
 
 /// The flags of `loggos status`.
 #[derive(Debug, Args)]
@@ -416,7 +417,7 @@ pub(crate) struct StatusArgs {
     /// Which cluster to connect to.
     #[command(flatten)]
     pub target: TargetArgs,
-    /// Print where the time of a slot goes on each node, in microseconds since it started
+    /// Print the time that slots spend in each stage, in microseconds, since each node started
     #[arg(long)]
     pub stages: bool,
     /// Print one JSON object, stages included [default: a table]
@@ -425,16 +426,16 @@ pub(crate) struct StatusArgs {
 }
 
 const TRANSFER_LEADER_EXAMPLES: &str = "Example:
-  loggos transfer-leader --to 2 --target 127.0.0.1:7400
+  loggos transfer-leader --to 2
 
-The leader goes on until the node has everything, holds new appends back for a few round trips, and
-tells the node to take over; no append fails by it. It refuses when the node is not connected or too
-far behind. By itself, after a while, a leader transfers the leadership to a node with a higher \
---priority (serve).";
+The leader waits until the node has caught up, delays new appends for a few round trips, and tells
+the node to take over. No append fails as a result. The transfer is rejected if the node is
+disconnected or too far behind. After a while, leadership also moves automatically to a node with a
+higher `serve --priority`.";
 
 const INIT_EXAMPLES: &str =
-    "Every member must be formatted with the same list, and run. The command prints the
-cluster's id; repeated, it prints the same.
+    "Every member must be running, and formatted with the same member
+list. The command prints the cluster's id. Running it again prints the same id.
 
 Example:
   loggos init --target 10.0.0.1:7400,10.0.0.2:7400,10.0.0.3:7400";
@@ -458,14 +459,14 @@ pub(crate) struct TransferLeaderArgs {
     /// Which cluster to connect to.
     #[command(flatten)]
     pub target: TargetArgs,
-    /// The node that is to lead
+    /// The node to transfer leadership to
     #[arg(long = "to", alias = "node", value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     pub node: u16,
-    /// In this group, from 0 [default: in every group]
+    /// Transfer only this group, numbered from 0 [default: all groups]
     #[arg(long, value_name = "G")]
     pub group: Option<u16>,
-    /// Print one JSON object for each group, a line each, instead of text
+    /// Print one line of JSON per group instead of text
     #[arg(long)]
     pub json: bool,
 }

@@ -13,11 +13,11 @@ use super::client::TargetArgs;
 use super::units::{Limit, count, seconds, size};
 
 pub(super) const KV_EXAMPLES: &str = "Examples:
-  loggos kv put config/colour blue --target 127.0.0.1:7400
-  loggos kv get config/ --prefix --target 127.0.0.1:7400
-  loggos kv txn --if 'value(config/colour)=blue' --then 'put config/colour green' --target …
-  loggos kv watch config/ --prefix --target 127.0.0.1:7400
-  loggos kv del config/ --prefix --strict --target 127.0.0.1:7400";
+  loggos kv put config/colour blue
+  loggos kv get config/ --prefix
+  loggos kv txn --if 'value(config/colour)=blue' --then 'put config/colour green'
+  loggos kv watch config/ --prefix
+  loggos kv del config/ --prefix --strict";
 
 /// Which key space of which cluster.
 #[derive(Debug, Args)]
@@ -25,7 +25,7 @@ pub(crate) struct SpaceArgs {
     /// Which cluster to connect to.
     #[command(flatten)]
     pub target: TargetArgs,
-    /// The key space, by name
+    /// The name of the key space
     #[arg(long, value_name = "NAME", default_value = DEFAULT_SPACE)]
     pub space: String,
 }
@@ -33,9 +33,9 @@ pub(crate) struct SpaceArgs {
 /// One key, or all that begin with it.
 #[derive(Debug, Args)]
 pub(crate) struct KeysArgs {
-    /// The key, or with --prefix the beginning of keys
+    /// The key, or the key prefix with --prefix
     key: OsString,
-    /// All keys that begin with KEY
+    /// Select all keys that start with KEY
     #[arg(long)]
     pub prefix: bool,
 }
@@ -50,13 +50,14 @@ impl KeysArgs {
 /// The keys that `loggos kv del` deletes.
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArgs {
-    /// The key, or with --prefix the beginning of keys
+    /// The key, or the key prefix with --prefix
     #[arg(required_unless_present = "all")]
     key: Option<OsString>,
-    /// All keys that begin with KEY. If KEY is empty, ask first at a terminal, and otherwise warn
+    /// Delete all keys that start with KEY. If KEY is empty, ask for confirmation in a terminal,
+    /// and otherwise print a warning
     #[arg(long)]
     prefix: bool,
-    /// Exit 3 if the prefix is empty, instead of deleting all keys
+    /// Exit with 3 if the prefix is empty, instead of deleting all keys
     #[arg(long)]
     pub strict: bool,
     /// Delete all keys of the key space, without asking
@@ -76,26 +77,27 @@ impl DeleteArgs {
 pub(crate) enum KvCommand {
     /// Sets a key to a value, and prints the revision
     Put {
-        /// The key, which is created if need be
+        /// The key, which is created if necessary
         key: OsString,
-        /// Its new value [default: standard input]
+        /// The new value [default: standard input]
         value: Option<OsString>,
-        /// Delete the key after so many seconds
+        /// Delete the key after this many seconds
         #[arg(long, value_name = "SECONDS", value_parser = seconds)]
         ttl: Option<Duration>,
         /// Where the key is.
         #[command(flatten)]
         at: SpaceArgs,
     },
-    /// Prints the value of a key, exit 3 if there is none; or keys with their values
+    /// Prints a key's value, or keys and values with --prefix; exits with 3 if a single key is
+    /// missing
     Get {
         /// Which keys to print.
         #[command(flatten)]
         keys: KeysArgs,
-        /// As of this revision [default: the newest]
+        /// Read at this revision [default: the newest]
         #[arg(long, value_name = "R")]
         revision: Option<u64>,
-        /// How fresh the answer must be
+        /// The consistency level; `local` may return stale data
         #[arg(long, value_enum, default_value = "read-index")]
         level: ReadLevel,
         /// Print a JSON object for each key, with its revisions
@@ -105,7 +107,7 @@ pub(crate) enum KvCommand {
         #[command(flatten)]
         at: SpaceArgs,
     },
-    /// Deletes keys, and prints how many there were
+    /// Deletes keys, and prints how many were deleted
     Del {
         /// Which keys to delete.
         #[command(flatten)]
@@ -114,12 +116,12 @@ pub(crate) enum KvCommand {
         #[command(flatten)]
         at: SpaceArgs,
     },
-    /// Prints the changes of keys as they are made
+    /// Prints changes to keys as they happen
     Watch {
         /// Which keys to watch.
         #[command(flatten)]
         keys: KeysArgs,
-        /// From this revision on [default: the next one]
+        /// Start at this revision [default: the next one]
         #[arg(long, value_name = "R")]
         from: Option<u64>,
         /// Print a JSON object for each change
@@ -129,16 +131,17 @@ pub(crate) enum KvCommand {
         #[command(flatten)]
         at: SpaceArgs,
     },
-    /// Does operations at one moment, if conditions hold; exit 3 if they do not and nothing is done
+    /// Runs a conditional transaction; exits with 3 if a condition fails and there is no --else
     Txn {
-        /// A condition, FIELD(KEY) and one of = != < > and a value; FIELD is value, version, create
-        /// or mod. May be repeated
+        /// A condition: FIELD(KEY), an operator (= != < >) and a value. FIELD is value, version,
+        /// create or mod. May be repeated
         #[arg(long = "if", value_name = "CONDITION")]
         conditions: Vec<String>,
-        /// What to do if all hold: `put KEY VALUE`, `get KEY` or `del KEY`. May be repeated
+        /// An operation to run if all conditions hold: `put KEY VALUE`, `get KEY` or `del KEY`. May
+        /// be repeated
         #[arg(long, value_name = "OPERATION")]
         then: Vec<String>,
-        /// What to do if one does not. May be repeated
+        /// An operation to run if any condition fails. May be repeated
         #[arg(long = "else", value_name = "OPERATION")]
         otherwise: Vec<String>,
         /// Where the keys are.
@@ -155,20 +158,21 @@ pub(crate) enum KvCommand {
     },
     /// Prints the revision, sizes and settings of a key space as JSON; flags change its settings
     Space {
-        /// Refuse puts beyond this size, history included, such as 100M; `none`: the group's 2G
+        /// Reject puts beyond this size, such as 100M, including history; `none` leaves only the
+        /// group's limit of 2G
         #[arg(long, value_name = "SIZE", value_parser = size)]
         quota_bytes: Option<Limit>,
-        /// Compact all but so many revisions by itself; `none`: only when asked
+        /// Compact the history automatically, keeping this many revisions; `none` turns this off
         #[arg(long, value_name = "N", value_parser = count)]
         history_revisions: Option<Limit>,
         /// Which key space it is.
         #[command(flatten)]
         at: SpaceArgs,
     },
-    /// Puts the keys of a snapshot that `etcdctl snapshot save` has taken of Loggos, but for those
-    /// with a lease
+    /// Imports a Loggos snapshot taken with `etcdctl snapshot save`, skipping keys that have a
+    /// lease
     Import {
-        /// The file of the snapshot
+        /// The snapshot file to import
         file: PathBuf,
         /// Where the keys are put.
         #[command(flatten)]
@@ -177,11 +181,11 @@ pub(crate) enum KvCommand {
 }
 
 const LOCK_EXAMPLES: &str = "Examples:
-  loggos lock nightly --target 127.0.0.1:7400 -- ./backup.sh
-  loggos lock writer --target … -- sh -c 'loggos append --fence $LOGGOS_FENCING_TOKEN --target …'
+  loggos lock nightly -- ./backup.sh
+  loggos lock writer -- sh -c 'loggos append --fence $LOGGOS_FENCING_TOKEN'
 
-COMMAND gets the fencing token in LOGGOS_FENCING_TOKEN, and its exit code is that of `loggos lock`.
-If the lock may be lost before it ends, it is killed, and the exit code is 4.";
+COMMAND gets the fencing token in LOGGOS_FENCING_TOKEN, and `loggos lock` returns its exit code.
+If the lock may have been lost while COMMAND runs, COMMAND is killed and the exit code is 4.";
 
 /// The flags of `loggos lock`.
 #[derive(Debug, Args)]
@@ -192,7 +196,7 @@ pub(crate) struct LockArgs {
     /// Where it is, and for how long.
     #[command(flatten)]
     pub lease: LeaseArgs,
-    /// What to run while the lock is held
+    /// The command to run while the lock is held
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
 }
@@ -200,7 +204,7 @@ pub(crate) struct LockArgs {
 /// The lease of a process that holds a lock, or leads.
 #[derive(Debug, Args)]
 pub(crate) struct LeaseArgs {
-    /// Others take over so many seconds after this process was last heard of
+    /// Let another client take over this many seconds after this process last renewed its key lease
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub ttl: Duration,
     /// Where the lease is.
@@ -213,8 +217,8 @@ pub(crate) struct LeaseArgs {
 pub(crate) struct ElectArgs {
     /// The name of the election
     pub name: String,
-    /// Campaign with this value: print the fencing token once elected, and lead until a signal
-    /// comes [default: print each leader's token and value]
+    /// Campaign with this value: print the fencing token once elected, and lead until stopped by a
+    /// signal [default: print each leader's token and value]
     pub value: Option<String>,
     /// Where it is, and for how long.
     #[command(flatten)]

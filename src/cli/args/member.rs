@@ -11,13 +11,14 @@ use super::TargetArgs;
 use super::units::seconds;
 use crate::cli::admin::members::{Member, MemberList};
 
-const MEMBER_EXAMPLES: &str = "Example, to replace the dead node 3 by a new host:
+const MEMBER_EXAMPLES: &str = "Example, to replace the dead node 3 with a new host:
   on the new host:  loggos format --data DIR --join 10.0.0.1:7400 --address 10.0.0.4:7400
                     loggos serve --data DIR
   anywhere:         loggos member replace 3 --with 4=10.0.0.4:7400 --target 10.0.0.1:7400
 
 Each command waits until the change is done in every group, and then lists the members. Repeating it
-is safe, and finishes a change that was cut short. Exit 3: nothing was changed; 4: a part may be.";
+is safe, and finishes an interrupted change. Exits with 3 if nothing changed, and with 4 if the
+change may be partly applied.";
 
 /// The flags of `loggos member`.
 #[derive(Debug, Args)]
@@ -37,10 +38,10 @@ pub(crate) enum MemberCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Adds a running node that `format --join` made: as a learner, and with a vote once it has
-    /// caught up
+    /// Adds a running node created with `format --join`. It starts as a learner, and becomes a
+    /// voter once it has caught up
     Add {
-        /// The new node, and where the others reach it
+        /// The number and address of the new node
         #[arg(value_name = "N=HOST:PORT", value_parser = member)]
         new: Member,
         #[command(flatten)]
@@ -48,25 +49,25 @@ pub(crate) enum MemberCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Removes a member for good; if it runs, it stops with exit 8
+    /// Removes a member permanently; if the node is running, it exits with 8
     Remove(OneMemberArgs),
-    /// Adds a running node that `format --join` made, gives it another's vote, and removes that one
+    /// Replaces a member with a running node created with `format --join`
     Replace {
         #[command(flatten)]
         old: OneMemberArgs,
-        /// The new node, and where the others reach it
+        /// The number and address of the new node
         #[arg(long, value_name = "N=HOST:PORT", value_parser = member)]
         with: Member,
         #[command(flatten)]
         role: RoleArgs,
     },
-    /// Gives a learner a vote, once it has caught up
+    /// Promotes a learner to a voter once it has caught up
     Promote(OneMemberArgs),
-    /// Takes a member's vote: it stays as a learner
+    /// Demotes a voter to a learner
     Demote(OneMemberArgs),
-    /// Tells all members a new address of one, at which it runs already (`serve --listen`)
+    /// Changes a member's address. The member must already be listening there (`serve --listen`)
     SetAddress {
-        /// The member, and where the others reach it from now on
+        /// The member's number and its new address
         #[arg(value_name = "N=HOST:PORT", value_parser = member)]
         moved: Member,
         #[command(flatten)]
@@ -87,10 +88,11 @@ pub(crate) struct OneMemberArgs {
 /// What a new member is to be.
 #[derive(Debug, Args)]
 pub(crate) struct RoleArgs {
-    /// It gets no vote: it receives everything, and serves reads
+    /// Add a learner, which stores all records and serves reads, but does not vote
     #[arg(long, conflicts_with = "witness")]
     pub learner: bool,
-    /// It votes, and keeps only what some voter lacks: it needs a small disk, and never leads
+    /// Add a witness, which votes but never leads. It keeps only the entries that a voter still
+    /// lacks, so a small disk is enough
     #[arg(long)]
     pub witness: bool,
 }
@@ -110,10 +112,10 @@ impl RoleArgs {
 pub(crate) struct ChangeArgs {
     #[command(flatten)]
     pub target: TargetArgs,
-    /// Begin only in this epoch, as `member list` shows it [default: in any]
+    /// Start the change only in this epoch, as shown by `member list` [default: any epoch]
     #[arg(long, value_name = "EPOCH")]
     pub if_epoch: Option<u32>,
-    /// How long the whole change may take, a new member's catching up included, in seconds
+    /// The timeout for the whole change in seconds, including the time for a new member to catch up
     #[arg(long, value_name = "SECONDS", default_value = "3600", value_parser = seconds)]
     pub wait: Duration,
     /// Print the members as one JSON object [default: a table]
@@ -131,12 +133,14 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Sets how many voters must hold an append, and how long a lease lasts
+    /// Sets how many voters must store an append, and how long a leader lease lasts
     Set {
-        /// From 2 to the number of voters, or `majority`; the fewer, the more must elect a leader
+        /// From 2 to the number of voters, or `majority`. The smaller it is, the more voters an
+        /// election needs
         #[arg(long, value_name = "Q", value_parser = quorum, required_unless_present = "lease_ms")]
         accept_quorum: Option<u8>,
-        /// Up to 250, as in a new cluster. With 0 every read asks a quorum, and trusts no clock
+        /// The leader lease in ms, up to the initial value of 250. With 0, lease reads contact a
+        /// quorum and do not rely on clocks
         #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u8).range(..=250))]
         lease_ms: Option<u8>,
         #[command(flatten)]
@@ -152,7 +156,8 @@ pub(crate) enum ClusterCommand {
     },
     /// Shows the version of each member, and the feature level of the cluster
     Upgrade {
-        /// Raise the level to the highest that a member knows; all must. There is no way back
+        /// Raise the feature level to the highest that any member supports. All members must
+        /// support it. This cannot be undone
         #[arg(long)]
         finalize: bool,
         #[command(flatten)]
@@ -160,25 +165,25 @@ pub(crate) enum ClusterCommand {
     },
 }
 
-const RECOVER_EXAMPLES: &str = "Example, where only node 1 of three is left, and stopped:
+const RECOVER_EXAMPLES: &str = "Example, if only node 1 of three survives (stop it first):
   loggos recover --data /var/lib/loggos --abandon-members 2,3
 
-Acknowledged records may be lost. While a quorum can run, use `loggos member replace` instead.";
+Acknowledged records may be lost. If a quorum can still run, use `loggos member replace` instead.";
 
 /// The flags of `loggos recover`.
 #[derive(Debug, Args)]
 #[command(after_help = RECOVER_EXAMPLES)]
 pub(crate) struct RecoverArgs {
-    /// The data directory of a stopped survivor; once for each that is on this host
+    /// The data directory of a stopped survivor; repeat for each survivor on this host
     #[arg(long, value_name = "DIR", required = true)]
     pub data: Vec<PathBuf>,
-    /// The members that are lost for good
+    /// The members that are permanently lost
     #[arg(long, value_name = "N,…", required = true, value_delimiter = ',')]
     pub abandon_members: Vec<u16>,
-    /// All survivors, where some are on other hosts [default: those of --data]
+    /// All survivors, if some are on other hosts [default: the nodes given with --data]
     #[arg(long, value_name = "N,…", value_delimiter = ',')]
     pub survivors: Vec<u16>,
-    /// The new id that this command has printed on the first host [default: a random one]
+    /// The new cluster id that this command printed on the first host [default: a random one]
     #[arg(long, value_name = "ID", value_parser = cluster_id)]
     pub cluster_id: Option<ClusterId>,
     /// Only check, and report the positions
@@ -191,12 +196,12 @@ pub(crate) struct RecoverArgs {
 
 fn cluster_id(text: &str) -> Result<ClusterId, &'static str> {
     let id = u128::from_str_radix(text, 16).ok().filter(|id| *id != 0 && text.len() == 32);
-    id.map(ClusterId).ok_or("give 32 hexadecimal digits")
+    id.map(ClusterId).ok_or("expected 32 hexadecimal digits")
 }
 
 fn member(text: &str) -> Result<Member, String> {
     let MemberList(members) = text.parse().map_err(|error| format!("{error}"))?;
-    <[Member; 1]>::try_from(members).map(|[one]| one).map_err(|_| "give one member".to_owned())
+    <[Member; 1]>::try_from(members).map(|[one]| one).map_err(|_| "expected one member".to_owned())
 }
 
 /// A majority is 0.
@@ -204,6 +209,6 @@ pub(super) fn quorum(text: &str) -> Result<u8, String> {
     match text.parse() {
         Ok(size @ 2..) => Ok(size),
         _ if text == "majority" => Ok(0),
-        _ => Err("give a number from 2, or `majority`".to_owned()),
+        _ => Err("expected a number of at least 2, or `majority`".to_owned()),
     }
 }

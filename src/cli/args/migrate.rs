@@ -14,7 +14,7 @@ const EXAMPLES: &str = "Examples:
   loggos migrate --from old/node1 old/node2 old/node3 --target 10.0.1.1:7400
 
 Stop every old node first. The directories are only read. If a migration is interrupted, run the
-same command again. Exit 1 when a directory is damaged.";
+same command again. Exits with 1 if a directory is damaged.";
 
 /// The flags of `loggos migrate`.
 #[derive(Debug, Args)]
@@ -23,7 +23,7 @@ pub(crate) struct MigrateArgs {
     /// The data directories of the stopped old nodes: all of them, or at least a majority
     #[arg(long, value_name = "DIR", num_args = 1.., required = true)]
     pub from: Vec<PathBuf>,
-    /// Nodes of the new cluster, HOST:PORT with commas between
+    /// Comma-separated addresses of nodes in the new cluster
     #[arg(
         long,
         value_name = "HOST:PORT,…",
@@ -31,7 +31,7 @@ pub(crate) struct MigrateArgs {
         required_unless_present = "check"
     )]
     pub target: Vec<HostPort>,
-    /// How long one request may take, retries included, in seconds
+    /// The timeout for each request in seconds, including retries
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
     pub timeout: Duration,
     /// Only verify the directories, and list the logs that would be migrated

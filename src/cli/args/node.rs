@@ -1,4 +1,4 @@
-//! The flags of what is done on a node's own host: `loggos format`, `serve`, `inspect` and
+//! The flags of the commands that run on a node's own host: `loggos format`, `serve`, `inspect` and
 //! `doctor`.
 
 use std::path::PathBuf;
@@ -29,14 +29,14 @@ use crate::cli::options::LogSyncFlag;
 const FORMAT_EXAMPLES: &str = "Example, for the first of three nodes:
   loggos format --data /var/lib/loggos --cluster orders --node 1 \\
       --members 1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400
-For a node that is to join them later (see `loggos member --help`):
+For a node that will join them later (see `loggos member --help`):
   loggos format --data /var/lib/loggos --join 10.0.0.1:7400 --address 10.0.0.4:7400";
 
 /// The flags of `loggos format`.
 #[derive(Debug, Args)]
 #[command(after_help = FORMAT_EXAMPLES)]
 pub(crate) struct FormatArgs {
-    /// The directory to make; it must not exist or be empty
+    /// The data directory to create; if it exists, it must be empty
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
     /// The cluster's name, the same on every node: letters, digits, `.`, `-`, `_`
@@ -46,18 +46,19 @@ pub(crate) struct FormatArgs {
     #[arg(long, value_name = "N", required_unless_present = "join",
           value_parser = clap::value_parser!(u16).range(1..))]
     pub node: Option<u16>,
-    /// All members and where they are reached, the same on every node
+    /// All members and their addresses, the same on every node
     #[arg(long, value_name = "1=HOST:PORT,…", required_unless_present = "join")]
     pub members: Option<MemberList>,
-    /// Make a new node for the cluster that runs there, and print N=HOST:PORT for `member add`
+    /// Create a node that will join the cluster at these addresses, and print N=HOST:PORT for
+    /// `member add`
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', requires = "address",
           conflicts_with_all = ["cluster", "members", "groups", "segment_bytes"])]
     pub join: Vec<HostPort>,
-    /// With --join: where the others will reach this node
+    /// With --join: the address that other members use to reach this node
     #[arg(long, value_name = "HOST:PORT", requires = "join", conflicts_with = "members")]
     pub address: Option<HostPort>,
-    /// Groups, up to 64, the same on every node: each has its own log, leader and thread, and some
-    /// of the logs; never changed afterwards
+    /// The number of groups, up to 64. It must be the same on every node and cannot be changed
+    /// later. Each group has its own replicated log, leader and thread, and holds some of the logs
     #[arg(long, value_name = "G", default_value_t = 1,
           value_parser = clap::value_parser!(u16).range(1..=GROUPS_MAX as i64))]
     pub groups: u16,
@@ -65,12 +66,12 @@ pub(crate) struct FormatArgs {
     #[arg(long, value_name = "BYTES", default_value_t = SEGMENT_BYTES_DEFAULT,
           value_parser = bytes_in(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX))]
     pub segment_bytes: u64,
-    /// Fill so many bytes of log with zeros ahead, in whole segments: until they are used up, large
-    /// writes get the disk's whole bandwidth
+    /// Preallocate this many bytes of log, as whole zero-filled segments. Large writes get the
+    /// disk's full bandwidth until that space is used up
     #[arg(long, value_name = "BYTES", default_value_t = 0,
           value_parser = bytes_in(0..=PREALLOCATE_BYTES_MAX))]
     pub preallocate_bytes: u64,
-    /// What is shown to the cluster of --join.
+    /// The credentials for the cluster at --join.
     #[command(flatten)]
     pub credentials: super::CredentialArgs,
 }
@@ -112,7 +113,7 @@ const SCRUB_DAYS_MIN: f64 = 0.00001;
 fn scrub_days(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(days) if days == 0.0 || (SCRUB_DAYS_MIN..=SCRUB_DAYS_MAX).contains(&days) => Ok(days),
-        _ => Err(format!("give {SCRUB_DAYS_MIN} to {SCRUB_DAYS_MAX} days, or 0")),
+        _ => Err(format!("expected {SCRUB_DAYS_MIN} to {SCRUB_DAYS_MAX} days, or 0")),
     }
 }
 
@@ -124,129 +125,127 @@ const SERVE_EXAMPLES: &str = "Examples:
 #[derive(Debug, Args)]
 #[command(after_help = SERVE_EXAMPLES)]
 pub(crate) struct ServeArgs {
-    /// Read the other flags from this TOML file: `scrub-days = 7`. A variable such as
-    /// LOGGOS_SCRUB_DAYS wins over the file, and a flag over both
+    /// Read settings from this TOML file, such as `scrub-days = 7`. An environment variable such as
+    /// LOGGOS_SCRUB_DAYS overrides the file, and a flag overrides both
     #[arg(long, value_name = "FILE")]
     pub config: Option<String>,
-    /// Check the settings and the data directory, print the settings, and start nothing
+    /// Check the settings and the data directory, print the settings, and exit
     #[arg(long)]
     pub check: bool,
-    /// The node's directory, made by `loggos format`
+    /// The node's data directory, created by `loggos format`
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
-    /// Where to listen for peers and clients [default: the node's own member address; where that is
-    /// a name that cannot be resolved, or means no address of this host, its port on all addresses]
+    /// The address to listen on for peers and clients [default: the node's member address; if that
+    /// is a name that does not resolve to this host, the same port on all interfaces]
     #[arg(long, value_name = "HOST:PORT")]
     pub listen: Option<HostPort>,
-    /// Reach these members at new addresses, when too many have moved for `member set-address`.
-    /// Give the same list to every node; a node logs when it has recorded them
+    /// Override the addresses of these members, if too many have moved for `member set-address` to
+    /// work. Pass the same list to every node; each logs a message once it has recorded them
     #[arg(long, value_name = "1=HOST:PORT,…")]
     pub addresses: Option<MemberList>,
-    /// Serve HTTP here, too: a JSON API, the S2 API, metrics and a status page. It asks for
-    /// TLS and tokens as the node does [default: no HTTP]
+    /// Also serve HTTP on this address: a JSON API, the S2 API, metrics and a status page. Uses the
+    /// node's TLS and access token settings [default: no HTTP]
     #[arg(long, value_name = "HOST:PORT")]
     pub http: Option<HostPort>,
-    /// Serve the API of etcd v3 here, by gRPC and as JSON; with TLS and tokens as the node
-    /// [default: none]
+    /// Serve the etcd v3 API (gRPC and JSON) on this address. Uses the node's TLS and access token
+    /// settings [default: none]
     #[arg(long, value_name = "HOST:PORT")]
     pub etcd: Option<HostPort>,
     /// Compress the records that are appended through --http: none, lz4 or zstd.
     /// The first use raises the cluster's feature level to 3
     #[arg(long, value_name = "CODEC", default_value_t)]
     pub gateway_compression: Compression,
-    /// How to work with disk and network [default: uring, or posix where the host forbids io_uring]
+    /// The backend for disk and network I/O [default: uring, or posix if the host forbids io_uring]
     #[arg(long, value_enum)]
     pub io: Option<IoFlag>,
     /// How a batch becomes durable: one write with RWF_DSYNC, or a write and then an fsync
     #[arg(long, value_enum, default_value_t = LogSyncFlag(LogSync::Dsync))]
     pub log_sync: LogSyncFlag,
-    /// An election starts this many ms, to twice as many, after a leader was last heard
+    /// Start an election when the leader has been silent for one to two times this many ms
     #[arg(long, value_name = "MS", default_value = "400", value_parser = milliseconds)]
     pub election_timeout: Duration,
-    /// How often a leader shows that it lives, in ms
+    /// The interval between the leader's heartbeats, in ms
     #[arg(long, value_name = "MS", default_value = "50", value_parser = milliseconds)]
     pub heartbeat_interval: Duration,
-    /// The most by which this host's clock may run fast or slow, in parts per million: leases are
-    /// counted shorter by it. Reads at level lease depend on it, nothing else does
+    /// The maximum drift of this host's clock, in parts per million. Leader leases are shortened to
+    /// allow for it. Only reads at level `lease` depend on it
     #[arg(long, value_name = "PPM", default_value_t = 1000,
           value_parser = clap::value_parser!(u32).range(0..=100_000))]
     pub clock_drift_ppm: u32,
-    /// When the clocks of a majority jump forward, retention by age ignores the jump for so many
+    /// When the clocks of a majority jump forward, retention by age ignores the jump for this many
     /// seconds, or until `cluster confirm-clock`
     #[arg(long, value_name = "SECONDS", default_value_t = CLOCK_JUMP_HOLD.as_secs())]
     pub clock_jump_hold: u64,
-    /// How much this node is wanted as the leader: a leader of lower priority transfers the
-    /// leadership to a connected node of higher priority that is up to date, when it has led for
-    /// ten election timeouts (longer each time after that node has lost the leadership again soon)
-    /// [default: 0; with several groups 1 for those whose number modulo the members is this node's
-    /// place among them, so that the leaders spread over the nodes]
+    /// This node's priority for leadership. After leading for ten election timeouts, a leader
+    /// transfers leadership to a connected, up-to-date node with a higher priority. The wait grows
+    /// each time that node quickly loses leadership again [default: 0; with several groups, 1 in
+    /// the groups whose number modulo the member count is this node's index, to spread the leaders]
     #[arg(long, value_name = "N")]
     pub priority: Option<u8>,
-    /// Ask the cluster to add this node, which `format --join` made, as `member add` would: voter,
-    /// learner or witness. For orchestrators; it may be given at every start [default: wait]
+    /// Ask the cluster to add this node as a voter, learner or witness, like `member add`. The node
+    /// must have been created with `format --join`. Meant for orchestrators, and safe to pass at
+    /// every start [default: wait to be added]
     #[arg(long, value_name = "ROLE", value_parser = role)]
     pub join_as: Option<MemberRole>,
-    /// With --join-as: take the place of this member, as `member replace` would
+    /// With --join-as: replace this member, like `member replace`
     #[arg(long, value_name = "N", requires = "join_as")]
     pub replaces: Option<u16>,
-    /// Read and verify every entry of the log before serving, in place of a verification in the
-    /// background afterwards
+    /// Verify every log entry before serving, instead of in the background afterwards
     #[arg(long)]
     pub verify_at_start: bool,
-    /// Verify the full segments, the checkpoints and the promise within so many days (0.5: twice a
-    /// day), over and over, in the background; 0: only what the start has not read, once
+    /// Verify full segments, checkpoints and the promise file in the background, once in this many
+    /// days (0.5 is twice a day). 0 makes a single pass over the data that was not read at startup
     #[arg(long, value_name = "DAYS", default_value_t = SCRUB_DAYS_DEFAULT,
           value_parser = scrub_days)]
     pub scrub_days: f64,
-    /// While a group's log is written, read its old records at this rate: for clients, for members
-    /// that catch up, and for the compaction. With 0, the rate adapts to the latency of commits.
-    /// Each reader may always read three times what is appended
+    /// While a group receives appends, limit reads of its old records to this rate. Applies to
+    /// clients, members that are catching up, and segment compaction. With 0, the limit adapts to
+    /// commit latency. Each reader may always read at three times the append rate
     #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = bytes_in(0..=u64::MAX))]
     pub scan_bytes_per_s: u64,
-    /// While nothing is appended, fill so many bytes of log with zeros ahead, of all groups
-    /// together, at most 128 segments of each: a burst then gets the disk's whole bandwidth. Two
-    /// segments are preallocated in any case [default: 1073741824, or an eighth of what is free at
-    /// the start, whichever is less]
+    /// While idle, preallocate this many bytes of zero-filled log across all groups, so that a
+    /// burst of appends gets the disk's full bandwidth. Each group preallocates 2 to 128 segments
+    /// [default: 1073741824, or an eighth of the free space at startup, whichever is less]
     #[arg(long, alias = "fill-ahead-bytes", value_name = "BYTES",
           value_parser = bytes_in(0..=PREALLOCATE_BYTES_MAX))]
     pub preallocate_bytes: Option<u64>,
-    /// Keep no more than so many bytes of log that no record needs, of all groups together, for
-    /// members that are away. One that was away for longer gets a snapshot when it comes back
+    /// Keep at most this many bytes of otherwise unneeded log, across all groups, so that offline
+    /// members can catch up. A member that falls further behind receives a snapshot
     #[arg(long, value_name = "BYTES", default_value_t = 1 << 30,
           value_parser = bytes_in(0..=u64::MAX))]
     pub held_bytes: u64,
-    /// Compact the log when it takes so many bytes more than 1.5 times its kept records, in all
-    /// groups together; at least four segments for each. The leader's value counts
+    /// Compact segments when the log exceeds 1.5 times the size of its retained records by this
+    /// many bytes, across all groups (at least four segments per group). The leader's value applies
     #[arg(long, value_name = "BYTES", default_value_t = COMPACTION_SLACK_BYTES,
           value_parser = bytes_in(0..=u64::MAX))]
     pub compaction_slack_bytes: u64,
-    /// How many us a group's thread looks for news before it sleeps, at most; 0: never. An idle
-    /// node does not
+    /// Let each group's thread poll for up to this many microseconds before it sleeps; 0 disables
+    /// polling. An idle node does not poll
     #[arg(long, value_name = "US", default_value_t = BUSY_POLL_US_DEFAULT,
           value_parser = clap::value_parser!(u32).range(..=BUSY_POLL_US_MAX))]
     pub busy_poll: u32,
     #[command(flatten)]
     pub network_card: NetworkCardOptions,
-    /// Pin the threads of the groups to these cores, from 0, in turn [default: not pinned]
+    /// Pin the group threads to these cores, round-robin; the first core is 0 [default: not pinned]
     #[arg(long, value_name = "CORE,…", value_delimiter = ',')]
     pub pin: Vec<usize>,
-    /// End when the process with this id, which started this one, ends
+    /// Exit when the parent process with this id exits
     #[arg(long, value_name = "PID", hide = true)]
     pub exit_with_parent: Option<u32>,
-    /// Plant this bug, for trying the tests with real processes
+    /// Enable this mutant, to check the tests that use real processes
     #[cfg(feature = "mutants")]
     #[arg(long, value_name = "NAME", hide = true, value_parser = mutant)]
     pub mutant: Option<Mutant>,
     #[command(flatten)]
     pub bootstrap: super::bootstrap::BootstrapArgs,
-    /// What it asks of those who connect.
+    /// TLS, authentication and quotas for incoming connections.
     #[command(flatten)]
     pub security: super::NodeSecurityArgs,
 }
 
 #[cfg(feature = "mutants")]
 fn mutant(name: &str) -> Result<Mutant, String> {
-    Mutant::of_name(name).ok_or_else(|| format!("{name:?} is no mutant"))
+    Mutant::of_name(name).ok_or_else(|| format!("{name:?} is not a mutant"))
 }
 
 impl ServeArgs {
@@ -292,12 +291,13 @@ impl ServeArgs {
 
 fn role(text: &str) -> Result<MemberRole, &'static str> {
     let roles = [MemberRole::Voter, MemberRole::Learner, MemberRole::Witness];
-    roles.into_iter().find(|role| role.name() == text).ok_or("give voter, learner or witness")
+    roles.into_iter().find(|role| role.name() == text).ok_or("expected voter, learner or witness")
 }
 
 /// The flags of `loggos inspect`.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  loggos inspect /var/lib/loggos --json\n\nExit 1 on damage.")]
+#[command(after_help = "Example:\n  loggos inspect /var/lib/loggos --json\n\nExits with 1 if it \
+    finds damage.")]
 pub(crate) struct InspectArgs {
     /// The data directory of a node that is not running
     #[arg(value_name = "DIR")]
@@ -305,7 +305,7 @@ pub(crate) struct InspectArgs {
     /// Print every record too
     #[arg(long)]
     pub records: bool,
-    /// Print JSON: one object a line with --records, the summary last [default: text]
+    /// Print JSON; with --records, one line per record followed by the summary [default: text]
     #[arg(long)]
     pub json: bool,
 }
@@ -314,7 +314,7 @@ pub(crate) struct InspectArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  loggos doctor --data /var/lib/loggos")]
 pub(crate) struct DoctorArgs {
-    /// The folder whose disk is looked at; it must exist
+    /// An existing directory on the disk to check
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub data: PathBuf,
     /// Print one JSON object [default: text]

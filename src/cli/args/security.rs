@@ -1,5 +1,5 @@
-//! The flags of TLS, tokens and quotas: those that other commands share, and those of
-//! `loggos token`, `cert` and `audit`.
+//! The shared flags for TLS, access tokens and quotas, and the flags of `loggos gateway`, `token`,
+//! `cert` and `audit`.
 
 use std::path::PathBuf;
 
@@ -13,37 +13,37 @@ use super::client::{CredentialArgs, TLS_HEADING, TargetArgs};
 use super::units::{age, count, size};
 use crate::cli::admin::members::HostPort;
 
-const QUOTA_HEADING: &str = "Limits of one token, or of one address without a token";
+const QUOTA_HEADING: &str = "Limits per access token, or per address without a token";
 
 /// What a node asks of those who connect.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub(crate) struct NodeSecurityArgs {
-    /// Speak TLS 1.3 on every port, and trust the certificate authorities in this PEM file. The
-    /// three files are read again when they change, and on SIGHUP [default: plain text]
+    /// Use TLS 1.3 on every port, and trust the certificate authorities in this PEM file. The three
+    /// files are reloaded when they change, and on SIGHUP [default: plain text]
     #[arg(long, help_heading = TLS_HEADING, value_name = "FILE",
           requires_all = ["tls_cert", "tls_key"])]
     pub tls_ca: Option<PathBuf>,
-    /// This node's certificate, which names it by the URI loggos://CLUSTER/node/N
+    /// This node's certificate, which identifies it with the URI loggos://CLUSTER/node/N
     #[arg(long, help_heading = TLS_HEADING, value_name = "FILE", requires = "tls_ca")]
     pub tls_cert: Option<PathBuf>,
     /// The private key of --tls-cert
     #[arg(long, help_heading = TLS_HEADING, value_name = "FILE", requires = "tls_ca")]
     pub tls_key: Option<PathBuf>,
-    /// To turn TLS on without a pause, restart node by node with each mode in turn
+    /// To enable TLS without downtime, do a rolling restart with each mode in turn
     #[arg(long, help_heading = TLS_HEADING, value_enum,
           default_value_t = TlsMode::Require, requires = "tls_ca")]
     pub tls_mode: TlsMode,
-    /// Refuse clients that have no certificate of this cluster
+    /// Reject clients that do not present a certificate for this cluster
     #[arg(long, help_heading = TLS_HEADING, requires = "tls_ca")]
     pub tls_verify_clients: bool,
-    /// Ask every client for a token. Each line of this file is one that may do everything:
-    /// `loggos token generate` makes one [default: nobody needs a token]
+    /// Require an access token from every client. Each line of this file is a root token, which has
+    /// all permissions; create one with `loggos token generate` [default: no authentication]
     #[arg(long, help_heading = TLS_HEADING, value_name = "FILE")]
     pub root_token_file: Option<PathBuf>,
     /// Do not start unless TLS and tokens are both required
     #[arg(long, help_heading = TLS_HEADING)]
     pub require_auth: bool,
-    /// Of each address without a token, and of each token that has no such limit of its own.
+    /// The limits for each address without a token, and the defaults for each token.
     #[command(flatten)]
     pub quota: QuotaArgs,
 }
@@ -51,26 +51,26 @@ pub(crate) struct NodeSecurityArgs {
 /// How much one token, or one address, may use of each group of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub(crate) struct QuotaArgs {
-    /// Connections at a time, to each group of a node [default: no limit]
+    /// Maximum concurrent connections to each group on a node [default: no limit]
     #[arg(long, help_heading = QUOTA_HEADING, value_name = "N",
           value_parser = |text: &str| amount(count(text)?.0))]
     pub limit_connections: Option<u64>,
-    /// Requests a second; more wait [default: no limit]
+    /// Maximum requests per second; excess requests wait [default: no limit]
     #[arg(long, help_heading = QUOTA_HEADING, value_name = "N",
           value_parser = |text: &str| amount(count(text)?.0))]
     pub limit_requests_per_s: Option<u64>,
-    /// Bytes sent a second, such as 10MiB [default: no limit]
+    /// Maximum bytes written per second, such as 10MiB [default: no limit]
     #[arg(long, help_heading = QUOTA_HEADING, value_name = "BYTES",
           value_parser = |text: &str| amount(size(text)?.0))]
     pub limit_write_bytes_per_s: Option<u64>,
-    /// Bytes received a second, by reads and followers [default: no limit]
+    /// Maximum bytes read per second, including subscriptions [default: no limit]
     #[arg(long, help_heading = QUOTA_HEADING, value_name = "BYTES",
           value_parser = |text: &str| amount(size(text)?.0))]
     pub limit_read_bytes_per_s: Option<u64>,
 }
 
 fn amount(limit: Option<u64>) -> Result<u64, String> {
-    limit.filter(|limit| *limit > 0).ok_or_else(|| "give a number above 0".to_owned())
+    limit.filter(|limit| *limit > 0).ok_or_else(|| "expected a number above 0".to_owned())
 }
 
 impl QuotaArgs {
@@ -89,41 +89,41 @@ const GATEWAY_EXAMPLES: &str = "Examples:
   loggos gateway --target 10.0.0.1:7400 --http 0.0.0.0:8443 --token-file gateway.token \\
       --tls-ca ca.pem --tls-cert client-gateway.pem --tls-key client-gateway.key
 
-With a token, which must permit `admin`, it asks each of its clients for one. With a certificate it
-serves HTTPS. `docs/http.md` describes the API.";
+If the gateway has an access token, which needs the `admin` permission, it requires a token from
+every client. If it has a certificate, it serves HTTPS. `docs/http.md` describes the API.";
 
 /// The flags of `loggos gateway`.
 #[derive(Debug, Args)]
 #[command(after_help = GATEWAY_EXAMPLES)]
 pub(crate) struct GatewayArgs {
-    /// Nodes of the cluster, HOST:PORT with commas between; one that answers is enough, and it may
-    /// start later
+    /// Comma-separated addresses of nodes in the cluster. One reachable node is enough, and it may
+    /// start after the gateway
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',',
           env = "LOGGOS_TARGET", hide_env_values = true, default_value = super::TARGET_DEFAULT)]
     pub target: Vec<HostPort>,
     /// Where to listen for HTTP/1.1 and HTTP/2
     #[arg(long, value_name = "HOST:PORT", required_unless_present = "etcd")]
     pub http: Option<HostPort>,
-    /// Where to listen for clients of etcd v3, by gRPC and as JSON
+    /// Where to listen for etcd v3 clients (gRPC and JSON)
     #[arg(long, value_name = "HOST:PORT")]
     pub etcd: Option<HostPort>,
     /// Compress the records that are appended through --http: none, lz4 or zstd.
     /// The first use raises the cluster's feature level to 3
     #[arg(long, value_name = "CODEC", default_value_t)]
     pub compression: Compression,
-    /// The cluster's name; nodes of another one are refused [default: any]
+    /// Connect only to nodes of the cluster with this name [default: any]
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
-    /// With a certificate: serve plain text beside HTTPS
+    /// With a certificate: accept plain HTTP as well as HTTPS
     #[arg(long)]
     pub allow_plain_http: bool,
-    /// Refuse clients that have no certificate of this cluster
+    /// Reject clients that do not present a certificate for this cluster
     #[arg(long, conflicts_with = "allow_plain_http")]
     pub tls_verify_clients: bool,
     /// Do not start unless HTTPS and tokens are both required
     #[arg(long)]
     pub require_auth: bool,
-    /// What it shows to the nodes.
+    /// The credentials for the cluster.
     #[command(flatten)]
     pub credentials: CredentialArgs,
 }
@@ -137,45 +137,45 @@ pub(super) const TOKEN_EXAMPLES: &str = "Examples:
 /// What `loggos token` does.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Makes a token and prints its secret, once: the cluster keeps only a hash
+    /// Creates an access token and prints its secret once; the cluster stores only a hash
     Create(Box<CreateTokenArgs>),
     /// Lists the tokens, without their secrets
     List {
         /// Which cluster to connect to.
         #[command(flatten)]
         target: TargetArgs,
-        /// Print a JSON object for each [default: a table]
+        /// Print a JSON object for each token [default: a table]
         #[arg(long)]
         json: bool,
     },
-    /// Revokes a token, also on the connections that are open; exit 3 if there is none
+    /// Revokes a token, including on open connections; exits with 3 if the token does not exist
     Revoke {
-        /// The name that it was created with
+        /// The name of the token
         name: String,
         /// Which cluster to connect to.
         #[command(flatten)]
         target: TargetArgs,
     },
-    /// Prints a random secret for a root token; asks no cluster
+    /// Prints a random secret for a root token, without contacting a cluster
     Generate,
 }
 
 /// The flags of `loggos token create`.
 #[derive(Debug, Args)]
 pub(crate) struct CreateTokenArgs {
-    /// Unique in the cluster; the audit log names it
+    /// A name that is unique in the cluster; it identifies the token in the audit log
     pub name: String,
-    /// What it may do: append, read, trim, manage (create and delete logs), admin (everything,
-    /// everywhere) [default: only see the status and the metrics]
+    /// The token's permissions: append, read, trim, manage (create and delete logs), admin (full
+    /// access) [default: only status and metrics]
     #[arg(long, value_name = "ACTION,…", value_delimiter = ',', value_parser = action)]
     pub allow: Vec<Action>,
-    /// On this log, or with `*` behind it on all that begin so; may be repeated
+    /// Grant the permissions on this log; a trailing `*` matches any suffix. May be repeated
     #[arg(long = "log", value_name = "PATTERN", requires = "allow")]
     pub logs: Vec<String>,
-    /// On this basin of the S2 API, or with `*` behind it on all that begin so; may be repeated
+    /// Grant the permissions on this S2 basin; a trailing `*` matches any suffix. May be repeated
     #[arg(long = "basin", value_name = "PATTERN", requires = "allow")]
     pub basins: Vec<String>,
-    /// It is refused after so long: 30s, 12h, 90d [default: never]
+    /// Expire the token after this long: 30s, 12h, 90d [default: never]
     #[arg(long, value_name = "TIME", value_parser = |text: &str| amount(age(text)?.0))]
     pub expires_in: Option<u64>,
     /// Print the token as a JSON object, with its `secret` [default: the secret]
@@ -191,15 +191,15 @@ pub(crate) struct CreateTokenArgs {
 
 fn action(text: &str) -> Result<Action, &'static str> {
     let found = Action::ALL.into_iter().find(|action| action.name() == text);
-    found.ok_or("give append, read, trim, manage or admin")
+    found.ok_or("expected append, read, trim, manage or admin")
 }
 
 /// The flags of `loggos audit`.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  loggos audit --target 127.0.0.1:7400 --since 7d")]
+#[command(after_help = "Example:\n  loggos audit --since 7d")]
 pub(crate) struct AuditArgs {
-    /// From this time on: 2h for so long ago, 2026-01-31T12:00:00Z, or milliseconds since 1970
-    /// [default: all that is kept]
+    /// Start at this time: an age such as 2h, a date such as 2026-01-31T12:00:00Z, or milliseconds
+    /// since 1970 [default: the oldest entry]
     #[arg(long, value_name = "TIME")]
     pub since: Option<TimeOfDay>,
     /// Print a JSON object for each entry [default: a line of text]
@@ -211,29 +211,29 @@ pub(crate) struct AuditArgs {
 }
 
 pub(super) const CERT_EXAMPLES: &str = "Examples:
-  loggos cert ca --cluster orders --dir certs          certs/ca.pem and ca.key; keep the key apart
+  loggos cert ca --cluster orders --dir certs          certs/ca.pem and ca.key; store the key safely
   loggos cert node 1 --host 10.0.0.1 --dir certs       certs/node-1.pem and node-1.key
   loggos cert client shop --dir certs                  certs/client-shop.pem and client-shop.key
 
-Repeating `node` or `client` replaces the files: a running node takes them within a second.";
+Repeating `node` or `client` replaces the files. A running node reloads them within a second.";
 
 /// What `loggos cert` makes.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertCommand {
-    /// Makes the certificate authority of a cluster; it replaces none
+    /// Creates a cluster's certificate authority; never overwrites an existing one
     Ca {
         /// The cluster's name, as in `loggos format`
         #[arg(long, value_name = "NAME")]
         cluster: String,
-        /// The folder for ca.pem and ca.key
+        /// The directory for ca.pem and ca.key
         #[arg(long, value_name = "DIR", default_value = ".")]
         dir: PathBuf,
-        /// For how many days it is valid
+        /// The validity period in days
         #[arg(long, value_name = "N", default_value_t = 3650,
               value_parser = clap::value_parser!(u16).range(1..))]
         days: u16,
     },
-    /// Makes the certificate of a node
+    /// Issues a node certificate
     Node {
         /// The node's number among the members
         #[arg(value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
@@ -242,9 +242,9 @@ pub(crate) enum CertCommand {
         #[command(flatten)]
         issue: IssueArgs,
     },
-    /// Makes the certificate of a client; with --host, of a gateway
+    /// Issues a client certificate, or a gateway certificate with --host
     Client {
-        /// Letters, digits, `.`, `-`, `_`
+        /// The client's name: letters, digits, `.`, `-`, `_`
         name: String,
         /// How it is made.
         #[command(flatten)]
@@ -255,17 +255,18 @@ pub(crate) enum CertCommand {
 /// What the certificates of nodes and clients have in common.
 #[derive(Debug, Args)]
 pub(crate) struct IssueArgs {
-    /// The folder with ca.pem and ca.key, which gets the new files
+    /// The directory that contains ca.pem and ca.key; the new files are written there
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub dir: PathBuf,
-    /// The names and addresses by which clients of HTTPS reach it [default: none]
+    /// The host names and addresses that HTTPS clients connect to [default: none]
     #[arg(long = "host", value_name = "HOST,…", value_delimiter = ',')]
     pub hosts: Vec<String>,
-    /// For how many days it is valid
+    /// The validity period in days
     #[arg(long, value_name = "N", default_value_t = 365,
           value_parser = clap::value_parser!(u16).range(1..))]
     pub days: u16,
-    /// From when on: 2026-01-31T12:00:00Z, or 2d for so long ago [default: now]
+    /// The start of the validity period: a date such as 2026-01-31T12:00:00Z, or an age such as 2d
+    /// [default: now]
     #[arg(long, value_name = "TIME")]
     pub valid_from: Option<TimeOfDay>,
 }

@@ -6,37 +6,36 @@ use clap::Args;
 
 /// The flags of `loggos sim`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  loggos sim --runs 1000\n  loggos sim --seed 42\n  \
-    loggos sim --seed 42 --shrink\n  \
-    LOGGOS_LOG=debug loggos sim --seed 42 --nodes-max 3 --strikes-max 7\n  \
-    loggos sim --datacentres 10,50,60\n  loggos sim --explore\n\nExit 1 on a violation.")]
+#[command(after_help = "Examples:\n  loggos sim --runs 1000\n  loggos sim --seed 42\n  loggos sim \
+    --seed 42 --shrink\n  LOGGOS_LOG=debug loggos sim --seed 42 --nodes-max 3 --strikes-max 7\n  \
+    loggos sim --datacentres 10,50,60\n  loggos sim --explore\n\nExits with 1 on a violation.")]
 pub(crate) struct SimArgs {
-    /// The first seed [default: drawn from the clock, and printed]
+    /// The first seed [default: derived from the clock, and printed]
     #[arg(long, value_name = "SEED")]
     pub seed: Option<u64>,
-    /// How many seeds, one after the other [default: 100; 1 with --seed]
+    /// The number of consecutive seeds to run [default: 100; 1 with --seed]
     #[arg(long, value_name = "N")]
     pub runs: Option<u64>,
-    /// Threads, each with worlds of its own [default: one per core]
+    /// The number of simulations to run in parallel [default: one per core]
     #[arg(long, value_name = "N")]
     pub threads: Option<usize>,
-    /// Go on until so many seeds have failed, and list them all
+    /// Continue until this many seeds have failed, and list them all
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub violations_max: usize,
     /// Print one JSON object instead of text
     #[arg(long)]
     pub json: bool,
-    /// Write the history of a violating run to this file [default: loggos-sim-SEED.jsonl in the
-    /// folder for temporary files]
+    /// Write the history of a failing run to this file [default: loggos-sim-SEED.jsonl in the
+    /// temporary directory]
     #[arg(long, value_name = "FILE")]
     pub history: Option<PathBuf>,
-    /// Leave out these faults, by the names of the summary, with commas between
+    /// Disable these comma-separated faults, named as in the summary
     #[arg(long, value_name = "FAULT,…", value_delimiter = ',')]
     pub without: Vec<String>,
-    /// Permit these faults only, by the names of the summary, with commas between; none: no fault
+    /// Allow only these comma-separated faults, named as in the summary; `none` disables all faults
     #[arg(long, value_name = "FAULT,…", value_delimiter = ',')]
     pub only: Vec<String>,
-    /// Strike with these faults only, in every run and many times
+    /// Inject only these faults, many times in every run
     #[arg(
         long,
         value_name = "FAULT,…",
@@ -44,24 +43,23 @@ pub(crate) struct SimArgs {
         conflicts_with_all = ["only", "without"]
     )]
     pub repeat: Vec<String>,
-    /// Give every run this focus: a few faults that strike again and again, such as `transfers` or
-    /// `snapshots` [default: one run in four draws one]
+    /// Give every run this focus: a few faults that are injected repeatedly, such as `transfers` or
+    /// `snapshots` [default: a random focus in one run out of four]
     #[arg(long, value_name = "FOCUS", conflicts_with = "repeat")]
     pub focus: Option<String>,
     /// Shrink the failing --seed: print the smallest command that still fails in the same check
     #[arg(long)]
     pub shrink: bool,
-    /// Hunt the mutants instead: each must be caught (needs a build with the feature
-    /// `mutants`)
+    /// Check that the simulator catches every mutant (requires a build with the `mutants` feature)
     #[arg(long)]
     pub mutants: bool,
-    /// Hunt these mutants only, with commas between; without --mutants: plant this one
+    /// With --mutants, check only these comma-separated mutants; otherwise enable this one mutant
     #[arg(long, value_name = "MUTANT,…", value_delimiter = ',')]
     pub mutant: Vec<String>,
-    /// Hunt so many of them only, drawn by --seed
+    /// Check only this many mutants, chosen at random from --seed
     #[arg(long, value_name = "N", requires_all = ["mutants", "seed"])]
     pub sample: Option<usize>,
-    /// Seeds in which a mutant must be caught
+    /// The number of seeds within which each mutant must be caught
     #[arg(long, value_name = "N", default_value_t = 500, requires = "mutants")]
     pub budget: u64,
     /// At most this many nodes
@@ -70,15 +68,15 @@ pub(crate) struct SimArgs {
     /// At most this many clients
     #[arg(long, value_name = "N")]
     pub clients_max: Option<usize>,
-    /// At most this many operations of each client while everything may fail
+    /// At most this many operations per client while faults are being injected
     #[arg(long, value_name = "N")]
     pub operations_max: Option<u64>,
-    /// At most this many strikes of faults
+    /// At most this many injected faults
     #[arg(long, value_name = "N")]
     pub strikes_max: Option<u64>,
-    /// Tell instead what an append takes over three datacentres, by where client and leader are.
-    /// Takes the round trips in milliseconds between A and B, A and C, B and C; with --json one
-    /// object per line
+    /// Report append latency across three datacentres, for each location of client and leader.
+    /// Takes the round-trip times A-B, A-C and B-C in milliseconds. With --json, prints one object
+    /// per line
     #[arg(
         long,
         value_name = "MS,MS,MS",

@@ -1,4 +1,4 @@
-//! Times of day as flags take them: so long ago, a date with a time, or milliseconds since 1970.
+//! Parses points in time in flags: an age, a date and time, or milliseconds since 1970.
 
 use std::str::FromStr;
 
@@ -7,8 +7,8 @@ use toml::value::{Date, Datetime, Offset, Time};
 use super::units::duration;
 
 /// What is said of any other text.
-const FORMS: &str = "give 90s, 30m, 2h or 7d for so long ago, a time like 2026-01-31T12:00:00Z, or \
-                     milliseconds since 1970";
+const FORMS: &str = "expected an age (90s, 30m, 2h, 7d), a time like 2026-01-31T12:00:00Z, or \
+    milliseconds since 1970";
 
 /// A time of day that a user has given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Sizes and lengths of time as flags take them.
+//! Parses sizes and durations in flags.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(super) fn bytes_in(
     range: RangeInclusive<u64>,
 ) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync {
     move |text| {
-        let bytes = bytes(text).ok_or("give a size such as 4096, 64M or 1.5GB")?;
+        let bytes = bytes(text).ok_or("expected a size such as 4096, 64M or 1.5GB")?;
         range.contains(&bytes).then_some(bytes).ok_or(format!("{bytes} is not in {range:?}"))
     }
 }
@@ -39,7 +39,7 @@ pub(super) fn seconds(text: &str) -> Result<Duration, String> {
         Ok(number) => Duration::try_from_secs_f64(number).ok(),
         Err(_) => duration(text),
     }
-    .ok_or_else(|| "give a number of seconds, or a time such as 500ms or 5m".to_owned())
+    .ok_or_else(|| "expected a number of seconds, or a time such as 500ms or 5m".to_owned())
 }
 
 /// A length of time of up to an hour, in milliseconds unless it has a unit.
@@ -48,7 +48,7 @@ pub(super) fn milliseconds(text: &str) -> Result<Duration, String> {
     let time = time.filter(|time| time.subsec_nanos() % 1_000_000 == 0);
     match time.ok_or("not a whole number of milliseconds")? {
         time if (1..=3_600_000).contains(&time.as_millis()) => Ok(time),
-        _ => Err("give 1 to 3600000 ms".to_owned()),
+        _ => Err("expected 1 to 3600000 ms".to_owned()),
     }
 }
 
@@ -57,7 +57,7 @@ fn limit(text: &str, number: Option<u64>, forms: &str) -> Result<Limit, String> 
     match number {
         _ if text == "none" => Ok(Limit(None)),
         Some(1..) => Ok(Limit(number)),
-        _ => Err(format!("give {forms}, or none")),
+        _ => Err(format!("expected {forms}, or none")),
     }
 }
 

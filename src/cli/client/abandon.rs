@@ -1,8 +1,8 @@
-//! `loggos log abandon`: gives up records of which every copy is damaged, so that readers and the
-//! compaction can pass them. `loggos status` lists them with the help of this file.
+//! `loggos log abandon`: abandons records that have no intact copy, so that readers and segment
+//! compaction can move past them. `loggos status` uses this module to list them.
 //!
-//! Guarantee: only the named slots are given up, and only if no member that answers has them and
-//! every other member is named too.
+//! Guarantee: only the listed slots are abandoned, and only if no reachable member has them and the
+//! operator has listed every unreachable member.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -54,7 +54,7 @@ pub(crate) fn run(output: &mut Output, args: &AbandonArgs) -> Result<(), CliErro
     let lost = check(&group, args).map_err(CliError::failed)?;
     if let Some(last) = lost.last() {
         wait_until_passed(&client.of_group(GroupId(args.group)), args, last.slot)?;
-        output.set_effect("the records are given up".to_owned());
+        output.set_effect("the records were abandoned".to_owned());
     }
     lost.iter().try_for_each(|lost| {
         if args.json { output.json(lost) } else { output.line(&describe(lost)) }
@@ -78,11 +78,12 @@ fn check<'a>(group: &'a GroupStatus, args: &AbandonArgs) -> Result<Vec<&'a LostR
     let mut lost = lost_records(group);
     let mut needed = args.slots.iter().filter(|slot| **slot >= first_needed);
     if let Some(slot) = needed.find(|slot| lost.iter().all(|lost| lost.slot != **slot)) {
-        return Err(format!("slot {slot} is not lost: `loggos status` lists those that are"));
+        return Err(format!("slot {slot} is not lost: `loggos status` lists the lost slots"));
     }
     lost.retain(|lost| Some(&lost.slot) <= args.slots.iter().max());
     match lost.iter().find(|lost| !args.slots.contains(&lost.slot)) {
-        Some(earlier) => Err(format!("slot {} is lost too, and must go first", earlier.slot)),
+        Some(earlier) => Err(format!(
+            "slot {} is lost too, and must be abandoned first", earlier.slot)),
         None => Ok(lost),
     }
 }
@@ -105,5 +106,5 @@ fn wait_until_passed(client: &Client, args: &AbandonArgs, last: u64) -> Result<(
         }
         std::thread::sleep(ASK_INTERVAL);
     }
-    Err(CliError::unknown("the leader makes no progress: see `loggos status`, and repeat this"))
+    Err(CliError::unknown("the leader is making no progress: check `loggos status` and retry"))
 }

@@ -1,8 +1,8 @@
-//! `loggos append`: standard input, a record a line, or a whole file.
+//! `loggos append`: appends each line of standard input, or a whole file, as a record.
 //!
-//! Records keep their order whatever breaks: one append is in flight, and what is read meanwhile
-//! grows into the next one, so that a slow commit makes a large append. Positions are printed in
-//! the order of the records, each once its record is durable.
+//! Only one append is in flight, so records stay in order across failures. Input that arrives in
+//! the meantime is batched into the next append, so slower commits produce larger appends.
+//! Positions are printed in record order, each once its record is durable.
 
 use std::io::{BufRead, BufReader, Read};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -99,7 +99,7 @@ fn append_lines(
             let input = BufReader::with_capacity(INPUT_BYTES, std::io::stdin());
             read_lines(input, line_bytes_max, &sender);
         })
-        .map_err(|error| CliError::failed(format!("a thread cannot be started: {error}")))?;
+        .map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))?;
     let prefix_size = RECORD_PREFIX_SIZE + envelope_size;
     let mut batches = Batches { lines: receiver, prefix_size, next: None, failed: None };
     let mut lines_appended = 0u64;
@@ -119,7 +119,7 @@ fn append_lines(
     match (batches.failed, conditions.fence) {
         (Some(error), _) => Err(after(lines_appended, error)),
         (None, Some(token)) if lines_appended == 0 => Err(CliError::usage(format!(
-            "the input is empty: nothing was appended, and the log has not taken the token \
+            "the input is empty: nothing was appended, and the log was not fenced with token \
              {token}; `loggos log fence` raises a fence without a record"
         ))),
         (None, _) => Ok(()),
@@ -165,7 +165,8 @@ fn read_lines(mut input: impl BufRead, bytes_max: usize, sender: &SyncSender<Lin
                     Ok(line)
                 } else {
                     Err(CliError::usage(format!(
-                        "line {number} is longer than {bytes_max} bytes, the limit of a record"
+                        "line {number} is longer than {bytes_max} bytes, the size limit for a \
+                         record"
                     )))
                 }
             }

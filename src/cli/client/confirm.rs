@@ -1,4 +1,4 @@
-//! Asks a person before a command destroys more than they are likely to mean.
+//! Asks for confirmation before a command deletes more than the user probably intended.
 
 use std::io::{self, IsTerminal};
 

@@ -66,7 +66,7 @@ async fn run_in(
             if let Some(ttl) = ttl {
                 put = put.with_lease(space.grant(LeaseId::NONE, *ttl).await?.value.id);
             }
-            done("the key is put", space.txn(Txn::of(put)).await?.header.revision.0)
+            done("the key was written", space.txn(Txn::of(put)).await?.header.revision.0)
         }
         KvCommand::Del { keys, at } => {
             let deleted = match keys.range() {
@@ -76,7 +76,7 @@ async fn run_in(
                 }
                 Some(range) => space.delete(range).await?,
             };
-            done("the keys are deleted", deleted)
+            done("the keys were deleted", deleted)
         }
         KvCommand::Compact { revision, .. } => {
             // The status needs `read`, which a token for compactions may lack.
@@ -85,9 +85,10 @@ async fn run_in(
                 None => space.status().await?.header.revision,
             };
             space.compact(to).await?;
-            done("the history is compacted", to.0)
+            done("the history was compacted", to.0)
         }
-        KvCommand::Import { file, .. } => done("the keys are put", import(space, file).await?),
+        KvCommand::Import { file, .. } => done(
+            "the keys were imported", import(space, file).await?),
         KvCommand::Get { keys, revision, level, json, .. } => {
             let range =
                 Range { revision: Revision(revision.unwrap_or(0)), ..Range::new(keys.range()) };
@@ -194,7 +195,7 @@ fn parse_compare(text: &str) -> Result<Compare, CliError> {
     };
     parsed().ok_or_else(|| {
         CliError::usage(format!(
-            "{text:?} is no condition, such as `value(KEY)=blue` or `version(KEY)>0`"
+            "{text:?} is not a condition such as `value(KEY)=blue` or `version(KEY)>0`"
         ))
     })
 }
@@ -244,7 +245,7 @@ async fn configure(
             quota_bytes.map_or(now.quota_bytes, |of| of.unwrap_or(default.quota_bytes));
         let history_revisions = history.map_or(now.history_revisions, Option::unwrap_or_default);
         space.configure(Settings { quota_bytes, history_revisions }).await?;
-        output.set_effect("the settings are changed".to_owned());
+        output.set_effect("the settings were changed".to_owned());
     }
     let replied = space.status().await?;
     let status = replied.value;
@@ -265,7 +266,7 @@ async fn import(space: &KeySpace, file: &Path) -> Result<u64, CliError> {
     let name = file.display();
     let bytes = std::fs::read(file).map_err(|error| CliError::usage(format!("{name}: {error}")))?;
     let puts = SnapshotLine::decode_all(&bytes)
-        .ok_or_else(|| CliError::usage(format!("{name} is no whole snapshot of Loggos")))?;
+        .ok_or_else(|| CliError::usage(format!("{name} is not a complete Loggos snapshot")))?;
     let mut puts = puts.into_iter().filter(|put| put.lease == Some(LeaseId::NONE)).peekable();
     let mut count = 0;
     while puts.peek().is_some() {

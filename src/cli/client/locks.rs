@@ -1,8 +1,8 @@
-//! `loggos lock` and `loggos elect`: the recipes of the client library, for scripts.
+//! `loggos lock` and `loggos elect`: the client library's locks and elections, for scripts.
 //!
-//! Guarantee: the command of `loggos lock` is killed no later than its lease can end, if this
-//! process runs. Where this process is paused or killed instead, only the fencing token protects
-//! what the command writes.
+//! Guarantee: as long as `loggos lock` is running, it kills its command by the time the key lease
+//! can expire. If this process is paused or killed, only the fencing token protects the command's
+//! writes.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitCode};
@@ -42,7 +42,9 @@ async fn acquire(
     tokio::select! {
         biased;
         () = lease.lost() => Err(CliError::failed("the lease could not be renewed in time")),
-        _ = signals.recv() => Err(CliError::failed("interrupted before it was this one's turn")),
+        _ = signals.recv() => Err(CliError::failed(
+            "interrupted while waiting for the lock or leadership"
+        )),
         lock = acquiring => Ok(lock?),
     }
 }
@@ -92,7 +94,7 @@ async fn run_locked(
         Err(error) => {
             let killed = child.kill().and_then(|()| child.wait());
             return Err(CliError::unknown(format!(
-                "cannot follow the command: {error} ({killed:?})"
+                "cannot wait for the command: {error} ({killed:?})"
             )));
         }
     };
@@ -111,7 +113,7 @@ async fn run_locked(
         }
     };
     if is_lost {
-        return Err(CliError::unknown("the lock may be lost: the command was killed"));
+        return Err(CliError::unknown("the lock may have been lost: the command was killed"));
     }
     let status = status.map_err(CliError::unknown)?;
     // As a shell tells of a signal.
@@ -139,7 +141,9 @@ pub(crate) fn elect(args: &ElectArgs) -> Result<(), CliError> {
             output.flush()?;
             tokio::select! {
                 _ = signals.recv() => Ok(()),
-                () = lost(&lock, &lease) => Err(CliError::unknown("the leadership may be lost")),
+                () = lost(&lock, &lease) => Err(CliError::unknown(
+                    "the leadership may have been lost"
+                )),
             }
         };
         let ended = lead.await;

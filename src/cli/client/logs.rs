@@ -91,7 +91,7 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             let retention = retention.apply(found.retention);
             let set = client.of_log(LogId(found.log)).set_retention(retention);
             set.map_err(|error| CliError::operation(&error))?;
-            output.set_effect(format!("the retention of the log {name:?} is changed"));
+            output.set_effect(format!("the retention of the log {name:?} was changed"));
             print(&mut output, &[LogStatus { retention, ..found }], *json)?;
         }
         LogCommand::Show { name, target, json } => {
@@ -179,7 +179,7 @@ fn fence(output: &mut Output, args: &FenceArgs) -> Result<(), CliError> {
     let client = select_log(connect(&args.target)?, &args.log)?;
     let token = FenceToken(args.token);
     let tail = client.fence(token).map_err(|error| describe(&error))?;
-    output.set_effect(format!("the log has taken the token {token}"));
+    output.set_effect(format!("the log was fenced with token {token}"));
     if args.json {
         let name = &args.log.name;
         return output.json(&json!({

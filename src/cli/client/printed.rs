@@ -1,4 +1,4 @@
-//! Bytes and headers of records as `read` and `inspect --records` print them.
+//! Formats record values and headers for `read` and `inspect --records`.
 
 use std::fmt::{self, Write};
 

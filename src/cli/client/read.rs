@@ -170,7 +170,7 @@ fn describe(error: &ClientError, level: ReadLevel) -> CliError {
     let unsupported = matches!(error, ClientError::Server { code: ErrorCode::Unsupported, .. });
     if unsupported {
         CliError::failed(format!(
-            "the cluster does not offer --level {} ({error}); try another level",
+            "the cluster does not support --level {} ({error}); try another level",
             level.as_str()
         ))
     } else {

@@ -1,7 +1,7 @@
-//! Connecting to the cluster that `--target` names, and to the log that `--log` names.
+//! Connects to the cluster given by `--target`, and looks up the log given by `--log`.
 //!
-//! Used by every command that is a client. A failure says what is wrong with the flag, and nothing
-//! has happened then.
+//! Used by every client command. An error here explains what is wrong with the flag, and means that
+//! nothing was changed.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -100,7 +100,7 @@ pub(crate) fn find_log(client: &Client, name: &str) -> Result<LogStatus, CliErro
 
 /// The error for a log that does not exist.
 pub(crate) fn missing_log(name: &str) -> CliError {
-    CliError::failed(format!("there is no log {name:?}; `loggos log create {name}` makes one"))
+    CliError::failed(format!("there is no log {name:?}; `loggos log create {name}` creates one"))
 }
 
 /// Fails when no target's name can be resolved. The client would try for as long as it may, since

@@ -1,8 +1,8 @@
-//! Which backend a process uses for its disk and network: io_uring, or plain system calls where the
-//! host forbids it.
+//! Chooses the backend for disk and network I/O: io_uring, or plain system calls if the host
+//! forbids io_uring.
 //!
-//! Used by `serve`, `bench` and `doctor`. The choice is made once, before anything is started, and
-//! a choice that costs speed is always told.
+//! Used by `serve`, `bench` and `doctor`. The choice is made once, at startup. Falling back to the
+//! slower backend always prints a warning.
 
 use std::path::Path;
 use std::time::Duration;
@@ -32,8 +32,8 @@ impl ValueEnum for IoFlag {
 
     fn to_possible_value(&self) -> Option<PossibleValue> {
         let help = match self.0 {
-            IoBackend::Uring => "io_uring; the command fails where the host forbids it",
-            IoBackend::Posix => "epoll, and threads for the disk: works everywhere, and is slower",
+            IoBackend::Uring => "io_uring; the command fails if the host forbids it",
+            IoBackend::Posix => "epoll, with threads for disk I/O: slower, but works everywhere",
             IoBackend::Unknown => return None,
         };
         Some(PossibleValue::new(self.0.name()).help(help))
@@ -86,8 +86,8 @@ pub(crate) struct NetworkCardOptions {
     /// network card, and costs some over loopback. It has no effect with TLS
     #[arg(long)]
     pub zero_copy_send: bool,
-    /// Poll the network card's receive queues for this many us before sleeping, instead of waiting
-    /// for an interrupt; 0: never. Needs Linux 6.9
+    /// Poll the network card's receive queues for this many microseconds before sleeping, instead
+    /// of waiting for an interrupt; 0 disables polling. Needs Linux 6.9
     #[arg(long, value_name = "US", default_value_t = 0,
           value_parser = clap::value_parser!(u32).range(..=10_000))]
     pub napi_poll: u32,

@@ -1,4 +1,4 @@
-//! `loggos doctor`: what this host offers, its hardware baseline, and what to change.
+//! `loggos doctor`: checks this host, measures its hardware baseline, and recommends changes.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -55,7 +55,9 @@ struct Diagnosis {
 pub(crate) fn run(args: &DoctorArgs) -> Result<(), CliError> {
     let data = args.data.display();
     if !args.data.is_dir() {
-        return Err(CliError::usage(format!("{data} is not a directory; make it, or give --data")));
+        return Err(CliError::usage(format!(
+            "{data} is not a directory; create it, or change --data"
+        )));
     }
     let host = probe(Some(&args.data));
     // Why it is not io_uring is among the findings.

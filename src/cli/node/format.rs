@@ -1,4 +1,4 @@
-//! `loggos format`: makes a node's data directory, once.
+//! `loggos format`: creates a node's data directory, once.
 
 use std::fs::File;
 use std::io;
@@ -61,7 +61,7 @@ pub(crate) fn run(args: FormatArgs) -> Result<(), CliError> {
     let (options, founding) = ask_cluster(&args, address)?;
     make(&options, Some(founding))?;
     let mut output = Output::stdout();
-    output.set_effect(format!("node {} is formatted", options.node));
+    output.set_effect(format!("node {} was formatted", options.node));
     output.line(&format!("{}={address}", options.node))?;
     output.flush()
 }
@@ -77,7 +77,7 @@ fn ask_cluster(
     // After a linearizable read the node knows the newest members.
     client.tail(ReadLevel::ReadIndex).map_err(CliError::failed)?;
     let status = client.status().map_err(CliError::failed)?;
-    let unused = status.next_node.ok_or_else(|| CliError::failed("every id was used"))?;
+    let unused = status.next_node.ok_or_else(|| CliError::failed("all node ids have been used"))?;
     let node = args.node.unwrap_or(unused);
     if status.founders.contains_key(&node) || status.members.iter().any(|member| member.id == node)
     {
@@ -98,7 +98,7 @@ fn ask_cluster(
         preallocate_bytes: args.preallocate_bytes,
     };
     let founding = founding_of(&status)
-        .ok_or_else(|| CliError::failed("the cluster does not tell how it was founded"))?;
+        .ok_or_else(|| CliError::failed("the cluster did not report its founding configuration"))?;
     Ok((options.validate().map_err(CliError::failed)?, founding))
 }
 

@@ -1,7 +1,7 @@
 //! HTTP for the cluster: `loggos gateway`, and `serve --http` or `--etcd`, which embed the same
 //! gateways in the node's process.
 //!
-//! The gateway has threads of its own and speaks to the node as every client does.
+//! The gateway runs on its own threads and connects to the node as an ordinary client.
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -96,7 +96,7 @@ pub(crate) fn listen(gateways: &GatewayAddresses) -> Result<Vec<(Api, TcpListene
     for (api, at) in &gateways.0 {
         let flag = if *api == Api::Etcd { "--etcd" } else { "--http" };
         let bound = TcpListener::bind(&at.resolve_all().map_err(CliError::usage)?[..]);
-        let cannot = |error| format!("cannot serve HTTP on {at}: {error}; give another {flag}");
+        let cannot = |error| format!("cannot serve HTTP on {at}: {error}; choose another {flag}");
         listeners.push((*api, bound.map_err(cannot).map_err(CliError::usage)?));
     }
     Ok(listeners)

@@ -1,5 +1,5 @@
-//! `loggos inspect`: reads a stopped node's directory, verifies all of it, says what it holds and
-//! what is damaged. Changes nothing.
+//! `loggos inspect`: reads a stopped node's directory, verifies all of it, and reports its contents
+//! and any damage. It never writes.
 //!
 //! `--json` prints one object:
 //!
@@ -22,19 +22,19 @@
 //!  "mended_at_start":[…]}
 //! ```
 //!
-//! `not_read` tells where the system refused (too many open files, no permission, an I/O error):
-//! the rest of that group has not been looked at. `sound` is true when nothing is damaged and all
-//! was read.
+//! `not_read` lists operating system errors (too many open files, no permission, an I/O error): the
+//! rest of that group was not checked. `sound` is true when nothing is damaged and everything was
+//! read.
 //!
-//! `checkpoints` are those that stand; `why` tells what makes one useless to a start (null:
-//! nothing). A damaged one costs time and is no damage of the log. `logs` and `refused` (commands
-//! that added no records) are what a segment's valid index footer tells; without one they are empty
-//! and 0.
+//! `checkpoints` lists the existing checkpoints; `why` explains why one is unusable, or is null. A
+//! damaged checkpoint slows startup but does not count as log damage. `logs` and `refused`
+//! (commands that added no records) come from the segment's index footer; without a valid footer
+//! they are empty and 0.
 //!
-//! With `--records` a line comes first for each record: group, slot, ballot, whether it is known to
-//! be chosen, segment and offset of its entry, its log, its position there (null when that is not
-//! known), whether its command is known to have been refused, its client's timestamp, its headers,
-//! its value.
+//! With `--records`, the summary is preceded by one line per record: group, slot, ballot, whether
+//! it is known to be chosen, segment and offset of its entry, its log, its position there (null
+//! when that is not known), whether its command is known to have been refused, its client's
+//! timestamp, its headers, its value.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -111,7 +111,7 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), CliError> {
         return Err(CliError::usage(format!("{data} is not a directory")));
     }
     if !looks_like_data(&args.data).map_err(|error| cannot(&error))? {
-        let text = "it is not formatted: `loggos format` never made a node's directory of it";
+        let text = "it is not formatted: run `loggos format` to create a data directory";
         return Err(cannot(&text));
     }
     let _lock = lock_data_dir_to_read(&args.data).map_err(CliError::usage)?;

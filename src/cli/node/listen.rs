@@ -1,9 +1,8 @@
-//! Where a node listens: at the address that it is told, or at its own member address.
+//! Chooses the address that `serve` listens on: `--listen`, or the node's member address.
 //!
-//! Used by `serve`. The member address may be a name, and a name may be unknown, wrong or without
-//! an answer for a while; no start waits for that. Where the name means an address of this host,
-//! that is where the node listens; otherwise at the same port of all addresses of the host, and it
-//! says so.
+//! The member address may be a host name whose lookup fails, hangs or is wrong for a while, and
+//! that must not block startup. If the name resolves to an address of this host, the node listens
+//! there. Otherwise it listens on the same port on all interfaces, and logs that it does.
 
 use std::fmt;
 use std::io::ErrorKind;

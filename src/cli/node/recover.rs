@@ -1,11 +1,11 @@
-//! `loggos recover`: lets the survivors of a cluster go on after a quorum is lost for good.
+//! `loggos recover`: lets the survivors of a cluster continue after a permanent loss of quorum.
 //!
-//! It reads their logs, and writes the decision and a new cluster id beside each. The rest happens
-//! when they start: all of them together run phase 1, and choose a configuration without the others
-//! (`paxos/membership.rs`).
+//! The command reads their logs, and writes the decision and a new cluster id next to each. When
+//! the survivors start, they all run phase 1 together and choose a configuration without the other
+//! members.
 //!
-//! Guarantee: the decision is written nowhere unless every directory fits it. An abandoned member
-//! that comes back has the old id, and is refused.
+//! Guarantee: the decision is written only if it is valid for every directory. An abandoned member
+//! that comes back has the old cluster id, and is rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -27,10 +27,10 @@ use crate::cli::args::RecoverArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
-const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps what is below its highest \
-                       tail above, and what a survivor has accepted beyond. Positions from there \
-                       on may be given out a second time, fencing tokens may go back, and so may \
-                       trims. Never start an abandoned member again.";
+const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps the records below the \
+    highest tail listed above, and any later ones that a survivor accepted. Positions after those \
+    may be assigned a second time, and fencing tokens and trims may be rolled back. Never start an \
+    abandoned member again.";
 
 const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was still fetching them. \
                            Unless another survivor has them, they cannot be read, and no member \
@@ -162,13 +162,14 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), CliError> {
     };
     if here.iter().any(|of| of.identity.abandonment != decision && of.founding.cluster == cluster) {
         return Err(CliError::usage(
-            "--cluster-id is the old id: give the one that `recover` printed",
+            "--cluster-id is the old id: use the one that `recover` printed",
         ));
     }
     for survivor in here.iter_mut().filter(|_| !args.dry_run) {
         let founding = Founding { cluster, ..survivor.founding.clone() };
         DataDir::write_founding(&mut survivor.io, &founding, &decision).map_err(|error| {
-            CliError::unknown(format!("node {}: {error}; repeat this", survivor.identity.node))
+            CliError::unknown(format!(
+                "node {}: {error}; run the command again", survivor.identity.node))
         })?;
     }
     report(args, &decision, cluster, &here)
@@ -224,7 +225,7 @@ fn report(
     let lost = Vec::from_iter(lost);
     let mut output = Output::stdout();
     if !args.dry_run {
-        output.set_effect(format!("the cluster goes on as {cluster}"));
+        output.set_effect(format!("the cluster's id is now {cluster}"));
     }
     if args.json {
         let cluster_id = (!args.dry_run).then(|| cluster.to_string());

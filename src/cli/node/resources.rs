@@ -1,4 +1,4 @@
-//! What the process of a node uses, and what is left of its disk: for its status.
+//! Measures a node's resource usage and free disk space for its status.
 
 use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock, PoisonError};

@@ -1,4 +1,4 @@
-//! From the flags and files of TLS and tokens to what a command shows, and what a node asks for.
+//! Builds client credentials and a node's security settings from the TLS and token flags and files.
 //!
 //! Guarantee: no message here quotes a file that holds a secret.
 
@@ -33,7 +33,9 @@ fn read_tokens(path: &Path) -> Result<Vec<Secret>, CliError> {
     let is_whole = read.map_err(|error| wrong(error.to_string()))? < TOKEN_FILE_BYTES_MAX as usize;
     let tokens = tokens.filter(|tokens| is_whole && !tokens.is_empty());
     tokens.ok_or_else(|| {
-        wrong("it holds no token: one line of up to 256 visible characters".to_owned())
+        wrong(
+            "it does not contain a token: expected one line of up to 256 visible characters"
+        .to_owned())
     })
 }
 
@@ -53,7 +55,9 @@ impl CredentialArgs {
             (Some(ca), (own, key)) if own.is_some() == key.is_some() => {
                 Ok(Some(TlsFiles { ca, own: own.zip(key) }))
             }
-            _ => Err(CliError::usage("--tls-cert and --tls-key go together, and with --tls-ca")),
+            _ => Err(CliError::usage(
+                "--tls-cert and --tls-key must be used together, and require --tls-ca"
+            )),
         }
     }
 
@@ -62,7 +66,9 @@ impl CredentialArgs {
             return Ok(read_tokens(&path)?.into_iter().next());
         }
         let text = std::env::var_os("LOGGOS_TOKEN").filter(|text| !text.is_empty());
-        let wrong = || CliError::usage("LOGGOS_TOKEN is no token: up to 256 visible characters");
+        let wrong = || CliError::usage(
+            "LOGGOS_TOKEN is not a valid token: expected up to 256 visible characters"
+        );
         text.map(|text| text.to_str().and_then(Secret::new).ok_or_else(wrong)).transpose()
     }
 
@@ -93,7 +99,9 @@ pub(crate) fn check_exposure(
         (false, false) => ("TLS or tokens", "whoever reaches it can do everything"),
     };
     if require_auth {
-        return Err(CliError::usage(format!("--require-auth, but it would not require {lacks}")));
+        return Err(CliError::usage(format!(
+            "--require-auth is set, but these settings do not require {lacks}"
+        )));
     }
     if let Some(address) = exposed {
         warn!("{address} does not require {lacks}: {risk}; see docs/security.md");
@@ -128,8 +136,10 @@ impl NodeSecurity {
         let root =
             args.root_token_file.as_deref().map(read_tokens).transpose()?.unwrap_or_default();
         if root.iter().any(|secret| secret.expose().len() < ROOT_TOKEN_BYTES_MIN) {
-            let least = format!("a root token has at least {ROOT_TOKEN_BYTES_MIN} characters");
-            return Err(CliError::usage(format!("{least}: `loggos token generate` makes one")));
+            let least = format!(
+                "a root token must have at least {ROOT_TOKEN_BYTES_MIN} characters"
+            );
+            return Err(CliError::usage(format!("{least}: `loggos token generate` creates one")));
         }
         for path in args.root_token_file.iter().chain(&args.tls_key) {
             if path.metadata().is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {

@@ -1,7 +1,7 @@
-//! `loggos serve`: a formatted data directory and its member address become a running node.
+//! `loggos serve`: runs a node from a formatted data directory.
 //!
-//! Joins the backend, the node and the server, once for each group, whose thread owns all three.
-//! The main thread only waits for signals and for one of the threads to end.
+//! Each group has a thread that owns its backend, node and server. The main thread only waits for a
+//! signal, or for one of those threads to exit.
 
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -217,8 +217,8 @@ fn permit_connections(
     let least = files_least(groups, members);
     if files < least {
         return Err(CliError::usage(format!(
-            "{files} files may be open at most (ulimit -n), and this node needs {least} at the \
-             least: raise the hard limit (ulimit -Hn, or LimitNOFILE= of the service)"
+            "{files} files may be open at most (ulimit -n), and this node needs {least} or more: \
+             raise the hard limit (ulimit -Hn, or LimitNOFILE= of the service)"
         )));
     }
     let of_gateway = of_gateway.min(gateway::connections_within(files));
@@ -406,7 +406,7 @@ fn hung(running: &[Running]) -> CliError {
     let left: Vec<String> = running.iter().map(tell).collect();
     let text = format!(
         "asked to stop, ended without what hangs in the kernel ({}): what was acknowledged is \
-         durable; look at the disk",
+         durable; check the disk",
         left.join("; ")
     );
     CliError::new(Exit::Hung, text)

@@ -1,7 +1,7 @@
-//! The flags of `loggos serve` from a file and from the environment.
+//! Reads the flags of `loggos serve` from a file and from the environment.
 //!
-//! `main` adds them to the command line before it is parsed. So every flag is a setting, with the
-//! same name, units and checks. A flag wins over a variable, and a variable over the file.
+//! `main` adds them to the command line before it is parsed, so every flag is a setting, with the
+//! same name, units and checks. A flag overrides a variable, and a variable overrides the file.
 
 use std::ffi::OsString;
 use std::fmt::Write;
@@ -68,7 +68,8 @@ pub(crate) fn load(
     match file.keys().next() {
         None => Ok(settings),
         Some(name) => Err(CliError::usage(format!(
-            "{path}: there is no setting `{name}`; their names are those of `loggos serve --help`"
+            "{path}: there is no setting `{name}`; settings are named after the flags in `loggos \
+             serve --help`"
         ))),
     }
 }
@@ -114,7 +115,7 @@ fn flag_text(value: Value) -> String {
 /// The flag with this value, if the value is one that it takes. `None`: a switch that is off.
 fn as_flag(flag: &Arg, name: &str, value: &str) -> Result<Option<OsString>, String> {
     if !flag.get_action().takes_values() {
-        let is_on: bool = value.parse().map_err(|_| format!("{name} is true or false"))?;
+        let is_on: bool = value.parse().map_err(|_| format!("{name} must be true or false"))?;
         return Ok(is_on.then(|| format!("--{name}").into()));
     }
     let text = format!("--{name}={value}");

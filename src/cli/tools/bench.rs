@@ -1,4 +1,4 @@
-//! `loggos bench`: the cluster, the baseline, the run, the report.
+//! `loggos bench`: sets up the cluster, measures the baseline, runs the load and prints the report.
 
 mod compare;
 mod ramp;
@@ -358,8 +358,8 @@ fn verdict(report: &Report) -> Result<(), CliError> {
     let answered_per_s = report.appends.per_s + reads.map_or(0.0, |reads| reads.per_s);
     Err(CliError::failed(match report.pace {
         Some(pace) if answered_per_s > 0.0 => format!(
-            "nothing that was due in the measured phase was sent in time: the cluster took {} of \
-             {} operations/s and was busy with those due before; lower --rate",
+            "nothing that was due in the measured phase was sent in time: the cluster handled {} \
+             of {} operations/s and was busy with earlier ones; lower --rate",
             count(answered_per_s),
             count(pace.offered_per_s)
         ),
@@ -401,7 +401,7 @@ fn folder(args: &BenchArgs) -> Result<Option<PathBuf>, CliError> {
         if !data.is_dir() {
             let data = data.display();
             return Err(CliError::usage(format!(
-                "--data {data} is not a directory; make it first"
+                "--data {data} is not a directory; create it first"
             )));
         }
         require_real_disk(data).map_err(CliError::usage)?;
@@ -422,7 +422,9 @@ fn folder(args: &BenchArgs) -> Result<Option<PathBuf>, CliError> {
     let is_real = |path: &PathBuf| filesystem_of(path).is_ok_and(|found| !found.in_memory);
     let candidates = [std::env::temp_dir(), PathBuf::from(".")];
     candidates.into_iter().find(is_real).map(Some).ok_or_else(|| {
-        CliError::usage("no real disk under the temporary folder or here; name one with --data DIR")
+        CliError::usage(
+            "neither the temporary nor the current directory is on a real disk; use --data DIR"
+        )
     })
 }
 

@@ -1,5 +1,5 @@
-//! `loggos sim --explore`: every reachable state of the small worlds of `sim::explore`, within
-//! the full bounds, world after world; stops at the first violation with its schedule.
+//! `loggos sim --explore`: visits every reachable state of each small world, within the full
+//! bounds. Stops at the first violation and prints its schedule.
 
 use std::time::Instant;
 
@@ -48,7 +48,7 @@ pub(crate) fn run(args: &SimArgs) -> Result<(), CliError> {
             return Err(CliError::new(Exit::Found, format!("{name}: a violation")));
         }
         if !report.complete {
-            let why = "it has more worlds than its bound allows: nothing is shown";
+            let why = "it has more states than its bound allows, so the result is inconclusive";
             return Err(CliError::failed(format!("{name}: {why}")));
         }
     }

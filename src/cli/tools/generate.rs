@@ -1,4 +1,4 @@
-//! `loggos generate`: completions and man pages, made from the flags so that they stay true.
+//! `loggos generate`: shell completions and man pages, generated from the flag definitions.
 
 use clap::CommandFactory;
 

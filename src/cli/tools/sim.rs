@@ -1,5 +1,5 @@
-//! `loggos sim`: seeds to worlds, a progress bar, a summary of what was hit; stops at the first
-//! violation with everything that is needed to replay it.
+//! `loggos sim`: runs a simulation for each seed, shows progress and prints a coverage summary. By
+//! default it stops at the first violation and prints everything needed to replay it.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -107,7 +107,7 @@ fn limits(args: &SimArgs) -> Result<Limits, CliError> {
             [mutant] => Some(*mutant),
             _ => {
                 return Err(CliError::usage(
-                    "one bug is planted at a time, or --mutants hunts all",
+                    "give a single --mutant, or add --mutants to check several",
                 ));
             }
         };
@@ -129,7 +129,7 @@ fn faults_of(pieces: &[String]) -> Result<FaultSet, CliError> {
         } else if first == NO_FAULT {
             rest = &rest[1..];
         } else {
-            return Err(CliError::usage(format!("{first:?} is no fault's name")));
+            return Err(CliError::usage(format!("{first:?} is not a known fault")));
         }
     }
     Ok(faults)
@@ -138,7 +138,7 @@ fn faults_of(pieces: &[String]) -> Result<FaultSet, CliError> {
 fn focus_of(name: &str) -> Result<Focus, CliError> {
     Focus::ALL.iter().copied().find(|focus| focus.name() == name).ok_or_else(|| {
         let names: Vec<&str> = Focus::ALL.iter().map(|focus| focus.name()).collect();
-        CliError::usage(format!("{name:?} is no focus: take one of {}", names.join(", ")))
+        CliError::usage(format!("{name:?} is not a focus: use one of {}", names.join(", ")))
     })
 }
 

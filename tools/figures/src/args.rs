@@ -9,11 +9,11 @@ use clap::{Args, ValueEnum};
 /// Where results go; the same for everything that measures.
 #[derive(Clone, Debug, Args)]
 pub struct OutputArgs {
-    /// The folder that gets DATE-HOST-TOPIC/ and history.jsonl [default: results of the
-    /// repository; target/figures for smoke tests, which measure for less than 5 s]
+    /// The directory for DATE-HOST-TOPIC/ and history.jsonl [default: results/ in the repository;
+    /// target/figures for smoke tests, which measure for less than 5 s]
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
-    /// A short neutral name of this machine for the results' folder
+    /// A short, neutral name for this machine, used in the name of the results directory
     #[arg(long, value_name = "NAME", default_value = "host", value_parser = plain_name)]
     pub host_name: String,
     #[command(flatten)]
@@ -23,10 +23,10 @@ pub struct OutputArgs {
 /// The binary that is measured, and the place for its data.
 #[derive(Clone, Debug, Args)]
 pub struct PathArgs {
-    /// The loggos to measure [default: target/release/loggos, built first if it is missing]
+    /// The binary to measure [default: target/release/loggos, built first if it is missing]
     #[arg(long, global = true, value_name = "PATH")]
     pub loggos: Option<PathBuf>,
-    /// The folder on a real disk for all data [default: target of the repository]
+    /// A directory on a real disk for all data [default: target/ in the repository]
     #[arg(long, global = true, value_name = "DIR")]
     pub data: Option<PathBuf>,
 }
@@ -34,17 +34,17 @@ pub struct PathArgs {
 /// Which runs are made, of which length.
 #[derive(Clone, Debug, Args)]
 pub struct SweepArgs {
-    /// A smoke test: runs of one second, of a part of the matrix; its figures mean nothing
+    /// Run a smoke test: part of the matrix, for one second per run. The figures are meaningless
     #[arg(long)]
     pub quick: bool,
-    /// Only these: `depth`, `size`, `rates`, or the beginning of a run's name, such as n3 or
+    /// Run only these: `depth`, `size`, `rates`, or a prefix of a run's name, such as n3 or
     /// n3-b256-d64
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub only: Vec<String>,
     /// Cluster sizes [default: 1,3,5,7; 1,3 with --quick]
     #[arg(long, value_name = "N,…", value_delimiter = ',', alias = "sizes")]
     pub nodes: Vec<usize>,
-    /// How often to run everything, one whole pass after the other; the spread is the noise
+    /// The number of complete passes; the spread between them shows the noise
     #[arg(long, value_name = "N", default_value_t = 1,
           value_parser = clap::value_parser!(u32).range(1..=100))]
     pub repeat: u32,
@@ -62,7 +62,7 @@ pub struct MatrixArgs {
     /// Which runs are made.
     #[command(flatten)]
     pub sweep: SweepArgs,
-    /// The last part of the results' folder name
+    /// The last part of the results directory's name
     #[arg(long, value_name = "TOPIC", default_value = "matrix", value_parser = plain_name)]
     pub topic: String,
     /// Where the results are written.
@@ -73,45 +73,45 @@ pub struct MatrixArgs {
 /// What `figures hosts` measures, on which hosts.
 #[derive(Clone, Debug, Args)]
 pub struct HostsArgs {
-    /// The hosts of the clusters, as `ssh` is told: a cluster of N nodes takes the first N. Add
-    /// `=ADDRESS` where the nodes are to use another address than `ssh` does
+    /// The cluster hosts, as `ssh` destinations; a cluster of N nodes uses the first N. Append
+    /// `=ADDRESS` if the nodes should use a different address from `ssh`
     #[arg(long, value_name = "[USER@]HOST,…", value_delimiter = ',', required = true)]
     pub hosts: Vec<String>,
-    /// The hosts that make the load, together [default: the last of --hosts, which takes part in
-    /// the largest cluster only]
+    /// The hosts that generate the load [default: the last of --hosts, which takes part in the
+    /// largest cluster only]
     #[arg(long, value_name = "[USER@]HOST,…", value_delimiter = ',')]
     pub load_hosts: Vec<String>,
     /// Which runs are made.
     #[command(flatten)]
     pub sweep: SweepArgs,
-    /// How often the leader of each cluster of 3 nodes or more is killed under load
+    /// How many times to kill the leader under load, in each cluster of 3 or more nodes
     #[arg(long, value_name = "N", default_value_t = 3)]
     pub kills: u32,
     /// Measure again with each of these round trips added between the members, such as
     /// 1ms,10ms,50ms. Needs netem on the hosts, and root or `sudo` without a password
     #[arg(long, value_name = "TIME,…", value_delimiter = ',', value_parser = round_trip)]
     pub rtt: Vec<Duration>,
-    /// Measure these systems too, where all members have them installed
+    /// Also measure these systems, if they are installed on all members
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub peers: Vec<PeerName>,
-    /// So many bytes of log are filled with zeros on each node before a run [default: 1 GiB, as an
-    /// idle node does by itself; 0 with --quick]
+    /// Bytes of log to preallocate on each node before a run [default: 1 GiB, like an idle node; 0
+    /// with --quick]
     #[arg(long, value_name = "BYTES")]
     pub preallocate_bytes: Option<u64>,
-    /// A port that is free on all hosts, and so are the two after it
+    /// The first of three consecutive ports that are free on all hosts
     #[arg(long, value_name = "PORT", default_value_t = 7400,
           value_parser = clap::value_parser!(u16).range(1..=65533))]
     pub port: u16,
-    /// The folder on each host, on a real disk, in which this tool makes its own one
+    /// A directory on a real disk on each host, in which to create the working directory
     #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
     pub remote_data: String,
-    /// The configuration that `ssh` reads in place of yours
+    /// An `ssh` configuration file to use instead of your own
     #[arg(long, value_name = "FILE")]
     pub ssh_config: Option<PathBuf>,
-    /// Go on with the results in this folder: runs that are there are not made again
+    /// Resume the measurement in this results directory, skipping completed runs
     #[arg(long, value_name = "DIR")]
     pub resume: Option<PathBuf>,
-    /// Print every command that would run on a host, and run none
+    /// Print every command that would run on a host, without running it
     #[arg(long)]
     pub dry_run: bool,
     /// Where the results are written.
@@ -122,19 +122,19 @@ pub struct HostsArgs {
 /// The systems that are measured beside Loggos.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum PeerName {
-    /// etcd, by puts to its keys
+    /// etcd, measured with puts
     Etcd,
     /// The same, with queued puts merged into transactions
     EtcdBatched,
-    /// Apache ZooKeeper, by writes to its nodes
+    /// Apache ZooKeeper, measured with writes to znodes
     Zookeeper,
     /// The same, with queued writes merged into transactions
     ZookeeperBatched,
-    /// NATS JetStream, by messages to a replicated stream; it answers before it flushes
+    /// NATS JetStream, measured with a replicated stream; it acknowledges before flushing
     Nats,
     /// The same with `sync_interval: always`
     NatsSyncAlways,
-    /// S2's own server, by appends to a stream; one node only
+    /// S2's own server, measured with appends to a stream; one node only
     S2Lite,
 }
 
@@ -149,7 +149,7 @@ impl PeerName {
 #[derive(Clone, Debug, Args)]
 pub struct DriveArgs {
     pub peer: PeerName,
-    /// All its servers, in their order
+    /// The addresses of all servers, in order
     #[arg(long, value_delimiter = ',', required = true)]
     pub target: Vec<String>,
     #[arg(long)]
@@ -160,7 +160,7 @@ pub struct DriveArgs {
     pub warmup: f64,
     #[arg(long, value_parser = seconds)]
     pub duration: f64,
-    /// The file that gets the latencies
+    /// The file to write the latencies to
     #[arg(long)]
     pub histogram: PathBuf,
 }
@@ -168,20 +168,20 @@ pub struct DriveArgs {
 /// The hosts of which `figures predict` tells.
 #[derive(Clone, Debug, Args)]
 pub struct PredictArgs {
-    /// A file with what `loggos doctor --json` has printed
+    /// A file with the output of `loggos doctor --json`
     pub doctor: PathBuf,
-    /// Replicas of each group
+    /// The number of replicas per group
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "1,3,5,7",
           alias = "sizes", value_parser = clap::value_parser!(u16).range(1..=15))]
     pub nodes: Vec<u16>,
-    /// Groups, each with the load of a row
+    /// The number of groups; each runs the load shown in a row
     #[arg(long, value_name = "N", default_value = "1")]
     pub groups: NonZeroU32,
-    /// Hosts that the replicas are spread over; 1: all of them and the load share one, as in
-    /// `loggos bench` [default: as many as a group has replicas]
+    /// The number of hosts for the replicas. With 1, the replicas and the load share a host, as in
+    /// `loggos bench` [default: the number of replicas per group]
     #[arg(long, value_name = "N")]
     pub hosts: Option<NonZeroU32>,
-    /// Processors of each host [default: as reported]
+    /// Processors per host [default: as reported]
     #[arg(long, value_name = "N")]
     pub cores: Option<NonZeroU32>,
     /// Durable bandwidth of each host's disks in MB/s [default: as reported]
@@ -190,7 +190,7 @@ pub struct PredictArgs {
     /// Bandwidth of each host's network in Gbit/s, in each direction
     #[arg(long, value_name = "GBIT/S", default_value = "10")]
     pub gbit: NonZeroU32,
-    /// The round trip between two members, such as 0.2ms [default: as reported of loopback]
+    /// The round trip between two members, such as 0.2ms [default: as reported for loopback]
     #[arg(long, value_name = "TIME", value_parser = round_trip)]
     pub rtt: Option<Duration>,
 }
@@ -198,10 +198,10 @@ pub struct PredictArgs {
 /// Which systems `figures peers` measures.
 #[derive(Clone, Debug, Args)]
 pub struct PeersArgs {
-    /// Only these [default: all that are installed]
+    /// Measure only these systems [default: all that are installed]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub only: Vec<PeerName>,
-    /// Run only 256 in flight at 256 B, this many times on each peer, in turn with Loggos
+    /// Run only 256 in flight at 256 B, this many times on each peer, alternating with Loggos
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub pairs: Option<u32>,
     /// The measured phase of a run in seconds
@@ -210,9 +210,8 @@ pub struct PeersArgs {
     /// Load before the measured phase in seconds [default: a fifth of the duration, at least 1]
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub warmup: Option<f64>,
-    /// So many bytes of log are filled with zeros ahead on each node of Loggos, as `loggos format
-    /// --preallocate-bytes` does: then writes go to blocks that were written before
-    /// [default: as `loggos bench` has it, what an idle node fills ahead]
+    /// Bytes of log to preallocate on each Loggos node, like `loggos format --preallocate-bytes`,
+    /// so that writes overwrite existing blocks [default: as in `loggos bench`]
     #[arg(long, value_name = "BYTES")]
     pub preallocate_bytes: Option<u64>,
     /// Where the results are written.
@@ -223,11 +222,11 @@ pub struct PeersArgs {
 /// How often `figures failover` kills the leader.
 #[derive(Clone, Debug, Args)]
 pub struct FailoverArgs {
-    /// Cluster sizes, one after the other; below 3 nobody is left to go on
+    /// The cluster sizes to measure; failover needs at least 3 nodes
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "3",
           value_parser = clap::value_parser!(u16).range(3..=15))]
     pub nodes: Vec<u16>,
-    /// How often in each size; fewer than 20 are a smoke test
+    /// The number of kills per cluster size; fewer than 20 counts as a smoke test
     #[arg(long, value_name = "N", default_value_t = 20,
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub kills: u32,
@@ -239,9 +238,9 @@ pub struct FailoverArgs {
 /// What `figures compare` holds against each other.
 #[derive(Clone, Debug, Args)]
 pub struct CompareArgs {
-    /// A results directory, or a JSON file (raw, or what `loggos bench --json` printed)
+    /// A results directory, or a JSON file (raw, or the output of `loggos bench --json`)
     pub a: PathBuf,
-    /// The other; ratios are of this one over the first
+    /// The results to compare with A; ratios are B/A
     pub b: PathBuf,
 }
 
@@ -255,7 +254,8 @@ pub struct PlotArgs {
 /// Whose history `figures page` shows.
 #[derive(Clone, Debug, Args)]
 pub struct PageArgs {
-    /// The folder with history.jsonl, which gets index.html [default: results of the repository]
+    /// The directory that contains history.jsonl; index.html is written there [default: results/ in
+    /// the repository]
     pub dir: Option<PathBuf>,
 }
 
@@ -265,7 +265,7 @@ fn plain_name(text: &str) -> Result<String, String> {
     if !text.is_empty() && text.len() <= 40 && text.chars().all(plain) {
         Ok(text.to_owned())
     } else {
-        Err("up to 40 letters, digits, '-' and '_'".to_owned())
+        Err("expected up to 40 letters, digits, '-' and '_'".to_owned())
     }
 }
 
@@ -275,14 +275,14 @@ fn round_trip(text: &str) -> Result<Duration, String> {
         Some(Ok(ms)) if (0.01..=200.0).contains(&ms) => {
             Ok(Duration::from_micros((ms * 1e3).round() as u64))
         }
-        _ => Err("a time from 0.01ms to 200ms".to_owned()),
+        _ => Err("expected a time from 0.01ms to 200ms".to_owned()),
     }
 }
 
 pub fn seconds(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(value) if (0.1..=3600.0).contains(&value) => Ok(value),
-        _ => Err("seconds from 0.1 to 3600".to_owned()),
+        _ => Err("expected 0.1 to 3600 seconds".to_owned()),
     }
 }
 
@@ -290,14 +290,14 @@ pub fn seconds(text: &str) -> Result<f64, String> {
 pub fn scale(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(value) if (0.1..=100.0).contains(&value) => Ok(value),
-        _ => Err("a factor from 0.1 to 100".to_owned()),
+        _ => Err("expected a factor from 0.1 to 100".to_owned()),
     }
 }
 
 pub fn positive(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(value) if value > 0.0 && value <= 1e6 => Ok(value),
-        _ => Err("a number above 0, and at most 1000000".to_owned()),
+        _ => Err("expected a number above 0, and at most 1000000".to_owned()),
     }
 }
 

@@ -16,7 +16,7 @@ use crate::scenarios::pairs::PairsArgs;
 use crate::scenarios::reuse::ReuseArgs;
 use crate::scenarios::security::SecurityArgs;
 
-/// Measures Loggos over a matrix and beside other systems; keeps tables and plots of it.
+/// Benchmarks Loggos, compares it with other systems, and generates tables and plots.
 #[derive(Debug, Parser)]
 #[command(name = "figures", version, after_help = EXAMPLES)]
 pub struct Cli {
@@ -45,17 +45,17 @@ Exit codes: 0 done, 1 something failed, 2 cannot be done as asked, 130 interrupt
 pub enum Command {
     /// Runs `loggos bench` over cluster sizes, depths, record sizes and rates
     Matrix(MatrixArgs),
-    /// Does the same on your hosts, over ssh: one cluster size after the other
+    /// Runs the same matrix on your hosts over ssh, one cluster size at a time
     Hosts(HostsArgs),
-    /// Measures etcd, ZooKeeper, NATS JetStream and s2 lite beside Loggos, in one run on this host
+    /// Compares Loggos with etcd, ZooKeeper, NATS JetStream and s2 lite on this host
     Peers(PeersArgs),
-    /// Kills the leader again and again, and tells how long nothing is acknowledged
+    /// Kills the leader repeatedly, and reports how long appends stall
     Failover(FailoverArgs),
     /// Compares the gateway's APIs to the native protocol and to s2 lite
     Gateway(GatewayArgs),
     /// Measures what TLS, access tokens and unauthenticated connections cost
     Security(SecurityArgs),
-    /// Measures key spaces: beside etcd, and with a large state
+    /// Measures key spaces, against etcd and with a large state
     #[cfg(feature = "keys")]
     Keys(KeysArgs),
     /// Measures membership changes, witnesses, small quorums and backups
@@ -70,14 +70,14 @@ pub enum Command {
     Pairs(PairsArgs),
     /// Predicts the matrix of a cluster from the report of `loggos doctor --json` on one host
     Predict(PredictArgs),
-    /// Loads another system; `hosts --peers` runs it on the load host
+    /// Generates load for another system; `hosts --peers` runs it on the load host
     #[command(hide = true)]
     Drive(DriveArgs),
     /// Prints the ratios B/A of runs that two results have in common, with the noise
     Compare(CompareArgs),
-    /// Writes a results directory's tables and plots anew from its raw JSON
+    /// Regenerates a results directory's tables and plots from its raw JSON
     Plot(PlotArgs),
-    /// Writes the page over all runs of the history, as `matrix` and `peers` do at their end
+    /// Regenerates the page of all recorded runs, as `matrix` and `peers` do when they finish
     Page(PageArgs),
 }
 

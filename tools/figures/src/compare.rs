@@ -1,12 +1,10 @@
-//! `figures compare`: what two results have in common, as ratios, and whether these are noise.
+//! `figures compare`: prints ratios for the runs that two results share, and marks possible noise.
 //!
-//! The rule: the noise of one side is the range of its repeated runs. Where the ranges of both
-//! sides meet, the difference may be noise and is marked so. With one run on each side nothing is
-//! known of the noise, and that is said, too.
+//! The noise of each side is the range of its repeated runs. If the two ranges overlap, the
+//! difference is marked as possible noise. With one run per side, the noise is marked as unknown.
 //!
-//! A range knows only the moods that the machine had while its side was measured. Where the
-//! baselines of the sides lie apart, where runs warned, or where loads or hosts differ, that is
-//! told.
+//! A range covers only the conditions on the machine while that side was measured. The report
+//! therefore also lists warnings from the runs, and differences in baselines, loads and hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What can go wrong, and with which exit code the tool ends then.
+//! The tool's errors and their exit codes.
 
 use std::fmt::Display;
 use std::io;

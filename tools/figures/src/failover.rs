@@ -1,9 +1,8 @@
-//! `figures failover`: clusters on this host, one of each size, under an open-loop load; the leader
-//! is killed (SIGKILL), again and again, and the longest time without an acknowledged append is
-//! told.
+//! `figures failover`: repeatedly kills (SIGKILL) the leader of a local cluster of each size under
+//! an open-loop load, and reports the longest time without an acknowledged append.
 //!
-//! Each kill is a run of the load generator of its own, whose history holds when each append
-//! returned. The killed node starts again and must have caught up before the next kill.
+//! Each kill has its own load generator run, whose history records when each append returned. The
+//! killed node restarts, and must catch up before the next kill.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};

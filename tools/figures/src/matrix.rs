@@ -1,8 +1,8 @@
 //! `figures matrix`: which settings are run, in which order.
 //!
-//! Not the full product of sizes and depths: for each cluster size the depths at 256 B, the record
-//! sizes at 256 in flight, and three open-loop rates below the knee, the throughput at 256 in
-//! flight. What two sweeps have in common is run once.
+//! The matrix is not the full product of sizes and depths. For each cluster size, it sweeps the
+//! depths at 256 B, the record sizes at 256 in flight, and three open-loop rates below the knee,
+//! the throughput at 256 in flight. Settings that two sweeps share are run once.
 
 use crate::args::{MatrixArgs, SweepArgs};
 use crate::error::Error;
@@ -62,8 +62,8 @@ impl Plan {
         let nobody = plan.only.iter().find(|only| !plan.all().any(|s| chosen_by(only, &s)));
         match nobody {
             Some(only) => Err(Error::Usage(format!(
-                "--only {only} chooses nothing; `depth`, `size`, `rates`, or the beginning of a \
-                 name such as n3-b256-d64, n3-b4096-d256, n3-b256-rate80"
+                "--only {only} matches no run; use `depth`, `size`, `rates`, or a prefix of a name \
+                 such as n3-b256-d64, n3-b4096-d256, n3-b256-rate80"
             ))),
             None => Ok(plan),
         }

@@ -1,4 +1,4 @@
-//! `figures predict`: the matrix that the scaling model expects of given hosts.
+//! `figures predict`: the matrix that the scaling model predicts for the given hosts.
 
 use std::num::NonZeroU32;
 
@@ -14,7 +14,9 @@ use crate::results::record::read_json;
 pub fn run(args: &PredictArgs) -> Result<(), Error> {
     let doctor: serde_json::Value = read_json(&args.doctor)?;
     let Some(loopback_us) = doctor["floor"]["round_trip"]["us_p50"].as_f64() else {
-        return Err(Error::content(&args.doctor, "no baseline of `loggos doctor --json` is in it"));
+        return Err(Error::content(&args.doctor,
+            "it contains no baseline from `loggos doctor --json`"
+        ));
     };
     let host = HostFacts::new("", &doctor);
     let number = |flag: NonZeroU32| f64::from(flag.get());

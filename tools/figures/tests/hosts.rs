@@ -1,6 +1,6 @@
-//! `figures hosts` as it is typed, on hosts that are network namespaces of this one, each with an
-//! `sshd`. Needs root, iproute2 and openssh-server; without them it says so and is passed over,
-//! unless `FIGURES_HOSTS_REQUIRED` is set.
+//! Tests `figures hosts` end to end. The hosts are local network namespaces, each with an `sshd`.
+//! Needs root, iproute2 and openssh-server; without them the test is skipped with a message, unless
+//! `FIGURES_HOSTS_REQUIRED` is set.
 //!
 //! With `FIGURES_HOSTS_WHOLE` there is a cluster of five too, and the other systems run, which must
 //! be installed.

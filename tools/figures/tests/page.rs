@@ -1,4 +1,4 @@
-//! `figures page` as it is typed, over the history that the repository keeps.
+//! Tests `figures page` end to end, on the repository's history.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,8 +1,8 @@
-//! `loggos bench --ramp`: runs at rising rates on one cluster until it does not keep up, and says
-//! where that is.
+//! `loggos bench --ramp`: raises the rate until the cluster falls behind, and reports the highest
+//! rate that it sustained.
 //!
 //! Called by `loggos bench`. The search itself is `loadgen::ramp`. Without `--rate` it begins at a
-//! fraction of what a closed loop of the same depth reaches.
+//! fraction of the closed-loop throughput at the same depth.
 
 use loggos_loadgen::ramp::{Found, Limit, Ramp, UNSENT_PART_MAX};
 use loggos_loadgen::report::{
@@ -108,7 +108,7 @@ pub(super) fn run(bench: &Bench<'_>, workload: &Workload, reports: &mut Vec<Repo
     if found {
         Ok(())
     } else {
-        Err(CliError::failed("no rate was kept up with; see the steps above"))
+        Err(CliError::failed("no rate was sustained; see the steps above"))
     }
 }
 
@@ -127,7 +127,7 @@ fn operations(report: &Report) -> Found {
 
 fn whole(steps: Vec<Step>, ramp: &Ramp, knee: Option<Knee>) -> Result<RampReport, CliError> {
     let first =
-        steps.first().ok_or_else(|| CliError::usage("--rate is over what can be offered"))?;
+        steps.first().ok_or_else(|| CliError::usage("--rate exceeds the load generator's limit"))?;
     let Report { version, commit, host, cluster, workload, .. } = first.report.clone();
     let ramp = Criteria {
         kept_min: PACE_KEPT_MIN,

@@ -1,6 +1,6 @@
-//! `loggos bench null` and `loggos bench agent`: parts of a bench that run until they are ended.
+//! `loggos bench null` and `loggos bench agent`: benchmark helpers that run until they are stopped.
 //!
-//! Says on standard output where it listens, in one line, so that whoever started it can read it.
+//! Each prints its listening address as one line on standard output, for the parent to read.
 
 use std::net::TcpListener;
 use std::sync::atomic::AtomicBool;
@@ -25,7 +25,7 @@ pub(super) fn null(args: &ListenArgs) -> Result<(), CliError> {
     })?;
     say_address(server.address())?;
     server.wait();
-    Err(CliError::failed("the null server has ended"))
+    Err(CliError::failed("the null server has exited"))
 }
 
 /// Takes part in the benches of other hosts until the process is ended.

@@ -1,8 +1,8 @@
-//! The time for which a virtual machine wanted to run and its host did not let it.
+//! Steal time: how long a virtual machine was ready to run but not scheduled by its host.
 //!
-//! Read by the watch at both ends of the measured phase. A host that enforces a CPU quota stops the
+//! Sampled at the start and end of the measured phase. A host that enforces a CPU quota stops the
 //! whole machine for tens of milliseconds at a time. The high percentiles then measure that quota,
-//! so the bench warns of it.
+//! so the bench prints a warning.
 
 /// From this share of the time on, the pauses can be the 99th percentile.
 const SHARE_MAX: f64 = 0.01;

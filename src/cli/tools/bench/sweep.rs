@@ -1,7 +1,7 @@
-//! One run, or a sweep: one after the other on the same cluster, and a table of all in the end.
+//! Runs one load, or a sweep of loads on the same cluster followed by a summary table.
 //!
-//! Called by `loggos bench`. Each report is printed as soon as its run is over, so that what was
-//! measured is not lost when a later run fails.
+//! Called by `loggos bench`. Each report is printed as soon as its run ends, so that a later
+//! failure does not lose it.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub(super) fn run(bench: &Bench<'_>, workloads: &[Workload], all: &mut Vec<Repor
         output.flush()?;
     }
     if let Some(report) = reports.last().filter(|report| report.interrupted) {
-        let what = "interrupted; the report is of what was measured until then";
+        let what = "interrupted; the report covers the run up to that point";
         // A cluster of its own is gone with what it held.
         let has_effect = !args.target.is_empty() && report.appends.ok > 0;
         return Err(if has_effect { CliError::unknown(what) } else { CliError::failed(what) });

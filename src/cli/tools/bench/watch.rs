@@ -1,8 +1,8 @@
-//! What the bench shows while a run goes on, and what it asks the cluster at both ends of the
+//! Shows progress during a run, and reads the cluster's counters at the start and end of the
 //! measured phase.
 //!
-//! Used by every kind of run of `loggos bench`. A cluster that does not tell its counters costs the
-//! report the fields that come of them, and nothing else.
+//! Used by every kind of `loggos bench` run. If the counters are unavailable, the report omits only
+//! the fields derived from them.
 
 use std::io::IsTerminal;
 

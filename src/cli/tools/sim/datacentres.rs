@@ -1,5 +1,4 @@
-//! `loggos sim --datacentres`: the table of what an append takes, by where its client and the
-//! leader are.
+//! `loggos sim --datacentres`: prints append latency for each location of client and leader.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `loggos sim --mutants`: hunts each mutant with seed after seed, and says which survive.
+//! `loggos sim --mutants`: runs seeds against each mutant, and reports the mutants that survive.
 
 use loggos_mutants::Mutant;
 use loggos_sim::Limits;
@@ -6,7 +6,7 @@ use loggos_sim::Limits;
 use crate::cli::args::SimArgs;
 use crate::cli::error::CliError;
 
-const NOT_PLANTED: &str = "no bugs are planted in this build: run `tools/hunt-mutants`";
+const NOT_PLANTED: &str = "this build has no mutants: run `tools/hunt-mutants`";
 
 /// The bugs that are named.
 pub(super) fn mutants_of(args: &SimArgs) -> Result<Vec<Mutant>, CliError> {
@@ -14,7 +14,7 @@ pub(super) fn mutants_of(args: &SimArgs) -> Result<Vec<Mutant>, CliError> {
         return Err(CliError::usage(NOT_PLANTED));
     }
     let named = |name: &String| {
-        Mutant::of_name(name).ok_or_else(|| CliError::usage(format!("{name:?} is no mutant")))
+        Mutant::of_name(name).ok_or_else(|| CliError::usage(format!("{name:?} is not a mutant")))
     };
     args.mutant.iter().map(named).collect()
 }

@@ -1,7 +1,7 @@
-//! `loggos sim --seed S --shrink`: the smallest command that still fails in the same check.
+//! `loggos sim --seed S --shrink`: finds the smallest command that still fails in the same check.
 //!
-//! Each candidate runs in a process of its own, so that a panic that ends the process is a failure
-//! like any other.
+//! Each candidate runs in a separate process, so that a panic that aborts it counts as an ordinary
+//! failure.
 
 use std::process::Command;
 
@@ -42,7 +42,9 @@ pub(super) fn shrink_seed(seed: u64, args: &SimArgs, limits: &Limits) -> Result<
         return Err(error);
     }
     let Some((_, text)) = run_apart(seed, &shrunk.limits)? else {
-        return Err(CliError::failed("the smallest run fails no more: the simulator is not fixed"));
+        return Err(CliError::failed(
+            "the smallest run no longer fails: the simulator is not deterministic"
+        ));
     };
     let command = format!("loggos sim --seed {seed}{}", flags_of(&shrunk.limits));
     let mut out = Output::stdout();

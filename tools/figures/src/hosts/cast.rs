@@ -48,7 +48,7 @@ impl Cast {
         };
         match sizes.iter().find(|size| **size == 0 || **size > members.len()) {
             Some(size) => Err(Error::Usage(format!(
-                "a cluster of {size} nodes needs as many --hosts; there are {}",
+                "a cluster of {size} nodes needs that many --hosts, but got {}",
                 members.len()
             ))),
             None => Ok(Cast { members, load, sizes }),

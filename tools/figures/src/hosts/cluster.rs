@@ -1,4 +1,4 @@
-//! A cluster on the hosts: formatted, founded, loaded, and removed again.
+//! Formats, founds, benchmarks and removes a cluster on the hosts.
 //!
 //! Its commands are text ([`Scripts`] and the constants), so that `--dry-run` prints the same ones.
 

@@ -1,9 +1,9 @@
-//! Distance between the members, made by the kernel's netem (`figures hosts --rtt`).
+//! Adds network delay between the members with the kernel's netem (`figures hosts --rtt`).
 //!
-//! Each member delays what it sends to the other members by half the round trip; all its other
-//! traffic passes as before. A device with queueing rules of its own is refused, and left alone.
-//! What takes the delay away stands in a file that the host's session runs at its end, so it goes
-//! after an error, Ctrl-C and a lost connection too.
+//! Each member delays its packets to other members by half the round trip. Other traffic is
+//! unaffected. A device with custom queueing rules is rejected and left unchanged. The commands
+//! that remove the delay are saved in a file that the host's session runs on exit, so they also run
+//! after an error, Ctrl-C or a lost connection.
 
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ pub fn with_distance(
         match host.run(&delay_script(index, &addresses, round_trip), COMMAND_TIMEOUT) {
             Err(Error::Remote { host, said, .. }) => Err(Error::Usage(format!(
                 "{host} does not permit --rtt ({said}): it needs a kernel with netem, `tc` as root \
-                 or by `sudo` without a password, and a device without queueing rules of its own"
+                 or by `sudo` without a password, and a device without custom queueing rules"
             ))),
             result => result.map(drop),
         }

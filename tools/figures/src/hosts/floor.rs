@@ -1,5 +1,5 @@
-//! What the hosts can do at best: their disks, by `loggos doctor`, and the way between each two of
-//! them, by a load on a null server, which answers everything at once.
+//! Measures the hardware baseline of the hosts: each disk with `loggos doctor`, and each link with
+//! a load against a null server, which replies immediately.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ pub fn measure_links<'a>(
         let load = |script: &str| -> Result<Value, Error> {
             let printed = from.run(script, LINK_TIMEOUT)?;
             serde_json::from_str(&printed).map_err(|why| {
-                Error::Failed(format!("{}: no report of {address}: {why}", from.destination))
+                Error::Failed(format!("{}: no report for {address}: {why}", from.destination))
             })
         };
         let (single, many) = (load(&single)?, load(&many)?);

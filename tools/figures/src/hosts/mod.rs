@@ -1,8 +1,8 @@
-//! `figures hosts`: the matrix on the user's own hosts, over `ssh`, one cluster size after the
-//! other, with the load from hosts of its own.
+//! `figures hosts`: runs the matrix on the user's hosts over `ssh`, one cluster size at a time,
+//! with separate load hosts.
 //!
-//! Each host gets the binary, tells what it is and has, and how far the others are. Then each run
-//! has a cluster of its own, as with `figures matrix`. Nothing stays on the hosts (`remote.rs`).
+//! Each host receives the binary, and reports its hardware and its latency to the others. Each run
+//! then gets a new cluster, as in `figures matrix`. Nothing is left on the hosts (`remote.rs`).
 
 mod cast;
 mod cluster;
@@ -147,7 +147,9 @@ fn begin(args: &HostsArgs, cast: &Cast, smoke: bool) -> Result<Meta, Error> {
     let known = meta.fleet.iter().flat_map(|fleet| &fleet.hosts).map(|host| &host.name);
     if known.ne(&cast.names()) {
         let dir = dir.display();
-        return Err(Error::Usage(format!("{dir} is not of `figures hosts` with as many hosts")));
+        return Err(Error::Usage(format!(
+            "{dir} was not written by `figures hosts` with the same number of hosts"
+        )));
     }
     Ok(Meta { smoke: smoke || meta.smoke, ..meta })
 }

@@ -1,9 +1,8 @@
-//! Other systems on the same hosts: each cluster size, with the depths and record sizes that Loggos
-//! had.
+//! Measures other systems with the same hosts, cluster sizes, depths and record sizes as Loggos.
 //!
 //! Called by `figures hosts --peers`. The servers must be installed on the hosts; they run in the
-//! session's folder, and end with it. The load comes from a copy of this tool on the first load
-//! host (`figures drive`).
+//! session's folder, and stop when the session ends. The load comes from a copy of this tool on the
+//! first load host (`figures drive`).
 
 use super::cluster::{COMMAND_TIMEOUT, Deployment, HISTOGRAM, LOAD_OVERHEAD_MAX, Loaded};
 use super::rehearsal::Rehearsal;

@@ -1,7 +1,7 @@
 //! `figures hosts --dry-run`: the commands that would run on the hosts, in order.
 //!
-//! They come from the functions that a real run uses. What a run repeats, such as the question for
-//! a cluster's status, stands here once. The test with real hosts compares the two.
+//! They come from the functions that a real run uses. Repeated commands, such as status polls, are
+//! listed once. The test with real hosts compares the two.
 
 use super::cast::{Cast, Named};
 use super::cluster::{self, HISTOGRAM, HISTORY, Scripts};

@@ -1,11 +1,10 @@
-//! A host that is reached with the user's own `ssh`, and the one folder there that holds everything
-//! this tool puts on it.
+//! A host reached through the user's `ssh`, and the directory for this tool's files on that host.
 //!
-//! Each host has a session: a shell that makes the folder and then waits for a sign of life every
-//! few seconds. When this tool ends, or the connection is gone for good, the shell ends what runs
-//! in the folder and removes it. So nothing stays behind after an error, Ctrl-C or a lost network,
-//! and nothing has to be installed. Every other command runs over the same connection
-//! (`ControlMaster`), each in a process of its own.
+//! Each host has a session: a shell that creates the directory and then expects a heartbeat every
+//! few seconds. When this tool exits or the connection is lost, the shell stops the processes in
+//! the directory and removes it. Nothing is left after an error, Ctrl-C or a network failure, and
+//! nothing has to be installed. Every other command runs as a separate process over the same
+//! connection (`ControlMaster`).
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};

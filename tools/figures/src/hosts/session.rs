@@ -1,7 +1,7 @@
 //! The runs of `figures hosts` on connected hosts: the matrix, distances and failovers.
 //!
-//! Each run is written down when it is done, and one that an earlier invocation has made is not
-//! made again. So `--resume` goes on wherever the break was.
+//! Each run is saved when it finishes, and saved runs are skipped, so `--resume` continues where
+//! the previous invocation stopped.
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};

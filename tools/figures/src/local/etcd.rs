@@ -18,5 +18,5 @@ pub async fn find_leader(urls: &[String]) -> Result<String, String> {
             _ => {}
         }
     }
-    leader.ok_or_else(|| "no member leads".to_owned())
+    leader.ok_or_else(|| "there is no leader".to_owned())
 }

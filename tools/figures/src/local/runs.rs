@@ -1,4 +1,4 @@
-//! Running `loggos bench`: one settings, one process, one raw file.
+//! Runs `loggos bench`, with one process and one raw file for each combination of settings.
 
 use std::fs::File;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The repository, the machine and the user's wish to stop: what every command needs.
+//! Helpers for every command: locating the repository, describing the machine and handling Ctrl-C.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

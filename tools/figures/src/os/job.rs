@@ -1,4 +1,4 @@
-//! Child processes that end by themselves, such as a load or a command of the command line.
+//! Child processes that run to completion, such as a load or a `loggos` command.
 
 use std::fs::File;
 use std::io::{Read, Seek, Write};

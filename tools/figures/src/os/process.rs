@@ -1,4 +1,4 @@
-//! Child processes: how they are started so that they die with this tool, and how they are ended.
+//! Starts and stops child processes, and ensures that they die with this tool.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -46,7 +46,7 @@ pub fn end(child: &mut Child, name: &str, at_most: Duration) {
     }
     // No error when it has ended and was waited for.
     if let Err(error) = child.kill().and_then(|()| child.wait()) {
-        eprintln!("{name}, process {}, could not be ended: {error}", child.id());
+        eprintln!("{name}, process {}, could not be stopped: {error}", child.id());
     }
 }
 

@@ -1,7 +1,7 @@
 //! Servers as child processes that never outlive this tool.
 //!
-//! A [`Service`] ends its process, by its id, and waits for it when it is dropped: at the end, on
-//! every error and while a panic unwinds. Start services on the main thread: see
+//! A [`Service`] stops its process by id and waits for it when it is dropped: at the end, on every
+//! error and while a panic unwinds. Start services on the main thread: see
 //! [`guarded`](crate::os::process::guarded).
 
 use std::fs::File;
@@ -139,7 +139,7 @@ pub fn free_ports(count: usize) -> Result<Vec<u16>, Error> {
             (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<std::io::Result<_>>()?;
         listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
     };
-    free().map_err(Error::system("a free port"))
+    free().map_err(Error::system("finding a free port"))
 }
 
 /// Distinct addresses on loopback, with ports from [`free_ports`].

@@ -1,5 +1,5 @@
-//! Gives another system what Loggos's client does by itself: operations that are already queued on
-//! a connection share one request. None waits for a timer, and each is timed by itself.
+//! Batches operations for another system, as the Loggos client does: operations already queued on a
+//! connection share one request. There is no batching delay, and each is timed separately.
 
 use std::future::Future;
 use std::marker::PhantomData;

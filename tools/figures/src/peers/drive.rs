@@ -1,9 +1,8 @@
-//! The closed loop that loads another system, counting as `loggos bench` counts.
+//! A closed-loop load generator for other systems, which counts the same way as `loggos bench`.
 //!
-//! So many tasks per connection, each with one operation in flight: it starts the next when the
-//! answer is there. An operation belongs to the measured phase when it was started in it; `ok`,
-//! `failed`, `unknown` and the latencies count these. The rate counts the answers that came within
-//! the phase. Latencies are of acknowledged operations only.
+//! Each connection has a fixed number of tasks, each with one operation in flight. `ok`, `failed`,
+//! `unknown` and the latencies cover operations that started in the measured phase. The rate counts
+//! the replies that arrived in that phase. Latencies include only acknowledged operations.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -253,7 +252,7 @@ fn noise(length: usize) -> Bytes {
 }
 
 pub fn runtime() -> Result<Runtime, Error> {
-    Runtime::new().map_err(Error::system("the runtime of the clients"))
+    Runtime::new().map_err(Error::system("starting the client runtime"))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! `figures peers`: other replicated systems beside Loggos, on the same machine in one invocation.
+//! `figures peers`: compares Loggos with other replicated systems on the same machine.
 //!
-//! Loggos is measured before and after each of them, so that a ratio is of one stretch of time and
-//! the two Loggos runs around a peer show what the machine's mood was worth. All write to the same
-//! disk; all that can are three nodes on loopback; all connections go to the leader.
+//! Loggos is measured before and after each system, so each ratio compares runs that are close in
+//! time, and the two Loggos runs show how much the machine's speed drifted. All systems use the
+//! same disk and, if they replicate, three nodes on loopback. All connections go to the leader.
 
 use std::path::Path;
 use std::process::Command;
@@ -171,7 +171,7 @@ impl Session<'_> {
         if failed.is_empty() {
             Ok(())
         } else {
-            Err(Error::Failed(format!("not measured to the end: {}", failed.join(", "))))
+            Err(Error::Failed(format!("incomplete measurements: {}", failed.join(", "))))
         }
     }
 

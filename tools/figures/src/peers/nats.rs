@@ -1,7 +1,7 @@
 //! NATS with JetStream: how a server is started, and its client, `async-nats`.
 //!
 //! By default JetStream acknowledges when a majority has a message, flushed or not: files are
-//! flushed on a timer (`sync_interval`). Only newer servers can be told to flush always.
+//! flushed on a timer (`sync_interval`). Only newer servers can be configured to flush every write.
 
 use std::time::Duration;
 

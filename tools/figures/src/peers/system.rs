@@ -1,7 +1,7 @@
-//! What all other systems have in common: how they are found, started and loaded.
+//! Shared code to find, start and benchmark the other systems.
 //!
 //! Used by `figures peers` on this machine, and by `figures hosts` over ssh. Both run the same
-//! lines of shell, so a system has the same settings wherever it is measured.
+//! shell commands, so a system has the same settings wherever it is measured.
 
 use std::time::Duration;
 

@@ -70,7 +70,7 @@ impl server::Client for ZooKeeperConnection {
                 _ => return Err(format!("{address} does not serve: {}", answer.trim())),
             }
         }
-        let leader = leader.ok_or("no server leads")?;
+        let leader = leader.ok_or("there is no leader")?;
         create_nodes(&Self::connect(&leader).await?.client).await?;
         Ok(leader)
     }

@@ -1,4 +1,4 @@
-//! The part of a report that only `figures hosts` has: the hosts, the ways between them, the
+//! The part of a report that only `figures hosts` has: the hosts, the links between them, the
 //! cluster sizes side by side, distances, and other systems.
 
 use std::collections::BTreeMap;

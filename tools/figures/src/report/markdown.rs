@@ -1,4 +1,4 @@
-//! Tables in Markdown that are also tables to read as they are, and numbers in them.
+//! Formats numbers, and Markdown tables that are also readable as plain text.
 
 use std::fmt::Write;
 

@@ -1,5 +1,5 @@
-//! A results directory's README.md and plots, made from its raw files and nothing else: what
-//! `matrix` and `peers` do at their end, and `plot` again at any time.
+//! Generates a results directory's README.md and plots from its raw files alone. `matrix` and
+//! `peers` do this when they finish, and `plot` does it on demand.
 
 pub mod comparison;
 mod hosts;

@@ -1,8 +1,8 @@
-//! `results/index.html`: one page over all runs of the history, in a file that needs nothing else.
+//! `results/index.html`: a self-contained page that shows all recorded runs.
 //!
-//! Written by `figures page`, and by `matrix` and `peers` at their end. A point is the median of a
-//! commit's runs with the same settings on the same host. The template beside this file draws the
-//! points; without scripts the page still has its table.
+//! Written by `figures page`, and by `matrix` and `peers` when they finish. A point is the median
+//! of a commit's runs with the same settings on the same host. The template beside this file draws
+//! the points; without scripts the page still has its table.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The report of `figures peers`: a table per shape of load, and in words where a peer wins.
+//! The report of `figures peers`: a table for each load, and a summary of where a peer wins.
 
 use std::collections::BTreeMap;
 

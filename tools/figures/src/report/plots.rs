@@ -236,7 +236,7 @@ pub fn read_histogram(path: &Path) -> Result<Histogram<u64>, Error> {
             None => all = Some(histogram),
         }
     }
-    all.ok_or_else(|| Error::content(path, "no latencies in it"))
+    all.ok_or_else(|| Error::content(path, "it contains no latencies"))
 }
 
 /// Writes `histogram` as an interval log of one interval of `seconds`.

@@ -1,7 +1,7 @@
-//! What `loggos bench --json` prints, as far as figures are made of it.
+//! The fields of `loggos bench --json` that the figures use.
 //!
-//! The other systems' results are written in the same shape, so that one code reads them all.
-//! Fields that are not used here are ignored, and stay in the raw files.
+//! Results of other systems have the same format, so the same code reads them. Other fields are
+//! ignored, but remain in the raw files.
 
 use std::collections::BTreeMap;
 

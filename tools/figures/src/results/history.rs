@@ -1,5 +1,4 @@
-//! `results/history.jsonl`: one line per run ever made, with the numbers that one wants to see
-//! over months. Lines are only ever added.
+//! `results/history.jsonl`: an append-only file with one line per run, for long-term trends.
 
 use std::fs::OpenOptions;
 use std::io::Write;

@@ -1,8 +1,8 @@
-//! The scaling model: what a closed loop gives on certain hosts, and what limits it.
+//! The scaling model, which predicts closed-loop performance and its bottleneck on given hosts.
 //!
-//! Every report sets its prediction beside the measurement, and `figures predict` prints it for
-//! hosts that nobody has measured yet. It takes the hardware baseline and the constants below,
-//! nothing of the run that it predicts. `docs/scaling.md` has the reasons, and how far it is off.
+//! Every report shows the prediction next to the measurement, and `figures predict` prints it for
+//! unmeasured hosts. The model uses the hardware baseline and the constants below, and no results
+//! of the run that it predicts. `docs/scaling.md` explains the model and its accuracy.
 
 use crate::results::bench::BenchReport;
 

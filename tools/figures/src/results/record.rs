@@ -1,8 +1,8 @@
-//! A results directory: `run.json` (how it came to be), `raw/*.json` (one object per run) and
-//! `raw/*.hlog` (its latencies). Everything else in it is made from these.
+//! A results directory: `run.json` (how it was measured), `raw/*.json` (one object per run) and
+//! `raw/*.hlog` (its latencies). Everything else in it is generated from these.
 //!
 //! Git keeps `raw/` as one compressed file, [`ARCHIVE`], and ignores the folder, which is unpacked
-//! from it where it is missing.
+//! from the archive if it is missing.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -108,7 +108,7 @@ impl Run {
     pub fn new(record: RunRecord, folder: &Path) -> Result<Run, Error> {
         let file = folder.join(record.file_name());
         let bench = BenchReport::deserialize(&record.report).map_err(|error| {
-            Error::content(&file, format!("not a report of the bench: {error}"))
+            Error::content(&file, format!("not a benchmark report: {error}"))
         })?;
         Ok(Run { record, bench, folder: folder.to_owned() })
     }
@@ -207,7 +207,7 @@ pub fn read_json<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<T, Error> {
 pub fn read_meta(dir: &Path) -> Result<Meta, Error> {
     if !dir.join("run.json").is_file() {
         let dir = dir.display();
-        return Err(Error::Usage(format!("{dir} is no results directory: it has no run.json")));
+        return Err(Error::Usage(format!("{dir} is not a results directory: it has no run.json")));
     }
     read_json(&dir.join("run.json"))
 }

@@ -37,7 +37,7 @@ pub struct BuildsArgs {
     #[arg(long, value_name = "NAME,…", value_delimiter = ',',
           value_parser = PossibleValuesParser::new(LOADS.map(|(name, _)| name)))]
     only: Vec<String>,
-    /// How often each load runs with each build
+    /// How many times each load runs with each build
     #[arg(long, value_name = "N", default_value_t = 2,
           value_parser = clap::value_parser!(u32).range(1..))]
     turns: u32,

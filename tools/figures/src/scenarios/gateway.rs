@@ -25,7 +25,7 @@ pub struct GatewayArgs {
     /// The measured phase of a run in seconds; the warm-up lasts a quarter of that
     #[arg(long, global = true, value_name = "SECONDS", default_value = "2", value_parser = seconds)]
     duration: f64,
-    /// How often each variant runs [default: 3; 5 for `idle`]
+    /// How many times each variant runs [default: 3; 5 for `idle`]
     #[arg(long, global = true, value_name = "N",
           value_parser = clap::value_parser!(u32).range(1..))]
     turns: Option<u32>,
@@ -40,7 +40,7 @@ pub struct GatewayArgs {
 enum Part {
     /// Throughput of the native protocol, S2 sessions, single S2 requests and JSON
     Apis,
-    /// The p99 of the time until a subscriber has a record, at 1,000 appends a second
+    /// The p99 delivery latency to a subscriber, at 1,000 appends per second
     Follow,
     /// Native throughput with and without an idle gateway
     Idle,

@@ -37,17 +37,18 @@ pub struct KeysArgs {
 
 #[derive(Debug, Subcommand)]
 enum Part {
-    /// Puts, gets and watches, in turn with three members of etcd, which must be installed
+    /// Puts, gets and watches, compared with a three-member etcd cluster; etcd must be installed
     Speed {
         /// The length of a run in seconds
         #[arg(long, value_name = "SECONDS", default_value = "4", value_parser = seconds)]
         duration: f64,
-        /// How often each variant runs
+        /// How many times each variant runs
         #[arg(long, value_name = "N", default_value_t = 3,
               value_parser = clap::value_parser!(u32).range(1..))]
         turns: u32,
     },
-    /// With a large state: commits beside checkpoints, the longest turn, memory and a restart
+    /// With a large state: commits during checkpoints, the longest event loop turn, memory and a
+    /// restart
     State {
         /// The number of keys, each with a value of 1 KiB
         #[arg(long, value_name = "N", default_value_t = 1 << 20,

@@ -37,7 +37,7 @@ enum Part {
         #[arg(value_parser = positive)]
         gb: f64,
     },
-    /// Commits beside four scans of a log of this size, and beside a follower that catches up
+    /// Commits during four scans of a log of this size, and while a follower catches up
     Beside {
         #[arg(value_parser = positive)]
         gb: f64,
@@ -47,7 +47,7 @@ enum Part {
         #[arg(value_parser = positive)]
         seconds: f64,
     },
-    /// Half the knee on 100 logs with a retention, beside old records
+    /// Half the maximum sustainable load on 100 logs with retention, while old records are kept
     Soak {
         #[arg(value_parser = positive)]
         seconds: f64,

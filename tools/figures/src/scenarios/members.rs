@@ -36,8 +36,8 @@ pub struct MembersArgs {
 enum Part {
     /// The slowest append around each change, and in as many periods without a change
     Pause { changes: u32 },
-    /// At half the knee: replaces a dead member of a log of this size, takes a backup and three
-    /// increments, restores them to one node and compares the records
+    /// At half the maximum sustainable load: replaces a dead member of a log of this size, takes a
+    /// backup and three increments, restores them to one node and compares the records
     Copies {
         #[arg(value_parser = positive)]
         gb: f64,

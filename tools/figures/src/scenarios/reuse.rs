@@ -33,11 +33,11 @@ pub struct ReuseArgs {
     #[arg(long, value_name = "MIB", default_value_t = 64,
           value_parser = clap::value_parser!(u64).range(1..=65536))]
     segment_mib: u64,
-    /// How often each variant runs
+    /// How many times each variant runs
     #[arg(long, value_name = "N", default_value_t = 3,
           value_parser = clap::value_parser!(u32).range(1..))]
     turns: u32,
-    /// The folder on a real disk for the segments [default: target of the repository]
+    /// A directory on a real disk for the segments [default: target/ in the repository]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }

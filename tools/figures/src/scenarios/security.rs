@@ -30,7 +30,7 @@ pub struct SecurityArgs {
 
 #[derive(Debug, Subcommand)]
 enum Part {
-    /// Throughput and lone latency with tokens and with TLS, over those of plain text
+    /// Throughput and single-append latency with access tokens and with TLS, relative to plain text
     Speed(SpeedArgs),
     /// Replaces the certificates of all nodes every 5 s, at 500 appends a second
     Rotation {
@@ -47,7 +47,7 @@ enum Part {
         #[arg(long, value_name = "N", default_value_t = 10_000)]
         rate: u32,
     },
-    /// The share that a token with one connection gets beside a token with sixteen
+    /// The share of throughput for a token with one connection, competing with one that has sixteen
     Fairness {
         /// The measured phase in seconds
         #[arg(long, value_name = "SECONDS", default_value = "4", value_parser = seconds)]
@@ -62,7 +62,7 @@ struct SpeedArgs {
     /// The measured phase of a run in seconds; the warm-up lasts a quarter of that
     #[arg(long, value_name = "SECONDS", default_value = "2", value_parser = seconds)]
     duration: f64,
-    /// How often each variant runs
+    /// How many times each variant runs
     #[arg(long, value_name = "N", default_value_t = 7,
           value_parser = clap::value_parser!(u32).range(1..))]
     turns: u32,
