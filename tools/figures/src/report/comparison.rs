@@ -5,13 +5,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::error::Error;
-use crate::results::loads::IN_NAME;
+use crate::results::loads::added_for;
 use crate::results::record::{LOGGOS, read_runs};
 
 /// Writes `report.html`. Other systems, and runs with added distance, appear only in the README.
 pub fn write(loggos: &Path, dir: &Path) -> Result<(), Error> {
     let mut runs = read_runs(dir)?;
-    runs.retain(|run| run.record.system == LOGGOS && !run.record.name.contains(IN_NAME));
+    runs.retain(|run| run.record.system == LOGGOS && added_for(&run.record.name).is_none());
     if runs.is_empty() {
         return Ok(());
     }

@@ -11,7 +11,7 @@ pub const DEPTHS: [usize; 7] = [1, 4, 16, 64, 256, 1024, 4096];
 pub const SIZES: [usize; 6] = [64, 256, 1024, 4096, 16384, 65536];
 
 /// In the name of a run with distance, before the round trip.
-pub const IN_NAME: &str = "-rtt";
+const IN_NAME: &str = "-rtt";
 
 /// A round trip as `--rtt` takes it.
 pub fn label(round_trip: Duration) -> String {
