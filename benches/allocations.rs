@@ -1,14 +1,14 @@
 //! Counts heap allocations on the leader's thread while a real three-replica cluster (three
 //! threads with a ring, a log and a socket each) commits appends.
 //!
-//! What it shows: allocations belong to slots, to received chunks and to the log's segments, never
-//! to records. Slots of the same size in bytes are filled with few large and with many small
-//! records; what the many cost more is the cost of a record. `cargo bench --bench allocations`
-//! prints the figures and fails when there is such a cost.
+//! It shows that allocations are made per slot, per received chunk and per segment, never per
+//! record. Slots of equal size are filled with a few large records and with many small ones, and
+//! the difference is the cost per record. `cargo bench --bench allocations` prints the figures and
+//! fails if there is such a cost.
 //!
-//! The host's timing must not decide. It cuts the stream into chunks and the records into slots,
-//! and timers allocate as time passes. So the client sends whole windows, and each load counts
-//! with the least of several runs.
+//! Host timing must not affect the result, although it determines how the stream is split into
+//! chunks and the records into slots, and timers allocate as time passes. The client therefore
+//! sends whole windows, and each workload reports the minimum of several runs.
 
 #![allow(unsafe_code)]
 

@@ -1,5 +1,5 @@
-//! Steps of the core: a slot at the leader (propose, own write, the peers' answers, the tally), and
-//! an Accept at a follower.
+//! Benchmarks the core: one slot at the leader (proposal, local write, peer replies, tally), and
+//! one Accept at a follower.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,5 @@
-//! The log's own work per entry at several depths, over a disk that takes no time; and finding
-//! the slot of a position.
+//! Benchmarks the log's CPU cost per entry at several queue depths on a zero-latency disk, and the
+//! lookup of a slot by position.
 
 use std::collections::VecDeque;
 use std::hint::black_box;

@@ -1,8 +1,7 @@
-//! Micro-benchmarks of what every append passes through: checksum, frame codec, batch, core, log.
+//! Micro-benchmarks of the append path: checksum, frame codec, batch, core and log.
 //!
 //! `cargo bench --bench micro` measures; `cargo test` runs each once, so that none breaks
-//! unnoticed. No file is written and no socket opened but for the few small files that a log begins
-//! with.
+//! unnoticed. They open no sockets, and write only the few small files of a new log.
 
 mod core;
 mod log;

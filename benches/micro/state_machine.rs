@@ -1,4 +1,4 @@
-//! The machine's state as bytes: what taking a checkpoint costs the group's thread at once.
+//! Benchmarks state serialization, which blocks the group's thread when it takes a checkpoint.
 
 use criterion::{BatchSize, Criterion, Throughput};
 

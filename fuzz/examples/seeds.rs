@@ -1,5 +1,5 @@
-//! Writes first inputs for `wire_stream` to the folder that is named: whole frames of every kind,
-//! which no fuzzer finds by itself behind their checksums.
+//! Writes seed inputs for `wire_stream` to the given folder: valid frames of every kind, which a
+//! fuzzer could not discover because of their checksums.
 
 use std::path::Path;
 

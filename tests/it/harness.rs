@@ -1,7 +1,7 @@
 //! A cluster of real processes on 127.0.0.1 with real disks, for the tests that start the binary.
 //!
-//! Guarantee: every process that was started here is ended by its id when the cluster is dropped,
-//! also when the test fails; the data goes with it.
+//! Guarantee: every process that was started here is killed by its id when the cluster is dropped,
+//! even if the test fails, and its data is removed.
 
 pub(crate) mod disk;
 pub(crate) mod history;

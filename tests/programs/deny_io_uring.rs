@@ -1,7 +1,7 @@
 //! Runs a command as on a host that forbids io_uring:
 //! `cargo run --example deny_io_uring -- COMMAND…`.
 //!
-//! Used by `.ci/run` and `tools/test-without-io-uring`. It becomes the command, so that signals and
+//! Used by `.ci/run` and `tools/test-without-io-uring`. It execs the command, so that signals and
 //! the exit code are the command's own.
 
 #[path = "../it/harness/seccomp.rs"]

@@ -1,5 +1,5 @@
-//! Checksums of bytes that are not all at hand: a sector whose checksum is known, pieces of a long
-//! file. What a checksum is: [`Checksum`].
+//! Computes a [`Checksum`] without having all the bytes in memory: from a sector's known checksum,
+//! or from the pieces of a long file.
 
 pub use loggos_protocol::Checksum;
 

@@ -1,5 +1,5 @@
-//! A queue that serves its keys in turn: connections that wait for the disk, clients that wait for
-//! room, addresses that wait for a handshake.
+//! A queue that serves its keys round-robin. Used for connections waiting for the disk, clients
+//! waiting for capacity, and addresses waiting for a handshake.
 //!
 //! Guarantee: a key with many items delays another key by one item at most.
 

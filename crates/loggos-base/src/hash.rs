@@ -1,7 +1,7 @@
-//! Maps by numbers that this program gives out itself.
+//! Hash maps keyed by numbers that this program assigns itself.
 //!
-//! Nobody outside chooses the keys, so no defence against chosen collisions is paid for: one
-//! multiplication spreads a number over the table.
+//! An attacker cannot choose the keys, so the hash needs no collision resistance and is a single
+//! multiplication.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasherDefault, Hasher};

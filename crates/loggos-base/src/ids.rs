@@ -1,8 +1,8 @@
-//! The numbers that only nodes know: slots and ballots. Those that clients meet, too, are in
+//! Identifiers internal to nodes: slots and ballots. Identifiers that clients also see are in
 //! `loggos-protocol`.
 //!
-//! Guarantee: each type has one meaning (see the words in `docs/architecture.md`), and the
-//! arithmetic that makes no sense for it does not compile.
+//! Guarantee: each type has one meaning (see the words in `docs/architecture.md`), and meaningless
+//! arithmetic on it does not compile.
 
 use std::fmt;
 

@@ -1,8 +1,8 @@
-//! What every other folder may import: identifiers, time, checksums, units and block-aligned
+//! Basic types shared by the other crates: identifiers, time, checksums, units and block-aligned
 //! memory.
 //!
-//! Nothing here does IO, reads a clock or starts a thread. The only `unsafe` outside `uring/`
-//! is in [`memory`], which owns the aligned allocations.
+//! Nothing here does I/O, reads a clock or starts a thread. The only `unsafe` in this crate is in
+//! [`memory`], which owns the aligned allocations.
 //!
 //! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
 

@@ -1,6 +1,6 @@
-//! The named limits that more than one folder depends on, and how they relate.
+//! Named limits that several crates depend on, and the relations between them.
 //!
-//! Limits of one folder alone stand in that folder, and those that clients keep in
+//! A limit used by one crate is defined in that crate. Limits that clients must observe are in
 //! `loggos-protocol`.
 
 pub use loggos_protocol::{

@@ -1,9 +1,8 @@
 //! A map from logs to small values that are close together in memory.
 //!
-//! It is for values that every append needs. The appends of one slot are for many logs, and each
-//! access to memory outside the processor's cache costs as much as the rest of the append. Logs
-//! that were created one after the other are neighbours here. Log numbers are never reused, and
-//! pages without a log are freed.
+//! It holds values that every append needs. One slot has appends for many logs, and each CPU cache
+//! miss costs as much as the rest of the append. Logs that were created one after the other are
+//! neighbours here. Log numbers are never reused, and pages without a log are freed.
 
 use super::{IdMap, LogId};
 

@@ -1,7 +1,8 @@
-//! Seeded randomness as an argument: the same seed gives the same run.
+//! A seeded random number generator, passed as an argument so that the same seed gives the same
+//! run.
 //!
-//! Used for election jitter and reconnect back-off here, and for everything in the simulator.
-//! Not for secrets.
+//! Used for election jitter and reconnect back-off in production, and for everything in the
+//! simulator. Not for secrets.
 
 use std::time::Duration;
 

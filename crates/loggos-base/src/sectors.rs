@@ -1,5 +1,5 @@
-//! The checksums of an entry's sectors: where they are, how one pass over the value computes them,
-//! and what they show when the entry is read again.
+//! Per-sector checksums of an entry: their layout, their computation in one pass over the value,
+//! and their verification when the entry is read back.
 //!
 //! An entry on disk is its header (one sector), the value's sectors (the last one padded with
 //! zeros), a table of their checksums if the header cannot hold them, and zeros up to the block:
@@ -9,12 +9,12 @@
 //!   more              | header: fields, checksums of the table's sectors | value | table | zeros
 //! ```
 //!
-//! The table is behind the value, so that the value never moves: it is received, sealed, sent and
+//! The table follows the value, so that the value never moves: it is received, sealed, sent and
 //! written in one place. The header's own checksum covers these checksums, and the next entry's
-//! header contains that one, so the chain binds every byte.
+//! header contains that one, so the chain covers every byte.
 //!
-//! [`super::memory::Batch`] computes them when a value is sealed, and `log/` uses them to check
-//! what a crash has left ([`verify`]).
+//! [`super::memory::Batch`] computes them when a value is sealed, and `loggos-log` uses them to
+//! check entries after a crash ([`verify`]).
 
 use std::ops::Range;
 

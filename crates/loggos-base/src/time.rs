@@ -1,4 +1,4 @@
-//! Time as an argument: an [`Instant`] is produced only by `uring/` and `sim/` and handed down.
+//! Time is passed as an argument: only the I/O backends and the simulator produce an [`Instant`].
 
 use std::ops::{Add, Sub};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! [`super::Storage`] for types that contain another one.
+//! Implements [`super::Storage`] for a wrapper by delegating to its inner storage.
 
 /// Implements [`Storage`](crate::Storage) for a type by the one in a field of it. Exported for
 /// the benches.

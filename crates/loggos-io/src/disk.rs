@@ -1,5 +1,5 @@
-//! The disk part of the interface: synchronous [`Storage`] for the start and for tools, and
-//! [`Disk`], the completion-based operations of a running node.
+//! The disk part of the interface: synchronous [`Storage`] for startup and for tools, and [`Disk`],
+//! the completion-based operations of a running node.
 //!
 //! Names are relative to the data directory, with `/` between folders.
 

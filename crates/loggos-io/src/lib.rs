@@ -1,15 +1,15 @@
-//! The I/O interface: everything that `log/`, `node/` and `server/` may use of disk, network and
-//! clock.
+//! The I/O interface: the only access to disk, network and clock for the log, the node and the
+//! server.
 //!
 //! Completion-based, not async: submit an operation with a token and the memory that it works on,
-//! then collect [`Event`]s once per turn and step. `uring/` implements it on io_uring, `posix/`
-//! on plain system calls, `sim/` in one deterministic thread. All are static generics, so that the
-//! same code runs on each.
+//! then collect [`Event`]s once per turn and step. `loggos-sys` implements it on io_uring and on
+//! plain system calls, and `loggos-sim` in one deterministic thread. All are static generics, so
+//! that the same code runs on each.
 //!
-//! `conformance/` has tests of what the traits promise, for any implementation.
+//! `conformance` in `loggos-testkit` has tests of what the traits promise, for any implementation.
 //!
 //! A turn: [`Io::turn`] submits everything that was requested since the last turn in one system
-//! call, waits if told to, and returns what has completed.
+//! call, optionally waits, and returns the completions.
 //!
 //! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
 

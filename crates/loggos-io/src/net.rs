@@ -1,5 +1,5 @@
-//! The network part of the interface: connections that receive without being asked, and have one
-//! send in flight at a time.
+//! The network part of the interface. A connection receives continuously, and has at most one send
+//! in flight.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Deref;

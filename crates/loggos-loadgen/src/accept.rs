@@ -1,9 +1,9 @@
-//! What a listener does when it cannot take a connection: goes on at once, waits, or ends.
+//! Handles `accept` errors: the listener retries at once, waits, or stops.
 //!
-//! Used by the null server and the agents. When no descriptor is left, `accept` fails at once, and
-//! again and again, since the connection stays where it is: without a pause the thread would take a
-//! whole core from what is measured, and fill the log. So it pauses, and says so once until
-//! connections are taken again.
+//! Used by the null server and the agents. When file descriptors run out, the connection stays in
+//! the backlog and `accept` fails repeatedly. Without a pause, the thread would take a whole core
+//! from the system under test and flood the log. It therefore pauses, and warns only once until
+//! `accept` succeeds again.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,14 +1,14 @@
-//! A bench over several load hosts: an agent on each (`loggos bench agent`), one coordinator
-//! (`loggos bench --agents …`), and one report merged from everything that the agents' workers
-//! count, second by second.
+//! Distributed benchmarks: an agent runs on each load host (`loggos bench agent`), and a
+//! coordinator (`loggos bench --agents …`) merges their workers' per-second statistics into one
+//! report.
 //!
-//! Nothing is divided by rounding: the coordinator hands each agent a range of the load's
-//! connections, and a connection does what it does wherever it runs (`schedule`, `worker`). The
-//! coordinator merges the workers' counts and histograms as it does for workers of its own.
+//! Splitting the load introduces no rounding: each agent gets a range of the connections, and a
+//! connection behaves the same on any host (`schedule`, `worker`). The coordinator merges remote
+//! counts and histograms exactly as it does local ones.
 //!
-//! An agent shows its own token to the cluster, and serves only coordinators that prove to have the
-//! same one; the token itself does not travel here. Nothing here is encrypted. What comes in is
-//! bounded and checked, and whatever is wrong with it is an [`AgentError`].
+//! An agent authenticates to the cluster with its own access token, and serves only coordinators
+//! that prove they have the same one. This protocol is unencrypted and never carries the token. All
+//! input is bounded and validated, and invalid input produces an [`AgentError`].
 //!
 //! ```text
 //! coordinator                         agent
@@ -76,7 +76,7 @@ pub enum AgentError {
         source: io::Error,
     },
     /// The agent does not take part.
-    #[error("agent {agent} refuses ({reason:?}): {text}")]
+    #[error("agent {agent} rejected the request ({reason:?}): {text}")]
     Refused {
         /// The address of the agent.
         agent: String,
@@ -150,7 +150,7 @@ pub enum FrameError {
     #[error(transparent)]
     Histogram(#[from] InterchangeError),
     /// Another message than the one that is due.
-    #[error("a message that is not due: {0}")]
+    #[error("unexpected message: {0}")]
     Unexpected(&'static str),
 }
 

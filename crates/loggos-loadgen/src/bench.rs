@@ -1,7 +1,7 @@
-//! One run: starts the workers, keeps the time, merges what they count.
+//! One benchmark run: starts the workers, times the phases, and merges the statistics.
 //!
-//! Called by `cli`, which prints the live lines and asks the cluster for its counters when told
-//! that the measured phase begins and ends.
+//! Called by `cli`, which prints progress and fetches the cluster's counters at the start and end
+//! of the measured phase.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The load generator's clock: CLOCK_MONOTONIC in nanoseconds, as histories are recorded in.
+//! The load generator's clock: CLOCK_MONOTONIC in nanoseconds, which histories also use.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
-//! Merges what workers count, second by second: the live line, the interval log and the result.
+//! Merges the workers' per-second statistics into the progress line, the interval log and the
+//! result.
 //!
-//! Used by `bench` for workers of this process, and by `agents` for those of other hosts. What is
-//! in the result is the sum of what the workers sent, and nothing else.
+//! Used by `bench` for local workers and by `agents` for remote ones. The result is exactly the sum
+//! of the workers' reports.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};

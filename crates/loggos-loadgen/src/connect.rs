@@ -1,7 +1,7 @@
 //! Finding the leader: blocking connects and hellos, off the measuring threads.
 //!
-//! A worker runs this on a thread of its own when a connection is needed; what comes back is a
-//! connection to a node that says it leads, with the hellos exchanged.
+//! When a worker needs a connection, it runs this on a separate thread. The result is a connection,
+//! with its handshake complete, to a node that claims to be the leader.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -50,7 +50,7 @@ pub enum ConnectError {
         asked: String,
     },
     /// The node named as the leader does not lead, or is unknown.
-    #[error("node {0} is named as the leader and does not lead (yet)")]
+    #[error("node {0} was reported as the leader but is not leading (yet)")]
     Stale(NodeId),
 }
 

@@ -1,11 +1,12 @@
-//! The followers of a run (`bench --follow N`): how long an append takes until every reader has it.
+//! The subscribers of a run (`bench --follow N`), which measure how long an append takes to reach
+//! every reader.
 //!
-//! Started by `bench` before the load. One thread drives all followers, each over a connection of
-//! its own to a node of its own choice: they go round. A follower takes every record from the tail
-//! on that its log had before the load, exactly once; after a lost connection it goes on from
-//! there at the next node. The records carry the time at which their append was started
-//! ([`Workload::stamp_at`]), in an open loop the intended one, so that delivery latency compares
-//! with append latency. Nothing here allocates per record.
+//! Started by `bench` before the load. One thread drives all subscribers, each with its own
+//! connection, spread round-robin over the nodes. A subscriber starts at the log's initial tail and
+//! receives every record exactly once. If its connection is lost, it resumes on the next node. The
+//! records carry the time at which their append was started ([`Workload::stamp_at`]), in an open
+//! loop the intended one, so that delivery latency is comparable to append latency. Nothing here
+//! allocates per record.
 
 use std::io;
 use std::sync::mpsc::SyncSender;
@@ -67,10 +68,10 @@ pub struct FollowPlan {
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
     /// No node takes one.
-    #[error("a follower finds no node within {seconds} s: {0}", seconds = START_TIMEOUT.as_secs())]
+    #[error("a subscriber found no node in {seconds} s: {0}", seconds = START_TIMEOUT.as_secs())]
     Connect(String),
     /// The runtime cannot be made.
-    #[error("the followers' event loop does not start: {0}")]
+    #[error("cannot start the subscribers' event loop: {0}")]
     Runtime(#[from] io::Error),
 }
 

@@ -148,13 +148,13 @@ pub enum InterchangeError {
     #[error("not a histogram: {0}")]
     Damaged(DeserializeError),
     /// They do not begin as one does.
-    #[error("not a histogram in the interchange format, V2")]
+    #[error("not a histogram in the V2 interchange format")]
     Foreign,
     /// It has more than [`INTERCHANGE_BYTES_MAX`] bytes.
     #[error("a histogram of {0} bytes is over the limit of {INTERCHANGE_BYTES_MAX}")]
     TooLong(usize),
     /// It says of itself that its counts have another length than they have.
-    #[error("a histogram that states {stated} bytes of counts and has {found}")]
+    #[error("the histogram declares {stated} bytes of counts but has {found}")]
     Length {
         /// What its head says.
         stated: usize,
@@ -162,10 +162,10 @@ pub enum InterchangeError {
         found: usize,
     },
     /// Over [`INTERCHANGE_COUNT_MAX`], or counts that are no numbers.
-    #[error("a histogram of more latencies than can be (over {INTERCHANGE_COUNT_MAX})")]
+    #[error("the histogram has too many samples (over {INTERCHANGE_COUNT_MAX})")]
     Counts,
     /// They are one of other bounds or digits.
-    #[error("a histogram with other bounds")]
+    #[error("the histogram has different bounds")]
     Bounds,
 }
 

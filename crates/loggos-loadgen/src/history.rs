@@ -1,9 +1,9 @@
 //! `--history FILE`: every operation that a worker saw, one JSON object a line, for any checker.
 //!
-//! A worker collects operations in a chunk of its own and hands full chunks to the writer thread
-//! through a bounded channel; the thread spells out values and JSON, so that the measuring threads
-//! do not. When the file is slower than the load, workers wait: a history is complete or it is
-//! none. A failed write ends the history with an error, which [`Writer::finish`] reports.
+//! Each worker collects operations in a chunk and sends full chunks to the writer thread through a
+//! bounded channel. That thread formats the values and the JSON, which keeps the cost off the
+//! measuring threads. Workers wait if the file cannot keep up, because an incomplete history is
+//! useless. A failed write ends the history, and [`Writer::finish`] reports the error.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};

@@ -1,7 +1,8 @@
-//! A load of appends over HTTP/2: `bench --protocol s2`, `s2-unary` or `http`.
+//! An append workload over HTTP/2: `bench --protocol s2`, `s2-unary` or `http`.
 //!
-//! Called by `cli` in place of `bench`, and counts as that does. It uses the public APIs only, so
-//! it also measures other servers of S2. No append is tried again: a lost answer is unknown.
+//! Called by `cli` instead of `bench`, and collects the same statistics. It uses only public APIs,
+//! so it can also measure other S2 servers. Appends are never retried: a lost response counts as an
+//! unknown outcome.
 
 mod api;
 mod appender;

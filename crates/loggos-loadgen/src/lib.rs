@@ -1,9 +1,9 @@
 //! The load generator: workloads, workers, histograms, histories and the report, and the embedded
-//! cluster that `loggos bench` measures when it is given no other.
+//! cluster that `loggos bench` measures when no cluster is specified.
 //!
-//! Called by `cli`; speaks to a cluster only through `client`. What it reports is honest by
-//! construction: latencies of an open loop count from the intended time, every operation ends as
-//! ok, failed or unknown, and nothing that was started in the measured phase is left out.
+//! Called by `cli`; it talks to a cluster only as a client. Open-loop latencies are measured from
+//! the intended send time, every operation ends as ok, failed or unknown, and nothing that was
+//! started in the measured phase is left out.
 //!
 //! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
 

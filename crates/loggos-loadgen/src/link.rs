@@ -1,19 +1,19 @@
-//! One connection's operations, without its socket: what to send, what an answer means, and what
-//! becomes of everything in flight when the connection is lost.
+//! The state machine of one connection, without its socket: it encodes requests, interprets
+//! responses, and resolves the operations in flight when the connection is lost.
 //!
-//! Driven by `worker`: it feeds received bytes and clock readings, and sends what lies in
+//! Driven by `worker`, which feeds it received bytes and clock readings, and sends the bytes from
 //! [`Link::take_output`]. Nothing here waits or allocates per append. Every operation ends exactly
 //! once, as ok, failed or unknown:
 //!
-//! - An answer that says "no effect, try again" (not the leader, overloaded) keeps the operation;
-//!   it is sent again, with its first start time, until [`OPERATION_TIMEOUT_NS`] is over.
-//! - With sessions, such an answer leaves a gap in the numbers: the connection opens a new session
-//!   before it sends anything more (`session_sequencer`).
+//! - After a retryable rejection (not the leader, overloaded), the operation is resent with its
+//!   original start time until [`OPERATION_TIMEOUT_NS`] expires.
+//! - With sessions, such a rejection leaves a gap in the sequence numbers: the connection opens a
+//!   new session before it sends anything more (`session_sequencer`).
 //! - A lost connection makes every operation sent on it unknown: it is never sent again, since it
 //!   may have been chosen.
 //!
 //! Appends that are due together are merged into runs by the client library's rules. Each is still
-//! counted and timed by itself.
+//! counted and timed individually.
 
 mod blocks;
 mod shared;
@@ -56,7 +56,7 @@ pub(crate) enum LinkError {
     #[error(transparent)]
     Protocol(#[from] ConnectionError),
     /// The node takes less than the workload wants.
-    #[error("the node does not take this load: {0}")]
+    #[error("the node cannot accept this workload: {0}")]
     Submit(#[from] SubmitError),
     /// An answer has been due for too long.
     #[error("no answer for {} s", OPERATION_TIMEOUT_NS / 1_000_000_000)]

@@ -1,10 +1,10 @@
 //! The embedded cluster of `loggos bench`: real processes, real disks, real sockets, all on this
-//! host and all gone afterwards.
+//! host and cleaned up afterwards.
 //!
-//! Each node is this very executable: `loggos format`, then `loggos serve` as a child process with
-//! its own data directory and log file. The children are killed by process id on every way out:
-//! when this value is dropped (also while panicking in a debug build), and by the kernel when the
-//! parent dies without a chance to do so (`serve --exit-with-parent`); `scratch` removes their
+//! Each node runs the current executable: `loggos format`, then `loggos serve` as a child process
+//! with its own data directory and log file. The children are killed by process id on every exit
+//! path: when this value is dropped (also while panicking in a debug build), and by the kernel when
+//! the parent dies without a chance to do so (`serve --exit-with-parent`); `scratch` removes their
 //! data.
 
 mod keys;
@@ -97,7 +97,7 @@ pub enum LocalError {
         why: String,
     },
     /// No leader in time.
-    #[error("the nodes have elected no leader within {} s: {why}", LEADER_TIMEOUT.as_secs())]
+    #[error("the nodes did not elect a leader within {} s: {why}", LEADER_TIMEOUT.as_secs())]
     NoLeader {
         /// What the last attempt to find one said.
         why: String,

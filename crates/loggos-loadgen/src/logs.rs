@@ -1,4 +1,4 @@
-//! The logs that a load goes to: made before it, and spread over the cluster's groups.
+//! Creates the logs of a workload before it starts, spread over the cluster's groups.
 //!
 //! Called once for each run, by `bench` or by the coordinator of `agents`.
 
@@ -18,10 +18,10 @@ const CREATORS: usize = 32;
 #[derive(Debug, thiserror::Error)]
 pub enum LogsError {
     /// The logs could not be made, or their ends not be learned.
-    #[error("the logs of the load: {0}")]
+    #[error("cannot set up the benchmark's logs: {0}")]
     Client(#[from] ClientError),
     /// Each connection goes to one group, so some groups would have none.
-    #[error("{connections} connections do not reach the {groups} groups of the logs: give more")]
+    #[error("{connections} connections are too few for {groups} groups: raise --connections")]
     Connections {
         /// Connections of the load.
         connections: usize,

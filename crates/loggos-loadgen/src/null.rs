@@ -1,10 +1,10 @@
-//! The null server: it answers every append at once, with the positions that a log would give, and
-//! stores nothing. Against it a run shows what the load generator alone can do (`bench --null`), or
-//! several of them together (`bench null` on a host that all of them reach).
+//! The null server acknowledges every append immediately with the positions that a log would
+//! assign, and stores nothing. It shows the capacity of one load generator (`bench --null`) or of
+//! several together (`bench null` on a host that all of them can reach).
 //!
-//! Called by `cli`. It speaks the client protocol as a node does, and names its cluster as no real
-//! one can be named ([`CLUSTER_NAME`]), so that whoever measures it can say so. What a client
-//! sends wrong closes that client's connection.
+//! Called by `cli`. It speaks the client protocol and reports a cluster name that no real cluster
+//! can have ([`CLUSTER_NAME`]), so that reports can identify it. A client that sends invalid input
+//! is disconnected.
 
 pub mod process;
 mod reactor;

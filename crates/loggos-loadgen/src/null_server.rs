@@ -1,5 +1,5 @@
-//! A server for tests that answers as a node does, with faults planted while it runs: it lets the
-//! load generator's loops be tested without a cluster. The fast one is `null`.
+//! A mock node with runtime fault injection, for testing the load generator without a cluster. The
+//! fast server for benchmarks is `null`.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};

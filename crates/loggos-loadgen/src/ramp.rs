@@ -1,10 +1,10 @@
-//! The search for the knee (`bench --ramp`): which rate to offer next, and where a cluster stops
-//! keeping up. Pure: rates out, what was found at them in.
+//! Searches for the knee (`bench --ramp`), the rate at which a cluster stops keeping up. Pure: it
+//! proposes rates and is given their results.
 //!
-//! The rates double until one is not kept up with, twice, since one stall of a busy host is no
-//! knee; then the search goes on between the highest rate that was kept up with and the lowest one
-//! that was not, at their geometric mean, until these are within [`RESOLUTION`]. When the first
-//! rate is too high already, the rates are halved first.
+//! The rate doubles until the cluster fails to sustain it twice, since a single stall on a busy
+//! host proves nothing. The search then bisects at the geometric mean of the highest sustained rate
+//! and the lowest failed one, until they are within [`RESOLUTION`]. If the first rate is already
+//! too high, the search starts by halving it.
 
 use serde::Serialize;
 

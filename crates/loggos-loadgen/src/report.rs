@@ -1,8 +1,8 @@
-//! The report of a bench: the JSON object of the contract, and the same as a table to read.
+//! The benchmark report, as stable JSON and as a human-readable table.
 //!
-//! Field names and nesting are what scripts rely on; units are in the names. What does not apply
-//! is null: `reads` without reads, `floor` without `--floor`, `batching` and the servers'
-//! resources of a cluster that does not tell.
+//! Scripts rely on the field names and nesting. Names include their units. Fields that do not apply
+//! are null: `reads` without reads, `floor` without `--floor`, and `batching` and the servers'
+//! resources if the cluster does not report them.
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
-//! A run of a load: what it is given, what it tells while it goes on, and what it has found.
+//! The inputs, progress events and results of a run.
 //!
-//! `bench` makes runs with workers of this process, `agents` with those of other hosts.
+//! `bench` runs local workers, and `agents` runs workers on other hosts.
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -91,7 +91,7 @@ pub struct RunResult {
 #[derive(Debug, thiserror::Error)]
 pub enum ThreadError {
     /// The system gives no thread.
-    #[error("a thread cannot be started: {0}")]
+    #[error("cannot start a thread: {0}")]
     Start(std::io::Error),
     /// What the thread had counted is lost, so there is no result.
     #[error("a worker of the load generator has panicked; please report this")]

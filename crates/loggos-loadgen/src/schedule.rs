@@ -2,15 +2,15 @@
 //!
 //! Operation `k` of the whole load is due at `start + k / rate`: evenly spaced, and independent of
 //! how the cluster answers, so a stall is charged to every operation that was due in it (no
-//! coordinated omission). What is due and not yet sent is a difference of two numbers, however
-//! long it gets.
+//! coordinated omission). The backlog is just the difference of two counters, however large it
+//! grows.
 //!
-//! The connections take turns. A turn is one operation while these are at least [`PACE_NS`] apart;
-//! at higher rates as many as are due in that time, which then leave with one send. A wake and a
-//! send cost some 40 us of CPU where the other side's processor sleeps: at 140,000/s, 50 us and a
-//! send on each of 4 connections the load generator took 5 us for each operation, most of a core of
-//! the two that it shared with the cluster, and the latencies showed it. The pace in use takes
-//! 2.8 us, and though it sends later (the report says how much), the latencies are lower.
+//! The connections take turns. A turn sends one operation if operations are at least [`PACE_NS`]
+//! apart. At higher rates it sends all operations due in that interval together. The reason is that
+//! a wakeup and a send cost about 40 us of CPU when the receiver's processor is asleep. At
+//! 140,000/s, sending on each of 4 connections every 50 us costs 5 us per operation. That is most
+//! of a core, and raises latencies when the cluster shares the same two cores. The current pace
+//! costs 2.8 us and gives lower latencies, although it sends later (the report shows the delay).
 
 use super::clock::{NANOS_PER_S, Nanos};
 

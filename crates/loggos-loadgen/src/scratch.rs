@@ -1,10 +1,9 @@
-//! The folder of an embedded cluster. It goes with the bench that made it, however that ends.
+//! The temporary directory of an embedded cluster, which is removed however the benchmark ends.
 //!
-//! Used by `local`. Whoever ends in order removes the folder. A bench that was killed cannot: a
-//! process of its own, the janitor, sees the pipe between them close and removes it then. Should
-//! that one have been killed too, the next bench in the same parent folder does
-//! ([`Scratch::make`]). A folder is only ever removed when it holds the owner's file, and nobody
-//! holds the lock on that.
+//! Used by `local`. A benchmark that exits normally removes the directory itself. If it is killed,
+//! a separate janitor process sees their pipe close and removes it. If the janitor is killed too,
+//! the next benchmark in the same parent directory cleans up ([`Scratch::make`]). A directory is
+//! removed only if it contains the owner file and that file is unlocked.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -1,9 +1,9 @@
-//! A connection's session: which number its next append carries, and when a new one is needed.
+//! Assigns sequence numbers to a connection's appends, and decides when a new session is needed.
 //!
-//! Used by `link`. A session takes its numbers without a gap, and an append that ends any other way
-//! than with a position leaves one. The load generator never sends a number twice, so it leaves
-//! the whole session then: what is in flight in it comes back as out of order, without effect, and
-//! goes into the new session with numbers of its own. Allocates nothing.
+//! Used by `link`. A session requires consecutive numbers, and any append that does not get a
+//! position leaves a gap. The load generator never reuses a number, so it then abandons the
+//! session. Appends still in flight are rejected as out of order, and are resent with new numbers
+//! in the new session. Allocates nothing.
 
 use loggos_base::limits::SESSION_WINDOW_MAX;
 use loggos_base::{AppendConditions, Sequence, SessionConfig, SessionId};

@@ -1,4 +1,4 @@
-//! What a worker has counted, and how it is handed to the bench once a second.
+//! A worker's statistics, which it reports once a second.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! A worker's runtime and its sockets: on io_uring, or on epoll where that is forbidden.
 //!
-//! Used by `worker`. Buffers are passed by value, as io_uring needs it.
+//! Used by `worker`. Buffers are passed by value, as io_uring requires.
 
 use std::cell::RefCell;
 use std::future::Future;

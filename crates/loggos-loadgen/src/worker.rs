@@ -1,9 +1,9 @@
 //! A worker: one thread with a runtime of its own (`stream`) that drives several connections.
 //!
 //! Started by `bench`. The generator shares its processors with the cluster when that is embedded,
-//! so an append costs it no allocation, no timer and no system call of its own: one read brings
-//! many answers, all operations that they make room for are encoded into one buffer, and one write
-//! sends them while the next buffer grows. The clock is read once per batch of answers. One timer
+//! so an append costs it no allocation, no timer and no system call of its own: one read returns
+//! many responses, the operations that replace them are encoded into one buffer, and one write
+//! sends them while the next buffer grows. The clock is read once per batch of responses. One timer
 //! (a timerfd, exact to microseconds) paces an open loop and does the housekeeping.
 
 use std::cell::{Cell, RefCell};
@@ -92,7 +92,7 @@ pub enum StartError {
     #[error("no leader found within {seconds} s: {0}", seconds = START_TIMEOUT.as_secs())]
     Connect(#[from] ConnectError),
     /// The runtime or the timer cannot be made.
-    #[error("the load generator's runtime does not start: {0}; see `loggos doctor`")]
+    #[error("cannot start the load generator's runtime: {0}; see `loggos doctor`")]
     Runtime(#[from] std::io::Error),
 }
 

@@ -1,4 +1,4 @@
-//! The workers of one process: started together, told when to begin, joined in the end.
+//! Spawns the workers of one process, signals them to start, and joins them.
 //!
 //! Used by `bench` for a whole load, and by an agent for its part of one.
 

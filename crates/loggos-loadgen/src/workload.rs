@@ -1,4 +1,4 @@
-//! What load to put on a cluster: validated once, then only read by the workers.
+//! The workload definition. It is validated once and is read-only afterwards.
 
 use std::time::Duration;
 
@@ -76,10 +76,10 @@ impl From<ReadLevel> for loggos_client::ReadLevel {
 /// Which nodes reads are sent to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 pub enum ReadFrom {
-    /// The leader, over the connections of the appends.
+    /// The leader, over the same connections as the appends.
     #[default]
     Leader,
-    /// The nodes that were named, round and round, over connections that do nothing else.
+    /// The specified nodes, round-robin, over dedicated connections.
     Any,
 }
 

@@ -60,7 +60,7 @@ pub enum LogError {
     #[error("damaged: {0}/vote is missing; {PROMISE_LOST}")]
     Unformatted(String),
     /// Formatting would destroy existing files.
-    #[error("{0} is not empty; it is not formatted again")]
+    #[error("{0} is not empty; refusing to format it again")]
     NotEmpty(String),
     /// Durable entries are damaged or missing. Nothing was changed.
     #[error("damaged: {0}")]

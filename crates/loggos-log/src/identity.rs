@@ -1,12 +1,11 @@
 //! The identity of a data directory: which cluster, which node, which members.
 //!
-//! `loggos format` creates it once ([`DataDir::format`]), and everyone who opens the directory
-//! reads it. A directory without an identity is never served: a blank disk is not a member.
+//! `loggos format` creates it once ([`DataDir::format`]), and it is read whenever the directory is
+//! opened. A directory without an identity is never served: a blank disk is not a member.
 //!
-//! `identity.toml` is text for people to read, and is never edited by hand. `founding.toml` stands
-//! beside it once the node knows the founding of its cluster ([`DataDir::adopt`]); until then the
-//! directory is blank. Each has a second copy ([`copies`]): a start uses the intact one, and writes
-//! the other one again.
+//! `identity.toml` is human-readable, but must not be edited by hand. `founding.toml` is added once
+//! the node learns its cluster's founding ([`DataDir::adopt`]); until then the directory is blank.
+//! Each file has a second copy ([`copies`]). Startup uses the intact copy and rewrites the other.
 
 mod copies;
 

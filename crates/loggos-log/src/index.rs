@@ -1,4 +1,4 @@
-//! What the log knows in memory: which entry holds which slot, and which slots it lacks.
+//! The log's in-memory index: which entry holds each slot, and which slots are missing.
 
 pub(crate) mod entry;
 pub(crate) mod missing;

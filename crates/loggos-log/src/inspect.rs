@@ -1,11 +1,11 @@
 //! `loggos inspect` without the output: reads the directory of a stopped node, verifies everything
 //! in it, and reports what it contains and what is damaged.
 //!
-//! `cli/` calls it, and the simulator, which compares the report with what the node says at start.
-//! Guarantees: nothing is changed, and no file is even opened for writing; damage is reported
-//! whenever [`super::Log::open`] would refuse the log as damaged; what the system does not let it
-//! read is reported as such; and one file is open at a time, however many there are. Unlike the
-//! start it continues behind damage, so that it lists all of it.
+//! `cli/` calls it, and the simulator, which compares the report with what the node reports at
+//! startup. Guarantees: nothing is changed, and no file is even opened for writing; damage is
+//! reported whenever [`super::Log::open`] would refuse the log as damaged; permission errors are
+//! reported as such; and one file is open at a time, however many there are. Unlike startup, it
+//! continues past damage in order to list all of it.
 
 mod footers;
 mod group;

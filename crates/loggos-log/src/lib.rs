@@ -1,23 +1,22 @@
 //! The durable segmented log of one group.
 //!
-//! `node/` is the caller. It hands in accepted entries and promises in the order of the core's
-//! effects, calls [`Log::submit`] at the end of each turn, and passes the disk's completions to
+//! The node passes in accepted entries and promises in the order of the core's effects, calls
+//! [`Log::submit`] at the end of each turn, and passes the disk's completions to
 //! [`Log::on_disk_event`]. The log guarantees:
 //!
 //! - [`LogEvent::Durable`] is reported only for a contiguous prefix of the entries, and only once
 //!   every byte of it survives a power loss.
 //! - After any crash, [`Log::open`] finds every entry and every promise that was reported durable,
-//!   or refuses with the exact place of the damage. It truncates only what was never durable.
+//!   or fails with the exact location of the damage. It truncates only what was never durable.
 //! - After a failed or short write nothing is reported durable any more ([`LogFailure`]).
 //!
 //! A group's folder contains the promise file (`vote`), two checkpoints (`checkpoint-0` and
-//! `checkpoint-1`, so that a start need not apply every slot), the files that keep space for a full
-//! disk (`reserve-*`), the corruption flag (`damaged`) and
-//! the record of a truncation (`cut`) if there is one, and segments of fixed size (`segment-<16 hex
-//! digits>.log`). A segment has one header block, entries (header, value, zeros up to the block),
-//! zeros, and at the end an index footer, once everything in the segment is applied. The first
-//! segments are removed or recycled when nobody needs them any more ([`reclaim`]).
-//! `docs/formats.md` has the formats.
+//! `checkpoint-1`, so that startup need not replay every slot), the files that reserve space for a
+//! full disk (`reserve-*`), the corruption flag (`damaged`) and the truncation record (`cut`) if
+//! there is one, and segments of fixed size (`segment-<16 hex digits>.log`). A segment has one
+//! header block, entries (header, value, zeros up to the block), zeros, and at the end an index
+//! footer, once everything in the segment is applied. The oldest segments are removed or recycled
+//! once they are no longer needed ([`reclaim`]). `docs/formats.md` has the formats.
 //!
 //! [`Log`] only coordinates. Each part has a file of its own and does not know the others: they
 //! share the index, the options and the durable watermark ([`shared`]).

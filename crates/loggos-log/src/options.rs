@@ -1,7 +1,7 @@
 //! The parameters of a log, and its fixed limits.
 //!
 //! The caller of [`super::Log::open`] fills in [`LogOptions`]; every part of the log reads them.
-//! Each default says what was measured for it.
+//! Each default documents the measurement behind it.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! From the files of a group's folder to an open log.
+//! Recovery: opens a log from the files in a group's folder.
 
 pub(crate) mod opening;
 pub(crate) mod replay;

@@ -1,7 +1,7 @@
-//! What the parts of a log share: the folder, the options, the index, the durable watermark, and
-//! the tokens of the operations in flight.
+//! State shared by the parts of a log: the folder, the options, the index, the durable watermark,
+//! and the tokens of the operations in flight.
 //!
-//! [`super::Log`] owns it and lends it to whichever part works. The parts do not know each other.
+//! [`super::Log`] owns it and lends it to each part as needed. The parts do not know each other.
 
 use loggos_base::{BlockBuf, GroupId, IdMap, Instant};
 use loggos_io::{LogSync, Sync, Token};

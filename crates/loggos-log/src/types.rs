@@ -1,4 +1,4 @@
-//! What callers hand to a log, and what it reports.
+//! The input and event types of the log.
 
 use std::rc::Rc;
 

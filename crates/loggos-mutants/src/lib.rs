@@ -1,14 +1,14 @@
-//! Mutants: known mistakes of replicated logs, each one line of production code away.
+//! Mutants: known bugs of replicated logs, each a one-line change to production code.
 //!
-//! They exist to try the checkers: the simulator, the explorer and the tests plant one and must
-//! then find it. Whatever can be said at a seam is a decorator in `sim/mutants/`: a disk that lies,
-//! a message that is changed, a start that has forgotten something. Any other mistake is an edit of
-//! the code (`tools/mutants/*.edits`), which `tools/hunt-mutants` makes in a copy. There it stands
-//! as `if … && mutant!(Name)`, with `mutant!` asked last, so that a hit is a decision that went
-//! wrong.
+//! They test the checkers: the simulator, the explorer and the tests enable one and must then
+//! detect it. Bugs that can be injected at an interface are wrappers in the `mutants` module of
+//! `loggos-sim`: a disk that lies, an altered message, a restart that loses state. Other bugs are
+//! code edits (`tools/mutants/*.edits`) that `tools/hunt-mutants` applies to a copy of the source.
+//! An edit has the form `if … && mutant!(Name)`, with `mutant!` evaluated last so that every hit is
+//! a wrong decision.
 //!
-//! Guarantee: without the cargo feature `mutants`, which no release carries, [`planted`] is a
-//! constant `false` and no mistake is built.
+//! Guarantee: without the cargo feature `mutants`, which no release enables, [`planted`] is a
+//! constant `false` and no mutant is compiled in.
 //!
 //! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
 

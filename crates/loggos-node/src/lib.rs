@@ -1,6 +1,6 @@
-//! One replica of one group ([`node`]), the messages between replicas ([`wire`]), and what clients
-//! may ask of it ([`server`]). Everything here is generic over the I/O traits, so the simulator
-//! runs the same code as production.
+//! One replica of one group ([`node`]), the messages between replicas ([`wire`]), and the handling
+//! of client requests ([`server`]). Everything here is generic over the I/O traits, so the
+//! simulator runs the same code as production.
 //!
 //! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
 

@@ -1,9 +1,9 @@
 //! The acceptor: what this replica has promised, accepted and knows to be chosen.
 //!
 //! `Core` calls it for every message of a candidate or leader, for its own proposals, and when a
-//! write completes. What it holds in memory is on disk only later. Guarantee: nothing is accepted
-//! or promised below the promise; `Promise` and `Accepted` leave only in the `then` of their own
-//! write, or when what they claim is durable already.
+//! write completes. Its in-memory state runs ahead of the disk. Guarantee: nothing is accepted or
+//! promised below the promise; `Promise` and `Accepted` are sent only in the `then` of their own
+//! write, or when the state that they report is already durable.
 
 use std::hash::{Hash, Hasher};
 

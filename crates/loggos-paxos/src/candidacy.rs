@@ -1,10 +1,12 @@
 //! The candidate: the pre-vote, the promises of phase 1, and the values of earlier ballots.
 //!
-//! `Core` holds a [`Candidacy`] while it campaigns, and lends it the `Replica`. A candidacy goes
-//! from stage to stage by itself, and returns an [`Outcome`] when `Core` must change its role.
+//! `Core` holds a [`Candidacy`] while it campaigns, and lends it the `Replica`. A candidacy
+//! advances through its stages by itself, and returns an [`Outcome`] when `Core` must change its
+//! role.
 //!
 //! A campaign at any time is safe as long as its ballot is above every promise and its own promise
-//! is durable before its prepares leave, so that no ballot is used twice, not even after a crash.
+//! is durable before its prepares are sent, so that no ballot is used twice, not even after a
+//! crash.
 
 use loggos_base::{Ballot, Instant, Slot};
 

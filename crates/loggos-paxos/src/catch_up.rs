@@ -1,17 +1,17 @@
 //! Learning chosen slots that a replica missed, from any member that knows them.
 //!
-//! `Core` calls it wherever somebody's watermark is above its own, and by its timer. One member is
+//! `Core` calls it whenever a peer's watermark is above its own, and on its timer. One member is
 //! asked at a time, for at most `fetch_slots_max` slots, and for more as soon as half of them have
-//! come, so that it always has something to read. A learnt value is a chosen value, whoever sends
-//! it: nothing here can harm agreement.
+//! arrived, so that it always has something to read. A learnt value is a chosen value, whoever
+//! sends it: nothing here can harm agreement.
 //!
-//! *The lag closes under load that never ends*, on a disk that writes more than is chosen. A leader
-//! has at most a window in flight, for a round trip and a write at least. What is learnt has a
-//! budget of its own in the disk's queue, of two windows: values that are accepted above the gap
-//! take none of it, and more is asked for before less than a window waits there, so that the disk
-//! always has as much to write as the leader has in flight. With one budget for both, the accepted
-//! ones fill it for as long as the load lasts, and nothing is asked for. In slots as in bytes:
-//! `fetch_slots_max` is twice `window_slots_max`.
+//! *A replica catches up even under sustained load*, provided that its disk writes faster than
+//! values are chosen. A leader has at most one window in flight, for at least a round trip and a
+//! write. Learnt values have their own budget of two windows in the disk queue, which values
+//! accepted above the gap do not consume. More are requested before the queue drops below one
+//! window, so the disk always has as much to write as the leader has in flight. With a shared
+//! budget, accepted values would fill it for as long as the load lasted, and nothing would be
+//! fetched. The same ratio applies to slot counts: `fetch_slots_max` is twice `window_slots_max`.
 
 use std::hash::{Hash, Hasher};
 

@@ -1,12 +1,12 @@
-//! Random runs of small clusters: agreement under loss, doubling, reordering, crashes and stalls,
-//! then required progress once a quorum is healed; and the partial connections known to have
+//! Random runs of small clusters: agreement under loss, duplication, reordering, crashes and
+//! stalls, then required progress once a quorum is healed; and the partial partitions known to have
 //! stopped other systems.
 //!
-//! Why this is not a part of `sim/`: the simulator runs whole nodes, whose messages go over
-//! connections that lose a tail and double nothing. Here each single message may be lost, doubled
-//! or overtaken, which the protocol must survive as well, and a run takes a hundredth of the time.
-//! The golden scripts (`golden`) show chosen schedules, the explorer (`sim/explore`) all short
-//! ones; this draws long ones.
+//! This is separate from the simulator, which runs whole nodes over connections that can lose a
+//! suffix of their messages but never duplicate one. Here each message may be lost, duplicated or
+//! reordered, which the protocol must survive as well, and a run takes a hundredth of the time. The
+//! golden scripts (`golden`) cover selected schedules, the explorer (`explore` in `loggos-sim`)
+//! covers all short ones, and these tests sample long ones.
 //!
 //! `LOGGOS_CHAOS_SEED=n` replays one seed with a trace, `LOGGOS_CHAOS_RUNS=n` runs more of them.
 

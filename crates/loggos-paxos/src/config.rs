@@ -95,7 +95,7 @@ pub enum ConfigError {
     #[error("{0}")]
     Range(&'static str),
     /// What the disk holds contradicts itself.
-    #[error("the recovered state is not one that a replica can have written: {0}")]
+    #[error("the recovered state is inconsistent: {0}")]
     Recovered(&'static str),
 }
 

@@ -1,12 +1,12 @@
 //! The core: it passes each input to the parts that it concerns, and changes the role.
 //!
-//! `node/` calls [`Core::step`]. A core consists of a [`Replica`], the state that it keeps in every
-//! role, and of a [`Candidacy`] or a [`Leadership`] while it campaigns or leads. `core/phase1.rs`
-//! decides who leads (elections, promises, epochs), and `core/phase2.rs` what is chosen (votes,
-//! acceptances, catching up). The rules are in types of their own (`acceptor`, `election`,
-//! `recovery`, `replication`, `lease`, `read_index`, …), none of which changes another.
+//! The node calls [`Core::step`]. A core consists of a [`Replica`], the state that it keeps in
+//! every role, and of a [`Candidacy`] or a [`Leadership`] while it campaigns or leads.
+//! `core/phase1.rs` decides who leads (elections, promises, epochs), and `core/phase2.rs` what is
+//! chosen (votes, acceptances, catching up). The rules are in types of their own (`acceptor`,
+//! `election`, `recovery`, `replication`, `lease`, `read_index`, …), none of which changes another.
 //!
-//! Guarantee: every message that promises or accepts something leaves once that is durable.
+//! Guarantee: every message that promises or accepts something is sent only once that is durable.
 
 mod phase1;
 mod phase2;

@@ -1,8 +1,8 @@
-//! How often the core took the branches that an operator asks about: why a leader gave up, why a
-//! peer is not sent more, why a read failed.
+//! Diagnostic counters for operators: why a leader stepped down, why replication to a peer paused,
+//! why a read failed.
 //!
-//! Counted since the process started, read through [`super::Core::counters`]. Nothing decides by
-//! them.
+//! Counted since the process started, read through [`super::Core::counters`]. They never affect
+//! behaviour.
 
 /// Counts of one core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! When to campaign, with which ballot, and the pre-vote that comes first.
 //!
 //! `Core` calls it. Guarantee: a ballot to campaign with is above every ballot that this replica
-//! has promised or heard of, or is its own and nothing was proposed under it. The rest decides
-//! speed alone.
+//! has promised or heard of, or is its own and nothing was proposed under it. The rest affects only
+//! performance.
 //!
 //! Source: the pre-vote of Ongaro's thesis (2014), section 9.6.
 

@@ -1,14 +1,15 @@
-//! What a replica's state decides, apart from time: for explorers that take every timeout as
-//! something that may happen at any moment.
+//! A hash of a replica's state that excludes time, for explorers that let any timeout fire at any
+//! moment.
 //!
-//! `sim/explore` calls [`super::Core::hash_state`]. Guarantee: two cores of the same configuration
-//! that hash the same answer the same inputs with the same effects, as long as
-//! - ticks come only when every running timeout has run out, and connections neither come nor go;
+//! The explorer in `loggos-sim` calls [`super::Core::hash_state`]. Guarantee: two cores of the same
+//! configuration and hash respond to the same inputs with the same effects, as long as
+//! - ticks come only when every running timeout has expired, and connections neither open nor
+//!   close;
 //! - pre-votes are not asked for, no lease is granted and nothing read;
 //! - no priorities are set, nobody retires, no disk is full or slow;
-//! - the sequence of heartbeats is left aside, and all slots fit into one window and one fetch.
+//! - heartbeat sequence numbers are ignored, and all slots fit into one window and one fetch.
 //!
-//! Each type takes itself apart by name, so that a new field does not go unnoticed.
+//! Each type destructures all of its fields, so that a new field does not go unnoticed.
 
 use std::hash::Hasher;
 

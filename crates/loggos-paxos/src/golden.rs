@@ -1,11 +1,11 @@
-//! Golden scripts: protocol scenes as documents, under `testdata/`.
+//! Golden scripts: readable protocol scenarios, under `testdata/`.
 //!
-//! A script is a run of blocks: command lines, a line `----`, and what must come of them, up to
+//! A script is a sequence of blocks: command lines, a line `----`, and the expected output, up to
 //! an empty line. Lines that start with `#` between blocks are prose. The commands are listed in
-//! `golden/cluster.rs`. In the manner of etcd-io/raft's data-driven tests.
+//! `golden/cluster.rs`. The format follows etcd-io/raft's data-driven tests.
 //!
-//! `LOGGOS_REWRITE=1 cargo test golden` writes what comes out into the scripts; the change is
-//! then read as one reads code.
+//! `LOGGOS_REWRITE=1 cargo test golden` writes the actual output into the scripts. Review the diff
+//! as you would code.
 
 mod cluster;
 mod show;

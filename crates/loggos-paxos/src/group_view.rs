@@ -1,8 +1,8 @@
 //! The group as this replica sees it: its parameters, the time, the members, which sets of them
-//! decide, and what each peer has said of itself.
+//! form quorums, and what each peer has reported about itself.
 //!
-//! `Core` keeps it up to date; everything else only reads it. Members are named by their index in
-//! the sorted member list.
+//! `Core` keeps it up to date; everything else only reads it. Members are identified by their index
+//! in the sorted member list.
 
 use std::time::Duration;
 

@@ -1,27 +1,27 @@
-//! Leases: a leader's right, bound in time, to answer reads without asking anybody.
+//! Leader leases: a leader's time-limited right to serve reads without contacting its peers.
 //!
 //! `Core` calls it for heartbeats, candidates and reads. A heartbeat may ask for a lease; the
 //! follower that grants it helps no other candidate for that long: it makes no promise to one,
 //! gives it no pre-vote, and does not campaign itself. Guarantee: while a leader holds a lease no
 //! other replica can lead, so whatever is chosen is chosen by this leader and known to it.
 //!
-//! Why this holds. A lease counts grants of an accept quorum for one heartbeat, and every prepare
-//! quorum meets that quorum. Whoever is in both has granted after the heartbeat was *sent* and
-//! promises nothing before its grant has run out. The holder counts from the sending, the grantor
-//! from the receipt, which is later; and the holder counts less, by what the two clocks may differ
-//! in rate over that time ([`super::Config::clock_drift_ppm_max`] each, and a floor). This is the
-//! only place where safety depends on time, and only that of reads at level `lease`.
+//! Proof. A lease needs grants from an accept quorum for one heartbeat, and every prepare quorum
+//! intersects that quorum. A replica in both granted after the heartbeat was *sent*, and promises
+//! nothing until its grant expires. The holder measures from the time of sending, and the grantor
+//! from the later time of receipt. The holder also subtracts the possible drift of the two clocks
+//! over that period ([`super::Config::clock_drift_ppm_max`] each, and a floor). This is the only
+//! place where safety depends on time, and it affects only reads at level `lease`.
 //!
-//! A leader that transfers its leadership (see `transfer`) gives its leases up first, and says so
-//! in a [`Release`]: no lease that its heartbeats up to that sequence asked for is used again. The
-//! candidate shows the release to those it asks for promises, and whoever granted nothing later
-//! than that is free. Why this holds: a lease rests on the grants of a quorum for one heartbeat, so
-//! a later lease of the same leader (the candidate never came, the leader goes on, and only then
-//! does the candidate's message arrive) rests on a quorum of grants with a greater sequence, and
-//! every prepare quorum meets one that the release does not free. Nor is there a lease of an older
-//! ballot: the leader of the release was elected, so they had all run out or been released, and
-//! those who elected it answer no older heartbeat. A replica that does not know what it granted,
-//! because it has restarted, is freed by nothing but time.
+//! A leader that transfers its leadership (see `transfer`) first gives up its leases with a
+//! [`Release`]: it will never again use a lease requested by a heartbeat up to that sequence. The
+//! candidate presents the release when it asks for promises, which frees every replica that has
+//! made no later grant. This is safe because a lease rests on a quorum's grants for one heartbeat.
+//! The same leader may obtain a later lease, if it resumes leading before the candidate's delayed
+//! message arrives. That lease rests on a quorum of grants with a greater sequence, so every
+//! prepare quorum includes a grantor that the release does not free. No lease of an older ballot
+//! exists either: the releasing leader was elected, so all such leases had expired or been
+//! released, and its electors answer no older heartbeat. A replica that has restarted does not know
+//! what it granted, and can only wait for the grant to expire.
 //!
 //! A restart forgets the grant, so a replica that starts waits as long as the longest lease it can
 //! have granted before it promises anything. Both clocks must count while the machine is suspended,

@@ -1,14 +1,14 @@
-//! Pure Multi-Paxos: inputs and `now` in, effects out. No IO, clock, thread, async or unsafe.
+//! Pure Multi-Paxos: inputs and `now` in, effects out. No I/O, clock, thread, async or unsafe.
 //!
-//! The caller is `node/` (and `sim/`, and the golden scripts): it hands every [`Input`] to
-//! [`Core::step`] and carries out the [`Effect`]s in order. The guarantee is agreement: at most
-//! one value is ever chosen for a slot, whatever is lost, doubled, delayed or restarted, as long
-//! as what [`Effect::Persist`] asks for is durable before its replies leave. Safety never depends
-//! on time, but for reads by lease (`lease`).
+//! The caller is the node (or the simulator, or the golden scripts): it hands every [`Input`] to
+//! [`Core::step`] and carries out the [`Effect`]s in order. The guarantee is agreement: at most one
+//! value is ever chosen for a slot, whatever is lost, duplicated, delayed or restarted, as long as
+//! each [`Effect::Persist`] write is durable before its replies are sent. Safety never depends on
+//! time, except for lease reads (`lease`).
 //!
-//! To read the protocol: `quorum`, `acceptor` and `window`; `election`, `promises` and `recovery`
-//! (phase 1); `replication` and `catch_up` (phase 2); `membership`; then the roles (`replica`,
-//! `candidacy`, `leadership`) and `core`, which joins them.
+//! Suggested reading order: `quorum`, `acceptor` and `window`; `election`, `promises` and
+//! `recovery` (phase 1); `replication` and `catch_up` (phase 2); `membership`; then the roles
+//! (`replica`, `candidacy`, `leadership`) and `core`, which joins them.
 //!
 //! Sources: Lamport, *Paxos Made Simple* (2001), sections 2.2–3; van Renesse and Altinbuken,
 //! *Paxos Made Moderately Complex* (2015); the pre-vote of Ongaro's thesis, section 9.6.

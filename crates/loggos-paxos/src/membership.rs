@@ -1,20 +1,20 @@
-//! Who decides in one epoch, and why epochs may follow each other.
+//! The membership of one epoch, and why changing epochs is safe.
 //!
 //! A value may hold the membership of the next epoch ([`super::Value::membership`]). Once chosen,
-//! it governs every later slot. `Core` keeps these rules:
+//! it governs every later slot. `Core` follows these rules:
 //!
-//! 1. A leader proposes nothing behind such a value, also not what earlier ballots left there. From
-//!    then on it confirms no read and holds no lease: the value may be chosen already, and the next
-//!    epoch at work without it.
+//! 1. A leader proposes nothing after such a value, not even values left there by earlier ballots.
+//!    From then on it confirms no read and holds no lease: the value may be chosen already, and the
+//!    next epoch may be running without it.
 //! 2. A leadership and a campaign end with their epoch. The next epoch begins with a phase 1 of its
 //!    own, which the old leader starts at once.
 //! 3. The ballots of an epoch begin at [`Membership::ballot_floor`].
 //!
-//! Guarantee: one value per slot, whichever voters follow which. Slots are chosen in order, so all
-//! agree on the epoch of the next one. Within an epoch this is ordinary Paxos. What leaders of an
-//! older epoch have proposed behind its end was never chosen, and its ballot is below the one that
-//! chose the end: phase 1 shows the end to every higher one. So it is below the floor too, and
-//! never displaces a value of the new epoch.
+//! Guarantee: one value per slot, however the voters change. Slots are chosen in order, so all
+//! agree on the epoch of the next one. Within an epoch this is ordinary Paxos. A value that a
+//! leader of an older epoch proposed beyond its end was never chosen, and its ballot is below the
+//! one that chose the end: phase 1 reveals the end to every higher ballot. So it is below the floor
+//! too, and never displaces a value of the new epoch.
 //!
 //! Acceptors need not know the membership. Learners promise and accept like all others, and
 //! proposers do not count them.

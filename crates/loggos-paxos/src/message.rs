@@ -1,5 +1,5 @@
-//! The messages between replicas. `wire/` turns them into bytes and back; the core alone gives
-//! them meaning.
+//! The messages between replicas. `wire` in `loggos-node` turns them into bytes and back; the core
+//! alone gives them meaning.
 
 use std::fmt;
 use std::num::NonZeroU32;

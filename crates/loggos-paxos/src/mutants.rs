@@ -1,5 +1,5 @@
-//! What the core starts with, is told, and asks for. With the feature `mutants`, a mutant may
-//! change each of them. Without it they pass unchanged.
+//! Hooks on the core's initial state, inputs and effects. With the `mutants` feature, a mutant may
+//! alter each of them. Without it they pass through unchanged.
 //!
 //! The simulator's nodes, the explorer and the chaos tests all step the core through these.
 

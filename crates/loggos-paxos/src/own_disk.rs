@@ -1,16 +1,16 @@
-//! What follows from how this replica's own disk does: how well it could lead, how long it leaves
-//! an election to others, and when a leader does not wait for its disk.
+//! Decisions based on the local disk's performance: how fit this replica is to lead, how long it
+//! defers an election to others, and when a leader stops waiting for its disk.
 //!
-//! `Core` and `transfer_policy` call it. Guarantee: none is needed for safety: anybody may campaign
-//! at any time, and a value is chosen by an accept quorum, of which the leader need not be one.
+//! `Core` and `transfer_policy` call it. Safety does not depend on it: any replica may campaign at
+//! any time, and the accept quorum that chooses a value need not include the leader.
 //!
-//! *A leader whose own disk is behind does not wait for it.* Values are batched while the own log
-//! writes, because on like disks the accept quorum is at work as long. Where the quorum has
-//! accepted everything that was proposed and the own disk is still at it after
-//! [`OVERTAKE_LATENCIES`] times as long, and [`OVERTAKE_MIN`] at least, the next value does not
-//! wait for it. On healthy disks that is never so: the own write starts with the peers', who answer
-//! a round trip later, so that the batches stay what they are. What waits for the own disk is
-//! bounded as ever ([`PendingPersists::is_backlogged`]).
+//! *A leader does not wait for its own disk if that disk lags.* Values are normally batched during
+//! the local write, because with similar disks the accept quorum takes just as long. The next value
+//! stops waiting if the quorum has accepted every proposal and the local write is still pending
+//! after [`OVERTAKE_LATENCIES`] times as long, and at least [`OVERTAKE_MIN`]. Batching on healthy
+//! disks is unaffected: the local write starts together with the peers' writes, whose replies take
+//! an extra round trip. The backlog of local writes remains bounded
+//! ([`PendingPersists::is_backlogged`]).
 
 use std::num::NonZeroU32;
 use std::time::Duration;

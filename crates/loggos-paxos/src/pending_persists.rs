@@ -1,4 +1,4 @@
-//! The writes that were asked for and are not yet durable, and how the own disk does.
+//! Tracks requested writes that are not yet durable, and the performance of the local disk.
 //!
 //! The acceptor calls it at every `Persist` effect and `Persisted` input. Guarantee: each write is
 //! completed exactly once, in whatever order the completions come (the promise file and the log are

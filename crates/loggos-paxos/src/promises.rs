@@ -1,7 +1,7 @@
 //! Phase 1a and 1b, the candidate's side: it collects promises.
 //!
 //! `Candidacy` calls it. Guarantee: a member's promise counts once, this replica's own only once it
-//! is durable; and what the promises report is kept whole for `recovery`.
+//! is durable; and the promises' reports are kept in full for `recovery`.
 
 use std::hash::{Hash, Hasher};
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Who has voted, and when the votes are enough. Called by the elections, by phase 1 and by
 //! phase 2.
 //!
-//! Guarantee: every accept quorum meets every prepare quorum, checked when the rule is made; and
-//! a member is counted once, however often it answers.
+//! Guarantee: every accept quorum intersects every prepare quorum, checked when the rule is
+//! constructed; and a member is counted once, however often it answers.
 //!
 //! Source: Howard, Malkhi, Spiegelman, *Flexible Paxos* (2016): only quorums of different phases
-//! need to meet.
+//! need to intersect.
 
 use loggos_base::NodeId;
 use loggos_base::limits::MEMBERS_MAX;

@@ -4,8 +4,8 @@
 //! heartbeat to all, sent after it arrived and shared by every read that waits. When an accept
 //! quorum has answered a heartbeat of this sequence or a later one at this ballot, nobody can have
 //! led at a higher ballot before the round began, so the watermark of that moment covers every
-//! append acknowledged before the read. A follower asks the leader for that slot and waits until
-//! it has learnt as much itself.
+//! append acknowledged before the read. A follower asks the leader for that slot and waits until it
+//! has caught up to it.
 //!
 //! Guarantee: each read gets one [`Effect::ReadReady`] or one [`Effect::ReadFailed`], never before
 //! this replica knows every slot up to the read's index. Answers are matched by ballot, sequence

@@ -4,7 +4,7 @@
 //! `Candidacy` calls it once a prepare quorum has promised. First the prefix that a member of the
 //! quorum knows to be chosen is learnt. Then, for every slot up to the greatest that any of them
 //! reports, the value of the highest ballot is taken (and fetched, where only its checksum is
-//! known); where none is reported nothing can have been chosen, and a no-op goes in. All of these
+//! known); where none is reported nothing can have been chosen, and a no-op is used. All of these
 //! are proposed under the new ballot before any client's value (*Paxos Made Simple*, sections 2.2
 //! and 3).
 

@@ -1,4 +1,4 @@
-//! What a replica says of itself, for status pages and tests. Nothing decides by it.
+//! A replica's status, for status pages and tests. It never affects behaviour.
 
 use loggos_base::{Ballot, Instant, NodeId, Slot};
 

@@ -1,33 +1,31 @@
-//! Leadership transfer: to a member that was named, or to one that could lead better.
+//! Leadership transfer, to a specified member or to one that is better suited to lead.
 //!
-//! `Leadership` calls it; whom a leader chooses by itself is in `transfer_policy`. Safety needs
-//! nothing from here: the target campaigns with a ballot of its own, as anybody may at any time.
-//! What is here is for speed, and for nobody to notice:
+//! `Leadership` calls it, and `transfer_policy` selects the targets of automatic transfers. Safety
+//! does not depend on this module: the target campaigns with its own ballot, as any replica may at
+//! any time. These stages make the transfer fast and invisible to clients:
 //!
-//! 1. *Catching up*: the leader goes on as ever until the target is close behind, and free to lead:
-//!    one that has just started heeds the leases that it may have granted before.
+//! 1. *Catching up*: the leader continues normally until the target is close behind, and free to
+//!    lead: one that has just started honours the leases that it may have granted before.
 //! 2. *Draining*: it proposes nothing new until everything proposed is chosen, and accepted by the
 //!    target or known there. So no append is left with an unknown outcome, and the target has
 //!    nothing to fetch.
-//! 3. *TimeoutNow sent*: it gives up its leases, for good ([`super::Release`]), and then sends
+//! 3. *TimeoutNow sent*: it permanently gives up its leases ([`super::Release`]), and then sends
 //!    `TimeoutNow`. The target campaigns without a pre-vote, which the others would refuse as long
-//!    as they hear the leader, and shows the release, without which those who granted leases would
-//!    wait for them to run out. The leader goes on sending heartbeats, so that nobody else
-//!    campaigns, and steps down when it is asked for its promise like everybody else.
+//!    as they hear the leader, and presents the release, without which the grantors would wait for
+//!    their grants to expire. The leader keeps sending heartbeats, so that nobody else campaigns,
+//!    and steps down when it is asked for its promise like everybody else.
 //!
-//! Each stage is bounded. When the time is over (the message is lost, the target dies or does not
-//! win) the leader goes on where it was: at the same ballot, with new leases, which the old release
-//! does not cover. Should the target campaign after that, those who granted them wait as for any
-//! other candidate.
+//! Each stage is bounded. On a timeout (the message is lost, the target dies or does not win) the
+//! leader resumes at the same ballot, with new leases, which the old release does not cover. Should
+//! the target campaign after that, the grantors wait as for any other candidate.
 //!
-//! A priority must not make a member lead that cannot keep it: one that fails again and again, or
-//! accepts no transfer. Each replica counts the failed transfers to each peer, as far as it sees
-//! them: as the leader that tried in vain, and as the one that leads after the peer. With each in a
-//! row it waits twice as long before it tries that peer again, until the peer has led for long. The
-//! count is in memory and decides about time alone. A leadership that is given away is not lost,
-//! unless it is given away because the leader's disk is slow: it may be slow only under a leader's
-//! load, and then nothing else would keep the leadership from coming back to it soon, again and
-//! again.
+//! Priority must not keep giving the leadership to a member that fails repeatedly or accepts no
+//! transfer. Each replica counts the failed transfers to each peer that it observes, either as the
+//! leader that attempted one or as the peer's successor. Each consecutive failure doubles the delay
+//! before the next attempt, until the peer has led for a long time. The count is kept in memory and
+//! affects only timing. Giving up the leadership voluntarily is not a failure, unless the reason is
+//! a slow disk. The disk may be slow only under a leader's load, and without the backoff the
+//! leadership would keep returning to it.
 //!
 //! Source: Ongaro's thesis (2014), section 3.10.
 

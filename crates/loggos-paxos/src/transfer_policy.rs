@@ -1,28 +1,28 @@
-//! When a leader transfers its leadership by itself, and to whom.
+//! Decides when a leader transfers its leadership automatically, and to which member.
 //!
-//! `Leadership` asks it at each heartbeat and at the end of each turn. Guarantee: none is needed
-//! for safety; see `transfer`. What is decided here is decided for speed:
+//! `Leadership` asks it at each heartbeat and at the end of each turn. Safety does not depend on it
+//! (see `transfer`). A leader transfers for these performance reasons:
 //!
 //! - *A member of higher priority is ready*, and has not failed lately.
 //! - *This replica is asked to stop* ([`super::Core::retire`]): it transfers at once, to the member
-//!   that can lead soonest, and to the next one if that one fails. An election after a silent end
-//!   costs the clients an election timeout, or the leases that were granted; a transfer costs a few
-//!   round trips.
-//! - *Its disk is full*: it transfers to a member whose disk is not. Where every disk is full it
-//!   stays: another leader could not append either, and while there is none nobody serves reads.
+//!   that can lead soonest, and to the next one if that one fails. An election after an unannounced
+//!   exit costs the clients an election timeout, or the leases that were granted; a transfer costs
+//!   a few round trips.
+//! - *Its disk is full*: it transfers to a member whose disk is not. If every disk is full it
+//!   remains leader: another leader could not append either, and while there is none nobody serves
+//!   reads.
 //! - *Its disk is far slower than the accept quorum's*, for [`SLOW_TIMEOUTS`] election timeouts: it
-//!   transfers to a member whose disk is not. One slow write makes no slow disk; a quorum that is
-//!   slow as well (all disks are, or that of each other member) would be as slow under anybody; and
-//!   a slow follower slows nobody. By then it costs the clients little: see `own_disk`.
+//!   transfers to a member whose disk is not. A single slow write does not count. If the quorum is
+//!   slow too (all disks, or those of all other members), another leader would be no faster. A slow
+//!   follower delays nobody. Meanwhile the slow disk costs clients little: see `own_disk`.
 //!
-//! Members report their fitness with each answer to a heartbeat, and nothing is known of one that
-//! has just connected. They report the disk as they measure it themselves: the leader sees their
-//! network as well. Whoever got the leadership for such a reason keeps it: a priority counts for
-//! nothing while its holder's disk is full or slow. A transfer that fails, or a leadership that is
-//! lost soon after one, makes the leader wait twice as long each time, as in `transfer`; so does a
-//! leadership that was given away for a slow disk, which may be slow only while its member leads.
-//! What a disk did long ago counts for nothing, and of a member that has written too little it is
-//! not known how fast it is.
+//! Members report their fitness in each heartbeat reply, so it is unknown for one that has just
+//! connected. They measure their own disks, because the leader's measurements would include the
+//! network. A member that became leader for one of these reasons stays leader: a priority is
+//! ignored while its holder's disk is full or slow. As in `transfer`, the backoff doubles when a
+//! transfer fails or the leadership is lost soon afterwards. It also doubles when the leadership is
+//! given up because of a slow disk, which may be slow only while its member leads. Old measurements
+//! are ignored, and the speed of a member that has written too little is unknown.
 
 use std::cmp::Reverse;
 use std::time::Duration;

@@ -1,21 +1,19 @@
-//! What a start had to truncate at the end of a replica's log, and how the replica's vote comes
-//! back.
+//! Truncation of a replica's log at startup, and how the replica regains its vote.
 //!
 //! `Core` calls it for its own truncation and for those that peers report.
 //!
 //! # What is lost
 //!
-//! A start truncates the end of the log for one of two reasons ([`Truncation`]). A *torn write*
-//! provably never was durable: nobody was told of it, nothing is lost, and the replica votes on.
-//! *Damage* may have hit what was acknowledged. The replica then has forgotten acceptances that
-//! leaders may have counted, and it must not take part in phase 1 as if it had none: it starts
+//! Startup truncates the end of the log for one of two reasons ([`Truncation`]). A *torn write* was
+//! provably never durable: it was never acknowledged, nothing is lost, and the replica keeps its
+//! vote. *Damage* may have hit acknowledged entries. The replica has then forgotten acceptances
+//! that leaders may have counted, and it must not take part in phase 1 as if it had none: it starts
 //! without a vote. The record of that is durable before anything is truncated, and survives
 //! restarts.
 //!
 //! Without a vote it answers no Prepare, grants no pre-vote, does not campaign and accepts no
-//! transfer of the leadership. All else counts as ever: what it accepts from now on is durable and
-//! is not forgotten, and what its heartbeat replies say (it hears this leader; it helps nobody
-//! else) is true.
+//! transfer of the leadership. Everything else works normally: its new acceptances are durable, and
+//! its heartbeat replies remain true (it hears this leader and supports no other).
 //!
 //! Crash example: replicas 1, 2, 3. Leader 1 chooses slot 7 with 2, at ballot 4. The disk of 2
 //! corrupts the entry; 1 is cut off. If 2, restarted, promised 3 a ballot without reporting slot 7,
@@ -30,10 +28,11 @@
 //! removes the record, durably, and votes again.
 //!
 //! Invariant: *no acceptance that was lost, and that may have helped to choose a value, is of a
-//! slot above the bound.* Why: let it be of slot s at ballot b. Before an acceptance of a new
-//! ballot is answered, the promise of that ballot stands in the promise file (`acceptor`), which is
-//! another file than the log and whole: so b is not above the replica's promise, and not above c.
-//! - b = c: this very leader has proposed s, before the replica lost it, and so before it heard of
+//! slot above the bound.* Proof: consider a lost acceptance of slot s at ballot b. Before an
+//! acceptance of a new ballot is answered, the promise of that ballot is in the promise file
+//! (`acceptor`), which is separate from the log and intact: so b is not above the replica's
+//! promise, and not above c.
+//! - b = c: this same leader has proposed s, before the replica lost it, and so before it heard of
 //!   the loss.
 //! - b < c: if a value was chosen in s at b, or will be, the leader's prepare quorum and the accept
 //!   quorum have a member in common that had accepted s when it promised c. It reported s, or an
@@ -50,25 +49,26 @@
 //!
 //! The values must be held durably. Crash example: the record is removed, the power fails, the
 //! entries that had just been learnt are a torn write that is truncated, and the replica votes
-//! without them. And the bound is of this process only: acceptances of a process without a vote can
-//! be lost as well, in a second damage, and a bound that was given to the process before may be
-//! below them; the identifier tells.
+//! without them. The bound is also valid only for this process. A process without a vote can lose
+//! acceptances to further damage, and the bound given to the previous process may be below them.
+//! The identifier distinguishes the two.
 //!
 //! # Several at once
 //!
-//! Phase 1 needs a prepare quorum of members with a vote. With two of three without one, a leader
-//! that has finished phase 1 leads on, and brings both back; if there is none, the third waits and
-//! says so, and a human must decide. Torn writes alone, as after a power cut of all, stop nobody.
+//! Phase 1 needs a prepare quorum of members with a vote. If two of three members have lost their
+//! votes, a leader that has finished phase 1 keeps leading and restores both. Without such a
+//! leader, the third member waits and reports the problem, and an operator must decide. Torn writes
+//! alone, as after a cluster-wide power cut, stop no replica.
 //!
 //! # What cannot be proved
 //!
-//! A device that loses a sector that it had flushed, and leaves it blank, looks like one that was
-//! never written. What looks torn is then lost. So a replica that has truncated a torn write keeps
-//! a record as well, and says in each promise that it has it; a candidate with such a promise in
-//! its quorum waits up to an election timeout for those of others, who may know of what is missing.
-//! The record is removed by the rule above. With nobody else there the candidate goes on: that risk
-//! remains, for one acknowledged write of a device that breaks its word, and it is the price for
-//! coming back from a power cut without a human.
+//! If a device loses a flushed sector and leaves it blank, the sector looks unwritten, and real
+//! data loss looks like a torn write. So a replica that has truncated a torn write keeps a record
+//! as well, and reports it in each promise; a candidate with such a promise in its quorum waits up
+//! to an election timeout for promises from other members, which may hold the missing value. The
+//! record is removed by the rule above. If no other member responds, the candidate proceeds. That
+//! risks one acknowledged write on a device that loses flushed data, and is the price of recovering
+//! from a power cut without an operator.
 
 use std::hash::{Hash, Hasher};
 

@@ -1,7 +1,7 @@
 //! The accepted values above the chosen watermark: a run of slots, with holes.
 //!
-//! The acceptor's. The limits in `config` bound its length; the steady path moves along it without
-//! allocating.
+//! Owned by the acceptor. The limits in `config` bound its length; in the steady state it advances
+//! without allocating.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};

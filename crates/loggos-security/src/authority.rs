@@ -1,7 +1,8 @@
 //! A certificate authority for one cluster: for tests and small clusters.
 //!
 //! Used by `loggos cert`, the embedded cluster of `bench` and the simulator. Guarantee: a node's
-//! certificate is good for dialling and for being dialled, a client's for dialling alone.
+//! certificate is valid for both outgoing and incoming connections, and a client's only for
+//! outgoing ones.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};

@@ -1,8 +1,8 @@
-//! One connection whose keys are being made, or are made: its session, and what waits to be sent.
+//! One TLS connection, during or after its handshake: its session and its pending output.
 //!
 //! Owned by the [`super::TlsLayer`]. The socket takes one send at a time, and the handshake has
-//! messages of its own. Guarantee: bytes leave in the order in which they were encrypted, and the
-//! caller's parts come back once their bytes were sent.
+//! messages of its own. Guarantee: bytes are sent in the order in which they were encrypted, and
+//! the caller's buffers are returned once they have been sent.
 
 use std::cell::RefCell;
 use std::ops::Deref;

@@ -1,6 +1,6 @@
-//! What a command shows to a cluster: TLS or not, and a token or none.
+//! The credentials that a command presents to a cluster: optional TLS and an optional access token.
 //!
-//! Made from the flags; used by every command that is a client, and by the load generator.
+//! Built from the flags. Used by every client command and by the load generator.
 
 use std::io;
 use std::sync::Arc;

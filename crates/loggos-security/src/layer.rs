@@ -1,10 +1,10 @@
-//! The connections of one thread that speak TLS, or may yet: events of the sockets in, events in
-//! plain text out.
+//! The TLS layer of one thread. It turns socket events into plaintext events, for connections that
+//! use TLS or have not yet revealed whether they do.
 //!
 //! Driven by [`super::Secured`]. The first byte of an accepted connection tells whether it speaks
-//! TLS. The server hears of the connection at once, so its bounds on the number and the time of
-//! pending handshakes hold here too. Guarantee: a stranger costs no cryptography before its turn,
-//! turns are limited, and addresses take them in a round.
+//! TLS. The server learns of the connection immediately, so its limits on the number and duration
+//! of pending handshakes apply here too. Guarantee: an unauthenticated connection causes no
+//! cryptographic work before its turn. Turns are limited, and are given to addresses round-robin.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -28,11 +28,11 @@ const HANDSHAKE_BURST: u32 = 64;
 /// The steps from a cluster without TLS to one with it. Neighbours work together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum TlsMode {
-    /// Take both TLS and plain text; dial the members in plain text
+    /// Accept both TLS and plaintext; connect to members in plaintext
     Allow,
-    /// Take both; dial the members with TLS
+    /// Accept both TLS and plaintext; connect to members with TLS
     Prefer,
-    /// Take and dial TLS only
+    /// Use only TLS, for incoming and outgoing connections
     Require,
 }
 

@@ -1,8 +1,8 @@
-//! TLS for a node and for the commands: between the sockets and the server, and in files.
+//! TLS for nodes and commands: the layer between the sockets and the server, and certificate files.
 //!
-//! [`Secured`] is an [`loggos_io::Io`] around another one, so `node/` and `server/` see plain bytes
-//! and ask only what a connection has proved. The crate `loggos-tls` has the handshake itself.
-//! `docs/security.md` has the threat model.
+//! [`Secured`] is an [`loggos_io::Io`] that wraps another, so the node and the server see only
+//! plaintext and a connection's authenticated identity. The crate `loggos-tls` has the handshake
+//! itself. `docs/security.md` has the threat model.
 //!
 //! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
 

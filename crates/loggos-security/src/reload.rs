@@ -1,8 +1,8 @@
 //! Replaces the certificates of a running process when their files change, and warns before they
 //! expire.
 //!
-//! Started by `serve` and `gateway`. Guarantee: files that would not work replace nothing. A
-//! certificate and its key are two files, so for a moment they may not fit.
+//! Started by `serve` and `gateway`. Guarantee: invalid files never replace working certificates. A
+//! certificate and its key are separate files, so they may briefly mismatch.
 
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};

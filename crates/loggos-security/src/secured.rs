@@ -1,6 +1,7 @@
-//! An [`Io`] whose connections may speak TLS: the one around which a node's thread runs.
+//! The [`Io`] that a node's thread runs on, with optional TLS on its connections.
 //!
-//! It joins a backend and the [`TlsLayer`] for a while. Disk and clock are the backend's own.
+//! It temporarily combines a backend with the [`TlsLayer`]. Disk and clock calls go straight to the
+//! backend.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! The checkers: what must hold in every run, a property in each file.
+//! The checkers: the properties that must hold in every run, one per file.
 //!
 //! The cluster tells the [`Checker`] of a group what every node applied, sent and recovered.
 //! Clients write what they saw into its history. The first violation ends the run.

@@ -1,25 +1,25 @@
 //! Exhaustive exploration of small worlds: every reachable state of a few real [`Core`]s under
-//! message loss, doubling, reordering, late disks and crashes, up to stated bounds.
+//! message loss, duplication, reordering, slow disks and crashes, up to stated bounds.
 //!
 //! Called by `loggos sim --explore` and by tests. Guarantee: when a [`Report`] is complete, no
 //! schedule within the bounds breaks agreement, validity or the promises (see `world` and `local`
 //! for the exact properties). The same bounds give the same report.
 //!
-//! What is taken together, and why nothing is lost by it:
+//! The model makes these abstractions, none of which loses a behaviour:
 //!
 //! - The network is the set of all messages ever sent. Each may be delivered at any time and any
-//!   number of times, or never: loss, doubling and reordering at once.
-//! - Time has no measure. A campaign may start at any moment; it stands for every timeout that
+//!   number of times, or never: loss, duplication and reordering at once.
+//! - Time is not modelled. A campaign may start at any moment; it stands for every timeout that
 //!   leads to one. Pre-votes are not asked for but taken as granted, since safety must not depend
 //!   on them.
-//! - A crash loses every write that is not durable, and the replica restarts at once: that it is
-//!   down for a while is the same as that messages come late.
+//! - A crash loses every write that is not durable, and the replica restarts at once: downtime is
+//!   equivalent to delayed messages.
 //! - A replica's answer depends on its state and the input alone, so each (state, input) is
-//!   computed once; states are numbered and compared whole (hash-consed). Worlds are told apart
-//!   by 64 bits of hash: at 10^8 worlds the chance that one was overlooked is below 10^-3.
+//!   computed once; states are numbered and compared whole (hash-consed). Worlds are told apart by
+//!   64 bits of hash: at 10^8 worlds the chance that one was overlooked is below 10^-3.
 //!
-//! Budget out: heartbeat timers and re-sending (a message that may come twice needs no re-sending),
-//! and the loss of connections.
+//! Not modelled: heartbeat timers and re-sending (a message that may come twice needs no
+//! re-sending), and the loss of connections.
 //!
 //! [`Core`]: loggos_paxos::Core
 

@@ -1,11 +1,12 @@
 //! The deterministic simulator: a whole cluster in one thread, from one seed, with faults.
 //!
-//! It implements the traits of `io` (disk, network, clock) and runs the production `server`,
-//! `node`, `log`, `state_machine` and client library over them. `loggos sim` and tests call
-//! [`run::run`]. The same seed gives the same run.
+//! It implements the traits of `loggos-io` (disk, network, clock) and runs the production server,
+//! node, log, state machine and client library over them. `loggos sim` and tests call [`run::run`].
+//! The same seed gives the same run.
 //!
-//! To read it: `plan` (what a seed draws), `cluster` (the machines) and `simulator` (the loop that
-//! owns them); then `faults`, `phases` and `checks`.
+//! Suggested reading order: `plan` (what a seed draws), `machines::cluster` (the machines) and
+//! `driver::simulator` (the loop that owns them); then `driver::faults`, `driver::phases` and
+//! `checks`.
 //!
 //! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
 

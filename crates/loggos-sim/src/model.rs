@@ -2,21 +2,22 @@
 //! possible.
 //!
 //! The checker applies every slot in order ([`Model::apply`]). It shares no code with
-//! `state_machine/`: it has its own parser ([`batch`]), plain maps, and looks at every session for
-//! its expiry. Its decisions are compared with the replies of clients (`checks/replies.rs`), with
+//! `loggos-state`: it has its own parser ([`batch`]), plain maps, and looks at every session for
+//! its expiry. Its decisions are compared with the replies to clients (`checks/replies.rs`), with
 //! the positions of records (`checks/values.rs`), and with the state of every replica in memory and
 //! in checkpoints ([`Model::check_state`]).
 //!
 //! The rules:
-//! - Sessions end when the log's time has passed their last use by more than their time-out, when
-//!   they are closed, or for a new one while they hold no result: the oldest first.
+//! - A session ends when it has been unused for longer than its timeout in log time, or when it is
+//!   closed. Sessions without results may also be evicted for new ones, oldest first.
 //! - An append of a session takes effect when its number comes next. An earlier number gets its
 //!   first result again, until the client has confirmed that result.
 //! - The timestamp of a record is the highest time of day of any batch up to its own.
-//! - A log keeps its records from the highest position on that a trim has named. A position
-//!   behind the tail counts as the tail. A trim shows a token as an append does.
-//! - An append takes effect if its log exists, has seen no higher token, has the wanted tail, and
-//!   permits records of that size. The first condition that does not hold decides the error.
+//! - A log keeps its records from the highest trim position onwards. A position beyond the tail
+//!   counts as the tail. A trim presents a fencing token as an append does.
+//! - An append takes effect if its log exists, has seen no higher fencing token, has the expected
+//!   tail, and permits records of that size. The first condition that does not hold decides the
+//!   error.
 
 pub(super) mod batch;
 pub(crate) mod compressed;

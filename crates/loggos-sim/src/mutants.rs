@@ -1,7 +1,8 @@
-//! Mutants (`mutants/lib.rs`) that can be said at a seam, each a decorator of what passes there.
+//! Mutants (see `loggos-mutants`) that can be injected at an interface, each written as a
+//! decorator.
 //!
-//! The simulated disk, the options of simulated nodes and the explorer ask here whatever the build
-//! is; nodes do so through `node/seam.rs`. Guarantee: without the feature `mutants` nothing is
+//! The simulated disk, the options of simulated nodes and the explorer call this module in every
+//! build; nodes do so through `node/seam.rs`. Guarantee: without the feature `mutants` nothing is
 //! changed.
 
 pub mod options;

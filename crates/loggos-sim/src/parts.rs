@@ -1,4 +1,4 @@
-//! What a run is made of: time, hosts, records, histories, and what is counted.
+//! The building blocks of a run: time, hosts, records, histories and counters.
 
 pub mod coverage;
 pub mod fault_class;

@@ -1,7 +1,7 @@
 //! The plan of a run: everything that a seed draws before it begins.
 //!
 //! [`Plan::draw`] makes it from the seed and the [`Limits`] of the command line or of shrinking.
-//! What leaves out a fault class or lowers a size does not change the rest ([`Stream`]).
+//! Disabling a fault class or lowering a size does not change the rest ([`Stream`]).
 
 mod environment;
 mod focus;

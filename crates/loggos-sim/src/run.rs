@@ -1,7 +1,7 @@
 //! Runs one seed: from its plan to its report.
 //!
 //! Called by the command and by tests. A panic of the product (a broken invariant) is a violation
-//! like any other, where the build lets panics be caught.
+//! like any other, provided that the build can catch panics.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;

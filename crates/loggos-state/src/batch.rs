@@ -1,6 +1,6 @@
 //! The format of a value: a batch header, then commands, each followed by its records.
 //!
-//! `node/` builds and reads batches, and tools that print a log read them. The same bytes are on
+//! The node builds and reads batches, and tools that print a log read them. The same bytes are on
 //! every disk and in every connection between peers, so this is a part of the format. Numbers are
 //! little-endian.
 //!
@@ -25,13 +25,12 @@
 //! The empty value is the no-op. The checksum of a batch is in the header of the entry or frame
 //! that contains it.
 //!
-//! Any other value is a batch that this version understands in every byte, or it is not applied:
+//! Any other value is applied only if it is a batch that this version fully understands. Otherwise
 //! the replica stops before that slot ([`BatchError`]). Example: a newer leader proposes a kind
 //! that this version does not know. If this version applied it as a no-op, its state would silently
 //! differ from that of the newer replicas for ever. The same holds for a value that is not a valid
 //! batch: a later format looks like that, and an honest leader proposes nothing else. Replicas
-//! still accept and store such a value: the state machine does not know it, but the protocol does
-//! not care.
+//! still accept and store such a value, because values are opaque to the protocol.
 
 use loggos_protocol::kv::ChangeRequest;
 
@@ -238,7 +237,7 @@ pub enum BatchError {
     #[error("batch format {0} is not known to this version")]
     Format(u16),
     /// The sizes or counts in the headers do not match the bytes.
-    #[error("the batch's headers disagree with its bytes")]
+    #[error("the batch's headers do not match its contents")]
     Inconsistent,
     /// The batch has unknown flags.
     #[error("the batch's flags {0:#06x} are not known to this version")]

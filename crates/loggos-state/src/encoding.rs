@@ -1,9 +1,9 @@
 //! Encodes the state after one slot a slice at a time, while later slots are applied.
 //!
-//! `node/` takes checkpoints that way: tens of thousands of logs and sessions at once would stop a
-//! group's thread for longer than a commit takes. Before each slot, the logs and sessions that it
-//! may change are encoded out of turn and put aside. So nothing is copied that does not change, and
-//! nothing is paid between checkpoints. The key spaces are encoded from a clone.
+//! The node takes checkpoints this way, because encoding tens of thousands of logs and sessions at
+//! once would block a group's thread for longer than a commit takes. Before each slot, the logs and
+//! sessions that it may change are encoded out of turn and put aside. Unchanged data is never
+//! copied, and there is no cost between checkpoints. The key spaces are encoded from a clone.
 //!
 //! Guarantee: the bytes are the same however they were sliced, and whatever was applied meanwhile.
 

@@ -4,7 +4,7 @@
 //! hash; once their states differ, their hashes differ for ever. The hashes at certain slots, the
 //! same on every replica, are kept for a while, so that replicas at different slots can be compared
 //! (`node/apply/divergence.rs`). The chain includes the checksum of each value, which is in every
-//! batch, and not its bytes again. The hash is not cryptographic: it finds mistakes, not attacks.
+//! batch, and not its bytes again. The hash is not cryptographic: it detects bugs, not attacks.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! The kept records of every log: the position where they begin, and in which slots they are.
+//! The retained records of every log: their first position, and the slots that hold them.
 //!
 //! A part of the state, owned by [`super::logs`]. Appends add records at the end of a log, trims
 //! take them from its front. Below [`KeptRecords::first_slot`] no slot has a record that is kept,
@@ -6,10 +6,11 @@
 //!
 //! A log may have records in millions of slots, and the state remembers only a few of them: a
 //! sparse index of at most [`POINTS_MAX`] slots, spread over the kept records. The slot found for a
-//! position is therefore the right one or an earlier one. How much earlier: a trim may leave up to
-//! about a quarter of the slots that it could free, and the next trim frees those.
+//! position is therefore the right one or an earlier one. As a result, a trim may leave up to about
+//! a quarter of the slots that it could free, and the next trim frees those.
 //!
-//! The index tells where records were appended. Where they have moved since: [`super::relocation`].
+//! The index shows where records were originally appended. For records that have moved since, see
+//! [`super::relocation`].
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
 //! The key spaces of a group: etcd's model of keys, revisions and leases, as a part of the state.
 //!
-//! Owned by the [`super::StateMachine`]; `server/keys.rs` asks the queries. Everything is in
+//! Owned by the [`super::StateMachine`]; `server/keys.rs` runs the queries. Everything is in
 //! persistent maps, so a clone costs nothing, and a checkpoint is encoded from one while later
 //! slots are applied. Guarantee: the reply to a change depends only on the commands before it.
 //! Compares and quotas are checked here, and nowhere else.

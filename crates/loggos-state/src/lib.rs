@@ -1,8 +1,8 @@
 //! The deterministic state machine: the meaning of chosen batches.
 //!
-//! `node/` builds batches with [`BatchBuilder`] and applies chosen ones, in slot order, with
+//! The node builds batches with [`BatchBuilder`] and applies chosen ones, in slot order, with
 //! [`StateMachine::apply`]. Every replica that applies the same slots has the same state and gives
-//! the same answers. No I/O, no clock, no randomness; imports only `base`.
+//! the same answers. It uses no I/O, clock or randomness.
 //!
 //! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
 

@@ -1,4 +1,4 @@
-//! The logs of a group: names, tails and fences, and from which position on each is kept.
+//! The logs of a group: names, tails and fences, and the first retained position of each.
 //!
 //! They are a part of the state. A log is identified by its number, which is never used again. Log
 //! 0, `default`, exists from the first slot on and cannot be deleted.

@@ -1,4 +1,4 @@
-//! What a command came to: the answer to whoever sent it, the same on every replica.
+//! The outcome of a command, which is returned to its sender and is the same on every replica.
 
 use loggos_base::{Checksum, Epoch, FenceToken, LogId, Position, Sequence, SessionId};
 

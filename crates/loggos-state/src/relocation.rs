@@ -1,12 +1,14 @@
-//! Relocation: kept records are proposed once more, so that the old slots that hold them can go.
+//! Relocation: retained records are proposed again, so that the old slots that hold them can be
+//! removed.
 //!
-//! The leader's compaction makes the commands (`node/upkeep/compaction.rs`);
+//! The leader's segment compaction creates the commands (`node/upkeep/compaction.rs`);
 //! [`super::kept_records`] owns a [`Relocated`] for each log that has had one. Positions,
 //! timestamps and bytes of the records stay as they are. Source: Ongaro, *Consensus: Bridging
 //! Theory and Practice*, section 5.3.1.
 //!
-//! A log is relocated in laps, each from its first kept record on and in the order of positions. So
-//! its kept records are three runs at most, and within each the slots rise with the positions:
+//! A log is relocated in laps, each from its first retained record and in the order of positions.
+//! So its retained records form at most three runs, and within each the slots rise with the
+//! positions:
 //!
 //! ```text
 //!   first               next                  originals            tail

@@ -10,24 +10,24 @@
 //!
 //! - Expired sessions are removed before anything else of a slot is applied ([`Sessions::sweep`]).
 //! - When the table is full, the oldest session without a result is closed for a new one. Either it
-//!   never had a command, or its client has every result. Appends that its client may have under
-//!   way are rejected, without effect.
+//!   never had a command, or its client has every result. Appends that its client has in flight are
+//!   rejected, without effect.
 //! - A session with a result ends only by its timeout or by its client. If it ended earlier, an
-//!   append that took effect would be rejected when it is sent again. Where only such sessions are
+//!   append that took effect would be rejected when it is sent again. If only such sessions are
 //!   left, a new one is refused. New ones are also refused when the sessions hold three quarters of
 //!   [`RESULTS_MAX`], so that the open ones can continue.
 //!
 //! A client draws a nonce for each session that it opens. While the session of that nonce is open,
 //! opening it again finds it: a client that lost the answer asks again, and no session is leaked.
 //!
-//! A session belongs to the token that opened it. Its number is easy to guess, and another client
-//! that took its next sequence would have its owner's append answered as a duplicate.
+//! A session belongs to the access token that opened it. Its number is easy to guess, and another
+//! client that took its next sequence would have its owner's append answered as a duplicate.
 //!
 //! Expiry costs O(log n) per session and timeout, however many sessions there are. Each has one
 //! entry in a queue, by the earliest time at which it can expire. A use of the session leaves the
 //! entry alone; when the entry comes up, it is put back by the time of the last use. The result of
 //! a sweep does not depend on the entries: after it exactly the expired sessions are gone. So a
-//! restored state machine, which builds its queue anew, continues alike.
+//! restored state machine, which builds its queue anew, behaves identically.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashMap, VecDeque};

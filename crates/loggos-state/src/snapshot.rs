@@ -22,8 +22,8 @@
 //!      u32 checksum of everything before
 //! ```
 //!
-//! Guarantee: any bytes are rejected, or become a state that a state machine can have. No more
-//! memory is allocated than the bytes justify.
+//! Guarantee: any input is either rejected or decoded to a valid state. No more memory is allocated
+//! than the bytes justify.
 
 use loggos_base::limits::KIB;
 use loggos_base::{Checksum, Configuration, RunningChecksum};
@@ -69,13 +69,13 @@ pub enum DecodeError {
     #[error("the state is too short or too long")]
     Size,
     /// They do not begin like a state.
-    #[error("this is not the state of a state machine")]
+    #[error("the data is not an encoded state")]
     Magic,
     /// An older version wrote them.
-    #[error("the state has version {0}, where {VERSION} is known")]
+    #[error("the state has version {0}, but version {VERSION} is expected")]
     Version(u16),
     /// A newer version wrote them.
-    #[error("the state has version {0}, and {VERSION} is the newest known one")]
+    #[error("the state has version {0}, but the newest supported version is {VERSION}")]
     Newer(u16),
     /// Their checksum does not match.
     #[error("the state's checksum does not match")]

@@ -1,7 +1,7 @@
 //! The state that chosen slots build up: logs, sessions, tokens, keys, and the last applied slot.
 //!
-//! `node/` calls it for every chosen slot, in slot order, while it serves and when it replays its
-//! log at start. The outcome of a command depends only on the slots before it. Conditions, fences
+//! The node calls it for every chosen slot, in slot order, while it serves and when it replays its
+//! log at startup. The outcome of a command depends only on the slots before it. Conditions, fences
 //! and duplicates are checked here and nowhere else.
 
 use std::collections::VecDeque;

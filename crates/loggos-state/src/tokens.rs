@@ -1,9 +1,9 @@
-//! The tokens of a group: for each the hash of its secret, and what it permits.
+//! The access tokens of a group: the hash of each one's secret, and its permissions.
 //!
 //! They are a part of the state. A command names its client's token by a number that is never used
 //! again, and is checked against it when it is applied. Example: a new leader has recovered the
-//! slot that revokes a token, and has not applied it yet. It takes an append of that token, and
-//! proposes it behind that slot. A check at the proposal would let it pass.
+//! slot that revokes a token, and has not applied it yet. It accepts an append with that token, and
+//! proposes it after that slot. A check at proposal time would let it pass.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};

@@ -1,17 +1,17 @@
 //! One node's disk in the simulator: `io::Storage` and `io::Disk` over virtual time, from a seed.
 //!
 //! The simulated `io` of a node contains it, and the log's tests use it alone ([`TestDisk`]). The
-//! same calls with the same seed give the same run. Nothing is durable but what the traits promise:
-//! a completed [`Sync::Durable`] write, what had completed when a flush began, and names when the
+//! same calls with the same seed give the same run. Only what the traits promise is durable: a
+//! completed [`Sync::Durable`] write, what had completed when a flush began, and names when the
 //! sync of their folder began. A power loss may lose, keep or tear everything else.
 //!
 //! The disk panics when the log breaks a rule of O_DIRECT or of its own: transfers are aligned; no
 //! two writes are in flight on one block; memory does not change while a write is in flight; and
-//! acknowledged bytes are not written over.
+//! acknowledged bytes are not overwritten.
 //!
 //! How to drive it: call the methods of [`Disk`] as the node does; [`SimDisk::submit`] once per
-//! turn starts what was asked for; [`SimDisk::next_completion_at`] returns when to look again;
-//! [`SimDisk::pop_completed`] gives the completions up to `now`, one at a time.
+//! turn starts the requested operations; [`SimDisk::next_completion_at`] returns when to look
+//! again; [`SimDisk::pop_completed`] gives the completions up to `now`, one at a time.
 
 mod content;
 mod corruption;

@@ -1,4 +1,4 @@
-//! What the tests of several crates and the simulator share: a simulated [`disk`], and the
+//! Test support shared by several crates and the simulator: a simulated [`disk`], and the
 //! [`conformance`] tests that every implementation of the I/O traits must pass.
 //!
 //! This crate is internal to Loggos and may change in any release. Use `loggos` instead.

@@ -1,8 +1,8 @@
-//! Mutants of the log, as lies of its disk: writes that are acknowledged too early or for nothing,
-//! errors that nobody hears of, files that are not shown.
+//! Log mutants implemented as a lying disk: writes acknowledged too early or never stored,
+//! suppressed errors, and hidden files.
 //!
-//! [`SimDisk`](super::disk::SimDisk) asks here about each operation. To the log these are a
-//! working disk, so no check excuses what follows from them.
+//! [`SimDisk`](super::disk::SimDisk) consults this module for each operation. The disk appears
+//! healthy to the log, so no check excuses the consequences.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Bad input of every kind gets a clear error and an exit code, and harms nothing.
+//! Bad input of every kind gets a clear error and an exit code, and does no harm.
 
 use std::fs;
 use std::io::{Read, Write};

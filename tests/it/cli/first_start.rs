@@ -1,4 +1,4 @@
-//! `loggos dev`, and a `loggos serve` that formats and founds.
+//! `loggos dev`, and a `loggos serve` that formats its directory and founds the cluster.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

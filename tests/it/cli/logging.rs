@@ -1,8 +1,6 @@
-//! Nodes whose standard error is closed, full, or not read: they serve, elect, and stop as others
-//! do.
+//! Nodes whose standard error is closed, full, or not read: they serve, elect, and stop normally.
 //!
-//! `LOGGOS_LOGGING_FAULTS_S` says how many seconds of faults the last test takes (20 unless it is
-//! set).
+//! `LOGGOS_LOGGING_FAULTS_S` sets how many seconds the last test injects faults for (default 20).
 
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};

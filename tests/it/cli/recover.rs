@@ -1,4 +1,4 @@
-//! A quorum is lost for good, and `loggos recover` lets the survivors go on.
+//! A quorum is permanently lost, and `loggos recover` lets the survivors continue.
 
 use std::time::Duration;
 

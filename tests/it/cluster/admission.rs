@@ -1,4 +1,4 @@
-//! Who may hold a node's connections, and how a node of several groups ends: against real processes
+//! Connection admission, and the shutdown of a node with several groups, tested on real processes
 //! with small limits.
 
 use std::io::{ErrorKind, Read};

@@ -1,5 +1,5 @@
-//! Compaction with real processes: a few old records keep no space in use but their own, and stay
-//! what they were, over crashes and for a member that was away.
+//! Segment compaction with real processes: a few old records occupy only their own space, and stay
+//! unchanged across crashes and on a member that was down.
 
 use loggos_client::{LogConfig, LogId, NewRecord, Position};
 

@@ -1,5 +1,5 @@
 //! Conditional appends and fences on real nodes that are killed: each position has one winner, no
-//! update is lost, and whoever was shut out stays shut out.
+//! update is lost, and a fenced writer stays fenced.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Which disk a member runs on: a node that was formatted again, an old disk, a disk of another
-//! cluster of the same name and swapped disks are refused by their peers, in words; and blank nodes
-//! found no cluster by themselves. With real processes.
+//! Disk identity, with real processes. Peers reject, with an explanation, a reformatted node, an
+//! old disk, a disk from another cluster of the same name, and swapped disks. Blank nodes never
+//! found a cluster by themselves.
 
 use std::fs;
 use std::path::{Path, PathBuf};

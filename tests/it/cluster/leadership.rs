@@ -1,5 +1,5 @@
-//! The leadership by hand and by priority, on a real cluster under load: nothing acknowledged is
-//! lost, no append is left in doubt, and the gap is short.
+//! Manual and priority-based leadership transfers on a real cluster under load: nothing
+//! acknowledged is lost, no append is left in doubt, and the gap is short.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

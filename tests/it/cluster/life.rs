@@ -1,5 +1,5 @@
-//! The life of a log with real processes: retention, compaction, snapshots and repairs go on under
-//! load, while members are killed at random moments and bits flip on their disks.
+//! The lifecycle of a log with real processes: retention, compaction, snapshots and repairs
+//! continue under load, while members are killed at random moments and bits flip on their disks.
 //!
 //! `LOGGOS_LIFE_ROUNDS` sets the number of rounds, with two kills each.
 

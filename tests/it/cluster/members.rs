@@ -1,4 +1,4 @@
-//! Members come and go, with real processes and the commands that operators type.
+//! Membership changes, with real processes and the commands that operators type.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

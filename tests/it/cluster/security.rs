@@ -1,4 +1,4 @@
-//! Real clusters with TLS and tokens: what operators do to them, and what strangers try.
+//! Real clusters with TLS and access tokens: operator procedures and unauthorized access attempts.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

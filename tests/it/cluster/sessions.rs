@@ -1,4 +1,4 @@
-//! The table of sessions of real processes: many short-lived writers, of which some die.
+//! The session table, with real processes and many short-lived writers, some of which die.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,5 +1,5 @@
-//! A member that was away until the others had dropped what it has missed: it gets a snapshot, with
-//! real processes, and is a full member again.
+//! Snapshots with real processes: a member stays down until its peers have dropped the slots that
+//! it missed, then receives a snapshot and becomes a full member again.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

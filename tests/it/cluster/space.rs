@@ -1,4 +1,4 @@
-//! Trimming frees disk space, with real processes: on every node, over restarts, and not while a
+//! Trimming frees disk space, with real processes: on every node, across restarts, but not while a
 //! member that is down may still ask for what it has missed.
 
 use loggos_client::{Position, ReadOptions};

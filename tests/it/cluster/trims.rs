@@ -1,4 +1,4 @@
-//! Logs that are trimmed, on real nodes: every replica tells the same first position, at once and
+//! Logs that are trimmed, on real nodes: every replica reports the same first position, at once and
 //! after restarts, and what was trimmed is reported.
 
 use std::process::Output;

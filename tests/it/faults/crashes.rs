@@ -1,5 +1,5 @@
-//! Real processes, killed with SIGKILL under load: what was acknowledged is there afterwards, at
-//! its position and once, and all replicas hold the same.
+//! Real processes, killed with SIGKILL under load: every acknowledged record survives exactly once
+//! at its position, and all replicas hold the same data.
 
 use std::collections::HashMap;
 use std::sync::Arc;

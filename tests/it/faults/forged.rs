@@ -1,9 +1,8 @@
-//! Replicas that end by themselves rather than go on with what is wrong: one whose state differs
-//! from its peers' (exit 9), and one whose log holds what only a newer version understands (exit
-//! 10).
+//! Replicas that exit rather than continue incorrectly: one whose state differs from its peers'
+//! (exit 9), and one whose log requires a newer version (exit 10).
 //!
-//! Both need an entry on the disk that no checksum betrays. So the test changes one, and makes
-//! every checksum good that follows from it.
+//! Both cases need a bad entry that passes its checksums, so the test modifies an entry and
+//! recomputes every checksum that depends on it.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;

@@ -1,8 +1,8 @@
 //! Disks that are full on every node of a cluster of real processes, because of its own appends or
-//! another program's file. A retention or a trim makes it take appends again; nobody deletes a
-//! file.
+//! another program's file. Retention or a trim lets it accept appends again, without deleting files
+//! manually.
 //!
-//! Needs root and loop devices, for file systems that are small.
+//! Needs root and loop devices, for small file systems.
 
 use std::fs::File;
 use std::io::Write;

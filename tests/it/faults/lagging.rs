@@ -1,6 +1,6 @@
-//! Two failures one after the other, with real processes: a follower is away until it lacks more
-//! slots than anybody keeps for it, and when it comes back the leader dies. It and the third node
-//! are a quorum at once, not when it has caught up, though light traffic never rests.
+//! Two consecutive failures, with real processes: a follower stays down until it lacks more slots
+//! than any peer keeps for it, and the leader dies when it returns. Under continuous light traffic,
+//! the follower and the third node form a quorum immediately, before it has caught up.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

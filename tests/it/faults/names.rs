@@ -1,5 +1,5 @@
-//! Members by name: nodes start although names cannot be found, and go on when nodes move to other
-//! addresses, one after the other.
+//! Members addressed by host name: nodes start even if names do not resolve, and keep working as
+//! they move to new addresses one at a time.
 
 use std::time::Duration;
 

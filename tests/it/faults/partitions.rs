@@ -1,4 +1,4 @@
-//! A leader that is cut off from the other nodes, and not from its clients: as soon as another one
+//! A leader that is cut off from the other nodes, but not from its clients: as soon as another one
 //! has acknowledged appends, the old one serves nothing stale at the linearizable levels.
 
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! A leader that is stopped (SIGSTOP) for longer than its lease, under a load of reads: nobody
-//! reads what is stale, from it or from the others, and every append is in the log once.
+//! A leader that is stopped (SIGSTOP) for longer than its lease, under a read load: no read is
+//! stale, from it or from the others, and every append is in the log exactly once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -1,13 +1,12 @@
-//! Real processes whose power is cut, all at once and again and again, each over a disk of its own
-//! that drops, tears and reorders what was not flushed (`harness/disk`): the cluster always comes
-//! back without help, with whoever a quorum is, and nothing acknowledged is lost, moved or doubled.
+//! Real processes whose power is cut, all at once and repeatedly, each on its own disk that drops,
+//! tears and reorders unflushed writes (`harness/disk`): the cluster always recovers unaided with
+//! any quorum, and nothing acknowledged is lost, moved or duplicated.
 //!
-//! An ordinary run is a sample, whose draws follow from the commit. The whole:
+//! An ordinary run is a sample, seeded from the commit. For the full run:
 //!
 //!     LOGGOS_POWER_CUTS=200 cargo test --test it power_cuts -- --nocapture
 //!
-//! `LOGGOS_POWER_SEED` draws it anew, or again. What the disk itself does is shown in
-//! `test_disk.rs`.
+//! `LOGGOS_POWER_SEED` selects or replays a seed. The disk itself is tested in `test_disk.rs`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;

@@ -1,6 +1,6 @@
-//! Bits flip in the full segments of a member while it is away, with real processes: it repairs
-//! them from its peers while it runs, and serves every record. What no member has any more is
-//! reported, and can be given up.
+//! Bits flip in the full segments of a member while it is down, with real processes: it repairs
+//! them from its peers while it runs, and serves every record. Records that no member holds any
+//! more are reported and can be abandoned.
 
 use std::path::Path;
 

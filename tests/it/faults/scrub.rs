@@ -1,7 +1,7 @@
-//! Bits flip on the disks of members that run under load, with real processes: nobody stops, and
-//! each is repaired before the next one flips.
+//! Bits flip on the disks of members that run under load, with real processes: no member stops, and
+//! each flip is repaired before the next.
 //!
-//! `LOGGOS_SCRUB_FLIPS` sets their number. They go through the regions in turn.
+//! `LOGGOS_SCRUB_FLIPS` sets the number of flips, which cycle through the regions.
 
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,5 +1,5 @@
-//! Flows between nodes that die in silence: the kernels on both sides notice nothing, while new
-//! connections pass. Appends must be back long before a kernel would give up.
+//! Connections between nodes die silently: neither kernel notices, while new connections work.
+//! Appends must resume long before a kernel would time out.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

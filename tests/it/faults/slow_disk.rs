@@ -1,5 +1,5 @@
-//! Real processes, each over a disk of its own (`harness/disk`), of which one becomes a hundred
-//! times as slow as it was, or hangs: what a quorum can do without it is done without it.
+//! Real processes, each on its own disk (`harness/disk`). One disk becomes a hundred times slower
+//! or hangs, and the remaining quorum proceeds without waiting for it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! A node that is asked to stop while its disk hangs: it ends all the same, says why, and has lost
+//! A node that is asked to stop while its disk hangs: it still exits, reports why, and has lost
 //! nothing that it had acknowledged.
 //!
 //! Needs root, a loop device and `fsfreeze`: writes to a frozen file system hang in the kernel,

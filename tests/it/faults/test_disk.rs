@@ -1,5 +1,5 @@
-//! The tests' own disk is what it is meant to be: it keeps what was flushed, loses what was not,
-//! sector by sector and name by name, in any order, and is slow or hangs when told to.
+//! Verifies the test disk: it keeps what was flushed, loses what was not, sector by sector and name
+//! by name, in any order, and is slow or hangs when told to.
 //!
 //! Without this a power-cut test would prove nothing: on a disk that loses nothing everything
 //! survives.

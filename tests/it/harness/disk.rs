@@ -1,9 +1,9 @@
-//! A disk of a test's own below a real node: a file system that the test serves itself, over
-//! /dev/fuse, so that the power can be cut, and the disk be slow or hang.
+//! A test disk for a real node: a file system that the test serves over /dev/fuse, so that it can
+//! cut the power, slow the disk down or make it hang.
 //!
-//! What was not flushed is in a volatile cache (`cache.rs` has the rules) and goes, sector by
-//! sector, when the power does: `kill -9` is no power cut, since the kernel keeps what a dead
-//! process has written. Needs root and /dev/fuse, and nothing that would have to be installed.
+//! Unflushed data sits in a volatile cache (`cache.rs` has the rules) and is lost sector by sector
+//! in a power cut. `kill -9` cannot simulate this, because the kernel keeps a dead process's
+//! writes. Needs root and /dev/fuse, but no extra software.
 //!
 //!     let mains = Mains::new();
 //!     let disks = [1, 2, 3].map(|seed| Disk::new(&mains, seed));  // mounted at `disk.path()`
@@ -13,7 +13,7 @@
 //!     disks[0].slow_down(100);
 //!     disks[0].hang();
 //!
-//! Guarantee: a disk is unmounted when it is dropped, also when the test fails.
+//! Guarantee: a disk is unmounted when it is dropped, even if the test fails.
 
 pub(crate) mod cache;
 mod fuse;

@@ -1,5 +1,5 @@
-//! What clients of real nodes saw, and the checker of it: linearizability and exactly once, against
-//! the log as it was read back at the end.
+//! Records the history that clients of real nodes observe, and checks it for linearizability and
+//! exactly-once appends against the log as read back at the end.
 
 use std::collections::HashMap;
 use std::sync::Mutex;

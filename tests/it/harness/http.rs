@@ -1,4 +1,4 @@
-//! Just enough of an HTTP client: one request a connection, and the body as its bytes.
+//! A minimal HTTP client: one request per connection, with the body as raw bytes.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

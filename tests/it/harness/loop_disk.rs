@@ -1,7 +1,7 @@
-//! A small file system of its own for a test, on a loop device: it can be full, or frozen. Needs
-//! root, a loop device and `mkfs.ext4`.
+//! A small private file system for a test, on a loop device: it can be full, or frozen. Needs root,
+//! a loop device and `mkfs.ext4`.
 //!
-//! Guarantee: what was made here goes when the disk is dropped, also when the test fails.
+//! Guarantee: everything created here is removed when the disk is dropped, even if the test fails.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;

@@ -1,7 +1,7 @@
 //! Network namespaces on one bridge, a node in each, and routes that cut nodes off from each other.
 //!
-//! Needs root and the `ip` command. Guarantee: what was made here is removed when the [`Network`]
-//! is dropped, also when the test fails.
+//! Needs root and the `ip` command. Guarantee: everything created here is removed when the
+//! [`Network`] is dropped, even if the test fails.
 
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicU32, Ordering};

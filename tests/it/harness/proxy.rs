@@ -1,9 +1,8 @@
-//! TCP proxies in front of the nodes, which can make flows die in silence.
+//! TCP proxies in front of the nodes, which can make connections fail silently.
 //!
-//! Each node listens on a port of its own and is known to everybody by its proxy's. A flow that has
-//! died takes what it is sent and delivers nothing, in both directions, without an end or an error;
-//! new connections pass. That is what a firewall does that has forgotten its flows, and needs no
-//! rights.
+//! Each node listens on its own port but advertises its proxy's. A dead connection discards data in
+//! both directions without closing or reporting an error, while new connections work. This imitates
+//! a firewall that has lost its connection state, and needs no privileges.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};

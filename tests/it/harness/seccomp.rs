@@ -1,5 +1,5 @@
-//! A host that forbids io_uring: a seccomp filter, as the default profile of container engines has
-//! it.
+//! Imitates a host that forbids io_uring, with a seccomp filter like the default profile of
+//! container engines.
 //!
 //! Used by `without_io_uring`, and by `programs/deny_io_uring.rs` for whole commands.
 

@@ -1,6 +1,6 @@
-//! TLS and tokens for the clusters of the tests, by a switch.
+//! Optional TLS and access tokens for test clusters.
 //!
-//! `LOGGOS_TEST_SECURE=all` turns both on. A number draws half of the test files, and the next
+//! `LOGGOS_TEST_SECURE=all` turns both on. A number selects half of the test files, and the next
 //! number the other half. A test may also choose for its own thread.
 
 use std::cell::RefCell;

@@ -1,4 +1,4 @@
-//! What the environment asks of the tests.
+//! Test settings from environment variables.
 
 use std::io::Write;
 use std::str::FromStr;

@@ -1,5 +1,5 @@
 //! `exceptions.txt`: how many findings of a rule are permitted in a folder, `RULE FOLDER NUMBER` on
-//! each line. Not by file: files are renamed and split while they are put in order.
+//! each line. Counts are per folder because files get renamed and split during cleanup.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -1,9 +1,9 @@
-//! Checks the rules of this repository that no compiler knows.
+//! Checks the rules of this repository that the compiler cannot enforce.
 //!
 //! Run by `tools/check-house`, and by `cargo test` (`tests::house_is_in_order`). Each rule is a
-//! file of [`rules`]. What does not meet a rule yet stands in `exceptions.txt`, a number for each
-//! rule and folder. These numbers may only shrink: more findings than that fail, and `--shrink`
-//! writes the lower ones down.
+//! file of [`rules`]. Existing violations are counted in `exceptions.txt`, per rule and folder. The
+//! counts may only decrease: additional findings fail the check, and `--shrink` records lower
+//! counts.
 
 #![forbid(unsafe_code)]
 

@@ -1,14 +1,14 @@
-//! Mutants in the code itself: edits that put known mistakes into a copy of the repository.
+//! Source mutants: edits that insert known bugs into a copy of the repository.
 //!
-//! The mistakes that no decorator can make (`sim/mutants/`) change a line that decides. They
-//! stand in `tools/mutants/*.edits`, so that the code is free of them. `house plant FOLDER` writes
-//! a copy with all of them; built with the feature `mutants`, it makes the mistake that it is told
-//! to make. `tools/hunt-mutants` does both. Guarantee: an edit whose lines are not found in exactly
-//! one place is a finding of the rule `mutants`, and never left out.
+//! Bugs that no decorator can inject (see `mutants` in `loggos-sim`) require changing a line of
+//! code. They are kept out of the source, in `tools/mutants/*.edits`. `house plant FOLDER` writes a
+//! copy with all edits applied. When built with the `mutants` feature, that copy enables the
+//! selected bug. `tools/hunt-mutants` does both steps. Guarantee: an edit that does not match
+//! exactly one place is reported by the `mutants` rule, never skipped.
 //!
-//! A file of edits: `=== PATH` names the file, `@@` begins an edit. Then come its lines with a
-//! first character as in a patch: a blank for one that stays, `-` for one that goes, `+` for one
-//! that comes. There are no line numbers: an edit is found by its lines.
+//! In an edits file, `=== PATH` names the source file and `@@` begins an edit. Its lines are
+//! prefixed as in a patch: a space for context, `-` for a removal and `+` for an addition. There
+//! are no line numbers: an edit is located by its content.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The rules, a file each.
+//! The rules, one per file.
 
 mod arrows;
 mod circles;

@@ -1,4 +1,4 @@
-//! The files of the repository, and the code in them without its comments and texts.
+//! The files of the repository, and the code in them without its comments and string literals.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The house is in order, and every rule finds what is planted against it.
+//! Checks that the repository passes every rule, and that each rule detects a deliberate violation.
 
 use super::*;
 

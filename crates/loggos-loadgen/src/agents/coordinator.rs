@@ -1,8 +1,8 @@
-//! The coordinator: hands each agent its connections, starts all at one moment, and merges what
-//! they count into one result.
+//! The coordinator assigns connections to the agents, starts them simultaneously, and merges their
+//! statistics.
 //!
-//! Called by `cli` in the place of `bench::run`. When one agent is lost the whole run is: the
-//! others are let go at once, and there is no result, since a part of a load is another load.
+//! Called by `cli` instead of `bench::run`. Losing one agent aborts the run: the others are
+//! released at once and there is no result, because a partial load is a different workload.
 
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,8 +1,7 @@
-//! Messages on a stream: a magic, two sizes, JSON, and the bytes that belong to it.
+//! Message framing: a magic number, two lengths, JSON, and a binary payload.
 //!
-//! Used by both ends. Nothing is read beyond what the reader says that it takes, and a message has
-//! to be whole in a time that its reader and its writer name: an end that lives and sends a byte
-//! now and then holds nobody.
+//! Used by both ends. The reader limits the size of a message, and both reader and writer set a
+//! deadline for the whole message, so a peer that trickles bytes cannot block them.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;

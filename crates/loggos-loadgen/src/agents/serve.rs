@@ -1,8 +1,7 @@
-//! The agent: takes part in one bench at a time, as its coordinator says, for as long as the
-//! process runs.
+//! The agent runs one benchmark at a time for a coordinator, until the process exits.
 //!
-//! Called by `cli`. Whoever connects while a bench runs is told that the agent is busy. When the
-//! coordinator goes, its bench ends here too, and the next one may come.
+//! Called by `cli`. Connections that arrive during a benchmark are rejected as busy. If the
+//! coordinator disconnects, its benchmark stops and the agent becomes available again.
 
 use std::io;
 use std::net::{Shutdown, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Coordinator and agents of this process, against a null server; and ends that misbehave.
+//! Tests an in-process coordinator and agents against a null server, and against misbehaving peers.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};

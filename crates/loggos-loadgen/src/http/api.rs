@@ -1,4 +1,4 @@
-//! The requests that a load makes of each API, and how their failures count.
+//! The requests that the load generator sends to each API, and how their failures are counted.
 
 use std::io::{self, Write};
 
@@ -40,13 +40,13 @@ pub(super) type Body = BoxBody<Bytes, std::convert::Infallible>;
 /// What a load speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Protocol {
-    /// That of the client library.
+    /// The native protocol of the client library.
     Native,
-    /// S2's append sessions, one on each connection.
+    /// S2 append sessions, one per connection.
     S2,
-    /// S2's appends in protobuf, a request for each.
+    /// S2 protobuf appends, one per request.
     S2Unary,
-    /// The JSON API, a request for each append.
+    /// The JSON API, one append per request.
     Http,
 }
 

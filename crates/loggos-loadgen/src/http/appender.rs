@@ -1,4 +1,4 @@
-//! One connection of a load over HTTP: sends what is due, and counts what becomes of it.
+//! One connection of an HTTP workload: sends appends when they are due and counts their outcomes.
 //!
 //! Guarantee: every append that was sent, or was due, ends as ok, failed or unknown.
 

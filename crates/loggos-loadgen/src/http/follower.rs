@@ -1,7 +1,8 @@
-//! The followers of a load over HTTP: how long a record takes to come as a Server-Sent Event.
+//! The subscribers of an HTTP workload, which measure how long a record takes to arrive as a
+//! Server-Sent Event.
 //!
-//! A follower looks for the times that records carry, and parses nothing else. One whose stream
-//! ends does not connect again: it counts as late.
+//! A subscriber parses only the timestamps in the records. If its stream ends, it counts as late
+//! and does not reconnect.
 
 use std::sync::{Arc, Mutex};
 

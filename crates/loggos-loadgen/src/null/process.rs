@@ -1,5 +1,5 @@
-//! The null server as a process of its own beside the bench, so that its CPU time is not the load
-//! generator's: this very executable, `loggos bench null`.
+//! Runs the null server as a child process of the current executable (`loggos bench null`), so that
+//! its CPU time is not attributed to the load generator.
 //!
 //! Started by `loggos bench --null`. The child is killed by its process id when this value is
 //! dropped, and by the kernel when the parent ends without a chance to do so.
@@ -19,7 +19,7 @@ pub enum NullProcessError {
     #[error("the null server cannot be started: {0}")]
     System(#[from] io::Error),
     /// It ended, or said something else than where it listens.
-    #[error("the null server does not listen; it said `{said}` ({status})")]
+    #[error("the null server is not listening; it printed `{said}` ({status})")]
     Silent {
         /// The first line that it printed.
         said: String,

@@ -1,9 +1,9 @@
-//! The null server's threads: each waits for many connections at once, and answers everything that
-//! one read brought with one write.
+//! The null server's threads. Each polls many connections, and answers all requests from one read
+//! with one write.
 //!
-//! Used by the null server's process and by tests. A connection whose client does not take its
-//! answers is not read from, and no more is answered of what one read brought than
-//! [`OUTPUT_BYTES_MAX`], so that nothing queues without a bound.
+//! Used by the null server's process and by tests. Queues are bounded: the server stops reading
+//! from a client that does not read its responses, and produces at most [`OUTPUT_BYTES_MAX`] of
+//! responses at a time.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind, Read, Write};
@@ -178,7 +178,7 @@ fn accept(listener: &TcpListener, inboxes: &[Arc<Inbox>], stopping: &AtomicBool)
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
 enum End {
-    #[error("the client has gone")]
+    #[error("the client disconnected")]
     Closed,
     #[error(transparent)]
     Socket(#[from] io::Error),

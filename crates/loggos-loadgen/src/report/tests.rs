@@ -1,4 +1,4 @@
-//! The report's JSON, key for key, and what its text says of each kind of run.
+//! Tests every key of the JSON report, and the text report for each kind of run.
 
 use std::time::Duration;
 

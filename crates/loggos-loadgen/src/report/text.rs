@@ -1,4 +1,4 @@
-//! The report as a table to read, and numbers as people read them.
+//! Formats the report as a table with human-readable numbers.
 //!
 //! Printed by `cli`, which also uses [`count`] and [`bytes`] for lines of its own.
 

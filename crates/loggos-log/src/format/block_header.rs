@@ -1,7 +1,7 @@
-//! The first block of the files that a group has beside its segments: the copies of the promise,
-//! checkpoints, the corruption flag, the record of a truncation. Each begins with the owner of the
-//! file and ends with a checksum over the whole block. What is between depends on the file
-//! (`promise.rs`, `checkpoint.rs`, `corruption_flag.rs`, `truncation.rs`). Pure.
+//! The first block of a group's non-segment files: the promise copies, checkpoints, the corruption
+//! flag and the truncation record. The block begins with the file's owner and ends with a checksum
+//! of the whole block. The rest depends on the file (`promise.rs`, `checkpoint.rs`,
+//! `corruption_flag.rs`, `truncation.rs`). Pure.
 //!
 //! ```text
 //!    0  4  magic

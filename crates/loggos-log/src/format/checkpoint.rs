@@ -1,24 +1,24 @@
-//! Checkpoints: the state of the state machine after some slot, kept beside the log, so that a
-//! start applies only the slots after it.
+//! Checkpoints: the state of the state machine after some slot, kept beside the log, so that
+//! startup replays only the slots after it.
 //!
-//! There are two files, written in turn. Each is written whole under a temporary name, flushed, and
-//! renamed over the older of the two; then the folder is flushed. So a crash at any step leaves a
-//! whole checkpoint, or two. While the log begins with slot 1, a checkpoint only saves time: if one
-//! is damaged, missing or of another log, the start says so and uses the other one, or none. It
-//! removes a checkpoint that it has read and found wrong; one that cannot be read stays, since the
-//! next start may be able to, and so does one that an older version wrote.
+//! There are two files, written alternately. Each is written whole under a temporary name, flushed,
+//! and renamed over the older of the two; then the folder is flushed. So a crash at any step leaves
+//! a whole checkpoint, or two. While the log begins with slot 1, a checkpoint only saves time: if
+//! one is damaged, missing or from another log, startup reports it and uses the other one, or none.
+//! Startup removes a checkpoint that it finds invalid. It keeps an unreadable one, which may be
+//! readable next time, and one written by an older version.
 //!
-//! Once segments have been removed (`reclaim.rs`), the slots that were in them are in the
-//! checkpoints only. So a segment goes only when two checkpoints that are known to be intact cover
-//! it (`checkpointer.rs`), and a start without a usable one is refused.
+//! Once segments have been removed (`reclaim.rs`), only the checkpoints reflect their slots. A
+//! segment is therefore removed only when two checkpoints that are known to be intact cover it
+//! (`checkpointer.rs`), and the log refuses to open without a usable one.
 //!
-//! What a checkpoint covers is chosen, applied, and durable in this log *before* the first byte of
-//! the checkpoint is written. Crash example: the peers choose slot 100 while its own write is in
-//! flight here; it is applied, and a checkpoint of it becomes durable first; the power fails. The
-//! log ends at slot 99, and a start from that checkpoint would take slot 100 as present: nobody
-//! would ever write it here again, and readers and peers would find a hole. So the checkpoint also
-//! records the last sequence that it depends on, and a log that ends before that sequence is
-//! damaged.
+//! Every slot that a checkpoint covers is chosen, applied, and durable in this log *before* the
+//! first byte of the checkpoint is written. Crash example: the peers choose slot 100 while its own
+//! write is in flight here; it is applied, and a checkpoint of it becomes durable first; the power
+//! fails. The log ends at slot 99, and a restart from that checkpoint would assume that slot 100 is
+//! present. It would never be rewritten here, and readers and peers would find a hole. So the
+//! checkpoint also records the last sequence that it depends on, and a log that ends before that
+//! sequence is damaged.
 
 use std::io;
 

@@ -1,6 +1,6 @@
 //! The index in a checkpoint: which entries hold the slots that it covers, and where the records of
 //! those slots are. It lists the segments that had no index footer when the checkpoint was taken,
-//! since a start from the checkpoint does not apply their slots again. Pure; used by
+//! since a restart from the checkpoint does not apply their slots again. Pure; used by
 //! `checkpoint.rs` and by recovery.
 //!
 //! ```text

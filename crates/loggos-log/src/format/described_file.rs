@@ -1,5 +1,5 @@
-//! What the corruption flag and the record of a truncation have in common: one block with a
-//! description for people, in a file whose name alone counts.
+//! The format shared by the corruption flag and the truncation record: one block with a
+//! human-readable description. The file takes effect by existing, whatever it contains.
 //!
 //! Used by `corruption_flag.rs` and `truncation.rs`, which say when each is written. A description
 //! is its size (4 bytes) and its text.

@@ -1,5 +1,5 @@
-//! Little-endian numbers at fixed places, as every format of the log has them. Pure; the caller
-//! has checked that the bytes are there.
+//! Little-endian numbers at fixed offsets, as used by all of the log's formats. Pure; the caller
+//! has checked that they are in bounds.
 
 use loggos_base::Slot;
 

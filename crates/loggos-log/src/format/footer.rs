@@ -6,7 +6,7 @@
 //! applied or replaced. A footer is derived from the entries: a damaged one is never trusted, and
 //! is rebuilt.
 //!
-//! Rows of one size come first. A row contains the slot's records in log 0, which is the whole
+//! Fixed-size rows come first. A row contains the slot's records in log 0, which is the whole
 //! layout of most slots. The section of layouts follows, for slots with records in other logs or
 //! with rejected commands, in the order of the rows. Then come zeros, and the trailer with the
 //! sizes as the last bytes.

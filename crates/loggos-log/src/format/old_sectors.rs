@@ -1,6 +1,6 @@
-//! What a recycled segment held before: a checksum of each sector, stored behind the segment in its
-//! file. `recycle.rs` writes this table; `scan.rs` reads it, and takes a sector that still matches
-//! for blank.
+//! A checksum of each sector's previous contents in a recycled segment, stored at the end of its
+//! file. `recycle.rs` writes this table. `scan.rs` reads it and treats a sector that still matches
+//! as blank.
 //!
 //! ```text
 //!   the segment | u32 for each sector | zeros | u32 magic, u64 size of the segment

@@ -1,8 +1,8 @@
 //! The size of slot layouts on disk, and their checks. Pure; used by the formats (`footer.rs`,
 //! `checkpoint_index.rs`), and by the log to reserve space for them.
 //!
-//! An index footer is written when its segment has long been full, so space for it is reserved from
-//! the first entry on: each entry says how large its layout can become ([`layout_bytes_max`]).
+//! An index footer is written long after its segment fills up, so space for it is reserved from the
+//! first entry on: each entry declares how large its layout can become ([`layout_bytes_max`]).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,14 +1,13 @@
-//! The text files of a data directory. Each stands there twice, so that damage to one copy loses
+//! The text files of a data directory. Each is stored twice, so that damage to one copy loses
 //! nothing.
 //!
-//! [`super::DataDir`] reads and writes them. A text is TOML for people to read, padded with
-//! newlines to whole blocks. Its first line is a comment with the checksum of everything behind
-//! that line, so that a flipped bit or an edit is noticed.
+//! [`super::DataDir`] reads and writes them. Each is human-readable TOML, padded with newlines to
+//! whole blocks. Its first line is a comment with the checksum of everything after that line, so
+//! that a flipped bit or an edit is noticed.
 //!
-//! The second copy is written first, and is durable before the file itself is begun. So a file that
-//! exists has a whole copy beside it, unless the disk has lost that; and a crash between the two
-//! leaves the whole text, in one copy. (Directories from before there were copies get theirs at the
-//! next start.)
+//! The second copy is written first, and is durable before the file itself is begun. An existing
+//! file therefore has a complete copy unless the disk lost it, and a crash between the two writes
+//! leaves one complete copy. Startup creates the copies in directories that lack them.
 
 use loggos_base::limits::block_align;
 use loggos_base::memory::BUFFER_BYTES_MAX;

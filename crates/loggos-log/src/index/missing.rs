@@ -1,9 +1,9 @@
-//! The applied slots that the log lacks: since it has received a snapshot, up to the one that the
-//! snapshot covers; and those whose entry is damaged (`repair.rs`). Pure; owned by [`crate::Log`].
+//! The applied slots that the log lacks: slots covered by a received snapshot, and slots whose
+//! entry is damaged (`repair/damage.rs`). Pure; owned by [`crate::Log`].
 //!
-//! The node fetches those of them that have kept records (`node/catch_up/backfill.rs`), in order. A
-//! start finds out what is missing from what the log holds, so nothing of this is on the disk but
-//! the last slot that a snapshot covers (`checkpoint.rs`).
+//! The node fetches the ones with retained records (`node/catch_up/backfill.rs`), in order. Startup
+//! derives the missing slots from the log's contents, so the only persistent state is the last slot
+//! that a snapshot covers (`checkpoint.rs`).
 
 use loggos_base::Slot;
 

@@ -1,4 +1,4 @@
-//! What memory holds of one segment: its entries until its index footer is on disk, and a summary
+//! The in-memory index of one segment: its entries until its index footer is on disk, and a summary
 //! from then on. Pure; owned by [`super::table::Index`].
 //!
 //! Guarantee: a summary never rules out a slot or a position that the segment holds.

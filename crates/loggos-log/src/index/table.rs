@@ -3,8 +3,8 @@
 //! Pure bookkeeping.
 //!
 //! A slot may be in the log several times (accepted again at a higher ballot), and slots do not
-//! come in order (after a change of leader). The latest entry of a slot counts until the slot is
-//! applied. From then on its value cannot change, and a later entry only repeats it.
+//! come in order (after a change of leader). The latest entry of a slot is authoritative until the
+//! slot is applied. From then on its value cannot change, and a later entry only repeats it.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};

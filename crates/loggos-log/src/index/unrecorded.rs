@@ -1,17 +1,17 @@
 //! Counts the slots that the log holds and that a restart would not find yet. Pure; owned by the
 //! checkpointer.
 //!
-//! An entry contains a slot's value, but not the positions of its records. A start computes those
+//! An entry contains a slot's value, but not the positions of its records. Startup computes those
 //! by applying the slot again, which it does only for slots above its checkpoint. For every other
 //! slot it relies on an index footer or on the checkpoint's index. So a slot that arrives after a
 //! checkpoint has covered it (it is fetched after a snapshot, or repaired) is *unrecorded* until a
 //! newer checkpoint lists its entry.
 //!
 //! Crash example: a new member fetches the slots that its snapshot covers, and reports that it
-//! holds every record. The old members are removed. After a restart it finds the entries, takes
-//! them for replaced ones, and asks its peers, which are all in the same state.
+//! holds every record. The old members are removed. After a restart it finds the entries, treats
+//! them as superseded, and asks its peers, which are all in the same state.
 //!
-//! Both checkpoints must list the entry, because a start falls back on the older one if the newer
+//! Both checkpoints must list the entry, because startup falls back on the older one if the newer
 //! one is damaged.
 
 /// A number of slots, by the reason why they arrived late.

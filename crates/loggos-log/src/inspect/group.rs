@@ -1,8 +1,8 @@
 //! Inspects the log of one group: promise, segments, chain, footers, slots.
 //!
-//! It scans and checks as recovery does (`scan.rs`). Where the chain ends in damage it takes it up
-//! again at the next header that stands in its place. A segment's file is open only while it is
-//! read: a group may have more segments than a process may have files.
+//! It scans and checks as recovery does (`scan.rs`). Where the chain ends in damage it resumes at
+//! the next correctly placed header. A segment's file is open only while it is read: a group may
+//! have more segments than a process may have open files.
 
 use std::io;
 

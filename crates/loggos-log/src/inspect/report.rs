@@ -1,4 +1,4 @@
-//! The report of an inspection: plain data, the same for people and for scripts.
+//! The report of an inspection: plain data, used for both text and JSON output.
 //!
 //! Scripts rely on the field names in `loggos inspect --json`. Where a field here has another name,
 //! it is renamed for the output.

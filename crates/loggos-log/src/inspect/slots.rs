@@ -1,5 +1,5 @@
-//! The slots that an inspection finds: hands each value to the visitor once it is known to be the
-//! slot's last one. Used by [`super::group`].
+//! Tracks the slots that an inspection finds, and passes each value to the visitor once it is known
+//! to be the slot's last one. Used by [`super::group`].
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

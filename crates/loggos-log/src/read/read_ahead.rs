@@ -1,12 +1,13 @@
-//! Read-ahead: where entries of a full segment are read one after the other, the segment is read in
-//! large chunks, several at a time. A disk gives several times as much that way.
+//! Read-ahead: sequential reads of a full segment are served from large chunks, several of which
+//! are read at a time. This multiplies the disk's throughput.
 //!
-//! Owned by [`super::reads::Reader`]. Readers do not say that they scan: three reads in a row show
-//! it. So clients, peers that catch up and the compaction all get it.
+//! Owned by [`super::reads::Reader`]. Three consecutive reads are detected as a scan, so clients,
+//! lagging peers and segment compaction all benefit without asking.
 //!
 //! Guarantee: it holds at most [`SCANS_MAX`] times [`CHUNKS_MAX`] chunks, and none for long. It
-//! decides nothing: each entry is verified like one that was read alone, and is read alone after
-//! any error. A bad block in a chunk must not make its neighbours count as damaged.
+//! never affects results: each entry is verified like one that was read alone, and is reread
+//! individually after any error. A bad block in a chunk must not make its neighbours count as
+//! damaged.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -1,10 +1,10 @@
 //! Slows scans down while the log is written, so that commits keep their latency.
 //!
-//! Owned by `read_ahead.rs`, so it covers readers of old records, peers that catch up or fetch what
-//! a snapshot covers, and the compaction.
+//! Owned by `read_ahead.rs`, so it covers readers of old records, peers that catch up or backfill
+//! after a snapshot, and segment compaction.
 //!
-//! Guarantee: every scan may go faster than the log grows, so it reaches the tail. Nothing is
-//! slowed down while nothing is appended, so also not while a quorum waits for a peer to catch up.
+//! Guarantee: every scan may go faster than the log grows, so it reaches the tail. Scans are not
+//! throttled while there are no appends, as when a quorum waits for a peer to catch up.
 
 use std::time::Duration;
 

@@ -1,40 +1,40 @@
-//! Recovery: from the files of a group's folder to an open log, or to an exact refusal.
+//! Opens a log from the files in a group's folder, or reports exactly why it cannot.
 //!
-//! A sealed segment is taken over by its footer, without reading its entries, when the footer is
-//! intact and of this location, continues the chain, and the next segment's header follows from it.
-//! Then every entry of it was durable and applied when the footer was written, and the chain goes
-//! on behind it. The scrub verifies these entries afterwards (`scrub.rs`). Every other segment is
-//! scanned entry by entry; the log's last entries always are. So a damaged footer is rebuilt. A
-//! footer that cannot be read is rebuilt too if the next segment follows from the entries;
-//! otherwise it may list more of them, and what cannot be read is never taken for a torn tail.
+//! A sealed segment is loaded from its footer, without reading its entries, when the footer is
+//! intact, matches its location, continues the chain, and the next segment's header follows from
+//! it. Then every entry of it was durable and applied when the footer was written, and the chain
+//! continues after it. The scrub verifies these entries afterwards (`scrub.rs`). Every other
+//! segment is scanned entry by entry; the log's last entries always are. So a damaged footer is
+//! rebuilt. A footer that cannot be read is rebuilt too if the next segment follows from the
+//! entries; otherwise it may list more of them, and unreadable data is never treated as a torn
+//! tail.
 //!
 //! Where the chain ends (`scan.rs` classifies that) the log may have to be truncated:
 //!
 //! - A torn tail was never acknowledged: the node keeps its vote.
 //! - Damage above the checkpoints, of a node that has peers: the truncated entries may have been
 //!   acknowledged. The node starts without a vote until it has recovered them (`truncation.rs`).
-//!   Sealed segments behind the damage are truncated too. A member that catches up seals its
+//!   Sealed segments after the damage are truncated too. A member that catches up seals its
 //!   segments out of order, so that is an ordinary place for damage.
-//! - Any other damage is refused ([`LogError::Corrupt`]): below a checkpoint, of the promise file,
-//!   and all damage of a cluster of one.
+//! - Any other damage prevents startup ([`LogError::Corrupt`]): below a checkpoint, in the promise
+//!   file, or anywhere in a single-node cluster.
 //!
-//! Damaged entries that an intact footer lists do not end the chain, if the node has peers, nor
-//! does the damaged header of a segment with such a footer: they are repaired while it runs
-//! (`repair.rs`, `scrub.rs`). So is a damaged value that a checkpoint covers, in any segment, and
-//! one behind a header with a flipped bit.
+//! If the node has peers, damage to the entries or header of a segment with an intact footer does
+//! not end the chain. It is repaired at runtime (`damage.rs`, `scrub.rs`). So is a damaged value
+//! that a checkpoint covers, in any segment, and one behind a header with a flipped bit.
 //!
-//! A footer needs no such judgement, because it is derived from entries and rebuilt. The promise
-//! file and checkpoints have second copies.
+//! Footer damage needs no such classification, because it is derived from entries and rebuilt. The
+//! promise file and checkpoints have second copies.
 //!
 //! The log begins where the promise file says ([`LogStart`]). Segments before that are dead, and
-//! are removed while the log runs. A log that does not begin with slot 1 needs a
-//! checkpoint: without a usable one the start is refused, and nothing is removed.
+//! are removed while the log runs. A log that does not begin with slot 1 needs a checkpoint:
+//! without a usable one startup fails, and nothing is removed.
 //!
-//! Everything is read and checked before anything is changed. The changes, in their order:
-//! the promise file is raised to the entries' ballots; the record of the truncation is written; the
-//! truncated blocks are overwritten with zeros and flushed (so that their remains can never be
-//! taken for entries again, whatever is written over a part of them later); the first segment is
-//! created; leftover files are removed; the block for the next record of a truncation is reserved.
+//! Everything is read and checked before anything is changed. The changes, in order: the promise
+//! file is raised to the entries' ballots; the truncation record is written; the truncated blocks
+//! are overwritten with zeros and flushed (so that their remains can never be mistaken for entries,
+//! even if partly overwritten later); the first segment is created; leftover files are removed; the
+//! block for the next truncation record is reserved.
 
 mod by_footer;
 mod checkpoints;

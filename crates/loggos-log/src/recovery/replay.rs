@@ -1,5 +1,5 @@
-//! Replay at start: hands the batch of every chosen slot to the state machine, in order, and
-//! verifies each again. So the state machine is built, and the index learns the positions.
+//! Replay at startup: verifies the batch of every chosen slot and passes it to the state machine,
+//! in order. This rebuilds the state and the positions in the index.
 
 use std::rc::Rc;
 

@@ -1,24 +1,24 @@
-//! Scans the chain of entries on disk, and searches behind its end for evidence of damage. Used by
+//! Scans the chain of entries on disk, and searches past its end for evidence of damage. Used by
 //! recovery and by inspect; changes nothing.
 //!
 //! The chain ends at the first place where no entry follows that continues it. Whether that is a
-//! torn tail or damage depends on what is there, and on what is behind.
+//! torn tail or damage depends on the data at the end and after it.
 //!
-//! What is there: a device writes sectors whole, so an incomplete write leaves sectors as they were
-//! written, and blank ones ([`EndKind::Torn`]). The header is one sector, with checksums of all
-//! others. Anything else (a sector that is neither, or that cannot be read) was written and has
+//! At the end: a device writes sectors atomically, so after an incomplete write each sector is
+//! either fully written or blank ([`EndKind::Torn`]). The header is one sector, with checksums of
+//! all others. Anything else (a sector that is neither, or that cannot be read) was written and has
 //! changed since ([`EndKind::Damaged`]).
 //!
-//! What is behind: each header records which sequence was acknowledged as durable when it was
-//! written. If any header behind the end records the missing sequence, or a later one, then the
+//! After the end: each header records which sequence was acknowledged as durable when it was
+//! written. If any header after the end records the missing sequence, or a later one, then the
 //! missing entry was durable, and this is damage, whatever it looks like. If none does, a torn or
 //! blank end was part of the writes in flight, of which any sector may have reached the disk or
 //! not.
 //!
 //! In a recycled segment a sector that still has its old content counts as blank, here and wherever
-//! this file speaks of zeros (`old_sectors.rs`).
+//! this file mentions zeros (`old_sectors.rs`).
 //!
-//! Only the first missing entry is checked in this way: nothing behind an entry that was never
+//! Only the first missing entry is checked in this way: nothing after an entry that was never
 //! durable was ever acknowledged.
 
 use loggos_base::limits::{BLOCK_SIZE, ENTRY_HEADER_SIZE, MIB, SECTOR_SIZE};

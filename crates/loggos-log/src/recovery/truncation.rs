@@ -1,17 +1,17 @@
-//! The record of what a start has truncated at the log's end: a file in the group's folder that
-//! exists until the node has recovered from its peers what may be missing (`paxos/truncation.rs`
-//! has the rule and its proof).
+//! The truncation record: a file in the group's folder that describes what recovery truncated from
+//! the end of the log. It exists until the node has recovered any missing entries from its peers
+//! (`truncation.rs` in `loggos-paxos` has the rule and its proof).
 //!
 //! Recovery writes it, durably, *before* it truncates anything ([`write`]). Crash example for that
 //! order: damage is truncated, and the power fails; the next start finds a log that ends cleanly,
 //! and would vote. Every start reads the record ([`find`]); it is removed when the protocol says so
 //! ([`remove`]).
 //!
-//! The name alone counts: a record that cannot be read means that the vote is lost. A new record is
-//! written beside the old one and renamed, so that the record of a tear is never half of one of
-//! damage.
+//! The file takes effect by existing: an unreadable record means that the node has lost its vote. A
+//! new record is written beside the old one and renamed, so a crash cannot mix a record of a torn
+//! write with a record of damage.
 //!
-//! A start must succeed on a full disk. So the record is written into a file whose block was
+//! Startup must succeed on a full disk. So the record is written into a file whose block was
 //! allocated earlier ([`reserve`]), and the file gets that name back when the record is removed.
 
 use std::io;

@@ -1,12 +1,12 @@
-//! Verifies what the log keeps in two copies, while it runs: the promise and the checkpoints.
+//! Verifies at runtime the files that the log keeps two copies of: the promise and the checkpoints.
 //!
-//! [`crate::Log`] owns it. A start reads these files, and a busy log replaces them all the time.
+//! [`crate::Log`] owns it. Startup reads these files, and a busy log replaces them all the time.
 //! But a node may run for years with a log that hardly changes. Example: a bit flips in one
-//! checkpoint, and a year later in the other; the next start is refused, although the state was in
+//! checkpoint, and a year later in the other; the next startup fails, although the state was in
 //! memory all the time.
 //!
-//! Guarantee: each copy is read once in [`crate::LogOptions::scrub_interval`], and at least daily,
-//! at the rate of the scrub. This file only reads. The owner of a damaged copy writes it again.
+//! Guarantee: each copy is read once per [`crate::LogOptions::scrub_interval`], and at least daily,
+//! at the rate of the scrub. This file only reads. The owner of a damaged copy rewrites it.
 
 use std::time::Duration;
 

@@ -1,23 +1,23 @@
 //! The corruption flag: a file in the group's folder which tells the next start that damage was
 //! found while the log ran, in entries that the start had not read.
 //!
-//! The scrub has it written before the process ends ([`write`]). When a read meets a damaged entry,
-//! it is written in the background ([`CorruptionFlagWriter`]): that read fails, and the node
-//! continues to serve. Every start looks for it ([`find`]), and then reads and verifies everything
-//! before the node takes part. The flag is removed once such a start has found everything intact
-//! ([`remove`]). Without it a supervisor would start the node again, and the node would lead and
-//! vote over the damage until the next scrub comes to it, again and again.
+//! When the scrub finds damage, the flag is written before the process exits ([`write`]). When a
+//! read hits a damaged entry, it is written in the background ([`CorruptionFlagWriter`]): that read
+//! fails, and the node continues to serve. Every start looks for it ([`find`]), and then reads and
+//! verifies everything before the node participates. The flag is removed once such a start has
+//! found everything intact ([`remove`]). Without it a supervisor would keep restarting the node,
+//! which would lead and vote with a damaged log until the scrub reached the damage again.
 //!
-//! The name alone is the flag, so it counts whatever became of its content. A crash at any step is
-//! safe: until the folder is flushed, the name may be lost, and the next scrub finds the damage as
-//! this one did; from then on the flag exists. It is removed only after everything was verified, so
-//! a crash before the removal is durable costs one more such start.
+//! The flag takes effect by existing, even if its content is damaged. A crash at any step is safe:
+//! until the folder is flushed, the name may be lost, and the next scrub finds the damage as this
+//! one did; from then on the flag exists. It is removed only after everything was verified, so a
+//! crash before the removal is durable costs one more such start.
 //!
-//! The content is for people: what was found, and where. It also records the sequence up to which
-//! everything was durable. Crash example for that: the log's last entry is acknowledged, and is
-//! damaged before another entry attests it. The damage is found, and the process ends. The next
-//! start has nothing but the segments, so the entry looks like a torn tail and would be truncated.
-//! The flag proves that it is none.
+//! The content describes for operators what was found, and where. It also records the sequence up
+//! to which everything was durable. Crash example for that: the log's last entry is acknowledged,
+//! and is damaged before another entry attests it. The damage is found, and the process ends. The
+//! next start has nothing but the segments, so the entry looks like a torn tail and would be
+//! truncated. The flag proves that the entry was durable.
 
 use std::io;
 use std::ops::ControlFlow;

@@ -1,23 +1,22 @@
-//! Damaged entries of applied slots, from the moment they are found until a copy from a peer stands
-//! in the log. Pure; owned by [`crate::Log`].
+//! Damaged entries of applied slots, from the moment they are found until a copy from a peer is in
+//! the log. Pure; owned by [`crate::Log`].
 //!
-//! The scrub finds an entry that is not as it was written, or cannot be read. That alone says
-//! little: a later entry may hold the slot, because it was repaired before; or the device was in
-//! trouble for a moment. So the log reads the slot as anybody would. Only that read proves that no
-//! entry holds its value any more. Then the slot counts as missing, the node fetches it from a
-//! peer with its layout (`node/catch_up/backfill.rs`), and appends it at the tail. Lookups find the
-//! newest entry first.
+//! The scrub finds an entry that is corrupt or unreadable. That is not conclusive: an earlier
+//! repair may have put the slot in a later entry, or the device error may be transient. The log
+//! therefore performs a normal read of the slot, and only its failure proves that no entry holds
+//! the value. Then the slot counts as missing, the node fetches it from a peer with its layout
+//! (`node/catch_up/backfill.rs`), and appends it at the tail. Lookups find the newest entry first.
 //!
 //! A damaged index footer loses every slot of its segment in this way. The footer stays as it is,
-//! and the next start makes a new one.
+//! and the next start rebuilds it.
 //!
 //! Guarantee: nothing here changes what the log promises. Until the copy is durable, reads of the
 //! slot fail, and clients ask another node. A crash at any moment leaves the damaged entry, which
-//! the next scrub finds again, and perhaps a copy of it. A checkpoint that covers the slot spares
-//! the next start to apply it, so the log asks for one.
+//! the next scrub finds again, and perhaps a copy of it. A checkpoint that covers the slot saves
+//! the next startup from replaying it, so the log asks for one.
 //!
-//! A start reads a segment without an index footer entry by entry. It passes a damaged value there
-//! if a checkpoint covers it, but it cannot go on behind a damaged header.
+//! Startup scans a segment without an index footer entry by entry. It skips a damaged value that a
+//! checkpoint covers, but cannot continue past a damaged header.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;

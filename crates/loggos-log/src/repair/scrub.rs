@@ -1,22 +1,21 @@
-//! Verifies in the background what a start has not read: every entry of every segment that the
-//! start took over by its footer is checked against its header, its location, the chain, and the
-//! footer. Then it goes round for ever: each full segment is verified again within
+//! Verifies in the background the data that startup did not read: every entry of a segment that was
+//! loaded from its footer is checked against its header, its location, the chain, and the footer.
+//! The scrub then repeats indefinitely: each full segment is verified again within
 //! [`crate::LogOptions::scrub_interval`], one at a time.
 //!
-//! So damage of durable entries is found as surely as by a start that reads everything, only later.
-//! A damaged entry is never served meanwhile, because every read verifies what it reads.
+//! Damage to durable entries is therefore found as reliably as by a full scan at startup, only
+//! later. A damaged entry is never served meanwhile, because every read verifies what it reads.
 //!
-//! If the node has peers, the scrub goes on behind a damaged entry, whose size the footer says, and
-//! the slot is repaired (`repair.rs`). So are all slots of a segment whose footer is damaged. A
-//! segment's header says nothing that is not in memory, and is written again. Otherwise the process
-//! ends as a start that reads everything would have; [`crate::Log`] first writes a corruption flag
-//! (`corruption_flag.rs`), so that the next start remembers the damage.
+//! If the node has peers, the scrub skips a damaged entry, using the size in the footer, and the
+//! slot is repaired (`damage.rs`). So are all slots of a segment whose footer is damaged. A damaged
+//! segment header is rewritten from memory. Without peers the process exits, as it would after a
+//! full scan at startup; [`crate::Log`] first writes a corruption flag (`corruption_flag.rs`), so
+//! that the next start remembers the damage.
 //!
 //! The newest segments come first: readers and peers most likely ask for them.
 //!
-//! The scrub is throttled so that it does not disturb commits. One small read is in flight, and
-//! after it comes a pause as long as its bytes take at this log's share of what all logs of the
-//! process may read.
+//! The scrub is throttled so that it does not disturb commits. It issues one small read at a time,
+//! and pauses after each to stay within this log's share of the process-wide read rate.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;

@@ -1,8 +1,8 @@
 //! Checkpoints, snapshots, and the disk space that they free: the part of [`Log`] that
 //! `node/upkeep/checkpoints.rs` and `node/catch_up/snapshots.rs` use.
 //!
-//! Guarantee: a slot leaves the log only when the node has said that it has no kept record, and
-//! both checkpoints cover it (`reclaim.rs`).
+//! Guarantee: a slot leaves the log only when the node has reported that it has no retained
+//! records, and both checkpoints cover it (`reclaim.rs`).
 
 use loggos_base::Slot;
 

@@ -2,30 +2,30 @@
 //! it with zeros, flushes and renames it, and flushes the folder. So an append never changes file
 //! metadata, and a half-made segment is never mistaken for a whole one.
 //!
-//! If the file of a dead segment is at hand, that is used instead, without zeros (`recycle.rs`).
+//! If the file of a dead segment is available, that is used instead, without zeros (`recycle.rs`).
 //!
 //! The filling is throttled so that it does not disturb commits: one small chunk is in flight, and
 //! a pause follows each, unless the log has used more bytes than were filled since. Then the
 //! filling goes on at once, to keep up with the log. Every flush of the disk waits for the chunk in
-//! flight, so a large chunk makes a slow commit (measured with three replicas on one disk and 256
-//! appends in flight: chunks of 1 MiB gave a p99 of 2.1 ms, chunks of 256 KiB 1.3 ms).
+//! flight, so a large chunk slows commits (measured with three replicas on one disk and 256 appends
+//! in flight: chunks of 1 MiB gave a p99 of 2.1 ms, chunks of 256 KiB 1.3 ms).
 //!
 //! Zeros are for speed only. A reserved block that is not filled reads as zeros too, and a durable
 //! write to it is as durable, but it changes the file's metadata (measured: 4 KiB in 120 us instead
 //! of 80 us). So the filling ends early where it costs more than it saves: when the log's writes
-//! are large (everything would be written twice, to save a time per write that hardly matters), and
-//! when the log is about to run out of segments, since entries would have to wait.
+//! are large (everything would be written twice, to save a negligible time per write), and when the
+//! log is about to run out of segments, since entries would have to wait.
 //!
 //! Where the disk is the bottleneck, filling costs a busy log nearly half of its throughput:
 //! everything is written twice, and every flush waits for both. So the log fills a larger reserve
 //! ([`LogOptions::preallocate_bytes`]) while it is idle, at a gentle pace. The next append stops
-//! that, and a burst then writes to what was filled before.
+//! that, and a burst then writes to the preallocated segments.
 //!
 //! A disk counts as full while there is still space for routine checkpoints ([`space_reserve`]),
 //! and while the files of `reserve.rs` wait for space.
 //!
 //! `format --preallocate-bytes` can make thousands of segments, so only the next ones are kept
-//! open. Each time the log moves on to one of them, another one is opened behind the others, long
+//! open. Each time the log moves on to one of them, another one is opened after the others, long
 //! before the log needs it.
 
 use std::collections::VecDeque;

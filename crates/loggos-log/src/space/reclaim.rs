@@ -1,24 +1,24 @@
-//! Gives disk space back: removes the segments at the beginning of the log that nobody needs any
-//! more.
+//! Reclaims disk space by removing unneeded segments from the beginning of the log.
 //!
-//! [`crate::Log`] owns it; the node says what is needed ([`Reclaimer::set_needs`]). A segment goes
-//! when all of this holds:
+//! [`crate::Log`] owns it; the node reports which slots are needed ([`Reclaimer::set_needs`]). A
+//! segment is removed when all of these conditions hold:
 //!
 //! - its index footer is on disk, so each of its entries is applied or replaced;
-//! - no slot in it has a record that is still kept;
-//! - both checkpoints are known to be intact, and cover its slots. So one of them may be damaged;
+//! - no slot in it has a record that is still retained;
+//! - both checkpoints are known to be intact, and cover its slots, so damage to one of them is
+//!   tolerated;
 //! - every member of the cluster holds its slots durably and covers them by two checkpoints of its
 //!   own, so nobody will ever ask for them; or more than [`LogOptions::held_bytes_max`] is kept for
 //!   members that may ask. A member that is down keeps no more space in use than that: when it
 //!   comes back, it gets a snapshot. A full disk keeps nothing for other members.
 //!
 //! The checkpoints may be older than the trim that has freed the segment: so a full disk gets space
-//! without a new one. A start from such a checkpoint counts the records as kept until it has
+//! without a new one. A restart from such a checkpoint counts the records as retained until it has
 //! applied the trim again. A read of them fails meanwhile, as it does afterwards.
 //!
 //! The steps, each durable before the next one:
 //!
-//! 1. the promise file says in both copies that the log begins behind the segment, and promises the
+//! 1. the promise file says in both copies that the log begins after the segment, and promises the
 //!    ballots of its entries (`promise.rs`);
 //! 2. the segment leaves the index, once no read and no scrub uses it;
 //! 3. its file is removed, unless it is kept to be recycled (`recycle.rs`);
@@ -26,7 +26,7 @@
 //!
 //! A crash after step 1 leaves segments from before the start of the log. The next start removes
 //! them. Crash example for the order: the file is removed first, and the power fails; the log then
-//! seems to have lost a segment, and the start is refused.
+//! seems to have lost a segment, and startup fails.
 
 use std::collections::VecDeque;
 use std::io;

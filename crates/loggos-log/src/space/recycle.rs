@@ -6,7 +6,7 @@
 //!
 //! 1. it records what each sector holds ([`OldSectors`]). Large values are not read for that: their
 //!    entries have the checksums;
-//! 2. it writes that table behind the segment, and zeros where a start looks first: the segment's
+//! 2. it writes that table after the segment, and zeros where recovery looks first: the segment's
 //!    header, its first entry, the end of its footer.
 //!
 //! Guarantee: all of that is durable before the file has its new name. Every header names its

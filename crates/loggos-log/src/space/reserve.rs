@@ -1,15 +1,15 @@
 //! Disk space that the log owns, for the two checkpoints that let a full disk free segments.
 //!
-//! A segment can go only when both checkpoints cover it, and another program may take all free
-//! space at any time. So the log keeps two empty files with enough blocks allocated beyond their
-//! end. A checkpoint that frees space and meets a full disk is written into one of them
+//! A segment can be removed only when both checkpoints cover it, and another program may take all
+//! free space at any time. So the log keeps two empty files with enough blocks allocated beyond
+//! their end. A checkpoint that frees space and hits a full disk is written into one of them
 //! (`checkpointer.rs`), and the file is created again as soon as there is room.
 //!
 //! The reserve comes before new segments, and grows with the state. While it is too small for a
-//! checkpoint, the log takes no appends, which could make the state larger still.
+//! checkpoint, the log rejects appends, which could make the state larger still.
 //!
 //! Guarantee: a file that is handed out is empty, because the length of a checkpoint must match its
-//! header. A start removes a reserve file in which an interrupted checkpoint has left bytes.
+//! header. Startup removes a reserve file in which an interrupted checkpoint has left bytes.
 
 use std::io::ErrorKind;
 

@@ -1,8 +1,9 @@
-//! Repeats background work that has met a full disk or a lack of open files.
+//! Retries background work that failed because the disk was full or file descriptors ran out.
 //!
-//! Every part that can wait for such a resource (`preallocate.rs`, `checkpoint.rs`, `scrub.rs`,
-//! `reads.rs`) has one [`ResourceRetry`], and tries again after [`RESOURCE_RETRY_INTERVAL`].
-//! Guarantee: one warning for each shortage, however often the work is repeated.
+//! Every part that can wait for such a resource (`preallocate.rs`, `reclaim.rs`, `reserve.rs`,
+//! `checkpointer.rs`, `scrub.rs`, `reads.rs`) has one [`ResourceRetry`], and tries again after
+//! [`RESOURCE_RETRY_INTERVAL`]. Guarantee: one warning for each shortage, however often the work is
+//! repeated.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Failed and short writes and flushes end the log for good; a full disk does not.
+//! Failed and short writes and flushes stop the log permanently; a full disk does not.
 
 use std::time::Duration;
 

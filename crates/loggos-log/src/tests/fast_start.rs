@@ -1,4 +1,4 @@
-//! Starts that do not read everything: they use footers and checkpoints, and the scrub follows.
+//! Fast startup, which relies on footers and checkpoints and leaves verification to the scrub.
 
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 //! After every recovery ([`Fixture::recover`]) these are checked: the log contains a prefix of what
 //! was appended, in order, with the same bytes, at least as long as what was reported durable; the
 //! promise is between the last durable one and the last one requested; the chosen watermark was
-//! given to the log; the layouts are the same as before. And inspect has the same result.
+//! given to the log; the layouts are the same as before. Inspection must give the same result.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,5 +1,5 @@
-//! The identity of the directory and the founding of its cluster: each is in two copies, and the
-//! damage of one loses nothing.
+//! The directory's identity and the cluster's founding each survive damage to one of their two
+//! copies.
 
 use loggos_base::rng::Rng;
 use loggos_base::{ClusterId, Founding};

@@ -1,5 +1,5 @@
-//! Segments that nobody needs are removed, and no crash or damage of one checkpoint loses anything
-//! by that.
+//! Unneeded segments are removed without losing data, even after a crash or damage to one
+//! checkpoint.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Dead segments are used again. What they held is never taken for an entry or for damage, and
-//! damage is never taken for what they held.
+//! Dead segments are recycled. Their old contents are never mistaken for entries or damage, and
+//! damage is never mistaken for old contents.
 
 use std::time::Duration;
 

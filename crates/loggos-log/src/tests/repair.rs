@@ -1,5 +1,5 @@
-//! Damaged entries of a node with peers: the scrub goes on behind them, and what they held is found
-//! again once a peer has sent it, whatever crashes in between.
+//! Repair on a node with peers: the scrub continues past damaged entries, and their slots become
+//! readable once a peer has sent them, despite any crashes in between.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Many segments: how many files a log and an inspection keep open, and how much a start reads of
-//! the segments behind the log's end.
+//! Many segments: how many files a log and an inspection keep open, and how much startup reads of
+//! the segments past the log's end.
 
 use std::time::Duration;
 

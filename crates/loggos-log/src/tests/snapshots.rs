@@ -1,5 +1,6 @@
-//! A received snapshot: every crash leaves the log as it was, or with the snapshot. It never costs
-//! a promise, or an acceptance above its slot. What it covers is appended afterwards, and found.
+//! A received snapshot: every crash leaves the log as it was, or with the snapshot. It never loses
+//! a promise, or an acceptance above its slot. The slots that it covers are appended afterwards and
+//! can then be read.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

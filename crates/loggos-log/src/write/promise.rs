@@ -8,10 +8,10 @@
 //! accept below what it had promised, and two values could be chosen for one slot.
 //!
 //! The start of the log ([`LogStart`]) is in the same record. It moves forwards when space is
-//! reclaimed (`reclaim.rs`), and a segment in front of it is removed only when both copies are
-//! durable. So a start finds every segment from the recorded one on, whichever copy it reads. The
-//! record that moves the start also raises the promise to the ballots of the entries that go: with
-//! them, nothing else on the disk might tell of those ballots.
+//! reclaimed (`reclaim.rs`), and a segment before it is removed only when both copies are durable.
+//! So recovery finds every segment from the recorded one on, whichever copy it reads. The record
+//! that moves the start also raises the promise to the ballots of the removed entries, which may be
+//! the only other evidence of those ballots on disk.
 
 use std::rc::Rc;
 

@@ -1,4 +1,4 @@
-//! Applying chosen slots, and what is kept or compared afterwards.
+//! Applies chosen slots, caches them, and compares the resulting state between replicas.
 
 pub(crate) mod applier;
 pub(crate) mod audit;

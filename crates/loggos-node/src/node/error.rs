@@ -31,13 +31,13 @@ pub enum NodeFailure {
         error: BatchError,
     },
     /// The chosen founding cannot be written to the data directory, or contradicts it.
-    #[error("the cluster's founding: {0}")]
+    #[error("cluster founding: {0}")]
     Founding(#[source] IdentityError),
     /// The state differs from that of a majority of the members.
     #[error(
         "after slot {slot} of group {group} this replica's state differs from that of nodes \
          {peers:?}, which agree with each other: its data is not what was chosen, or was applied \
-         wrongly; keep the data for analysis and put a fresh node in its place"
+         wrongly; keep the data for analysis and replace the node with a new one"
     )]
     Diverged {
         /// The group that cannot go on.
@@ -57,9 +57,9 @@ pub enum NodeFailure {
         group: GroupId,
     },
     /// New members cannot be written to the data directory.
-    #[error("the cluster's members: {0}")]
+    #[error("cluster membership: {0}")]
     Members(#[source] IdentityError),
     /// The parameters do not fit together.
-    #[error("the configuration cannot work: {0}")]
+    #[error("invalid configuration: {0}")]
     Config(#[from] ConfigError),
 }

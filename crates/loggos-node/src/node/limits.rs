@@ -1,6 +1,6 @@
 //! The bounds of a node's queues, and how often each was reached.
 //!
-//! Part of the node's options; the defaults serve production. The simulator draws them tiny, so
+//! Part of the node's options; the defaults serve production. The simulator picks tiny values, so
 //! that every "full" branch runs.
 
 use loggos_base::limits::{KIB, MIB};

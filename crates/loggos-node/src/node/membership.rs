@@ -1,4 +1,4 @@
-//! Who belongs to the cluster: its founding, identities, and changes of the members.
+//! Cluster membership: founding, identities and reconfiguration.
 
 pub(crate) mod changes;
 pub(crate) mod founding;

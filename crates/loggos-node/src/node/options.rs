@@ -1,4 +1,4 @@
-//! What a node is started with, and which parameters fit together.
+//! The options of a node, and their validation.
 
 use std::time::Duration;
 

@@ -8,9 +8,10 @@
 //! 3. [`Node::end_turn`] seals the open batch if the log can start a write, and submits everything
 //!    that the turn produced together.
 //!
-//! The parts are closed types, each in a file of its own; here they are joined. What clients ask of
-//! a node is in [`clients`], its founding and its members in [`cluster`]. Questions that concern
-//! several parts are answered by read-only views: [`KeptSlots`], [`NodeReport`] and [`NodeProbe`].
+//! The components are self-contained types in their own files, and this module connects them.
+//! Client requests are handled in [`clients`], and founding and membership in [`cluster`]. Queries
+//! that span several components use read-only views: [`KeptSlots`], [`NodeReport`] and
+//! [`NodeProbe`].
 
 mod clients;
 mod cluster;

@@ -1,4 +1,4 @@
-//! What the server asks of a node on behalf of clients, and what it gets back.
+//! The requests that the server makes to a node on behalf of clients, and their replies.
 //!
 //! Guarantee: every [`RequestHandle`] that the node accepts comes back in exactly one [`Reply`].
 

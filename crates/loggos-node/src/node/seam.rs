@@ -1,7 +1,7 @@
-//! What passes between a node, its core and its state machine. In a build with the feature
-//! `mutants` the simulator changes it there, by its decorators (`sim/mutants/`).
+//! Hooks between a node, its core and its state machine. With the `mutants` feature, the
+//! simulator's decorators (`mutants` in `loggos-sim`) can alter the data that passes through them.
 //!
-//! Guarantee: without the feature everything passes as it is.
+//! Guarantee: without the feature, all data passes through unchanged.
 
 #[cfg(feature = "mutants")]
 mod decorated;

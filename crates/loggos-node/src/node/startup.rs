@@ -1,5 +1,5 @@
-//! The start of a node, up to where it can step its core: opens the log, restores the newest
-//! checkpoint, replays what was chosen after it, and works out whether the cluster is founded.
+//! Starts a node, up to the point where it can step its core: opens the log, restores the newest
+//! checkpoint, replays the slots chosen after it, and works out whether the cluster is founded.
 //!
 //! Called by [`super::Node::open`]. Blocks: nothing is served meanwhile.
 

@@ -1,10 +1,10 @@
-//! Who may connect, and what a token permits.
+//! Access control: who may connect, and what an access token permits.
 //!
 //! Used by the [`super::Server`], at each handshake and for each request. The state machine checks
-//! every command once more, in the order of the log; reads are checked here alone.
+//! every command again in log order; reads are checked only here.
 //!
-//! Guarantee: nothing of a hello is believed before [`AccessOptions::check_channel`] has passed it.
-//! A peer's hello carries a configuration, which the node would adopt.
+//! Guarantee: no part of a hello is trusted before [`AccessOptions::check_channel`] has accepted
+//! it. A peer's hello carries a configuration, which the node would adopt.
 
 use std::time::Duration;
 

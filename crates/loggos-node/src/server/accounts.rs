@@ -1,10 +1,10 @@
-//! What each principal uses of a server, over all of its connections, and who must wait for that.
+//! Tracks each principal's usage across all of its connections, and enforces quotas.
 //!
 //! Owned by [`super::clients`]. A principal that is over its quota is *throttled*: its connections
-//! are not read, and its followers are sent nothing. So it is slowed down, and gets no error.
+//! are not read, and its subscribers are sent nothing. It is slowed down but gets no error.
 //!
 //! Guarantee: more connections, or new ones, give a principal no more than its quota. Each group of
-//! each node counts for itself.
+//! each node counts separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,17 +1,17 @@
-//! How many connections a server accepts: pending handshakes for a short time, clients up to a
-//! bound that leaves room for the others, and members always.
+//! Connection admission. Pending handshakes are admitted briefly, clients up to a limit that leaves
+//! room for the others, and members always.
 //!
-//! Owned by [`super::clients`]. The thread of group 0 accepts for all groups of its node. So
-//! whoever fills its connections would shut out the peers of every group, and with them the
-//! quorums. A peer is known only by its handshake, and pending handshakes have a bound of their
-//! own. Guarantee: clients and pending handshakes together never hold so many connections that a
-//! peer finds no room.
+//! Owned by [`super::clients`]. The thread of group 0 accepts for all groups of its node, so
+//! exhausting its connections would lock out the peers of every group and break their quorums. A
+//! peer is identified only by its handshake, and pending handshakes have a bound of their own.
+//! Guarantee: clients and pending handshakes together never hold so many connections that a peer
+//! finds no room.
 //!
-//! Where too many handshakes are pending, the oldest connection is closed, not the new one. A peer
-//! begins its handshake as soon as it is connected, so it is pending for one round trip. To push it
-//! out takes [`HANDSHAKES_MAX`] newer connections within that time. Refusing the newest would be
+//! When too many handshakes are pending, the oldest connection is closed, not the new one. A peer
+//! begins its handshake as soon as it is connected, so it is pending for one round trip. Evicting
+//! it takes [`HANDSHAKES_MAX`] newer connections within that time. Refusing the newest would be
 //! cheaper to exploit: silent connections would shut everybody out for
-//! [`super::HANDSHAKE_TIMEOUT`], and for ever by coming again.
+//! [`super::HANDSHAKE_TIMEOUT`], and indefinitely by reconnecting.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,9 +1,10 @@
 //! The audit log: who has asked to create, delete, trim or fence a log, or to change members or
 //! tokens.
 //!
-//! Used by the [`super::Server`] where clients need tokens. Each group has one, an ordinary log
-//! ([`Token::audit_log`]) whose records are JSON. The leader proposes the record just before the
-//! command. So a record tells what was asked and permitted; the command may still fail a condition.
+//! Used by the [`super::Server`] when access tokens are required. Each group has one, an ordinary
+//! log ([`Token::audit_log`]) whose records are JSON. The leader proposes the record just before
+//! the command. A record therefore shows that a request was made and authorized; the command may
+//! still fail a condition.
 
 use std::net::SocketAddr;
 

@@ -1,8 +1,8 @@
-//! Tokens at the server: whose a connection is, when it must end, and the requests that manage
-//! tokens. And what is written to the audit log.
+//! Access tokens in the server: identifies each connection's principal, decides when the connection
+//! must close, handles token management requests, and produces audit records.
 //!
 //! Owned by the [`super::Server`]. Guarantee: after this replica has applied a revocation, it sends
-//! nothing more to that token's connections. So its holders get no record of a later slot, also
+//! nothing more to that token's connections. So its holders get no record from a later slot, even
 //! from a replica that is far behind or cut off.
 
 use std::net::SocketAddr;

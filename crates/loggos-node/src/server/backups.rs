@@ -2,7 +2,7 @@
 //! on values that a client has built.
 //!
 //! Used by the [`super::Server`]. Guarantee: a value that passes is applied by every replica, and
-//! applying it twice changes nothing more.
+//! applying it twice has no further effect.
 
 use loggos_base::limits::{RESTORE_AHEAD_MS_MAX, RESTORE_VALUES_MAX};
 use loggos_base::{GroupId, LogConfig, LogId, SessionId, TokenId};

@@ -1,8 +1,8 @@
-//! The connections of a server: pending handshakes and clients, with their replies on the way and
-//! the input that waits while the node has no room.
+//! The connections of a server: pending handshakes and clients, with their outgoing replies and any
+//! input held back while the node is at capacity.
 //!
-//! Owned by the [`super::Server`]. A connection that turns out to be a peer's goes to the node, one
-//! for another group to that group's thread.
+//! Owned by the [`super::Server`]. Peer connections are passed to the node, and connections for
+//! another group migrate to that group's thread.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;

@@ -1,9 +1,8 @@
-//! Commands: what clients ask to change, as commands for the state machine, and the replies to
-//! their outcomes.
+//! Converts clients' write requests into state machine commands, and their outcomes into replies.
 //!
 //! Used by the [`super::Server`]. Each command enters the node's open batch and is answered once it
-//! is applied. The state machine checks conditions, in the order of the log. Here only requests are
-//! refused that can never succeed.
+//! is applied. The state machine checks conditions in log order. This module rejects only requests
+//! that can never succeed.
 
 use std::borrow::Cow;
 

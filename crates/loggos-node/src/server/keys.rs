@@ -1,9 +1,9 @@
-//! Requests about key spaces: changes go to the node, queries are answered from what it has
-//! applied, and those of watches wait for an event.
+//! Key space requests. Changes go to the node, queries are answered from the applied state, and
+//! watch queries wait for an event.
 //!
-//! Owned by the [`super::Server`]. A watch is a series of queries, each of which says where it goes
-//! on. So no replica keeps anything of it that a failover could lose. Guarantee: every query that
-//! waits ends in one reply, and no more wait than the limit permits.
+//! Owned by the [`super::Server`]. A watch is a series of queries, each of which states where to
+//! resume, so a failover loses no watch state. Guarantee: every waiting query gets exactly one
+//! reply, and the number of waiting queries is limited.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

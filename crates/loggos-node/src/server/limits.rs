@@ -1,8 +1,8 @@
-//! The bounds of what a server holds for its clients, how much it holds, and how often a bound was
-//! reached.
+//! Limits on the resources that a server holds for its clients, with current usage and counts of
+//! how often each limit was reached.
 //!
-//! Set with [`super::Server::with_limits`]; the defaults serve production. The simulator draws them
-//! tiny, so that every "full" branch runs.
+//! Set with [`super::Server::with_limits`]; the defaults serve production. The simulator picks tiny
+//! values, so that every "full" branch runs.
 
 use loggos_base::limits::MIB;
 

@@ -1,5 +1,5 @@
-//! The numbers of logs: clients use numbers that name the group as well, the state machine and the
-//! log's files use numbers within the group.
+//! Converts between the log numbers of clients, which include the group, and the group-local
+//! numbers used by the state machine and on disk.
 //!
 //! Used by the [`super::Server`] for every request about a log. The group of a log follows from its
 //! name, so no group needs to ask another.

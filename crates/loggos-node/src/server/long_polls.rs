@@ -2,7 +2,7 @@
 //! a client disconnects.
 //!
 //! Owned by [`super::reads`]. A turn costs nothing for reads of logs that have not grown, however
-//! many there are. How many may wait: [`super::ServerLimits`].
+//! many there are. The number of waiting reads is bounded by [`super::ServerLimits`].
 
 use std::collections::{BTreeMap, BTreeSet};
 

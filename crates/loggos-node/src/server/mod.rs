@@ -1,9 +1,9 @@
-//! What clients see of a node: the native protocol on the node's one port, and the loop that drives
-//! a group's thread.
+//! The client-facing side of a node: the native protocol on the node's one port, and the loop that
+//! drives a group's thread.
 //!
-//! Called by `cli/serve` (on io_uring) and by the simulator. Guarantee: every request gets one
-//! reply, or its connection ends. A client that sends faster than the cluster commits is slowed
-//! down by its socket, never by an unbounded queue.
+//! Called by `loggos serve` and by the simulator. Guarantee: every request gets one reply, or its
+//! connection ends. A client that sends faster than the cluster commits is slowed down by its
+//! socket, never by an unbounded queue.
 
 mod access;
 mod accounts;

@@ -1,4 +1,4 @@
-//! Requests that read, and wait until the node has confirmed their read index.
+//! Read requests that wait until the node has confirmed their read index.
 //!
 //! Used by the [`super::Server`]. At the level `Local` they are served at once.
 

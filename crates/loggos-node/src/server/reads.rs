@@ -1,9 +1,9 @@
 //! Serves reads of records: from the node's cache, from the log's files, or once new records
-//! arrive. Reads are started by requests and by followers.
+//! arrive. Reads are started by requests and by subscribers.
 //!
 //! Owned by the [`super::Server`]; the records that a read has collected are in
 //! [`super::record_read`]. Guarantee: every read that was started ends in one reply, or continues
-//! in its follower; and no more reads are in flight or wait than the limits permit.
+//! in its subscription, and the numbers of in-flight and waiting reads stay within their limits.
 
 mod followers;
 

@@ -1,7 +1,7 @@
-//! Keeps the memory of large replies for the next ones.
+//! Reuses the buffers of large replies.
 //!
 //! Owned by [`super::clients`]. The allocator gives a freed megabyte back to the kernel, so every
-//! page of the next reply would fault: with four scans that took a third of the group's thread.
+//! page of the next reply would fault: with four scans that costs a third of the group's thread.
 //!
 //! Guarantee: it keeps at most [`BUFFERS_MAX`] buffers, whatever the number of connections.
 

@@ -2,7 +2,7 @@
 //! thread.
 //!
 //! One turn waits for events, handles them, and submits everything that follows from them together.
-//! Input of clients is decoded in [`input`], their requests are served in [`requests`].
+//! Client input is decoded in [`input`], and requests are served in [`requests`].
 
 mod input;
 mod requests;

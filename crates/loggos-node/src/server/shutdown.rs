@@ -1,11 +1,11 @@
-//! A clean shutdown: what a server that is asked to stop does before it leaves its loop.
+//! Graceful shutdown: the steps that a server takes before it leaves its loop.
 //!
 //! Driven by the loop of [`super::service`], at the beginning of each turn. In this order: the node
-//! transfers its leadership, if it has one and another member can take it; it takes a last
+//! transfers its leadership, if it leads and another member can take over; it takes a last
 //! checkpoint, if that is worthwhile; and its last replies are sent. Each step is bounded in time,
-//! and a second request to stop ends all of them at once. Meanwhile the node serves, at the end as
-//! a follower. So clients get their replies, or learn who leads now, before their connections
-//! close.
+//! and a second request to stop ends all of them at once. Meanwhile the node keeps serving,
+//! eventually as a follower. So clients get their replies, or learn who leads now, before their
+//! connections close.
 
 use std::time::Duration;
 

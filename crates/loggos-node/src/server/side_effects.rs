@@ -1,11 +1,12 @@
-//! Keeps a token that may trim from causing side effects that need another permission.
+//! Prevents an access token with trim permission from causing side effects that need another
+//! permission.
 //!
 //! A trim raises the log's fence to the fencing token that it presents, and a history compaction
 //! creates its key space. Neither can be undone. The state machine permits both, and has to: old
 //! slots must replay to the same state. So such requests are refused before they are proposed.
 //!
-//! A fence never falls and a key space is never removed, so a request that passes here has no side
-//! effect when it is applied. A request that fails may have met a replica that is behind. It is
+//! A fence never decreases and a key space is never removed, so a request that passes here has no
+//! side effect when it is applied. A request that fails may have reached a lagging replica. It is
 //! held until a read index is confirmed, and then checked again.
 
 use loggos_base::{Action, FenceToken, LogId, Position, Token};

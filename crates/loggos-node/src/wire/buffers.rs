@@ -1,5 +1,4 @@
-//! Frames in the node's aligned memory: what arrives in pieces is assembled where its batch wants
-//! it.
+//! Assembles incoming frames directly in the aligned memory that their batch will use.
 
 use loggos_base::{Batch, BlockBuf, BlockPool};
 use loggos_protocol::{PayloadStamp, WireError};

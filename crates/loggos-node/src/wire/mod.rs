@@ -1,10 +1,10 @@
-//! Messages between nodes, and the frames that carry them and those of clients.
+//! Messages between nodes, and the frames that carry them and client messages.
 //!
-//! Callers: `node/` (peers) and `server/` (clients). Frames, the handshake and the clients'
-//! messages are `loggos-protocol`'s; here they meet the node's own memory: what a frame carries is
-//! assembled where a [`Batch`](loggos_base::Batch) wants it. Nothing here opens a socket, and
-//! nothing here panics on what it reads: every damaged, foreign, oversized or misplaced byte ends
-//! in a [`WireError`], after which the connection is closed.
+//! Callers: `node/` (peers) and `server/` (clients). Frames, the handshake and client messages are
+//! defined in `loggos-protocol`. This module assembles a frame's payload directly in the memory of
+//! a [`Batch`](loggos_base::Batch). Nothing here opens a socket, and nothing here panics on its
+//! input: every damaged, foreign, oversized or misplaced byte produces a [`WireError`], after which
+//! the connection is closed.
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,8 @@
-//! Messages between replicas: every [`Message`] to a frame and back.
+//! Encodes each [`Message`] between replicas as a frame, and decodes it again.
 //!
-//! A value goes as the payload, with the checksum it was sealed with. Guarantee: what decodes is
-//! the message that was encoded; the meaning (is this ballot stale?) is the core's.
+//! A value is sent as the payload, with the checksum it was sealed with. Guarantee: decoding
+//! returns exactly the message that was encoded. Interpreting it, such as detecting a stale ballot,
+//! is left to the core.
 
 use std::num::NonZeroU32;
 

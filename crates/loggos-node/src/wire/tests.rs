@@ -1,5 +1,5 @@
-//! Tests of the messages between nodes: what goes in comes out, and nothing else ever does. Those
-//! of clients are tested in `loggos-protocol`.
+//! Tests that messages between nodes round-trip and never decode to anything else. Client messages
+//! are tested in `loggos-protocol`.
 //!
 //! Proptest prints the failing case and keeps its seed under `proptest-regressions/`.
 

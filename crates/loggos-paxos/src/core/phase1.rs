@@ -1,7 +1,7 @@
-//! Who leads: when to campaign, the answers to other candidates, changes of role, and new epochs.
+//! Phase 1: when to campaign, replies to other candidates, role changes, and new epochs.
 //!
 //! The candidate's own side is in `candidacy`, with the reason why a campaign is safe at any time.
-//! When to campaign is a matter of speed alone.
+//! The timing of a campaign affects only performance.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! What is chosen: phase 2 and heartbeats on both sides, and learning what was missed.
+//! Phase 2 and heartbeats, on both leader and follower, and learning missed slots.
 //!
 //! The watermark never passes a gap: a slot is chosen here when an accept quorum has it on disk (on
-//! the leader), when the leader says so and its value is held at that ballot, or when somebody
-//! sends the chosen value.
+//! the leader), when the leader says so and its value is held at that ballot, or when a peer sends
+//! the chosen value.
 
 use loggos_base::{Ballot, NodeId, Slot};
 

@@ -1,4 +1,4 @@
-//! The fingerprint and the status of a whole core. Nothing decides by them.
+//! The fingerprint and the status of a whole core. They never affect behaviour.
 
 use std::hash::{Hash, Hasher};
 

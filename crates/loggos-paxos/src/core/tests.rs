@@ -1,4 +1,4 @@
-//! One core, its peers and its disk played by the test.
+//! Tests of a single core, with the test acting as its peers and its disk.
 
 mod acceptance;
 mod own_disk;

@@ -3,31 +3,31 @@
 //! | command | does |
 //! |---|---|
 //! | `cluster N [SETTING=VALUE]…` | starts N replicas with empty disks |
-//! | `timer N` | replica N's clock goes on to its next deadline, and the timer fires |
-//! | `wait N… MS` | the clocks go on by so many milliseconds; due timers fire |
-//! | `run MS` | as `wait` for all, 50 ms at a time; after each step all settles |
+//! | `timer N` | replica N's clock advances to its next deadline, and the timer fires |
+//! | `wait N… MS` | the clocks advance by MS milliseconds; due timers fire |
+//! | `run MS` | as `wait` for all, 50 ms at a time; after each step everything settles |
 //! | `propose N V…` | proposes the values, one after the other |
 //! | `transfer N M` | replica N is told to transfer the leadership to M |
 //! | `read N K [lease]` | the Kth read arrives, at level `read-index` or `lease` |
-//! | `deliver [A>B] [COUNT]` | delivers what is in flight (on one link; the first so many) |
+//! | `deliver [A>B] [COUNT]` | delivers what is in flight (on one link; the first COUNT) |
 //! | `double A>B` | the first message on the link will arrive twice |
 //! | `drop [A>B] [COUNT]` | loses it instead |
-//! | `durable [N] [COUNT]` | completes writes (of one replica; the first so many of its log) |
+//! | `durable [N] [COUNT]` | completes writes (of one replica; the first COUNT of its log) |
 //! | `settle` | completes writes and delivers, in turn, until nothing is left |
-//! | `crash N [keep=COUNT]` | loses the memory, and all pending writes but the first so many |
-//! | `lose N COUNT` | of a replica that is down: the last so many entries of its log are damaged |
+//! | `crash N [keep=COUNT]` | loses the memory, and all pending writes but the first COUNT |
+//! | `lose N COUNT` | of a replica that is down: the last COUNT entries of its log are damaged |
 //! | `restart N` | starts it with what its disk holds |
 //! | `cut A B…` | A is cut off from each B, in both directions: what is sent is lost |
 //! | `hold A B…` | likewise, but what is sent waits, unless its link is named in `deliver` |
-//! | `heal` | ends all of both |
-//! | `connect A B` | a new connection stands: both are told |
+//! | `heal` | ends every `cut` and `hold` |
+//! | `connect A B` | a new connection is established: both are notified |
 //! | `disconnect A B` | A is told that its connection to B is gone |
 //! | `lost A B` | A is told that the connection from B broke |
 //! | `status` | a line per replica |
-//! | `quietly …` | any of these without showing what comes of it |
+//! | `quietly …` | any of these without showing the output |
 //!
-//! Each replica has a clock of its own. Each input is followed by the end of the turn. What the
-//! effects ask for is shown as it comes; replies that wait for a write stand behind `then`.
+//! Each replica has a clock of its own. Each input is followed by the end of the turn. Effects are
+//! printed as they occur, and replies that wait for a write appear after `then`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

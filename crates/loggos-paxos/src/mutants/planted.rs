@@ -1,7 +1,7 @@
-//! Mutants of the core: what a start gives it, what it is told, and what it asks for.
+//! Mutants that alter the core's initial state, inputs and effects.
 //!
 //! Nodes call this through `node/seam.rs`; the explorer and the core's chaos tests, which step the
-//! core alone, call it themselves. Nothing here has a memory, so that the explorer may go back.
+//! core alone, call it themselves. The mutants are stateless, so that the explorer can backtrack.
 
 use loggos_base::{Ballot, Instant, NodeId, Slot};
 

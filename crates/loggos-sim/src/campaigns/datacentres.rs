@@ -1,9 +1,9 @@
-//! A cluster over three datacentres: what an append takes, by where its client and the leader are.
+//! Measures append latency across three datacentres, by the locations of the client and the leader.
 //!
-//! Called by `loggos sim --datacentres`. Each datacentre has one node with the timeouts of
-//! production, nothing fails, and all checkers run. Beyond them it requires what the protocol
-//! promises: an append takes one round trip to the leader, one from there to the nearest other
-//! node, and one durable write.
+//! Called by `loggos sim --datacentres`. Each datacentre has one node with production timeouts,
+//! nothing fails, and all checkers run. It also checks the latency that the protocol promises: an
+//! append takes one round trip to the leader, one from there to the nearest other node, and one
+//! durable write.
 
 use std::time::Duration;
 

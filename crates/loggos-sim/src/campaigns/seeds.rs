@@ -1,7 +1,7 @@
 //! Runs many seeds on several threads, until all have run or too many have failed.
 //!
-//! Called by `loggos sim`. Guarantee: what a seed does depends on nothing but the seed and the
-//! limits, however many threads run; of several failing seeds the lowest one found is reported.
+//! Called by `loggos sim`. Guarantee: a run depends only on the seed and the limits, however many
+//! threads run; of several failing seeds the lowest one found is reported.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -1,7 +1,7 @@
-//! Shrinking: the least of a failing seed that still fails in the same check.
+//! Shrinks a failing seed to the smallest run that still fails the same check.
 //!
 //! Called by `loggos sim --seed S --shrink` and by tests. The caller runs the candidates (in a
-//! child process, where a panic ends the process). The result fails in the same check as the start,
+//! child process, where a panic ends the process). The result fails the same check as the original,
 //! and the number of tries is bounded.
 
 use crate::parts::fault_class::{Fault, FaultSet};

@@ -1,7 +1,7 @@
-//! Times of many worlds, each with its seed: how they are spread, and whose was the worst.
+//! The distribution of a duration over many runs, and the seed of the worst one.
 //!
-//! Filled by the seeds' summary and printed by the command. Guarantee: the order in which seeds
-//! ended changes nothing.
+//! Filled by the seeds' summary and printed by the command. Guarantee: the result does not depend
+//! on the order in which seeds finish.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Agreement: one value per slot, on every replica, for ever.
 //!
 //! Property: whenever any replica applies a slot, at any time, restarts and replays included, the
-//! value and the results of its commands are those of the first replica that applied it; and
-//! every replica applies every slot in order, without a gap, from 1 on or from its checkpoint on.
-//! A snapshot may take it further, never back. (The reference model checks the states in both.)
+//! value and the results of its commands are those of the first replica that applied it; and every
+//! replica applies every slot in order, without a gap, from slot 1 or from its checkpoint. A
+//! snapshot may take it further, never back. (The reference model checks the states in both.)
 
 use std::rc::Rc;
 

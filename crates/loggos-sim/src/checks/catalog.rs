@@ -1,4 +1,4 @@
-//! The logs of a group: which there were when, and what clients were told of them.
+//! The catalog of a group: which logs existed when, and what clients observed.
 //!
 //! Property: a linearizable reply that lists logs, or finds one by its name, has every log that was
 //! created before the request and not deleted before the reply, with the number and the record

@@ -1,7 +1,7 @@
 //! Elections: no candidate disturbs a working leader, and a quorum decides.
 //!
 //! Property: a candidate prepares a ballot only after a prepare quorum, itself included, has
-//! granted it a pre-vote for that very ballot. (A voter grants none while it is in touch with a
+//! granted it a pre-vote for that same ballot. (A voter grants none while it is in touch with a
 //! leader, so a node that returns after a partition does not depose a working leader.) With a
 //! leadership transfer the candidate needs no pre-votes for one campaign, which carries the release
 //! of the old leader. And a leader proposes at a ballot only after a prepare quorum, itself

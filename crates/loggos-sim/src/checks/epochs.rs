@@ -1,9 +1,9 @@
-//! The configurations that were chosen, and what they ask of every quorum.
+//! The configurations that were chosen, and their requirements on every quorum.
 //!
 //! The other checks ask it whose votes count. Its own properties:
 //! - each epoch has one configuration, and its voters are members in the epochs next to it;
-//! - no id is a member's again after its removal, nor with another incarnation;
-//! - an epoch is called established only after an accept quorum has reported to hold it;
+//! - an id is never reused after its removal, or with another incarnation;
+//! - an epoch is called established only after an accept quorum has reported holding it;
 //! - a node that has reported that, and has never lost its vote, starts in no earlier epoch.
 
 use std::collections::BTreeMap;

@@ -2,10 +2,10 @@
 //!
 //! Property: a read or tail at level `read-index` or `lease` that was invoked after an append was
 //! acknowledged, or after another such read had returned, includes everything that these included:
-//! its tail is not below theirs. Level `lease` assumes that clocks keep to their bound: a read
-//! while some node's clock was unreliable (`clock.rs`) counts as `local`. (Any node: each prepare
-//! quorum intersects the quorum of a lease, but perhaps only in that node.) Together with the check
-//! of prefixes this is linearizability of the whole history: appends, reads and tails have one
+//! its tail is not below theirs. Level `lease` assumes that clocks stay within their drift bound: a
+//! read while some node's clock was unreliable (`clock.rs`) counts as `local`. (Any node: each
+//! prepare quorum intersects the quorum of a lease, but perhaps only in that node.) Together with
+//! the prefix check this is linearizability of the whole history: appends, reads and tails have one
 //! order that respects real time.
 
 use loggos_base::LogId;

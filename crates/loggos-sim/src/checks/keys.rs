@@ -1,14 +1,15 @@
-//! Keys: what clients were told of a key space, against the model of it.
+//! Checks the replies that clients received about a key space against its model.
 //!
 //! The log gives the order, so no search for one is needed. Properties:
 //!
-//! - Each reply is the model's for its slot. That slot is not before one of which anybody had been
-//!   told when the call began, unless it is a local read: keys are linearizable.
-//! - A change takes effect once, and never where it was said to have had none.
-//! - A watch gets exactly the events of the revisions that it is told of.
-//! - A lease does not run out before its time to live has passed since the last renewal was asked
-//!   for, while the clocks keep their bound.
-//! - A write under a lock is taken only from the oldest contender, so its tokens never go back.
+//! - Each reply matches the model at its slot. Except for local reads, that slot is no older than
+//!   any slot that a client had observed when the call began: keys are linearizable.
+//! - A change takes effect once, and never if it was reported to have had no effect.
+//! - A watch gets exactly the events of the revisions that its replies cover.
+//! - A key lease does not expire before its time to live has passed since the last renewal was
+//!   requested, provided that clocks stay within their drift bound.
+//! - A write under a lock is accepted only from the oldest contender, so its fencing tokens never
+//!   decrease.
 
 use loggos_base::Slot;
 use loggos_client::kv::{Change, Event, KeyRange, KvError, Outcome, Rejection, Replied, Revision};

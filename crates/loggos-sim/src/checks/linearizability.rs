@@ -4,7 +4,7 @@
 //! that was invoked after another one had returned has a higher position, whether it was
 //! acknowledged or not. Reads and tails, at every level, see a prefix of the one log: exactly the
 //! records at those positions, none of them appended only after the read had returned. (How fresh
-//! that prefix must be is `freshness`.) Each log by itself.
+//! that prefix must be is checked in `freshness`.) Each log is checked separately.
 
 use loggos_base::{LogId, Position};
 

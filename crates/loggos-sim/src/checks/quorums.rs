@@ -1,7 +1,7 @@
 //! Chosen means accepted by a quorum, each member counted once, and accepting is promising.
 //!
-//! Property: before any replica applies a slot, an accept quorum (the proposer included) has sent
-//! that it accepted the slot at one and the same ballot; and the promise of a replica is never
+//! Property: before any replica applies a slot, an accept quorum (the proposer included) has
+//! reported that it accepted the slot at the same ballot; and the promise of a replica is never
 //! below a ballot of a Promise or Accepted that it has sent. This finds a miscount before a crash
 //! turns it into a disagreement.
 

@@ -1,9 +1,9 @@
-//! Replies: clients are told what the log has decided about their own requests.
+//! Replies: each client receives the outcome that the log decided for its own request.
 //!
 //! Property: a reply that depends on the order of the log (the position of records, the number of a
-//! log or session, an append that was fenced, expired or out of order) equals, code and detail,
-//! what the reference model decides for a command with this very request, in a slot that was
-//! applied while the client was connected. Refusals that no slot decides have causes of their own:
+//! log or session, an append that was fenced, expired or out of order) equals, in code and detail,
+//! what the reference model decides for a command with the same request, in a slot that was applied
+//! while the client was connected. Refusals that no slot decides are checked in
 //! `cluster::refusals`.
 
 use std::collections::HashMap;

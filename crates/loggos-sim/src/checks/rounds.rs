@@ -1,9 +1,9 @@
 //! A read at level `read-index` asks a quorum.
 //!
 //! Property: while such a read or tail was in progress, some leader's heartbeats were answered by
-//! an accept quorum, itself included. So the leader knew after the begin of the read that it still
-//! led. (Freshness needs this. A read without a round is mostly fresh all the same, so this check
-//! finds the mistake sooner.)
+//! an accept quorum, itself included. So the leader knew after the start of the read that it still
+//! led. (Freshness needs this. A read without a round is usually fresh anyway, so this check finds
+//! the bug sooner.)
 
 use std::collections::BTreeSet;
 

@@ -6,7 +6,7 @@
 //!
 //! The slots of the leader are those that it has sent to this replica before the TimeoutNow, and
 //! those that the TimeoutNow itself counts as chosen. Later proposals do not count: a slow
-//! connection may hold the message up until the leader has given the transfer up and goes on.
+//! connection may delay the message until the leader has abandoned the transfer and resumed.
 
 use std::collections::BTreeMap;
 

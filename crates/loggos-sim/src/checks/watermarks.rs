@@ -1,4 +1,4 @@
-//! Watermarks: those of each replica only rise, and keep their order.
+//! Watermarks: each replica's watermarks only rise, and stay in order.
 //!
 //! Property: within a process the promise, the chosen, applied and durable watermarks and the tail
 //! never go down; applied never passes chosen; and after a restart a node's promise is never below

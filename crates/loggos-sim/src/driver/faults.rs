@@ -1,9 +1,9 @@
-//! The injectors of faults. Each has a random stream of its own, so that a run without one of them
-//! is what it would be if it did not exist.
+//! The fault injectors. Each has its own random stream, so disabling one does not affect the
+//! others.
 //!
 //! The simulator lets an injector strike when its event is due ([`Faults::strike`]), and carries
 //! out the later steps of faults ([`Faults::step`]). A strike draws all of its randomness before it
-//! looks at whether its class is left out: so leaving out a class does not change the others.
+//! checks whether its class is disabled, so disabling a class does not change the others.
 
 mod disks;
 mod moves;

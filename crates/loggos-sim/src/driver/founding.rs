@@ -2,7 +2,7 @@
 //! other to found it. Meanwhile nodes crash, or find no room on their disks.
 //!
 //! Properties: a blank node that was not asked and holds no founding does not campaign; all nodes
-//! adopt the same founding; and a node keeps it over every crash, unless its disk was struck.
+//! adopt the same founding; and a node keeps it across every crash, unless its disk was struck.
 
 use std::time::Duration;
 

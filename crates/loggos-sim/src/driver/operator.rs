@@ -1,13 +1,13 @@
-//! An operator who changes the members again and again, as `loggos member` does, while faults
-//! strike. Crashes and cuts are also aimed at the moments after a proposal.
+//! A simulated operator that repeatedly changes the membership, as `loggos member` does, while
+//! faults occur. Crashes and partitions also target the moments after a proposal.
 //!
-//! It asks every node that believes to lead, so changes compete. With one group it leaves
-//! some half done, and begins others. It rests while only a quorum is healed.
+//! It asks every node that believes it is the leader, so changes compete. With one group it leaves
+//! some half done, and begins others. It pauses while only a quorum is healed.
 //!
 //! In plans with the focus `replacement` it waits until the log has lost its first slots, replaces
 //! each founder in turn, and then cuts the power of all nodes.
 //!
-//! Properties, beside those of `checks/epochs.rs`: the last change ends once all nodes are healed;
+//! Properties, besides those of `checks/epochs.rs`: the last change ends once all nodes are healed;
 //! and only a node that was removed stops as removed.
 
 use std::collections::VecDeque;

@@ -1,8 +1,9 @@
-//! Runs `loggos recover` on a copy of one node's disk, as if all other members were lost for good.
+//! Runs `loggos recover` on a copy of one node's disk, as if all other members were permanently
+//! lost.
 //!
 //! A recovery may lose acknowledged records, so it cannot take place in the world that the other
-//! checks watch. The drill starts the survivor in a world of its own, and the run goes on as
-//! before. It takes place at a drawn moment, and when a node first fetches old slots after a
+//! checks watch. The drill starts the survivor in a world of its own, and the run continues
+//! unaffected. It takes place at a random moment, and when a node first fetches old slots after a
 //! snapshot.
 //!
 //! Properties of the survivor:

@@ -1,13 +1,13 @@
-//! Scenarios: one thing goes wrong for long and nothing else, so that more than safety can be
-//! required. `plan::scenario` has their plans and their times.
+//! Scenarios: a single long-lasting fault, so that more than safety can be required.
+//! `plan::scenario` has their plans and their times.
 //!
-//! - *The leader's disk is slow for good* ([`Fault::LeaderDiskSlow`]): within a few election
-//!   timeouts it does not lead any more, and soon the median append takes no longer than twice what
-//!   it took before, and a little.
-//! - *All disks are full for long* ([`Fault::AllDisksFull`]): once the last one is full, the
-//!   leadership does not change and reads go on. A replica whose disk was full before the others
-//!   cannot learn what they have chosen since; it says so, and clients turn to another one. The
-//!   liveness phase, with room again, requires that appends go on.
+//! - *The leader's disk is permanently slow* ([`Fault::LeaderDiskSlow`]): within a few election
+//!   timeouts it does not lead any more, and soon the median append takes no longer than twice its
+//!   earlier latency, plus a margin.
+//! - *All disks are full for a long time* ([`Fault::AllDisksFull`]): once the last one is full, the
+//!   leadership does not change and reads continue. A replica whose disk was full before the others
+//!   cannot learn what they have chosen since; it reports this, and clients turn to another one.
+//!   The liveness phase, with space available again, requires that appends resume.
 //! - *The leader dies when a replica far behind returns* ([`Fault::SecondFailure`]): see
 //!   `second_failure`.
 

@@ -1,11 +1,11 @@
-//! One replica: the real core, its disk, and what it has claimed; and what one input makes of it.
+//! One replica: the real core, its disk, and what it has claimed; and its transition on one input.
 //!
 //! Called by the search for every new (state, input). Properties checked here, of one replica:
 //!
-//! - no Prepare, Promise or Accepted leaves before the disk holds what it claims;
+//! - no Prepare, Promise or Accepted is sent before the disk holds what it claims;
 //! - nothing is accepted below a promise that was sent;
 //! - a restart finds every promise and acceptance that was sent;
-//! - slots are chosen in order, and a slot keeps its chosen value over restarts.
+//! - slots are chosen in order, and a slot keeps its chosen value across restarts.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;

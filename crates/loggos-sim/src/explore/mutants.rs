@@ -1,5 +1,5 @@
-//! For each mutant of the core that breaks a rule of the protocol: the smallest worlds in
-//! which it does. Used by the hunt for what seeds alone do not find, and by tests.
+//! For each mutant of the core that breaks a rule of the protocol: the smallest worlds in which it
+//! does. Used by the hunt for mutants that seeds alone do not detect, and by tests.
 
 use loggos_mutants::Mutant;
 

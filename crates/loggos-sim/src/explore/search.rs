@@ -1,15 +1,15 @@
-//! The search: from world to world, each once.
+//! The search, which visits each reachable world once.
 //!
-//! Replica states and messages are numbered as they are found. What an event makes of a replica
-//! is computed once and remembered; a step from world to world is then a matter of numbers.
+//! Replica states and messages are numbered as they are found. Each transition of a replica is
+//! computed once and memoized, so a step between worlds only manipulates numbers.
 //!
-//! Two rules keep the worlds few, and lose nothing, because every message and every bounded event
-//! may be left alone:
+//! Two rules reduce the number of worlds. They lose nothing, because every message and every
+//! bounded event is optional:
 //!
-//! - A delivery that changes no replica, and only makes it answer, is taken at once: the world
-//!   with the answer can become whatever the world without it can.
-//! - A world whose replicas are in the same states as in a known one, and which has no message
-//!   and no event that the known one has not, is not looked at.
+//! - A delivery that changes no replica, and only makes it answer, is taken at once: the world with
+//!   the answer can become whatever the world without it can.
+//! - A world whose replicas are in the same states as in a known one, and which has no message and
+//!   no event that the known one lacks, is skipped.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

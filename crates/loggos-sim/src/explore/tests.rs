@@ -1,4 +1,4 @@
-//! What is explored at every test run, and whether mutants are found.
+//! The explorations that run with the tests, and checks that they detect mutants.
 
 use super::{Bounds, explore};
 

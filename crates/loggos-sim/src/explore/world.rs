@@ -2,8 +2,8 @@
 //! happen; and the properties of all replicas together.
 //!
 //! - *Agreement*: for each slot, at most one value is ever durable on a majority at one ballot, and
-//!   whoever says that a slot is chosen says this value.
-//! - *Durability*: whoever says that a slot is chosen says a value that is durable on a majority.
+//!   any replica that reports the slot as chosen reports this value.
+//! - *Durability*: a value that is reported as chosen is durable on a majority.
 //! - *Validity*: every value was proposed by a client, or is the no-op.
 //! - *One proposal*: for each (slot, ballot) one value is proposed.
 

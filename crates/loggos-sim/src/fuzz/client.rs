@@ -1,7 +1,7 @@
 //! The client's protocol half against a server that may send anything.
 //!
 //! Nothing may panic; every request is returned exactly once: refused, answered, or drained when
-//! the connection ends; and no reply is taken for one to a request of another kind.
+//! the connection ends; and no reply is matched to a request of another kind.
 
 use std::collections::BTreeMap;
 

@@ -3,8 +3,8 @@
 //!
 //! Nothing may panic, whatever the disk holds. Unless a checksum was forged, every value that is
 //! read is the one that was appended for its slot and ballot; a log that `inspect` finds sound can
-//! be opened; and damage that it finds is refused by the start or found by the scrub. A log that
-//! was opened takes further entries, and opens again with them.
+//! be opened; and damage that it finds is rejected at startup or found by the scrub. A log that was
+//! opened accepts further entries, and reopens with them.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;

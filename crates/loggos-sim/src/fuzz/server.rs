@@ -1,4 +1,5 @@
-//! A real server of a cluster of one, on simulated `io`, against clients that may send anything.
+//! A real server of a single-node cluster, on simulated `io`, against clients that may send
+//! anything.
 //!
 //! Nothing may panic; the memory for a client stays bounded; everything that the server sends is a
 //! well-formed reply to a request of that connection, at most one for each; and every acknowledged

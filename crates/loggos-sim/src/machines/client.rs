@@ -2,8 +2,9 @@
 //!
 //! The cluster steps it ([`SimClient::step`]) and hands it the events of its connection. It keeps
 //! several operations in flight, follows hints to the leader, reconnects, and notes everything in
-//! the history. Appends go through the library's queue, in a session, and are repeated until they
-//! are answered; without sessions only after a reply that says that they had no effect.
+//! the history. Appends go through the library's queue, in a session, and are retried until they
+//! are answered. Without sessions, they are retried only after a reply confirms that they had no
+//! effect.
 
 pub(crate) mod checklist;
 mod follower;

@@ -2,8 +2,8 @@
 //! the checkers that watch them.
 //!
 //! The simulator owns it, takes the events from its queue and decides what happens. Faults,
-//! scenarios and phases reach the machines only through the methods here. `nodes` has those for
-//! nodes, `clients` those for clients and deliveries.
+//! scenarios and phases reach the machines only through the methods here. `nodes` has the methods
+//! for nodes, and `clients` those for clients and deliveries.
 
 mod active_faults;
 mod clients;

@@ -1,9 +1,9 @@
 //! Clients that run the client library itself, unchanged, as tasks of a `tokio` runtime in
 //! simulated time.
 //!
-//! The simulator runs its events within that runtime, whose clock is paused: once no task can go
-//! on, it advances to the next event or timer. Its timers have a resolution of a millisecond, so a
-//! task learns of an event up to that much later. The same seed gives the same run.
+//! The simulator runs its events within that runtime, whose clock is paused: once no task can make
+//! progress, it advances to the next event or timer. Its timers have a resolution of a millisecond,
+//! so a task learns of an event up to that much later. The same seed gives the same run.
 
 mod backups;
 mod keys;

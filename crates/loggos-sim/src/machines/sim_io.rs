@@ -1,8 +1,8 @@
 //! The `io` of one simulated host: its disk, its port to the network and its clock.
 //!
-//! The production server runs on it unchanged. [`SimIo`] decides nothing: it queues what the node
-//! asks of the network, which the cluster carries out after the turn, and hands out at the next
-//! turn what was delivered.
+//! The production server runs on it unchanged. [`SimIo`] decides nothing: it queues the node's
+//! network requests, which the cluster carries out after the turn, and returns the deliveries on
+//! the next turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,4 +1,4 @@
-//! The running servers of a cluster of one, on simulated `io`: for fuzzing and for tests by hand.
+//! The servers of a single-node cluster on simulated I/O, for fuzzing and for scripted tests.
 
 use std::net::SocketAddr;
 

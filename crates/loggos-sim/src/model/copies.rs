@@ -1,10 +1,10 @@
 //! The model's view of compaction: the slot with the newest copy of every single record.
 //!
-//! Owned by [`super::Model`]. Copies count if they go on where the last ones of their log ended, or
-//! begin at the log's first record while no older copies are left behind that end.
+//! Owned by [`super::Model`]. Copies count if they continue where the last ones of their log ended,
+//! or begin at the log's first record while no older copies are left after that end.
 //!
 //! Property: neither a command nor a state ever says that a kept record is in a later slot than its
-//! newest copy. Nodes drop slots by what is said.
+//! newest copy. Nodes drop slots based on these claims.
 
 use std::ops::Range;
 

@@ -1,7 +1,7 @@
 //! The model of a key space: a whole map for each revision, and nothing is ever dropped.
 //!
 //! Simulated clients use one key space in each group, and stay far below every limit. The model
-//! shares the types of requests with the product, and none of `state_machine/kv`.
+//! shares the types of requests with the product, and none of the `kv` module of `loggos-state`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The model against the machine, on batches that no client would make.
+//! Compares the model with the state machine on batches that no client would produce.
 
 use loggos_base::records::{RecordParts, push_record_parts};
 use loggos_base::{AppendConditions, BlockPool, LogConfig, Retention, SessionConfig};

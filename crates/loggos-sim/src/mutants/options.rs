@@ -1,4 +1,4 @@
-//! Mutants that are a wrong limit or timeout: what a simulated node is configured with.
+//! Mutants that configure a simulated node with a wrong limit or timeout.
 
 use std::time::Duration;
 

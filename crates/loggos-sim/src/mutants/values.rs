@@ -1,6 +1,6 @@
-//! Mutants of the state machine, as changes of the chosen values that it applies.
+//! State machine mutants, which alter the chosen values before they are applied.
 //!
-//! The checks know the values that were chosen, and with them what each replica must make of them.
+//! The checks know the original values, and therefore the state that each replica must reach.
 
 use std::borrow::Cow;
 

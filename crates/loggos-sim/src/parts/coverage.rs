@@ -1,7 +1,7 @@
 //! Coverage: how often a run injected each fault, reached each branch and made each check.
 //!
-//! Written by everything in the simulation, summed over runs, and printed by `loggos sim`. What a
-//! thousand seeds never count is not tested, whatever the code looks like.
+//! Written by everything in the simulation, summed over runs, and printed by `loggos sim`. A branch
+//! that a thousand seeds never reach is effectively untested.
 //!
 //! One branch is missing on purpose: a hole that is filled with a no-op. Connections keep the order
 //! of what is sent on them, so below a peer's acceptances every slot is accepted or chosen. Only

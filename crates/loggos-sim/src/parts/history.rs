@@ -1,4 +1,4 @@
-//! The history: what clients asked for and what they saw, for the checkers and for external ones.
+//! The history: the clients' requests and results, for the built-in checkers and external ones.
 //!
 //! `loggos sim --history FILE` writes it, one JSON object for each operation ([`History::write`]).
 

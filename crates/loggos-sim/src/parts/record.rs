@@ -1,8 +1,9 @@
-//! The records that clients append. A record names itself, and every byte of it can be checked.
+//! The records that clients append. A record identifies itself, and every byte of it can be
+//! checked.
 //!
 //! A record begins with its client and its number; pseudo-random bytes follow, which depend on both
-//! and on the length. So a record that was cut, joined with another, shifted or corrupted does not
-//! parse; one that was cut to its name shows by its length ([`Record`]).
+//! and on the length. So a record that was truncated, joined with another, shifted or corrupted
+//! does not parse; one that was truncated to just its name is detected by its length ([`Record`]).
 //!
 //! Some records have an envelope, which counts towards their length: their name again, as the key,
 //! and their number as the timestamp.

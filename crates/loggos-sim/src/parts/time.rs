@@ -1,7 +1,7 @@
 //! Simulated time, and the queue of events in one total order.
 //!
-//! Of two events at the same time the one that was scheduled first comes first, so that one seed
-//! gives one run.
+//! Simultaneous events run in the order in which they were scheduled, so a seed always gives the
+//! same run.
 
 use std::cell::Cell;
 use std::cmp::{Ordering, Reverse};

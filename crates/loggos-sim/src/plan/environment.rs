@@ -2,9 +2,9 @@
 //! of faults that are aimed at a certain moment.
 //!
 //! Drawn last, from a stream of its own, so that the rest of a seed's plan does not depend on it.
-//! Scenarios have the default environment. A usual plan spares its nodes two things: a network that
-//! is too slow for what the clients have in flight, and sessions with more bytes in flight than the
-//! slowest disk writes in time. With [`Fault::NoMercy`] it spares nothing; then progress cannot be
+//! Scenarios have the default environment. A normal plan avoids two things: a network that is too
+//! slow for what the clients have in flight, and sessions with more bytes in flight than the
+//! slowest disk writes in time. With [`Fault::NoMercy`] both are allowed; then progress cannot be
 //! required, and the run ends with its safety phase.
 
 use std::time::Duration;

@@ -1,8 +1,9 @@
-//! Focused plans: a few fault classes strike again and again, in a cluster that recovers soon.
+//! Focused plans: a few fault classes strike repeatedly, in a cluster that recovers quickly.
 //!
-//! Among fifty classes a cluster seldom works for long enough to be struck in the middle of a
-//! transfer, a recovery or a snapshot. `environment` gives some plans a focus instead, and the hunt
-//! for a rare mutant gives it to all. Guarantee: a focus changes what is drawn, and no check.
+//! With fifty classes enabled, a cluster seldom works for long enough to be struck in the middle of
+//! a transfer, a recovery or a snapshot. `environment` gives some plans a focus instead, and the
+//! hunt for a rare mutant gives it to all. Guarantee: a focus changes only the plan, never the
+//! checks.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a seed draws for the replicas: windows and timeouts of the core, sizes of the log.
+//! The randomized replica options: the core's windows and timeouts, and the log's sizes.
 
 use std::time::Duration;
 

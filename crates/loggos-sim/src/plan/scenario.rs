@@ -1,5 +1,4 @@
-//! Scenarios: plans in which one thing goes wrong for long and nothing else, so that more than
-//! safety can be required.
+//! Scenarios: plans with a single long-lasting fault, so that more than safety can be required.
 //!
 //! [`Plan::draw`] shapes the plan here; `scenarios` plays it and checks it. Both use the times
 //! below.

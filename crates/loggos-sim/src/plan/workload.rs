@@ -1,4 +1,4 @@
-//! What a seed draws for the clients.
+//! The randomized workload of the clients.
 
 use std::time::Duration;
 

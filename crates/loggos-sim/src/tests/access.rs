@@ -1,8 +1,8 @@
-//! A simulated cluster with TLS and tokens, under what its attackers and its operators do.
+//! A simulated cluster with TLS and access tokens, exposed to attacks and operator actions.
 //!
 //! Holders of tokens append and follow, in and out of their scope. Meanwhile the seed draws what
-//! happens: a token is made or revoked, a certificate is replaced, a node is killed or shows
-//! another one's certificate, a stranger claims a member's id or replays a connection.
+//! happens: a token is created or revoked, a certificate is replaced, a node is killed or presents
+//! another node's certificate, a stranger claims a member's id or replays a connection.
 //! `LOGGOS_ACCESS_SEEDS=1000 cargo test -p loggos-sim tests::access` runs more seeds.
 
 mod link;

@@ -1,5 +1,5 @@
-//! Two groups of one node, by hand: connections migrate to the group that they name, and each group
-//! has logs of its own.
+//! Two groups of one node, driven step by step: connections migrate to the group that they name,
+//! and each group has logs of its own.
 
 use loggos_base::{
     AppendConditions, GroupId, Instant, LogId, Retention, Sequence, SessionConfig, SessionId,

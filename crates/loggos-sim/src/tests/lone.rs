@@ -1,4 +1,4 @@
-//! What the tests with a cluster of one have in common.
+//! Shared helpers for tests with a single-node cluster.
 
 use std::time::Duration;
 

@@ -1,14 +1,13 @@
-//! The time by which leases end and remembered replies are forgotten: log time, as far as ticks
-//! have told of it.
+//! The clock that expires key leases and remembered replies: log time, as reported by ticks.
 //!
 //! The leader proposes the ticks (`node/upkeep/ticker.rs`). Guarantee: between a renewal and the
-//! end of a lease, its time to live has passed on the clocks of the leaders, however those have
-//! changed.
+//! end of a lease, its time to live has passed on the clocks of the leaders, across any leader
+//! changes.
 //!
-//! The log time in the header of a batch does not give that. Example: leader A proposes slots 7 and
-//! 8 at 100 s, and nobody hears it. B goes on from 90 s, and renews a lease in slot 7. C finds slot
-//! 8 at A and has it chosen: 10 s have passed at once. So a tick says how much has passed since
-//! which earlier one, and counts only behind that one.
+//! The log time in the header of a batch cannot guarantee this. Example: leader A proposes slots 7
+//! and 8 at 100 s, and nobody hears it. B continues from 90 s, and renews a lease in slot 7. C
+//! finds slot 8 at A and has it chosen: 10 s have passed at once. Each tick therefore states the
+//! time elapsed since a specific earlier tick, and counts only if it follows that tick.
 
 use loggos_protocol::kv::{Encoded, Reader};
 

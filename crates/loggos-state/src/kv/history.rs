@@ -1,8 +1,8 @@
 //! The versions of a key space's keys: by key for reads, and in the order of writing for watches.
 //!
-//! Owned by a [`super::space::Space`]. A compaction only moves a bound; [`History::sweep`] frees
-//! what is below it, a few versions at a time. Guarantee: every revision from that bound on reads
-//! as it did when it was the newest, and all of its changes are there.
+//! Owned by a [`super::space::Space`]. History compaction only moves a bound; [`History::sweep`]
+//! frees the versions below it, a few versions at a time. Guarantee: every revision from that bound
+//! on reads as it did when it was the newest, and all of its changes are available.
 
 use std::cmp::Ordering;
 use std::ops::Bound;

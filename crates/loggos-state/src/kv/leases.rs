@@ -1,4 +1,4 @@
-//! The leases of a key space: when each one ends, and which keys end with it.
+//! The leases of a key space: when each one expires, and which keys are deleted with it.
 //!
 //! Owned by a [`super::space::Space`]. A renewal goes through the log like any change, so a new
 //! leader knows every deadline, and neither shortens nor prolongs one.

@@ -13,8 +13,8 @@
 //! clients of its access token hold few. A program that invents a client name for each request
 //! therefore stops only itself, and others that do the same under the same token.
 //!
-//! Only the leader applies these marks, before it proposes a change. They are no part of the state,
-//! so replicas of different versions still agree.
+//! Only the leader applies these marks, before it proposes a change. They are not part of the
+//! state, so replicas of different versions still agree.
 
 use loggos_base::TokenId;
 use loggos_protocol::LimitStatus;

@@ -1,11 +1,11 @@
 //! Remembered replies: a change that is sent again takes effect once, and gets its first reply.
 //!
-//! Owned by a [`super::space::Space`]. The sessions of appends do not serve here: a reply may hold
-//! keys and values, and a client of HTTP names itself, and numbers its changes as it likes.
-//! Source: Lee et al., *Implementing Linearizability at Large Scale and Low Latency*, section 3.
+//! Owned by a [`super::space::Space`]. Append sessions are unsuitable here: a reply may contain
+//! keys and values, and an HTTP client chooses its own name and sequence numbers. Source: Lee et
+//! al., *Implementing Linearizability at Large Scale and Low Latency*, section 3.
 //!
-//! Guarantee: a reply is kept until its client says that it has it, or has been silent for as long
-//! as it has asked for. Where there is no room for one more, the change is not made.
+//! Guarantee: a reply is kept until its client acknowledges it, or has been silent for the period
+//! that it requested. If there is no room for the reply, the change is rejected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

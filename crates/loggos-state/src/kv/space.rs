@@ -1,7 +1,7 @@
 //! One key space: its history, its leases and its remembered replies, under one quota.
 //!
-//! Owned by [`super::KeySpaces`]. Guarantee: a change that is rejected has no effect, but for the
-//! alarm; and a lease ends together with all of its keys, in one revision.
+//! Owned by [`super::KeySpaces`]. Guarantee: a change that is rejected has no effect, except for
+//! the alarm; and a lease ends together with all of its keys, in one revision.
 
 use loggos_base::TokenId;
 use loggos_protocol::kv::{

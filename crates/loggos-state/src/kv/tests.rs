@@ -1,5 +1,5 @@
-//! What the simulator's clients do not reach: limits, pages, and checkpoints in slices. It compares
-//! everything else with its model.
+//! Tests of cases that the simulator's clients do not reach: limits, pagination, and incremental
+//! checkpoints. The simulator checks everything else against its model.
 
 use loggos_base::rng::Rng;
 use loggos_protocol::kv::{

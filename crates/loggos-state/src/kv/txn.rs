@@ -1,4 +1,4 @@
-//! Transactions, and the reads of ranges.
+//! Transactions and range reads.
 //!
 //! Called by a [`super::space::Space`]. Guarantee: a transaction that is rejected has changed
 //! nothing, one that writes takes exactly one revision, and none does more work than its

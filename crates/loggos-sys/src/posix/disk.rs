@@ -1,8 +1,8 @@
 //! The disk of [`Posix`]: file operations on the disk threads, and [`Storage`] by delegation.
 //!
 //! Called through the [`Disk`] trait and by the turn of [`Posix`]. Guarantees: the memory of an
-//! operation stays in [`Operations`] from its request until a thread has reported its end; every
-//! operation ends in exactly one [`DiskEvent`].
+//! operation stays in [`Operations`] from its request until a thread has reported its completion;
+//! every operation ends in exactly one [`DiskEvent`].
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,8 +1,9 @@
 //! The threads that carry out file operations, and the two queues between them and the loop.
 //!
-//! Used by [`super::Posix`]. Guarantees: every operation that was started ends once in
-//! [`DiskThreads::take_finished`]; a durable write never waits behind operations that are none, for
-//! a few threads are kept for it; a loop that has announced its sleep is woken by the next end.
+//! Used by [`super::Posix`]. Guarantees: every operation that was started is returned once by
+//! [`DiskThreads::take_finished`]; a durable write never waits behind other kinds of operation,
+//! because a few threads are reserved for durable writes; a loop that has announced that it will
+//! sleep is woken by the next completion.
 
 use std::collections::VecDeque;
 use std::io;

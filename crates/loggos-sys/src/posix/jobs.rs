@@ -1,9 +1,9 @@
-//! One file operation as a disk thread carries it out, by blocking system calls.
+//! Executes one file operation on a disk thread, using blocking system calls.
 //!
-//! Used by [`super::disk_threads`]. Guarantees: a durable write ends well only after its bytes are
+//! Used by [`super::disk_threads`]. Guarantees: a durable write succeeds only after its bytes are
 //! flushed; a short write is neither continued nor flushed, and reported as it is; EINTR and EAGAIN
-//! are repeated within a bound, but a failed flush never is: after it the kernel may report success
-//! for data that it has dropped.
+//! are retried a bounded number of times, but a failed flush never is: after it the kernel may
+//! report success for data that it has dropped.
 
 use std::io::IoSlice;
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};

@@ -1,12 +1,12 @@
-//! Disk, network and clock by plain system calls, for hosts that forbid io_uring: one [`Posix`] per
-//! thread implements [`loggos_io::Io`] as [`crate::uring::Uring`] does, with one wait for all.
+//! Disk, network and clock using plain system calls, for hosts that forbid io_uring: one [`Posix`]
+//! per thread implements [`loggos_io::Io`] as [`crate::uring::Uring`] does, with a single wait for
+//! all of them.
 //!
 //! Sockets are non-blocking and watched by epoll. File operations run on a few threads
 //! ([`disk_threads`]), which block in the kernel, and wake the loop when it sleeps. So a durable
-//! write costs two more switches between threads than on io_uring. Only `cli` chooses it.
-//! Guarantees:
-//! - memory of a file operation is kept until its thread has reported the end, also if the `Posix`
-//!   is dropped in between;
+//! write costs two more context switches than on io_uring. Only `cli` chooses it. Guarantees:
+//! - memory of a file operation is kept until its thread has reported completion, even if the
+//!   `Posix` is dropped in between;
 //! - the event of a durable write means that the device has flushed it;
 //! - the bytes of a connection arrive in order, and its `Closed` comes once and last.
 

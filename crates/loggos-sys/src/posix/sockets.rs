@@ -1,8 +1,8 @@
-//! The network of [`Posix`]: non-blocking sockets, which epoll reports once for each change.
+//! The network of [`Posix`]: non-blocking sockets, with edge-triggered epoll.
 //!
 //! Called through the [`Net`] trait and by the turn of [`Posix`]. Guarantees: a connection has at
 //! most one send in progress; `Closed` comes once, after all received bytes; no event names a
-//! connection that is gone, for ids are never reused.
+//! connection that is gone, because ids are never reused.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};

@@ -1,4 +1,4 @@
-//! What a backend that is being dropped still waits for.
+//! The operations that a backend must wait for when it is dropped.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

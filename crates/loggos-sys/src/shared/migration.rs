@@ -1,12 +1,12 @@
 //! Connection migration: from the thread that accepts connections to the one whose group they are
 //! for.
 //!
-//! `cli/serve` makes one [`MigrationEndpoint`] for each group's thread. Each
+//! `loggos serve` creates one [`MigrationEndpoint`] for each group's thread. Each
 //! [`crate::uring::Uring`] takes its own and does the rest: [`loggos_io::Net::migrate`] on the one
 //! side, [`loggos_io::Event::Migrated`] on the other. Each pair of threads has a bounded channel of
 //! its own ([`super::channel`]), so there are no locks. A thread that may sleep announces it, and
-//! is woken by a message to its ring; an awake one costs no wake. Guarantee: a thread looks into
-//! its channel before it sleeps.
+//! is woken by a message to its ring; an awake one costs no wake. Guarantee: a thread checks its
+//! channel before it sleeps.
 
 use std::net::SocketAddr;
 use std::os::fd::{OwnedFd, RawFd};

@@ -1,4 +1,4 @@
-//! What both backends use: files, locks, clocks, sockets, name look-ups, and the migration of
+//! Code shared by both backends: files, locks, clocks, sockets, name look-ups, and the migration of
 //! connections between threads.
 
 #![allow(unsafe_code)]

@@ -3,13 +3,13 @@
 //! Waking a thread that sleeps on an idle core costs tens of microseconds (30 to 60 on virtual
 //! machines), as much as half a durable write. A lone append waits for four such wakes: of the
 //! leader, the peer, the disk, and the leader again. A thread that polls answers at once. It yields
-//! between two polls (`sched_yield`), so other threads run where cores are fewer than threads:
-//! three replicas and a load generator on two cores gain, too.
+//! between two polls (`sched_yield`), so other threads run when there are fewer cores than threads:
+//! three replicas and a load generator on two cores also benefit.
 //!
-//! [`BusyPoll`] derives the time from the last waits. If a completion came within the longest time
-//! allowed, it doubles the time; if not, it halves it, down to none. So an idle node sleeps, and a
-//! busy one hardly ever does. (KVM's halt polling works like this.) Used by [`crate::uring::Uring`]
-//! and `posix/`; it does nothing itself, so that the rule can be tested alone.
+//! [`BusyPoll`] derives the polling time from recent waits. If a completion came within the longest
+//! time allowed, it doubles the time; if not, it halves it, down to zero. So an idle node sleeps,
+//! and a busy one hardly ever does. (KVM's halt polling works like this.) Used by
+//! [`crate::uring::Uring`] and `posix/`; it performs no I/O, so that the rule can be tested alone.
 
 use std::time::Duration;
 

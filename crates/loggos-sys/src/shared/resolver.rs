@@ -1,4 +1,4 @@
-//! Resolves names on threads of its own, because a look-up may hang for any time.
+//! Resolves names on dedicated threads, because a look-up may hang indefinitely.
 //!
 //! All rings of a process share one [`Resolver`]. Each name has a thread of its own while it is
 //! looked up, so a look-up that hangs delays no other. A second request for the same name gets the

@@ -1,8 +1,9 @@
-//! Files by blocking system calls: the [`Storage`] of `format`, `inspect` and the start, and the
-//! table of open files that the operations in flight share, on io_uring and on disk threads.
+//! File access through blocking system calls: the [`Storage`] of `format`, `inspect` and startup,
+//! and the table of open files that the operations in flight share, on io_uring and on disk
+//! threads.
 //!
-//! Guarantee: file ids are never reused, every file is opened with O_DIRECT, and no name leaves the
-//! data directory.
+//! Guarantee: file ids are never reused, every file is opened with O_DIRECT, and no path escapes
+//! the data directory.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};

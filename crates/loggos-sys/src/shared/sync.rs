@@ -1,4 +1,4 @@
-//! The types of state that threads share: those of the standard library.
+//! The synchronization types, re-exported from the standard library.
 //!
 //! [`super::spsc`], [`super::channel`] and [`super::wake`] import them from here, so that the
 //! models in `tools/loom` can replace them by the checker's types of the same names.

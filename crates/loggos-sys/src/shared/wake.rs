@@ -1,4 +1,5 @@
-//! Whether a wake is on its way to a thread's loop, so that many wakes cost one system call.
+//! Tracks whether a wakeup is pending for a thread's loop, so that many wakeups cost one system
+//! call.
 //!
 //! Used by [`super::waker`] and the loop that it wakes. Guarantee: after [`WakeFlags::nudge`] or
 //! [`WakeFlags::ask`] the loop calls [`WakeFlags::arrived`] at least once more, provided that the

@@ -1,4 +1,4 @@
-//! Wakes a loop from other threads, by an eventfd that its ring reads or its epoll watches.
+//! Wakes a loop from other threads, through an eventfd that its ring reads or its epoll watches.
 //!
 //! Many wakes before the loop runs cost one system call: see [`super::wake`].
 

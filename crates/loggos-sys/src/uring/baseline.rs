@@ -7,22 +7,22 @@
 //!
 //! What exactly is measured:
 //! - a durable O_DIRECT overwrite of 4 KiB in a zero-filled file, one in flight. The thread sleeps
-//!   until it completes, on whatever processor the scheduler chooses, as for the log. Both modes
-//!   of `--log-sync` are timed;
+//!   until it completes, on whatever processor the scheduler chooses, as for the log. Both modes of
+//!   `--log-sync` are timed;
 //! - durable 1 MiB overwrites, one or two in flight: the best round counts;
 //! - a TCP round trip of 64 bytes between two threads that sleep until woken, each bound to a
 //!   processor of its own ([`round_trip`] says why);
 //! - durable 1 MiB writes to blocks that were reserved and never written, two in flight: the best
-//!   part counts. A log only grows, so its large writes get this once nothing is left that was
-//!   filled with zeros ahead. The mean over a longer run is reported too;
+//!   part counts. A log only grows, so its large writes run at this speed once the preallocated
+//!   segments are used up. The mean over a longer run is reported too;
 //! - the first two again, by three writers at once ([`shared_disk`]).
 //!
 //! The first three take turns in short rounds; the rest comes after them. A round in which other
 //! programs used the processors does not count, as long as there are enough quiet ones: a thread
 //! that never sleeps makes a durable write cost 4 ms, and moves both ends of a round trip onto one
 //! processor. Without enough quiet rounds all of them count, and
-//! [`HardwareBaseline::background_cpu`] reports how busy the host was: such a measurement is no
-//! baseline.
+//! [`HardwareBaseline::background_cpu`] reports how busy the host was: such a measurement is not a
+//! valid baseline.
 
 mod background_cpu;
 mod disk;

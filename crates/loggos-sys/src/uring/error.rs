@@ -44,7 +44,7 @@ pub enum UringError {
         source: io::Error,
     },
     /// The ring does not work as it should.
-    #[error("io_uring fails its self-test: {0}")]
+    #[error("io_uring failed its self-test: {0}")]
     SelfTest(String),
     /// The data directory cannot be used.
     #[error("cannot use the data directory {path}: {source}")]

@@ -1,7 +1,7 @@
 //! The disk of [`Uring`]: file operations through the ring, and [`Storage`] by delegation.
 //!
 //! Called through the [`Disk`] trait and by the completions of [`Uring`]. Guarantees: operations
-//! that end with EINTR or EAGAIN are repeated here; every operation ends in exactly one
+//! that end with EINTR or EAGAIN are retried here; every operation ends in exactly one
 //! [`DiskEvent`]; the event of a durable write comes after the flush of the device.
 
 use std::ffi::CString;

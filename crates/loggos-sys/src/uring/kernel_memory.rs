@@ -1,4 +1,4 @@
-//! Memory in the layout of the kernel: arrays of `iovec`, socket addresses, the parts of a send.
+//! Memory in kernel-defined layouts: arrays of `iovec`, socket addresses, the parts of a send.
 //!
 //! It belongs to the operation slab ([`super::ops`]) while an operation is in flight.
 

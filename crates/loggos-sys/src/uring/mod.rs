@@ -1,8 +1,8 @@
 //! Disk, network and clock on io_uring: one [`Uring`] per thread implements [`loggos_io::Io`], with
 //! one wait for all of them.
 //!
-//! Only `cli` and `main` join it with the rest; `node` and `log` use the traits. Guarantees:
-//! - memory given to the kernel belongs to the operation slab ([`ops`]) until its completion, also
+//! The node and the log use it only through the I/O traits. Guarantees:
+//! - memory given to the kernel belongs to the operation slab ([`ops`]) until its completion, even
 //!   if a connection is closed or the `Uring` is dropped in between;
 //! - the event of a durable write means that the device has flushed it;
 //! - the bytes of a connection arrive in order, and its `Closed` comes once and last.

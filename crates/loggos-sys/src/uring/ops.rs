@@ -2,7 +2,7 @@
 //!
 //! Used by the rest of `uring/`. Guarantee: an operation and its memory stay in the slab from its
 //! submission until its last completion. The slots of the slab are reused; the generation in the
-//! user data tells an operation from the next one in the same slot.
+//! user data distinguishes an operation from the next one in the same slot.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;

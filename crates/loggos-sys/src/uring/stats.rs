@@ -1,4 +1,4 @@
-//! What a ring has counted since its start. Nothing decides by it.
+//! A ring's counters since its creation. They never affect behaviour.
 
 /// The counters of one [`super::Uring`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Tests of io_uring on the real kernel, with real files, sockets and processes: one file for each
 //! concept.
 //!
-//! What needs a power loss or reordered writes is tested on the simulated disk.
+//! Cases that need a power loss or reordered writes are tested on the simulated disk.
 
 mod busy;
 mod conformance;

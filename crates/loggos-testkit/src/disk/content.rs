@@ -1,4 +1,4 @@
-//! The bytes of a file, by block: the durable version, and those that a power loss may take.
+//! The bytes of a file, by block: the durable version, and those that a power loss may discard.
 //!
 //! Used by [`super::SimDisk`]. A block that was never written, or durably holds only zeros, costs
 //! nothing. Between two flushes a block may have several versions; at a power loss each sector of

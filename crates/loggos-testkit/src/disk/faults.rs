@@ -1,4 +1,4 @@
-//! The faults of a disk, their chances, and how often each happened.
+//! The faults of a disk, their probabilities, and how often each happened.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

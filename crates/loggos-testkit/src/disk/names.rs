@@ -1,7 +1,7 @@
-//! The names of a disk: folders and files, and which of them a power loss can take.
+//! The names of a disk: folders and files, and which of them a power loss can discard.
 //!
 //! Used by [`super::SimDisk`]. A name that was made, moved or removed is durable once its folder
-//! has been synced; before that a power loss keeps any part of the changes.
+//! has been synced; before that a power loss keeps an arbitrary subset of the changes.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,8 +1,8 @@
-//! Power cuts at a certain moment: at a step of the log, or during a start.
+//! Power cuts at a certain moment: at a step of the log, or during startup.
 //!
-//! The cluster cuts the power when it learns that a step was reached. The blocking calls of a start
-//! take no simulated time, so nothing can happen between them but here: from the cut on each call
-//! fails, and the cluster discards what the start has made.
+//! The cluster cuts the power when it learns that a step was reached. The blocking calls of startup
+//! take no simulated time, so only this module can inject a cut between them. Every call after the
+//! cut fails, and the cluster discards the partly started node.
 
 use std::io;
 

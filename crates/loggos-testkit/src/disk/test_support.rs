@@ -1,4 +1,4 @@
-//! What only tests ask of a disk.
+//! Disk methods that only tests use.
 
 use loggos_io::{DiskEvent, Token};
 

@@ -1,4 +1,5 @@
-//! Tests of the disk itself: what it promises, what it takes away, and the rules it holds.
+//! Tests of the simulated disk itself: its guarantees, the data that it loses, and the rules that
+//! it enforces.
 
 use std::rc::Rc;
 use std::time::Duration;

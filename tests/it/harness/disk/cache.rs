@@ -1,14 +1,14 @@
-//! What a disk with a volatile cache holds: files and folders as they are now, and what of them
-//! would still be there after a power cut.
+//! The contents of a disk with a volatile cache: the current files and folders, and the parts that
+//! would survive a power cut.
 //!
 //! The strictest file system that the rules of flushing permit. Written bytes are safe once the
 //! file has been flushed, in sectors of 512 bytes, and so is the file's length; a name that was
-//! added, removed or changed is safe once its folder has been flushed, and not before. When the
-//! power goes, of each sector one of the versions survives that it has had since its last flush, or
-//! that one; of the changes of names each survives or not, whatever became of the others.
+//! added, removed or changed is safe once its folder has been flushed, and not before. After a
+//! power cut, each sector holds its last flushed version or any later one. Each unflushed name
+//! change survives or is lost independently.
 //!
-//! Guarantee: what a flush has covered survives every [`Cache::cut`]; what is drawn depends on
-//! nothing but the random numbers and what was unflushed.
+//! Guarantee: flushed data survives every [`Cache::cut`]; the outcome depends only on the random
+//! numbers and the unflushed data.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::File;

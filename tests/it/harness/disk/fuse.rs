@@ -1,7 +1,7 @@
 //! The kernel's side of a file system in user space, over /dev/fuse: mounting, requests, answers.
 //!
 //! As much of the protocol (version 7.31, `linux/fuse.h`) as a data directory needs. Little-endian
-//! hosts only, as the log itself.
+//! hosts only, like the log itself.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};

@@ -1,9 +1,9 @@
 //! Files of one folder that import each other, so that none of them can be read alone.
 //!
 //! The modules of a folder are its files and its folders. Module `a` points to `b` when something
-//! in `a` names `b`: by path, or by a name that the folder itself hands on (`pub use b::Name`).
+//! in `a` names `b`: by path, or by a name that the folder itself re-exports (`pub use b::Name`).
 //!
-//! A module that only declares other modules groups files by concept, and is no layer. Its files
+//! A module that only declares other modules groups files by concept, and is not a layer. Its files
 //! count as those of the folder above.
 
 use std::collections::{BTreeMap, BTreeSet};

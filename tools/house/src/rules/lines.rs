@@ -1,4 +1,4 @@
-//! How long lines may be. rustfmt leaves comments, strings and macros as they are.
+//! The line length limit. rustfmt leaves comments, strings and macros as they are.
 
 use crate::Finding;
 use crate::source::Tree;

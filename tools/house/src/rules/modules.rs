@@ -1,7 +1,7 @@
-//! Where the code of a module stands that has a folder.
+//! The location of the root file of a module that has a folder.
 //!
-//! The folders of `src/` have it in their `mod.rs`, so that `ls src` lists the architecture. Below
-//! them `name.rs` stands beside the folder `name/`.
+//! Folders directly under `src/` use `mod.rs`, so that `ls src` lists the architecture. Deeper
+//! modules use `name.rs` beside the folder `name/`.
 
 use crate::Finding;
 use crate::source::Tree;

@@ -1,7 +1,8 @@
-//! Segments that a start takes over by their index footers, without reading every entry.
+//! Loads segments from their index footers at startup, without reading every entry.
 //!
 //! Guarantee: that happens only where the footer continues the chain and the next segment's header
-//! or the own last entry confirms it, so every entry was durable when the footer was written.
+//! or the segment's own last entry confirms it, so every entry was durable when the footer was
+//! written.
 
 use loggos_base::Checksum;
 use loggos_base::limits::BLOCK_SIZE;

@@ -1,4 +1,4 @@
-//! Which checkpoint a start goes on from, and what it takes from it.
+//! Selects and loads the checkpoint from which recovery resumes.
 
 use std::cmp::Reverse;
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! What a start has found in each segment.
+//! Recovery's findings for each segment.
 
 use loggos_base::{Ballot, Checksum, Slot};
 

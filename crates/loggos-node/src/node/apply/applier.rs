@@ -1,4 +1,4 @@
-//! Applies chosen slots to the state machine, and keeps what depends on them: the cache of recent
+//! Applies chosen slots to the state machine, and maintains the derived state: the cache of recent
 //! slots, the list of logs that changed, and the comparison of this replica's state with its
 //! peers'.
 //!

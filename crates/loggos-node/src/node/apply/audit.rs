@@ -1,9 +1,8 @@
-//! A record of what the node did, for checkers outside: everything it applied, in order, and what
+//! A record of what the node did, for external checkers: everything it applied, in order, and what
 //! it found on its disk when it started.
 //!
-//! Off in production. The simulator turns it on ([`crate::node::NodeOptions::audit`]) and takes
-//! what has gathered after every turn. So agreement is checked on what the node did, not on what it
-//! reports.
+//! Off in production. The simulator turns it on ([`crate::node::NodeOptions::audit`]) and drains it
+//! after every turn. So agreement is checked on what the node did, not on what it reports.
 
 use loggos_base::{Ballot, Checksum, Slot};
 use loggos_log::{LogRecovered, TruncationKind};

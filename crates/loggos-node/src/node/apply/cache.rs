@@ -2,7 +2,7 @@
 //! served from here, older slots from the log.
 //!
 //! Filled by [`super::applier`], in slot order. Its memory is bounded by the limit of
-//! [`SlotCache::new`], which counts what the batches keep alive, not only their values.
+//! [`SlotCache::new`], which counts all memory that the batches keep alive, not only their values.
 
 use std::collections::VecDeque;
 use std::rc::Rc;

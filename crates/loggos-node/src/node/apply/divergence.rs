@@ -4,9 +4,10 @@
 //! taken, and the latest one when a connection is established. They are compared here as soon as
 //! both sides' hashes of a slot are known.
 //!
-//! A replica that differs from a majority is wrong and stops: what it would answer is not what was
-//! acknowledged. Without a majority that agrees nobody can tell who is wrong. Then all report it
-//! and none stops, since that would end the cluster.
+//! A replica that differs from a majority stops, because its responses would contradict
+//! acknowledged writes. If no majority agrees, the faulty replica cannot be identified. All
+//! replicas then report the divergence and keep running, since stopping would take down the
+//! cluster.
 
 use std::collections::VecDeque;
 

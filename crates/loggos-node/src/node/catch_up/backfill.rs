@@ -1,11 +1,11 @@
-//! Fetches applied slots that the log lacks and that have kept records, while the node takes part
-//! in everything else: the second part of a snapshot, and the repair of damaged entries.
+//! Fetches, in the background, missing applied slots that have retained records. This completes a
+//! snapshot and repairs damaged entries.
 //!
-//! Owned by [`super::snapshots`]. The log knows what it lacks ([`Log::missing_from`]), also after a
+//! Owned by [`super::snapshots`]. The log knows what it lacks ([`Log::missing_from`]), even after a
 //! restart. The slots come in order, from any peer that has them, each with its layout: the state
-//! machine is past them, and cannot say again where their records are. A few are asked for at a
-//! time, and more when those are durable. So the appends of clients keep most of the disk, and
-//! nothing queues up.
+//! machine is past them, and cannot recompute their positions. Only a few slots are requested until
+//! the previous ones are durable, so client appends keep most of the disk bandwidth and no queue
+//! builds up.
 
 use std::rc::Rc;
 use std::time::Duration;

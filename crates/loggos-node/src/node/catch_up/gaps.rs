@@ -1,10 +1,10 @@
-//! The kept records that a replica lacks, by log and position.
+//! The retained records that a replica lacks, by log and position.
 //!
 //! After a snapshot, a replica knows which *slots* it has yet to fetch, but not which records they
-//! hold. That matters when the members that had those slots are lost for good: `loggos recover` and
-//! the status must name the records, and the compaction must put a marked record at each position
-//! once an operator gives them up. So the gaps are worked out from the other side, as the kept
-//! positions minus those in the slots that the log holds.
+//! hold. That matters when the members that had those slots are permanently lost: `loggos recover`
+//! and the status must name the records, and segment compaction must put a marked record at each
+//! position once an operator gives them up. So the gaps are computed as the retained positions
+//! minus those in the slots that the log holds.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,24 +1,24 @@
-//! Where the records of slots are whose values the log lacks, because a snapshot covers them.
+//! The layouts (record positions) of slots that a snapshot covers and whose values the log lacks.
 //!
 //! A replica asks for this before it installs a snapshot (`snapshots.rs`), and keeps it with its
-//! checkpoints until the values have come (`backfill.rs`). So whoever has a slot behind it, by
-//! applying it or by a snapshot, can say where its records are.
+//! checkpoints until the values arrive (`backfill.rs`). Any replica that has advanced past a slot,
+//! by applying it or through a snapshot, therefore knows its layout.
 //!
 //! The table holds the newest slots only, up to [`TABLE_BYTES_MAX`]. For an older slot, at least
-//! one other replica that has applied it must be left when its value is fetched.
+//! one other replica that has applied it must survive when its value is fetched.
 //!
-//! Example for why the table matters. Replica 1 has slot 7 chosen with 2, which lacks slot 6 and so
-//! has not applied it. 3 was away, and gets a snapshot from 1, which covers both. 1 is lost for
-//! good. Only 2 has the value of slot 7, and only 3 knows the state after it: by 3's table, 2 sees
-//! that it holds the chosen value, and where its records are. It goes on from 3's state, and 3 gets
-//! the value.
+//! An example shows why the table matters. Replica 1 gets slot 7 chosen with 2, which lacks slot 6
+//! and so has not applied it. Replica 3 was down, and gets a snapshot from 1, which covers both.
+//! Replica 1 is then permanently lost. Only 2 has the value of slot 7, and only 3 knows the state
+//! after it: by 3's table, 2 sees that it holds the chosen value, and where its records are. It
+//! resumes from 3's state, and 3 gets the value.
 //!
 //! Each slot has a ballot that is not below the one that chose its value. *A value that was
 //! accepted at that ballot or above is the chosen one*: from the ballot that chose it on, every
-//! proposal for the slot has this value (Lamport, *Paxos Made Simple*, section 2.2, P2b). What is
-//! recorded is the ballot at which the sender's log holds the value:
+//! proposal for the slot has this value (Lamport, *Paxos Made Simple*, section 2.2, P2b). The table
+//! records the ballot at which the sender's log holds the value:
 //! - A leader that counts the acceptances of a quorum holds it at the ballot that they name.
-//! - A follower takes it as chosen if it holds it at the ballot of the leader that says so.
+//! - A follower treats it as chosen if it holds it at the ballot of the leader that says so.
 //! - A value that is learnt comes with the ballot at which its source holds it.
 //!
 //! ```text

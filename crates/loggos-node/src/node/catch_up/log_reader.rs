@@ -2,9 +2,8 @@
 //! records are no longer cached.
 //!
 //! Owned by the node. Each peer has at most one stream of each kind, whose slots are sent in order.
-//! Slots that the cache has evicted are read ahead, several at a time. So a peer learns as fast as
-//! the disk reads, not one read after the other. What is read ahead is bounded in reads and in
-//! bytes.
+//! Slots that the cache has evicted are read ahead, several at a time. A peer therefore catches up
+//! at the disk's full throughput. Read-ahead is bounded in both reads and bytes.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::rc::Rc;

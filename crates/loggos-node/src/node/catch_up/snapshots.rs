@@ -1,4 +1,4 @@
-//! Snapshots: what a replica gets that needs chosen slots which the other logs have dropped.
+//! Snapshot transfer, for a replica that needs chosen slots which its peers have already removed.
 //!
 //! Owned by the node. The core says which peer to ask ([`loggos_paxos::Core::snapshot_source`]).
 //! Any peer can answer, not only the leader. A snapshot has three parts:
@@ -6,18 +6,18 @@
 //! 1. The state after the last slot that the sender has applied, as in a checkpoint. The receiver
 //!    asks for one chunk after the other, with a pause between them, so that commits keep their
 //!    latency. Each frame has a checksum, and so has the state.
-//! 2. Where the kept records are of the newest slots that the state covers
-//!    ([`super::layout_table`]). When all of that has come and is valid, it is written to both
-//!    checkpoints with the state ([`loggos_log::Log::write_snapshot`]); only then the node goes on
-//!    from it. Until then, and after any crash before, the node is what it was.
-//! 3. Those records: see [`super::backfill`]. The node takes part in everything meanwhile, but
-//!    cannot serve them.
+//! 2. The positions of the retained records in the newest slots that the state covers
+//!    ([`super::layout_table`]). When all of that has arrived and is valid, it is written to both
+//!    checkpoints with the state ([`loggos_log::Log::write_snapshot`]); only then does the node
+//!    resume from it. Until that point, even across a crash, the node keeps its old state.
+//! 3. Those records: see [`super::backfill`]. The node participates fully meanwhile, but cannot
+//!    serve them.
 //!
-//! A chunk that was lost is asked for again, of the same peer or of another one. A sender that does
-//! not have the state of that slot begins with another one. A state that is not newer than what the
-//! node has applied meanwhile is dropped.
+//! A lost chunk is requested again from the same peer or another. A sender that lacks the state for
+//! that slot starts over with a different snapshot. A state that is not newer than what the node
+//! has applied meanwhile is dropped.
 //!
-//! No part touches a promise, or what is accepted above the snapshot's slot.
+//! No part touches a promise, or a value accepted above the snapshot's slot.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,8 +1,8 @@
 //! Writes that the core has asked for and the log has not reported durable, with the replies that
 //! each of them permits.
 //!
-//! Owned by the node. Guarantee: the replies of a write come out of here only once it is durable;
-//! there is no other way from [`loggos_paxos::Effect::Persist`] to the network.
+//! Owned by the node. Guarantee: the replies of a write are released only once it is durable; there
+//! is no other way from [`loggos_paxos::Effect::Persist`] to the network.
 
 use std::collections::VecDeque;
 

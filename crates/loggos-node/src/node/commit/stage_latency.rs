@@ -1,7 +1,7 @@
 //! The latency of each stage of a commit on this node, as histograms since the node started.
 //!
 //! Recorded by the node and the server, with a few clock readings per slot and turn, and none per
-//! record; shown by `loggos status`. Nothing decides by it.
+//! record; shown by `loggos status`. They never affect behaviour.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,19 +1,19 @@
-//! Changes of the members: which configuration follows from one, and when a leader may propose it.
+//! Membership changes: computes the next configuration, and decides when a leader may propose it.
 //!
-//! The node asks [`next_step`] for each request of an operator; nothing is remembered between two.
-//! Agreement needs none of this (`paxos/membership.rs`). These rules keep the group available, and
-//! its records on enough disks:
+//! The node calls [`next_step`] for each operator request, and keeps no state between requests.
+//! Agreement does not depend on this module (see `membership.rs` in `loggos-paxos`). These rules
+//! keep the group available, and its records on enough disks:
 //!
-//! - Members come and go as learners. So the voters of an epoch are members in the epochs before
+//! - Members join and leave as learners. So the voters of an epoch are members in the epochs before
 //!   and after it, and a former voter still sends what the new ones lack.
-//! - An epoch is *established* once an accept quorum of its voters holds, durably, every kept
-//!   record before it and that it has begun. Then each prepare quorum has one of them, and no
-//!   former voter is needed. Only then is a change done, and the next one proposed.
+//! - An epoch is *established* once an accept quorum of its voters durably holds the start of the
+//!   epoch and every retained record before it. Every prepare quorum then includes one of these
+//!   voters, and no former voter is needed. Only then is a change done, and the next one proposed.
 //! - A learner gets its vote when it holds all that too, and is close behind the leader.
-//! - The voters that answer must be both quorums of the new configuration, the leader among them.
-//! - A voter whose address changes does not count as answering, because the new address may be
-//!   wrong. Only where every voter is needed must the caller have tried the address.
-//! - The feature level rises only while every member answers, and knows the new one.
+//! - The responsive voters must form both quorums of the new configuration, the leader among them.
+//! - A voter whose address changes does not count as responsive, because the new address may be
+//!   wrong. The caller must have tested the address only if every voter is needed.
+//! - The feature level rises only while every member responds and supports the new level.
 
 use loggos_base::limits::MEMBERS_MAX;
 use loggos_base::{Configuration, Epoch, Member, MemberChange, NodeId};

@@ -1,5 +1,4 @@
-//! The founding of the cluster: what `loggos init` starts, and how a node learns as what its
-//! cluster was founded.
+//! Cluster founding: the procedure that `loggos init` starts, and how a node learns its result.
 //!
 //! [`crate::node::Node`] owns a [`ClusterFounding`] and hands it requests, values and, at the end
 //! of each turn, its connections. The founding is the value of slot 1 of group 0, chosen by
@@ -9,7 +8,7 @@
 //! found the cluster, once every member has answered, blank, with the same member list; or after it
 //! has accepted a founding, which it then only finishes. Otherwise a majority of wiped nodes would
 //! found the cluster again and assign position 0 a second time, while the node that holds the
-//! records is away.
+//! records is down.
 //!
 //! A promise or an acceptance counts only if it comes from a directory that the founding lists: see
 //! [`may_accept`].

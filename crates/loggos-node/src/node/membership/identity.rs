@@ -1,7 +1,7 @@
-//! Who this node is, and who may connect to it: the rules of the handshake.
+//! The handshake rules: this node's identity, and which peers may connect to it.
 //!
-//! Used by the node when it dials, and by the server when it is dialled. Whoever does not belong to
-//! the cluster is refused with a reason that says what does not match.
+//! Used by the node when it dials, and by the server when it is dialled. A peer that does not
+//! belong to the cluster is rejected with a description of the mismatch.
 
 use loggos_base::{
     ClusterDigest, ClusterId, Configuration, Epoch, FEATURE_LEVEL_MAX, Founding, GroupId,

@@ -1,8 +1,7 @@
-//! Keeps `identity.toml` right in the two things that a start needs before it has read its log:
-//! where to listen, and whether peers can repair damage.
+//! Keeps `identity.toml` up to date with the two facts that startup needs before reading the log:
+//! the listen address, and whether peers can repair damage.
 //!
-//! Only the node of group 0 writes it. Writing the file blocks, so no other change of the members
-//! does.
+//! Only the node of group 0 writes the file. The write blocks, so other membership changes skip it.
 
 use loggos_base::{Configuration, GroupId, Instant};
 use loggos_io::Io;

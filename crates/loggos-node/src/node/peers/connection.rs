@@ -2,10 +2,10 @@
 //!
 //! Owned by [`super::dial`]. A connection can die without notice: a firewall forgets it, and each
 //! side sends into the void until its kernel gives up after many seconds, while a new connection
-//! would work at once. So each side reports to the other, four times in an election timeout, how
-//! many bytes it has received on the connection that the other one dialled ([`Alive`]). A
-//! connection works as long as that count grows; one whose count has not grown for an election
-//! timeout is *silent*.
+//! would work at once. So each side reports to the other, four times per election timeout, how many
+//! bytes it has received on the connection that the other one dialled ([`Alive`]). A connection
+//! works as long as that count grows; one whose count has not grown for an election timeout is
+//! *silent*.
 
 use std::time::Duration;
 

@@ -2,17 +2,17 @@
 //!
 //! Owned by [`super::links::Peers`], one for each other member.
 //!
-//! Where the connection in use falls silent ([`super::connection`]), the member is dialled once
-//! more beside it. The old connection is used until the new one has completed its handshake, and is
+//! If the connection in use falls silent ([`super::connection`]), a second one is dialled in
+//! parallel. The old connection is used until the new one has completed its handshake, and is
 //! closed then. So nothing is lost by the attempt if the member itself was silent (paused, cut
 //! off).
 //!
-//! A member is known by a name, which may mean another address tomorrow. So the name is looked up
-//! for each dial, and its addresses are tried in turn. Where the look-up fails or hangs, the
-//! addresses of the last one are tried.
+//! A member is known by a name, whose address can change. So the name is looked up for each dial,
+//! and its addresses are tried in turn. If the lookup fails or hangs, the previous addresses are
+//! used.
 //!
-//! Each side checks the connection that it dialled. So both directions heal by themselves, also
-//! between followers, who have nothing else to say to each other until they campaign.
+//! Each side checks the connection that it dialled. So both directions heal by themselves, even
+//! between followers, which otherwise send nothing to each other until they campaign.
 
 use std::collections::VecDeque;
 use std::io;

@@ -2,11 +2,11 @@
 //!
 //! Owned by the node. Each pair of members has two connections. A node sends its messages on the
 //! one that it dialled, and receives on the one that its peer dialled. So every connection is
-//! one-way after its handshake, and a broken direction breaks nothing else. How a member is
-//! dialled: [`super::dial`].
+//! one-way after its handshake, and a broken direction breaks nothing else. For dialling, see
+//! [`super::dial`].
 //!
-//! A message to a peer that is not connected is dropped. The core sends again what matters once the
-//! connection is established ([`loggos_paxos::Input::PeerConnected`]).
+//! A message to a peer that is not connected is dropped. The core resends the necessary messages
+//! once the connection is established ([`loggos_paxos::Input::PeerConnected`]).
 
 use std::net::SocketAddr;
 use std::time::Duration;

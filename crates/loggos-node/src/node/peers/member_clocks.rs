@@ -1,4 +1,4 @@
-//! What time of day it is, as far as the members agree.
+//! The time of day according to a quorum's clocks.
 //!
 //! Owned by [`super::links::Peers`]. Each member reports its time of day with its keepalives, so
 //! that one host whose clock jumps neither misdates records nor decides how old they are.

@@ -1,13 +1,13 @@
-//! Which slots the members' checkpoints cover, so that the log may drop slots that nobody will ask
-//! for.
+//! Tracks the slots that each member's checkpoints cover, so that the log can drop slots that no
+//! peer will request.
 //!
 //! Owned by [`super::links::Peers`]. Each member reports the slot up to which both of its
-//! checkpoints reach ([`loggos_log::Log::covered`]), four times in an election timeout. It holds
-//! everything up to there durably and has applied it, and so will each of its later lives: it never
-//! asks a peer for those slots again. So what is known of a member stays true while it is down.
+//! checkpoints reach ([`loggos_log::Log::covered`]), four times per election timeout. It holds
+//! everything up to there durably and has applied it, even after a restart: it never asks a peer
+//! for those slots again. A member's last report therefore stays true while it is down.
 //!
-//! That is not so for another directory under the same id, which begins anew. Nor for an older copy
-//! of the member's own one: its peers refuse that (`peer_durability.rs`), as far as they can know.
+//! This does not hold for a fresh directory under the same id, or for an older copy of the member's
+//! directory. Peers reject an older copy when they can detect it (`peer_durability.rs`).
 
 use loggos_base::{Epoch, Incarnation, NodeId, Slot};
 

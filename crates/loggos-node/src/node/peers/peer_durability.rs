@@ -1,30 +1,30 @@
-//! What the members remember of each other's disks, so that an older copy of a disk is refused.
+//! Members remember each other's durable progress in order to reject an older copy of a disk.
 //!
 //! Owned by [`super::links::Peers`]. Example: somebody restores yesterday's disk image of a member.
 //! The directory is the member's own, but it lacks promises and acceptances that leaders have
 //! counted since. If the member were let in, it could help to elect a leader that knows nothing of
 //! them, and acknowledged records would be lost.
 //!
-//! So each member reports to the others how far its disk has come ([`Extent`]), four times in an
-//! election timeout and with each handshake. The others pass it on to each other: what one of them
-//! has heard is not lost with it. A member that starts with less than is remembered of its earlier
-//! lives is refused by its peers. It learns that from the refusal, and from then on talks to
-//! nobody, not even to members that remember nothing.
+//! Each member therefore reports its durable progress ([`Extent`]) four times per election timeout
+//! and in every handshake. The others relay the reports, so that they survive the loss of one
+//! recipient. Peers reject a member that starts with less than they remember from its earlier lives
+//! (process runs). Once rejected, it stops talking to all members, even those that remember
+//! nothing.
 //!
-//! The extents with which lives *began* are compared: an older copy that was let in somewhere
-//! grows, too. Each life has a random number of its own, so that a late handshake is not held
-//! against its sender.
+//! The comparison uses the extent at the *start* of a life, because an older copy also grows once
+//! some peer admits it. Each life has its own random number, so that a delayed handshake is not
+//! held against its sender.
 //!
-//! A node that has cut a torn write has lost nothing that it had reported. One that has cut damage
-//! counts that as a loss in its promise file before it cuts. So neither is refused. (A device that
-//! loses what it had flushed and leaves it blank looks like a torn write, and is detected here.)
+//! A node that has truncated a torn write has lost nothing that it had reported. One that truncates
+//! damaged entries first records the loss in its promise file. So neither is refused. (A device
+//! that loses what it had flushed and leaves it blank looks like a torn write, and is detected
+//! here.)
 //!
 //! # What cannot be proved
 //!
-//! The processes remember this, not the disks. If no member is up and reachable that has seen the
-//! later state or heard of it, an older copy is taken for the member. So it is if the copy was made
-//! after the member's last report, a fourth of an election timeout before. Never restore an older
-//! copy.
+//! The reports are kept only in memory. An older copy is accepted if no reachable member knows of
+//! the later state, or if the copy was made after the member's last report (sent every quarter of
+//! an election timeout). Never restore an older copy.
 
 use loggos_base::{Extent, NodeId};
 use tracing::error;

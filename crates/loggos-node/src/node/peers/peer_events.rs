@@ -1,5 +1,5 @@
-//! What [`super::links`] reports of the members: events of their connections, and what each member
-//! has said of itself.
+//! The events that [`super::links`] reports: connection changes, and each member's own status
+//! reports.
 
 use loggos_base::{Batch, Founding, Incarnation, NodeId};
 use loggos_paxos::Message;

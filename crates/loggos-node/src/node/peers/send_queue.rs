@@ -1,7 +1,7 @@
 //! The send queue of one connection: encoded bytes and sealed values, in order.
 //!
 //! Used by the node for its peers and by the server for its clients. One send is in flight at a
-//! time; what is queued meanwhile leaves together in the next one. The owner bounds the queue: by
+//! time; data queued meanwhile is sent together in the next one. The owner bounds the queue: by
 //! windows and [`SendQueue::memory_bytes`] towards peers, by [`SendQueue::queued_bytes`] towards
 //! clients.
 

@@ -1,8 +1,8 @@
-//! What clients ask of a replica: appends, reads, a leadership transfer. The server has checked
-//! each request as far as that needs no replica. At the end are the parts and views that the server
-//! and the simulator read.
+//! Client requests to a replica: appends, reads and leadership transfers. The server has already
+//! done the validation that needs no replica. The file ends with accessors for the server and the
+//! simulator.
 //!
-//! Each request that is accepted ends in one [`Reply`]; one that is rejected certainly has no
+//! Each accepted request gets exactly one [`Reply`]. A rejected request is guaranteed to have no
 //! effect.
 
 use loggos_base::{Ballot, Batch, Instant, LogId, NodeId, Position, Slot};

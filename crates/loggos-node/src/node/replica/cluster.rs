@@ -1,8 +1,9 @@
-//! A replica and its cluster: the founding, and the changes of the members after it.
+//! A replica's handling of the cluster's founding and of later membership changes.
 //!
-//! Two configurations matter. The one *in force* follows from the applied slots, and says who
-//! decides the next one. The *newest known* one may also come from a peer's handshake, and says
-//! whom the node talks to. So a node that was away catches up from members that it has never met.
+//! Two configurations matter. The one *in force* follows from the applied slots, and determines who
+//! votes on the next one. The *newest known* one may also come from a peer's handshake, and
+//! determines which peers the node talks to. A node that was down can therefore catch up from
+//! members that joined in the meantime.
 
 use std::time::Duration;
 

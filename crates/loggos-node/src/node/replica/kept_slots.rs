@@ -1,5 +1,5 @@
-//! Which slots a replica must keep, which of them it lacks, and what it reports of that to the
-//! other members.
+//! Which slots a replica must keep, which of them it lacks, and how it reports this to the other
+//! members.
 //!
 //! A full member keeps every slot with a record that is not trimmed. A witness keeps a slot only
 //! until every voter that keeps records has it.

@@ -1,5 +1,5 @@
-//! The internals of a replica that the simulator reads, to check them or to aim a fault at a
-//! certain moment. The server does not use them.
+//! The internals of a replica that the simulator reads, to check them or to time a fault. The
+//! server does not use them.
 
 use loggos_base::{Batch, Extent, NodeId, Slot};
 use loggos_paxos::{Core, TransferStage};

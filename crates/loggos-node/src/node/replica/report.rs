@@ -1,4 +1,4 @@
-//! What a replica reports to operators: its status and its counters. No decision depends on them.
+//! The status and counters that a replica reports to operators. They never affect behaviour.
 
 use loggos_base::{Batch, FEATURE_LEVEL_MAX, Instant, LogId, NodeId};
 use loggos_log::{Log, LogStats};

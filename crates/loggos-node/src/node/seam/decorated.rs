@@ -1,5 +1,4 @@
-//! The seam of a build with the feature `mutants`: hands everything to the decorators of this
-//! thread, if there are any.
+//! The hooks for builds with the `mutants` feature. They call this thread's decorators, if any.
 
 use std::borrow::Cow;
 use std::cell::Cell;

@@ -1,14 +1,14 @@
-//! Takes checkpoints: as soon as the log asks for one, but not together with the other replicas.
+//! Takes a checkpoint when the log asks for one, staggered with the other replicas.
 //!
-//! Owned by the node, which calls it at the beginning of a turn. The writes and messages of the
-//! last turn are with the kernel then, so the disk and the peers continue while a slice of the
+//! Owned by the node, which calls it at the beginning of a turn. The previous turn's writes and
+//! messages have been submitted by then, so the disk and the peers continue while a slice of the
 //! state is encoded.
 //!
-//! A checkpoint takes processor time and flushes. The replicas' logs grow alike, so all would take
-//! theirs at about the same slot, and no quorum would be undisturbed. Therefore each replica has
-//! windows of its own in log time. The slots carry the log time, so it is the same on every
-//! replica: this takes no message and no clock. It is for speed alone: a checkpoint may be taken
-//! after any slot.
+//! A checkpoint takes processor time and flushes. The replicas' logs grow at the same rate, so all
+//! would take theirs at about the same slot, and no quorum would be undisturbed. Therefore each
+//! replica has windows of its own in log time. The slots carry the log time, so it is the same on
+//! every replica: no messages or clocks are needed. Staggering is only an optimisation: a
+//! checkpoint may be taken after any slot.
 
 use loggos_base::{NodeId, Slot};
 use loggos_log::{CHECKPOINT_STATE_BYTES_MAX, Log};

@@ -1,27 +1,28 @@
-//! Compaction: the leader proposes the oldest kept records once more, so that the segments in which
-//! they stand among trimmed ones can go.
+//! Segment compaction: the leader proposes the oldest retained records again, so that the segments
+//! which they share with trimmed records can be removed.
 //!
-//! Owned by the proposer. The copies are chosen like any value (`state/relocation.rs`), and the log
-//! only ever loses its beginning. So recovery, snapshots, the scrub and repairs need no second kind
-//! of file, and a crash or a new leader at any moment loses nothing but work.
+//! Owned by the proposer. The copies are chosen like any value (`relocation.rs` in `loggos-state`),
+//! and the log only ever loses its beginning. So recovery, snapshots, the scrub and repairs need no
+//! second kind of file, and a crash or a new leader at any moment loses nothing but work.
 //!
-//! A *pass* begins when the log takes 1.5 times the bytes of its kept records, and a slack. It ends
-//! when that is down to 1.25 times, or when everything has moved once. It works in *rounds*
-//! ([`round`]): read a few megabytes of records, sort them by log and position, propose them. A log
-//! that has begun to move goes on to its tail, so its records stay together.
+//! A *pass* begins when the log occupies 1.5 times the size of its retained records, plus some
+//! slack. It ends when that is down to 1.25 times, or when everything has moved once. It works in
+//! *rounds* ([`round`]): read a few megabytes of records, sort them by log and position, propose
+//! them. Once a log starts moving, it is moved up to its tail, so its records stay together.
 //!
-//! Logs that are being trimmed take more than their bytes with nothing dead between them. To copy
-//! them would add to the log what their trims are about to free, and so call for the next pass. So
-//! a pass ends at 1.44 times where it meets one, and only notes in which slot it begins. Its
-//! records move where the log is over 1.75 times, and only those that are in the way.
+//! Logs that are being trimmed occupy more space than their records, even with no dead data between
+//! them. Copying them would duplicate records that their trims are about to free, and so trigger
+//! another pass. A pass that reaches such a log therefore ends at a ratio of 1.44, and only notes
+//! the slot in which that log begins. Its records move only above a ratio of 1.75, and only if they
+//! are in the way.
 //!
 //! A slot that no member can read stops the compaction, until an operator abandons it. Then a pass
 //! goes past that slot, and puts a marked record without a body at each lost position. Slots that
 //! no member has fetched after a snapshot are abandoned together ([`Gaps`]).
 //!
 //! Guarantee: one read or one proposal is under way at a time, at [`BYTES_PER_S`] unless the log
-//! nears twice its records' size. But for a new leader's first two, a pass copies each record once,
-//! after at least a sixteenth of the kept bytes was appended or trimmed.
+//! nears twice its records' size. Except for a new leader's first two passes, a pass copies each
+//! record once, after at least a sixteenth of the retained bytes was appended or trimmed.
 
 mod round;
 

@@ -1,17 +1,17 @@
 //! Log time: the milliseconds for which the group has had a leader. Sessions expire by it.
 //!
-//! The leader keeps it by its monotonic clock, from where the last leader left it. So no wall clock
-//! can make all sessions expire at once.
+//! The leader advances it with its monotonic clock, from where the previous leader left off. So no
+//! wall clock can make all sessions expire at once.
 //!
 //! Nor can a pause. Log time advances in steps, one per turn of the leader, and no step is longer
 //! than an election timeout. Example: a host is suspended for an hour, or its process is stopped.
 //! (On Linux `CLOCK_MONOTONIC` does not count a suspension, but it counts a stopped process and
-//! time that a hypervisor takes away.) The leader wakes up, does not know yet that it has been
-//! replaced, or nobody else ran either, and seals a batch. With the whole hour in it, every session
-//! of the group would expire, although no client could have used its session.
+//! time that a hypervisor takes away.) The leader wakes up and seals a batch, either unaware that
+//! it was replaced or because the other nodes were paused too. If the batch counted the whole hour,
+//! every session of the group would expire, although no client could have used its session.
 //!
-//! A leader that runs takes turns more often than that, since it confirms its quorum within an
-//! election timeout. So only time in which it led nobody is left out.
+//! A running leader takes turns more often than that, since it confirms its quorum within an
+//! election timeout. So only time in which it was not actually leading is left out.
 
 use std::time::Duration;
 

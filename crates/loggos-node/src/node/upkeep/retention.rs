@@ -1,13 +1,13 @@
-//! Retention: the leader trims the logs of which not everything is kept.
+//! Retention: the leader trims logs that have a retention policy.
 //!
-//! Owned by the proposer. The leader looks at these logs once in a while and proposes a trim for
-//! each that has expired records: a command like a client's. So all replicas keep the same,
-//! whatever their clocks say. How old a record is: [`super::time_of_day`]. Which
-//! ones go: [`loggos_state::Logs::expired`].
+//! Owned by the proposer. The leader checks these logs periodically and proposes an ordinary trim
+//! command for each that has expired records. All replicas therefore retain the same records,
+//! regardless of their clocks. [`super::time_of_day`] determines a record's age, and
+//! [`loggos_state::Logs::expired`] selects the records to trim.
 //!
-//! This works on a full disk, too: the log reserves room for the trims, and they free space. There
-//! only one batch of them is on its way at a time. Example of why: a quorum is away, so that
-//! nothing is chosen; the same trims, proposed again each second, would use up the reserve.
+//! Retention also works on a full disk, because the log reserves space for trims. In that case only
+//! one batch of trims is in flight at a time. Otherwise, while no quorum is available, proposing
+//! the same trims every second would exhaust the reserve.
 
 use std::time::Duration;
 

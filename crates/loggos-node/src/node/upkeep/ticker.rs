@@ -1,8 +1,9 @@
-//! The leader tells the key spaces how much log time has passed, so that their leases end.
+//! The leader proposes ticks that report elapsed log time to the key spaces, so that key leases
+//! expire.
 //!
-//! Owned by the proposer; the rule that makes it safe is in `state/kv/clock.rs`. Guarantee: one
-//! tick is on its way at a time, and none while nothing waits for one. The time that it tells began
-//! after every command before the last tick had arrived.
+//! Owned by the proposer. The safety rule is in `kv/clock.rs` of `loggos-state`. Guarantee: at most
+//! one tick is in flight, and only while something waits for one. The interval that a tick reports
+//! began after the arrival of every command that precedes the previous tick.
 
 use loggos_state::{KeySpaces, Tick};
 

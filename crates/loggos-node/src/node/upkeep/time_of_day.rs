@@ -1,16 +1,17 @@
-//! The time of day by which a leader dates records and measures their age.
+//! The time of day that a leader uses to timestamp records and measure their age.
 //!
 //! It follows the clocks of a majority ([`MemberClocks`]), but not at once when they jump, which
 //! shows as a change of their offset from this host's monotonic clock. Until a jump has persisted,
-//! the node goes on counting from the time before it:
+//! the node keeps counting from the time before it:
 //!
 //! - Records are dated by the new time after a minute. A brief fault therefore leaves no trace, and
 //!   a real correction misdates few records.
 //! - Retention by age follows a forward jump only after [`NodeOptions::clock_jump_hold`], because a
 //!   deletion cannot be undone.
 //!
-//! A start cannot tell wrong clocks from a long time without appends. It dates records by the
-//! clocks, and treats their distance from the newest record as a jump for retention alone.
+//! A starting node cannot distinguish wrong clocks from a long time without appends. It dates
+//! records by the clocks, and treats their distance from the newest record as a jump for retention
+//! alone.
 //!
 //! Every member watches the clocks, so a new leader knows of a jump that it saw as a follower. A
 //! member that started after the jump infers it from the logs: [`TimeOfDay::hold_if_overdue`].

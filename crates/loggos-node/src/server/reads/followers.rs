@@ -1,9 +1,10 @@
-//! Followers: clients to whom records are pushed as they are applied, while they have credit.
+//! Subscribers (*followers* in the code): clients to whom records are pushed as they are applied,
+//! while they have credit.
 //!
-//! Part of [`super::reads`]. A follower gets every record of its log from its first position on,
-//! once and in order, as this replica applies them. The client grants credit in bytes, and gets
-//! hardly more. A turn looks only at followers of logs that grew, of connections whose sends have
-//! completed, and of reads that came back from the disk.
+//! Part of [`super::reads`]. A subscriber gets every record of its log from its first position on,
+//! once and in order, as this replica applies them. The client grants credit in bytes, which the
+//! server exceeds only slightly. A turn looks only at subscribers whose log grew, or whose send or
+//! disk read completed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

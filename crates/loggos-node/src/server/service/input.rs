@@ -1,10 +1,10 @@
-//! The input of clients: the handshake first, then requests, decoded as far as there is room for
-//! what they ask.
+//! Decodes client input: first the handshake, then requests for as long as there is capacity to
+//! serve them.
 //!
-//! Part of the [`Server`]. Back-pressure: while the node takes no appends, or a client does not
-//! take its replies, the client's input is held back and its socket is not read. So nothing is
-//! queued without a bound. Principals that wait for room take turns, with as many bytes each,
-//! however many connections they have.
+//! Part of the [`Server`]. Back-pressure: while the node accepts no appends, or a client does not
+//! read its replies, the client's input is held back and its socket is not read. So nothing is
+//! queued without a bound. Waiting principals take turns and get an equal number of bytes, however
+//! many connections they have.
 
 use loggos_base::limits::{APPEND_BYTES_MAX, KIB};
 use loggos_base::{GroupId, NodeId, Quota};

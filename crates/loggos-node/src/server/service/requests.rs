@@ -1,5 +1,5 @@
-//! The requests of clients: each goes to the node, to the reads, or is answered at once; and the
-//! replies to what the node has accepted.
+//! Dispatches each client request to the node or the read path, or answers it directly. Also sends
+//! the replies to requests that the node accepted.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Transfers for a priority, and how long a leader waits for a member that cannot keep the
-//! leadership.
+//! Priority-based leadership transfers, and how long a leader waits for a member that cannot keep
+//! the leadership.
 
 use std::time::Duration;
 

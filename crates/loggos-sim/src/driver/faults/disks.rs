@@ -1,15 +1,14 @@
-//! Faults of disks: errors, slowness, no room, lies, and latent corruption.
+//! Disk faults: errors, slowness, lack of space, lies, and latent corruption.
 //!
-//! Errors, slowness and full disks may strike every node. Lies and corruption strike only a
-//! minority that was drawn at the begin: they may take a node out for good, and a quorum must be
-//! left.
+//! Errors, slowness and full disks may strike any node. Lies and corruption strike only a minority
+//! selected at the start, because they may disable a node permanently and a quorum must remain.
 //!
-//! Some lies leave a disk that is consistent and late: a write that was acknowledged and not
-//! stored, a zeroed block, an old copy. No single node can find them. Where every peer runs and
-//! remembers more, the peers refuse the node (`wrong_disks`); elsewhere a node that starts with
+//! Some lies leave a disk that is consistent but stale: a write that was acknowledged and not
+//! stored, a zeroed block, an old copy. No single node can detect them. If every peer runs and
+//! remembers more, the peers refuse the node (`wrong_disks`); otherwise a node that starts with
 //! less than it had acknowledged is taken out and counted. All other corruption must be found: such
-//! a node does not start, or starts without a vote, and the scrub does not pass over what the start
-//! has not read.
+//! a node does not start, or starts without a vote, and the scrub does not miss corruption in data
+//! that startup did not read.
 
 use std::time::Duration;
 

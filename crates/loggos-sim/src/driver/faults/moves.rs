@@ -1,5 +1,5 @@
-//! Moves: a node gets another address, with a restart or without one. As long as look-ups return
-//! the right address in the end, the cluster recovers, as the liveness phase requires.
+//! Moves: a node gets a new address, with or without a restart. As long as look-ups eventually
+//! return the right address, the cluster recovers, as the liveness phase requires.
 
 use std::time::Duration;
 

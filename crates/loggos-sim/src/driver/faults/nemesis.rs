@@ -1,8 +1,7 @@
-//! The nemesis: strikes at drawn times with a class of the plan, and ends most faults after a
+//! The nemesis injects faults of the plan's classes at random times, and ends most of them after a
 //! while.
 //!
-//! The faults of network, processes and clocks are here, those of disks in `disks` and
-//! `wrong_disks`.
+//! Network, process and clock faults are here. Disk faults are in `disks` and `wrong_disks`.
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //! knows.
 //!
 //! Property: no replica applies its slot or a later one. Each replica that learns that the slot is
-//! chosen stops and says so, also after a restart, and keeps what it had promised, accepted and
+//! chosen stops and reports why, even after a restart, and keeps what it had promised, accepted and
 //! acknowledged. The run ends soon after the first stop, since nothing can be applied any more.
 
 use std::time::Duration;

@@ -1,10 +1,10 @@
-//! Connections that fail silently: one delivers nothing any more, in one direction or in both, and
-//! neither end is told, while new connections work. A firewall that forgets its connections does
-//! that.
+//! Connections that fail silently: a connection stops delivering, in one direction or in both, and
+//! neither end is notified, while new connections work. A firewall that forgets its connections
+//! does that.
 //!
 //! Property: a node does not keep sending on a dead connection. Once both nodes run and new
 //! connections have worked for [`redial_time_max`], with some tolerance for failed attempts, it has
-//! left the dead one.
+//! abandoned the dead one.
 
 use std::time::Duration;
 

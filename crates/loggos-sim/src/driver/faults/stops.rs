@@ -1,14 +1,14 @@
 //! Clean stops: a node is asked to stop, as by a signal. It takes a last checkpoint if there is
-//! time, ends with what is in flight, and starts again after a while. Sometimes the power fails
+//! time, exits with operations in flight, and restarts after a while. Sometimes the power fails
 //! meanwhile, or the node is asked once more, which cuts the checkpoint short.
 //!
 //! Properties:
 //!
-//! - A leader that is asked to stop, once, has asked another node to take over when it ends, or it
-//!   does not lead any more. That is required if the leader ends early or nothing else goes wrong,
-//!   and if a node that follows it and is free to lead was in touch with it, at the request and at
-//!   the end.
-//! - A checkpoint of a clean stop counts: the next start goes on from it or from a later one,
+//! - A leader that is asked to stop, once, has asked another node to take over by the time it
+//!   exits, or it does not lead any more. That is required if the leader ends early or nothing else
+//!   goes wrong, and if a node that follows it and is free to lead was in touch with it, at the
+//!   request and at the end.
+//! - The checkpoint of a clean stop is used: the next startup resumes from it or from a later one,
 //!   unless the disk has failed or was struck since.
 
 use std::time::Duration;

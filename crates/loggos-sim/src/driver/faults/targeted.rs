@@ -1,5 +1,5 @@
 //! Faults that need several things at once, or one at the right moment: all disks slow, a suspended
-//! host, power cuts at a certain step of the log or during a start, leaders struck within a
+//! host, power cuts at a certain step of the log or during startup, leaders struck during a
 //! transfer, and faults of clients' hosts.
 //!
 //! `plan::environment` draws which classes a plan has. Every fault ends by itself or with the

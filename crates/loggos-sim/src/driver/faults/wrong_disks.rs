@@ -1,6 +1,6 @@
-//! Disks that are not their nodes' own: formatted again, of another cluster with the same name, of
-//! another member, or an older copy of the own disk. The nodes run on them for a while, and then
-//! get their own disks back.
+//! Gives nodes the wrong disk: one that was reformatted, one from another cluster with the same
+//! name, one from another member, or an older copy of the node's own. The nodes run on them for a
+//! while, and then get their own disks back.
 //!
 //! Property: a node on such a disk neither leads nor learns or applies anything, and its own disk
 //! still holds at least what it held before. The checkers of the other nodes do not know of these

@@ -3,10 +3,10 @@
 //!
 //! Property: within [`liveness_bound`] of the healing every client gets its checklist done, and
 //! every healed node applies everything that was chosen by then and has answered every read. Then
-//! the quorum loses power at once, and all of it holds once more. Each node then verifies what its
-//! start has not read, which takes as long as its log is: there the bound holds for each segment.
-//! Nodes without a vote are healed too, though the quorum does not need them, and each that runs
-//! regains its vote.
+//! the quorum loses power at once, and the same must hold again. Each node then verifies the data
+//! that startup did not read. That takes time proportional to the log's length, so the bound
+//! applies to each segment. Nodes without a vote are healed too, though the quorum does not need
+//! them, and each that runs regains its vote.
 
 use std::time::Duration;
 

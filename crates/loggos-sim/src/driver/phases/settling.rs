@@ -1,21 +1,21 @@
 //! The settling phase: all nodes are healed, clocks drift within their bound, and a packet is lost
-//! now and then. Clients ask for nothing. (Slots are chosen all the same, since the log's time goes
-//! on.)
+//! now and then. Clients send no requests. (Slots are still chosen, because log time advances.)
 //!
-//! Properties, of all nodes but those whose disks were damaged: within [`settling_bound`] of the
-//! last time that the slowest of them came closer to the others,
+//! Properties, for all nodes except those whose disks were damaged: within [`settling_bound`] of
+//! the last time that the slowest of them came closer to the others,
 //!
 //! - all run, vote, have verified their logs, and have applied the same slots with the same result;
-//! - none keeps more segments than its records need, but for a few;
-//! - the slots that are needed take at most twice the kept records, and the compaction's slack;
+//! - none keeps more segments than its records need, apart from a few;
+//! - the slots that are needed take at most twice the retained records, plus the compaction's
+//!   slack;
 //! - each group has one leader, which all of them follow, for [`STABLE_TIMEOUTS`] election
 //!   timeouts;
 //! - with several groups that leader is the preferred one, unless its disk was damaged.
 //!
-//! With several groups all nodes start again before, because failed transfers are remembered: a
+//! With several groups all nodes restart first, because failed transfers are remembered: a
 //! preferred leader that has failed often would not get its leadership back for hundreds of
-//! election timeouts (`paxos/transfer.rs`). With one group they do so in half of the runs. In the
-//! others a node that was left paused, stalled or cut off must recover by itself.
+//! election timeouts (`transfer.rs` in `loggos-paxos`). With one group they do so in half of the
+//! runs. In the others a node that was left paused, stalled or cut off must recover by itself.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
-//! The longest time in which no append was acknowledged although a quorum was healthy: an outage
-//! without a reason. It is reported, with its seed; the bound on progress is that of the liveness
+//! The longest time in which no append was acknowledged although a quorum was healthy: an
+//! unexplained outage. It is reported, with its seed; the bound on progress is that of the liveness
 //! phase.
 //!
-//! The time counts while an append waits whose client reaches a majority of healthy nodes. Healthy
-//! nodes run, reach each other, and have disks and clocks without faults.
+//! Time is counted while an append is waiting and its client can reach a majority of healthy nodes.
+//! Healthy nodes run, reach each other, and have disks and clocks without faults.
 
 use std::time::Duration;
 

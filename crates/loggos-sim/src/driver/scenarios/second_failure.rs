@@ -1,4 +1,4 @@
-//! The scenario of a second failure: while one of three replicas is away, the others choose far
+//! The scenario of a second failure: while one of three replicas is down, the others choose far
 //! more slots than they keep for it. At the moment of its return the leader dies. Clients append
 //! all the time, and the disk that the replica learns from reads more slowly than it writes.
 //!
@@ -6,7 +6,7 @@
 //!
 //! - *Two of three replicas are a working cluster, though one of them is behind*: an append that is
 //!   made after the failure is acknowledged within a few election timeouts and a second. In one run
-//!   of three the disk reads so slowly that the gap is not filled meanwhile; but not if the replica
+//!   in three the disk reads so slowly that the gap is not filled meanwhile; but not if the replica
 //!   has so little room above its gap that the appends in flight fill it, since then nothing can be
 //!   chosen before the gap is filled.
 //! - *Catching up is faster than production*: a while later, only a fraction of the gap is left.

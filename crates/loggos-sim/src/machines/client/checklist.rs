@@ -1,9 +1,9 @@
-//! What every client must get done after a healing: a few appends, and one of every other
-//! operation.
+//! The operations that every client must complete after faults are healed: a few appends, and one
+//! of every other operation.
 //!
 //! The liveness phase begins a checklist for simulated clients and for library clients, and waits
-//! until all are done. The operations are ordinary ones. Where a log is to be created or followed,
-//! a limit that is reached counts as done.
+//! until all are done. The operations are ordinary ones. When creating or following a log, hitting
+//! a limit counts as completion.
 
 use loggos_base::GroupId;
 use loggos_base::rng::Rng;

@@ -1,4 +1,4 @@
-//! A follower: the server pushes records to it, and it gives credit for more.
+//! A subscriber: the server pushes records to it, and it grants credit for more.
 
 use std::time::Duration;
 

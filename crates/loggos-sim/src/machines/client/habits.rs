@@ -1,7 +1,8 @@
 //! What some clients do besides appending and reading: they read replies slowly, abandon appends,
 //! trim logs, and delete, find and list them.
 //!
-//! Drawn from streams of their own, so that the other operations of a client do not depend on them.
+//! These use separate random streams, so that the other operations of a client do not depend on
+//! them.
 
 use std::time::Duration;
 

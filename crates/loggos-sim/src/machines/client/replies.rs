@@ -1,4 +1,4 @@
-//! What a client receives: replies and pushes, and what it makes of them.
+//! How a client handles replies and pushed records.
 
 use loggos_base::records::Records;
 use loggos_base::{LogId, NodeId, Position, Sequence, SessionId};

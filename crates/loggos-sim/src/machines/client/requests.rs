@@ -1,4 +1,5 @@
-//! What a client asks for: operations, appends of its session, logs, transfers and followers.
+//! The requests that a client sends: operations, session appends, log management, transfers and
+//! subscriptions.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The appends of a client's session: the client library's queue, in virtual time.
 //!
-//! An append stays in the queue over reconnects and elections until it is answered, or until the
-//! client gives it up. Then its number is used up by an empty append, as in the library.
+//! An append stays in the queue across reconnects and elections until it is answered, or until the
+//! client abandons it. Then its number is used up by an empty append, as in the library.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! The faults that are in force: cuts of the network, and faults of limited duration, several of
-//! which may affect the same target.
+//! The active faults: network partitions, and faults of limited duration, several of which may
+//! affect the same target.
 //!
-//! Of overlapping faults on one target the one that ends first shows, and then the next. So none is
-//! cut short, and none hides another until the end.
+//! When faults overlap on one target, the one that ends first applies, and then the next. So none
+//! is cut short, and none hides another until the end.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Everything that can be due in a run. One queue orders all of it.
+//! All events that can be scheduled in a run. A single queue orders them.
 
 use std::time::Duration;
 

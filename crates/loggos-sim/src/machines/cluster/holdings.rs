@@ -1,12 +1,12 @@
-//! Checks what a node reports of its disk against what a restart would find.
+//! Checks what a node reports about its disk against what a restart would find.
 //!
 //! Other members act on these reports: they drop slots, and remove members. Whenever a report
 //! changes, the check starts a second node on a copy of the bytes that are durable at that moment.
 //! That node must start, and:
 //!
-//! - be in the epoch that the running node reports to hold, or in a later one;
-//! - have applied the slots that the running node reports to cover;
-//! - lack no slot that the running node keeps, if that node reports to hold all its records.
+//! - be in the epoch that the running node claims to hold, or in a later one;
+//! - have applied the slots that the running node claims to cover;
+//! - lack no slot that the running node keeps, if that node claims to hold all its records.
 
 use loggos_base::GroupId;
 use loggos_node::node::{Node, NodeFailure};

@@ -1,14 +1,15 @@
-//! Errors that nodes return to clients without a decision of the log, and replies and pushes that
-//! are late: each must have a cause.
+//! Checks that there is a cause for every late reply or push, and for every error that a node
+//! returns without a decision in the log.
 //!
 //! - A node refuses as *not the leader* only if it did not lead during the whole connection; an
 //!   outcome is unknown only if the node has lost its leadership since; *disk full*, *corrupted*
-//!   and *not founded* need a disk or a start like that; *trimmed* needs a trim to that position.
+//!   and *not founded* need a matching disk or startup condition; *trimmed* needs a trim to that
+//!   position.
 //! - A linearizable read does not miss a log that exists.
-//! - Unless something delays it, a follower with credit is sent the next record within [`PUSH_MAX`]
-//!   of its application.
-//! - Unless something delays it, a linearizable read is answered within [`read_max`], be it with an
-//!   error: a node gives it up if no leader confirms it.
+//! - Unless something delays it, a subscriber with credit is sent the next record within
+//!   [`PUSH_MAX`] of its application.
+//! - Unless something delays it, a linearizable read is answered within [`read_max`], possibly with
+//!   an error: a node abandons the read if no leader confirms it.
 
 use std::time::Duration;
 

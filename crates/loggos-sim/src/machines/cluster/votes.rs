@@ -1,12 +1,12 @@
 //! What a node's disk must hold when its votes begin to count.
 //!
-//! Checked when the node's messages leave. Both windows are short, and a power cut seldom hits one
-//! of them; so each time the check looks at what a cut at this moment would leave.
+//! Checked when the node's messages are sent. Both windows are short, and a power cut seldom hits
+//! one of them; so each time the check looks at what a power cut at this moment would leave.
 //!
 //! - Before a node sends its first acceptance at a ballot, its promise file holds that ballot.
 //! - When a node regains its vote, its disk holds every chosen slot whose acceptance it had sent
-//!   and lost (`paxos/truncation.rs`).
-//! - A witness lets no slot go that a voter would lack after a power cut.
+//!   and lost (`truncation.rs` in `loggos-paxos`).
+//! - A witness drops no slot that a voter would lack after a power cut.
 
 use std::collections::BTreeMap;
 

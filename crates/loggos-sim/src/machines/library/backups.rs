@@ -1,5 +1,5 @@
-//! The task of a library client that takes one backup after the other, with the code of `loggos
-//! backup`. What it has copied of its own group is checked at the end (`checks/backups.rs`).
+//! The task of a library client that takes backups continuously, with the code of `loggos backup`.
+//! Its copy of its own group is checked at the end (`checks/backups.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! The tasks of a library client that uses keys: changes and reads of a few keys, leases, a watch,
-//! and a lock. What they are told is checked at the end of the run (`checks/keys.rs`).
+//! and a lock. Their replies are checked at the end of the run (`checks/keys.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,8 +1,8 @@
 //! The transport of a library client over the simulated network.
 //!
-//! The client's tasks dial, read and write here. The cluster takes their commands and delivers
-//! the events. As a socket does, a connection delivers bytes in order and then its end; a dropped
-//! one is closed.
+//! The client's tasks dial, read and write here. The cluster takes their commands and delivers the
+//! events. Like a socket, a connection delivers bytes in order and then end-of-stream, and closes
+//! when dropped.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

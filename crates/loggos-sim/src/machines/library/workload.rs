@@ -1,10 +1,10 @@
-//! The tasks of a library client: appends, reads, tails and a follower, through the public calls.
+//! The tasks of a library client: appends, reads, tails and a subscriber, through the public calls.
 //!
-//! Each task reports an operation before its call and after it ([`Reports`]). Whether a failed call
+//! Each task reports an operation before and after its call ([`Reports`]). Whether a failed call
 //! had an effect is left to the checkers. The entries of a checklist come first. Properties:
 //!
 //! - Each call returns within its `operation_timeout`, whatever happens to the cluster.
-//! - No call is refused with a code that nothing explains ([`is_explained`]).
+//! - No call is rejected with an unexplained error code ([`is_explained`]).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,4 +1,4 @@
-//! A connection in transit: its two ends, and what is on its way to each of them.
+//! A simulated connection: its two ends, and the data in transit to each.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! What the simulator does to the network: cuts, extra latency, resets, silent failures and moves.
+//! Network faults: partitions, extra latency, resets, silent failures and address changes.
 
 use std::time::Duration;
 

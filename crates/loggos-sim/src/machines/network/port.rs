@@ -1,4 +1,4 @@
-//! A host's port to the network: what its process asks for, and the connections that it holds.
+//! A host's port to the network: its process's requests, and the connections that it holds.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

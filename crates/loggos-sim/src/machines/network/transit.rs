@@ -1,4 +1,5 @@
-//! Bytes on their way: sent in chunks, held up by cuts and pauses, delivered, acknowledged.
+//! Bytes in transit: they are sent in chunks, delayed by partitions and pauses, delivered, and
+//! acknowledged.
 
 use std::collections::VecDeque;
 use std::io;

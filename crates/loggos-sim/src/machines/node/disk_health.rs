@@ -1,18 +1,17 @@
-//! What a node's disk has gone through, and what that excuses.
+//! The faults that a node's disk has suffered, and the behaviour that each one permits.
 //!
-//! - *The disk is full, or too many files are open.* A running node goes on. A start may refuse,
-//!   and is repeated.
-//! - *A write or a flush fails.* A running node stops in the turn that learns of it; a start
-//!   refuses.
+//! - *The disk is full, or too many files are open.* A running node continues. Startup may fail,
+//!   and is retried.
+//! - *A write or a flush fails.* A running node stops in the turn that learns of it; startup fails.
 //! - *A read, an open or a rename fails, a write is short, or reserved room is gone.* A running
-//!   node may stop, and a start may refuse.
+//!   node may stop, and startup may fail.
 //! - *A bit flips in one copy of the promise, of the identity or of the founding, in an index
-//!   footer, in padding or in a blank block.* A running node goes on, and a start succeeds, with
-//!   the node's vote.
+//!   footer, in padding or in a blank block.* A running node continues, and a restarted node keeps
+//!   its vote.
 //! - *A bit flips in an entry of a segment that has an index footer, or in such a segment's
-//!   header.* A running node with peers goes on. A start may refuse, if it must apply the entry.
+//!   header.* A running node with peers continues. Startup may fail if it must apply the entry.
 //! - *Other corruption, and writes that were acknowledged and not stored.* A running node may stop,
-//!   and a start may refuse for good.
+//!   and startup may fail permanently.
 
 use loggos_base::GroupId;
 use loggos_log::format::classify::{FileKind, begins_behind, file_kind, promise_in};

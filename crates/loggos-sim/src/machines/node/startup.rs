@@ -1,5 +1,5 @@
-//! How a simulated node is formatted and opened: as `loggos format` and `loggos serve` do it, with
-//! the options that the seed drew.
+//! Formats and opens a simulated node as `loggos format` and `loggos serve` do, with the options
+//! that the seed selected.
 
 use loggos_base::rng::Rng;
 use loggos_base::{BlockPool, GroupId, Incarnation, NodeId};

@@ -1,4 +1,5 @@
-//! One connection of a caller or a stranger: TLS, the client's half of the protocol, and what came.
+//! One connection of a caller or a stranger: TLS, the client's half of the protocol, and the
+//! received replies.
 
 use std::collections::BTreeMap;
 use std::mem;

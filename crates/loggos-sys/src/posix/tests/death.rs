@@ -1,4 +1,4 @@
-//! A process that dies with writes in flight: its data directory stays locked until they are over.
+//! A process that dies with writes in flight: its data directory stays locked until they finish.
 
 use std::io::Write as _;
 use std::path::Path;

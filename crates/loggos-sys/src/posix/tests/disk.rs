@@ -1,5 +1,5 @@
-//! The disk threads: durable writes do not wait for others, and what is in flight keeps its memory
-//! while the loop goes.
+//! The disk threads: durable writes do not wait for others, and in-flight operations keep their
+//! memory while the loop is dropped.
 
 use std::fs::File;
 use std::os::unix::fs::FileTypeExt as _;

@@ -1,6 +1,6 @@
 //! Injects faults into the system calls of the disk threads, and checks that short writes are
-//! reported as they are, that operations are repeated after EINTR and EAGAIN within a bound, and
-//! that a failed flush is never repeated.
+//! reported as they are, that operations are retried after EINTR and EAGAIN within a bound, and
+//! that a failed flush is never retried.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;

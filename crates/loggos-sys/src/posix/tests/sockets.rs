@@ -1,4 +1,4 @@
-//! Sockets: what epoll reports only once is not lost, and failures end a connection once.
+//! Sockets: edge-triggered events are not lost, and failures close a connection exactly once.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;

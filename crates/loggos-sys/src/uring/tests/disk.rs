@@ -1,8 +1,8 @@
 //! What a durable write costs the kernel and the device, and that it is durable.
 //!
 //! The device's counters are shared with whatever else runs on this machine, which only ever adds
-//! to them. So a figure is taken again until it is as low as it must be: others cannot make it
-//! lower than it is.
+//! to them. A measurement is therefore repeated until it is low enough: other activity cannot cause
+//! a false pass.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
 //! Injects faults between [`Uring`] and the kernel, and checks that short writes are reported as
-//! they are, short sends are continued, operations are repeated after EINTR and EAGAIN within a
-//! bound, a failed flush is never repeated, and full queues lose nothing.
+//! they are, short sends are continued, operations are retried after EINTR and EAGAIN within a
+//! bound, a failed flush is never retried, and full queues lose nothing.
 
 use std::io::Write as _;
 use std::rc::Rc;

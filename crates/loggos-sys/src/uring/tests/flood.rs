@@ -1,5 +1,5 @@
-//! A completion queue and a buffer ring far too small for a flood. Everything arrives,
-//! no completion is lost, and nothing stands still.
+//! A completion queue and a buffer ring far too small for a flood. Everything arrives, no
+//! completion is lost, and nothing stalls.
 
 use std::io::{Read, Write as _};
 use std::net::{SocketAddr, TcpStream};

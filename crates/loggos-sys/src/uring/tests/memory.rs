@@ -1,6 +1,6 @@
 //! Memory that the kernel uses is kept until the completion, whatever its owner does meanwhile.
-//! Debug builds poison freed buffers, so that a violation shows as a checksum that does not fit: on
-//! disk, at the peer, or in what was received.
+//! Debug builds poison freed buffers, so that a violation shows as a checksum mismatch: on disk, at
+//! the peer, or in what was received.
 
 use std::collections::VecDeque;
 use std::rc::Rc;

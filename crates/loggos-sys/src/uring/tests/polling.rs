@@ -1,4 +1,5 @@
-//! Looking at the ring before sleeping: what comes meanwhile is found, and an idle thread sleeps.
+//! Polling before sleeping: completions that arrive during the poll are found, and an idle thread
+//! sleeps.
 
 use std::time::Duration;
 

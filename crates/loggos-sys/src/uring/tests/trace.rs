@@ -1,5 +1,5 @@
-//! Reads the kernel's trace of operations that leave for a worker thread (io-wq), through a trace
-//! instance of its own that goes when dropped.
+//! Reads the kernel's trace of operations that are offloaded to a worker thread (io-wq), through a
+//! private trace instance that is removed on drop.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};

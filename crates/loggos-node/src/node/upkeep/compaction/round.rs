@@ -1,11 +1,11 @@
-//! One round of a compaction: goes through old slots in order, collects kept records, and turns
+//! One round of segment compaction: scans old slots in order, collects retained records, and turns
 //! them into commands. Pure; driven by [`super::Compaction`].
 //!
 //! Each slot is read at most once, for all logs, and only if its layout shows a wanted record.
 //!
-//! Guarantee: what a command says of the rest of its log is true. The scan begins at or below the
+//! Guarantee: a command describes the rest of its log correctly. The scan begins at or below the
 //! slot of each run, skips no slot, and slots rise with the positions of a run. So a record that it
-//! has not found has its newest copy at the cursor or behind it.
+//! has not found has its newest copy at or after the cursor.
 
 use std::collections::{BTreeMap, VecDeque};
 
