@@ -8,17 +8,17 @@ use loggos_client::{AppendError, ClientOptions, ReadOptions};
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::connect(std::env::args().skip(1), ClientOptions::default())?;
 
-    // Both records, or none. The positions are theirs for ever.
+    // Appends both records or neither. Their positions never change.
     let appended = match client.append(&["first", "second"]) {
         Ok(appended) => appended,
-        // The client has sent it again for as long as it may: it is in the log once, or not at all.
+        // The client cannot retry any more. The records are in the log once or not at all.
         Err(error @ AppendError::OutcomeUnknown { .. }) => return Err(error.into()),
-        // Everything else certainly had no effect.
+        // After any other error, the append had no effect.
         Err(error) => return Err(error.into()),
     };
     println!("appended {} records from position {}", appended.count, appended.first);
 
-    // Linearizable, from any replica. A read brings as many records as fit in a megabyte.
+    // Linearizable, from any replica. A read returns as many records as fit in a megabyte.
     let options = ReadOptions { records_max: appended.count, ..ReadOptions::default() };
     for record in client.read(appended.first, options)?.iter() {
         println!("{}: {}", record.position, String::from_utf8_lossy(&record.bytes));

@@ -1,5 +1,5 @@
-//! A counter that several writers increment without a lock: each appends the next number only if
-//! nobody else has appended since it looked.
+//! A counter that several writers increment without a lock. Each writer appends the next number
+//! only if the log has not grown since the writer read it.
 //!
 //! `cargo run --example conditional_append -- 127.0.0.1:7101`, with any member of a running
 //! cluster.
@@ -11,13 +11,13 @@ use loggos_client::{
     AppendError, AppendOptions, ClientOptions, LogConfig, Position, ReadLevel, ReadOptions,
 };
 
-/// The last number in the log, and the position behind it.
+/// Returns the last number in the log, and the position after it.
 fn last(log: &Client) -> Result<(u64, Position), Box<dyn Error>> {
     let tail = log.tail(ReadLevel::ReadIndex)?;
     let Some(before) = tail.0.checked_sub(1) else { return Ok((0, tail)) };
     let options = ReadOptions { records_max: 1, ..ReadOptions::default() };
     let batch = log.read(Position(before), options)?;
-    let record = batch.iter().next().ok_or("the record below the tail is there")?;
+    let record = batch.iter().next().ok_or("the log's last record is missing")?;
     Ok((std::str::from_utf8(&record.bytes)?.parse()?, tail))
 }
 
@@ -27,7 +27,7 @@ fn increment(log: &Client) -> Result<u64, Box<dyn Error>> {
         let options = AppendOptions { if_tail: Some(tail), ..AppendOptions::default() };
         match log.append_if(options, &[(number + 1).to_string()]) {
             Ok(_) => return Ok(number + 1),
-            // Somebody was faster. Nothing was appended: look again.
+            // Another writer got there first. Nothing was appended, so read again.
             Err(AppendError::TailMoved { .. }) => {}
             Err(error) => return Err(error.into()),
         }

@@ -1,5 +1,5 @@
-//! A database whose log survives its primary. The new primary shuts the old one out before it reads
-//! the log, so that nothing can be written behind its back.
+//! A database whose log outlives its primary. The new primary fences off the old one before reading
+//! the log, so that the old one cannot add records unnoticed.
 //!
 //! `cargo run --example fencing -- 127.0.0.1:7101`, with any member of a running cluster.
 
@@ -13,18 +13,18 @@ use loggos_client::{
 /// The name of the database's write-ahead log.
 const WAL: &str = "database/wal";
 
-/// A primary, by the token that it shows with each write.
+/// A primary, identified by the fencing token that it sends with each write.
 struct Primary {
     wal: Client,
     token: FenceToken,
 }
 
 impl Primary {
-    /// Takes over from whoever was the primary. Returns the end of the log: the old one writes
-    /// nothing behind it.
+    /// Takes over from the previous primary. Returns the log's tail, beyond which the previous
+    /// primary cannot write.
     fn take_over(client: &Client) -> Result<(Primary, Position), Box<dyn Error>> {
         let wal = client.of_log(client.create_log(&LogConfig::named(WAL))?);
-        let status = client.find_log(WAL, ReadLevel::ReadIndex)?.ok_or("it was just created")?;
+        let status = client.find_log(WAL, ReadLevel::ReadIndex)?.ok_or("the log is missing")?;
         let token = FenceToken(status.fence + 1);
         let end = wal.fence(token)?;
         Ok((Primary { wal, token }, end))
@@ -41,8 +41,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (old, _) = Primary::take_over(&client)?;
     println!("the old primary writes at {}", old.write("insert 1")?.first);
 
-    // The old primary does not answer its health checks, and another one is started. It may be
-    // alive.
+    // The old primary fails its health checks, so a new one starts. The old one may still be alive.
     let (new, end) = Primary::take_over(&client)?;
     println!("the new primary replays the log up to {end}");
     println!("the new primary writes at {}", new.write("insert 2")?.first);

@@ -1,5 +1,5 @@
-//! Follows a log while others append to it: every record once, in order, whatever breaks in
-//! between.
+//! Subscribes to a log while others append to it. Every record is delivered once and in order, even
+//! across failures.
 //!
 //! `cargo run --example follow -- 127.0.0.1:7101`, with any member of a running cluster.
 
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use loggos_client::{AppendError, Client, ClientOptions, LogConfig, ReadLevel};
 
-/// Records that are appended before it ends; a real follower goes on for ever.
+/// The number of records to append before exiting. A real subscriber would run indefinitely.
 const RECORDS: usize = 20;
 
 async fn append_events(log: Client) -> Result<(), AppendError> {
@@ -23,8 +23,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::connect(std::env::args().skip(1), ClientOptions::default()).await?;
     let log = client.of_log(client.create_log(&LogConfig::named("events")).await?);
 
-    // From here on. A program that must see everything keeps the next position beside what it has
-    // made of the records before, and goes on from there.
+    // Start at the tail. A program that must see every record stores the next position together
+    // with its own state, and resumes from there.
     let start = log.tail(ReadLevel::ReadIndex).await?;
     let writer = tokio::spawn(append_events(log.clone()));
 

@@ -1,9 +1,9 @@
-//! The protocol without `tokio`: the client library says what to send and understands what comes
-//! back; sockets and threads are the program's own. Here a blocking socket; an event loop or an
-//! embedded runtime does the same.
+//! Uses the protocol without `tokio`. The client library encodes requests and decodes replies,
+//! while the program manages its own sockets and threads. This example uses a blocking socket; an
+//! event loop or an embedded runtime works the same way.
 //!
-//! `cargo run --example own_runtime -- 127.0.0.1:7101`, with any member of a running cluster. Needs
-//! no feature of the crate.
+//! `cargo run --example own_runtime -- 127.0.0.1:7101`, with any member of a running cluster. No
+//! crate features are required.
 
 use std::error::Error;
 use std::io::{Read, Write};
@@ -11,7 +11,7 @@ use std::net::TcpStream;
 
 use loggos_client::{AppendConditions, ClientConnection, Incoming, LogId, Response, Welcome};
 
-/// Sends what waits and takes what comes, until `done` has made something of it.
+/// Sends pending output and processes incoming messages until `done` returns a result.
 fn exchange<T>(
     stream: &mut TcpStream,
     connection: &mut ClientConnection<()>,
@@ -26,10 +26,10 @@ fn exchange<T>(
         }
         connection.receive(&buffer[..size], |incoming| found = found.take().or(done(incoming)))?;
     }
-    found.ok_or_else(|| "the loop ends with an answer".into())
+    found.ok_or_else(|| "no reply was received".into())
 }
 
-/// Connects and says hello.
+/// Connects and performs the handshake.
 fn open(address: &str) -> Result<(TcpStream, ClientConnection<()>, Welcome), Box<dyn Error>> {
     let mut stream = TcpStream::connect(address)?;
     let mut connection = ClientConnection::new(None, 16);
@@ -42,14 +42,14 @@ fn open(address: &str) -> Result<(TcpStream, ClientConnection<()>, Welcome), Box
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let address = std::env::args().nth(1).ok_or("name a member of the cluster")?;
+    let address = std::env::args().nth(1).ok_or("pass the address of a member")?;
     let (mut stream, mut connection, welcome) = open(&address)?;
 
-    // Appends go to the leader, whom every member knows.
-    let leader = welcome.leader.ok_or("the cluster elects a leader; try again")?;
+    // Appends go to the leader. Any member can report which node that is.
+    let leader = welcome.leader.ok_or("no leader is elected yet; try again")?;
     if leader != welcome.node {
         let found = welcome.members.iter().find(|(node, _)| *node == leader);
-        let (_, address) = found.ok_or("the leader is a member")?;
+        let (_, address) = found.ok_or("the leader is not a member")?;
         (stream, connection, _) = open(address)?;
     }
     let conditions = AppendConditions::default();

@@ -1,4 +1,5 @@
-//! Workers register themselves, and start together at a barrier; one dies, and leaves the registry.
+//! Workers register themselves and start together at a barrier. One then dies and drops out of the
+//! registry.
 //!
 //! `cargo run --example registry -- 127.0.0.1:7101`, with any member of a running cluster.
 

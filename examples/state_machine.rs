@@ -1,4 +1,4 @@
-//! A replicated state machine of one's own, with snapshots in its log and effects that happen once.
+//! A custom replicated state machine, with snapshots stored in its log and exactly-once effects.
 //!
 //! `cargo run --example state_machine -- 127.0.0.1:7101`, with any member of a running cluster.
 
@@ -14,7 +14,7 @@ struct Theatre {
 impl StateMachine for Theatre {
     type Output = u64;
 
-    /// A command is the name of a guest, who is to get a mail.
+    /// Each command is a guest's name, and its effect is an email to that guest.
     fn apply(&mut self, command: &Record, effects: &mut Vec<Bytes>) -> u64 {
         self.sold += 1;
         let guest = String::from_utf8_lossy(&command.bytes);

@@ -1,10 +1,10 @@
-//! Where the nodes of a cluster are found from here.
+//! The addresses at which this client can reach the nodes of a cluster.
 //!
-//! Shared by a group's search for its leader ([`crate::link::Link`]) and by the connection that
-//! asks the other members while its own node is silent ([`crate::probe::Prober`]). The members' own
-//! addresses may mean nothing to a client: names of another network. Guarantee: an address by which
-//! a node was reached is remembered for as long as the node is a member under the same address of
-//! its own, and no other node answers there.
+//! Shared by each group's leader search ([`crate::link::Link`]) and by the prober that queries
+//! other members while the connected node is silent ([`crate::probe::Prober`]). The addresses that
+//! members advertise may belong to a network that the client cannot reach. So an address that has
+//! worked is remembered as long as the node remains a member with the same advertised address, and
+//! no other node answers there.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,17 +1,17 @@
-//! A client's appends on their way: numbered in one session, sent in order, sent again until they
-//! are answered, and each of them in the log once.
+//! A client's pending appends. They are numbered within a session, sent in order and retried until
+//! they are answered, and each is applied exactly once.
 //!
-//! Pure: no socket, no clock. The async client drives it, and whoever has a runtime of their own:
-//! [`AppendQueue::next_to_send`] says what to send, [`AppendQueue::on_answer`] takes what came
-//! back. How it keeps the promise:
-//! - An append keeps its (session, sequence) over every try, and the machine carries out each
-//!   number once; a try that went unanswered is made again, and gets the first one's answer.
-//! - Numbers are sent without gaps. When a try is refused without effect, everything from it on is
-//!   sent again, in order ([`Verdict::Again`]).
-//! - A number that will never be an append (over a limit, or its caller has given up) is used up
-//!   by a *void*, an append of no records. Its answer tells for certain what became of the number.
-//! - When the session has expired, what was sent once and refused for it moves to a new session;
-//!   what was sent before that, and went unanswered, is unknown.
+//! The queue uses no socket or clock. The async client, or your own runtime, drives it:
+//! [`AppendQueue::next_to_send`] returns the next request, and [`AppendQueue::on_answer`] handles a
+//! reply. These rules make appends exactly-once:
+//! - An append keeps its (session, sequence) across retries, and the state machine applies each
+//!   number once. A retry of an applied append gets the original result.
+//! - Sequence numbers are sent without gaps. When an attempt is rejected without effect, that
+//!   append and all later ones are resent in order ([`Verdict::Again`]).
+//! - If an append is dropped (it exceeds a limit, or its caller gave up), its number is consumed by
+//!   a *void*, an append with no records. The reply to the void settles that number's outcome.
+//! - When the session expires, appends that were sent once and rejected for that reason move to a
+//!   new session. Appends with an earlier, unanswered attempt have an unknown outcome.
 
 use std::collections::VecDeque;
 
@@ -24,14 +24,14 @@ use loggos_protocol::{
 
 use crate::error::AppendError;
 
-/// An append as its caller wants it.
+/// An append, as requested by its caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendRequest {
-    /// The log that grows.
+    /// The log to append to.
     pub log: LogId,
-    /// Only if the tail is here.
+    /// Append only if the log's tail is at this position.
     pub if_tail: Option<Position>,
-    /// Only if the log has taken no higher token.
+    /// Append only if the log has not accepted a higher fencing token.
     pub fence: Option<FenceToken>,
     /// How many records `block` holds.
     pub records: u32,
@@ -42,13 +42,13 @@ pub struct AppendRequest {
 /// What to send next.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ToSend {
-    /// Open a session; hand the answer to [`AppendQueue::on_session`].
+    /// Open a session, and pass the reply to [`AppendQueue::on_session`].
     OpenSession(SessionConfig),
-    /// Send an append; hand the answer to [`AppendQueue::on_answer`].
+    /// Send an append, and pass the reply to [`AppendQueue::on_answer`].
     Append {
-        /// The log that grows.
+        /// The log to append to.
         log: LogId,
-        /// Its number and its conditions.
+        /// The append's session, sequence number and conditions.
         conditions: AppendConditions,
         /// How many records `block` holds.
         records: u32,
@@ -57,7 +57,7 @@ pub enum ToSend {
     },
 }
 
-/// What came back for an append.
+/// The server's reply to an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendReply<'a> {
     /// It is in the log: [`Response::Appended`].
@@ -69,17 +69,17 @@ pub enum AppendReply<'a> {
     },
     /// It was refused: [`Response::Failed`].
     Failed {
-        /// The reason, for programs to act on.
+        /// The reason, in machine-readable form.
         code: ErrorCode,
-        /// What the code says that it is.
+        /// A value whose meaning depends on the error code.
         detail: u64,
-        /// The reason in words.
+        /// The reason, in human-readable form.
         text: &'a str,
     },
 }
 
 impl<'a> AppendReply<'a> {
-    /// `None`: the response is none to an append.
+    /// Converts a response. Returns `None` if it is not an append response.
     pub fn of(response: &Response<'a>) -> Option<AppendReply<'a>> {
         match *response {
             Response::Appended { first, records, .. } => {
@@ -93,20 +93,20 @@ impl<'a> AppendReply<'a> {
     }
 }
 
-/// What an answer means.
+/// The result of handling a reply.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict<T> {
-    /// An append has ended.
+    /// An append has completed.
     Done {
-        /// What was handed in with it; `None` when its caller has given up.
+        /// The tag that was submitted with the append, or `None` if its caller gave up.
         tag: Option<T>,
-        /// Where its first record stands, or why it has none.
+        /// The position of the first record, or the reason the append failed.
         result: Result<Position, AppendError>,
     },
-    /// It had no effect now and will be sent again: after a pause, call
-    /// [`AppendQueue::rewind`]; at another node, if the code says so.
+    /// This attempt had no effect, and the append will be retried. Call [`AppendQueue::rewind`]
+    /// after a pause, and switch to another node if the error code calls for it.
     Again(ErrorCode),
-    /// It belongs to nothing any more.
+    /// The reply no longer applies to any pending append.
     Ignored,
 }
 
@@ -135,7 +135,7 @@ struct Entry<T> {
     answered: bool,
 }
 
-/// The appends of one client that are not answered yet, in order.
+/// One client's unanswered appends, in order.
 #[derive(Debug)]
 pub struct AppendQueue<T> {
     config: SessionConfig,
@@ -151,10 +151,10 @@ pub struct AppendQueue<T> {
 }
 
 impl<T> AppendQueue<T> {
-    /// An empty queue that opens its session when there is something to send. At most
-    /// `config.window` appends are on their way. The nonces of its sessions count up from that
-    /// of `config`, which its caller draws at random, so that no two clients come to the same;
-    /// 0: they have none.
+    /// Creates an empty queue, which opens a session once it has something to send. At most
+    /// `config.window` appends are pending at a time. Session nonces count up from the nonce in
+    /// `config`, which the caller should choose at random so that clients do not collide. If it is
+    /// 0, sessions have no nonce.
     pub fn new(config: SessionConfig) -> AppendQueue<T> {
         AppendQueue {
             config,
@@ -175,25 +175,25 @@ impl<T> AppendQueue<T> {
         }
     }
 
-    /// Appends that are not answered.
+    /// The number of unanswered appends.
     pub fn count(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether nothing is on its way.
+    /// Whether no appends are pending.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Whether another append would be taken.
+    /// Whether the queue has room for another append.
     pub fn has_room(&self) -> bool {
         self.entries.len() < self.config.window as usize
     }
 
-    /// Takes an append; it has the next number of the session.
+    /// Queues an append and assigns it the session's next sequence number.
     ///
     /// # Panics
-    /// When there is no room: callers ask [`AppendQueue::has_room`].
+    /// If the queue is full. Check [`AppendQueue::has_room`] first.
     pub fn push(&mut self, tag: T, ask: AppendRequest) {
         assert!(self.has_room(), "the session's window is kept");
         let sequence = self.next_sequence;
@@ -210,7 +210,7 @@ impl<T> AppendQueue<T> {
         });
     }
 
-    /// Whether [`AppendQueue::next_to_send`] would say something.
+    /// Whether [`AppendQueue::next_to_send`] would return a request.
     pub fn has_to_send(&self) -> bool {
         match self.session {
             Session::None => !self.entries.is_empty() && !self.halted,
@@ -221,7 +221,7 @@ impl<T> AppendQueue<T> {
         }
     }
 
-    /// What to send next, if anything. It counts as sent from here on.
+    /// Returns the next request, if any, and marks it as sent.
     pub fn next_to_send(&mut self) -> Option<ToSend> {
         match self.session {
             Session::None if !self.entries.is_empty() && !self.halted => {
@@ -250,7 +250,7 @@ impl<T> AppendQueue<T> {
         Some(ToSend::Append { log, conditions, records, block: block.clone() })
     }
 
-    /// The session is open, or cannot be opened for now (then rewind and try again).
+    /// Handles the result of opening a session. After `None`, rewind and try again.
     pub fn on_session(&mut self, opened: Option<SessionId>) {
         assert!(matches!(self.session, Session::Opening), "asked for before");
         match opened {
@@ -269,14 +269,14 @@ impl<T> AppendQueue<T> {
         }
     }
 
-    /// Everything that is not answered will be sent again, in order.
+    /// Schedules all unanswered appends to be resent, in order.
     pub fn rewind(&mut self) {
         self.cursor = 0;
         self.halted = false;
     }
 
-    /// The connection is gone, with everything in flight on it. What is not answered will be sent
-    /// again on the next one.
+    /// Handles the loss of the connection and of all requests in flight on it. Unanswered appends
+    /// will be resent on the next connection.
     pub fn on_connection_lost(&mut self) {
         self.entries.iter_mut().for_each(|entry| entry.inflight = 0);
         if matches!(self.session, Session::Opening) {
@@ -293,7 +293,7 @@ impl<T> AppendQueue<T> {
         (at < self.entries.len()).then_some(at)
     }
 
-    /// The answer to the append with this number of `session`.
+    /// Handles the reply to the append with this sequence number in `session`.
     pub fn on_answer(
         &mut self,
         session: SessionId,
@@ -386,7 +386,7 @@ impl<T> AppendQueue<T> {
         self.session = Session::Ended;
         let entry = &mut self.entries[at];
         if entry.open_tries > 0 {
-            let why = format!("{text}, and an earlier try was not answered");
+            let why = format!("{text}, and an earlier attempt got no reply");
             self.end(at, Err(AppendError::OutcomeUnknown { why }))
         } else if let Some(why) = entry.void.take() {
             self.end(at, Err(why))
@@ -417,8 +417,8 @@ impl<T> AppendQueue<T> {
         self.rewind();
     }
 
-    /// Ends an append that was in flight when its session ended and its connection broke; to be
-    /// called until it returns `None` after an answer or a lost connection.
+    /// Fails one append whose outcome is unknown because its session ended and an attempt went
+    /// unanswered. After each reply or lost connection, call this until it returns `None`.
     pub fn take_doubtful(&mut self) -> Option<(Option<T>, AppendError)> {
         if !matches!(self.session, Session::Ended) {
             return None;
@@ -429,7 +429,7 @@ impl<T> AppendQueue<T> {
             self.leave_ended_session();
             return None;
         };
-        let why = "the session has ended, and an earlier try was not answered".to_owned();
+        let why = "the session has ended, and an earlier attempt got no reply".to_owned();
         match self.end(at, Err(AppendError::OutcomeUnknown { why })) {
             Verdict::Done { tag, result: Err(error) } => Some((tag, error)),
             _ => None,
@@ -472,9 +472,9 @@ impl<T> AppendQueue<T> {
         true
     }
 
-    /// The caller of the oldest append gives up. Returns its tag and what is to be said: that it
-    /// had no effect if it never left, else that nobody knows; its number is then used up by a
-    /// void, so that those behind it come to their turn.
+    /// Abandons the oldest append whose caller is still waiting. Returns its tag, and `true` if it
+    /// definitely had no effect or `false` if the outcome is unknown. If it or a later append has
+    /// been sent, a void consumes its sequence number so that later appends can proceed.
     pub fn give_up_oldest(&mut self) -> Option<(T, bool)> {
         let at = self.entries.iter().position(|entry| entry.tag.is_some())?;
         let tag = self.entries[at].tag.take()?;

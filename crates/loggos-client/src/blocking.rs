@@ -1,4 +1,4 @@
-//! The client for threads: the same calls, each of which blocks until it is done.
+//! A blocking client with the same methods as the async client.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use crate::{
     ReadOptions, Record, RecordBatch, TrimError,
 };
 
-/// A client of one cluster that blocks. Clones share its connection and its runtime, which runs
-/// on the calling threads, and only while a call is going on.
+/// A blocking client for one cluster. Clones share its connection and its runtime, which runs on
+/// the calling threads and only during a call.
 ///
 /// ```no_run
 /// use loggos_client::{ClientOptions, blocking::Client};
@@ -34,13 +34,14 @@ pub struct Client {
 }
 
 impl Client {
-    /// As [`crate::Client::connect`].
+    /// The blocking version of [`crate::Client::connect`].
     ///
     /// # Errors
-    /// As there; also [`ClientError::Unavailable`] when the process can have no event loop.
+    /// The same as for the async method, and [`ClientError::Unavailable`] if an event loop cannot
+    /// be created.
     ///
     /// # Panics
-    /// This and every other call, when called from within an async runtime.
+    /// If called from within an async runtime. This applies to every blocking call.
     pub fn connect<T: Into<String>>(
         targets: impl IntoIterator<Item = T>,
         options: ClientOptions,
@@ -53,15 +54,15 @@ impl Client {
         Ok(Client { client, runtime: Arc::new(runtime) })
     }
 
-    /// As [`crate::Client::set_compression`].
+    /// The blocking version of [`crate::Client::set_compression`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn set_compression(&self, compression: Compression) -> Result<(), ClientError> {
         self.runtime.block_on(self.client.set_compression(compression))
     }
 
-    /// As [`crate::Client::close`]: ends the session.
+    /// Closes the session. See [`crate::Client::close`].
     pub fn close(self) {
         self.runtime.block_on(self.client.close());
     }
@@ -72,18 +73,18 @@ impl Client {
         self.runtime.block_on(work(&self.client))
     }
 
-    /// As [`crate::Client::append`].
+    /// The blocking version of [`crate::Client::append`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn append<R: AsRecord>(&self, records: &[R]) -> Result<Appended, AppendError> {
         self.runtime.block_on(self.client.append(records))
     }
 
-    /// As [`crate::Client::append_if`].
+    /// The blocking version of [`crate::Client::append_if`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn append_if<R: AsRecord>(
         &self,
         options: AppendOptions,
@@ -92,68 +93,68 @@ impl Client {
         self.runtime.block_on(self.client.append_if(options, records))
     }
 
-    /// As [`crate::Client::fence`].
+    /// The blocking version of [`crate::Client::fence`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn fence(&self, token: FenceToken) -> Result<Position, AppendError> {
         self.runtime.block_on(self.client.fence(token))
     }
 
-    /// The log that it appends to and reads.
+    /// The log that this client appends to and reads from.
     pub fn log(&self) -> LogId {
         self.client.log()
     }
 
-    /// A client of another log: as [`crate::Client::of_log`].
+    /// Returns a client for another log. See [`crate::Client::of_log`].
     pub fn of_log(&self, log: LogId) -> Client {
         Client { client: self.client.of_log(log), runtime: self.runtime.clone() }
     }
 
-    /// As [`crate::Client::of_group`].
+    /// The blocking version of [`crate::Client::of_group`].
     ///
     /// # Panics
-    /// As there.
+    /// The same as for the async method.
     pub fn of_group(&self, group: GroupId) -> Client {
         Client { client: self.client.of_group(group), runtime: self.runtime.clone() }
     }
 
-    /// As [`crate::Client::group_count`].
+    /// The blocking version of [`crate::Client::group_count`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn group_count(&self) -> Result<u16, ClientError> {
         self.runtime.block_on(self.client.group_count())
     }
 
-    /// As [`crate::Client::create_log`].
+    /// The blocking version of [`crate::Client::create_log`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn create_log(&self, config: &LogConfig) -> Result<LogId, ClientError> {
         self.runtime.block_on(self.client.create_log(config))
     }
 
-    /// As [`crate::Client::delete_log`].
+    /// The blocking version of [`crate::Client::delete_log`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn delete_log(&self, log: LogId) -> Result<bool, ClientError> {
         self.runtime.block_on(self.client.delete_log(log))
     }
 
-    /// As [`crate::Client::set_retention`].
+    /// The blocking version of [`crate::Client::set_retention`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn set_retention(&self, retention: Retention) -> Result<(), ClientError> {
         self.runtime.block_on(self.client.set_retention(retention))
     }
 
-    /// As [`crate::Client::trim`].
+    /// The blocking version of [`crate::Client::trim`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn trim(
         &self,
         before: Position,
@@ -162,10 +163,10 @@ impl Client {
         self.runtime.block_on(self.client.trim(before, fence))
     }
 
-    /// As [`crate::Client::trim_strict`].
+    /// The blocking version of [`crate::Client::trim_strict`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn trim_strict(
         &self,
         before: Position,
@@ -174,34 +175,34 @@ impl Client {
         self.runtime.block_on(self.client.trim_strict(before, fence))
     }
 
-    /// As [`crate::Client::trim_all`].
+    /// The blocking version of [`crate::Client::trim_all`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn trim_all(&self, fence: Option<FenceToken>) -> Result<Position, ClientError> {
         self.runtime.block_on(self.client.trim_all(fence))
     }
 
-    /// As [`crate::Client::find_log`].
+    /// The blocking version of [`crate::Client::find_log`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn find_log(&self, name: &str, level: ReadLevel) -> Result<Option<LogStatus>, ClientError> {
         self.runtime.block_on(self.client.find_log(name, level))
     }
 
-    /// As [`crate::Client::list_logs`].
+    /// The blocking version of [`crate::Client::list_logs`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn list_logs(&self, level: ReadLevel) -> Result<Vec<LogStatus>, ClientError> {
         self.runtime.block_on(self.client.list_logs(level))
     }
 
-    /// As [`crate::Client::list_logs_after`].
+    /// The blocking version of [`crate::Client::list_logs_after`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn list_logs_after(
         &self,
         after: &str,
@@ -211,71 +212,71 @@ impl Client {
         self.runtime.block_on(self.client.list_logs_after(after, logs_max, level))
     }
 
-    /// As [`crate::Client::read`].
+    /// The blocking version of [`crate::Client::read`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn read(&self, from: Position, options: ReadOptions) -> Result<RecordBatch, ClientError> {
         self.runtime.block_on(self.client.read(from, options))
     }
 
-    /// As [`crate::Client::find_time`].
+    /// The blocking version of [`crate::Client::find_time`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn find_time(&self, timestamp_ms: u64, level: ReadLevel) -> Result<Position, ClientError> {
         self.runtime.block_on(self.client.find_time(timestamp_ms, level))
     }
 
-    /// Follows the log: as [`crate::Client::follow`].
+    /// Subscribes to the log. See [`crate::Client::follow`].
     pub fn follow(&self, from: Position) -> Follower {
         Follower { follower: self.client.follow(from), runtime: self.runtime.clone() }
     }
 
-    /// As [`crate::Client::tail`].
+    /// The blocking version of [`crate::Client::tail`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn tail(&self, level: ReadLevel) -> Result<Position, ClientError> {
         self.runtime.block_on(self.client.tail(level))
     }
 
-    /// As [`crate::Client::status`].
+    /// The blocking version of [`crate::Client::status`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn status(&self) -> Result<NodeStatus, ClientError> {
         self.runtime.block_on(self.client.status())
     }
 
-    /// As [`crate::Client::cluster_status`].
+    /// The blocking version of [`crate::Client::cluster_status`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
         self.runtime.block_on(self.client.cluster_status())
     }
 
-    /// As [`crate::Client::list_logs_at_one_slot`].
+    /// The blocking version of [`crate::Client::list_logs_at_one_slot`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn list_logs_at_one_slot(&self) -> Result<Vec<LogStatus>, ClientError> {
         self.runtime.block_on(self.client.list_logs_at_one_slot())
     }
 
-    /// As [`crate::Client::restore`].
+    /// The blocking version of [`crate::Client::restore`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn restore(&self, values: bytes::Bytes) -> Result<(), ClientError> {
         self.runtime.block_on(self.client.restore(values))
     }
 
-    /// As [`crate::Client::identify`].
+    /// The blocking version of [`crate::Client::identify`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn identify(
         &self,
         node: NodeId,
@@ -285,10 +286,10 @@ impl Client {
         self.runtime.block_on(self.client.identify(node, address, role))
     }
 
-    /// As [`crate::Client::change_members`].
+    /// The blocking version of [`crate::Client::change_members`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn change_members(
         &self,
         steps: &[MemberChange],
@@ -298,72 +299,72 @@ impl Client {
         self.runtime.block_on(self.client.change_members(steps, options, on_wait))
     }
 
-    /// As [`crate::Client::abandon`].
+    /// The blocking version of [`crate::Client::abandon`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn abandon(&self, slot: u64) -> Result<(), ClientError> {
         self.runtime.block_on(self.client.abandon(slot))
     }
 
-    /// As [`crate::Client::transfer_leadership`].
+    /// The blocking version of [`crate::Client::transfer_leadership`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn transfer_leadership(&self, to: NodeId) -> Result<(), ClientError> {
         self.runtime.block_on(self.client.transfer_leadership(to))
     }
 
-    /// As [`crate::Client::init_at`].
+    /// The blocking version of [`crate::Client::init_at`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn init_at(&self, target: &str) -> Result<ClusterId, ClientError> {
         self.runtime.block_on(self.client.init_at(target))
     }
 
-    /// As [`crate::Client::status_of`].
+    /// The blocking version of [`crate::Client::status_of`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn status_of(&self, target: &str) -> Result<NodeStatus, ClientError> {
         self.runtime.block_on(self.client.status_of(target))
     }
 
-    /// As [`crate::Client::create_token`].
+    /// The blocking version of [`crate::Client::create_token`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn create_token(&self, token: &Token) -> Result<Secret, ClientError> {
         self.runtime.block_on(self.client.create_token(token))
     }
 
-    /// As [`crate::Client::revoke_token`].
+    /// The blocking version of [`crate::Client::revoke_token`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn revoke_token(&self, name: &str) -> Result<bool, ClientError> {
         self.runtime.block_on(self.client.revoke_token(name))
     }
 
-    /// As [`crate::Client::list_tokens`].
+    /// The blocking version of [`crate::Client::list_tokens`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn list_tokens(&self) -> Result<Vec<Token>, ClientError> {
         self.runtime.block_on(self.client.list_tokens())
     }
 
-    /// As [`crate::Client::members`].
+    /// The blocking version of [`crate::Client::members`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn members(&self) -> Result<Vec<(NodeId, String)>, ClientError> {
         self.runtime.block_on(self.client.members())
     }
 }
 
-/// Hands out records as they are appended: as [`crate::Follower`].
+/// A subscriber that returns records as they are appended. See [`crate::Follower`].
 #[derive(Debug)]
 pub struct Follower {
     follower: crate::Follower,
@@ -371,26 +372,26 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// Does not end where records were trimmed: as [`crate::Follower::skip_trimmed`].
+    /// Skips trimmed records instead of failing. See [`crate::Follower::skip_trimmed`].
     #[must_use]
     pub fn skip_trimmed(self) -> Follower {
         Follower { follower: self.follower.skip_trimmed(), ..self }
     }
 
-    /// As [`crate::Follower::next`].
+    /// The blocking version of [`crate::Follower::next`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     // Not an iterator: it has no end, and its errors are not the end of it.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Record, ClientError> {
         self.runtime.block_on(self.follower.next())
     }
 
-    /// As [`crate::Follower::next_batch`].
+    /// The blocking version of [`crate::Follower::next_batch`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the async method.
     pub fn next_batch(&mut self) -> Result<Vec<Record>, ClientError> {
         self.runtime.block_on(self.follower.next_batch())
     }

@@ -1,4 +1,4 @@
-//! The callers whose appends share a run: merges their records, and gives each its own result.
+//! Merges the appends of several callers into a run, and gives each caller its own result.
 
 use std::collections::VecDeque;
 

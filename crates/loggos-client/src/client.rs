@@ -1,4 +1,4 @@
-//! The async client: what users call.
+//! The public interface of the async client.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -34,10 +34,10 @@ use crate::transport::Destination;
 /// Appends handed to the driver and not yet numbered; more wait.
 const JOBS_MAX: usize = 1024;
 
-/// Where appended records stand.
+/// The positions assigned to appended records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// The position of the first one; the others follow it.
+    /// The position of the first record. The others follow consecutively.
     pub first: Position,
     /// How many records there are.
     pub count: u32,
@@ -93,14 +93,13 @@ impl Inner {
     }
 }
 
-/// A client of one log of one cluster. Clones, and the clients of other logs made from it, share a
-/// connection and a session for each group of logs that they need; calls run concurrently,
-/// pipelined, and appends to the logs of one group take effect in the order in which they were
-/// called. Appends that are queued at the same time are merged into one request where possible, so
-/// there is no need to batch them by hand.
+/// A client for one log of a cluster. Its clones, and clients derived from it for other logs, share
+/// one connection and one session per group. Calls run concurrently and are pipelined. Appends to
+/// the logs of one group take effect in call order. Appends that are queued at the same time are
+/// merged into one request where possible, so there is no need to batch them by hand.
 ///
-/// Needs a `tokio` runtime with IO and time. Every call may be dropped half way; a dropped append
-/// has an unknown outcome.
+/// Requires a `tokio` runtime with I/O and time enabled. Any call may be cancelled by dropping its
+/// future; a cancelled append has an unknown outcome.
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -119,8 +118,9 @@ impl Client {
     /// Connects to one of `targets` (`host:port`), or the leader it points to.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] when all refuse, [`ClientError::Unavailable`] when none could be
-    /// reached within `operation_timeout`, [`ClientError::Options`] for options that cannot work.
+    /// [`ClientError::Refused`] if all targets refuse the connection, [`ClientError::Unavailable`]
+    /// if none is reachable within `operation_timeout`, or [`ClientError::Options`] if the options
+    /// are invalid.
     ///
     /// ```no_run
     /// # use loggos_client::{Client, ClientOptions};
@@ -155,10 +155,10 @@ impl Client {
         Ok(client)
     }
 
-    /// Ends the client: waits until its session is closed on the cluster, which it then does not
-    /// have to hold until its time-out. A short time at most, and without a word when that fails:
-    /// the session ends by itself. Nothing, while there are other clones; dropping the last handle
-    /// does the same in the background, if the runtime goes on.
+    /// Closes the client's session, so that the cluster need not keep it until it times out. Waits
+    /// only briefly and ignores failures, since the session expires anyway. Does nothing while
+    /// other clones exist. Dropping the last handle closes the session in the background, provided
+    /// that the runtime keeps running.
     pub async fn close(self) {
         let Some(inner) = Arc::into_inner(self.inner) else { return };
         let deadline = Instant::now() + SESSION_CLOSE_MAX;
@@ -171,13 +171,13 @@ impl Client {
         }
     }
 
-    /// The log that it appends to and reads.
+    /// The log that this client appends to and reads from.
     pub fn log(&self) -> LogId {
         self.log
     }
 
-    /// A client of another log of the same cluster, over the same connection if it is in the same
-    /// group.
+    /// Returns a client for another log of the same cluster. Logs in the same group share a
+    /// connection.
     ///
     /// ```no_run
     /// # use loggos_client::{Client, ClientError, LogConfig};
@@ -191,11 +191,12 @@ impl Client {
         Client { inner: self.inner.clone(), log }
     }
 
-    /// A client of a group: for calls that are not about a log, like [`Client::status`] and
-    /// [`Client::transfer_leadership`]. One made by [`Client::of_log`] is one of the log's group.
+    /// Returns a client for a group, for calls that do not concern a log, such as
+    /// [`Client::status`] and [`Client::transfer_leadership`]. A client returned by
+    /// [`Client::of_log`] uses that log's group.
     ///
     /// # Panics
-    /// When the number is over the limit of every cluster.
+    /// If the group number is higher than any cluster supports.
     pub fn of_group(&self, group: GroupId) -> Client {
         assert!(usize::from(group.0) < GROUPS_MAX, "group {group}");
         self.of_log(LogId::of_group(group, LogId(0)))
@@ -241,12 +242,13 @@ impl Client {
         Instant::now() + self.inner.options.operation_timeout
     }
 
-    /// Appends `records`, together and in this order, and returns their positions once they are
-    /// durable on a quorum. Each is bytes, or a [`NewRecord`](crate::NewRecord) with headers, a key
-    /// or a timestamp.
+    /// Appends `records` atomically and in order, and returns their positions once they are durable
+    /// on a quorum. A record is either plain bytes or a [`NewRecord`](crate::NewRecord) with
+    /// headers, a key or a timestamp.
     ///
     /// # Errors
-    /// [`AppendError`]; [`AppendError::had_no_effect`] says whether it certainly did not happen.
+    /// [`AppendError`]. Use [`AppendError::had_no_effect`] to check whether the append definitely
+    /// did not happen.
     ///
     /// ```no_run
     /// # use loggos_client::{AppendError, Client};
@@ -262,17 +264,17 @@ impl Client {
         self.append_if(AppendOptions::default(), records).await
     }
 
-    /// As [`Client::append`], on conditions that are checked when the append comes to its turn in
-    /// the log: all of the records are appended, or none.
+    /// Like [`Client::append`], with conditions that are checked when the append is applied. Either
+    /// all of the records are appended or none are.
     ///
     /// # Errors
-    /// As there; [`AppendError::TailMoved`] and [`AppendError::Fenced`] tell what stood in the
-    /// way.
+    /// The errors of [`Client::append`]. [`AppendError::TailMoved`] and [`AppendError::Fenced`]
+    /// report which condition failed.
     ///
     /// ```no_run
     /// # use loggos_client::{AppendError, AppendOptions, Client, FenceToken, ReadLevel};
     /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// // Compare and append: only if nobody else has been here.
+    /// // Compare and append: succeeds only if no other writer has appended.
     /// let tail = client.tail(ReadLevel::ReadIndex).await?;
     /// let options = AppendOptions { if_tail: Some(tail), ..Default::default() };
     /// match client.append_if(options, &["mine"]).await {
@@ -280,7 +282,7 @@ impl Client {
     ///     Err(AppendError::TailMoved { tail }) => println!("somebody was faster: {tail}"),
     ///     Err(error) => return Err(error.into()),
     /// }
-    /// // A writer that has taken over shuts out the one before.
+    /// // A writer that takes over fences off the previous one.
     /// let options = AppendOptions { fence: Some(FenceToken(8)), ..Default::default() };
     /// client.append_if(options, &["written by number 8"]).await?;
     /// # Ok(())
@@ -319,10 +321,10 @@ impl Client {
         Ok(())
     }
 
-    /// Takes over the log's fence with `token`, without a record. Returns the log's tail.
+    /// Raises the log's fence to `token` without appending a record. Returns the log's tail.
     ///
     /// # Errors
-    /// As [`Client::append_if`].
+    /// See [`Client::append_if`].
     pub async fn fence(&self, token: FenceToken) -> Result<Position, AppendError> {
         let fence = Some(token);
         let ask =
@@ -352,11 +354,11 @@ impl Client {
         };
         match timeout_at(deadline, jobs.send(Job { ask, deadline, reply })).await {
             Ok(Ok(())) => {}
-            Ok(Err(_)) => return unavailable("the client's event loop has gone"),
-            Err(_) => return unavailable("too many appends wait"),
+            Ok(Err(_)) => return unavailable("the client's event loop has exited"),
+            Err(_) => return unavailable("too many queued appends"),
         }
         answer.await.unwrap_or_else(|_| {
-            let why = "the client's event loop has gone".to_owned();
+            let why = "the client's event loop has exited".to_owned();
             Err(AppendError::OutcomeUnknown { why })
         })
     }
@@ -385,7 +387,7 @@ impl Client {
         }
     }
 
-    /// Creates a log, unless there is one of that name; returns its number.
+    /// Creates a log unless one with that name exists, and returns its id.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -398,9 +400,9 @@ impl Client {
         }
     }
 
-    /// Deletes a log with all of its records. Whoever appends to it or reads it from then on is
-    /// told that there is none. Returns whether there was one (a lost answer is asked for again,
-    /// and the log is gone then).
+    /// Deletes a log and all of its records. Later appends and reads fail because the log does not
+    /// exist. Returns whether the log existed. The result can also be `false` if a reply was lost
+    /// and the retry found the log already deleted.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -413,7 +415,7 @@ impl Client {
         }
     }
 
-    /// Changes how much of the log is kept, from now on.
+    /// Sets the log's retention policy.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -430,18 +432,19 @@ impl Client {
         }
     }
 
-    /// Drops the log's records below `before`, or all of them if that is above its tail. Returns
-    /// the position of the oldest record that is kept (the tail if none is), which never goes back:
-    /// it is higher than `before` if the log was trimmed further already.
+    /// Drops the log's records below `before`, or all records if `before` is beyond the tail.
+    /// Returns the position of the oldest retained record, or the tail if there is none. This
+    /// position never decreases, so it exceeds `before` if the log was already trimmed further.
     ///
-    /// With a `fence`, only if the log has taken no higher token; it takes this one then. An access
-    /// token needs [`crate::Action::Append`] to raise the fence in this way.
+    /// With a `fence`, the trim succeeds only if the log has not accepted a higher fencing token,
+    /// and it raises the fence to this token. An access token needs [`crate::Action::Append`] to
+    /// raise the fence in this way.
     ///
     /// A wrong position can empty the log, so prefer [`Client::trim_strict`] or
     /// [`Client::trim_all`].
     ///
     /// # Errors
-    /// [`ClientError`]; [`ErrorCode::Fenced`] when the log has taken a higher token.
+    /// [`ClientError`], with [`ErrorCode::Fenced`] if the log has accepted a higher fencing token.
     pub async fn trim(
         &self,
         before: Position,
@@ -453,7 +456,7 @@ impl Client {
         }
     }
 
-    /// The log of this name; `None` when there is none.
+    /// Looks up a log by name. Returns `None` if it does not exist.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -471,8 +474,8 @@ impl Client {
         }
     }
 
-    /// All logs, by name. Each group tells its own: logs of different groups are not seen at one
-    /// moment.
+    /// Lists all logs, sorted by name. Each group is queried separately, so the list is not a
+    /// consistent snapshot across groups.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -480,8 +483,8 @@ impl Client {
         self.list_logs_after("", usize::MAX, level).await
     }
 
-    /// The first `logs_max` of the logs whose names come after `after`, by name. Otherwise as
-    /// [`Client::list_logs`].
+    /// Like [`Client::list_logs`], but returns only the first `logs_max` logs whose names sort
+    /// after `after`.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -522,7 +525,7 @@ impl Client {
         Ok(all)
     }
 
-    /// Reads records from `from` on: none when there is nothing there yet.
+    /// Reads records starting at `from`. The batch is empty if that position has no record yet.
     ///
     /// # Errors
     /// [`ClientError::Trimmed`] when `from` is below the oldest record that is kept. Otherwise
@@ -548,11 +551,11 @@ impl Client {
         }
     }
 
-    /// The position of the first record that arrived at this time or later, in milliseconds since
-    /// 1970; the log's tail if none has. What counts is [`Record::timestamp_ms`], not the time that
-    /// clients give their records.
+    /// Returns the position of the first record that arrived at or after this time (in milliseconds
+    /// since 1970), or the log's tail if there is none. The search uses [`Record::timestamp_ms`],
+    /// not client-supplied timestamps.
     ///
-    /// It reads single records, one after the other: thirty of them in a log of a billion.
+    /// This is a binary search that reads one record at a time: thirty reads for a billion records.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -568,14 +571,14 @@ impl Client {
         find_time(timestamp_ms, tail, |position| self.read(position, options)).await
     }
 
-    /// Follows the log from `from` on: every record once, in order, whatever breaks in between.
-    /// Records that are trimmed before they come end it with an error, unless it is told to
-    /// [skip them](Follower::skip_trimmed).
+    /// Subscribes to the log starting at `from`. Every record is delivered once and in order, even
+    /// across failures. If records are trimmed before delivery, the subscriber returns an error
+    /// unless it is set to [skip them](Follower::skip_trimmed).
     pub fn follow(&self, from: Position) -> Follower {
         Follower::new(self.link().clone(), self.log, from, self.inner.seed())
     }
 
-    /// The next position to be given out.
+    /// The log's tail: the position that the next record will get.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -586,8 +589,8 @@ impl Client {
         }
     }
 
-    /// How the node is that this client is connected to (the leader of the client's group, when
-    /// there is one).
+    /// Returns the status of the connected node, which is the leader of the client's group if there
+    /// is one.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -598,13 +601,13 @@ impl Client {
         }
     }
 
-    /// Transfers the leadership of the client's group to the member `to`, which has begun its
-    /// election when this returns (or leads already). Not tried again when the leader cannot: it
-    /// goes on leading.
+    /// Transfers leadership of the client's group to the member `to`. On return, that member has
+    /// started its election or is already the leader. If the transfer fails, it is not retried and
+    /// the current leader stays in place.
     ///
     /// # Errors
-    /// [`ClientError::Server`] when there is no such member, or when it has not taken over: it is
-    /// not connected, too far behind, or somebody else has.
+    /// [`ClientError::Server`] if the member does not exist, or did not take over because it is
+    /// disconnected, is too far behind, or another member took over.
     ///
     /// ```no_run
     /// # use loggos_client::{Client, ClientError, NodeId};
@@ -620,15 +623,15 @@ impl Client {
         }
     }
 
-    /// Has the member at `target` found the cluster, over a connection of its own: every member
-    /// must run, blank, with the same list. Repeating it, anywhere, is safe: the same cluster is
-    /// told. Waits for as long as an operation may take.
+    /// Asks the member at `target` to found the cluster, using a separate connection. Every member
+    /// must be running, blank, and configured with the same member list. The call is safe to repeat
+    /// on any member, and returns the same cluster id. Waits up to `operation_timeout`.
     ///
     /// # Errors
-    /// [`ClientError::Server`] with [`ErrorCode::NotFounded`] when nothing was begun (a member does
-    /// not answer, has another list, belongs to another cluster …), with
-    /// [`ErrorCode::OutcomeUnknown`] when the founding was begun and is not finished yet.
-    /// Otherwise, whether it was begun is not known.
+    /// [`ClientError::Server`] with [`ErrorCode::NotFounded`] if founding did not start (for
+    /// example, a member is unreachable, has a different member list or belongs to another
+    /// cluster), or with [`ErrorCode::OutcomeUnknown`] if it started but has not finished. After
+    /// any other error, founding may or may not have started.
     pub async fn init_at(&self, target: &str) -> Result<ClusterId, ClientError> {
         let deadline = self.deadline();
         let session = self.link().open(target, deadline).await?;
@@ -645,8 +648,8 @@ impl Client {
         }
     }
 
-    /// How the client's group of the node at `target` is, over a connection of its own; not
-    /// retried.
+    /// Returns the status of the client's group on the node at `target`. Uses a separate connection
+    /// and does not retry.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -661,7 +664,7 @@ impl Client {
         }
     }
 
-    /// The members and addresses that the connected node has told of.
+    /// The members and their addresses, as reported by the connected node.
     ///
     /// # Errors
     /// [`ClientError`] when no node can be reached.
@@ -747,7 +750,7 @@ impl Client {
                     }
                     self.after_loss(&session, operation, lost).await?;
                     if timeout_at(deadline, sleep(backoff.next())).await.is_err() {
-                        let why = format!("{}: time is over", session.target);
+                        let why = format!("{}: timed out", session.target);
                         return Err(Failure::NoEffect(ClientError::Unavailable { why }));
                     }
                 }

@@ -1,4 +1,4 @@
-//! How a whole cluster is: every member is asked, and the answers stand side by side.
+//! The status of a whole cluster, combined from the replies of all members.
 //!
 //! Called by `loggos status` and by the gateway, which print it as JSON. Fields are added, never
 //! renamed.
@@ -16,7 +16,7 @@ pub struct ClusterStatus {
     /// The first group, which every cluster has.
     #[serde(flatten)]
     pub first: GroupStatus,
-    /// All groups, the first one included, where there are several; else empty.
+    /// All groups, including the first. Empty if the cluster has only one group.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<GroupStatus>,
 }
@@ -24,31 +24,31 @@ pub struct ClusterStatus {
 /// One group, as its members describe it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct GroupStatus {
-    /// Its number, where there are several.
+    /// The group's number, if the cluster has several groups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<u16>,
-    /// The leader that most of the members name, if any does.
+    /// The leader reported by the most members, if any member reports one.
     pub leader: Option<u16>,
-    /// The highest slot that any member knows as chosen.
+    /// The highest slot that any member knows to be chosen.
     pub chosen_max: u64,
-    /// Whether it can go on, and how many more failures it survives.
+    /// Whether the group can make progress, and how many more failures it can tolerate.
     pub quorum: QuorumStatus,
     /// Every member with its own status.
     pub nodes: Vec<MemberReport>,
 }
 
-/// A member, with its own word on how it is.
+/// A member and the status that it reported.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct MemberReport {
     /// The member's number, from 1.
     pub node: u16,
-    /// Where its peers reach it, `host:port`.
+    /// The address at which peers reach the member, as `host:port`.
     pub address: String,
-    /// Slots that it has still to learn and to apply.
+    /// The number of slots that the member has yet to learn and apply.
     pub lag: Option<u64>,
-    /// What it answered; `None` when it did not.
+    /// The member's status, or `None` if it did not reply.
     pub status: Option<NodeStatus>,
-    /// Why there is no answer.
+    /// Why the member did not reply.
     pub error: Option<String>,
 }
 
@@ -61,7 +61,7 @@ impl GroupStatus {
 }
 
 impl ClusterStatus {
-    /// Puts the answers of all members side by side, a list of them for each group.
+    /// Combines the replies of all members, given as one list per group.
     pub fn of_answers(groups: Vec<Answers>) -> ClusterStatus {
         let known = groups.iter().flatten().filter_map(|(_, _, answer)| answer.as_ref().ok());
         let cluster = known.map(|status| &status.cluster).find(|name| !name.is_empty()).cloned();
@@ -76,13 +76,13 @@ impl ClusterStatus {
         }
     }
 
-    /// Every group, also where there is only one.
+    /// All groups, even if the cluster has only one.
     pub fn all_groups(&self) -> &[GroupStatus] {
         if self.groups.is_empty() { std::slice::from_ref(&self.first) } else { &self.groups }
     }
 }
 
-/// What each member, with its address, said of a group, or why it said nothing.
+/// Each member's id and address, with its status for one group or the reason it did not reply.
 pub type Answers = Vec<(NodeId, String, Result<NodeStatus, String>)>;
 
 fn merge_group(group: u16, answers: Answers) -> GroupStatus {

@@ -1,10 +1,10 @@
-//! The protocol half of one client connection, without a socket: requests in, bytes out; bytes
-//! in, responses out.
+//! The protocol state of one client connection. It encodes requests and decodes responses, but
+//! performs no I/O.
 //!
-//! Callers: the async client, and whoever has sockets of another kind (the load generator, the
-//! simulator). Guarantee: every answer is matched to the one request it belongs to, whatever the
-//! order; what the server says wrong is a typed error; and when the connection dies, [`drain`]
-//! names the requests whose outcome is open. The steady path allocates nothing per request.
+//! Used by the async client and by callers with their own sockets, such as the load generator and
+//! the simulator. Each response is matched to its request regardless of order, and protocol
+//! violations by the server are reported as typed errors. When the connection fails, [`drain`]
+//! returns the requests whose outcome is unknown. In steady state, requests cause no allocations.
 //!
 //! [`drain`]: ClientConnection::drain
 
@@ -24,72 +24,72 @@ use crate::inflight::{Expected, Slab};
 use crate::new_record::AsRecord;
 use crate::reused_buffer::{ReusedBuffer, SpareBuffer};
 
-/// The most requests in flight that a connection may be made for.
+/// The highest limit on in-flight requests that a connection can be configured with.
 pub const INFLIGHT_MAX: usize = 64 * 1024;
 
-/// Why a request cannot be submitted now, or ever. It had no effect.
+/// Why a request could not be submitted. The request had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubmitError {
     /// The hello has not been answered yet.
-    #[error("the connection does not stand yet")]
+    #[error("the connection is not established yet")]
     NotReady,
     /// The connection was refused or has failed.
     #[error("the connection has ended")]
     Ended,
-    /// As many requests are in flight as the connection takes.
+    /// The connection has reached its limit on in-flight requests.
     #[error("too many requests are in flight")]
     Full,
     /// An append needs a record.
     #[error("an append needs at least one record")]
     Empty,
-    /// Over a limit of the server.
+    /// The request exceeds one of the server's limits.
     #[error("{what} of {size} is over the server's limit of {limit}")]
     TooLarge {
-        /// `a record in bytes`, `a number of records`, `an append in bytes`.
+        /// The quantity that exceeds the limit, such as `a record in bytes`.
         what: &'static str,
-        /// What was asked for.
+        /// The size that was requested.
         size: usize,
-        /// What the server takes at most.
+        /// The largest size that the server accepts.
         limit: usize,
     },
 }
 
-/// What makes a connection unusable: the server broke the protocol.
+/// A protocol violation by the server, which makes the connection unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectionError {
-    /// The bytes are not what they should be.
+    /// The received bytes cannot be decoded.
     #[error(transparent)]
     Wire(#[from] WireError),
-    /// A response to nothing that is in flight.
+    /// The response matches no request in flight.
     #[error("an answer to request {:x}, which is not in flight", .0.0)]
     UnknownRequest(RequestId),
-    /// A response of another kind or size than its request.
-    #[error("an answer that does not fit its request: {0}")]
+    /// The response's kind or size does not match its request.
+    #[error("the reply does not match its request: {0}")]
     WrongAnswer(&'static str),
 }
 
-/// What has come in.
+/// A message received from the server.
 #[derive(Debug)]
 pub enum Incoming<'a, T> {
-    /// The connection stands; requests may be submitted.
+    /// The connection is established, and requests may be submitted.
     Welcome(&'a Welcome),
-    /// The server refuses the connection, which is of no more use.
+    /// The server refused the connection, which can no longer be used.
     Refused {
-        /// The reason, for programs to act on.
+        /// The reason, in machine-readable form.
         reason: RefuseReason,
-        /// The reason in words.
+        /// The reason, in human-readable form.
         text: &'a str,
     },
     /// A request has been answered.
     Reply {
-        /// What was handed in with the request.
+        /// The tag that was submitted with the request.
         tag: T,
-        /// What the server has answered.
+        /// The server's response to the request.
         response: Response<'a>,
     },
-    /// Records for a follower, which goes on.
+    /// Records for a subscription, which remains active.
     Pushed {
-        /// What was handed in with the request.
+        /// The tag that was submitted with the request.
         tag: &'a T,
         /// The records: always [`Response::Records`].
         response: Response<'a>,
@@ -103,7 +103,7 @@ enum State {
     Ended,
 }
 
-/// One connection of a client; `T` is whatever the caller wants back with each answer.
+/// One client connection. `T` is a caller-defined tag that is returned with each reply.
 ///
 /// ```
 /// use loggos_client::ClientConnection;
@@ -137,8 +137,8 @@ impl<T> fmt::Debug for ClientConnection<T> {
 }
 
 impl<T> ClientConnection<T> {
-    /// A connection that says hello and means `cluster`, if given. At most `inflight_max`
-    /// requests (or what the server takes, if that is less) are in flight at a time.
+    /// Creates a connection and queues its hello, which names the expected `cluster`, if given.
+    /// In-flight requests are limited to `inflight_max` or the server's limit, whichever is lower.
     ///
     /// # Panics
     /// When `inflight_max` is 0 or over [`INFLIGHT_MAX`].
@@ -146,11 +146,11 @@ impl<T> ClientConnection<T> {
         Self::of_group(cluster, GroupId(0), inflight_max)
     }
 
-    /// As [`ClientConnection::new`], to a group of the cluster: it takes requests for the logs of
-    /// that group ([`LogId::group`]) and no others.
+    /// Like [`ClientConnection::new`], for one group of the cluster. The connection serves only
+    /// requests for the logs of that group ([`LogId::group`]).
     ///
     /// # Panics
-    /// As there.
+    /// See [`ClientConnection::new`].
     pub fn of_group(
         cluster: Option<ClusterDigest>,
         group: GroupId,
@@ -159,7 +159,7 @@ impl<T> ClientConnection<T> {
         Self::with_token(cluster, group, None, inflight_max)
     }
 
-    /// As [`ClientConnection::of_group`], and panics as that. The hello shows `token`.
+    /// Like [`ClientConnection::of_group`], including its panics, but authenticates with `token`.
     pub fn with_token(
         cluster: Option<ClusterDigest>,
         group: GroupId,
@@ -197,7 +197,7 @@ impl<T> ClientConnection<T> {
         self.state == State::Ready
     }
 
-    /// Whether a request would be taken now.
+    /// Whether a request can be submitted now.
     pub fn can_submit(&self) -> bool {
         self.is_ready() && self.slab.has_room()
     }
@@ -207,12 +207,12 @@ impl<T> ClientConnection<T> {
         self.slab.count()
     }
 
-    /// Of the requests submitted and not yet answered: followers.
+    /// The number of in-flight requests that are subscriptions.
     pub fn followers_count(&self) -> usize {
         self.slab.followers()
     }
 
-    /// The limits of the server, or those of this version before it has answered.
+    /// The server's limits, or this version's defaults until the handshake completes.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
@@ -222,8 +222,8 @@ impl<T> ClientConnection<T> {
         self.output.len()
     }
 
-    /// Takes the bytes to send, in exchange for an empty buffer to go on with (one that has been
-    /// sent, so that two buffers serve for ever; its content is cleared).
+    /// Returns the bytes to send, and uses `spare`, cleared, as the next output buffer. Pass back a
+    /// buffer that has been sent, so that the same two buffers are reused.
     pub fn take_output(&mut self, mut spare: Vec<u8>) -> Vec<u8> {
         spare.clear();
         std::mem::replace(&mut self.output, spare)
@@ -255,12 +255,12 @@ impl<T> ClientConnection<T> {
         }
     }
 
-    /// Submits an append of `records`, which are copied once, into the output. The tag comes back
-    /// with the answer, or at once with the error. An append of no records takes its turn in its
+    /// Submits an append of `records`, which are copied once, into the output. The tag is returned
+    /// with the reply, or immediately on error. An empty append consumes a sequence number in its
     /// session, or sets a fence.
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn append<R: AsRecord>(
         &mut self,
         tag: T,
@@ -278,11 +278,11 @@ impl<T> ClientConnection<T> {
         })
     }
 
-    /// Submits an append of `records` records that stand in `block` (`loggos_protocol::Records`).
+    /// Submits an append of the `records` records encoded in `block` (`loggos_protocol::Records`).
     /// The block is not parsed here: the server rejects a malformed one.
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn append_block(
         &mut self,
         tag: T,
@@ -342,7 +342,7 @@ impl<T> ClientConnection<T> {
     /// Submits a read; `wanted.wait_ms` above 0 makes it a long poll.
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn read(&mut self, tag: T, wanted: &ReadRequest) -> Result<RequestId, (T, SubmitError)> {
         let ReadRequest { log, from, records_max, bytes_max, level, wait_ms } = *wanted;
         self.submit(tag, Expected::Read, |request| Request::Read {
@@ -356,10 +356,10 @@ impl<T> ClientConnection<T> {
         })
     }
 
-    /// Submits a question for the tail.
+    /// Submits a request for the log's tail.
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn tail(
         &mut self,
         tag: T,
@@ -369,18 +369,18 @@ impl<T> ClientConnection<T> {
         self.submit(tag, Expected::Tail, |request| Request::Tail { request, log, level })
     }
 
-    /// Submits a question for the node's status.
+    /// Submits a request for the node's status.
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn status(&mut self, tag: T) -> Result<RequestId, (T, SubmitError)> {
         self.submit(tag, Expected::Status, |request| Request::Status { request })
     }
 
-    /// Submits the opening of a session; [`Response::SessionOpened`] answers it.
+    /// Submits a request to open a session. The reply is [`Response::SessionOpened`].
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn open_session(
         &mut self,
         tag: T,
@@ -389,10 +389,10 @@ impl<T> ClientConnection<T> {
         self.submit(tag, Expected::Session, |request| Request::OpenSession { request, config })
     }
 
-    /// Submits the end of a session; [`Response::Done`] answers it.
+    /// Submits a request to close a session. The reply is [`Response::Done`].
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn close_session(
         &mut self,
         tag: T,
@@ -401,10 +401,10 @@ impl<T> ClientConnection<T> {
         self.submit(tag, Expected::Done, |request| Request::CloseSession { request, session })
     }
 
-    /// Submits the creation of a log; [`Response::LogCreated`] answers it.
+    /// Submits a request to create a log. The reply is [`Response::LogCreated`].
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn create_log(
         &mut self,
         tag: T,
@@ -420,19 +420,20 @@ impl<T> ClientConnection<T> {
         })
     }
 
-    /// Submits the deletion of a log; [`Response::Done`] answers it.
+    /// Submits a request to delete a log. The reply is [`Response::Done`].
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn delete_log(&mut self, tag: T, log: LogId) -> Result<RequestId, (T, SubmitError)> {
         self.submit(tag, Expected::Done, |request| Request::DeleteLog { request, log })
     }
 
-    /// Submits the trimming of a log: its records below `before` go; [`Response::Trimmed`] answers
-    /// it. With a `fence`, only if the log has taken no higher token.
+    /// Submits a request to drop a log's records below `before`. The reply is
+    /// [`Response::Trimmed`]. With a `fence`, the trim fails if the log has accepted a higher
+    /// fencing token.
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn trim(
         &mut self,
         tag: T,
@@ -443,10 +444,10 @@ impl<T> ClientConnection<T> {
         self.submit(tag, Expected::Trimmed, |request| Request::Trim { request, log, before, fence })
     }
 
-    /// Submits how much of a log is to be kept; [`Response::Done`] answers it.
+    /// Submits a request to set a log's retention policy. The reply is [`Response::Done`].
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn set_retention(
         &mut self,
         tag: T,
@@ -460,10 +461,10 @@ impl<T> ClientConnection<T> {
         })
     }
 
-    /// Submits the question for the log of a name; [`Response::LogsReply`] answers it.
+    /// Submits a request to look up a log by name. The reply is [`Response::LogsReply`].
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn find_log(
         &mut self,
         tag: T,
@@ -473,11 +474,11 @@ impl<T> ClientConnection<T> {
         self.submit(tag, Expected::Logs, |request| Request::FindLog { request, name, level })
     }
 
-    /// Submits the question for at most `logs_max` logs behind a name; [`Response::LogsReply`]
-    /// answers it.
+    /// Submits a request to list up to `logs_max` logs after a given name. The reply is
+    /// [`Response::LogsReply`].
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn list_logs(
         &mut self,
         tag: T,
@@ -493,11 +494,11 @@ impl<T> ClientConnection<T> {
         })
     }
 
-    /// Submits a follower with its first credit: [`Incoming::Pushed`] brings records until
-    /// [`Incoming::Reply`] brings its end.
+    /// Starts a subscription with its initial credit. Records arrive as [`Incoming::Pushed`] until
+    /// an [`Incoming::Reply`] ends the subscription.
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn follow(
         &mut self,
         tag: T,
@@ -513,7 +514,7 @@ impl<T> ClientConnection<T> {
         })
     }
 
-    /// Gives a follower credit; nothing happens when it has ended.
+    /// Grants more credit to a subscription. Does nothing if the subscription has ended.
     pub fn credit(&mut self, follower: RequestId, bytes: u32) {
         if self.is_ready() && self.slab.expected(follower) == Some(Expected::Follow) {
             let request = Request::Credit { request: follower, bytes };
@@ -521,7 +522,7 @@ impl<T> ClientConnection<T> {
         }
     }
 
-    /// Asks a follower to end; nothing happens when it has ended.
+    /// Cancels a subscription. Does nothing if the subscription has ended.
     pub fn unfollow(&mut self, follower: RequestId) {
         if self.is_ready() && self.slab.expected(follower) == Some(Expected::Follow) {
             let request = Request::Unfollow { request: follower };
@@ -529,26 +530,27 @@ impl<T> ClientConnection<T> {
         }
     }
 
-    /// Submits a request to give up the records of a lost slot; [`Response::Done`] answers it.
+    /// Submits a request to abandon the records of a lost slot. The reply is [`Response::Done`].
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn abandon(&mut self, tag: T, slot: u64) -> Result<RequestId, (T, SubmitError)> {
         self.submit(tag, Expected::Done, |request| Request::Abandon { request, slot })
     }
 
-    /// Submits a [`Request::ConfirmClock`]; [`Response::Done`] answers it.
+    /// Submits a [`Request::ConfirmClock`]. The reply is [`Response::Done`].
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn confirm_clock(&mut self, tag: T) -> Result<RequestId, (T, SubmitError)> {
         self.submit(tag, Expected::Done, |request| Request::ConfirmClock { request })
     }
 
-    /// Submits a [`Request::ChangeMembers`]; [`Response::Done`] answers it when the change is done.
+    /// Submits a [`Request::ChangeMembers`]. The reply is [`Response::Done`] once the change is
+    /// complete.
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn change_members(
         &mut self,
         tag: T,
@@ -563,11 +565,12 @@ impl<T> ClientConnection<T> {
         })
     }
 
-    /// Submits a request about tokens, of which a new one must be valid. [`Response::Tokens`]
-    /// answers a list and a check, [`Response::Appended`] a note, [`Response::Done`] the others.
+    /// Submits an access token request. A token to be created must be valid. The reply is
+    /// [`Response::Tokens`] for a list or a check, [`Response::StoredTokens`] for an export,
+    /// [`Response::Appended`] for an audit note, and [`Response::Done`] otherwise.
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn access(&mut self, tag: T, asked: &AccessRequest) -> Result<RequestId, (T, SubmitError)> {
         let expected = match asked {
             AccessRequest::List(_) | AccessRequest::Export(_) | AccessRequest::Check { .. } => {
@@ -580,11 +583,11 @@ impl<T> ClientConnection<T> {
         self.submit(tag, expected, |request| Request::Access { request, asked })
     }
 
-    /// Submits an encoded query of keys at a `level`, or without one the block of a change.
-    /// [`Response::Keys`] answers it.
+    /// Submits an encoded key space query if `level` is given, and an encoded change otherwise. The
+    /// reply is [`Response::Keys`].
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn keys(
         &mut self,
         tag: T,
@@ -601,10 +604,10 @@ impl<T> ClientConnection<T> {
         })
     }
 
-    /// Submits a [`Request::Restore`]; [`Response::Done`] answers it.
+    /// Submits a [`Request::Restore`]. The reply is [`Response::Done`].
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn restore(&mut self, tag: T, values: &[u8]) -> Result<RequestId, (T, SubmitError)> {
         let (size, limit) = (values.len(), self.limits().append_bytes_max as usize);
         if size > limit {
@@ -616,7 +619,7 @@ impl<T> ClientConnection<T> {
     /// Submits a request to transfer the leadership to `to`.
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was submitted then.
+    /// [`SubmitError`], in which case nothing was submitted.
     pub fn transfer_leadership(
         &mut self,
         tag: T,
@@ -631,12 +634,12 @@ impl<T> ClientConnection<T> {
     /// Submits [`Request::Init`].
     ///
     /// # Errors
-    /// As [`ClientConnection::append`].
+    /// See [`ClientConnection::append`].
     pub fn init(&mut self, tag: T, wait_ms: u32) -> Result<RequestId, (T, SubmitError)> {
         self.submit(tag, Expected::Init, |request| Request::Init { request, wait_ms })
     }
 
-    /// Takes received bytes and hands out what they complete.
+    /// Decodes received bytes and passes each complete message to the callback.
     ///
     /// # Errors
     /// [`ConnectionError`] when the server breaks the protocol: close the connection, then
@@ -665,8 +668,8 @@ impl<T> ClientConnection<T> {
         Ok(())
     }
 
-    /// Ends the connection and gives back the tags of all requests that were not answered: their
-    /// outcome is unknown (they are in the output or beyond).
+    /// Ends the connection and returns the tags of all unanswered requests. Their outcome is
+    /// unknown, since they may already have been sent.
     pub fn drain(&mut self) -> impl Iterator<Item = T> + '_ {
         self.state = State::Ended;
         self.slab.drain()
@@ -693,18 +696,18 @@ pub(crate) fn block_size<R: AsRecord>(
     Ok(block_size)
 }
 
-/// What a read asks for.
+/// The parameters of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadRequest {
     /// The log to be read.
     pub log: LogId,
-    /// The first position wanted.
+    /// The position of the first record to return.
     pub from: Position,
-    /// The most records wanted.
+    /// The maximum number of records to return.
     pub records_max: u32,
-    /// The most bytes of records (with their prefixes) wanted.
+    /// The maximum number of record bytes to return, including length prefixes.
     pub bytes_max: u32,
-    /// How fresh the records must be.
+    /// The consistency level of the read.
     pub level: ReadLevel,
     /// How long the server may wait for the first record, in milliseconds.
     pub wait_ms: u32,
@@ -776,12 +779,12 @@ fn answer<T>(
         (Response::Appended { records, .. }, Expected::Append { records: asked }) => {
             // A void that comes after its append gets the append's own answer.
             if *records != asked && asked > 0 {
-                let why = "another number of records than was appended";
+                let why = "the record count differs from the append's";
                 return Err(ConnectionError::WrongAnswer(why));
             }
         }
         // The request stays in flight: `drain` tells that its outcome is open.
-        _ => return Err(ConnectionError::WrongAnswer("another kind of answer")),
+        _ => return Err(ConnectionError::WrongAnswer("unexpected reply kind")),
     }
     let tag = slab.remove(id).ok_or(ConnectionError::UnknownRequest(id))?;
     on_incoming(Incoming::Reply { tag, response });

@@ -2,14 +2,14 @@
 //! `loggos backup` that talks to the cluster, and the simulator runs it too. It is not a stable
 //! interface.
 //!
-//! A record never changes, so it can be copied at leisure, unless a trim or a deletion *overtakes*
-//! the copy. Leaving such records out would be wrong: a log that compacts itself, like the S2
-//! catalog or that of a `Replica`, replaces them with records beyond the listed tail. So the logs
-//! are listed again, and another attempt copies what has arrived since. The point is the listing of
-//! the first attempt that nothing has overtaken.
+//! Records never change, so the copy can take its time, unless a trim or a deletion *overtakes* it.
+//! Omitting the affected records would be wrong: a log that compacts itself, like the S2 catalog or
+//! the log of a `Replica`, replaces them with records beyond the listed tail. So the logs are
+//! listed again, and another attempt copies the records that have arrived since. The backup point
+//! is the listing of the first attempt that is not overtaken.
 //!
-//! An attempt lists all groups again, so that their slots stay close in time. Its records are newer
-//! than those of the attempts before, so each group's objects stay in the order of timestamps.
+//! Each attempt lists all groups again, so that their slots stay close in time. Its records are
+//! newer than those of earlier attempts, so each group's objects stay in timestamp order.
 
 mod reader;
 mod runs;
@@ -39,7 +39,7 @@ const S2_CATALOG: &str = "s2/catalog";
 /// Why a copy has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
-    /// The last attempt was overtaken too, in the log of this name.
+    /// A trim or deletion of the named log overtook the final attempt.
     #[error("the log {0:?} was trimmed or deleted before it was copied")]
     Overtaken(String),
     /// The log of this name has no record at this position, which is below its tail.
@@ -55,11 +55,12 @@ pub enum CopyError {
 pub enum Copied {
     /// Records of a log in this group. Each group's runs come in the order of their timestamps.
     Run(GroupId, Run),
-    /// The end: every record that these logs keep has been yielded, now or by an earlier copy.
+    /// The copy is complete: every record that these logs retain has been yielded, by this copy or
+    /// an earlier one.
     Point(Vec<LogStatus>),
 }
 
-/// Takes one point, in as many attempts as that needs.
+/// Copies the logs up to one backup point, retrying if the copy is overtaken.
 #[derive(Debug)]
 pub struct LogCopier {
     client: Client,
@@ -98,7 +99,8 @@ impl Attempt {
 }
 
 impl LogCopier {
-    /// A copy of what has arrived since the point `before`, in at most `attempts` attempts.
+    /// Prepares to copy the records appended since the backup point `before`, in at most `attempts`
+    /// attempts.
     pub fn new(client: &Client, before: &[LogStatus], attempts: u32) -> LogCopier {
         LogCopier {
             client: client.clone(),
@@ -112,7 +114,7 @@ impl LogCopier {
     /// The next run, or the end.
     ///
     /// # Errors
-    /// [`CopyError`]. The copier cannot go on after one.
+    /// [`CopyError`]. The copier cannot continue after an error.
     pub async fn step(&mut self) -> Result<Copied, CopyError> {
         loop {
             let overtaken = match &mut self.attempt {

@@ -1,11 +1,10 @@
-//! The task that carries a client's appends: it owns their queue, merges them into runs, finds the
-//! leader, sends, and sends again.
+//! The task that drives a client's appends. It owns their queue, merges them into runs, finds the
+//! leader, sends them and retries.
 //!
-//! Started by the [`super::Client`] at its first append; ends when the last handle is dropped and
-//! nothing is left to answer. Guarantee: every append handed in is answered once, at the latest
-//! when its time is over, wherever it waits: in the backlog for its number, or in the queue for its
-//! answer. One that is given up in the queue goes on as a void, so that those behind it come to
-//! their turn.
+//! The [`super::Client`] starts the task on its first append. The task exits once the last handle
+//! is dropped and no appends are pending. Every append gets exactly one result, no later than its
+//! deadline, whether it is waiting in the backlog for a sequence number or in the queue for a
+//! reply. An append that times out in the queue becomes a void, so that later appends can proceed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -286,7 +285,7 @@ impl Driver {
                         (code, leader)
                     }
                     other => {
-                        self.last_failure = format!("{other:?} answers the wish for a session");
+                        self.last_failure = format!("unexpected reply to open session: {other:?}");
                         (ErrorCode::Unavailable, None)
                     }
                 }
@@ -374,7 +373,7 @@ impl Driver {
         }
         while self.backlog.front().is_some_and(|job| job.deadline <= now) {
             let Some(job) = self.backlog.pop_front() else { return };
-            let why = format!("too many appends wait: {}", self.last_failure);
+            let why = format!("too many queued appends: {}", self.last_failure);
             let error = AppendError::Unavailable(ClientError::Unavailable { why });
             // Whoever dropped the call does not care.
             let _ = job.reply.send(Err(error));

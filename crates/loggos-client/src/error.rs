@@ -1,26 +1,26 @@
-//! What can go wrong for a user of the client, and what each means for an append.
+//! The client's errors, and what each implies about the outcome of an append.
 
 use loggos_protocol::{ErrorCode, FenceToken, Position, RefuseReason};
 
 use crate::connection::SubmitError;
 
-/// Why a call (other than an append) failed, or no connection came to be.
+/// Why connecting, or a call other than an append, failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// Options that cannot work.
+    /// The options are invalid.
     #[error("{0}")]
     Options(&'static str),
-    /// Every node that could be reached refuses this client for good.
+    /// Every reachable node permanently refused this client.
     #[error("{target} refuses the connection: {text}")]
     Refused {
-        /// The address of a node that refuses.
+        /// The address of a node that refused the connection.
         target: String,
-        /// The reason, for programs to act on.
+        /// The reason, in machine-readable form.
         reason: RefuseReason,
-        /// The reason in words.
+        /// The reason, in human-readable form.
         text: String,
     },
-    /// No node could be reached, or none answered, in the time given.
+    /// No node could be reached, or none replied, before the timeout.
     #[error("no answer in time: {why}")]
     Unavailable {
         /// The last thing that went wrong.
@@ -29,26 +29,25 @@ pub enum ClientError {
     /// The server answered with an error.
     #[error("{text}")]
     Server {
-        /// The reason, for programs to act on.
+        /// The reason, in machine-readable form.
         code: ErrorCode,
-        /// The reason in words.
+        /// The reason, in human-readable form.
         text: String,
     },
-    /// The records at the position asked for were trimmed.
+    /// The records at the requested position were trimmed.
     #[error("the log keeps its records from position {first} on: those before were trimmed")]
     Trimmed {
-        /// The position of the oldest record that is kept; the log's tail if none is.
+        /// The position of the oldest retained record, or the log's tail if there is none.
         first: Position,
     },
-    /// An operation that changes something was sent, and no answer tells what became of it. It may
-    /// have happened, and may happen yet.
+    /// A change was sent, but its outcome is unknown. It may have taken effect, or may still do so.
     #[error("the outcome is unknown: {why}")]
     OutcomeUnknown {
-        /// What cut the answer off.
+        /// Why no definite reply was received.
         why: String,
     },
-    /// The server's answer makes no sense.
-    #[error("{target} answers what makes no sense: {why}")]
+    /// The server's reply is invalid.
+    #[error("{target} sent an invalid reply: {why}")]
     BadAnswer {
         /// The address of the node that answered.
         target: String,
@@ -76,43 +75,43 @@ pub enum TrimError {
 /// Why an append failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    /// It breaks a limit; nothing was sent. No effect.
+    /// The append violates a limit and was not sent. No effect.
     #[error(transparent)]
     Invalid(SubmitError),
     /// The server refused it ([`ErrorCode`] says why). No effect.
     #[error("{text}")]
     Rejected {
-        /// The reason, for programs to act on.
+        /// The reason, in machine-readable form.
         code: ErrorCode,
-        /// The reason in words.
+        /// The reason, in human-readable form.
         text: String,
     },
-    /// The log's tail was not where the append wanted it. No effect.
-    #[error("the log's tail is at {tail}, not where the append wants it")]
+    /// The log's tail was not at the expected position. No effect.
+    #[error("the log's tail is at {tail}, not at the expected position")]
     TailMoved {
-        /// Where it was when the append came to its turn.
+        /// The actual tail when the condition was checked.
         tail: Position,
     },
-    /// The log has taken a higher fencing token: another writer has taken over. No effect.
+    /// The log has accepted a higher fencing token: another writer has taken over. No effect.
     #[error("the log has taken the fencing token {token}, which is higher")]
     Fenced {
-        /// The token that the log has taken.
+        /// The log's current fencing token.
         token: FenceToken,
     },
-    /// No leader took it in the time given. No effect.
+    /// No leader accepted the append before the timeout. No effect.
     #[error(transparent)]
     Unavailable(ClientError),
-    /// It was sent, and no answer tells what became of it. It may have happened, and may happen
-    /// yet. Whoever must know reads the log, or makes records that may be doubled.
+    /// The append was sent, but its outcome is unknown. It may have taken effect, or may still do
+    /// so. Read the log to find out, or design records so that duplicates are harmless.
     #[error("the append's outcome is unknown: {why}")]
     OutcomeUnknown {
-        /// What cut the answer off.
+        /// Why no definite reply was received.
         why: String,
     },
 }
 
 impl AppendError {
-    /// Whether the append certainly has had no effect and never will.
+    /// Whether the append definitely had no effect and never will.
     pub fn had_no_effect(&self) -> bool {
         !matches!(self, AppendError::OutcomeUnknown { .. })
     }

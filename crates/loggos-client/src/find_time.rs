@@ -1,7 +1,7 @@
-//! Where a log stood at a time of day, for `Client::find_time`.
+//! Finds a log position by timestamp, for `Client::find_time`.
 //!
-//! No replica keeps an index by time. Timestamps never go back from one position to the next, so
-//! the position is found by halves, with reads of single records.
+//! Replicas keep no time index. Timestamps never decrease within a log, so the client does a binary
+//! search with single-record reads.
 
 use loggos_protocol::Position;
 

@@ -1,5 +1,5 @@
-//! Following a log: one node pushes its records as they are applied, while the follower gives it
-//! credit; when the node or the connection goes, the next one goes on from the same position.
+//! Subscriptions to a log. A node pushes records as they are applied, as long as the subscriber
+//! grants credit. If the node or connection fails, another node resumes from the same position.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +19,11 @@ const CREDIT_BYTES: u32 = 1024 * 1024;
 /// After this long without a record the node is asked whether it is still in touch with a quorum.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// Hands out every record from a position on, once and in order.
+/// A subscriber that returns every record from a given position onwards, once and in order.
 ///
-/// What comes is checked against the position it should have, and a new node is asked for the
-/// position behind the last record taken: neither a reconnect nor a move to a node that is behind
-/// makes a gap or a double.
+/// Incoming records are checked against the expected position, and a new connection resumes after
+/// the last record received. So neither reconnecting nor switching to a lagging node causes gaps or
+/// duplicates.
 ///
 /// ```no_run
 /// # use loggos_client::{Client, ClientError, Position};
@@ -85,8 +85,8 @@ impl Follower {
         Follower { link, log, fetch_from: from, fetched, stream, backoff, skips_trimmed }
     }
 
-    /// Goes on at the oldest record that is kept where the next one was trimmed, instead of ending
-    /// with [`ClientError::Trimmed`]. The positions of the records show what is missing.
+    /// If the next record was trimmed, resumes at the oldest retained record instead of failing
+    /// with [`ClientError::Trimmed`]. Skipped records show up as a gap in the positions.
     #[must_use]
     pub fn skip_trimmed(mut self) -> Follower {
         self.skips_trimmed = true;
@@ -97,13 +97,13 @@ impl Follower {
         Instant::now() + self.link.options.operation_timeout
     }
 
-    /// The next record; waits for it as long as it takes. May be dropped half way and called
-    /// again: nothing is lost.
+    /// Waits indefinitely for the next record. This method is cancel safe: dropping the future
+    /// loses no records.
     ///
     /// # Errors
-    /// [`ClientError`] when no node has answered for the client's `operation_timeout`, the log is
-    /// not there, or the next record was trimmed ([`ClientError::Trimmed`], unless the follower
-    /// [skips](Follower::skip_trimmed) what was). Calling it again goes on from the same position.
+    /// [`ClientError`] if no node has replied within the client's `operation_timeout`, the log does
+    /// not exist, or the next record was trimmed ([`ClientError::Trimmed`], unless the subscriber
+    /// [skips](Follower::skip_trimmed) trimmed records). Another call resumes at the same position.
     pub async fn next(&mut self) -> Result<Record, ClientError> {
         loop {
             if let Some(record) = self.fetched.as_mut().and_then(Walker::next) {
@@ -114,11 +114,11 @@ impl Follower {
         }
     }
 
-    /// The next records, at least one; those already fetched for [`Follower::next`] come from
-    /// there. Otherwise as [`Follower::next`].
+    /// Like [`Follower::next`], but returns one or more records. Any records already buffered by
+    /// [`Follower::next`] are returned first.
     ///
     /// # Errors
-    /// As [`Follower::next`].
+    /// See [`Follower::next`].
     pub async fn next_batch(&mut self) -> Result<Vec<Record>, ClientError> {
         let mut records = vec![self.next().await?];
         records.extend(std::iter::from_fn(|| self.fetched.as_mut().and_then(Walker::next)));
@@ -187,7 +187,7 @@ impl Follower {
         // One that has just died is noticed where the first push is waited for.
         let submitted = timeout_at(deadline, session.submit(follow, reply)).await;
         if submitted.is_err() {
-            let why = format!("{} takes nothing more", session.target);
+            let why = format!("{} accepts no requests", session.target);
             return Err(ClientError::Unavailable { why });
         }
         Ok(Stream { session, flow, pushes, owed_bytes: 0, withholds: false })

@@ -1,5 +1,4 @@
-//! Connects to a node and says hello: the way into every connection, one that stays and one that
-//! only asks who leads.
+//! Connects to a node and performs the handshake, for both regular connections and leader probes.
 
 use std::io;
 

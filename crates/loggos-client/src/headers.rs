@@ -1,4 +1,4 @@
-//! The headers of a record, for those who append and for those who read.
+//! Record headers, used when appending and when reading.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use loggos_protocol::{HeaderList, KEY_HEADER, push_header};
 
-/// The headers of a record: names with values, in their order. Several may have the same name.
+/// A record's headers: an ordered list of name-value pairs. Names may repeat.
 ///
 /// ```
 /// use loggos_client::Headers;
@@ -32,7 +32,7 @@ impl Headers {
         HeaderList::new(&self.encoded)
     }
 
-    /// Whether there are none.
+    /// Whether there are no headers.
     pub fn is_empty(&self) -> bool {
         self.encoded.is_empty()
     }
@@ -47,12 +47,12 @@ impl Headers {
         self.iter().find_map(|(found, value)| (found == name).then_some(value))
     }
 
-    /// The record's key: the header `key`, by whatever protocol the record was written.
+    /// The record's key. It is stored in the `key` header, whichever protocol wrote the record.
     pub fn key(&self) -> Option<&[u8]> {
         self.get(KEY_HEADER)
     }
 
-    /// Adds a header behind the others.
+    /// Adds a header after the existing ones.
     pub fn push(&mut self, name: &str, value: impl AsRef<[u8]>) {
         let mut encoded = Vec::from(std::mem::take(&mut self.encoded));
         push_header(&mut encoded, name, value.as_ref());

@@ -1,6 +1,6 @@
-//! The requests in flight on one connection, each with its tag and the answer that it expects.
+//! The requests in flight on one connection, each with its tag and the kind of reply it expects.
 //!
-//! Owned by [`crate::ClientConnection`]. Guarantee: an answer that comes twice finds no request.
+//! Owned by [`crate::ClientConnection`]. A duplicate reply never matches a request.
 
 use loggos_protocol::RequestId;
 

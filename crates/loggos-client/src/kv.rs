@@ -1,8 +1,8 @@
-//! Key spaces: keys with versions, transactions, leases and watches, as etcd v3 has them.
+//! Key spaces: versioned keys, transactions, leases and watches, modelled on etcd v3.
 //!
-//! A [`KeySpace`] is made from a [`Client`](crate::Client), and shares its connections. Guarantee:
-//! reads are linearizable unless a weaker level is chosen, and a change takes effect once, however
-//! often it had to be sent. [`crate::recipes`] builds locks and elections on it.
+//! A [`KeySpace`] is created from a [`Client`](crate::Client) and shares its connections. Reads are
+//! linearizable unless a weaker level is chosen, and a change takes effect once even if it is
+//! retried. [`crate::recipes`] builds locks and elections on top of key spaces.
 //!
 //! ```no_run
 //! use loggos_client::kv::{Compare, Field, KeySpace, KvError, Put, Txn};
@@ -30,14 +30,14 @@ pub use watch::Watch;
 
 use crate::{ClientError, ErrorCode, NodeId};
 
-/// When and where a key space has replied.
+/// The metadata of a key space reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
     /// The revision of the key space, after the change if there was one.
     pub revision: Revision,
     /// The slot of the change; for a query, the last one that was applied.
     pub slot: u64,
-    /// The round of the leader's ballot, as the node that has replied knows it now.
+    /// The round of the leader's ballot, as currently known to the replying node.
     pub term: u64,
     /// The leader, if that node knows one.
     pub leader: Option<NodeId>,
@@ -46,16 +46,16 @@ pub struct Header {
 /// A result, with its header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replied<T> {
-    /// When and where it was made.
+    /// The metadata of the reply.
     pub header: Header,
-    /// What was asked for.
+    /// The result of the request.
     pub value: T,
 }
 
-/// Why a call of a key space has failed.
+/// Why a key space call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KvError {
-    /// The key space has refused it. No effect.
+    /// The key space rejected the request. No effect.
     #[error(transparent)]
     Rejected(#[from] Rejection),
     /// The cluster has not answered, or has refused this client.
@@ -64,7 +64,7 @@ pub enum KvError {
 }
 
 impl KvError {
-    /// Whether the change certainly has had no effect and never will.
+    /// Whether the change definitely had no effect and never will.
     pub fn had_no_effect(&self) -> bool {
         !matches!(
             self,
@@ -76,7 +76,7 @@ impl KvError {
         )
     }
 
-    /// Whether the same call may succeed once the cluster has a leader, and room.
+    /// Whether a retry may succeed once the cluster has a leader and spare capacity.
     pub fn is_transient(&self) -> bool {
         match self {
             KvError::Client(ClientError::Server { code, .. }) => {

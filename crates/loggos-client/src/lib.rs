@@ -1,18 +1,18 @@
-//! The client of [Loggos](https://docs.rs/loggos), a replicated log: finds the leader, connects
-//! again, sends again, and keeps many calls in flight.
+//! The client library for [Loggos](https://docs.rs/loggos), a replicated log. It finds the leader,
+//! reconnects, retries, and pipelines concurrent calls.
 //!
-//! Guarantee: an append is in the log once, however often it had to be sent. Where the outcome
-//! cannot be known, the answer is [`AppendError::OutcomeUnknown`], never a guess.
+//! An append takes effect once, no matter how often it is retried. If its outcome cannot be
+//! determined, the client returns [`AppendError::OutcomeUnknown`] rather than guessing.
 //!
 //! - `Client`: async, on `tokio` (feature `tokio`, on by default). Cheap to clone; concurrent calls
 //!   share one connection.
-//! - `blocking::Client`: the same calls for threads (feature `blocking`, on by default).
-//! - `kv::KeySpace`: keys, transactions, leases and watches, with etcd's model; and `recipes` on
-//!   them: locks, elections, barriers, counters and a service registry.
+//! - `blocking::Client`: the same methods in blocking form (feature `blocking`, on by default).
+//! - `kv::KeySpace`: keys, transactions, leases and watches, modelled on etcd. `recipes` builds
+//!   locks, elections, barriers, counters and a service registry on them.
 //! - `Replica`: a `StateMachine` of your own over a log, with snapshots and effects.
 //! - `Tls`: the transport for a cluster that has certificates (feature `tls`).
 //! - [`ClientConnection`] and [`AppendQueue`]: the protocol without sockets, clock or runtime, for
-//!   a runtime of your own. They are there without any feature.
+//!   use with your own runtime. They need no feature.
 //!
 #![cfg_attr(feature = "tokio", doc = "```no_run")]
 #![cfg_attr(not(feature = "tokio"), doc = "```ignore")]

@@ -1,10 +1,9 @@
-//! Which node to talk to: finds the leader, keeps one connection to it, finds it again.
+//! Finds a group's leader, keeps one connection to it, and searches again after a failure.
 //!
-//! Order of trying: where the last answer pointed to, then all known addresses in turn, with a
-//! randomised, growing pause after each fruitless round. An address that has not answered after
-//! `attempt_delay` is not waited for alone: the next one is tried beside it, and the first to
-//! answer is taken (as in RFC 8305, section 5). So a stopped node costs that delay, not the whole
-//! `connect_timeout`.
+//! The search tries the leader named in the last reply, then every known address in turn, with
+//! randomised exponential backoff after each failed round. If an address has not answered within
+//! `attempt_delay`, the next one is tried in parallel, and the first to answer wins (as in RFC
+//! 8305, section 5). So a stopped node costs only that delay, not the whole `connect_timeout`.
 
 use std::sync::{Arc, Mutex as StdMutex, MutexGuard};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What can be appended: bytes, or records with headers, a key or a timestamp.
+//! The types that can be appended: plain bytes, or records with headers, a key or a timestamp.
 
 use bytes::Bytes;
 
@@ -6,10 +6,10 @@ use loggos_protocol::{KEY_HEADER, RecordParts};
 
 use crate::headers::Headers;
 
-/// What can be appended: anything that is bytes, a [`NewRecord`], and a record that was read, which
-/// keeps its headers and its client's timestamp.
+/// A value that can be appended: any byte string, a [`NewRecord`], or a previously read record,
+/// which keeps its headers and client timestamp.
 pub trait AsRecord {
-    /// The record as it is to be appended.
+    /// Returns the parts of the record to append.
     fn as_record(&self) -> RecordParts<'_>;
 }
 
@@ -19,9 +19,9 @@ impl<T: AsRef<[u8]>> AsRecord for T {
     }
 }
 
-/// A record to append that is more than bytes.
+/// A record to append, with optional headers, key and timestamp.
 ///
-/// Headers and timestamp count towards the largest size of a record.
+/// The headers and timestamp count towards the record size limit.
 ///
 /// ```
 /// use loggos_client::NewRecord;
@@ -31,35 +31,35 @@ impl<T: AsRef<[u8]>> AsRecord for T {
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewRecord {
-    /// The record without the rest.
+    /// The record's body, without headers or timestamp.
     pub bytes: Bytes,
-    /// Its headers, with its key among them.
+    /// The record's headers, including its key.
     pub headers: Headers,
-    /// A time of your own for it, in milliseconds since 1970: when what it tells of happened. The
-    /// log notes the time at which it arrives in any case.
+    /// An optional client timestamp in milliseconds since 1970, such as the time of the event that
+    /// the record describes. The log always records the arrival time as well.
     pub client_timestamp_ms: Option<u64>,
 }
 
 impl NewRecord {
-    /// A record that is only bytes so far.
+    /// Creates a record with no headers or timestamp.
     pub fn new(bytes: impl Into<Bytes>) -> NewRecord {
         NewRecord { bytes: bytes.into(), ..NewRecord::default() }
     }
 
-    /// The record with another header, behind those that it has.
+    /// Adds a header after the existing ones.
     #[must_use]
     pub fn with_header(mut self, name: &str, value: impl AsRef<[u8]>) -> NewRecord {
         self.headers.push(name, value);
         self
     }
 
-    /// The record with a key: the header `key`, which every protocol takes for the record's key.
+    /// Adds the `key` header, which every protocol treats as the record's key.
     #[must_use]
     pub fn with_key(self, key: impl AsRef<[u8]>) -> NewRecord {
         self.with_header(KEY_HEADER, key)
     }
 
-    /// The record with a time of your own, in milliseconds since 1970.
+    /// Sets the client timestamp, in milliseconds since 1970.
     #[must_use]
     pub fn with_timestamp_ms(self, timestamp_ms: u64) -> NewRecord {
         NewRecord { client_timestamp_ms: Some(timestamp_ms), ..self }

@@ -1,9 +1,9 @@
-//! What an operator asks of a cluster: how every member is, changes of the members, tokens,
-//! backups, strict trims.
+//! Administrative operations: cluster status, membership changes, access tokens, backups and strict
+//! trims.
 //!
-//! Called by the commands and by the gateway. A change takes each step in every group, before the
-//! next step. The leaders remember nothing of a request, and each step says what is to be true. So
-//! a change that was cut short is finished by repeating it.
+//! Used by the CLI and the gateway. A membership change completes each step in every group before
+//! starting the next step. Leaders keep no state for a request, and each step describes a desired
+//! state, so an interrupted change can be finished by repeating it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,12 +28,12 @@ const SILENCE_MAX: Duration = Duration::from_millis(750);
 /// The pause before a leader is asked again.
 const ASK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How a change of the members is made.
+/// Options for a membership change.
 #[derive(Clone, Copy, Debug)]
 pub struct ChangeOptions {
-    /// Begin only if group 0 is in this epoch: nobody else has changed anything since.
+    /// Start only if group 0 is still in this epoch, which rules out intervening changes.
     pub if_epoch: Option<Epoch>,
-    /// How long all steps together may take, the catching up of a new member included.
+    /// The time limit for all steps together, including the time a new member needs to catch up.
     pub wait: Duration,
 }
 
@@ -48,25 +48,27 @@ fn refused(text: String) -> ClientError {
 }
 
 impl Client {
-    /// Gives up the records in a `slot` of this client's group, which the leader's status lists as
-    /// lost. Each becomes a record without a body, with the header [`crate::LOST_HEADER`].
+    /// Abandons the records in a `slot` of this client's group that the leader's status lists as
+    /// lost. Each becomes a record with no body and the header [`crate::LOST_HEADER`].
     ///
-    /// Returns when the leader has begun. It is done when [`NodeStatus::first_needed`] is above the
-    /// slot; a new leader must be asked again. Repeating it is safe.
+    /// Returns once the leader has started. The operation is complete when
+    /// [`NodeStatus::first_needed`] is above the slot. It is safe to repeat, and must be repeated
+    /// if the leader changes.
     ///
     /// # Errors
-    /// [`ClientError`], also when the leader does not know the slot as lost.
+    /// [`ClientError`], including when the leader does not consider the slot lost.
     pub async fn abandon(&self, slot: u64) -> Result<(), ClientError> {
         self.ask_done(&crate::session::Operation::Abandon(slot)).await
     }
 
-    /// Confirms that the members' clocks are right, in every group. A jump of the clocks is
-    /// accepted at once, so retention by age may delete records. A group's time that is ahead of
-    /// the clocks is set back.
+    /// Confirms in every group that the members' clocks are correct. A clock jump is accepted
+    /// immediately, so age-based retention may delete records. If a group's time is ahead of the
+    /// clocks, it is set back.
     ///
     /// # Errors
-    /// [`ErrorCode::Unsupported`] when a node is too old, or the time must be set back below
-    /// [`crate::ClockStatus::FEATURE_LEVEL`]. Earlier groups may have been confirmed then.
+    /// [`ErrorCode::Unsupported`] if a node is too old, or if the time must be set back and the
+    /// feature level is below [`crate::ClockStatus::FEATURE_LEVEL`]. Earlier groups may already
+    /// have been confirmed.
     pub async fn confirm_clock(&self) -> Result<(), ClientError> {
         for group in (0..self.group_count().await?).map(GroupId) {
             let client = self.of_group(group);
@@ -86,8 +88,8 @@ impl Client {
         Err(ClientError::Server { code: ErrorCode::Unsupported, text })
     }
 
-    /// Asks every member how each of its groups is, all members at the same time. Members that do
-    /// not answer within a second are reported as silent.
+    /// Queries all members in parallel for the status of each group. Members that do not reply
+    /// within 750 ms are reported as silent.
     ///
     /// # Errors
     /// [`ClientError`] when no member can be reached.
@@ -160,11 +162,11 @@ impl Client {
         answers
     }
 
-    /// Every log of this client's group as it was after one and the same slot, which each names.
-    /// All that was acknowledged before the call is in it.
+    /// Lists all logs of this client's group as of a single slot, which each entry reports. The
+    /// listing reflects everything acknowledged before the call.
     ///
     /// # Errors
-    /// [`ClientError`], also when the connection was lost between two pages.
+    /// [`ClientError`], including when the connection is lost between pages.
     pub async fn list_logs_at_one_slot(&self) -> Result<Vec<LogStatus>, ClientError> {
         let (mut all, level) = (Vec::<LogStatus>::new(), ReadLevel::ReadIndex);
         loop {
@@ -177,16 +179,16 @@ impl Client {
         }
     }
 
-    /// Has this client's group apply batches that `loggos restore` has built, each behind its
-    /// length (u32). Repeating it is safe.
+    /// Asks this client's group to apply batches built by `loggos restore`, each prefixed with its
+    /// length (u32). The call is safe to repeat.
     ///
     /// # Errors
-    /// [`ClientError`], also when they hold what no restore writes.
+    /// [`ClientError`], including when the batches contain anything that a restore does not write.
     pub async fn restore(&self, values: Bytes) -> Result<(), ClientError> {
         self.ask_done(&Operation::Restore(values)).await
     }
 
-    /// Asks the node at `address` who it is, and returns it as a member with this role.
+    /// Queries the identity of the node at `address`, and returns it as a member with this role.
     ///
     /// # Errors
     /// [`ClientError`] when it does not answer, is not `node`, or was not formatted to join this
@@ -218,13 +220,14 @@ impl Client {
         })
     }
 
-    /// Takes these steps (see [`MemberChange::steps_to_add`] and its like), and returns when the
-    /// last one is done in every group. Then no former voter is needed any more. `on_wait` is told
-    /// again and again what a group waits for. Repeating the call is safe.
+    /// Performs these steps (see, for example, [`MemberChange::steps_to_add`]) and returns when the
+    /// last one is complete in every group. Former voters are no longer needed after that.
+    /// `on_wait` is called repeatedly with the reason a group is waiting. The call is safe to
+    /// repeat.
     ///
     /// # Errors
-    /// [`ClientError::OutcomeUnknown`] when something was or may have been changed, and the rest
-    /// was refused or took too long. With any other error nothing was changed.
+    /// [`ClientError::OutcomeUnknown`] if part of the change was or may have been applied, and the
+    /// rest was rejected or timed out. Any other error means that nothing changed.
     pub async fn change_members(
         &self,
         steps: &[MemberChange],
@@ -236,7 +239,7 @@ impl Client {
         let failed = |has_proposed, error| match error {
             ClientError::OutcomeUnknown { .. } => error,
             _ if has_proposed => {
-                ClientError::OutcomeUnknown { why: format!("a part is done, then: {error}") }
+                ClientError::OutcomeUnknown { why: format!("partly done, then failed: {error}") }
             }
             _ => error,
         };
@@ -356,15 +359,16 @@ fn after_effect(group: u16, error: ClientError) -> ClientError {
     }
 }
 
-/// Tokens. All of this takes a token that permits [`crate::Action::Admin`].
+/// Access token management. These calls require a token that permits [`crate::Action::Admin`].
 ///
-/// Each group keeps its own copy of the tokens, so that it checks commands in its own order. A call
-/// here changes one group after the other.
+/// Each group keeps its own copy of the tokens, so that it can authorise commands in its own log
+/// order. These calls update one group at a time.
 impl Client {
-    /// Creates a token, and returns its secret. The cluster keeps only a hash of that.
+    /// Creates an access token and returns its secret. The cluster stores only the secret's hash.
     ///
-    /// The first token raises the cluster's feature level to [`Token::FEATURE_LEVEL`]. Every member
-    /// must answer then, and version 0.2.0 cannot be a member any more.
+    /// Creating the first token raises the cluster's feature level to [`Token::FEATURE_LEVEL`].
+    /// This requires every member to be reachable, and nodes of version 0.2.0 can no longer be
+    /// members.
     ///
     /// # Errors
     /// [`ErrorCode::TokenExists`] when the name is taken. After [`ClientError::OutcomeUnknown`] a
@@ -373,7 +377,7 @@ impl Client {
         token.validate().map_err(ClientError::Options)?;
         let mut random = [0; 32];
         getrandom::fill(&mut random).map_err(|error| ClientError::Unavailable {
-            why: format!("the system gives no random bytes: {error}"),
+            why: format!("cannot get random bytes from the OS: {error}"),
         })?;
         let secret = Secret::of_random(random);
         let create = Operation::Access(AccessRequest::Create(token.clone(), secret.clone()));
@@ -417,9 +421,10 @@ impl Client {
         self.change_members(&[MemberChange::RaiseFeatureLevel(level)], options, |_, _| {}).await
     }
 
-    /// Revokes a token. Once this has returned, none of its commands takes effect, and no record
-    /// that is appended later is sent to its holders. Returns whether there was one (a lost answer
-    /// is asked for again, and the token is gone then). Repeating it is safe.
+    /// Revokes an access token. Once this returns, no command that uses the token takes effect, and
+    /// its holders receive no records appended later. Returns whether the token existed. The result
+    /// can also be `false` if a reply was lost and the retry found the token already revoked. The
+    /// call is safe to repeat.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -437,7 +442,7 @@ impl Client {
         Ok(was_there)
     }
 
-    /// The tokens that any group has, by name. Expired ones are among them.
+    /// Lists the access tokens of all groups, including expired ones, sorted by name.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -474,8 +479,8 @@ impl Client {
         }
     }
 
-    /// The token that a secret stands for, if it is valid. For gateways. Unless the answer
-    /// `is_linearizable`, it needs no quorum and may be stale.
+    /// Returns the access token for a secret, if it is valid. Intended for gateways. Unless
+    /// `is_linearizable` is set, the check needs no quorum and may be stale.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -488,8 +493,8 @@ impl Client {
         Ok(self.of_group(GroupId(0)).ask_tokens(check).await?.pop())
     }
 
-    /// Writes to the audit log that the holder of the token `by` asks for `action` on `subject`.
-    /// For gateways, which do it with their own token.
+    /// Records in the audit log that the holder of the token `by` requested `action` on `subject`.
+    /// Intended for gateways, which perform the action with their own token.
     ///
     /// # Errors
     /// [`ClientError`]

@@ -1,4 +1,4 @@
-//! How a client connects, appends and reads.
+//! Options for connecting, appending and reading.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -12,47 +12,47 @@ use crate::connection::INFLIGHT_MAX;
 use crate::error::ClientError;
 use crate::transport::{Tcp, Transport};
 
-/// How a client behaves.
+/// The configuration of a client.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// The cluster's name; a node of another cluster is refused. Without it any will do.
+    /// The expected cluster name. Nodes of other clusters are rejected. `None` accepts any cluster.
     pub cluster: Option<String>,
-    /// An operation has failed after this long, retries and reconnects included.
+    /// The time limit for an operation, including retries and reconnects.
     pub operation_timeout: Duration,
-    /// A node that has not answered the hello after this long is passed over.
+    /// A node that does not complete the handshake within this time is skipped.
     pub connect_timeout: Duration,
-    /// While one address has not answered the hello after this long, the next one is tried beside
-    /// it; the first to answer is taken.
+    /// If an address has not completed the handshake within this time, the next one is tried in
+    /// parallel. The first to answer is used.
     pub attempt_delay: Duration,
-    /// A connection on which requests wait and nothing has come for this long is looked into: the
-    /// other members are asked who leads, and the connection is given up if another one does. About
+    /// If requests are pending and the connection has been silent for this long, the client asks
+    /// the other members for the leader, and disconnects if another node leads. Set this to about
     /// the cluster's election timeout.
     pub probe_after: Duration,
-    /// A connection on which requests wait and nothing has come for this long is given up. A
-    /// long poll waits at most half of it.
+    /// If requests are pending and the connection has been silent for this long, the client
+    /// disconnects. A long poll waits at most half of this time.
     pub stall_timeout: Duration,
-    /// The most requests in flight on the connection; more wait their turn.
+    /// The maximum number of requests in flight on the connection. Further requests wait.
     pub inflight_max: usize,
-    /// Stay with the targets given instead of moving to the leader: reads come from these
-    /// replicas, at every level; appends find no leader unless one of them is it.
+    /// Connect only to the given targets instead of moving to the leader. These replicas serve
+    /// reads at every level, but appends fail unless one of them is the leader.
     pub pin_to_targets: bool,
-    /// A blank node is good enough: one whose cluster is not yet founded. For its status, and to
-    /// found it.
+    /// Allow connecting to a blank node, whose cluster is not yet founded, in order to query its
+    /// status or to found the cluster.
     pub allow_blank: bool,
-    /// Append exactly once: each append is numbered in a session of the cluster, and is sent
-    /// again until its answer is known. Without, an append is sent again only after an answer
-    /// that says that it had no effect.
+    /// Append exactly once: each append gets a sequence number in a session, and is retried until
+    /// its outcome is known. If disabled, an append is retried only when it is known to have had no
+    /// effect.
     pub exactly_once: bool,
-    /// The session ends after this long, in time during which the cluster has a leader, without
-    /// an append. The client then opens another. From 1 s to 24 h.
+    /// The session expires after this long without an append, counting only time during which the
+    /// cluster has a leader. The client then opens a new session. Must be between 1 s and 24 h.
     pub session_timeout: Duration,
-    /// Where connections come from: [`Tcp`], unless another [`Transport`] is given (TLS, a tunnel,
-    /// a simulated network).
+    /// The [`Transport`] that opens connections, such as TLS, a tunnel or a simulated network. The
+    /// default is [`Tcp`].
     pub transport: Arc<dyn Transport>,
-    /// The token that is shown to every node. Without TLS it crosses the network as it is.
+    /// The access token used to authenticate with every node. Without TLS it is sent in plaintext.
     pub token: Option<Secret>,
-    /// A number that no other client of the cluster has: its sessions are known by it, and its
-    /// pauses are drawn from it. Random, unless a test that must repeat itself gives one.
+    /// An id that is unique among the cluster's clients. It identifies the client's sessions and
+    /// seeds its backoff. The default is random; set it to make a test reproducible.
     pub client_id: Option<u128>,
 }
 
@@ -114,27 +114,28 @@ impl ClientOptions {
     }
 }
 
-/// On what conditions to append.
+/// The conditions for an append.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppendOptions {
-    /// Only if the log's tail is here, so that these are the next records.
+    /// Append only if the log's tail is at this position, so that these records start there.
     pub if_tail: Option<Position>,
-    /// Only if the log has taken no higher token; it takes this one then, and from then on
-    /// nothing from those who show a lower one, or none.
+    /// Append only if the log has not accepted a higher fencing token. The log then adopts this
+    /// token, and rejects later appends that have a lower token or none.
     pub fence: Option<FenceToken>,
 }
 
-/// How fresh a read is, and how much it brings.
+/// The consistency level and size limits of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadOptions {
-    /// How fresh the records must be.
+    /// The consistency level of the read.
     pub level: ReadLevel,
-    /// The most records at a time.
+    /// The maximum number of records to return.
     pub records_max: u32,
-    /// The most bytes at a time (one record comes even if larger).
+    /// The maximum number of record bytes to return. The first record is returned even if it is
+    /// larger.
     pub bytes_max: u32,
-    /// How long the server may wait for the first record before it answers with none. At most
-    /// half the client's `stall_timeout` and `operation_timeout`.
+    /// How long the server may wait for the first record before returning an empty batch. Capped at
+    /// half of the client's `stall_timeout` and half of its `operation_timeout`.
     pub wait: Duration,
 }
 

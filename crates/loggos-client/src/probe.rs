@@ -1,9 +1,9 @@
-//! Finds out, for a connection that has fallen silent, whether another node leads by now.
+//! Checks whether another node has become the leader while a connection is silent.
 //!
-//! Called by the connection's task while requests wait and nothing comes. A silent leader may be
-//! busy, or stopped, or cut off; only the other members know whether they have elected another.
-//! Guarantee: a leader is reported only when it has said itself that it leads, so that the word of
-//! a member that is behind never moves a client away from a leader that works.
+//! The connection's task calls this while requests are pending and nothing arrives. A silent leader
+//! may be busy, stopped or partitioned, and only the other members know whether they have elected a
+//! new one. A new leader is reported only after it confirms its own leadership, so a lagging member
+//! never moves a client away from a working leader.
 
 use std::time::Duration;
 

@@ -1,13 +1,13 @@
-//! Whether a group can go on, and what it survives: how many of its members have a vote, how many
-//! more may fail, and which ones to start or to repair.
+//! The health of a group's quorum: how many members can vote, how many more may fail, and which
+//! ones to start or repair.
 //!
-//! [`crate::ClusterStatus`] has it for each group. It is made of what the members answer: one that
-//! does not answer counts as failed, whatever the others hear from it.
+//! [`crate::ClusterStatus`] includes this for each group. It is computed from the members' replies.
+//! A member that does not reply counts as failed, even if its peers can still reach it.
 
 use loggos_protocol::{MemberRole, NodeStatus, RoleStatus};
 use serde::Serialize;
 
-/// How a group stands.
+/// The overall health of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum QuorumState {
@@ -16,17 +16,17 @@ pub enum QuorumState {
     Blank,
     /// Every member has a vote.
     Healthy,
-    /// A majority has a vote, and some members have none or do not answer.
+    /// A majority can vote, but some members cannot vote or do not reply.
     Degraded,
-    /// A majority answers, and too few of them have a vote: damage to their logs has taken those of
-    /// the others. A leader gives votes back; without one, nobody can be elected.
+    /// A majority replies, but too few members can vote, because the others lost their votes to log
+    /// damage. Only a leader can restore votes, and if there is none, none can be elected.
     VotesLost,
     /// Fewer than a majority answer.
     Lost,
 }
 
 impl QuorumState {
-    /// As JSON has it.
+    /// The name used in JSON output.
     pub fn name(self) -> &'static str {
         match self {
             QuorumState::Blank => "blank",
@@ -38,10 +38,10 @@ impl QuorumState {
     }
 }
 
-/// The votes of a group.
+/// A summary of which members of a group can vote.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct QuorumStatus {
-    /// The name of what follows from the numbers below.
+    /// The overall state, derived from the counts below.
     pub state: QuorumState,
     /// How many voters the group has, witnesses included.
     pub members: usize,
@@ -49,7 +49,7 @@ pub struct QuorumStatus {
     pub voting: usize,
     /// How many votes a leader needs: the larger of the two quorums.
     pub majority: usize,
-    /// How many more members may fail, whichever they are, before no leader can be elected.
+    /// How many more members can fail, in the worst case, with a leader election still possible.
     pub failures_survivable: usize,
     /// The members that do not answer: start them.
     pub to_start: Vec<u16>,

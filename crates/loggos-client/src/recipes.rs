@@ -1,8 +1,8 @@
-//! Coordination on a [`KeySpace`]: what ZooKeeper's recipes and Consul's sessions are used for.
+//! Coordination primitives on a [`KeySpace`], similar to ZooKeeper's recipes and Consul's sessions.
 //!
-//! Each recipe is a few keys, transactions and watches, and says what it guarantees. Locks and
-//! elections have the keys of etcd's, so `etcdctl lock` and a [`Lock`] exclude each other. Calls
-//! that wait go on through failovers; all need a key space whose reads are linearizable.
+//! Each recipe is built from keys, transactions and watches, and documents its guarantees. Locks
+//! and elections use etcd's key layout, so `etcdctl lock` and a [`Lock`] exclude each other.
+//! Waiting calls survive failovers. All recipes require a key space with linearizable reads.
 
 mod barrier;
 mod counter;

@@ -1,4 +1,4 @@
-//! What a read brings: records with their positions, shared, not copied per record.
+//! The result of a read: records and their positions. The records share one buffer.
 
 use bytes::Bytes;
 
@@ -7,19 +7,19 @@ use loggos_protocol::{Position, RecordParts, RecordsError, Timestamps, split_rec
 use crate::headers::Headers;
 use crate::new_record::AsRecord;
 
-/// A record and where it stands.
+/// A record and its position in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Its position in the log, for ever.
+    /// The record's position in the log, which never changes.
     pub position: Position,
     /// The bytes that were appended.
     pub bytes: Bytes,
-    /// When it arrived by the clock of the leader, in milliseconds since 1970. Never before the
-    /// record in front of it.
+    /// The arrival time according to the leader's clock, in milliseconds since 1970. It is never
+    /// earlier than that of the previous record.
     pub timestamp_ms: u64,
     /// The headers that it was appended with; its key is one of them ([`Headers::key`]).
     pub headers: Headers,
-    /// The time that its client gave it, in milliseconds since 1970.
+    /// The timestamp supplied by the writer, in milliseconds since 1970.
     pub client_timestamp_ms: Option<u64>,
 }
 
@@ -30,7 +30,7 @@ impl AsRecord for Record {
     }
 }
 
-/// Records that follow one another in a log.
+/// Consecutive records of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordBatch {
     first: Position,
@@ -66,17 +66,17 @@ impl RecordBatch {
         }
     }
 
-    /// The position of the first record (where the read began, when there is none).
+    /// The position of the first record, or the start of the read if the batch is empty.
     pub fn first(&self) -> Position {
         self.first
     }
 
-    /// The position behind the last record: where to read on.
+    /// The position after the last record, where the next read should start.
     pub fn next(&self) -> Position {
         self.first.plus(u64::from(self.count))
     }
 
-    /// The next position to be given out, as far as the answering node had applied.
+    /// The log's tail (the next position to be assigned), as applied on the replying node.
     pub fn tail(&self) -> Position {
         self.tail
     }
@@ -91,7 +91,7 @@ impl RecordBatch {
         self.block.len()
     }
 
-    /// Whether there are none.
+    /// Whether the batch has no records.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }

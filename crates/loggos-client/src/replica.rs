@@ -1,9 +1,9 @@
-//! State machines of one's own: any number of processes keep the same state from one log.
+//! User-defined state machines: any number of processes derive the same state from one log.
 //!
-//! Snapshots are records of that log, which is then trimmed up to what they cover. So a replica
-//! needs no disk. Effects go to a second log, the n-th one to position n, on the condition that
-//! this is its tail. Source: Schneider, *Implementing fault-tolerant services using the state
-//! machine approach*; Balakrishnan et al., *Tango*, section 3.
+//! Snapshots are stored as records in that log, which is then trimmed up to the position they
+//! cover, so a replica needs no disk. Effects go to a second log: the n-th effect is appended only
+//! if that log's tail is n. Source: Schneider, *Implementing fault-tolerant services using the
+//! state machine approach*; Balakrishnan et al., *Tango*, section 3.
 
 use std::collections::BTreeMap;
 
@@ -20,43 +20,44 @@ const SNAPSHOT_HEADER: &str = "loggos-snapshot";
 /// A snapshot is cut into records of this size.
 const PART_BYTES: usize = 512 * 1024;
 
-/// A deterministic state machine: what it does depends on nothing but its commands. It reads no
-/// clock, draws no random number, and does no I/O.
+/// A deterministic state machine, whose behaviour depends only on its commands. It must not read
+/// clocks, use random numbers or perform I/O.
 pub trait StateMachine: Default {
     /// What a command returns to the replica that has submitted it.
     type Output;
 
-    /// Applies the next command. What the world is to learn of it goes to the end of `effects`.
+    /// Applies the next command, and pushes any externally visible effects onto `effects`.
     fn apply(&mut self, command: &Record, effects: &mut Vec<Bytes>) -> Self::Output;
 
-    /// The whole state, for [`StateMachine::restore`].
+    /// Serialises the whole state, for [`StateMachine::restore`].
     fn snapshot(&self) -> Vec<u8>;
 
-    /// The state that a snapshot holds; `None` if that cannot be read.
+    /// Restores the state from a snapshot. Returns `None` if the snapshot cannot be decoded.
     fn restore(snapshot: &[u8]) -> Option<Self>;
 }
 
-/// Why a replica cannot go on.
+/// Why a replica cannot continue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicaError {
     /// A read or a trim has failed. The call may be repeated.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// An append of an effect or a snapshot has failed, and the call may be repeated; or that of a
-    /// command.
+    /// Appending a command, an effect or a snapshot failed. For an effect or a snapshot, the call
+    /// may be retried.
     #[error(transparent)]
     Append(#[from] AppendError),
     /// The log was trimmed by somebody else, or its snapshot cannot be restored.
-    #[error("the log begins at {0}, and has no usable snapshot of what was before")]
+    #[error("the log begins at {0}, and has no usable snapshot of the earlier records")]
     NoSnapshot(Position),
-    /// The log of effects is not the one that they were written to so far.
-    #[error("the log of effects ends at {0}, before effects that were written")]
+    /// The effects log is not the log that earlier effects were written to.
+    #[error("the effects log ends at {0} and lacks effects that were already written")]
     EffectsLost(Position),
-    /// The command is in the log, and must not be submitted again. A snapshot has covered it before
-    /// this replica saw it, or the replica has failed on its way there.
+    /// The command is in the log and must not be resubmitted, but its output is unknown. Either a
+    /// snapshot covered it before this replica saw it, or the replica failed before applying it.
     #[error("the command is at {0}, and its output is not known: {1}")]
     OutputLost(Position, String),
-    /// A replica that drops effects was to compact: they may not have been written by another.
+    /// A replica that drops effects cannot compact, because the effects might not have been written
+    /// by another replica yet.
     #[error("only a replica that writes the effects may compact")]
     EffectsDropped,
 }
@@ -73,9 +74,9 @@ struct Snapshot {
 
 /// A [`StateMachine`] that follows a log.
 ///
-/// Guarantee: all replicas go through the same states, and each effect is in the log of effects
-/// exactly once, in order, however many replicas run and wherever they die. Nobody else may trim
-/// the log, or append to that of the effects.
+/// Guarantee: all replicas go through the same states, and each effect appears in the effects log
+/// exactly once and in order, no matter how many replicas run or when they crash. No other program
+/// may trim the command log or append to the effects log.
 #[derive(Debug)]
 pub struct Replica<M> {
     commands: Client,
@@ -89,19 +90,19 @@ pub struct Replica<M> {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// A replica of the log of `commands` that has applied nothing yet. Without a log for
-    /// `effects`, those are dropped.
+    /// Creates a replica of the `commands` log in its initial state. If `effects` is `None`,
+    /// effects are dropped.
     pub fn new(commands: Client, effects: Option<Client>) -> Replica<M> {
         let (machine, next) = (M::default(), Position(0));
         Replica { commands, effects, machine, next, written: 0, unwritten: Vec::new() }
     }
 
-    /// The state after what has been applied.
+    /// The state after the commands applied so far.
     pub fn state(&self) -> &M {
         &self.machine
     }
 
-    /// Applies all that was appended before this call: a linearizable read.
+    /// Applies every command appended before this call, which makes it a linearizable read.
     pub async fn sync(&mut self) -> Result<&M, ReplicaError> {
         let tail = self.commands.tail(ReadLevel::ReadIndex).await?;
         self.apply_until(tail).await?;
@@ -116,11 +117,11 @@ impl<M: StateMachine> Replica<M> {
         output.map_err(|why| ReplicaError::OutputLost(position, why))
     }
 
-    /// Appends a snapshot of the present state, and trims the log up to what that covers. Any
-    /// replica that drops no effect may do so, at any time.
+    /// Appends a snapshot of the current state, and trims the records that it covers. Any replica
+    /// that does not drop effects may do this at any time.
     ///
-    /// A program that copies the log up to a tail that it noted earlier must note the tail again
-    /// when it meets this trim: the snapshot may lie beyond the earlier one. `loggos backup` does.
+    /// A program that copies the log up to a previously read tail must reread the tail if it runs
+    /// into this trim, because the snapshot may lie beyond the old tail. `loggos backup` does this.
     pub async fn compact(&mut self) -> Result<(), ReplicaError> {
         // Once a command is trimmed, nobody can make its effects again.
         self.write_effects().await?;

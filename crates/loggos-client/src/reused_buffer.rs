@@ -1,8 +1,8 @@
-//! The buffer in which a connection assembles large answers, one after the other.
+//! The buffer that a connection reuses to assemble large replies.
 //!
-//! With a new one for each answer, the allocator gave its pages back to the kernel each time, and a
-//! scan spent half of the client's time on getting them again. Guarantee: a connection keeps one
-//! buffer, of the size of its largest answer.
+//! With a new buffer for each reply, the allocator would return the pages to the kernel every time,
+//! and a scan would spend half of the client's time getting them back. Each connection therefore
+//! keeps one buffer, as large as its largest reply.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

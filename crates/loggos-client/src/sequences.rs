@@ -1,7 +1,7 @@
-//! The numbers of a client's changes, by which each takes effect once.
+//! The sequence numbers that make each of a client's key changes take effect exactly once.
 //!
-//! Owned by the client, for all of its key spaces. Guarantee: no number is used twice, and the
-//! cluster is never told to forget one whose call is still going on.
+//! The client shares them among all of its key spaces. No number is used twice, and the cluster is
+//! never asked to forget a number whose call is still in progress.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

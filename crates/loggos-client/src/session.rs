@@ -1,12 +1,12 @@
-//! One connection of the async client: a task that owns the socket and the protocol half, and the
-//! handle through which concurrent calls share it.
+//! One connection of the async client: a task that owns the socket and the protocol state, and a
+//! handle that concurrent calls share.
 //!
-//! What a call needs to know when the connection dies is whether its request may have left: a
-//! [`RequestHandle`] is moved from "queued" to "sent" by the task before a byte of it is encoded,
-//! or to "withdrawn" by the caller, by one atomic exchange, so that both agree.
+//! When the connection fails, a call must know whether its request may have been sent. Either the
+//! task moves the [`RequestHandle`] from "queued" to "sent" before encoding the request, or the
+//! caller moves it to "withdrawn". Both use one atomic exchange, so they always agree.
 //!
-//! A connection ends when it breaks, when it has been silent for the client's `stall_timeout` while
-//! requests wait, and already before that when another node leads ([`Prober`]).
+//! A connection ends when it breaks, or when it has been silent for the client's `stall_timeout`
+//! with requests pending. It ends sooner if the [`Prober`] finds that another node leads.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};

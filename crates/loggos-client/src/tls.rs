@@ -1,7 +1,7 @@
 //! TLS 1.3 to the nodes of a cluster, as a [`Transport`].
 //!
-//! Guarantee: nothing is sent, the token least of all, before the node has shown a certificate of a
-//! trusted authority.
+//! No application data, including the access token, is sent until the node has presented a
+//! certificate from a trusted authority.
 
 use loggos_protocol::GroupId;
 use loggos_tls::{Certificates, Destination, Session, TlsError};
@@ -32,12 +32,12 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// A node's certificate must name the host that is dialled, as in HTTPS.
+    /// Requires each node's certificate to match the host that is dialled, as in HTTPS.
     pub fn new(certificates: Certificates) -> Tls {
         Tls { certificates, destination: Destination::Host }
     }
 
-    /// A node's certificate must name a member of the cluster of this name, whatever its host is.
+    /// Requires each node's certificate to identify a member of the named cluster, on any host.
     pub fn of_cluster(certificates: Certificates, cluster: &str) -> Tls {
         Tls { certificates, destination: Destination::Cluster(cluster.to_owned()) }
     }

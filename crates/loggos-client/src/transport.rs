@@ -1,9 +1,8 @@
-//! Where a client's connections come from: TCP sockets, or another network that carries bytes in
-//! order.
+//! How a client opens connections: over TCP, or any other network that delivers bytes in order.
 //!
-//! Given to a client by its options. The simulator of Loggos brings a network of its own, in which
-//! the client's tasks run unchanged. Guarantee: a [`Connection`] is an ordered stream of bytes each
-//! way.
+//! The transport is set in the client's options. The Loggos simulator supplies its own network, on
+//! which the client's tasks run unchanged. A [`Connection`] is an ordered byte stream in each
+//! direction.
 
 use std::fmt::Debug;
 use std::io;
@@ -21,14 +20,14 @@ use tokio::sync::watch;
 
 /// The two directions of a connection.
 pub struct Connection {
-    /// What the node sends.
+    /// The stream of bytes from the node.
     pub reader: Box<dyn AsyncRead + Send + Unpin>,
-    /// What goes to the node.
+    /// The stream of bytes to the node.
     pub writer: Box<dyn AsyncWrite + Send + Unpin>,
 }
 
 impl Connection {
-    /// Over a stream that goes both ways, like a TLS session.
+    /// Wraps a bidirectional stream, such as a TLS session.
     pub fn over(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Connection {
         let (reader, writer) = tokio::io::split(stream);
         Connection { reader: Box::new(reader), writer: Box::new(writer) }
@@ -47,16 +46,16 @@ pub(crate) fn write<'a>(
             return writer.poll_flush(context).map_ok(|()| (0, true));
         }
         Poll::Ready(match ready!(writer.as_mut().poll_write(context, bytes))? {
-            0 => Err(io::Error::other("the socket takes nothing more")),
+            0 => Err(io::Error::other("the socket accepts no more data")),
             size => Ok((size, writer.poll_flush(context)?.is_ready())),
         })
     })
 }
 
-/// A dial under way: what [`Transport::dial`] returns.
+/// A connection attempt in progress, returned by [`Transport::dial`].
 pub type Dialing = Pin<Box<dyn Future<Output = io::Result<Connection>> + Send>>;
 
-/// A network that can be dialled.
+/// A way to open connections to nodes.
 ///
 /// ```
 /// use loggos_client::{ClientOptions, Connection, Dialing, Transport};
@@ -129,7 +128,7 @@ async fn resolve(target: String) -> io::Result<Vec<SocketAddr>> {
         // Whoever asked may have given up.
         drop(found.send(addresses));
     })?;
-    answer.await.map_err(|_| io::Error::other("the look-up of the name has failed"))?
+    answer.await.map_err(|_| io::Error::other("the host name lookup failed"))?
 }
 
 pub(crate) async fn connect_tcp(target: String) -> io::Result<TcpStream> {
@@ -138,7 +137,7 @@ pub(crate) async fn connect_tcp(target: String) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// TCP, without delay for small writes.
+/// Plain TCP, with Nagle's algorithm disabled.
 #[derive(Debug)]
 pub struct Tcp;
 

@@ -1,7 +1,7 @@
-//! The one checksum of the project: CRC-32 (IEEE) over bytes, as `crc32fast` computes it.
+//! The checksum used throughout Loggos: CRC-32 (IEEE), computed by `crc32fast`.
 //!
-//! Used for every header and payload on disk and on the wire. It detects damage; it is not an
-//! identity: values are told apart by (slot, ballot), never by checksum.
+//! It covers every header and payload on disk and on the wire, and serves only to detect
+//! corruption. Values are identified by (slot, ballot), never by checksum.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -26,7 +26,7 @@ impl Checksum {
         Checksum(hasher.finalize())
     }
 
-    /// The checksum of the bytes that this is of, followed by `bytes`.
+    /// Extends this checksum to cover `bytes` as well.
     pub fn then(self, bytes: &[u8]) -> Checksum {
         let mut hasher = crc32fast::Hasher::new_with_initial(self.0);
         hasher.update(bytes);

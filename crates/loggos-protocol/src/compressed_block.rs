@@ -11,9 +11,9 @@
 //! 21      the data, then padding up to the least size that `EXPANSION_MAX` permits
 //! ```
 //!
-//! The first field stands where a record has its length, so a version without compression rejects
-//! the block as a record that is too large. The header has everything that the state machine needs,
-//! so replicas apply an append without decompressing it.
+//! The first field occupies the place of a record's length, so a version without compression
+//! rejects the block as an oversized record. The header has everything that the state machine
+//! needs, so replicas apply an append without decompressing it.
 
 use crate::compression::Compression;
 use crate::limits::{APPEND_BYTES_MAX, PAYLOAD_SIZE_MAX};
@@ -95,7 +95,7 @@ impl<'a> CompressedBlock<'a> {
     /// Adds the uncompressed block to `out`.
     ///
     /// # Errors
-    /// Unless the data is a valid record block that matches the header. `out` is of no use then.
+    /// If the data is not a valid record block that matches the header. Discard `out` in that case.
     pub fn decompress(&self, out: &mut Vec<u8>) -> Result<(), CompressionError> {
         let start = out.len();
         out.resize(start + self.plain_bytes, 0);
@@ -197,7 +197,7 @@ impl<'a> Piece<'a> {
 }
 
 /// Returns the records of a reply uncompressed: `block` itself if nothing in it is compressed, and
-/// otherwise the new content of `scratch`. Bytes that are no valid piece are left as they are.
+/// otherwise the new contents of `scratch`. Bytes that are not a valid piece are left unchanged.
 ///
 /// # Errors
 /// When compressed data is invalid, or the records would not have fitted a frame.

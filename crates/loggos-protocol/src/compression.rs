@@ -22,7 +22,7 @@ impl Compression {
     /// A cluster accepts compressed appends from this feature level on.
     pub const FEATURE_LEVEL: u16 = 3;
 
-    /// Every choice in this build. Its index is its number in the protocol.
+    /// Every codec in this build, indexed by its number in the protocol.
     pub const ALL: &[Compression] = &[
         Compression::None,
         Compression::Lz4,

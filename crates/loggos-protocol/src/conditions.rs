@@ -1,5 +1,5 @@
-//! What a command asks for besides its records: on which conditions to append, how a session or a
-//! log is made. The same fields stand in a client's request and in the batch that carries it.
+//! The parameters of commands: append conditions, and the configuration of sessions and logs. The
+//! same fields appear in a client's request and in the batch that carries it.
 
 use std::time::Duration;
 
@@ -8,19 +8,21 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{FenceToken, Position, Sequence, SessionId};
 use crate::limits::{LOG_NAME_BYTES_MAX, RECORD_BYTES_MAX, SESSION_WINDOW_MAX};
 
-/// On which conditions records are appended. The default: none.
+/// The conditions for an append. The default is an unconditional append.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AppendConditions {
-    /// The client's session; [`SessionId::NONE`] = at least once, as often as it is sent.
+    /// The client's session. With [`SessionId::NONE`], retries are not deduplicated (at least
+    /// once).
     pub session: SessionId,
     /// The append's number within the session.
     pub sequence: Sequence,
-    /// How many of the numbers right before this one the client still waits for. Of those before
-    /// them it has the results, and will never ask again.
+    /// How many of the immediately preceding sequence numbers the client is still waiting for. The
+    /// client has the results of all earlier ones, and will never retry them.
     pub unanswered: u16,
-    /// Append only if the next position to be given out is this one.
+    /// Append only if the log's tail is at this position.
     pub if_tail: Option<Position>,
-    /// Append only if the log has taken no higher token; it then takes this one.
+    /// Append only if the log has not accepted a higher fencing token. The log then adopts this
+    /// one.
     pub fence: Option<FenceToken>,
 }
 
@@ -31,40 +33,40 @@ impl AppendConditions {
     }
 }
 
-/// What a client asks for when it opens a session.
+/// The parameters of a new session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionConfig {
-    /// The session ends after this long, in milliseconds of the log's time, without a command.
+    /// The session expires after this many milliseconds of log time without a command.
     pub timeout_ms: u32,
-    /// The most results to remember: appends that the client keeps unanswered.
+    /// The maximum number of results to remember, which limits the client's unanswered appends.
     pub window: u32,
-    /// Drawn by the client for this session; 0: none. While a session of the same nonce is open, an
-    /// opening finds it: a client that lost the answer to its opening asks again.
+    /// A random value chosen by the client, or 0 for none. If a session with this nonce is already
+    /// open, that session is returned, so the client can safely retry after a lost reply.
     pub nonce: u128,
 }
 
 impl SessionConfig {
-    /// Bytes of it in a command.
+    /// The encoded size in a command, in bytes.
     pub const ENCODED_SIZE: usize = 24;
 
-    /// The shortest and the longest time to live.
+    /// The minimum and maximum session timeouts.
     pub const TIMEOUTS: (Duration, Duration) =
         (Duration::from_secs(1), Duration::from_secs(24 * 3600));
 
-    /// Says why no session can be opened so.
+    /// Checks the configuration, and returns the reason if it is invalid.
     pub fn validate(&self) -> Result<(), &'static str> {
         let (shortest, longest) = Self::TIMEOUTS;
         let timeout = Duration::from_millis(u64::from(self.timeout_ms));
         if timeout < shortest || timeout > longest {
-            return Err("a session's timeout is from 1 s to 24 h");
+            return Err("a session's timeout must be from 1 s to 24 h");
         }
         if !(1..=SESSION_WINDOW_MAX).contains(&(self.window as usize)) {
-            return Err("a session's window is from 1 to 16384 appends");
+            return Err("a session's window must be from 1 to 16384 appends");
         }
         Ok(())
     }
 
-    /// As bytes of a command.
+    /// Encodes the configuration for use in a command.
     pub fn encode(&self) -> [u8; Self::ENCODED_SIZE] {
         let mut bytes = [0; Self::ENCODED_SIZE];
         bytes[..4].copy_from_slice(&self.timeout_ms.to_le_bytes());
@@ -73,7 +75,7 @@ impl SessionConfig {
         bytes
     }
 
-    /// From bytes of a command; `None` when no session can be opened so.
+    /// Decodes the configuration from a command. Returns `None` if it is invalid.
     pub fn decode(bytes: &[u8]) -> Option<SessionConfig> {
         let bytes: &[u8; Self::ENCODED_SIZE] = bytes.try_into().ok()?;
         let (timeout, rest) = bytes.split_at(4);
@@ -87,22 +89,22 @@ impl SessionConfig {
     }
 }
 
-/// How much of a log is kept: as long as every one of these limits permits. The cluster trims older
-/// records a little later: up to about a quarter more than asked for may be there.
+/// A log's retention policy. A record is kept as long as it is within all of these limits. Trimming
+/// lags slightly, so a log may hold up to about a quarter more than its limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Retention {
-    /// Records that arrived so many seconds ago, or later. `None`: of any age.
+    /// Keep records for this many seconds after they arrive. `None` means no age limit.
     pub age_s: Option<u64>,
-    /// The latest records with so many bytes together, their length prefixes included. `None`: any
-    /// number of bytes.
+    /// Keep at most this many bytes of the newest records, including their length prefixes. `None`
+    /// means no size limit.
     pub bytes: Option<u64>,
-    /// So many of the latest records. `None`: any number of them.
+    /// Keep at most this many of the newest records. `None` means no count limit.
     pub records: Option<u64>,
 }
 
 impl Retention {
-    /// Bytes of it in a command.
+    /// The encoded size in a command, in bytes.
     pub const ENCODED_SIZE: usize = 24;
 
     /// Whether everything is kept until it is trimmed by hand.
@@ -110,17 +112,17 @@ impl Retention {
         *self == Retention::default()
     }
 
-    /// Says why no log can be kept so.
+    /// Checks the policy, and returns the reason if it is invalid.
     pub fn validate(&self) -> Result<(), &'static str> {
         let Retention { age_s, bytes, records } = *self;
         if [age_s, bytes, records].contains(&Some(0)) {
-            Err("a log's retention is at least 1 second, byte or record")
+            Err("a log's retention must be at least 1 second, byte or record")
         } else {
             Ok(())
         }
     }
 
-    /// As bytes of a command: age, bytes and records, 0 for none.
+    /// Encodes the policy for use in a command: age, bytes and records, with 0 for no limit.
     pub fn encode(&self) -> [u8; Self::ENCODED_SIZE] {
         let mut encoded = [0; Self::ENCODED_SIZE];
         let limits = [self.age_s, self.bytes, self.records];
@@ -130,7 +132,7 @@ impl Retention {
         encoded
     }
 
-    /// From bytes of a command.
+    /// Decodes the policy from a command.
     pub fn decode(bytes: &[u8; Self::ENCODED_SIZE]) -> Retention {
         let limit = |at: usize| {
             let limit = u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 of 24 bytes"));
@@ -140,45 +142,45 @@ impl Retention {
     }
 }
 
-/// With what a log is created.
+/// The configuration of a new log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
-    /// Its name: 1 to [`LOG_NAME_BYTES_MAX`] bytes of letters, digits, `.`, `-`, `_` and `/`. No
-    /// part between two `/` is empty, `.` or `..`: names become paths and URLs.
+    /// The log's name: 1 to [`LOG_NAME_BYTES_MAX`] bytes of letters, digits, `.`, `-`, `_` and `/`.
+    /// Names are used in paths and URLs, so no `/`-separated part may be empty, `.` or `..`.
     pub name: String,
-    /// The largest record that it takes, in bytes.
+    /// The largest record that the log accepts, in bytes.
     pub record_bytes_max: u32,
-    /// How much of it is kept.
+    /// The log's retention policy.
     pub retention: Retention,
 }
 
 impl LogConfig {
-    /// A log that takes whatever the cluster takes.
+    /// The configuration of a log with no limits beyond those of the cluster.
     pub fn named(name: &str) -> LogConfig {
         let (name, record_bytes_max) = (name.to_owned(), RECORD_BYTES_MAX as u32);
         LogConfig { name, record_bytes_max, retention: Retention::default() }
     }
 
-    /// Says why no log can be created so.
+    /// Checks the configuration, and returns the reason if it is invalid.
     pub fn validate(&self) -> Result<(), &'static str> {
         let permitted = |c: u8| c.is_ascii_alphanumeric() || b".-_/".contains(&c);
         if self.name.is_empty() || self.name.len() > LOG_NAME_BYTES_MAX {
-            Err("a log's name has 1 to 255 bytes")
+            Err("a log's name must have 1 to 255 bytes")
         } else if !self.name.bytes().all(permitted) {
-            Err("a log's name is made of letters, digits, '.', '-', '_' and '/'")
+            Err("a log's name may contain only letters, digits, '.', '-', '_' and '/'")
         } else if self.name.split('/').any(|part| matches!(part, "" | "." | "..")) {
-            Err("no part of a log's name between '/' is empty, '.' or '..'")
+            Err("no part of a log's name between '/' may be empty, '.' or '..'")
         } else if !(1..=RECORD_BYTES_MAX).contains(&(self.record_bytes_max as usize)) {
-            Err("the largest record of a log has from 1 byte to 1 MiB")
+            Err("a log's record size limit must be from 1 byte to 1 MiB")
         } else {
             self.retention.validate()
         }
     }
 
-    /// The fewest bytes of it in a command: those without the name.
+    /// The encoded size in bytes, excluding the name.
     pub const ENCODED_SIZE_MIN: usize = 4 + Retention::ENCODED_SIZE;
 
-    /// As bytes of a command.
+    /// Encodes the configuration for use in a command.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.record_bytes_max.to_le_bytes().to_vec();
         bytes.extend_from_slice(&self.retention.encode());
@@ -186,7 +188,7 @@ impl LogConfig {
         bytes
     }
 
-    /// From bytes of a command; `None` when no log can be created so.
+    /// Decodes the configuration from a command. Returns `None` if it is invalid.
     pub fn decode(bytes: &[u8]) -> Option<LogConfig> {
         let (limit, rest) = bytes.split_first_chunk::<4>()?;
         let (retention, name) = rest.split_first_chunk::<{ Retention::ENCODED_SIZE }>()?;

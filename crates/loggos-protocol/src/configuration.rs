@@ -1,8 +1,9 @@
-//! The configuration of a group: its members, their roles, and the sizes of its quorums. And the
-//! changes that a client may ask for.
+//! A group's configuration (its members, their roles and its quorum sizes), and the changes that a
+//! client may request.
 //!
-//! A configuration is the value of a slot, stands in checkpoints, and goes to peers with the
-//! handshake. Guarantee: one that was decoded has a voter that can lead, and its quorums meet.
+//! A configuration is chosen as the value of a slot, stored in checkpoints, and sent to peers in
+//! the handshake. A decoded configuration always has a voter that can lead, and its quorums
+//! intersect.
 //!
 //! ```text
 //! configuration  epoch u32, feature level u16, accept quorum u8 (0: a majority),
@@ -18,9 +19,9 @@ use crate::kind::FrameKind;
 use crate::limits::{ADDRESS_BYTES_MAX, MEMBERS_MAX};
 use crate::status::MemberRole;
 
-/// The highest feature level that this version knows. It also works at every lower one, and a
-/// cluster is founded at level 0. Level 1 has tokens, keys, and more logs. At level 2, a group's
-/// time can be set back. Level 3 has compressed records.
+/// The highest feature level that this version supports. It also supports every lower level, and a
+/// new cluster starts at level 0. Level 1 adds access tokens, keys and a higher limit on logs.
+/// Level 2 allows a group's time to be set back. Level 3 adds compressed records.
 pub const FEATURE_LEVEL_MAX: u16 = 3;
 
 /// So many removed nodes are listed. Then every free id below the list counts as removed too.
@@ -29,9 +30,9 @@ const REMOVED_MAX: usize = 256;
 /// One member of a [`Configuration`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id, which is never used again.
+    /// The member's id, which is never reused.
     pub node: NodeId,
-    /// The data directory that it runs from, for as long as it is a member.
+    /// Identifies the member's data directory, which stays the same while it is a member.
     pub incarnation: Incarnation,
     /// Whether its promises and acceptances count. Otherwise it is a learner.
     pub votes: bool,
@@ -42,7 +43,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Its role, as people are told.
+    /// The member's role, as shown to users.
     pub fn role(&self) -> MemberRole {
         match (self.votes, self.is_witness) {
             (false, _) => MemberRole::Learner,
@@ -81,8 +82,7 @@ fn address(fields: &mut FieldReader<'_>) -> Result<String, WireError> {
     }
 }
 
-/// The host and the port of an address, if it has the form `HOST:PORT`. An IPv6 host stands in
-/// brackets.
+/// Splits an address of the form `HOST:PORT`. An IPv6 host must be in brackets.
 pub fn split_address(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let port = port.parse().ok().filter(|port| *port > 0)?;
@@ -91,28 +91,29 @@ pub fn split_address(address: &str) -> Option<(&str, u16)> {
     (is_bracketed || is_plain).then_some((host, port))
 }
 
-/// Who takes part in a group during one epoch.
+/// The membership of a group during one epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Configuration {
-    /// One more than that of the configuration before.
+    /// The previous configuration's epoch plus one.
     pub epoch: Epoch,
     /// Commands, messages and formats of this level and below may be used. It never goes down.
     pub feature_level: u16,
     /// All members, sorted by id.
     pub members: Vec<Member>,
-    /// The size of an accept quorum that was asked for; 0: a majority.
+    /// The requested size of an accept quorum, or 0 for a majority.
     pub accept_quorum_wanted: u8,
-    /// Leaders ask for no longer leases than this; none: the longest, which every start waits out.
+    /// The longest leader lease that may be requested. `None` means the maximum, which a node waits
+    /// out on every start.
     pub lease_ms: Option<u8>,
     /// Former members, sorted by id; see [`Configuration::has_removed`].
     pub removed: Vec<NodeId>,
 }
 
 impl Configuration {
-    /// The most bytes that one takes.
+    /// The maximum encoded size, in bytes.
     pub const BYTES_MAX: usize = 11 + MEMBERS_MAX * (22 + ADDRESS_BYTES_MAX) + REMOVED_MAX * 2;
 
-    /// Whether a version that knows the feature levels up to this one may be a member.
+    /// Whether a node that supports feature levels up to `feature_level_max` may be a member.
     pub fn permits(&self, feature_level_max: u16) -> bool {
         self.feature_level <= feature_level_max
     }
@@ -136,20 +137,20 @@ impl Configuration {
         }
     }
 
-    /// How many voters elect a leader: enough to meet every accept quorum. It is a majority at
-    /// least, so that two candidates do not both win.
+    /// The number of voters needed to elect a leader: enough to intersect every accept quorum. It
+    /// is at least a majority, so that two candidates cannot both win.
     pub fn prepare_quorum(&self) -> usize {
         let voters = self.voters().count();
         (voters + 1 - self.accept_quorum()).max(voters / 2 + 1)
     }
 
-    /// Whether this id can never be a member's again.
+    /// Whether this id is retired and can never be used by a member again.
     pub fn has_removed(&self, node: NodeId) -> bool {
         let is_below_list = self.removed.len() == REMOVED_MAX && node < self.removed[0];
         self.member(node).is_none() && (is_below_list || self.removed.contains(&node))
     }
 
-    /// Takes a member out, for good.
+    /// Removes a member permanently.
     pub fn remove(&mut self, node: NodeId) {
         self.members.retain(|member| member.node != node);
         if let Err(at) = self.removed.binary_search(&node) {
@@ -160,13 +161,13 @@ impl Configuration {
         }
     }
 
-    /// The id after all that were ever used; none when there is none left.
+    /// The id after the highest one ever used, or `None` if the ids are exhausted.
     pub fn next_node(&self) -> Option<NodeId> {
         let used = self.members.iter().map(|member| &member.node).chain(&self.removed);
         used.max()?.0.checked_add(1).map(NodeId)
     }
 
-    /// As the bytes that members agree on.
+    /// Returns the encoding that the members replicate.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_u32(self.epoch.0);
@@ -180,7 +181,7 @@ impl Configuration {
         out
     }
 
-    /// The configuration in `bytes`, all of them; none when they are no such thing.
+    /// Decodes a configuration. Returns `None` unless `bytes` hold exactly one valid configuration.
     pub fn decode(bytes: &[u8]) -> Option<Configuration> {
         let fields = &mut FieldReader::new(FrameKind::Hello, bytes);
         let (epoch, feature_level) = (Epoch(fields.u32().ok()?), fields.u16().ok()?);
@@ -208,51 +209,54 @@ impl Configuration {
     }
 }
 
-/// One step from a configuration to the next. Each says what is to be true, so it can be repeated.
+/// One step from a configuration to the next. Each step describes a desired state, so it is safe to
+/// repeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// This node is a member. It begins as a learner.
+    /// Adds this node as a member. It starts as a learner.
     Add(Member),
-    /// Members gain and lose their votes, in one step.
+    /// Promotes and demotes members in a single step.
     SetVotes {
-        /// This member votes from then on.
+        /// The member that becomes a voter.
         promote: Option<NodeId>,
-        /// This member does not vote from then on.
+        /// The member that stops voting.
         demote: Option<NodeId>,
     },
-    /// This learner is no member any more.
+    /// Removes this learner from the group.
     Remove(NodeId),
-    /// This member is reached at this address.
+    /// Sets the address of this member.
     SetAddress(NodeId, String),
-    /// So many voters must accept a value; 0: a majority.
+    /// Sets how many voters must accept a value. 0 means a majority.
     SetAcceptQuorum(u8),
-    /// The feature level is this one at least. Nodes that do not know it are refused from then on.
+    /// Raises the feature level to at least this value. Nodes that do not support it are then
+    /// refused.
     RaiseFeatureLevel(u16),
-    /// A lease lasts so many milliseconds, and 250 at most; 0: every read asks a quorum.
+    /// Sets the leader lease duration in milliseconds, up to 250. With 0, every linearizable read
+    /// contacts a quorum.
     SetLease(u8),
 }
 
 impl MemberChange {
-    /// The steps that add a member: a learner first, and then its vote if it is to have one.
+    /// The steps to add a member: add it as a learner, then promote it if it should vote.
     pub fn steps_to_add(new: Member) -> Vec<MemberChange> {
         let vote =
             new.votes.then_some(MemberChange::SetVotes { promote: Some(new.node), demote: None });
         [MemberChange::Add(new)].into_iter().chain(vote).collect()
     }
 
-    /// The steps that remove a member: its vote first.
+    /// The steps to remove a member: demote it, then remove it.
     pub fn steps_to_remove(old: NodeId) -> Vec<MemberChange> {
         vec![MemberChange::SetVotes { promote: None, demote: Some(old) }, MemberChange::Remove(old)]
     }
 
-    /// The steps that put a new member in the place of an old one. The vote moves in one step.
+    /// The steps to replace an old member with a new one. The vote moves in a single step.
     pub fn steps_to_replace(old: NodeId, new: Member) -> Vec<MemberChange> {
         let swap =
             MemberChange::SetVotes { promote: new.votes.then_some(new.node), demote: Some(old) };
         vec![MemberChange::Add(new), swap, MemberChange::Remove(old)]
     }
 
-    /// As a request carries it.
+    /// Returns the encoding used in a request frame.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
@@ -284,10 +288,10 @@ impl MemberChange {
         out
     }
 
-    /// The change in `bytes`, all of them.
+    /// Decodes a change, which must fill all of `bytes`.
     ///
     /// # Errors
-    /// [`WireError::Malformed`] when they are no such thing.
+    /// [`WireError::Malformed`] if the encoding is invalid.
     pub fn decode(bytes: &[u8]) -> Result<MemberChange, WireError> {
         let f = &mut FieldReader::new(FrameKind::ChangeMembers, bytes);
         let change = match f.u8()? {

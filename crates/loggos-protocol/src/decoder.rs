@@ -1,4 +1,4 @@
-//! Received chunks to frames, without copying what lies whole in a chunk.
+//! Decodes received chunks into frames. A frame that lies within one chunk is not copied.
 //!
 //! Bounded memory: between two calls a decoder holds at most one head (header and meta) and one
 //! payload buffer, the latter only once the head has passed its checksum.
@@ -10,10 +10,9 @@ use crate::ids::GroupId;
 use crate::kind::FrameKind;
 use crate::limits::{META_SIZE_MAX, PAYLOAD_SIZE_MAX};
 
-/// Where a payload that straddles chunks is assembled: a `Vec`, or a buffer from a pool of the
-/// caller's.
+/// A buffer for assembling a payload that spans chunks: a `Vec`, or one from the caller's pool.
 pub trait PayloadBuffer: Sized {
-    /// What buffers are taken from.
+    /// The source of buffers, such as a pool.
     type Source;
     /// A buffer for a payload of `size` bytes (at most [`PAYLOAD_SIZE_MAX`]).
     fn take(source: &Self::Source, size: usize) -> Self;
@@ -23,7 +22,7 @@ pub trait PayloadBuffer: Sized {
     fn payload_mut(&mut self, size: usize) -> &mut [u8];
 }
 
-/// For those who have no pool of buffers.
+/// For callers without a buffer pool.
 impl PayloadBuffer for Vec<u8> {
     type Source = ();
     fn take(_: &(), size: usize) -> Vec<u8> {
@@ -43,12 +42,12 @@ enum Payload<'a, B> {
     Buffer(B, usize),
 }
 
-/// A whole frame; order, kind and both checksums have been checked. (But for the payload of a frame
-/// whose [`FrameKind::has_value`]: whoever takes it checks it, in the pass over it that a node
-/// makes anyway.)
+/// A complete frame whose sequence number, kind and checksums have been verified. The exception is
+/// the payload checksum if [`FrameKind::has_value`] is true: the receiving node verifies that
+/// during the pass it makes over the payload anyway.
 #[derive(Debug)]
 pub struct Frame<'a, B = Vec<u8>> {
-    /// What the frame says that it is.
+    /// The kind given in the frame's header.
     pub kind: FrameKind,
     /// The group it belongs to.
     pub group: GroupId,
@@ -59,7 +58,7 @@ pub struct Frame<'a, B = Vec<u8>> {
 }
 
 impl<B: PayloadBuffer> Frame<'_, B> {
-    /// The opaque bytes behind the fields.
+    /// The opaque bytes after the fixed fields.
     pub fn payload(&self) -> &[u8] {
         match &self.payload {
             Payload::Slice(slice) => slice,
@@ -72,8 +71,8 @@ impl<B: PayloadBuffer> Frame<'_, B> {
         self.payload_checksum
     }
 
-    /// The payload in a buffer of its own, and its size: copied once if it lay in the received
-    /// chunk, not at all if it was assembled.
+    /// Returns the payload in an owned buffer, with its size. A payload borrowed from the received
+    /// chunk is copied once; an assembled payload is not copied.
     pub fn into_payload(self, source: &B::Source) -> (B, usize) {
         match self.payload {
             Payload::Buffer(buffer, size) => (buffer, size),
@@ -103,7 +102,8 @@ struct Ready<'c, B> {
 
 /// Decodes the frames of one connection in one direction.
 ///
-/// After an error it returns that error for ever: the stream has lost its framing.
+/// After an error, every later call returns the same error, because the stream has lost its
+/// framing.
 #[derive(Debug)]
 pub struct FrameDecoder<B = Vec<u8>> {
     next_sequence: u32,
@@ -126,14 +126,14 @@ impl<B: PayloadBuffer> Default for FrameDecoder<B> {
 }
 
 impl FrameDecoder<Vec<u8>> {
-    /// The decoder of a new connection, for those who have no pool of buffers.
+    /// Creates a decoder for a new connection, without a buffer pool.
     pub fn plain() -> FrameDecoder<Vec<u8>> {
         FrameDecoder::new()
     }
 }
 
 impl<B: PayloadBuffer> FrameDecoder<B> {
-    /// The decoder of a new connection.
+    /// Creates a decoder for a new connection.
     pub fn new() -> FrameDecoder<B> {
         FrameDecoder {
             next_sequence: 0,
@@ -147,22 +147,22 @@ impl<B: PayloadBuffer> FrameDecoder<B> {
         }
     }
 
-    /// Refuses payloads over `bytes_max` from now on (a connection that has not said hello yet
-    /// needs none; a client sends no more than an append).
+    /// Rejects later payloads larger than `bytes_max`. No payload is needed before the handshake,
+    /// and a client sends nothing larger than an append.
     pub fn limit_payload(&mut self, bytes_max: usize) {
         self.payload_max = bytes_max.min(PAYLOAD_SIZE_MAX);
     }
 
-    /// Whether a part of a frame has been received: an end of the stream here cuts it off.
+    /// Whether a frame has been partly received, so that ending the stream would truncate it.
     pub fn is_inside_frame(&self) -> bool {
         !self.head_lent && !self.head.is_empty()
     }
 
-    /// Takes the next frame off the front of `rest`. `None`: the chunk is used up (`rest` is
-    /// empty), the next one brings more.
+    /// Consumes the next frame from `rest`. Returns `None` when `rest` is exhausted and another
+    /// chunk is needed.
     ///
     /// # Errors
-    /// [`WireError`] for whatever is not the next frame of this stream.
+    /// [`WireError`] if the bytes are not a valid next frame of this stream.
     pub fn next<'a, 'c: 'a>(
         &'a mut self,
         rest: &mut &'c [u8],

@@ -1,8 +1,8 @@
-//! What may stand before the body of a record: its headers, and its writer's own timestamp.
+//! The optional envelope before a record's body, which holds its headers and client timestamp.
 //!
-//! Most records have neither. They have no envelope, and take no byte more than their body; where
-//! there is one, the record's length says so (`records.rs`). Guarantee: a record has one encoding
-//! only, so what was read and is appended again takes the same bytes.
+//! Most records have neither, so they have no envelope and no overhead. A bit in the record's
+//! length marks an envelope (`records.rs`). Each record has exactly one encoding, so reading a
+//! record and appending it again produces the same bytes.
 //!
 //! ```text
 //! offset size
@@ -26,7 +26,7 @@ const FLAG_TIMESTAMP: u8 = 1;
 const FIXED_SIZE: usize = 6;
 const TIMESTAMP_SIZE: usize = 8;
 
-/// Why the bytes before a record's body are no envelope.
+/// Why a record's envelope is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the envelope of a record is malformed: {0}")]
 pub struct EnvelopeError(&'static str);
@@ -38,12 +38,12 @@ pub struct HeaderList<'a> {
 }
 
 impl<'a> HeaderList<'a> {
-    /// From bytes that [`push_header`] has made; it ends before the first that are none.
+    /// Wraps bytes written by [`push_header`]. The list ends at the first invalid header.
     pub fn new(bytes: &'a [u8]) -> HeaderList<'a> {
         HeaderList { bytes }
     }
 
-    /// The headers as they stand in an envelope.
+    /// The headers as encoded in an envelope.
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
@@ -82,19 +82,19 @@ fn split_header(bytes: &[u8]) -> Option<(Header<'_>, &[u8])> {
     Some(((std::str::from_utf8(name).ok()?, value), rest))
 }
 
-/// What a record consists of.
+/// A record's headers, client timestamp and body.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordParts<'a> {
     /// Its headers; one of them may be the record's key ([`KEY_HEADER`]).
     pub headers: HeaderList<'a>,
-    /// The time that its writer gave it, in milliseconds since 1970.
+    /// The timestamp supplied by the writer, in milliseconds since 1970.
     pub client_timestamp_ms: Option<u64>,
-    /// What was written, without the rest.
+    /// The record's body, without headers or timestamp.
     pub body: &'a [u8],
 }
 
 impl<'a> RecordParts<'a> {
-    /// A record that is nothing but its body.
+    /// Creates a record with no headers or timestamp.
     pub fn plain(body: &'a [u8]) -> RecordParts<'a> {
         RecordParts { body, ..RecordParts::default() }
     }
@@ -104,7 +104,7 @@ impl<'a> RecordParts<'a> {
         self.client_timestamp_ms.is_some() || !self.headers.bytes.is_empty()
     }
 
-    /// Bytes of the record, which its limits count: body and envelope.
+    /// The size that counts towards record limits: the body plus the envelope, in bytes.
     pub fn size(&self) -> usize {
         self.envelope_size() + self.body.len()
     }

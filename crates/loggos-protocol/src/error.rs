@@ -1,18 +1,18 @@
-//! What can be wrong with received bytes. Whoever gets one of these closes the connection: a
-//! stream that has lost its framing cannot be read on.
+//! Errors in received bytes. The receiver must close the connection after any of them, because a
+//! stream that has lost its framing cannot be read further.
 
 use crate::kind::{FRAME_VERSION, FrameKind};
 
-/// Why received bytes are refused.
+/// Why received bytes were rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// The stream does not begin like a frame: something else talks on this port.
+    /// The stream does not start with a frame: the other side speaks a different protocol.
     #[error("this is not the loggos protocol (a frame begins with other bytes)")]
     BadMagic,
-    /// A frame layout of another version.
+    /// The frame layout has an unsupported version.
     #[error("the frame version is {found}, this side reads {FRAME_VERSION}")]
     BadVersion {
-        /// What the frame says.
+        /// The version in the frame's header.
         found: u8,
     },
     /// The header and meta do not match their checksum.
@@ -34,31 +34,31 @@ pub enum WireError {
         /// The limit in bytes.
         limit: u32,
     },
-    /// A frame was lost, doubled or reordered on the way, or two sends were interleaved.
-    #[error("frame {found} came where frame {expected} was due")]
+    /// A frame was lost, duplicated or reordered in transit, or two sends were interleaved.
+    #[error("frame {found} arrived, but frame {expected} was expected")]
     OutOfSequence {
-        /// The number that was due.
+        /// The expected sequence number.
         expected: u32,
-        /// The number that the frame has.
+        /// The frame's actual sequence number.
         found: u32,
     },
     /// A kind that this version does not know.
     #[error("a frame of unknown kind {0}")]
     UnknownKind(u16),
     /// A known kind in the wrong place (a response from a client, a request before the hello).
-    #[error("a {kind:?} frame where {expected} was due")]
+    #[error("a {kind:?} frame arrived, but {expected} was expected")]
     UnexpectedKind {
-        /// The kind that came instead.
+        /// The kind that was received.
         kind: FrameKind,
-        /// What should have come, in words.
+        /// A description of the expected frame.
         expected: &'static str,
     },
-    /// The frame is whole, but its fields are not what its kind says.
+    /// The frame is complete, but its fields are invalid for its kind.
     #[error("a malformed {kind:?} frame: {why}")]
     Malformed {
         /// The kind of the frame that is damaged.
         kind: FrameKind,
-        /// What is wrong, in words.
+        /// A description of the problem.
         why: &'static str,
     },
 }

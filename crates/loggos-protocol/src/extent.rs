@@ -1,30 +1,30 @@
-//! How far the files of one group have come in a data directory.
+//! The durable progress of one group's files in a data directory.
 //!
-//! Members of a group remember it of each other, so that an older copy of a member's own directory
-//! is found out. No client needs it: it stands in the handshake, which has one layout for all.
-//! Guarantee: a later state of a directory never lacks what an earlier one had ([`Extent::lacks`]);
-//! only what its disk has acknowledged as durable counts.
+//! Members remember each other's extents in order to detect a member that runs from an older copy
+//! of its directory. Clients do not need this type; it is here because peers and clients share one
+//! handshake layout. Only writes that the disk has acknowledged as durable count, so a later state
+//! of a directory never lacks anything that an earlier state had ([`Extent::lacks`]).
 
 use crate::error::WireError;
 use crate::fields::{FieldReader, FieldWriter};
 
-/// What the disk of one life of a node has acknowledged.
+/// The writes that a node's disk has acknowledged, as of one run of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Extent {
-    /// Drawn by each life of the node; 0: nothing is known.
+    /// A random id chosen each time the node starts, or 0 if the extent is unknown.
     pub life: u64,
-    /// How often a start has cut damage from the log's end. The log may have fewer entries from
-    /// then on.
+    /// How many times a damaged log tail was truncated at startup. Each truncation may reduce the
+    /// number of entries.
     pub losses: u32,
-    /// Promises made, in the promise file's own count.
+    /// The number of promises made, as counted by the promise file.
     pub promises: u64,
-    /// The last entry of the log, by its number.
+    /// The number of the log's last entry.
     pub entries: u64,
 }
 
 impl Extent {
-    /// Whether something that stood in the directory at `known` is missing here: then this is the
-    /// state of an older copy, or of a disk that has lost what it had flushed.
+    /// Whether this extent lacks anything that the directory held at `known`. If so, the directory
+    /// is an older copy, or its disk has lost flushed writes.
     pub fn lacks(&self, known: &Extent) -> bool {
         self.losses < known.losses
             || self.promises < known.promises
@@ -40,10 +40,10 @@ impl Extent {
         out.put_u64(entries);
     }
 
-    /// Takes the next fields for one.
+    /// Decodes an extent from the next fields.
     ///
     /// # Errors
-    /// [`WireError::Malformed`] when they are not there.
+    /// [`WireError::Malformed`] if the fields are missing.
     pub fn read(fields: &mut FieldReader<'_>) -> Result<Extent, WireError> {
         Ok(Extent {
             life: fields.u64()?,

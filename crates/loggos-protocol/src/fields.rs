@@ -1,4 +1,4 @@
-//! Fixed little-endian fields of a frame's meta: writing into a `Vec`, reading with typed errors.
+//! Writes and reads the fixed little-endian fields of a frame's meta section.
 
 use crate::error::WireError;
 use crate::ids::NodeId;
@@ -6,19 +6,19 @@ use crate::kind::FrameKind;
 
 /// Writes fields to the end of the output.
 pub trait FieldWriter {
-    /// A number of a single byte.
+    /// Writes a one-byte integer.
     fn put_u8(&mut self, value: u8);
-    /// A number of two bytes.
+    /// Writes a two-byte integer.
     fn put_u16(&mut self, value: u16);
-    /// A number of four bytes.
+    /// Writes a four-byte integer.
     fn put_u32(&mut self, value: u32);
-    /// A number of eight bytes.
+    /// Writes an eight-byte integer.
     fn put_u64(&mut self, value: u64);
-    /// A number of sixteen bytes.
+    /// Writes a sixteen-byte integer.
     fn put_u128(&mut self, value: u128);
-    /// A `u16` length and the bytes.
+    /// Writes a `u16` length followed by the bytes.
     fn put_bytes(&mut self, bytes: &[u8]);
-    /// A `u16` length and the bytes; `text` is cut at a character boundary to `max` bytes.
+    /// Writes a `u16` length followed by `text`, truncated at a character boundary to `max` bytes.
     fn put_text(&mut self, text: &str, max: usize);
 }
 
@@ -57,8 +57,8 @@ impl FieldWriter for Vec<u8> {
     }
 }
 
-/// Reads fields from the front of a meta or payload. Each method takes the next field, and fails
-/// with [`WireError::Malformed`] where there is none of its kind.
+/// Reads fields from the front of a meta section or payload. Each method consumes the next field,
+/// and fails with [`WireError::Malformed`] if the field is missing or invalid.
 #[derive(Clone, Debug)]
 pub struct FieldReader<'a> {
     kind: FrameKind,
@@ -71,7 +71,7 @@ impl<'a> FieldReader<'a> {
         FieldReader { kind, rest: bytes }
     }
 
-    /// The error for a field that cannot be what it says.
+    /// Creates the error for an invalid field.
     pub fn malformed(&self, why: &'static str) -> WireError {
         WireError::Malformed { kind: self.kind, why }
     }
@@ -87,32 +87,32 @@ impl<'a> FieldReader<'a> {
         }
     }
 
-    /// A number of a single byte.
+    /// Reads a one-byte integer.
     #[inline]
     pub fn u8(&mut self) -> Result<u8, WireError> {
         Ok(self.take::<1>()?[0])
     }
-    /// A number of two bytes.
+    /// Reads a two-byte integer.
     #[inline]
     pub fn u16(&mut self) -> Result<u16, WireError> {
         self.take().map(u16::from_le_bytes)
     }
-    /// A number of four bytes.
+    /// Reads a four-byte integer.
     #[inline]
     pub fn u32(&mut self) -> Result<u32, WireError> {
         self.take().map(u32::from_le_bytes)
     }
-    /// A number of eight bytes.
+    /// Reads an eight-byte integer.
     #[inline]
     pub fn u64(&mut self) -> Result<u64, WireError> {
         self.take().map(u64::from_le_bytes)
     }
-    /// A number of sixteen bytes.
+    /// Reads a sixteen-byte integer.
     #[inline]
     pub fn u128(&mut self) -> Result<u128, WireError> {
         self.take().map(u128::from_le_bytes)
     }
-    /// A `u16` length and as many bytes.
+    /// Reads a `u16` length followed by that many bytes.
     pub fn bytes(&mut self) -> Result<&'a [u8], WireError> {
         let length = self.u16()? as usize;
         let Some((bytes, rest)) = self.rest.split_at_checked(length) else {
@@ -121,7 +121,7 @@ impl<'a> FieldReader<'a> {
         self.rest = rest;
         Ok(bytes)
     }
-    /// A byte that is 0 or 1.
+    /// Reads a byte that must be 0 or 1.
     pub fn flag(&mut self) -> Result<bool, WireError> {
         match self.u8()? {
             0 => Ok(false),
@@ -129,11 +129,11 @@ impl<'a> FieldReader<'a> {
             _ => Err(self.malformed("a flag is neither 0 nor 1")),
         }
     }
-    /// A node that may be absent (0).
+    /// Reads an optional node id, where 0 means `None`.
     pub fn node_option(&mut self) -> Result<Option<NodeId>, WireError> {
         Ok(Some(NodeId(self.u16()?)).filter(|node| *node != NodeId(0)))
     }
-    /// A `u16` length and as many bytes of UTF-8.
+    /// Reads a `u16` length followed by that many bytes of UTF-8.
     pub fn text(&mut self) -> Result<&'a str, WireError> {
         let length = self.u16()? as usize;
         if length > self.rest.len() {

@@ -1,7 +1,7 @@
-//! The founding of a cluster: its id, and which directory each member was founded with.
+//! A cluster's founding record: its id, and the data directory of each founding member.
 //!
-//! Chosen once by the members, and never changed. A node tells of it in the handshake; clients need
-//! only the cluster's id.
+//! The members choose it once, and it never changes. Nodes report it in the handshake; clients need
+//! only the cluster id.
 //!
 //! ```text
 //! 16  cluster
@@ -13,12 +13,12 @@
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::limits::MEMBERS_MAX;
 
-/// What a cluster was founded as.
+/// A cluster's identity and its founding members.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Founding {
-    /// The id that tells it from every other cluster.
+    /// The cluster's unique id.
     pub cluster: ClusterId,
-    /// Each member with the incarnation of the directory that it was founded with, sorted by node.
+    /// Each founding member with the incarnation of its data directory, sorted by node.
     pub members: Vec<(NodeId, Incarnation)>,
 }
 
@@ -26,16 +26,16 @@ const HEAD_SIZE: usize = 18;
 const MEMBER_SIZE: usize = 18;
 
 impl Founding {
-    /// The most bytes that one takes.
+    /// The maximum encoded size, in bytes.
     pub const BYTES_MAX: usize = HEAD_SIZE + MEMBER_SIZE * MEMBERS_MAX;
 
-    /// The incarnation under which the member was founded; none when it is no member.
+    /// The incarnation of a founding member, or `None` if the node was not one.
     pub fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
         let found = self.members.iter().find(|(member, _)| *member == node);
         found.map(|(_, incarnation)| *incarnation)
     }
 
-    /// As the bytes that members agree on.
+    /// Returns the encoding that the members replicate.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEAD_SIZE + MEMBER_SIZE * self.members.len());
         out.extend_from_slice(&self.cluster.0.to_le_bytes());
@@ -47,7 +47,7 @@ impl Founding {
         out
     }
 
-    /// The founding in `bytes`, all of them; none when they are no such thing.
+    /// Decodes a founding record. Returns `None` unless `bytes` hold exactly one valid record.
     pub fn decode(bytes: &[u8]) -> Option<Founding> {
         let (cluster, rest) = bytes.split_first_chunk::<16>()?;
         let (count, rest) = rest.split_first_chunk::<2>()?;

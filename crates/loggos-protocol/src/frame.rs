@@ -1,4 +1,5 @@
-//! The frame: what every byte on a connection belongs to. Encoding and the header's layout.
+//! Frame encoding and the layout of the frame header. Every byte on a connection is part of a
+//! frame.
 //!
 //! ```text
 //! offset size
@@ -17,8 +18,8 @@
 //!              payload: opaque bytes
 //! ```
 //!
-//! The payload has a checksum of its own so that a sealed batch is sent to every peer, and on, as
-//! it was checksummed once.
+//! The payload has its own checksum, so a sealed batch can be sent to every peer, and forwarded,
+//! without being checksummed again.
 
 use crate::checksum::Checksum;
 use crate::error::WireError;
@@ -26,7 +27,7 @@ use crate::ids::GroupId;
 use crate::kind::{FRAME_VERSION, FrameKind};
 use crate::limits::{META_SIZE_MAX, PAYLOAD_SIZE_MAX};
 
-/// Bytes of the header before meta and payload.
+/// The size in bytes of the header, which precedes the meta section and the payload.
 pub const FRAME_HEADER_SIZE: usize = 32;
 
 pub(crate) const MAGIC: [u8; 3] = *b"LGS";
@@ -125,17 +126,17 @@ impl Header {
 /// Size and checksum of a payload, as its frame states them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PayloadStamp {
-    /// Bytes of the payload.
+    /// The payload's size in bytes.
     pub size: usize,
     /// The checksum of these bytes.
     pub checksum: Checksum,
 }
 
 impl PayloadStamp {
-    /// Of a frame that has no payload.
+    /// The stamp of a frame with no payload.
     pub const NONE: PayloadStamp = PayloadStamp { size: 0, checksum: Checksum(0) };
 
-    /// Takes the size and checksum of `payload`.
+    /// Computes the size and checksum of `payload`.
     #[inline]
     pub fn of(payload: &[u8]) -> PayloadStamp {
         PayloadStamp { size: payload.len(), checksum: Checksum::of(payload) }
@@ -149,7 +150,7 @@ pub struct FrameEncoder {
 }
 
 impl FrameEncoder {
-    /// The encoder of a new connection.
+    /// Creates an encoder for a new connection.
     pub fn new() -> FrameEncoder {
         FrameEncoder::default()
     }
@@ -162,7 +163,7 @@ impl FrameEncoder {
     /// Adds a whole frame to the end of `out`.
     ///
     /// # Panics
-    /// When `meta` or `payload` is over its limit, which callers keep by construction.
+    /// If `meta` or `payload` exceeds its limit. Callers must stay within the limits.
     pub fn encode(
         &mut self,
         kind: FrameKind,
@@ -175,10 +176,11 @@ impl FrameEncoder {
         out.extend_from_slice(payload);
     }
 
-    /// Adds header and meta to the end of `out`; the caller sends the payload right behind them.
+    /// Appends the header and meta section to `out`. The caller must send the payload directly
+    /// after them.
     ///
     /// # Panics
-    /// As [`FrameEncoder::encode`].
+    /// See [`FrameEncoder::encode`].
     pub fn encode_head(
         &mut self,
         kind: FrameKind,
@@ -193,8 +195,8 @@ impl FrameEncoder {
         self.finish(kind, group, start..meta_end, payload, out);
     }
 
-    /// Makes room for a header, and returns where it begins. The meta is written behind it, then
-    /// [`FrameEncoder::finish`] fills it in.
+    /// Reserves space for a header and returns its offset. Write the meta section after it, then
+    /// call [`FrameEncoder::finish`] to fill in the header.
     #[inline]
     pub fn begin(out: &mut Vec<u8>) -> usize {
         let start = out.len();
@@ -202,10 +204,10 @@ impl FrameEncoder {
         start
     }
 
-    /// Fills in the header of the frame whose header and meta stand at `head` in `out`.
+    /// Fills in the header of the frame whose header and meta section are at `head` in `out`.
     ///
     /// # Panics
-    /// As [`FrameEncoder::encode`].
+    /// See [`FrameEncoder::encode`].
     pub fn finish(
         &mut self,
         kind: FrameKind,

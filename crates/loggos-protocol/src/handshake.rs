@@ -1,8 +1,9 @@
-//! The first frame in each direction: who are you, and do we belong together?
+//! The handshake: the first frame in each direction, which identifies the sender so that the two
+//! sides can check their compatibility.
 //!
-//! FROZEN: the layout of both frames (and of the frame header) never changes, so that any version
-//! can tell any other that they do not fit. Later versions may add fields behind the last one;
-//! readers ignore bytes they do not know, here and nowhere else.
+//! FROZEN: the layout of both frames (and of the frame header) never changes, so that any two
+//! versions can report an incompatibility to each other. Later versions may add fields at the end.
+//! These are the only frames in which readers ignore unknown bytes.
 //!
 //! ```text
 //! Hello       protocol u16, role u8 (1 peer, 2 client), cluster name known u8, its digest u64,
@@ -41,7 +42,7 @@ use crate::limits::{
 };
 use crate::tokens::Secret;
 
-/// The version of everything behind the hello. Both sides must have the same.
+/// The version of the protocol that follows the handshake. It must match on both sides.
 pub const PROTOCOL_VERSION: u16 = 10;
 /// The longest cluster name in bytes.
 pub const CLUSTER_NAME_BYTES_MAX: usize = 255;
@@ -58,22 +59,22 @@ const _: () = assert!(
 
 const _: () = assert!(WELCOME_FIXED_SIZE + Configuration::BYTES_MAX <= META_SIZE_MAX);
 
-/// What whoever connects says first.
+/// The first message sent by the connecting side.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// The [`PROTOCOL_VERSION`] that the sender speaks.
     pub protocol_version: u16,
-    /// The digest of the name of the cluster that the sender means; a client may leave it open.
+    /// The digest of the expected cluster's name. A client may omit it.
     pub cluster: Option<ClusterDigest>,
-    /// What the sender is.
+    /// Whether the connecting side is a peer or a client.
     pub role: HelloRole,
-    /// The group that everything behind the hello is about.
+    /// The group that all later messages on the connection belong to.
     pub group: GroupId,
-    /// A client's token. Peers have none: their certificates say who they are.
+    /// A client's access token. Peers authenticate with certificates instead.
     pub token: Option<Secret>,
 }
 
-/// What whoever connects is.
+/// Whether the connecting side is a peer or a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "one for each handshake, and never kept")]
 pub enum HelloRole {
@@ -81,17 +82,17 @@ pub enum HelloRole {
     Peer {
         /// The node that sends this.
         node: NodeId,
-        /// Whom it means to reach.
+        /// The node that the sender intends to reach.
         to: NodeId,
         /// [`members_digest`] of its member list.
         members_digest: u64,
         /// Its number of groups.
         group_count: u16,
-        /// Which cluster it was founded in, from which directory.
+        /// The sender's cluster and data directory.
         standing: Standing,
-        /// A founding that it has accepted and does not know chosen.
+        /// A founding record that the sender has accepted but does not know to be chosen.
         pending: Option<Founding>,
-        /// The newest configuration that it knows as chosen; none in epoch 0.
+        /// The newest configuration that the sender knows to be chosen, or `None` in epoch 0.
         configuration: Option<Configuration>,
         /// The [`crate::FEATURE_LEVEL_MAX`] of its version.
         feature_level_max: u16,
@@ -100,20 +101,20 @@ pub enum HelloRole {
     Client,
 }
 
-/// Which cluster a node was founded in, and from which data directory it runs.
+/// The cluster that a node belongs to, and the data directory that it runs from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// Its cluster; none when it is blank.
+    /// The node's cluster, or `None` if the node is blank.
     pub cluster: Option<ClusterId>,
     /// The incarnation of its directory.
     pub incarnation: Incarnation,
-    /// The incarnation under which the node that it speaks to was founded, as far as it knows.
+    /// The incarnation that the sender expects the receiver to have, if known.
     pub expects: Option<Incarnation>,
-    /// It is blank and holds entries of a cluster that it does not know yet.
+    /// The node is blank, but holds entries from a cluster whose identity it has not yet learnt.
     pub is_used: bool,
-    /// How far its directory had come when this life of it began.
+    /// The extent of the sender's directory when the sender last started.
     pub holds: Extent,
-    /// How far the directory of the node that it speaks to had come, as far as it remembers.
+    /// The extent of the receiver's directory, as the sender remembers it.
     pub remembers: Extent,
 }
 
@@ -121,20 +122,20 @@ pub struct Standing {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "one for each handshake, and never kept")]
 pub enum HelloReply {
-    /// The connection stands: requests may follow.
+    /// The connection is established, and requests may be submitted.
     Welcome(Welcome),
-    /// It does not; the connection is closed behind this.
+    /// The connection is refused, and is closed after this message.
     Refused {
         /// The refusing side's [`PROTOCOL_VERSION`].
         protocol_version: u16,
-        /// The reason, for programs to act on.
+        /// The reason, in machine-readable form.
         reason: RefuseReason,
-        /// The reason in words.
+        /// The reason, in human-readable form.
         text: String,
     },
 }
 
-/// Whom the sender of a hello has reached.
+/// Describes the node that accepted a hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Welcome {
     /// The answering side's [`PROTOCOL_VERSION`].
@@ -143,7 +144,7 @@ pub struct Welcome {
     pub node: NodeId,
     /// The digest of its cluster's name.
     pub cluster: ClusterDigest,
-    /// The name behind that digest.
+    /// The name of the node's cluster.
     pub cluster_name: String,
     /// Its number of groups.
     pub group_count: u16,
@@ -151,26 +152,26 @@ pub struct Welcome {
     pub members: Vec<(NodeId, String)>,
     /// The leader, as far as the node knows.
     pub leader: Option<NodeId>,
-    /// What the node takes.
+    /// The limits that the node imposes on each client.
     pub limits: Limits,
-    /// Which cluster it was founded in, from which directory.
+    /// The sender's cluster and data directory.
     pub standing: Standing,
-    /// A founding that it has accepted and does not know chosen.
+    /// A founding record that the sender has accepted but does not know to be chosen.
     pub pending: Option<Founding>,
 }
 
-/// What a node takes from one client.
+/// The limits that the node imposes on each client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The largest record in bytes.
     pub record_bytes_max: u32,
-    /// The most records in one append.
+    /// The maximum number of records in one append.
     pub append_records_max: u32,
     /// The largest record block in one append, in bytes.
     pub append_bytes_max: u32,
     /// The largest record block in one read's answer, in bytes.
     pub read_bytes_max: u32,
-    /// The most requests of one connection not yet answered; above it the node stops reading.
+    /// The maximum number of unanswered requests per connection. Above it, the node stops reading.
     pub inflight_max: u32,
 }
 
@@ -189,43 +190,44 @@ impl Default for Limits {
 /// Why a hello is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RefuseReason {
-    /// The sender means another cluster.
+    /// The sender expects a different cluster.
     OtherCluster,
-    /// The sender speaks another protocol version.
+    /// The sender speaks a different protocol version.
     OtherVersion,
     /// The sender dialled one node and reached another.
     WrongNode,
-    /// The sender has another member list.
+    /// The sender has a different member list.
     MembersMismatch,
-    /// The sender has another number of groups.
+    /// The sender has a different number of groups.
     GroupCountMismatch,
-    /// The sender is no member.
+    /// The sender is not a member.
     NotMember,
     /// The hello cannot be read.
     Malformed,
-    /// The node has as many connections as it takes.
+    /// The node has reached its connection limit.
     TooManyConnections,
     /// The cluster has no such group.
     NoSuchGroup,
-    /// The node is blank: its cluster is not founded, or it has not learnt as what.
+    /// The node is blank: its cluster is not founded, or it has not yet learnt of the founding.
     NotFounded,
-    /// One of the two runs from another data directory than it was founded with.
+    /// One of the two nodes is not running from its original data directory.
     OtherIncarnation,
-    /// The sender holds less than it had told that it holds: an older copy of its directory.
+    /// The sender holds less than it previously reported: it runs from an older copy of its
+    /// directory.
     OlderCopy,
     /// The node that answers runs from an older copy of its own directory.
     RunsFromOlderCopy,
-    /// The node still opens the log of the group that is asked for.
+    /// The node is still opening the requested group's log.
     Starting,
     /// The sender was a member, and has been removed.
     Removed,
-    /// The node takes TLS only.
+    /// The node accepts only TLS connections.
     TlsRequired,
-    /// The sender has no certificate, or not that of who it says to be.
+    /// The sender has no certificate, or one that does not match its claimed identity.
     WrongCertificate,
     /// The sender has no token, or one that is unknown, revoked or expired.
     Unauthenticated,
-    /// A reason of a later version.
+    /// A reason added in a later version.
     Other(u16),
 }
 
@@ -296,7 +298,7 @@ pub fn encode_hello(hello: &Hello, encoder: &mut FrameEncoder, out: &mut Vec<u8>
     encode_hello_with_codecs(hello, Codecs::default(), encoder, out);
 }
 
-/// As [`encode_hello`], for a client that accepts replies with records compressed in these codecs
+/// Like [`encode_hello`], for a client that accepts replies with records compressed in these codecs
 /// (see [`crate::decompress_records`]).
 pub fn encode_hello_with_codecs(
     hello: &Hello,
@@ -343,19 +345,19 @@ pub fn encode_hello_with_codecs(
     encoder.finish(FrameKind::Hello, GroupId(0), start..meta_end, PayloadStamp::NONE, out);
 }
 
-/// The hello in `frame`, of whatever protocol version: the caller compares it.
+/// Decodes the hello in `frame`. Any protocol version is accepted, so the caller must check it.
 ///
 /// # Errors
-/// [`WireError::UnexpectedKind`] when it is no hello, [`WireError::Malformed`] when it cannot be
-/// read.
+/// [`WireError::UnexpectedKind`] if the frame is not a hello, or [`WireError::Malformed`] if it
+/// cannot be decoded.
 pub fn decode_hello<B: PayloadBuffer>(frame: &Frame<'_, B>) -> Result<Hello, WireError> {
     decode_hello_with_codecs(frame).map(|(hello, _)| hello)
 }
 
-/// As [`decode_hello`], and also returns the codecs that a client can decompress.
+/// Like [`decode_hello`], and also returns the codecs that a client can decompress.
 ///
 /// # Errors
-/// As there.
+/// See [`decode_hello`].
 pub fn decode_hello_with_codecs<B: PayloadBuffer>(
     frame: &Frame<'_, B>,
 ) -> Result<(Hello, Codecs), WireError> {
@@ -472,16 +474,16 @@ fn standing(
         [] => None,
         bytes => match Founding::decode(bytes) {
             Some(founding) => Some(founding),
-            None => return Err(fields.malformed("it tells of a founding that is none")),
+            None => return Err(fields.malformed("its founding record is invalid")),
         },
     };
     Ok((Standing { cluster, incarnation, expects, is_used, holds, remembers }, pending))
 }
 
-/// The answer in `frame`, of whatever protocol version.
+/// Decodes the hello reply in `frame`. Any protocol version is accepted.
 ///
 /// # Errors
-/// As [`decode_hello`].
+/// See [`decode_hello`].
 pub fn decode_hello_reply<B: PayloadBuffer>(frame: &Frame<'_, B>) -> Result<HelloReply, WireError> {
     let kind = frame.kind;
     if kind != FrameKind::HelloReply {

@@ -1,7 +1,6 @@
-//! The numbers that name things, each with a type of its own.
+//! Identifiers, each with its own type.
 //!
-//! Guarantee: each type has one meaning, and the arithmetic that makes no sense for it does not
-//! compile.
+//! Each type has a single meaning, and arithmetic that makes no sense for it does not compile.
 
 use std::fmt;
 
@@ -22,21 +21,21 @@ macro_rules! number {
 }
 
 number!(
-    /// A replica's number within its cluster, from 1. Zero names nobody.
+    /// A replica's id within its cluster, starting at 1. Zero means no node.
     NodeId(u16)
 );
 number!(
-    /// One Multi-Paxos instance sequence with its own durable log, from 0.
+    /// A group's id, starting at 0. A group is one Multi-Paxos sequence with its own durable log.
     GroupId(u16)
 );
 number!(
-    /// The number of a configuration of a group. Zero: the members that founded the cluster.
+    /// The version of a group's configuration. Epoch 0 has the cluster's founding members.
     Epoch(u32)
 );
 number!(
-    /// A log. The numbers that clients use name the log's group in their upper bits; within its
-    /// group, in batches and on the disk, a log goes by the rest ([`LogId::within_group`]). Log 0
-    /// is the one named `default`, in group 0.
+    /// A log's id. The ids that clients use hold the log's group in their upper bits. Within a
+    /// group, in batches and on disk, only the lower bits are used ([`LogId::within_group`]). Log 0
+    /// is named `default` and belongs to group 0.
     LogId(u32)
 );
 number!(
@@ -45,7 +44,7 @@ number!(
 );
 
 number!(
-    /// A client's session, by the number that the machine gave it, from 1. Zero: no session.
+    /// A client session's id, assigned by the state machine starting at 1. Zero means no session.
     SessionId(u64)
 );
 number!(
@@ -53,8 +52,8 @@ number!(
     Sequence(u64)
 );
 number!(
-    /// What the writer of a fenced log must show: a log takes a token that is no lower than the
-    /// highest it has taken. Zero: never fenced.
+    /// The token that a writer must present to a fenced log. The log accepts it if it is at least
+    /// as high as every token accepted before. Zero means never fenced.
     FenceToken(u64)
 );
 
@@ -65,10 +64,10 @@ impl LogId {
     /// The highest number of a log within its group.
     pub const WITHIN_GROUP_MAX: u32 = (1 << LOG_NUMBER_BITS) - 1;
 
-    /// The number by which clients know the log `within` of `group`.
+    /// The client-facing id of the log numbered `within` in `group`.
     ///
     /// # Panics
-    /// When one of the two has more bits than there are for it.
+    /// If either number does not fit in its bits.
     pub fn of_group(group: GroupId, within: LogId) -> LogId {
         assert!(within.0 <= Self::WITHIN_GROUP_MAX, "log {within} within a group");
         assert!(u32::from(group.0) <= u32::MAX >> LOG_NUMBER_BITS, "group {group}");
@@ -87,9 +86,9 @@ impl LogId {
 }
 
 impl GroupId {
-    /// The group of a cluster of `group_count` groups that the log of this name is in: the same for
-    /// every client and node, so that a log is found by its name (a digest of the name, modulo the
-    /// groups: stable across versions).
+    /// The group that holds the named log in a cluster of `group_count` groups. It is a digest of
+    /// the name modulo the group count, so every client and node, of any version, can locate a log
+    /// by name.
     ///
     /// # Panics
     /// When there are no groups.
@@ -104,7 +103,7 @@ impl GroupId {
 }
 
 impl SessionId {
-    /// Stands for an append outside of any session.
+    /// Marks an append that belongs to no session.
     pub const NONE: SessionId = SessionId(0);
 }
 
@@ -124,9 +123,9 @@ impl Position {
     }
 }
 
-/// A 64-bit digest of a cluster's name, the same on every node that was formatted with that name.
-/// It tells clusters of different names apart before anything else is known; which cluster it is
-/// says [`ClusterId`].
+/// A 64-bit digest of a cluster's name, the same on every node formatted with that name. It
+/// distinguishes clusters with different names before anything else is known. [`ClusterId`]
+/// identifies a cluster uniquely.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterDigest(pub u64);
 
@@ -148,8 +147,8 @@ impl fmt::Display for ClusterDigest {
     }
 }
 
-/// Names a cluster: 128 random bits, drawn when it is founded. Two clusters of the same name differ
-/// in it.
+/// A cluster's id: 128 random bits generated at founding. It distinguishes clusters that have the
+/// same name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 
@@ -159,14 +158,14 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Names one format of a data directory: 128 random bits, drawn anew by each `loggos format`. Two
-/// directories of the same node of the same cluster differ in it; a copy of a directory does not.
-/// 0 names none.
+/// Identifies a data directory: 128 random bits generated by each `loggos format`. Two directories
+/// formatted for the same node and cluster have different incarnations, but a copy keeps that of
+/// the original. 0 means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u128);
 
 impl Incarnation {
-    /// None, or not known.
+    /// An absent or unknown incarnation.
     pub const NONE: Incarnation = Incarnation(0);
 }
 

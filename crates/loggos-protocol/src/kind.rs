@@ -1,14 +1,13 @@
-//! The numbers of everything that a frame can be.
+//! The frame kinds and their numbers.
 
-/// The version of the frame layout. It changes only if the header itself must; what the frames
-/// say is versioned by [`crate::PROTOCOL_VERSION`].
+/// The version of the frame layout. It changes only if the header does. The contents of frames are
+/// versioned by [`crate::PROTOCOL_VERSION`].
 pub const FRAME_VERSION: u8 = 1;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
-        /// What a frame is. The numbers are the protocol; they are never used again for another
-        /// meaning. What nodes send each other has its numbers here, and its fields in the node's
-        /// own code.
+        /// The kind of a frame. The numbers are part of the protocol and are never reused. Peer
+        /// messages are numbered here, but their fields are defined in the node's code.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u16)]
         pub enum FrameKind {
@@ -32,13 +31,13 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// The first frame of whoever connected.
+    /// The first frame from the connecting side.
     Hello = 1,
-    /// The first frame of whoever was connected to.
+    /// The first frame from the accepting side.
     HelloReply = 2,
     /// Between nodes: a node asks whether the others would vote for it.
     PreVote = 16,
-    /// Between nodes: what a node would answer to a campaign.
+    /// Between nodes: whether the sender would vote for the candidate.
     PreVoteReply = 17,
     /// Between nodes: a candidate asks for promises: phase 1 of Paxos.
     Prepare = 18,
@@ -50,7 +49,7 @@ kinds! {
     Accept = 21,
     /// Between nodes: the value is durable at the sender.
     Accepted = 22,
-    /// Between nodes: a leader says that it leads, and what is chosen.
+    /// Between nodes: a leader asserts its leadership and reports which slots are chosen.
     Heartbeat = 23,
     /// Between nodes: a follower confirms its leader.
     HeartbeatReply = 24,
@@ -58,17 +57,17 @@ kinds! {
     Fetch = 25,
     /// Between nodes: a chosen value for a node that is behind.
     Learn = 26,
-    /// Between nodes: a candidate asks for a value that a promise told of.
+    /// Between nodes: a candidate requests a value that was listed in a promise.
     FetchAccepted = 27,
     /// Between nodes: the value that a candidate has asked for.
     AcceptedValue = 28,
-    /// Between nodes: a follower asks up to where a read must see.
+    /// Between nodes: a follower requests a read index.
     ReadIndex = 29,
-    /// Between nodes: up to where that read must see.
+    /// Between nodes: the read index, which is the slot that the read must wait for.
     ReadIndexReply = 30,
     /// Between nodes: a leader asks a member to take over at once.
     TimeoutNow = 31,
-    /// Between nodes: what a node knows of its connections to a member.
+    /// Between nodes: the state of the sender's connections to a member.
     Alive = 32,
     /// Between nodes: the sender has no room for a proposed value yet.
     AcceptRejected = 33,
@@ -82,19 +81,19 @@ kinds! {
     SnapshotChunk = 37,
     /// Between nodes: a node asks for old slots that its snapshot covers.
     FetchCovered = 38,
-    /// Between nodes: where the records of such a slot are.
+    /// Between nodes: the record layout of a slot that a snapshot covers.
     CoveredLayout = 39,
-    /// Between nodes: a node that lost log entries asks for its vote.
+    /// Between nodes: a node that lost log entries asks to regain its vote.
     Truncation = 40,
-    /// Between nodes: up to where it must catch up before it votes.
+    /// Between nodes: the slot that such a node must catch up to before it votes.
     TruncationBound = 41,
     /// Between nodes: the value of a slot that a snapshot covers.
     CoveredSlot = 42,
-    /// Between nodes: as what the cluster was founded.
+    /// Between nodes: the cluster's founding record.
     FoundedAs = 43,
-    /// Between nodes: a node asks where the records of slots are that its snapshot covers.
+    /// Between nodes: a node requests the record layouts of slots that its snapshot covers.
     FetchLayouts = 44,
-    /// Between nodes: where the records of several slots are.
+    /// Between nodes: the record layouts of several slots.
     Layouts = 45,
     /// The frame of a [`crate::Request::Append`].
     Append = 64,
@@ -177,23 +176,23 @@ kinds! {
 }
 
 impl FrameKind {
-    /// A message between replicas.
+    /// Whether this is a message between replicas.
     pub fn is_peer(self) -> bool {
         (16..64).contains(&(self as u16))
     }
-    /// A message whose payload becomes a batch, as a slot's value does.
+    /// Whether the payload becomes a batch, as a slot's value does.
     pub fn has_value(self) -> bool {
         use FrameKind::{Accept, AcceptedValue, CoveredLayout, CoveredSlot, FoundedAs, Layouts};
         use FrameKind::{Learn, SnapshotChunk};
         matches!(self, Accept | Learn | AcceptedValue)
             || matches!(self, SnapshotChunk | CoveredLayout | CoveredSlot | FoundedAs | Layouts)
     }
-    /// A request of a client.
+    /// Whether this is a request from a client.
     #[inline]
     pub fn is_request(self) -> bool {
         (64..80).contains(&(self as u16)) || (96..112).contains(&(self as u16))
     }
-    /// A response to a client.
+    /// Whether this is a response to a client.
     #[inline]
     pub fn is_response(self) -> bool {
         (80..96).contains(&(self as u16))

@@ -1,7 +1,7 @@
 //! Key spaces: the data model of etcd v3, and the requests and replies that carry it.
 //!
-//! Shared by the state machine and its clients. A [`ChangeRequest`] stands in the log as it came
-//! over the wire, so this encoding is a part of the format on disk. Source of the model: *etcd API*
+//! Shared by the state machine and its clients. A [`ChangeRequest`] is stored in the log exactly as
+//! it was received, so this encoding is part of the on-disk format. Source of the model: *etcd API*
 //! and *Data model*, in the documentation of etcd 3.5.
 
 mod codec;
@@ -18,13 +18,13 @@ pub use model::{
     RangeResult, Relation, Revision, SortBy, Txn, TxnResult,
 };
 
-/// The key space of those who name none.
+/// The key space that is used when none is specified.
 pub const DEFAULT_SPACE: &str = crate::DEFAULT_LOG_NAME;
-/// Takes the place of a name in [`QueryRequest::list_spaces`]. No key space can have it.
+/// The placeholder name in [`QueryRequest::list_spaces`]. It is not a valid key space name.
 pub const ALL_SPACES: &str = "*";
-/// The feature level from which on a cluster keeps keys.
+/// The feature level required for key spaces.
 pub const FEATURE_LEVEL: u16 = 1;
-/// A token reaches the key space `NAME` as it would the log `kv/NAME`.
+/// Access tokens treat the key space `NAME` as if it were the log `kv/NAME`.
 pub const SCOPE_PREFIX: &str = "kv/";
 
 /// The longest name of a key space, in bytes.
@@ -33,15 +33,16 @@ pub const SPACE_NAME_BYTES_MAX: usize = 128;
 pub const KEY_BYTES_MAX: usize = 8 * 1024;
 /// The largest value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1_000_000;
-/// The most compares and operations of a transaction, nested ones included.
+/// The maximum number of compares and operations of a transaction, nested ones included.
 pub const TXN_OPS_MAX: usize = 1024;
-/// The most keys that one transaction looks at, and that one lease holds.
+/// The maximum number of keys that a transaction may examine, or that a lease may hold.
 pub const TXN_KEYS_MAX: usize = 64 * 1024;
-/// The most bytes of keys in one reply, by [`KeyValue::size`].
+/// The maximum size of the keys in one reply, measured by [`KeyValue::size`].
 pub const REPLY_BYTES_MAX: usize = 2_040_000;
-/// The most bytes of all key spaces of a group, history included, by [`KeyValue::size`].
+/// The maximum total size of a group's key spaces, including history, measured by
+/// [`KeyValue::size`].
 pub const GROUP_BYTES_MAX: u64 = 2 << 30;
-/// The longest time to live of a lease, in seconds: that of etcd.
+/// The maximum time to live of a key lease, in seconds. It is the same as etcd's.
 pub const TTL_S_MAX: u64 = 9_000_000_000;
 
 const _: () = {
@@ -50,15 +51,15 @@ const _: () = {
     assert!(REPLY_BYTES_MAX + KEY_BYTES_MAX + 16 * TXN_OPS_MAX <= crate::PAYLOAD_SIZE_MAX);
 };
 
-/// Says why no key space can have this name.
+/// Checks that `name` is a valid key space name.
 ///
 /// # Errors
-/// The rule that it breaks.
+/// A description of the rule that the name violates.
 pub fn check_space_name(name: &str) -> Result<(), &'static str> {
     let is_permitted = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
     if (1..=SPACE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_permitted) {
         Ok(())
     } else {
-        Err("the name of a key space has 1 to 128 letters, digits and characters of `-_./`")
+        Err("a key space name must be 1 to 128 letters, digits or characters from `-_./`")
     }
 }

@@ -1,16 +1,17 @@
-//! What Loggos says on the wire: ids, records, frames, the handshake, and the requests and
-//! responses of clients.
+//! The Loggos wire protocol: ids, records, frames, the handshake, and client requests and
+//! responses.
 //!
-//! For whoever writes a client, a proxy or a tool that reads the traffic. Programs that append and
-//! read use [`loggos-client`](https://docs.rs/loggos-client) instead, which finds the leader,
-//! connects again and sends again.
+//! Use this crate to write a client, a proxy or a tool that inspects traffic. Applications should
+//! use [`loggos-client`](https://docs.rs/loggos-client) instead, which finds the leader, reconnects
+//! and retries.
 //!
-//! Nothing here opens a socket, and nothing here panics on what it reads: every damaged, foreign,
-//! oversized or misplaced byte ends in a [`WireError`], after which the connection is to be closed.
+//! This crate opens no sockets and never panics on received data. Corrupt, foreign, oversized or
+//! unexpected input results in a [`WireError`], after which the connection must be closed.
 //!
-//! A connection carries frames only. In each direction the first one is the handshake's ([`Hello`],
-//! [`HelloReply`]), whose layout never changes, so that any version can tell any other that they do
-//! not fit. [`Request`]s and [`Response`]s follow, pipelined, answered in any order:
+//! A connection carries only frames. The first in each direction is the handshake ([`Hello`],
+//! [`HelloReply`]), whose layout never changes, so that any two versions can report an
+//! incompatibility to each other. [`Request`]s and [`Response`]s follow. Requests are pipelined and
+//! may be answered in any order:
 //!
 //! ```
 //! use loggos_protocol::*;

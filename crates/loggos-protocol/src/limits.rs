@@ -1,4 +1,4 @@
-//! What a cluster takes, whatever its options are. A node may take less and says so in its
+//! The hard limits of every cluster. A node may have lower limits, which it reports in its
 //! [`Welcome`].
 //!
 //! [`Welcome`]: crate::Welcome
@@ -9,7 +9,7 @@ const MIB: usize = 1024 * KIB;
 /// The largest record in bytes that a client may append.
 pub const RECORD_BYTES_MAX: usize = MIB;
 
-/// The most records in one append.
+/// The maximum number of records in one append.
 pub const APPEND_RECORDS_MAX: usize = 16 * KIB;
 
 /// The largest record block (with their length prefixes) in one append, in bytes.
@@ -18,26 +18,27 @@ pub const APPEND_BYTES_MAX: usize = MIB + 64 * KIB;
 /// The longest name of a log, in bytes.
 pub const LOG_NAME_BYTES_MAX: usize = 255;
 
-/// The most results that one session may have remembered: its client keeps no more appends
-/// unanswered.
+/// The maximum number of results remembered per session, which limits a client's unanswered
+/// appends.
 pub const SESSION_WINDOW_MAX: usize = 16 * KIB;
 
-/// The most members of a cluster.
+/// The maximum number of members of a cluster.
 pub const MEMBERS_MAX: usize = 15;
 
 /// The longest member address in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 260;
 
-/// The most groups of a cluster.
+/// The maximum number of groups of a cluster.
 pub const GROUPS_MAX: usize = 64;
 
-/// Bits of a log's number that name it within its group; those above them name the group.
+/// The number of low bits of a log id that identify the log within its group. The remaining bits
+/// identify the group.
 pub const LOG_NUMBER_BITS: u32 = 26;
 
-/// The largest meta of a frame in bytes.
+/// The maximum size of a frame's meta section, in bytes.
 pub const META_SIZE_MAX: usize = 8 * KIB;
 
-/// The largest payload of a frame in bytes: with what stands around it on disk it fills 2 MiB.
+/// The maximum size of a frame's payload, in bytes. With its on-disk overhead, it fills 2 MiB.
 pub const PAYLOAD_SIZE_MAX: usize = 2 * MIB - 20 * KIB;
 
 const _: () = {

@@ -1,9 +1,9 @@
 //! The native client protocol: requests and responses, pipelined, answered in any order.
 //!
-//! Everything is borrowed: an append's record block is a slice of the received bytes, and a
-//! response is encoded straight into the output. The block itself is not walked here: the server
-//! checks it with [`crate::check_record_block`] and answers, where closing the connection would be
-//! too harsh.
+//! Messages borrow their data: an append's record block is a slice of the received bytes, and a
+//! response is encoded straight into the output. Record blocks are not validated here. The server
+//! checks them with [`crate::check_record_block`], so that it can return an error instead of
+//! closing the connection.
 
 mod codes;
 mod request;
@@ -13,19 +13,20 @@ pub use codes::ErrorCode;
 pub use request::{AppendHead, Request, decode_request, encode_append, encode_request};
 pub use response::{RecordsHead, Response, decode_response, encode_records, encode_response};
 
-/// Chosen by the client, given back with the response; unique among its requests in flight.
+/// An id chosen by the client and echoed in the response. It must be unique among the client's
+/// requests in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// How fresh an answer must be.
+/// The consistency level of the read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum ReadLevel {
-    /// What this node has applied; may be stale.
+    /// Reads this node's applied state, which may be stale.
     Local,
-    /// Linearizable, by one round trip to a quorum.
+    /// Linearizable, using one round trip to a quorum.
     #[default]
     ReadIndex,
-    /// Linearizable, by the leader's lease.
+    /// Linearizable, using the leader lease.
     Lease,
 }
 

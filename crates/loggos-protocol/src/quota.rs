@@ -1,7 +1,7 @@
-//! How much one token, or one address, may use; and the count of what it has used.
+//! Quotas per access token or address, and the meter that tracks their usage.
 //!
-//! Nodes and gateways count alike. Guarantee: over any span of time, what passes is at most the
-//! rate, one second's worth of it, and one request.
+//! Nodes and gateways meter usage in the same way. Over any interval, a client can exceed its rate
+//! by at most one second's worth plus one request.
 
 use serde::Serialize;
 
@@ -9,16 +9,16 @@ const NS_PER_S: u64 = 1_000_000_000;
 /// A client that was idle for so long may catch up at once.
 const BURST_NS: u64 = NS_PER_S;
 
-/// The limits of a client, at each group of each node. `None`: there is no such limit.
+/// A client's limits, which apply separately to each group on each node. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Quota {
-    /// Connections at a time.
+    /// The maximum number of concurrent connections.
     pub connections: Option<u64>,
-    /// Requests of any kind, each second.
+    /// Requests of any kind per second.
     pub requests_per_s: Option<u64>,
-    /// Bytes that it sends, each second.
+    /// Bytes sent by the client per second.
     pub write_bytes_per_s: Option<u64>,
-    /// Bytes of records that it reads or follows, each second.
+    /// Record bytes per second, for reads and subscriptions together.
     pub read_bytes_per_s: Option<u64>,
 }
 
@@ -27,7 +27,7 @@ impl Quota {
         [self.connections, self.requests_per_s, self.write_bytes_per_s, self.read_bytes_per_s]
     }
 
-    /// The same, with the limits of `default` where it has none.
+    /// Fills in any unset limits from `default`.
     pub fn or(self, default: Quota) -> Quota {
         Quota {
             connections: self.connections.or(default.connections),
@@ -38,8 +38,8 @@ impl Quota {
     }
 }
 
-/// A rate limit that is paid afterwards: a token bucket that may go into debt. Times are
-/// nanoseconds of any monotonic clock.
+/// A rate limiter that charges after use: a token bucket that may go into debt. Times are
+/// nanoseconds on any monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Meter {
     per_s: Option<u64>,
@@ -47,12 +47,12 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// It begins empty, so that a client gains nothing by connecting again.
+    /// Creates a meter with an empty bucket, so that a client gains nothing by reconnecting.
     pub fn new(per_s: Option<u64>, now_ns: u64) -> Meter {
         Meter { per_s, paid_at_ns: now_ns }
     }
 
-    /// Counts `amount`. Returns when the client may go on, if that is later than now.
+    /// Charges `amount`. If the client must now wait, returns the time at which it may continue.
     #[inline]
     pub fn charge(&mut self, amount: u64, now_ns: u64) -> Option<u64> {
         let cost_ns = amount.saturating_mul(NS_PER_S).div_ceil(self.per_s?.max(1));
@@ -61,7 +61,7 @@ impl Meter {
         self.debt(now_ns)
     }
 
-    /// When the client may go on, if that is later than now.
+    /// If the client must wait, returns the time at which it may continue.
     pub fn debt(&self, now_ns: u64) -> Option<u64> {
         (self.paid_at_ns > now_ns).then_some(self.paid_at_ns)
     }

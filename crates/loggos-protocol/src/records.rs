@@ -1,23 +1,23 @@
-//! A record block: `[length u32 little-endian][bytes]` repeated, nothing between.
+//! Record blocks: a sequence of `[length u32 little-endian][bytes]` with no padding.
 //!
 //! Bit 31 of the length says that the bytes begin with an envelope (`envelope.rs`); the other bits
 //! are the size of envelope and body together.
 //!
 //! The same bytes travel from the client's frame into the batch, to the peers, to every disk and
-//! back to readers. Whoever takes single records out of a block copies them with their lengths
+//! back to readers. Code that extracts individual records copies them with their length prefixes
 //! ([`FramedRecord::framed`]). Nothing here allocates.
 
 use crate::envelope::{EnvelopeError, RecordParts};
 use crate::limits::{APPEND_BYTES_MAX, APPEND_RECORDS_MAX, RECORD_BYTES_MAX};
 
-/// Bytes of a record's length prefix.
+/// The size of a record's length prefix, in bytes.
 pub const RECORD_PREFIX_SIZE: usize = 4;
 /// Set in the length of a record that has an envelope.
 const ENVELOPE_BIT: u32 = 1 << 31;
 
 const _: () = assert!(RECORD_BYTES_MAX < ENVELOPE_BIT as usize);
 
-/// Why bytes are not a record block that an append may carry.
+/// Why a record block is not valid for an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordsError {
     /// The block ends inside a length prefix or a record.
@@ -35,20 +35,20 @@ pub enum RecordsError {
     /// The envelope of a record cannot be read.
     #[error(transparent)]
     Envelope(#[from] EnvelopeError),
-    /// No record at all.
+    /// The block has no records.
     #[error("an append needs at least one record")]
     Empty,
-    /// The count that stands beside the block is not the number of records in it.
-    #[error("the block holds {found} records where {stated} are stated")]
+    /// The declared record count differs from the number of records in the block.
+    #[error("the block holds {found} records, but {stated} were declared")]
     CountMismatch {
-        /// What the message says.
+        /// The count declared in the message.
         stated: u32,
-        /// What the block holds.
+        /// The number of records in the block.
         found: u32,
     },
 }
 
-/// A record as it stands in a block. Its envelope, if it has one, has not been looked at.
+/// A record as encoded in a block. Its envelope, if any, has not been validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FramedRecord<'a> {
     has_envelope: bool,
@@ -61,15 +61,15 @@ impl<'a> FramedRecord<'a> {
         self.framed
     }
 
-    /// Bytes of the record, which its limits count: body and envelope.
+    /// The size that counts towards record limits: the body plus the envelope, in bytes.
     pub fn size(&self) -> usize {
         self.framed.len() - RECORD_PREFIX_SIZE
     }
 
-    /// What it consists of.
+    /// Parses the record into its headers, client timestamp and body.
     ///
     /// # Errors
-    /// When it has a malformed envelope. No append takes such a record.
+    /// If the envelope is malformed. Appends reject such records.
     #[inline]
     pub fn parts(&self) -> Result<RecordParts<'a>, EnvelopeError> {
         let bytes = &self.framed[RECORD_PREFIX_SIZE..];
@@ -88,7 +88,7 @@ pub fn push_record(block: &mut Vec<u8>, record: &[u8]) {
 /// Adds a record to the end of a block.
 ///
 /// # Panics
-/// As [`push_record`].
+/// See [`push_record`].
 pub fn push_record_parts(block: &mut Vec<u8>, record: &RecordParts<'_>) {
     let size = record.size();
     assert!(size <= RECORD_BYTES_MAX, "the caller checks the record's size");
@@ -141,7 +141,7 @@ pub fn split_record(block: &[u8]) -> Result<(FramedRecord<'_>, &[u8]), RecordsEr
     }
 }
 
-/// Walks the records of a block; ends at the first damage.
+/// Iterates over the records of a block, stopping at the first malformed one.
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
     rest: &'a [u8],
@@ -153,7 +153,7 @@ impl<'a> Records<'a> {
         Records { rest: block }
     }
 
-    /// The bytes not yet walked.
+    /// The bytes that have not been consumed yet.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }

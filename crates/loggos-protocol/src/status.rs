@@ -1,4 +1,4 @@
-//! How a node is: what `loggos status --json` prints, as the server's answer carries it.
+//! A node's status, as returned by the server and printed by `loggos status --json`.
 //!
 //! Stable: fields are added, never renamed or given another meaning. Readers ignore fields they
 //! do not know, and fields that are missing have their default.
@@ -13,23 +13,24 @@ use crate::conditions::Retention;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LogStatus {
-    /// Its number, which is never used again.
+    /// The log's id, which is never reused.
     pub log: u32,
     /// The name that users gave it.
     pub name: String,
-    /// The position of the oldest record that is kept; the tail if none is.
+    /// The position of the oldest retained record, or the log's tail if there is none.
     pub first: u64,
-    /// The next position to be given out, as far as the node that answers has applied.
+    /// The log's tail (the next position to be assigned), as applied on the replying node.
     pub tail: u64,
-    /// The highest fencing token that it has taken; 0 = none.
+    /// The highest fencing token that the log has accepted, or 0 if there is none.
     pub fence: u64,
-    /// The largest record that it takes, in bytes.
+    /// The largest record that the log accepts, in bytes.
     pub record_bytes_max: u32,
-    /// About how many bytes its records have that are kept.
+    /// The approximate size of the retained records, in bytes.
     pub bytes: u64,
-    /// How much of it is kept.
+    /// The log's retention policy.
     pub retention: Retention,
-    /// The slot of its group after which it was so, where a listing at one slot was asked for.
+    /// The slot of the log's group that this status reflects, if a listing at one slot was
+    /// requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slot: Option<u64>,
 }
@@ -42,13 +43,13 @@ pub struct NodeStatus {
     pub version: String,
     /// The name that its members were formatted with.
     pub cluster: String,
-    /// The cluster's id; null while the node is blank: not yet founded, run `loggos init`.
+    /// The cluster's id. Null while the node is blank; run `loggos init` to found the cluster.
     pub cluster_id: Option<String>,
-    /// What the node's data directory alone is called.
+    /// The unique id of the node's data directory.
     pub incarnation: String,
     /// The node that answers.
     pub node: u16,
-    /// The group this is about.
+    /// The group that this status describes.
     pub group: u16,
     /// Leader, follower, candidate, or blank.
     pub role: RoleStatus,
@@ -56,55 +57,55 @@ pub struct NodeStatus {
     pub leader: Option<u16>,
     /// The ballot it has promised.
     pub ballot: BallotStatus,
-    /// How much it is wanted as the leader.
+    /// The node's priority for becoming the leader.
     pub priority: u8,
-    /// It has no vote: the end of its log was damaged, and it has not fetched from its peers yet
-    /// what may have been lost. Who leads counts its acceptances meanwhile; nobody is elected by
-    /// it.
+    /// The node cannot vote, because the tail of its log was damaged and it has not yet fetched the
+    /// possibly lost entries from its peers. A leader still counts its acceptances, but it does not
+    /// count in elections.
     pub vote_lost: bool,
     /// The number of the configuration.
     pub epoch: u32,
-    /// Every slot up to here is chosen and known here.
+    /// The node knows every slot up to this one to be chosen.
     pub chosen: u64,
     /// Every slot up to here is applied.
     pub applied: u64,
     /// Every slot up to here is on this node's disk.
     pub durable: u64,
-    /// Whether the node's disk has no room for more log: it takes no appends until there is some.
+    /// Whether the node's disk is full. The node accepts no appends until space is available.
     pub disk_full: bool,
     /// Slots up to here are no longer kept.
     pub trimmed: u64,
-    /// Slots below this one have no record that is kept: all of them were trimmed, or their logs
+    /// Slots below this one hold no retained records: their records were trimmed, or their logs
     /// deleted.
     pub first_needed: u64,
-    /// Bytes of the log's segments on the disk, those prepared ahead included.
+    /// The size of the log's segments on disk in bytes, including preallocated segments.
     pub log_bytes: u64,
-    /// Of these, the bytes of segments that are prepared ahead.
+    /// The part of `log_bytes` that is in preallocated segments.
     pub spare_bytes: u64,
-    /// What keeps disk space in use that no record needs; null when nothing does.
+    /// Why disk space that no record needs cannot be freed yet. Null if there is no such space.
     pub space_held: Option<SpaceHeldStatus>,
-    /// What the node has compacted as the leader.
+    /// The segment compaction that the node has done as the leader.
     pub compaction: CompactionStatus,
-    /// The snapshot that the node receives, because it was away until the others had dropped what
-    /// it has missed; null when it needs none.
+    /// The snapshot that the node is receiving because its peers have dropped the slots it missed.
+    /// Null if it needs no snapshot.
     pub snapshot: Option<SnapshotStatus>,
-    /// What the node has found damaged in its log since it started.
+    /// The damage that the node has found in its log since it started.
     pub damage: DamageStatus,
-    /// The next position to be given out in log 0, as far as applied.
+    /// The tail of log 0 (the next position to be assigned), as applied on this node.
     pub tail: u64,
     /// All members, this one included.
     pub members: Vec<MemberStatus>,
     /// How many voters must accept a value.
     pub accept_quorum: usize,
-    /// How many voters elect a leader.
+    /// The number of voters needed to elect a leader.
     pub prepare_quorum: usize,
     /// The feature level of the group.
     pub feature_level: u16,
-    /// How long a lease lasts, where `cluster set` has said so.
+    /// The duration of a leader lease, if configured with `cluster set`.
     pub lease_ms: Option<u8>,
-    /// The highest one that this node knows.
+    /// The highest feature level that this node supports.
     pub feature_level_max: u16,
-    /// The id for a new member: the one after all that were ever used.
+    /// The id for a new member: one above the highest id ever used.
     pub next_node: Option<u16>,
     /// The incarnations of the members that founded the cluster, by their ids.
     pub founders: BTreeMap<u16, String>,
@@ -118,22 +119,22 @@ pub struct NodeStatus {
     pub limits: Vec<LimitStatus>,
     /// The hash of the state.
     pub state: StateStatus,
-    /// The sessions of clients.
+    /// Statistics about client sessions.
     pub sessions: SessionsStatus,
     /// The leader's lease, when it holds one.
     pub lease: Option<LeaseStatus>,
-    /// What has been batched since the node started.
+    /// Batching statistics since the node started.
     pub batching: BatchingStatus,
     /// Elections, reads and limits.
     pub activity: ActivityStatus,
-    /// What it asks of clients, and whom it has refused or slowed down.
+    /// The node's security requirements, and counts of rejected and throttled clients.
     pub security: SecurityStatus,
-    /// What the process uses.
+    /// The resource usage of the process.
     pub resources: ResourceStatus,
-    /// Requests of clients answered with an error since the node started, by the error's name
+    /// The number of failed client requests since the node started, by error name
     /// ([`ErrorCode::name`](crate::ErrorCode::name)).
     pub failures: BTreeMap<String, u64>,
-    /// Where the time of a slot goes, since the node started.
+    /// The latency of each stage of processing a slot, since the node started.
     pub stages: Vec<StageStatus>,
 }
 
@@ -155,7 +156,7 @@ pub struct ClockStatus {
 }
 
 impl ClockStatus {
-    /// The feature level from which on a group's time can be set back.
+    /// The feature level required to set a group's time back.
     pub const FEATURE_LEVEL: u16 = 2;
 }
 
@@ -169,7 +170,7 @@ pub struct LimitStatus {
     pub key_space: Option<String>,
     /// How much is in use.
     pub used: u64,
-    /// Requests are refused from this value on.
+    /// Requests are rejected once usage reaches this value.
     pub max: u64,
 }
 
@@ -192,20 +193,21 @@ pub struct SpaceHeldStatus {
     pub bytes: u64,
 }
 
-/// A snapshot that a node receives: first the state, then the old records.
+/// A snapshot that a node is receiving: first the state, then the old records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotStatus {
     /// The size of the state; 0 once it is installed.
     pub state_bytes: u64,
-    /// How much of it has come.
+    /// The number of bytes of the state received so far.
     pub received_bytes: u64,
-    /// How many slots with old records the node still fetches. It cannot serve those until then.
+    /// The number of slots with old records that the node must still fetch before it can serve
+    /// them.
     pub missing_slots: u64,
 }
 
-/// Compaction: the leader writes old records again, so that the space around them is freed on all
-/// members.
+/// Segment compaction, in which the leader rewrites old records so that all members can free the
+/// space around them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CompactionStatus {
@@ -217,7 +219,7 @@ pub struct CompactionStatus {
     pub written_bytes: u64,
 }
 
-/// Damaged entries of a node's log. Those that its peers have are repaired while it runs.
+/// Damaged entries in a node's log. They are repaired online if a peer has a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DamageStatus {
@@ -225,10 +227,10 @@ pub struct DamageStatus {
     pub found: u64,
     /// Slots that wait for a copy from a peer. The node cannot serve their records until then.
     pub unrepaired_slots: u64,
-    /// Slots that got such a copy.
+    /// Slots that were repaired with a copy from a peer.
     pub repaired_slots: u64,
-    /// The kept records of the slots that no peer has sent, although each was asked: those of the
-    /// first such slots, if there are many.
+    /// The retained records in slots that every peer was asked for and none supplied. If there are
+    /// many such slots, only the first ones are listed.
     pub lost: Vec<LostRecords>,
 }
 
@@ -246,13 +248,13 @@ pub struct LostRecords {
     pub last: u64,
 }
 
-/// The hash of what was applied, at the last slot at which replicas are compared.
+/// The hash of the applied state, at the latest slot at which replicas are compared.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StateStatus {
-    /// That slot; 0: none yet.
+    /// The slot of the hash, or 0 if there is no hash yet.
     pub slot: u64,
-    /// The hash after it, in hexadecimal digits.
+    /// The hash of the state after that slot, in hexadecimal.
     pub hash: String,
     /// The nodes whose states differed when they were last compared, each with the slot.
     pub differs: Vec<StateDiffers>,
@@ -267,53 +269,53 @@ pub struct StateDiffers {
     pub slot: u64,
 }
 
-/// The table of sessions, as far as applied; counts since the node started.
+/// The applied state of the session table, with counters since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SessionsStatus {
     /// Sessions that are open now.
     pub open: u64,
-    /// The results that they hold.
+    /// The number of append results that open sessions hold.
     pub results: u64,
     /// Sessions opened since the start.
     pub opened: u64,
-    /// Openings that found their session open.
+    /// Requests to open a session that was already open.
     pub found: u64,
-    /// Openings that were refused: the table was full.
+    /// Requests to open a session that were rejected because the table was full.
     pub refused: u64,
-    /// Ended by their time-out.
+    /// Sessions that timed out.
     pub expired: u64,
-    /// Ended for others: they held no result.
+    /// Sessions that held no results and were evicted to make room for others.
     pub evicted: u64,
-    /// Repetitions that got the result of their first application.
+    /// Retries that were answered with the original result.
     pub repeated: u64,
-    /// Repetitions whose result had been let go.
+    /// Retries whose result had already been discarded.
     pub forgotten: u64,
     /// Appends refused because too many results were held.
     pub window_full: u64,
 }
 
-/// What a node is.
+/// A node's current role in its group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RoleStatus {
-    /// Accepts what a leader proposes.
+    /// Accepts the leader's proposals.
     #[default]
     Follower,
-    /// Asks the others for promises, to lead.
+    /// Is requesting promises in order to become the leader.
     Candidate,
-    /// Proposes what clients append.
+    /// Proposes the appends of clients.
     Leader,
-    /// Serves nothing yet: the cluster is not founded, or the node has not learnt as what.
+    /// Serves nothing yet: the cluster is not founded, or the node has not learnt of the founding.
     Blank,
 }
 
-/// A proposal number: the higher round wins, then the node.
+/// A proposal number. Ballots are ordered by round, then by node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BallotStatus {
     /// The round, which rises with each election.
     pub round: u64,
-    /// The candidate that drew it.
+    /// The candidate that created the ballot.
     pub node: u16,
 }
 
@@ -323,21 +325,21 @@ pub struct BallotStatus {
 pub struct MemberStatus {
     /// The member's number, from 1.
     pub id: u16,
-    /// Where its peers reach it, `host:port`.
+    /// The address at which peers reach the member, as `host:port`.
     pub address: String,
-    /// What it does in the group.
+    /// The member's role in the group.
     pub role: MemberRole,
-    /// Whether a connection to it stands (true for the node itself).
+    /// Whether the member is connected. Always true for the node itself.
     pub connected: bool,
     /// Why this node and the member refuse each other; null when they do not.
     pub refused: Option<String>,
-    /// Milliseconds since something was last heard from it.
+    /// Milliseconds since the last message from the member.
     pub last_contact_ms: Option<u64>,
-    /// Its chosen watermark as last heard.
+    /// The member's last reported chosen watermark.
     pub chosen: Option<u64>,
 }
 
-/// What a member does in its group.
+/// The member's role in the group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberRole {
@@ -351,7 +353,7 @@ pub enum MemberRole {
 }
 
 impl MemberRole {
-    /// As JSON has it.
+    /// The name used in JSON output.
     pub fn name(self) -> &'static str {
         match self {
             MemberRole::Voter => "voter",
@@ -365,7 +367,7 @@ impl MemberRole {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LeaseStatus {
-    /// Milliseconds it still holds.
+    /// Milliseconds until the lease expires.
     pub remaining_ms: u64,
 }
 
@@ -383,81 +385,83 @@ pub struct BatchingStatus {
     pub log_bytes: u64,
 }
 
-/// Counters since the node started, and what waits now.
+/// Counters since the node started, and the number of clients currently waiting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ActivityStatus {
-    /// Times that the node has asked for promises.
+    /// Elections that the node has started by requesting promises.
     pub elections: u64,
-    /// Transfers of the leadership that it has begun.
+    /// Leadership transfers that the node has started.
     pub transfers: u64,
-    /// Leaderships that it gave up, because no quorum answered or its disk hung.
+    /// Times that the node stepped down as leader because no quorum replied or its disk hung.
     pub step_downs: u64,
-    /// Trims that it has proposed for the retention of logs.
+    /// Trims that the node has proposed to enforce retention policies.
     pub retention_trims: u64,
-    /// Segments that were removed, or used again.
+    /// Segments that were deleted or reused.
     pub reclaimed_segments: u64,
     /// Checkpoints written since the start.
     pub checkpoints: u64,
     /// Snapshots that have replaced its state.
     pub snapshots_installed: u64,
-    /// Reads of clients that were answered.
+    /// Client reads that were answered.
     pub reads: u64,
-    /// Reads that the cache of recent slots has completed.
+    /// Reads served from the cache of recent slots.
     pub cache_hits: u64,
-    /// Slots that reads and followers needed from the disk.
+    /// Slots loaded from disk for reads and subscribers.
     pub cache_misses: u64,
-    /// Times that a client was not read from, because it did not take its replies.
+    /// Times that the node stopped reading from a client that was not reading its replies.
     pub client_pauses: u64,
-    /// Times that a peer was sent no more, because too much was unanswered.
+    /// Times that sending to a peer was paused because too much data was unacknowledged.
     pub peer_pauses: u64,
-    /// Clients whose input is held back now.
+    /// Clients whose input is currently paused.
     pub backpressured_clients: u64,
-    /// Followers, and reads that wait for new records, now.
+    /// The current number of subscribers and of reads waiting for new records.
     pub waiting_readers: u64,
 }
 
-/// One stage of a slot's way, in microseconds.
+/// The latency of one stage of processing a slot, in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StageStatus {
-    /// `batch`: first command to sealing. `write`: submitted to the log to durable. `peer`: sealing
-    /// to the first peer's acceptance. `quorum`: sealing to chosen. `answer`: chosen to answers
-    /// sent, with applying. `turn`: a turn of the node's thread.
+    /// The stage's name. `batch`: from the first command to sealing. `write`: from submission to
+    /// the log until durable. `peer`: from sealing to the first peer's acceptance. `quorum`: from
+    /// sealing until chosen. `answer`: from chosen until replies are sent, including applying.
+    /// `turn`: one iteration of the node's event loop.
     pub stage: String,
-    /// How often it was passed.
+    /// The number of samples.
     pub count: u64,
-    /// Half took no longer.
+    /// The median latency, in microseconds.
     pub us_p50: f64,
-    /// 90 in 100 took no longer.
+    /// The 90th percentile, in microseconds.
     pub us_p90: f64,
-    /// 99 in 100 took no longer.
+    /// The 99th percentile, in microseconds.
     pub us_p99: f64,
-    /// 999 in 1000 took no longer.
+    /// The 99.9th percentile, in microseconds.
     pub us_p999: f64,
-    /// The longest time that it took.
+    /// The maximum latency, in microseconds.
     pub us_max: f64,
-    /// The mean of all times.
+    /// The mean latency, in microseconds.
     pub us_mean: f64,
-    /// Times in microseconds, rising, each with how many passes took no longer.
+    /// A cumulative histogram: ascending bounds in microseconds, each with the number of samples at
+    /// or below it.
     pub buckets: Vec<(u32, u64)>,
 }
 
-/// How a process works with its disks and sockets.
+/// How a process performs disk and network I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum IoBackend {
-    /// By one io_uring for each thread.
+    /// One io_uring per thread.
     Uring,
-    /// By plain system calls: epoll, and threads for the disk.
+    /// Plain system calls: epoll for sockets, and threads for the disk.
     Posix,
-    /// In a way that this version does not know.
+    /// A backend that this version does not know.
     #[serde(other)]
     Unknown,
 }
 
 impl IoBackend {
-    /// As reports and flags name it.
+    /// The name used in reports and flags.
     pub fn name(self) -> &'static str {
         match self {
             IoBackend::Uring => "uring",
@@ -467,11 +471,11 @@ impl IoBackend {
     }
 }
 
-/// What the process uses.
+/// The resource usage of the process.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ResourceStatus {
-    /// How it works with disk and network; null of a node that does not tell.
+    /// The I/O backend. Null if the node does not report it.
     pub io: Option<IoBackend>,
     /// The process id, so that a local load generator can measure it.
     pub process_id: u32,
@@ -481,7 +485,7 @@ pub struct ResourceStatus {
     pub rss_bytes_max: u64,
     /// Bytes of block memory in use.
     pub block_bytes_live: u64,
-    /// Connections of clients that stand.
+    /// The number of open client connections.
     pub client_connections: u32,
     /// Milliseconds since the node started.
     pub uptime_ms: u64,
@@ -489,25 +493,25 @@ pub struct ResourceStatus {
     pub log_lines_dropped: u64,
     /// The size of the data directory's file system.
     pub disk_bytes: Option<u64>,
-    /// What was free of it a few seconds ago.
+    /// The free space on that file system, as of a few seconds ago.
     pub disk_free_bytes: Option<u64>,
     /// The certificate that expires first; null without TLS.
     pub certificate: Option<CertificateStatus>,
 }
 
-/// When a node stops being accepted, unless a file is replaced.
+/// A certificate's expiry, after which the node is rejected unless the file is replaced.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CertificateStatus {
     /// The file, on the node's host.
     pub file: String,
-    /// In milliseconds since 1970.
+    /// The expiry time, in milliseconds since 1970.
     pub expires_ms: u64,
-    /// In words, once that is less than 30 days away.
+    /// A warning, present when the certificate expires in less than 30 days.
     pub warning: Option<String>,
 }
 
-/// What one group of a node asks of its clients. Counts are since the node started.
+/// The security requirements of one group on a node, with counters since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SecurityStatus {
@@ -515,11 +519,11 @@ pub struct SecurityStatus {
     pub requires_tls: bool,
     /// Clients without a token are refused.
     pub requires_token: bool,
-    /// How many tokens there are, beside the root token.
+    /// The number of access tokens, excluding the root token.
     pub tokens: u32,
-    /// Connections refused for their token or their certificate, or for having none.
+    /// Connections refused because of a missing or invalid access token or certificate.
     pub authentication_failures: u64,
-    /// Handshakes of TLS that have failed.
+    /// The number of failed TLS handshakes.
     pub tls_failures: u64,
     /// Times that a client was slowed down by its quota.
     pub throttles: u64,

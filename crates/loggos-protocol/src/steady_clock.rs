@@ -1,4 +1,4 @@
-//! A time of day that ignores brief jumps. Nodes and gateways share it; it is not a stable
+//! A wall clock that ignores brief jumps. Nodes and gateways share it; it is not a stable
 //! interface.
 //!
 //! A jump shows as a change of the offset between the time of day and a monotonic clock. Every

@@ -1,4 +1,4 @@
-//! Tests of the codec: what goes in comes out, and nothing else ever does.
+//! Codec tests: messages survive a round trip, and the decoder never yields one that was not sent.
 //!
 //! Proptest prints the failing case and keeps its seed under `proptest-regressions/`.
 

@@ -1,7 +1,7 @@
-//! When the records of a read arrived.
+//! The arrival times of the records in a read.
 //!
-//! Records that were committed together have the same timestamp, so a read carries one for each run
-//! of them, behind its record block: `[u32 records][u64 milliseconds since 1970]`.
+//! Records that were committed together share a timestamp, so a read carries one entry per run of
+//! such records, after its record block: `[u32 records][u64 milliseconds since 1970]`.
 
 const RUN_SIZE: usize = 12;
 
@@ -12,15 +12,15 @@ pub struct Timestamps<'a> {
 }
 
 impl<'a> Timestamps<'a> {
-    /// The bytes of a run.
+    /// The encoded size of a run, in bytes.
     pub const RUN_SIZE: usize = RUN_SIZE;
 
-    /// From bytes that [`push_timestamp`] has made; what is behind the last whole run is left out.
+    /// Wraps bytes written by [`push_timestamp`]. Bytes after the last complete run are ignored.
     pub fn new(bytes: &'a [u8]) -> Timestamps<'a> {
         Timestamps { runs: bytes.as_chunks().0 }
     }
 
-    /// The runs, as they stand in a frame.
+    /// The runs as encoded in a frame.
     pub fn bytes(&self) -> &'a [u8] {
         self.runs.as_flattened()
     }
@@ -40,7 +40,7 @@ impl<'a> Timestamps<'a> {
     }
 }
 
-/// Adds so many records, which arrived then, to the end of `out`.
+/// Adds `records` records that arrived at `timestamp_ms` to the runs in `out`.
 pub fn push_timestamp(out: &mut Vec<u8>, records: u32, timestamp_ms: u64) {
     if let Some(last) = out.last_chunk_mut::<RUN_SIZE>()
         && last[4..] == timestamp_ms.to_le_bytes()

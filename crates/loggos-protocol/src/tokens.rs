@@ -1,8 +1,8 @@
-//! Tokens: who may do what to which logs, for how long and how fast. And the requests that manage
-//! them.
+//! Access tokens and the requests that manage them. A token permits certain actions on certain
+//! logs, with an optional expiry and quota.
 //!
-//! A [`Token`] is a part of the replicated state, beside the hash of its [`Secret`]. Guarantee: one
-//! that was decoded is valid, and has one encoding.
+//! A [`Token`] is stored in the replicated state together with the hash of its [`Secret`]. A
+//! decoded token is always valid, and has exactly one encoding.
 //!
 //! ```text
 //! token    name text, actions u8, expiry in ms since 1970 u64 (0: never), quota 4 x u64 (0: none),
@@ -27,15 +27,15 @@ const NOTE_BYTES_MAX: usize = 1024;
 /// The names of the logs behind the S2 API begin so.
 const S2_PREFIX: &str = "s2/";
 
-/// What a client shows to prove that it has a token. `Debug` does not print it.
+/// The secret that a client presents to authenticate with a token. `Debug` does not print it.
 #[derive(Clone, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// The most bytes of a secret.
+    /// The maximum length of a secret, in bytes.
     pub const BYTES_MAX: usize = 256;
 
-    /// The secret in `text`, without the white space around it. None unless that is 1 to
+    /// Parses a secret, ignoring surrounding whitespace. Returns `None` unless it consists of 1 to
     /// [`Secret::BYTES_MAX`] visible ASCII characters.
     pub fn new(text: &str) -> Option<Secret> {
         let text = text.trim();
@@ -44,7 +44,7 @@ impl Secret {
         is_valid.then(|| Secret(text.to_owned()))
     }
 
-    /// The secret that these random bytes make. Its prefix lets scanners find one that has leaked.
+    /// Creates a secret from random bytes. Its prefix lets scanners detect leaked secrets.
     pub fn of_random(bytes: [u8; 32]) -> Secret {
         Secret(bytes.iter().fold("loggos_".to_owned(), |text, byte| format!("{text}{byte:02x}")))
     }
@@ -55,11 +55,11 @@ impl Secret {
     }
 
     pub(crate) fn read(fields: &mut FieldReader<'_>) -> Result<Secret, WireError> {
-        Secret::new(fields.text()?).ok_or_else(|| fields.malformed("a secret is none"))
+        Secret::new(fields.text()?).ok_or_else(|| fields.malformed("invalid secret"))
     }
 }
 
-/// Takes the same time wherever two secrets of one length differ.
+/// Compares secrets of equal length in constant time.
 impl PartialEq for Secret {
     fn eq(&self, other: &Secret) -> bool {
         let pairs = self.0.bytes().zip(other.0.bytes());
@@ -80,7 +80,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// What a token may permit.
+/// An action that an access token can permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
@@ -92,7 +92,7 @@ pub enum Action {
     Trim,
     /// Create and delete logs, and set their retention.
     Manage,
-    /// Everything, on every log: also members, tokens and the audit log.
+    /// Every action on every log, plus access to members, tokens and the audit log.
     Admin,
 }
 
@@ -101,46 +101,48 @@ impl Action {
     pub const ALL: [Action; 5] =
         [Action::Append, Action::Read, Action::Trim, Action::Manage, Action::Admin];
 
-    /// As flags and messages spell it.
+    /// The name used in flags and messages.
     pub fn name(self) -> &'static str {
         ["append", "read", "trim", "manage", "admin"][self as usize]
     }
 }
 
-/// What the holder of a secret may do. A pattern is a name, or a prefix with `*` behind it.
+/// The permissions of a secret's holder. A pattern is a name, or a prefix followed by `*`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Token {
-    /// Unique in the cluster. The audit log names it.
+    /// The token's name, which is unique in the cluster and appears in the audit log.
     pub name: String,
-    /// In the order of [`Action::ALL`]. Without any, it sees the status and the metrics.
+    /// The permitted actions, in the order of [`Action::ALL`]. A token with no actions can still
+    /// read status and metrics.
     pub actions: Vec<Action>,
     /// The patterns of the logs that the actions are permitted on.
     pub logs: Vec<String>,
     /// The patterns of the basins that they are permitted on, in the S2 API.
     pub basins: Vec<String>,
-    /// It is refused from then on, in milliseconds since 1970.
+    /// The time at which the token expires, in milliseconds since 1970.
     pub expires_ms: Option<u64>,
-    /// How much its holders may use together.
+    /// The quota shared by all holders of the token.
     pub quota: Quota,
-    /// The scope of a token that was issued by the S2 API, in JSON. Nodes only keep it.
+    /// The scope of a token issued through the S2 API, as JSON. Nodes store it without interpreting
+    /// it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub s2_scope: Option<String>,
 }
 
 impl Token {
-    /// The most bytes that one takes.
+    /// The maximum encoded size, in bytes.
     pub const BYTES_MAX: usize = 2048;
     /// The name under which the root token acts.
     pub const ROOT_NAME: &str = "root";
-    /// The names of the audit logs begin so.
+    /// The prefix of the names of audit logs.
     pub const AUDIT_PREFIX: &str = "loggos/audit/";
-    /// The feature level from which on a cluster keeps tokens.
+    /// The feature level required for access tokens.
     pub const FEATURE_LEVEL: u16 = 1;
 
     const NAME_BYTES_MAX: usize = 96;
     const PATTERNS_MAX: usize = 32;
 
-    /// What the root token may do: everything.
+    /// The root token, which permits everything.
     pub fn root() -> Token {
         Token {
             name: Token::ROOT_NAME.to_owned(),
@@ -149,27 +151,28 @@ impl Token {
         }
     }
 
-    /// The name of the audit log of a group: the first one that belongs to that group.
+    /// The name of a group's audit log: the first candidate name that maps to that group.
     pub fn audit_log(group: GroupId, group_count: u16) -> String {
         let mut names = (0u32..).map(|number| format!("{}{number}", Token::AUDIT_PREFIX));
         let name = names.find(|name| GroupId::of_log_name(name, group_count) == group);
         name.expect("names spread over the groups")
     }
 
-    /// Whether a pattern stands for this name.
+    /// Whether `pattern` matches `name`.
     pub fn matches(pattern: &str, name: &str) -> bool {
         pattern.strip_suffix('*').map_or(pattern == name, |prefix| name.starts_with(prefix))
     }
 
-    /// Whether it has this action, on whatever logs.
+    /// Whether the token includes this action, regardless of its log patterns.
     pub fn has(&self, action: Action) -> bool {
         self.actions.iter().any(|own| *own == action || *own == Action::Admin)
     }
 
-    /// Whether it may know of the log of this name: its settings and its tail.
+    /// Whether the token may see the named log, including its settings and tail.
     ///
-    /// The logs behind the S2 API are reached by patterns that name them, and by a token for
-    /// backups, which only reads `*`. One wrong record in them would stop that API for everybody.
+    /// The logs that back the S2 API are accessible only through patterns that name them
+    /// explicitly, or with a backup token, which only reads `*`. One invalid record in them would
+    /// break that API for all users.
     pub fn sees(&self, log: &str) -> bool {
         let is_for_backups = |pattern: &str| pattern == "*" && self.actions == [Action::Read];
         let reaches = |pattern: &String| {
@@ -182,7 +185,7 @@ impl Token {
             || (self.logs.iter().any(reaches) && !log.starts_with(Token::AUDIT_PREFIX))
     }
 
-    /// Whether it may do this to the log of this name.
+    /// Whether the token permits `action` on the named log.
     pub fn permits(&self, action: Action, log: &str) -> bool {
         self.has(action) && self.sees(log)
     }
@@ -192,7 +195,7 @@ impl Token {
         self.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms)
     }
 
-    /// Says why there can be no such token.
+    /// Checks the token, and returns the reason if it is invalid.
     pub fn validate(&self) -> Result<(), &'static str> {
         let is_pattern = |pattern: &String| {
             let permitted = |c: u8| c.is_ascii_alphanumeric() || b".-_/".contains(&c);
@@ -201,25 +204,25 @@ impl Token {
         };
         let name = &self.name;
         if !(1..=Token::NAME_BYTES_MAX).contains(&name.len()) || name.contains(char::is_control) {
-            Err("a token's name has 1 to 96 bytes, and no control characters")
+            Err("a token's name must have 1 to 96 bytes and no control characters")
         } else if name == Token::ROOT_NAME {
             Err("the name `root` belongs to the root token")
         } else if !self.actions.is_sorted_by(|a, b| a < b) {
-            Err("a token's actions stand in their order, each once")
+            Err("a token's actions must be in order, without duplicates")
         } else if self.logs.len().max(self.basins.len()) > Token::PATTERNS_MAX {
-            Err("a token has at most 32 patterns of logs, and as many of basins")
+            Err("a token may have at most 32 log patterns and 32 basin patterns")
         } else if !self.logs.iter().chain(&self.basins).all(is_pattern) {
-            Err("a pattern is a name, or the beginning of names with `*` behind it")
+            Err("a pattern must be a name, or a prefix followed by `*`")
         } else if self.expires_ms == Some(0) || self.quota.limits().contains(&Some(0)) {
-            Err("a token's expiry and limits are above 0")
+            Err("a token's expiry and limits must be above 0")
         } else if self.s2_scope.as_deref() == Some("") || self.encode().len() > Token::BYTES_MAX {
-            Err("a token takes at most 2048 bytes")
+            Err("a token must not exceed 2048 bytes")
         } else {
             Ok(())
         }
     }
 
-    /// As the bytes that members agree on.
+    /// Returns the encoding that the members replicate.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_text(&self.name, Token::BYTES_MAX);
@@ -234,7 +237,7 @@ impl Token {
         out
     }
 
-    /// The token in `bytes`, all of them; none when they are no valid one.
+    /// Decodes a token. Returns `None` unless `bytes` hold exactly one valid token.
     pub fn decode(bytes: &[u8]) -> Option<Token> {
         let fields = &mut FieldReader::new(FrameKind::Access, bytes);
         Token::read(fields).ok().filter(|token| fields.end().is_ok() && token.validate().is_ok())
@@ -243,7 +246,7 @@ impl Token {
     /// The tokens of a [`crate::Response::Tokens`]. The root token may be among them.
     ///
     /// # Errors
-    /// [`WireError::Malformed`] when the bytes are no such thing.
+    /// [`WireError::Malformed`] if the encoding is invalid.
     pub fn decode_all(bytes: &[u8]) -> Result<Vec<Token>, WireError> {
         let (fields, mut tokens) = (&mut FieldReader::new(FrameKind::Tokens, bytes), Vec::new());
         while fields.end().is_err() {
@@ -275,32 +278,33 @@ impl Token {
     }
 }
 
-/// What an administrator or a gateway asks about tokens. Each group keeps its own copy of them.
+/// An access token request from an administrator or a gateway. Each group keeps its own copy of the
+/// tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccessRequest {
-    /// From now on the secret stands for this token. Repeating it is safe.
+    /// Create this token with this secret. The request is safe to repeat.
     Create(Token, Secret),
-    /// The token of this name is refused from now on.
+    /// Revoke the token with this name.
     Revoke(String),
-    /// Tell the next tokens with names above this one, by name.
+    /// List the next page of tokens whose names sort after this one, in name order.
     List(String),
-    /// Tell the token of this secret, if it is valid.
+    /// Return the token for this secret, if it is valid.
     Check {
-        /// What a client of the gateway has shown.
+        /// The secret that the gateway's client presented.
         secret: Secret,
-        /// Whether the answer must know of every revocation that was acknowledged.
+        /// Whether the reply must reflect every acknowledged revocation.
         is_linearizable: bool,
     },
     /// Write to the audit log what a gateway is about to do for one of its clients.
     Note {
         /// The name of that client's token.
         by: String,
-        /// What is done, such as `create-stream`.
+        /// The action, such as `create-stream`.
         action: String,
-        /// What it is done to.
+        /// The object of the action.
         subject: String,
     },
-    /// As [`AccessRequest::List`], with the hashes of the secrets, for a backup. Only for nodes
+    /// Like [`AccessRequest::List`], with the hashes of the secrets, for a backup. Only for nodes
     /// that know feature level 2.
     Export(String),
 }
@@ -345,7 +349,7 @@ impl StoredToken {
 }
 
 impl AccessRequest {
-    /// As a request carries it.
+    /// Returns the encoding used in a request frame.
     pub fn encode(&self) -> Vec<u8> {
         let texts = |kind, texts: &[&str]| {
             let mut out = vec![kind];
@@ -368,10 +372,10 @@ impl AccessRequest {
         }
     }
 
-    /// The request in `bytes`, all of them. A new token is not validated.
+    /// Decodes a request, which must fill all of `bytes`. A token to be created is not validated.
     ///
     /// # Errors
-    /// [`WireError::Malformed`] when they are no such thing.
+    /// [`WireError::Malformed`] if the encoding is invalid.
     pub fn decode(bytes: &[u8]) -> Result<AccessRequest, WireError> {
         let f = &mut FieldReader::new(FrameKind::Access, bytes);
         let text = |f: &mut FieldReader<'_>| match f.text()? {

@@ -1,7 +1,8 @@
-//! What one side trusts and what it shows, read from files that may change.
+//! The authorities that an endpoint trusts and the certificate it presents, loaded from files that
+//! may change.
 //!
-//! Guarantee: a handshake uses the certificates of the moment at which it begins. Connections that
-//! stand are not touched by a replacement, so a rotation causes no reconnects.
+//! A handshake uses the certificates that are current when it starts. Replacing them does not
+//! affect established connections, so rotation causes no reconnects.
 
 use std::fmt;
 use std::io::Read;
@@ -40,29 +41,29 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(CryptoProvider { cipher_suites, ..ring::default_provider() })
 });
 
-/// The files of one side, all in PEM.
+/// The paths of an endpoint's PEM files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The certificate authorities that are trusted: one or several.
     pub ca: PathBuf,
-    /// The own certificate with its chain, and its private key. A client needs none.
+    /// This endpoint's certificate chain and private key. Optional for clients.
     pub own: Option<(PathBuf, PathBuf)>,
 }
 
-/// The bytes that [`TlsFiles`] hold.
+/// The contents of the [`TlsFiles`].
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Pem {
     /// The trusted certificate authorities.
     pub ca: Vec<u8>,
-    /// The own certificate, and its private key.
+    /// This endpoint's certificate and private key.
     pub own: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 impl TlsFiles {
-    /// What the files hold now.
+    /// Reads the current contents of the files.
     ///
     /// # Errors
-    /// When one cannot be read.
+    /// If a file cannot be read.
     pub fn read(&self) -> Result<Pem, TlsError> {
         let read = |path: &Path| {
             let mut bytes = Vec::new();
@@ -78,9 +79,9 @@ impl TlsFiles {
 /// When a certificate stops being valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expiry {
-    /// The file that holds it.
+    /// The file that holds the certificate.
     pub file: PathBuf,
-    /// Its last valid second, since 1970.
+    /// The last second in which the certificate is valid, counted from 1970.
     pub time_s: u64,
 }
 
@@ -98,7 +99,7 @@ struct Loaded {
     own: Option<Arc<CertifiedKey>>,
 }
 
-/// The certificates of one side. Clones share them, and see a replacement.
+/// An endpoint's certificates. Clones share them, so a replacement affects every clone.
 #[derive(Clone)]
 pub struct Certificates(Arc<RwLock<Arc<Loaded>>>);
 
@@ -110,7 +111,7 @@ impl fmt::Debug for Certificates {
 
 fn chain_in(file: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok();
-    let none = || TlsError::new(file, "it holds no certificate in PEM");
+    let none = || TlsError::new(file, "it contains no PEM certificate");
     chain.filter(|chain| !chain.is_empty()).ok_or_else(none)
 }
 
@@ -128,15 +129,15 @@ impl Certificates {
     /// Reads the files.
     ///
     /// # Errors
-    /// When one cannot be read, or holds something else, or the key is not the certificate's.
+    /// If a file is unreadable or invalid, or the key does not match the certificate.
     pub fn load(files: &TlsFiles) -> Result<Certificates, TlsError> {
         Certificates::parse(files, &files.read()?)
     }
 
-    /// The certificates in `pem`. `files` only name them in messages.
+    /// Parses the certificates in `pem`. `files` is used only to name the files in messages.
     ///
     /// # Errors
-    /// As [`Certificates::load`].
+    /// See [`Certificates::load`].
     pub fn parse(files: &TlsFiles, pem: &Pem) -> Result<Certificates, TlsError> {
         let authorities = chain_in(&files.ca, &pem.ca)?;
         let mut roots = RootCertStore::empty();
@@ -152,7 +153,7 @@ impl Certificates {
         let own = pem.own.as_ref().map(|(own, key)| {
             let chain = chain_in(&own_file, own)?;
             let key = PrivateKeyDer::from_pem_slice(key)
-                .map_err(|_| TlsError::new(&key_file, "it holds no private key in PEM"))?;
+                .map_err(|_| TlsError::new(&key_file, "it contains no PEM private key"))?;
             CertifiedKey::from_der(chain, key, &PROVIDER).map(Arc::new).map_err(|error| {
                 let why = format!("it is not the key of {} ({error})", own_file.display());
                 TlsError::new(&key_file, why)
@@ -173,18 +174,18 @@ impl Certificates {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = newer;
     }
 
-    /// Whom the own certificate names.
+    /// The subject of this endpoint's certificate.
     pub fn subject(&self) -> Option<Subject> {
         Subject::of(self.current().own.as_ref()?.cert.first()?)
     }
 
-    /// The name of the cluster, if one of the trusted authorities tells it.
+    /// The cluster's name, if the certificate of a trusted authority contains it.
     pub fn cluster(&self) -> Option<String> {
         let subject = self.current().authorities.iter().find_map(Subject::of);
         subject.filter(|subject| subject.role == Role::Authority).map(|subject| subject.cluster)
     }
 
-    /// What expires first: a certificate of the own chain, or the last of the authorities.
+    /// The earliest expiry among this endpoint's certificate chain and the longest-lived authority.
     pub fn expiry(&self) -> Option<Expiry> {
         let Loaded { files, authorities, own, .. } = &*self.current();
         let expiry = |file: &Path, time_s| Expiry { file: file.to_owned(), time_s };
@@ -195,11 +196,11 @@ impl Certificates {
         own.into_iter().chain(ca).min_by_key(|expiry| expiry.time_s)
     }
 
-    /// Checks that members with the same authorities would accept the own certificate now: as
-    /// `destination` when they dial, and when they are dialled.
+    /// Checks that members that trust the same authorities would currently accept this endpoint's
+    /// certificate, both as a server certificate for `destination` and as a client certificate.
     ///
     /// # Errors
-    /// When they would not, or there is none.
+    /// If they would reject the certificate, or this endpoint has none.
     pub fn check_own(&self, destination: Destination) -> Result<(), TlsError> {
         let loaded = self.current();
         let (file, _) = loaded.files.own.clone().unwrap_or_default();
@@ -216,7 +217,7 @@ impl Certificates {
         }
     }
 
-    /// For a dial of `destination` that asks for one of these application protocols (ALPN).
+    /// The configuration for connecting to `destination` with these application protocols (ALPN).
     pub fn client_config(
         &self,
         destination: Destination,
@@ -236,8 +237,8 @@ impl Certificates {
         Arc::new(config)
     }
 
-    /// For a connection that was accepted, with these application protocols. None without an own
-    /// certificate.
+    /// The configuration for accepting connections with these application protocols. Returns `None`
+    /// if this endpoint has no certificate.
     pub fn server_config(&self, protocols: Vec<Vec<u8>>) -> Option<Arc<ServerConfig>> {
         let loaded = self.current();
         let mut config = ServerConfig::builder_with_provider(PROVIDER.clone())

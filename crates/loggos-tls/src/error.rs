@@ -1,4 +1,4 @@
-//! Why certificates cannot be used, or a handshake has failed, in words that say what to do.
+//! Actionable error messages for unusable certificates and failed handshakes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,9 +10,9 @@ use time::UtcDateTime;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {why}", file.display())]
 pub struct TlsError {
-    /// The file that is wrong.
+    /// The path of the unusable file.
     pub file: PathBuf,
-    /// What is wrong with it. It never quotes the file.
+    /// A description of the problem. It never quotes the file's contents.
     pub why: String,
 }
 
@@ -21,7 +21,7 @@ impl TlsError {
         TlsError { file: file.to_owned(), why: why.to_string() }
     }
 
-    /// The same error of a connection, in plainer words if it is one of TLS.
+    /// Rewords a TLS connection error in plainer language. Other errors are returned unchanged.
     pub fn explain(error: io::Error) -> io::Error {
         error.get_ref().and_then(|inner| inner.downcast_ref()).map(failure).unwrap_or(error)
     }

@@ -1,12 +1,13 @@
-//! TLS as the nodes, clients and gateways of [Loggos](https://docs.rs/loggos) speak it: version 1.3
-//! alone, under the cluster's own certificate authority.
+//! TLS for the nodes, clients and gateways of [Loggos](https://docs.rs/loggos). It supports only
+//! TLS 1.3, and uses the cluster's own certificate authority.
 //!
-//! [`Certificates`] are what one side trusts and shows. They can be replaced while they are in use.
-//! A certificate names its [`Subject`] by a URI, so a member is known by its cluster and its id,
-//! wherever it runs. A [`Session`] encrypts one connection over memory, for any kind of socket.
+//! [`Certificates`] holds the authorities that an endpoint trusts and the certificate it presents.
+//! They can be replaced while in use. A certificate names its [`Subject`] with a URI, so a member
+//! is identified by its cluster and id, wherever it runs. A [`Session`] encrypts one connection
+//! using memory buffers, so it works with any kind of socket.
 //!
-//! Programs that append and read use the feature `tls` of `loggos-client` instead.
-//! `docs/security.md` has the threat model.
+//! Applications should use the `tls` feature of `loggos-client` instead. See `docs/security.md` for
+//! the threat model.
 
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

@@ -1,8 +1,8 @@
-//! One encrypted connection over memory: bytes of the socket in, bytes for the socket out.
+//! One TLS connection that works on memory buffers and leaves socket I/O to the caller.
 //!
-//! Used where sockets are not `tokio`'s: in a node's ring, and in the load generator. The client
-//! names its group as the application protocol (`loggos/3`). So a node can migrate the connection
-//! to that group's thread before any key exists.
+//! Used where `tokio` does not manage the sockets: in a node's I/O ring and in the load generator.
+//! The client names its group in the application protocol (`loggos/3`), so a node can migrate the
+//! connection to that group's thread before any key exists.
 
 use std::io::{self, BufRead, IoSlice, Write};
 
@@ -32,7 +32,7 @@ pub fn group_of_protocol(protocol: &[u8]) -> Option<GroupId> {
     str::from_utf8(protocol).ok()?.strip_prefix(PROTOCOL_PREFIX)?.parse().ok().map(GroupId)
 }
 
-/// Gathers the first message of a client. That costs no cryptography.
+/// Buffers a client's first message, without doing any cryptography.
 #[derive(Default)]
 pub struct ClientHelloReader(Acceptor);
 
@@ -45,11 +45,10 @@ fn refuse((error, mut alert): (rustls::Error, AcceptedAlert), out: &mut Vec<u8>)
 }
 
 impl ClientHelloReader {
-    /// Takes bytes from the front of `input` until the message is whole. The rest is for the
-    /// [`Session`].
+    /// Consumes bytes from `input` until the message is complete. Pass the rest to the [`Session`].
     ///
     /// # Errors
-    /// When it is none. `out` then has the alert to send.
+    /// If the input is not a valid client hello. `out` then holds the alert to send.
     pub fn read(
         &mut self,
         input: &mut &[u8],
@@ -71,15 +70,15 @@ impl ClientHello {
         offered.find(|protocol| group_of_protocol(protocol).is_some()).map(<[u8]>::to_vec)
     }
 
-    /// The group that the client means, if it tells.
+    /// The group that the client requested, if any.
     pub fn group(&self) -> Option<GroupId> {
         group_of_protocol(&self.protocol()?)
     }
 
-    /// Goes on with the handshake. That costs a key exchange and a signature.
+    /// Continues the handshake, at the cost of a key exchange and a signature.
     ///
     /// # Errors
-    /// When the two sides have nothing in common. `out` then has the alert to send.
+    /// If the two sides cannot agree on parameters. `out` then holds the alert to send.
     pub fn accept(self, certificates: &Certificates, out: &mut Vec<u8>) -> io::Result<Session> {
         let config = certificates.server_config(self.protocol().into_iter().collect());
         let config = config.ok_or_else(|| io::Error::other("TLS: this side has no certificate"))?;
@@ -104,16 +103,16 @@ impl Session {
         format!("{PROTOCOL_PREFIX}{group}").into_bytes()
     }
 
-    /// The name in `host:port` that a certificate must have.
+    /// The host in `host:port`, which the server's certificate must match.
     ///
     /// # Errors
-    /// When it is neither a domain name nor an address.
+    /// If the host is neither a domain name nor an IP address.
     pub fn host_of(target: &str) -> io::Result<ServerName<'static>> {
         let host = target.rsplit_once(':').map_or(target, |(host, _)| host);
         ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)
     }
 
-    /// Whom the other side's certificate names, once the handshake is done.
+    /// The subject of the other side's certificate, once the handshake is complete.
     pub fn peer_of(connection: &CommonState) -> Option<Subject> {
         Subject::of(
             connection.peer_certificates().filter(|_| !connection.is_handshaking())?.first()?,
@@ -123,7 +122,7 @@ impl Session {
     /// Begins the handshake with a `group` of the node at `target` (`host:port`).
     ///
     /// # Errors
-    /// When `target` names no host.
+    /// If `target` has no valid host.
     pub fn dial(
         certificates: &Certificates,
         destination: Destination,
@@ -140,15 +139,15 @@ impl Session {
         self.0.is_handshaking()
     }
 
-    /// As [`Session::peer_of`], of this connection.
+    /// Calls [`Session::peer_of`] on this connection.
     pub fn peer(&self) -> Option<Subject> {
         Session::peer_of(&self.0)
     }
 
-    /// Takes bytes of the socket, and adds what they carry to `plain`.
+    /// Decrypts bytes received from the socket, and appends the plaintext to `plain`.
     ///
     /// # Errors
-    /// When the connection must end. [`Session::take_output`] may then have an alert.
+    /// If the connection must be closed. [`Session::take_output`] may then yield an alert to send.
     pub fn decrypt(&mut self, mut input: &[u8], plain: &mut Vec<u8>) -> io::Result<()> {
         while !input.is_empty() {
             if self.0.read_tls(&mut input)? == 0 {
@@ -187,7 +186,7 @@ impl Session {
         }
     }
 
-    /// Adds what is to be sent to `out`: messages of the handshake, and alerts.
+    /// Appends pending handshake messages and alerts to `out`.
     pub fn take_output(&mut self, out: &mut Vec<u8>) {
         while self.0.wants_write() {
             self.0.write_tls(out).expect("memory takes any bytes");

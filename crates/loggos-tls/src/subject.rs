@@ -1,4 +1,4 @@
-//! Whom a certificate is for: a URI among its subject alternative names.
+//! The identity in a certificate, stored as a URI among its subject alternative names.
 //!
 //! ```text
 //! loggos://CLUSTER/node/3      loggos://CLUSTER/client/NAME      loggos://CLUSTER/ca
@@ -17,18 +17,18 @@ const SCHEME: &str = "loggos://";
 pub struct Subject {
     /// The name of its cluster.
     pub cluster: String,
-    /// What it is there.
+    /// The holder's role in that cluster.
     pub role: Role,
 }
 
-/// What the holder of a certificate is in its cluster.
+/// The role of a certificate's holder in its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Role {
     /// The member with this id.
     Node(NodeId),
     /// A client or a gateway of this name.
     Client(String),
-    /// The authority that issues the others.
+    /// The authority that issues the other certificates.
     Authority,
 }
 

@@ -1,6 +1,7 @@
-//! Whether the side that was dialled is the one that was meant.
+//! Verifies that a server has the identity that the client expects.
 //!
-//! rustls checks the chain, the dates and the signatures. Only the check of the name is here.
+//! rustls checks the chain, the validity dates and the signatures. This module checks only the
+//! name.
 
 use std::sync::Arc;
 
@@ -17,14 +18,14 @@ use rustls::{
 
 use crate::subject::{Role, Subject};
 
-/// Who must answer a dial.
+/// The identity that the server must prove.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Destination {
     /// The host that was dialled, as in HTTPS.
     Host,
-    /// Any member of the cluster of this name, at whatever address.
+    /// Any member of the named cluster, at any address.
     Cluster(String),
-    /// This member of the cluster of this name, at whatever address.
+    /// This member of the named cluster, at any address.
     Member(String, NodeId),
 }
 

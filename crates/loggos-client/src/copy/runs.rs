@@ -1,34 +1,34 @@
-//! Runs of records, which the objects of a backup consist of.
+//! Runs of records, which make up the objects of a backup.
 //!
 //! ```text
 //! u64 timestamp, u32 log, u64 first position, u32 records, u32 size, the record block
 //! ```
 //!
-//! A group's timestamps never go back. So a restore must append in their order over all logs, and
-//! both it and the backup merge their sources with [`Heads`].
+//! A group's timestamps never decrease, so a restore must append in timestamp order across all
+//! logs. Both backup and restore merge their sources with [`Heads`].
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes};
 use loggos_protocol::{check_record_block, split_record};
 
-/// Records of one log that follow each other and have one timestamp.
+/// Consecutive records of one log that share a timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run {
     /// When they arrived, in milliseconds since 1970.
     pub timestamp_ms: u64,
-    /// Its number in the cluster that was backed up.
+    /// The log's id in the cluster that was backed up.
     pub log: u32,
     /// The position of the first record.
     pub first: u64,
-    /// How many there are.
+    /// The number of records in the run.
     pub records: u32,
     /// The records, as an append carries them.
     pub block: Bytes,
 }
 
 impl Run {
-    /// The position behind its last record.
+    /// The position after the last record.
     pub fn end(&self) -> u64 {
         self.first + u64::from(self.records)
     }
@@ -43,7 +43,7 @@ impl Run {
         out.put_slice(&self.block);
     }
 
-    /// Takes a run off the front; none when there is no valid one.
+    /// Decodes and removes the first run in `bytes`. Returns `None` if there is no valid run.
     pub fn read(bytes: &mut Bytes) -> Option<Run> {
         let (timestamp_ms, log) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u32_le().ok()?);
         let (first, records) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u32_le().ok()?);
@@ -53,10 +53,10 @@ impl Run {
         Some(Run { timestamp_ms, log, first, records, block: bytes.split_to(size) })
     }
 
-    /// Drops the records below `position`, which is below its end.
+    /// Drops the records below `position`.
     ///
     /// # Panics
-    /// When it is not.
+    /// If `position` is not below the end of the run.
     pub fn skip_to(&mut self, position: u64) {
         while self.first < position {
             let (_, rest) = split_record(&self.block).expect("the block was checked");
@@ -66,7 +66,7 @@ impl Run {
     }
 }
 
-/// The next run of each of several sources, which give their runs in the order of timestamps.
+/// The next run from each of several sources, each of which yields runs in timestamp order.
 #[derive(Debug, Default)]
 pub struct Heads(BTreeMap<(u64, usize), Run>);
 
@@ -76,7 +76,7 @@ impl Heads {
         self.0.extend(run.map(|run| ((run.timestamp_ms, source), run)));
     }
 
-    /// Takes the oldest run. Its source is the one to push next.
+    /// Removes and returns the oldest run with its source. Push that source's next run afterwards.
     pub fn pop(&mut self) -> Option<(usize, Run)> {
         self.0.pop_first().map(|((_, source), run)| (source, run))
     }

@@ -1,4 +1,4 @@
-//! The calls of one key space.
+//! The operations on a key space.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,8 +34,8 @@ pub(super) use unpack;
 
 /// A client of one key space. It is cheap to clone, and calls run concurrently, in no set order.
 ///
-/// Every call is tried again for as long as the client's `operation_timeout`, and fails with a
-/// [`KvError`]. The first change of any key raises the cluster's feature level to 1.
+/// Every call is retried until the client's `operation_timeout`, and reports failure as a
+/// [`KvError`]. The first change to any key raises the cluster's feature level to 1.
 #[derive(Clone, Debug)]
 pub struct KeySpace {
     client: Client,
@@ -44,10 +44,10 @@ pub struct KeySpace {
 }
 
 impl KeySpace {
-    /// The key space of this name, which is empty until its first change.
+    /// Opens the named key space, which is empty until its first change.
     ///
     /// # Errors
-    /// [`ClientError::Options`] for a name that none can have.
+    /// [`ClientError::Options`] if the name is invalid.
     pub async fn open(client: &Client, name: &str) -> Result<KeySpace, ClientError> {
         check_space_name(name).map_err(ClientError::Options)?;
         let client = client.of_group(GroupId::of_log_name(name, client.group_count().await?));
@@ -67,30 +67,30 @@ impl KeySpace {
         Ok(found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect())
     }
 
-    /// The same key space, which is read at this level. [`ReadLevel::Local`] is what etcd calls
-    /// serializable.
+    /// Returns a handle to the same key space that reads at this level. [`ReadLevel::Local`] is
+    /// what etcd calls serializable.
     pub fn with_level(&self, level: ReadLevel) -> KeySpace {
         KeySpace { level, ..self.clone() }
     }
 
-    /// How fresh its reads are.
+    /// The consistency level of this handle's reads.
     pub fn level(&self) -> ReadLevel {
         self.level
     }
 
-    /// A client of the group that it is in.
+    /// A client for the group that holds this key space.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
     // ---- keys -------------------------------------------------------------------------------
 
-    /// The newest version of a key, if that exists.
+    /// Returns the latest version of a key, or `None` if the key does not exist.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<KeyValue>, KvError> {
         Ok(self.range(Range::new(KeyRange::key(key))).await?.value.kvs.pop())
     }
 
-    /// Sets a key to a value, and returns the revision of that.
+    /// Sets a key to a value, and returns the revision of the write.
     pub async fn put(
         &self,
         key: impl Into<Bytes>,
@@ -125,8 +125,8 @@ impl KeySpace {
         self.delete(KeyRange::prefix("")).await
     }
 
-    /// Reads a range of any size, at one revision. A large one comes in pages, and fails if that
-    /// revision is compacted between them.
+    /// Reads a range of any size at a single revision. A large range is fetched in pages, and the
+    /// read fails if that revision is compacted between pages.
     pub async fn range(&self, range: Range) -> Result<Replied<RangeResult>, KvError> {
         // Pages are sorted together, for which their values may be needed.
         let keys_only = range.keys_only && range.sort_by != SortBy::Value;
@@ -151,7 +151,8 @@ impl KeySpace {
         Ok(Replied { header, value: all })
     }
 
-    /// Reads as much of a range as fits one reply. Returns also the key at which the rest begins.
+    /// Reads as much of a range as fits in one reply. Also returns the key at which the rest
+    /// begins.
     pub async fn page(
         &self,
         range: Range,
@@ -160,7 +161,7 @@ impl KeySpace {
         unpack!(replied, Outcome::Range(found, next) => (found, next))
     }
 
-    /// Runs a transaction. One that cannot write is read at this key space's level.
+    /// Runs a transaction. A read-only transaction uses this handle's read level.
     pub async fn txn(&self, txn: Txn) -> Result<Replied<TxnResult>, KvError> {
         let replied = if txn.writes() {
             self.change(Change::Txn(txn)).await?
@@ -172,8 +173,8 @@ impl KeySpace {
 
     // ---- leases -----------------------------------------------------------------------------
 
-    /// Grants a lease for `ttl`, rounded up to seconds; under a new number if `id` is none.
-    /// [`Lease`](crate::recipes::Lease) also keeps it alive.
+    /// Grants a lease for `ttl`, rounded up to seconds. If `id` is `LeaseId::NONE`, a new id is
+    /// assigned. Use [`Lease`](crate::recipes::Lease) to keep a lease alive automatically.
     pub async fn grant(&self, id: LeaseId, ttl: Duration) -> Result<Replied<LeaseStatus>, KvError> {
         let ttl_s = ttl.as_secs().saturating_add(u64::from(ttl.subsec_nanos() > 0));
         unpack!(self.change(Change::Grant(id, ttl_s)).await?, Outcome::Lease(lease) => lease)
@@ -189,7 +190,7 @@ impl KeySpace {
         Ok(self.change(Change::Revoke(id)).await?.header)
     }
 
-    /// How a lease is, with its keys if those are wanted.
+    /// Returns the status of a lease, optionally with its keys.
     pub async fn lease(
         &self,
         id: LeaseId,
@@ -198,14 +199,14 @@ impl KeySpace {
         unpack!(self.query(Query::Lease(id, with_keys)).await?, Outcome::Lease(lease) => lease)
     }
 
-    /// The numbers of all leases.
+    /// The ids of all leases.
     pub async fn leases(&self) -> Result<Replied<Vec<LeaseId>>, KvError> {
         unpack!(self.query(Query::Leases).await?, Outcome::Leases(ids) => ids)
     }
 
     // ---- the key space as a whole -----------------------------------------------------------
 
-    /// Its sizes, its settings and its alarm.
+    /// Returns the key space's sizes, settings and alarm state.
     pub async fn status(&self) -> Result<Replied<SpaceStatus>, KvError> {
         unpack!(self.query(Query::Status).await?, Outcome::Status(status) => status)
     }
@@ -215,20 +216,20 @@ impl KeySpace {
         Ok(self.change(Change::Compact(revision)).await?.header)
     }
 
-    /// Sets its quota, and how much history it keeps.
+    /// Sets the key space's quota and how much history it keeps.
     pub async fn configure(&self, settings: Settings) -> Result<Header, KvError> {
         Ok(self.change(Change::Configure(settings)).await?.header)
     }
 
-    /// Makes any change, once.
+    /// Applies an arbitrary change exactly once.
     pub async fn change(&self, change: Change) -> Result<Replied<Outcome>, KvError> {
         let (options, shared) = self.client.for_keys();
         let (once, _open) = shared.begin(options.operation_timeout);
         self.change_as(Some(once), change).await
     }
 
-    /// Makes a change under the caller's own name and number. Without those it is made as often as
-    /// it had to be sent.
+    /// Applies a change using the caller's own client name and sequence number for deduplication.
+    /// Without them, each retry may apply the change again.
     pub async fn change_as(
         &self,
         once: Option<Once>,

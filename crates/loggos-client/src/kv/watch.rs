@@ -1,7 +1,7 @@
-//! Watches: the changes of some keys, as they are made.
+//! Watches, which deliver the changes to a range of keys as they happen.
 //!
-//! A watch asks for one page after the other, and each question says where it goes on. So a
-//! failover loses nothing, and a slow reader costs the cluster nothing.
+//! A watch requests one page at a time, and each request says where to resume. So a failover loses
+//! no events, and a slow reader costs the cluster nothing.
 
 use loggos_protocol::kv::{EventQuery, Query};
 
@@ -9,11 +9,11 @@ use super::space::unpack;
 use super::{Event, Header, KeyRange, KeySpace, KvError, Outcome, Replied, Revision};
 use crate::ReadLevel;
 
-/// The changes of a range of keys: each once, in the order of their revisions, and those of one
-/// revision together.
+/// The changes to a range of keys. Each is delivered once, in revision order, and the changes of
+/// one revision are delivered together.
 ///
-/// Its calls may be dropped half way, and repeated after any error but
-/// [`Rejection::Compacted`](super::Rejection::Compacted), which says that events are gone.
+/// Calls are cancel safe. They may be retried after any error except
+/// [`Rejection::Compacted`](super::Rejection::Compacted), which means that the events are gone.
 #[derive(Debug)]
 pub struct Watch {
     space: KeySpace,
@@ -23,8 +23,8 @@ pub struct Watch {
 }
 
 impl KeySpace {
-    /// Every change of these keys from the revision `from` on. For those after a read, that is the
-    /// one after the revision in its header.
+    /// Watches these keys starting at revision `from`. To see all changes after a read, pass the
+    /// revision in the read's header plus one.
     pub fn watch(&self, keys: KeyRange, from: Revision) -> Watch {
         let options = self.client().for_keys().0;
         let wait_ms = (options.stall_timeout.min(options.operation_timeout) / 2).as_millis() as u64;
@@ -37,7 +37,7 @@ impl KeySpace {
 }
 
 impl Watch {
-    /// The same watch, whose events come with the version before them.
+    /// Includes the key's previous version in each event.
     pub fn with_previous(mut self) -> Watch {
         self.query.with_previous = true;
         self
@@ -53,8 +53,8 @@ impl Watch {
         }
     }
 
-    /// The next events, or none after a few seconds. With them, all events up to the revision in
-    /// the header have been returned.
+    /// Returns the next events, or an empty list after a few seconds. On return, all events up to
+    /// the revision in the header have been delivered.
     pub async fn progress(&mut self) -> Result<Replied<Vec<Event>>, KvError> {
         let replied = self.space.query(Query::Events(self.query.clone())).await?;
         let Replied { header, value: page } = unpack!(replied, Outcome::Events(page) => page)?;

@@ -1,15 +1,15 @@
-//! A barrier: processes wait until enough of them have come.
+//! A barrier at which processes wait until enough of them have arrived.
 
 use bytes::Bytes;
 
 use super::{folder_of, persist, wait_for_change};
 use crate::kv::{Delete, KeyRange, KeySpace, KvError, LeaseId, Put, Range, Txn};
 
-/// Holds processes back until so many have arrived. Each has the key `NAME/waiting/LEASE`, and the
-/// key `NAME/open` lets all of them pass.
+/// Blocks processes until a given number have arrived. Each waiter creates the key
+/// `NAME/waiting/LEASE`, and the key `NAME/open` releases them all.
 ///
-/// Guarantee: nobody passes before that many leases have waited at one moment. From then on
-/// everybody passes, also who comes late, until it is [reset](Barrier::reset).
+/// Guarantee: no process passes until that many leases are waiting at the same time. After that,
+/// every process passes, including latecomers, until the barrier is [reset](Barrier::reset).
 #[derive(Clone, Debug)]
 pub struct Barrier {
     space: KeySpace,
@@ -27,7 +27,7 @@ impl Barrier {
         [&self.folder, last.as_bytes()].concat().into()
     }
 
-    /// Arrives with a lease of this process alone, and waits until the barrier is open.
+    /// Waits until the barrier opens. The lease must not be shared with another process.
     pub async fn wait(&self, lease: LeaseId) -> Result<(), KvError> {
         let (space, open) = (&self.space, self.key("open"));
         let arrive = Put::new(self.key(&format!("waiting/{:x}", lease.0)), "").with_lease(lease);
@@ -46,7 +46,7 @@ impl Barrier {
         }
     }
 
-    /// Closes it again, once all have passed.
+    /// Closes the barrier again. Call this after all processes have passed.
     pub async fn reset(&self) -> Result<(), KvError> {
         self.space.txn(Txn::of(Delete::new(KeyRange::prefix(self.folder.clone())))).await.map(drop)
     }

@@ -6,10 +6,10 @@ use crate::kv::{
     Compare, Field, KeyRange, KeySpace, KeyValue, KvError, Put, Range, Rejection, Txn,
 };
 
-/// A number in decimal digits under one key, which is 0 while that does not exist.
+/// A counter stored as a decimal number under one key. A missing key counts as 0.
 ///
-/// Guarantee: each addition that returns has counted exactly once, so positive ones never return
-/// the same number. Of additions at the same time one wins each round, and the others try again.
+/// Guarantee: each successful addition is counted exactly once, so positive additions never return
+/// the same value. When additions race, one wins each round and the others retry.
 #[derive(Clone, Debug)]
 pub struct Counter {
     space: KeySpace,
@@ -27,10 +27,10 @@ impl Counter {
         Counter { space: space.clone(), key: key.into() }
     }
 
-    /// The number as it is now.
+    /// Returns the counter's current value.
     ///
     /// # Errors
-    /// [`Rejection::Malformed`] when the key holds something else.
+    /// [`Rejection::Malformed`] if the key does not hold a number.
     pub async fn get(&self) -> Result<i64, KvError> {
         Ok(number_of(self.space.get(self.key.clone()).await?.as_ref())?)
     }

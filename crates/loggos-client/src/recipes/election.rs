@@ -1,4 +1,4 @@
-//! An election: a lock whose holder has a value that others observe.
+//! Leader election: a lock whose holder publishes a value that others can observe.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use crate::kv::{KeyRange, KeySpace, KeyValue, KvError, LeaseId, Range, Replied, 
 
 /// The election of one leader among the processes that campaign under a name.
 ///
-/// Guarantee: that of a [`Lock`]. Every observer sees leaders in the same order.
+/// It has the same guarantees as a [`Lock`]. Every observer sees leaders in the same order.
 #[derive(Clone, Debug)]
 pub struct Election {
     space: KeySpace,
@@ -20,8 +20,7 @@ impl Election {
         Election { space: space.clone(), name: name.into() }
     }
 
-    /// Waits until this process leads, with `value` as what it proclaims. It resigns by releasing
-    /// the lock.
+    /// Waits until this process is the leader, and publishes `value`. Release the lock to resign.
     pub async fn campaign(&self, lease: LeaseId, value: impl Into<Bytes>) -> Result<Lock, KvError> {
         Lock::acquire_with(&self.space, &self.name, lease, value.into()).await
     }
@@ -38,13 +37,13 @@ impl Election {
         Ok(Replied { header, value: value.kvs.pop() })
     }
 
-    /// Follows who leads, and what that one proclaims.
+    /// Observes changes of the leader and of its published value.
     pub fn observe(&self) -> Observer {
         Observer { election: self.clone(), last: None }
     }
 }
 
-/// Follows the leader of an [`Election`]. It may miss one that has gone before it looks.
+/// Observes the leader of an [`Election`]. It may miss a short-lived leader.
 #[derive(Debug)]
 pub struct Observer {
     election: Election,
@@ -52,7 +51,7 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Waits until there is a leader, or a value, other than the one that was returned last.
+    /// Waits until the leader or its value differs from the last one returned.
     pub async fn next(&mut self) -> Result<Replied<KeyValue>, KvError> {
         let election = &self.election;
         loop {

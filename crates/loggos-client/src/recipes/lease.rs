@@ -1,4 +1,4 @@
-//! A lease that is kept alive for as long as its process runs: a session of ZooKeeper or Consul.
+//! A key lease that is kept alive while its process runs, like a ZooKeeper or Consul session.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::RETRY_PAUSE;
 use crate::kv::{KeySpace, KvError, LeaseId, Rejection};
 
-/// A lease that a task renews, three times in its time to live. Once this is dropped, the lease
-/// runs out, and its keys are deleted.
+/// A key lease that a background task renews three times per time to live. After this handle is
+/// dropped, the lease expires and its keys are deleted.
 ///
-/// Guarantee: unless it is revoked, the cluster ends the lease no earlier than [`Lease::lost`]
-/// returns, as far as the clocks run alike.
+/// Guarantee: unless the lease is revoked, the cluster does not expire it before [`Lease::lost`]
+/// returns, provided that the clocks run at the same rate.
 #[derive(Debug)]
 pub struct Lease {
     space: KeySpace,
@@ -34,12 +34,12 @@ impl Lease {
         Ok(Lease { space: space.clone(), id, valid_until, renewals })
     }
 
-    /// The number by which keys name it.
+    /// The id used to attach keys to this lease.
     pub fn id(&self) -> LeaseId {
         self.id
     }
 
-    /// Waits until the lease may have ended: whatever it protects must stop then.
+    /// Waits until the lease may have expired. Any work that it protects must then stop.
     pub async fn lost(&self) {
         let mut valid_until = self.valid_until.clone();
         loop {
@@ -50,7 +50,7 @@ impl Lease {
         }
     }
 
-    /// Ends the lease now, unless it has ended.
+    /// Revokes the lease, unless it has already ended.
     pub async fn revoke(self) -> Result<(), KvError> {
         match self.space.revoke(self.id).await {
             Ok(_) | Err(KvError::Rejected(Rejection::LeaseNotFound)) => Ok(()),

@@ -15,11 +15,11 @@ use crate::kv::{
     Revision, SortBy, Txn,
 };
 
-/// A lock that is held, until it is released or dropped, or its lease ends.
+/// A held lock. It is held until it is released or dropped, or until its lease ends.
 ///
-/// Guarantee: holders follow each other in the order in which they asked, and each has a higher
-/// [token](Lock::token) than all before it. A holder that was paused may not know that it has lost
-/// the lock. So what the lock protects must check the token, or [`Lock::is_held`].
+/// Guarantee: the lock is granted in request order, and each holder has a higher
+/// [token](Lock::token) than all earlier holders. A paused holder may not know that it has lost the
+/// lock, so the protected resource must check the fencing token or [`Lock::is_held`].
 #[derive(Debug)]
 pub struct Lock {
     space: KeySpace,
@@ -31,12 +31,12 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Waits for the lock. A call that is dropped while it waits leaves the queue; one that is
-    /// dropped earlier may keep a place until its lease ends. A lease stands in a queue once: calls
-    /// with the same one share their place, and the lock.
+    /// Waits for the lock. A call that is cancelled while waiting leaves the queue; one that is
+    /// cancelled earlier may keep its place until the lease ends. Calls that use the same lease
+    /// share one place in the queue, and share the lock.
     ///
     /// # Errors
-    /// [`Rejection::LeaseNotFound`] when the lease has ended before it was its turn.
+    /// [`Rejection::LeaseNotFound`] if the lease ends before the lock is acquired.
     pub async fn acquire(
         space: &KeySpace,
         name: impl AsRef<[u8]>,
@@ -83,30 +83,30 @@ impl Lock {
         }
     }
 
-    /// A lock that was [kept](Lock::keep), by its key and the revision that has created that.
-    /// Dropping this one does not release it.
+    /// Creates a handle to a [kept](Lock::keep) lock from its key and the key's creation revision.
+    /// Dropping this handle does not release the lock.
     pub fn adopt(space: &KeySpace, key: Bytes, created: Revision) -> Lock {
         Lock { space: space.clone(), key, created, written: AtomicU64::new(0) }
     }
 
-    /// Leaves the lock held when this is dropped. Returns its key, and when that was created.
+    /// Consumes the handle without releasing the lock. Returns the key and its creation revision.
     pub fn keep(mut self) -> (Bytes, Revision) {
         *self.written.get_mut() = 0;
         (self.key.clone(), self.created)
     }
 
-    /// The fencing token, as [`AppendOptions::fence`](crate::AppendOptions::fence) takes it.
+    /// The fencing token, for use in [`AppendOptions::fence`](crate::AppendOptions::fence).
     pub fn token(&self) -> FenceToken {
         FenceToken(self.created.0)
     }
 
-    /// The condition under which a transaction takes effect only while this lock is held.
+    /// A transaction condition that is true only while this lock is held.
     pub fn is_held(&self) -> Compare {
         Compare::equal(self.key.clone(), Field::CreateRevision(self.created))
     }
 
-    /// Waits until the lock is seen to be gone. [`super::Lease::lost`] also tells when the cluster
-    /// cannot be reached.
+    /// Waits until the lock is known to be lost. Unlike this method, [`super::Lease::lost`] also
+    /// returns when the cluster is unreachable.
     pub async fn lost(&self) -> Result<(), KvError> {
         let look = Txn { compares: vec![self.is_held()], ..Txn::default() };
         loop {
@@ -119,7 +119,7 @@ impl Lock {
         }
     }
 
-    /// Sets the value that the observers of an election see. `None`: the lock is not held.
+    /// Sets the value that an election's observers see. Returns `None` if the lock is not held.
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<Option<Header>, KvError> {
         let put = Put { lease: None, ..Put::new(self.key.clone(), value) };
         let done = self.space.txn(Txn::when(self.is_held(), put)).await?;

@@ -10,14 +10,14 @@ use crate::kv::{KeyRange, KeySpace, KeyValue, KvError, LeaseId, Put, Range, Txn}
 pub struct Instance {
     /// Its name within the service.
     pub name: Bytes,
-    /// Where it is reached, or whatever else it tells of itself.
+    /// The instance's address, or any other data that it publishes.
     pub address: Bytes,
 }
 
 /// The instances of a service, each under the key `SERVICE/NAME`.
 ///
-/// Guarantee: a list is the set of one moment. It has every instance whose lease was renewed within
-/// its time to live; one that has died leaves it about a second after that time.
+/// Guarantee: each listing is a consistent snapshot. It includes every instance whose lease was
+/// renewed within its time to live. A dead instance disappears about a second after that time.
 #[derive(Clone, Debug)]
 pub struct Registry {
     space: KeySpace,
@@ -30,18 +30,18 @@ impl Registry {
         Registry { space: space.clone(), folder: folder_of(service.as_ref()) }
     }
 
-    /// Lists an instance until `lease` ends, in place of any of its name.
+    /// Registers an instance until `lease` ends, replacing any instance with the same name.
     pub async fn register(&self, instance: Instance, lease: LeaseId) -> Result<(), KvError> {
         let put = Put::new([self.folder.clone(), instance.name].concat(), instance.address);
         self.space.txn(Txn::of(put.with_lease(lease))).await.map(drop)
     }
 
-    /// The instances as they are now, by name.
+    /// Returns the current instances, sorted by name.
     pub async fn instances(&self) -> Result<Vec<Instance>, KvError> {
         Ok(self.instances_of(self.space.range(self.all()).await?.value.kvs))
     }
 
-    /// Waits until the instances are others than those that are `known`, and returns them.
+    /// Waits until the instances differ from `known`, and returns the new list.
     pub async fn changed(&self, known: &[Instance]) -> Result<Vec<Instance>, KvError> {
         loop {
             let found = persist(|| self.space.range(self.all())).await?;

@@ -1,5 +1,5 @@
-//! Tests of the client against servers that follow a script: real sockets on 127.0.0.1, one
-//! thread a server, nothing timed but the client's own deadlines.
+//! Tests the client against scripted servers. They use real sockets on 127.0.0.1 and one thread per
+//! server. Only the client's own deadlines depend on timing.
 
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};

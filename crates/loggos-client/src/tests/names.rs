@@ -1,5 +1,4 @@
-//! Members whose names mean nothing where the client runs: it goes on with the addresses it was
-//! given.
+//! If the client cannot resolve the members' names, it keeps using the addresses it was given.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Exactly once: what the client does when an answer does not come, or says that there was none.
+//! Exactly-once appends: how the client handles lost replies and unknown outcomes.
 
 use super::*;
 

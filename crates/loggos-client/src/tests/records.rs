@@ -1,4 +1,4 @@
-//! Records with headers, keys and timestamps, on their way out and back; and the search by time.
+//! Appending and reading records with headers, keys and timestamps, and searching by time.
 
 use loggos_protocol::push_timestamp;
 

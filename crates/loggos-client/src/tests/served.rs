@@ -1,4 +1,4 @@
-//! The server's end of a connection, for scripts: what the client asks, and what it is answered.
+//! The server side of a connection, which test scripts use to read requests and send replies.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Nodes that take connections or requests and say nothing: the client asks another one.
+//! If a node accepts connections or requests but never replies, the client tries another node.
 
 use super::*;
 

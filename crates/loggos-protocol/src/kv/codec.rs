@@ -1,15 +1,15 @@
-//! How requests, replies and the rows of a checkpoint stand in bytes.
+//! The binary encoding of requests, replies and checkpoint rows.
 //!
-//! A number is LEB128. Bytes and lists follow their length, the fields of a struct each other, and
-//! those of a variant its number. Guarantee: any bytes are rejected or decoded, within a bounded
-//! depth of calls.
+//! Integers use LEB128. Byte strings and lists are prefixed with their length, struct fields are
+//! concatenated, and an enum is its variant number followed by its fields. Any input is either
+//! decoded or rejected, with bounded recursion depth.
 
 use bytes::Bytes;
 
 /// Lists nest no deeper than this, and so do transactions.
 pub(super) const DEPTH_MAX: usize = 16;
 
-/// Bytes that are decoded from the front.
+/// A cursor over the bytes being decoded.
 #[derive(Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -17,12 +17,12 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Begins at the first of `bytes`.
+    /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { rest: bytes, depth: 0 }
     }
 
-    /// What has not been decoded.
+    /// The bytes that have not been decoded yet.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -35,10 +35,10 @@ impl<'a> Reader<'a> {
 
 /// A type with an encoding.
 pub trait Encoded: Sized {
-    /// Adds it to the end of `out`.
+    /// Appends the encoded value to `out`.
     fn put(&self, out: &mut Vec<u8>);
 
-    /// Takes it from the front. `None`: something else stands there.
+    /// Decodes the next value. Returns `None` if the bytes are invalid.
     fn take(from: &mut Reader<'_>) -> Option<Self>;
 
     /// Decodes all of `bytes`.

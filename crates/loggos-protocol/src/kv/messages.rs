@@ -1,6 +1,6 @@
-//! What clients ask of a key space, and what it replies.
+//! The requests and replies of key spaces.
 //!
-//! A [`Change`] goes through the log. A [`Query`] is answered from what a replica has applied.
+//! A [`Change`] goes through the log. A [`Query`] is answered from a replica's applied state.
 
 use bytes::Bytes;
 
@@ -13,12 +13,13 @@ use super::{
     check_space_name,
 };
 
-/// How much a key space keeps.
+/// A key space's quota and history retention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Puts and new leases are refused beyond so many bytes, history included.
+    /// Puts and new leases are rejected above this many bytes, including history.
     pub quota_bytes: u64,
-    /// History is compacted by itself, except for so many revisions. 0: only when a client asks.
+    /// The number of revisions that automatic history compaction keeps. With 0, history is
+    /// compacted only on request.
     pub history_revisions: u64,
 }
 
@@ -28,35 +29,35 @@ impl Default for Settings {
     }
 }
 
-/// What changes a key space.
+/// An operation that modifies a key space.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Ends in an [`Outcome::Txn`].
+    /// Runs a transaction, which returns an [`Outcome::Txn`].
     Txn(Txn),
     /// Drops the history below this revision.
     Compact(Revision),
-    /// Grants a lease for so many seconds, under a new number if it names none.
+    /// Grants a lease for this many seconds. If no id is given, a new one is assigned.
     Grant(LeaseId, u64),
-    /// Lets the time of a lease begin again.
+    /// Renews a lease, restarting its time to live.
     KeepAlive(LeaseId),
     /// Ends a lease, and deletes its keys.
     Revoke(LeaseId),
     /// Replaces the settings of the key space.
     Configure(Settings),
-    /// Takes [`SpaceStatus::has_alarm`] back until the next refusal.
+    /// Clears [`SpaceStatus::has_alarm`] until a change is next rejected for lack of space.
     ClearAlarm,
 }
 
-/// Lets a change take effect once, however often it is sent.
+/// Identifies a change so that it takes effect once, even if it is retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Once {
-    /// The name that a client has given itself: 128 bytes at most.
+    /// A name chosen by the client, of at most 128 bytes.
     pub client: Bytes,
     /// The client's number for this change. Numbers may have gaps, and come in any order.
     pub sequence: u64,
-    /// The client sends no lower number again: those replies are forgotten.
+    /// The client will not resend lower sequence numbers, so their replies are discarded.
     pub sequence_min: u64,
-    /// The replies are kept for so many seconds after the client's last change: an hour at most.
+    /// How many seconds to keep replies after the client's last change, up to an hour.
     pub keep_s: u64,
 }
 
@@ -69,22 +70,22 @@ impl Once {
     }
 }
 
-/// A change as it is sent, and stands in the log.
+/// A change as it is sent and stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeRequest {
-    /// The key space, which its first change creates.
+    /// The name of the key space, which is created by its first change.
     pub space: String,
-    /// Without it, a change that is sent twice is made twice.
+    /// Deduplicates retries. If `None`, a change that is sent twice is applied twice.
     pub once: Option<Once>,
-    /// What is to be done.
+    /// The change to apply.
     pub change: Change,
 }
 
 impl ChangeRequest {
-    /// The first byte of a block. A version that knows more begins with another one.
+    /// The first byte of a block. A later version that extends the format uses a different value.
     pub const FORMAT: u8 = 1;
 
-    /// The block of its command.
+    /// Encodes the request as the block of a command.
     pub fn to_block(&self) -> Vec<u8> {
         let mut block = Vec::with_capacity(512);
         block.push(ChangeRequest::FORMAT);
@@ -97,10 +98,10 @@ impl ChangeRequest {
         ChangeRequest::decode(block.strip_prefix(&[ChangeRequest::FORMAT])?)
     }
 
-    /// Checks it against the limits.
+    /// Checks the request against the limits.
     ///
     /// # Errors
-    /// Why no key space would take it.
+    /// The reason that any key space would reject the request.
     pub fn validate(&self) -> Result<(), Rejection> {
         if check_space_name(&self.space).is_err() || !self.once.iter().all(Once::is_valid) {
             return Err(Rejection::Malformed);
@@ -113,25 +114,25 @@ impl ChangeRequest {
     }
 }
 
-/// Asks for the changes of some keys, from a point of the history on.
+/// Requests the changes to a range of keys, starting at a point in the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventQuery {
     /// Which keys are watched.
     pub keys: KeyRange,
-    /// The first revision that is wanted.
+    /// The first revision to return.
     pub from: Revision,
-    /// So many changes of that revision, of any keys, were in earlier pages.
+    /// The number of changes in that revision, to any keys, that earlier pages already covered.
     pub skip: u64,
-    /// Each event comes with the version before it.
+    /// Includes the key's previous version in each event.
     pub with_previous: bool,
-    /// While there is no event, the reply waits for so many milliseconds.
+    /// How long to wait for an event before replying, in milliseconds.
     pub wait_ms: u64,
 }
 
-/// All events from the point that was asked for up to another one.
+/// All events from the requested point up to the start of the next page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventPage {
-    /// In the order of the history.
+    /// The events, in history order.
     pub events: Vec<Event>,
     /// The [`EventQuery::from`] of the next page.
     pub next: Revision,
@@ -139,7 +140,7 @@ pub struct EventPage {
     pub skip: u64,
 }
 
-/// What reads a key space. Each ends in the [`Outcome`] of its name.
+/// An operation that reads a key space. Each returns the [`Outcome`] variant of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Query {
     /// A transaction that cannot write.
@@ -148,9 +149,9 @@ pub enum Query {
     Range(Range),
     /// The next page of a watch.
     Events(EventQuery),
-    /// One lease, and whether its keys are wanted.
+    /// One lease, and whether to include its keys.
     Lease(LeaseId, bool),
-    /// The numbers of all leases.
+    /// The ids of all leases.
     Leases,
     /// Sizes, settings and the alarm.
     Status,
@@ -161,7 +162,7 @@ pub enum Query {
 pub struct QueryRequest {
     /// The key space. One that was never changed is empty.
     pub space: String,
-    /// What is asked of it.
+    /// The query to run.
     pub query: Query,
 }
 
@@ -173,10 +174,10 @@ impl QueryRequest {
         QueryRequest { space: ALL_SPACES.to_owned(), query }
     }
 
-    /// Checks it against the limits.
+    /// Checks the request against the limits.
     ///
     /// # Errors
-    /// Why no key space would answer it.
+    /// The reason that any key space would reject the request.
     pub fn validate(&self) -> Result<(), Rejection> {
         if self.space == ALL_SPACES && *self == QueryRequest::list_spaces() {
             return Ok(());
@@ -205,10 +206,10 @@ impl KeyRange {
 }
 
 impl Txn {
-    /// Checks it against the limits.
+    /// Checks the request against the limits.
     ///
     /// # Errors
-    /// Why no key space would take it.
+    /// The reason that any key space would reject the request.
     pub fn validate(&self) -> Result<(), Rejection> {
         self.validate_within(DEPTH_MAX / 2, &mut 0)
     }
@@ -234,17 +235,17 @@ impl Txn {
 /// A lease that has not ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseStatus {
-    /// Its number in its key space.
+    /// The lease's id within its key space.
     pub id: LeaseId,
-    /// For how many seconds it was granted.
+    /// The granted time to live, in seconds.
     pub ttl_s: u64,
     /// About how many milliseconds are left.
     pub remaining_ms: u64,
-    /// Its keys, if those were asked for.
+    /// The attached keys, if requested.
     pub keys: Vec<Bytes>,
 }
 
-/// How a key space is.
+/// The status of a key space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SpaceStatus {
     /// The oldest revision that can be read and watched; 0 before the first compaction.
@@ -253,75 +254,76 @@ pub struct SpaceStatus {
     pub keys: u64,
     /// How many leases there are.
     pub leases: u64,
-    /// What counts against the quota.
+    /// The number of bytes that count against the quota.
     pub bytes: u64,
-    /// A change was refused for want of space, and nothing has grown or shrunk since.
+    /// A change was rejected for lack of space, and the key space's size has not changed since.
     pub has_alarm: bool,
-    /// How much it keeps.
+    /// The key space's quota and history retention.
     pub settings: Settings,
 }
 
-/// Why a key space has refused a request. The request had no effect.
+/// Why a key space rejected a request. The request had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
     /// It breaks a rule that the client library checks.
     #[error("the request is malformed")]
     Malformed,
-    /// It names a key of no bytes.
-    #[error("a key has at least one byte")]
+    /// The request contains an empty key.
+    #[error("a key must have at least one byte")]
     EmptyKey,
     /// A key, a value or the whole request is over its limit.
-    #[error("a key has 8 KiB at most, a value 1,000,000 bytes, and a request 1 MiB")]
+    #[error("a key is limited to 8 KiB, a value to 1,000,000 bytes, and a request to 1 MiB")]
     TooLarge,
     /// A transaction is too long, or nests too deeply.
-    #[error("a transaction has 1,024 compares and operations at most, in 8 levels")]
+    #[error("a transaction is limited to 1,024 compares and operations, and 8 nesting levels")]
     TooManyOps,
-    /// It would look at too many keys at once, return too much, or overfill a lease.
-    #[error("a transaction or a lease takes 65,536 keys at most, and a reply 2 MB")]
+    /// The request would examine too many keys, return too much data, or attach too many keys to a
+    /// lease.
+    #[error("a transaction or a lease is limited to 65,536 keys, and a reply to 2 MB")]
     TooManyKeys,
     /// A transaction would change a key twice.
     #[error("the transaction changes a key twice")]
     DuplicateKey,
-    /// A put that keeps the value or the lease has found no key.
+    /// A put was to keep the existing value or lease, but the key does not exist.
     #[error("the key does not exist")]
     KeyNotFound,
-    /// The lease has ended, or never was.
+    /// The lease has ended or never existed.
     #[error("there is no such lease")]
     LeaseNotFound,
-    /// A lease of this number is there already.
-    #[error("a lease of this number exists")]
+    /// A lease with this id already exists.
+    #[error("a lease with this id already exists")]
     LeaseExists,
     /// The time to live is out of range.
-    #[error("a lease lasts from 1 to 9,000,000,000 seconds")]
+    #[error("a lease must last from 1 to 9,000,000,000 seconds")]
     BadTtl,
-    /// The history begins with this revision.
+    /// The requested revision was compacted. The history now starts at this revision.
     #[error("the history was compacted: it begins with revision {0}")]
     Compacted(Revision),
-    /// The key space has not come so far.
+    /// The key space has not reached the requested revision.
     #[error("the revision is in the future")]
     FutureRevision,
-    /// The quota is used up, or there are as many leases or key spaces as may be.
+    /// The quota is exhausted, or the limit on leases or key spaces has been reached.
     #[error(
         "the key space is full: delete keys, and compact the history. It has reached the limit \
          `key_space_quota`, or else `key_bytes` or `key_leases`; `loggos status` says which"
     )]
     NoSpace,
     /// The number is below [`Once::sequence_min`] of an earlier change.
-    #[error("the client has gone on from this sequence number, and its reply is forgotten")]
+    #[error("the client has moved past this sequence number, and its reply was discarded")]
     Forgotten,
-    /// Another change has had this [`Once::sequence`].
+    /// A different change already used this [`Once::sequence`].
     #[error("the client has used this sequence number for another change")]
     SequenceReused,
 }
 
-/// What a change or a query came to.
+/// The result of a change or a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is done, and has no result.
+    /// The request succeeded and has no result.
     Done,
-    /// It had no effect.
+    /// The request was rejected and had no effect.
     Rejected(Rejection),
-    /// What a transaction has returned.
+    /// The result of a transaction.
     Txn(TxnResult),
     /// A page of a range; and the key at which the next one begins, if there is one.
     Range(RangeResult, Option<Bytes>),
@@ -329,26 +331,25 @@ pub enum Outcome {
     Events(EventPage),
     /// The lease that was granted, kept alive or asked for.
     Lease(LeaseStatus),
-    /// The numbers of all leases.
+    /// The ids of all leases.
     Leases(Vec<LeaseId>),
-    /// How the key space is.
+    /// The status of a key space.
     Status(SpaceStatus),
 }
 
-/// The reply of a key space. That to a change is the same on every replica, and when it is
-/// repeated.
+/// A key space's reply. The reply to a change is the same on every replica and for every retry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
     /// The slot of the change; for a query, the last one that was applied.
     pub slot: u64,
     /// The revision of the key space afterwards.
     pub revision: Revision,
-    /// What it came to.
+    /// The result of a change or a query.
     pub outcome: Outcome,
 }
 
 impl Reply {
-    /// The bytes that are sent.
+    /// Encodes the reply for sending.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(32);
         self.put(&mut out);

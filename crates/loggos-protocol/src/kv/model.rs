@@ -1,6 +1,6 @@
 //! Keys, their versions, and the transactions that read and change them.
 //!
-//! The names and the meaning are etcd's, so that its clients need no more than a translation.
+//! Names and semantics follow etcd, so that its clients need only a translation layer.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -10,12 +10,14 @@ use bytes::Bytes;
 
 use super::codec::{Encoded, Reader, encode_enums, encode_structs};
 
-/// The clock of a key space: 1 at first, and one more with each transaction that changes a key.
+/// A key space's logical clock. It starts at 1 and increases by one with each transaction that
+/// changes a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(pub u64);
 
 impl Revision {
-    /// In a request: the newest revision, or no bound. Of a key: it does not exist.
+    /// In a request, this means the latest revision or no bound. For a key, it means that the key
+    /// does not exist.
     pub const NONE: Revision = Revision(0);
 
     /// The revision after this one.
@@ -30,37 +32,37 @@ impl fmt::Display for Revision {
     }
 }
 
-/// Names a lease within its key space. Its keys are deleted when it ends.
+/// Identifies a lease within its key space. The attached keys are deleted when the lease ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub u64);
 
 impl LeaseId {
-    /// Of a key that has no lease.
+    /// The lease id of a key that has no lease.
     pub const NONE: LeaseId = LeaseId(0);
 }
 
 /// One version of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyValue {
-    /// Any bytes, at least one.
+    /// The key, which is any non-empty byte string.
     pub key: Bytes,
-    /// Any bytes; empty where only keys were asked for.
+    /// The value, which is any byte string. It is empty if only keys were requested.
     pub value: Bytes,
-    /// When the key was last created.
+    /// The revision at which the key was last created.
     pub create_revision: Revision,
-    /// When this version was written.
+    /// The revision at which this version was written.
     pub mod_revision: Revision,
-    /// How often the key was put since it was created. 0: this version deletes it.
+    /// The number of puts since the key was created, or 0 if this version is a deletion.
     pub version: u64,
-    /// The lease with which the key ends.
+    /// The lease that the key is attached to.
     pub lease: LeaseId,
 }
 
 impl KeyValue {
-    /// What a version counts for besides its key and its value.
+    /// The bytes charged for each version in addition to its key and value.
     pub const OVERHEAD_BYTES: usize = 128;
 
-    /// What it counts for in a quota and in a reply, in bytes.
+    /// The size that counts towards quotas and reply limits, in bytes.
     pub fn size(&self) -> usize {
         self.key.len() + self.value.len() + KeyValue::OVERHEAD_BYTES
     }
@@ -71,21 +73,22 @@ impl KeyValue {
     }
 }
 
-/// A change of one key, as a watch tells it.
+/// A change to one key, as reported by a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// The new version; a tombstone if the key was deleted.
     pub kv: KeyValue,
-    /// The version before, if that was asked for and the key existed.
+    /// The previous version, if it was requested and the key existed.
     pub previous: Option<KeyValue>,
 }
 
-/// Keys from `start` up to `end`, in the order of their bytes.
+/// The keys from `start` up to but excluding `end`, in byte order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyRange {
     /// The first key of the range.
     pub start: Bytes,
-    /// The first key behind it. Empty: the range is `start` alone. One zero byte: it has no end.
+    /// The exclusive end. If empty, the range is just `start`. A single zero byte means no upper
+    /// bound.
     pub end: Bytes,
 }
 
@@ -97,12 +100,12 @@ impl KeyRange {
         KeyRange { start: key.into(), end: Bytes::new() }
     }
 
-    /// This key and all behind it.
+    /// This key and all keys after it.
     pub fn starting_at(start: impl Into<Bytes>) -> KeyRange {
         KeyRange { start: start.into(), end: KeyRange::NO_END.into() }
     }
 
-    /// The keys that begin with `prefix`; all, if that is empty.
+    /// The keys that begin with `prefix`. An empty prefix selects all keys.
     pub fn prefix(prefix: impl Into<Bytes>) -> KeyRange {
         let start = prefix.into();
         let Some(last) = start.iter().rposition(|byte| *byte < u8::MAX) else {
@@ -128,7 +131,7 @@ impl KeyRange {
     }
 }
 
-/// By what the keys of a range are sorted. Equal ones stay in the order of their keys.
+/// The field by which a range is sorted. Ties stay in key order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortBy {
     /// The bytes of the key.
@@ -149,25 +152,25 @@ pub enum SortBy {
 pub struct Range {
     /// Which keys are read.
     pub keys: KeyRange,
-    /// As of this revision, or the newest one.
+    /// The revision to read at, or 0 for the latest.
     pub revision: Revision,
-    /// The most keys to return; 0: all.
+    /// The maximum number of keys to return, or 0 for no limit.
     pub limit: u64,
-    /// The order in which the limit counts.
+    /// The sort order, which is applied before the limit.
     pub sort_by: SortBy,
-    /// The highest comes first.
+    /// Sort in descending order.
     pub is_descending: bool,
-    /// Values are left out.
+    /// Return keys without their values.
     pub keys_only: bool,
-    /// Nothing is returned but the count.
+    /// Return only the count.
     pub count_only: bool,
-    /// Keys that were last put earlier are left out.
+    /// Omit keys last modified before this revision.
     pub mod_revision_min: Revision,
-    /// Keys that were last put later are left out, unless it is 0.
+    /// Omit keys last modified after this revision. 0 means no bound.
     pub mod_revision_max: Revision,
-    /// Keys that were created earlier are left out.
+    /// Omit keys created before this revision.
     pub create_revision_min: Revision,
-    /// Keys that were created later are left out, unless it is 0.
+    /// Omit keys created after this revision. 0 means no bound.
     pub create_revision_max: Revision,
 }
 
@@ -177,7 +180,7 @@ impl Range {
         Range { keys, ..Range::default() }
     }
 
-    /// Whether the bounds on revisions let this key pass.
+    /// Whether this key is within the revision bounds.
     pub fn admits(&self, kv: &KeyValue) -> bool {
         let within = |at, min, max| min <= at && (at <= max || max == Revision::NONE);
         within(kv.mod_revision, self.mod_revision_min, self.mod_revision_max)
@@ -189,7 +192,7 @@ impl Range {
         self.sort_by == SortBy::Key && !self.is_descending
     }
 
-    /// Sorts and limits what was found, and drops values that are not wanted.
+    /// Sorts the result, applies the limit, and drops values that were not requested.
     pub fn finish(&self, found: &mut RangeResult) {
         found.kvs.sort_by(|a, b| {
             let order = match self.sort_by {
@@ -211,14 +214,14 @@ impl Range {
     }
 }
 
-/// What a [`Range`] has found.
+/// The result of a [`Range`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeResult {
-    /// In the order that was asked for.
+    /// The matching keys, in the requested order.
     pub kvs: Vec<KeyValue>,
-    /// How many keys the range has, whatever the limit and the bounds on revisions leave out.
+    /// The number of keys in the range, ignoring the limit and the revision bounds.
     pub count: u64,
-    /// The limit has left keys out.
+    /// Whether keys were omitted because of the limit.
     pub has_more: bool,
 }
 
@@ -227,11 +230,11 @@ pub struct RangeResult {
 pub struct Put {
     /// The key, which is created if need be.
     pub key: Bytes,
-    /// `None`: the key must exist, and keeps its value.
+    /// The new value. If `None`, the key must exist and keeps its value.
     pub value: Option<Bytes>,
-    /// `None`: the key must exist, and keeps its lease.
+    /// The new lease. If `None`, the key must exist and keeps its lease.
     pub lease: Option<LeaseId>,
-    /// The version before is returned.
+    /// Whether to return the previous version.
     pub returns_previous: bool,
 }
 
@@ -242,7 +245,7 @@ impl Put {
         Put { key: key.into(), value, lease, returns_previous: false }
     }
 
-    /// The same, for a key that ends with `lease`.
+    /// Attaches the key to `lease`, so that it is deleted when the lease ends.
     pub fn with_lease(self, lease: LeaseId) -> Put {
         Put { lease: Some(lease), ..self }
     }
@@ -253,7 +256,7 @@ impl Put {
 pub struct Delete {
     /// Which keys are deleted.
     pub keys: KeyRange,
-    /// Their last versions are returned.
+    /// Whether to return the last versions of the deleted keys.
     pub returns_previous: bool,
 }
 
@@ -264,31 +267,31 @@ impl Delete {
     }
 }
 
-/// How a field of a key must compare with the given one.
+/// The required relation between a key's field and the given value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
     /// The two are the same.
     Equal,
-    /// That of the key is greater.
+    /// The key's field is greater than the given value.
     Greater,
-    /// That of the key is less.
+    /// The key's field is less than the given value.
     Less,
     /// The two are different.
     NotEqual,
 }
 
-/// A field of a key, and what it is compared with.
+/// The field to compare, and the value to compare it with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Field {
-    /// 0 where the key does not exist.
+    /// Treated as 0 if the key does not exist.
     Version(u64),
-    /// 0 where the key does not exist.
+    /// Treated as 0 if the key does not exist.
     CreateRevision(Revision),
-    /// 0 where the key does not exist.
+    /// Treated as 0 if the key does not exist.
     ModRevision(Revision),
-    /// No relation holds where the key does not exist.
+    /// Every comparison fails if the key does not exist.
     Value(Bytes),
-    /// 0 where the key does not exist.
+    /// Treated as 0 if the key does not exist.
     Lease(LeaseId),
 }
 
@@ -297,19 +300,19 @@ pub enum Field {
 pub struct Compare {
     /// An empty range counts as one key that does not exist.
     pub keys: KeyRange,
-    /// How the key's field must be.
+    /// The required relation between a key's field and the given value.
     pub relation: Relation,
-    /// Which field is compared with what.
+    /// The field to compare, and the value to compare it with.
     pub field: Field,
 }
 
 impl Compare {
-    /// The key has exactly this field.
+    /// Requires the key's field to equal the given value.
     pub fn equal(key: impl Into<Bytes>, field: Field) -> Compare {
         Compare { keys: KeyRange::key(key), relation: Relation::Equal, field }
     }
 
-    /// Whether it holds for this key, or for one that does not exist.
+    /// Whether the condition holds for `kv`, where `None` is a key that does not exist.
     pub fn holds(&self, kv: Option<&KeyValue>) -> bool {
         let absent = KeyValue::default();
         let found = kv.unwrap_or(&absent);
@@ -339,7 +342,8 @@ pub enum Op {
     Put(Put),
     /// Deletes the keys of a range.
     Delete(Delete),
-    /// Its compares see the keys as they were before the outermost transaction.
+    /// A nested transaction. Its compares see the keys as they were before the outermost
+    /// transaction.
     Txn(Txn),
 }
 
@@ -361,28 +365,28 @@ impl From<Delete> for Op {
     }
 }
 
-/// What an [`Op`] of the same name has returned.
+/// The result of the [`Op`] variant of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpResult {
     /// The keys that were found.
     Range(RangeResult),
-    /// The version before, if there was one and it was asked for.
+    /// The previous version, if it was requested and the key existed.
     Put(Option<KeyValue>),
-    /// How many keys were deleted; and their last versions, if those were asked for.
+    /// The number of deleted keys, and their last versions if requested.
     Delete(u64, Vec<KeyValue>),
-    /// What the nested transaction has returned.
+    /// The result of the nested transaction.
     Txn(TxnResult),
 }
 
-/// If all compares hold, one list of operations, else the other: at one moment, all of it or
-/// nothing, with one revision. It changes no key twice.
+/// A transaction. It runs one list of operations if all compares hold, and the other list
+/// otherwise. It applies atomically at a single revision, and may not change a key twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Txn {
-    /// All of them must hold.
+    /// The conditions, all of which must hold for success.
     pub compares: Vec<Compare>,
-    /// What is done if they do.
+    /// The operations to run if all compares hold.
     pub success: Vec<Op>,
-    /// What is done if they do not.
+    /// The operations to run otherwise.
     pub failure: Vec<Op>,
 }
 
@@ -397,7 +401,7 @@ impl Txn {
         Txn { compares: vec![compare], ..Txn::of(op) }
     }
 
-    /// The same, which does `op` if a compare does not hold.
+    /// Adds `op` to the operations that run if a compare fails.
     pub fn or_else(mut self, op: impl Into<Op>) -> Txn {
         self.failure.push(op.into());
         self
@@ -428,12 +432,12 @@ impl Txn {
     }
 }
 
-/// What a [`Txn`] has returned.
+/// The result of a [`Txn`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TxnResult {
     /// All of its compares held.
     pub succeeded: bool,
-    /// One for each operation that was done.
+    /// One result for each operation that ran.
     pub results: Vec<OpResult>,
 }
 

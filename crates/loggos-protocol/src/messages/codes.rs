@@ -1,4 +1,4 @@
-//! Why a request failed, for programs.
+//! The error codes of failed requests.
 
 /// Why a request failed, and what that means for an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -7,52 +7,53 @@ pub enum ErrorCode {
     TooLarge,
     /// The node's windows are full. No effect; retry after a while.
     Overloaded,
-    /// The node does not lead and has proposed nothing. No effect; retry at the leader. (A
-    /// leader deposed after it has proposed answers `OutcomeUnknown`.)
+    /// The node is not the leader and proposed nothing. No effect; retry at the leader. (A leader
+    /// that is deposed after proposing returns `OutcomeUnknown`.)
     NotLeader,
     /// No leader or no quorum is known, and nothing was proposed. No effect; retry after a while.
     Unavailable,
-    /// Proposed, but leadership was lost before it was seen chosen. MAY HAVE HAPPENED, or happen
-    /// yet.
+    /// The request was proposed, but leadership was lost before it was known to be chosen. It MAY
+    /// HAVE TAKEN EFFECT, or may still do so.
     OutcomeUnknown,
-    /// There is no room in the log; refused before it was proposed. No effect.
+    /// The log is out of disk space, so the request was not proposed. No effect.
     DiskFull,
-    /// This version cannot do that (a read level). No effect.
+    /// This version does not support the request (for example, its read level). No effect.
     Unsupported,
     /// There is no such log. No effect.
     NoSuchLog,
-    /// The request makes no sense (a block that is no record block). No effect.
+    /// The request is invalid (for example, its record block is malformed). No effect.
     BadRequest,
-    /// What was asked for is damaged on this node; another may have it. Answers reads only; for
-    /// an append it would mean no effect.
+    /// The requested data is corrupted on this node, but another node may have it. Returned only
+    /// for reads; for an append it would mean no effect.
     Corrupted,
-    /// The log's tail is not where the append wanted it; the detail says where it is. Applied
+    /// The log's tail is not at the expected position. The detail is the actual tail. Applied
     /// without effect.
     TailMoved,
-    /// The log has taken a higher fencing token, which the detail is. Applied without effect.
-    Fenced,
-    /// The session has ended. This request had no effect; if it is a repetition, whether an
-    /// earlier one had is not known any more.
-    SessionExpired,
-    /// Appends of the session before this one are missing; the detail is the next number in turn.
-    /// No effect; send what is missing, then this again.
-    OutOfOrder,
-    /// The session's client has said that it has the result of this append. This request had no
+    /// The log has accepted a higher fencing token. The detail is that token. Applied without
     /// effect.
+    Fenced,
+    /// The session has ended. This request had no effect, but if it is a retry, the outcome of
+    /// earlier attempts is no longer known.
+    SessionExpired,
+    /// Earlier appends in the session are missing. The detail is the next expected sequence number.
+    /// No effect; send the missing appends, then retry.
+    OutOfOrder,
+    /// The client has already acknowledged the result of this append. This request had no effect.
     Forgotten,
-    /// The most sessions, logs or followers that this version serves are there. No effect.
+    /// The limit on sessions, logs or subscribers has been reached. No effect.
     LimitReached,
-    /// The node is blank: its cluster is not founded, or it does not know as what. No effect.
+    /// The node is blank: its cluster is not founded, or it has not yet learnt of the founding. No
+    /// effect.
     NotFounded,
-    /// The log has no records any more at the position asked for: they were trimmed. The detail is
-    /// the first position that it keeps. Answers reads and followers only.
+    /// The records at the requested position were trimmed. The detail is the first retained
+    /// position. Returned only for reads and subscriptions.
     Trimmed,
-    /// A change of the members is not done yet, and the text says what it waits for. The detail is
-    /// 1 if it has been proposed, else 0.
+    /// A membership change is still in progress, and the text says what it is waiting for. The
+    /// detail is 1 if the change has been proposed, and 0 otherwise.
     ChangePending,
-    /// The token does not permit that. No effect; never retry.
+    /// The access token does not permit the request. No effect; never retry.
     Denied,
-    /// The token was revoked, or has expired, before the request came to its turn. No effect.
+    /// The access token was revoked or expired before the request was processed. No effect.
     Unauthenticated,
     /// Another token has that name. No effect.
     TokenExists,
@@ -88,7 +89,7 @@ impl ErrorCode {
         ErrorCode::NoSuchToken,
     ];
 
-    /// As reports and metrics name it.
+    /// The name used in reports and metrics.
     pub fn name(self) -> &'static str {
         match self {
             ErrorCode::TooLarge => "too_large",
@@ -117,13 +118,13 @@ impl ErrorCode {
         }
     }
 
-    /// Whether a request answered with this has certainly had no effect and never will. (For an
-    /// append that was sent before this says nothing of the earlier times.)
+    /// Whether a request that failed with this code definitely had no effect and never will. For a
+    /// retried append, this says nothing about earlier attempts.
     pub fn append_had_no_effect(self) -> bool {
         self != ErrorCode::OutcomeUnknown
     }
 
-    /// Whether the same append may succeed a little later or elsewhere, without risk.
+    /// Whether the append is safe to retry, and may succeed later or on another node.
     pub fn is_retryable(self) -> bool {
         matches!(self, ErrorCode::Overloaded | ErrorCode::NotLeader | ErrorCode::Unavailable)
     }

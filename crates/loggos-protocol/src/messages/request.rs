@@ -1,4 +1,4 @@
-//! What a client asks, and how it stands in a frame.
+//! Client requests and their encoding in frames.
 
 use super::{ReadLevel, RequestId};
 use crate::conditions::{AppendConditions, Retention, SessionConfig};
@@ -13,52 +13,52 @@ use crate::limits::LOG_NAME_BYTES_MAX;
 const FLAG_IF_TAIL: u8 = 1;
 const FLAG_FENCE: u8 = 2;
 
-/// What a client asks.
+/// A request from a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request<'a> {
-    /// Append these records, together and in this order.
+    /// Append these records atomically and in order.
     Append {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
-        /// The log that it is about.
+        /// The log that the request applies to.
         log: LogId,
-        /// Its place in its session, and its conditions.
+        /// The append's session, sequence number and conditions.
         conditions: AppendConditions,
         /// How many records `block` holds.
         records: u32,
-        /// The records (`records`), not yet checked.
+        /// The record block, which has not been validated yet.
         block: &'a [u8],
     },
-    /// Send records from a position on.
+    /// Read records starting at a position.
     Read {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
-        /// The log that it is about.
+        /// The log that the request applies to.
         log: LogId,
-        /// The first position wanted.
+        /// The position of the first record to return.
         from: Position,
-        /// The most records wanted.
+        /// The maximum number of records to return.
         records_max: u32,
-        /// The most bytes of records wanted; one record is sent even if larger.
+        /// The maximum number of record bytes to return. The first record is returned even if it is
+        /// larger.
         bytes_max: u32,
-        /// How fresh the answer must be.
+        /// The consistency level of the read.
         level: ReadLevel,
-        /// When there is nothing at `from` yet: answer after this many milliseconds at the
-        /// latest, or as soon as there is something.
+        /// If there is no record at `from` yet, wait up to this many milliseconds for one.
         wait_ms: u32,
     },
-    /// Tell the next position to be given out.
+    /// Return the log's tail: the position that the next record will get.
     Tail {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
-        /// The log that it is about.
+        /// The log that the request applies to.
         log: LogId,
-        /// How fresh the answer must be.
+        /// The consistency level of the read.
         level: ReadLevel,
     },
-    /// Give up the records of a slot that no member can read any more.
+    /// Abandon the records of a slot that no member can read any more.
     Abandon {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
         /// A slot that [`crate::DamageStatus::lost`] lists at the leader.
         slot: u64,
@@ -67,162 +67,163 @@ pub enum Request<'a> {
     /// the group's time back if that is ahead of the clocks. Only for nodes that know feature level
     /// 2.
     ConfirmClock {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
     },
-    /// Take the next step towards a change of the members. It is repeated for as long as the answer
-    /// is [`crate::ErrorCode::ChangePending`].
+    /// Take the next step of a membership change. Repeat the request as long as the reply is
+    /// [`crate::ErrorCode::ChangePending`].
     ChangeMembers {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
-        /// Nothing is proposed in any other epoch.
+        /// If set, the change is proposed only in this epoch.
         if_epoch: Option<Epoch>,
-        /// What is to be true: an encoded [`crate::MemberChange`].
+        /// The desired state, as an encoded [`crate::MemberChange`].
         change: &'a [u8],
     },
     /// Propose values that a restore has built, with their own timestamps. Repeating it is safe.
     Restore {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
-        /// At most 64 batches, each behind its length (u32).
+        /// At most 64 batches, each prefixed with its length (u32).
         values: &'a [u8],
     },
     /// Create, revoke, list or check tokens.
     Access {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
         /// An encoded [`crate::AccessRequest`]. It may hold a secret.
         asked: &'a [u8],
     },
     /// Change a key space, through the log.
     ChangeKeys {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
         /// The block of a [`crate::kv::ChangeRequest`].
         block: &'a [u8],
     },
     /// Read a key space, or wait for its events.
     QueryKeys {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
-        /// How fresh the answer must be.
+        /// The consistency level of the read.
         level: ReadLevel,
-        /// What is asked: an encoded [`crate::kv::QueryRequest`].
+        /// The query, as an encoded [`crate::kv::QueryRequest`].
         query: &'a [u8],
     },
     /// Transfer the leadership to a member.
     TransferLeadership {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
-        /// The member that is to lead.
+        /// The member that should become the leader.
         node: NodeId,
     },
-    /// Found the cluster, or tell as what it was founded.
+    /// Found the cluster, or return its id if it is already founded.
     Init {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
         /// Answer after this many milliseconds at the latest.
         wait_ms: u32,
     },
-    /// Tell how the node is.
+    /// Return the node's status.
     Status {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
     },
     /// Open a session, in which each append takes effect once.
     OpenSession {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
-        /// For how long, and how wide.
+        /// The session's timeout, window and nonce.
         config: SessionConfig,
     },
-    /// End a session before its time is over.
+    /// Close a session before it expires.
     CloseSession {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
-        /// The session that is to end.
+        /// The session to close.
         session: SessionId,
     },
-    /// Create a log, or find the one of that name.
+    /// Create a log, or return the existing log with that name.
     CreateLog {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
         /// The log's name, as users write it.
         name: &'a str,
-        /// The largest record that it takes, in bytes.
+        /// The largest record that the log accepts, in bytes.
         record_bytes_max: u32,
-        /// How much of it is kept.
+        /// The log's retention policy.
         retention: Retention,
     },
     /// Delete a log with all of its records.
     DeleteLog {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
-        /// The log that it is about.
+        /// The log that the request applies to.
         log: LogId,
     },
     /// Drop the log's records below a position.
     Trim {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
-        /// The log that it is about.
+        /// The log that the request applies to.
         log: LogId,
-        /// The first position to keep. Above the tail it counts as the tail.
+        /// The first position to keep. A position beyond the tail is clamped to the tail.
         before: Position,
-        /// Only if the log has taken no higher token; it then takes this one.
+        /// Trim only if the log has not accepted a higher fencing token. The log then adopts this
+        /// one.
         fence: Option<FenceToken>,
     },
-    /// Change how much of a log is kept.
+    /// Set a log's retention policy.
     SetRetention {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
-        /// The log that it is about.
+        /// The log that the request applies to.
         log: LogId,
-        /// What counts from now on.
+        /// The new retention policy.
         retention: Retention,
     },
     /// Describe the log with this name.
     FindLog {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
         /// The log's name, as users write it.
         name: &'a str,
-        /// How fresh the answer must be.
+        /// The consistency level of the read.
         level: ReadLevel,
     },
-    /// Describe the logs with names above `after`, by name.
+    /// List the logs whose names sort after `after`, in name order.
     ListLogs {
-        /// Comes back with the response.
+        /// The id that is echoed in the response.
         request: RequestId,
-        /// Below every name, if empty.
+        /// The name to start after. An empty string starts at the beginning.
         after: &'a str,
-        /// The most logs wanted; 0 = what the server gives at a time.
-        /// `u32::MAX`: the pages that follow on this connection tell of the same slot as the first.
+        /// The maximum number of logs to return, or 0 for the server's page size. With `u32::MAX`,
+        /// later pages on this connection describe the same slot as the first page.
         logs_max: u32,
-        /// How fresh the answer must be.
+        /// The consistency level of the read.
         level: ReadLevel,
     },
-    /// Send the log's records from `from` on as they are applied, until [`Request::Unfollow`]:
-    /// [`super::Response::Records`] again and again, while there is credit.
+    /// Subscribe to the log starting at `from`. As records are applied, the server sends
+    /// [`super::Response::Records`] while there is credit, until [`Request::Unfollow`].
     Follow {
-        /// Comes back with every response; names the follower from now on.
+        /// Identifies the subscription, and is echoed in every response.
         request: RequestId,
-        /// The log that it is about.
+        /// The log that the request applies to.
         log: LogId,
-        /// The first position wanted.
+        /// The position of the first record to return.
         from: Position,
-        /// Bytes of records (with their prefixes) that may be sent until [`Request::Credit`]
-        /// comes. What is sent may pass it by one record.
+        /// The number of record bytes, including length prefixes, that the server may send before
+        /// it needs a [`Request::Credit`]. The server may exceed it by one record.
         credit_bytes: u32,
     },
-    /// The follower takes as many bytes more. Not answered.
+    /// Grant more credit to a subscription. There is no response.
     Credit {
         /// The [`Request::Follow`] that it belongs to.
         request: RequestId,
         /// Bytes of records, with their length prefixes.
         bytes: u32,
     },
-    /// Follow no more: [`super::Response::Done`] is the last answer to the follower.
+    /// Cancel a subscription. Its last response is [`super::Response::Done`].
     Unfollow {
         /// The [`Request::Follow`] that it belongs to.
         request: RequestId,
@@ -260,7 +261,7 @@ impl Request<'_> {
         }
     }
 
-    /// The log that it is about, by the number that clients use.
+    /// The client-facing id of the log that the request applies to.
     pub fn log(&self) -> Option<LogId> {
         match *self {
             Request::Append { log, .. }
@@ -290,7 +291,7 @@ impl Request<'_> {
         }
     }
 
-    /// The name of the log that it is about.
+    /// The name of the log that the request applies to.
     pub fn log_name(&self) -> Option<&str> {
         match self {
             Request::CreateLog { name, .. } | Request::FindLog { name, .. } => Some(name),
@@ -302,8 +303,8 @@ impl Request<'_> {
 /// Adds the frame of `request` to the end of `out`.
 ///
 /// # Panics
-/// When an append's block is over the frame's payload limit; the client checks the append's. Names
-/// over [`LOG_NAME_BYTES_MAX`] are cut: the client checks them too.
+/// If an append's block exceeds the frame's payload limit. Names longer than [`LOG_NAME_BYTES_MAX`]
+/// are truncated instead. The client must check both beforehand.
 pub fn encode_request(
     request: &Request<'_>,
     group: GroupId,
@@ -437,11 +438,11 @@ pub fn encode_request(
 /// [`Request::Append`] without its block.
 #[derive(Clone, Copy, Debug)]
 pub struct AppendHead {
-    /// Comes back with the response.
+    /// The id that is echoed in the response.
     pub request: RequestId,
-    /// The log that it is about.
+    /// The log that the request applies to.
     pub log: LogId,
-    /// Its place in its session, and its conditions.
+    /// The append's session, sequence number and conditions.
     pub conditions: AppendConditions,
     /// How many records the block holds.
     pub records: u32,
@@ -451,7 +452,7 @@ pub struct AppendHead {
 /// records are copied once.
 ///
 /// # Panics
-/// As [`encode_request`].
+/// See [`encode_request`].
 pub fn encode_append(
     head: &AppendHead,
     group: GroupId,
@@ -481,11 +482,11 @@ pub fn encode_append(
     encoder.finish(FrameKind::Append, group, start..meta_end, payload, out);
 }
 
-/// The request in `frame`.
+/// Decodes the request in `frame`.
 ///
 /// # Errors
-/// [`WireError::UnexpectedKind`] when it is no request, [`WireError::Malformed`] when its fields
-/// are not those of its kind.
+/// [`WireError::UnexpectedKind`] if the frame is not a request, or [`WireError::Malformed`] if its
+/// fields are invalid for its kind.
 pub fn decode_request<'f, B: PayloadBuffer>(
     frame: &'f Frame<'_, B>,
 ) -> Result<Request<'f>, WireError> {

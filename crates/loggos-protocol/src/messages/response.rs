@@ -1,4 +1,4 @@
-//! What a node answers, and how it stands in a frame.
+//! Responses to clients and their encoding in frames.
 
 use super::{ErrorCode, RequestId};
 use crate::decoder::{Frame, PayloadBuffer};
@@ -10,19 +10,19 @@ use crate::ids::{ClusterId, GroupId, LogId, NodeId, Position, SessionId};
 use crate::kind::FrameKind;
 use crate::timestamps::Timestamps;
 
-/// What a node answers.
+/// A node's response to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Response<'a> {
     /// The records are chosen, durable on a quorum, and have their positions.
     Appended {
         /// The request that this answers.
         request: RequestId,
-        /// The position of its first record; the others follow.
+        /// The position of the first record. The others follow consecutively.
         first: Position,
         /// How many records were appended.
         records: u32,
     },
-    /// Records that were asked for; none when there is nothing (yet) at that position.
+    /// The requested records. Empty if there is no record at that position yet.
     Records {
         /// The request that this answers.
         request: RequestId,
@@ -30,21 +30,21 @@ pub enum Response<'a> {
         first: Position,
         /// How many records `block` holds.
         records: u32,
-        /// The next position to be given out, as far as this node has applied.
+        /// The log's tail (the next position to be assigned), as applied on the replying node.
         tail: Position,
         /// The record block ([`crate::Records`]).
         block: &'a [u8],
         /// When the records arrived; empty when that is not known.
         timestamps: Timestamps<'a>,
     },
-    /// The next position to be given out.
+    /// The log's tail: the position that the next record will get.
     TailReply {
         /// The request that this answers.
         request: RequestId,
-        /// The position behind the last record.
+        /// The position after the last record.
         tail: Position,
     },
-    /// How the node is.
+    /// The status of the node.
     StatusReply {
         /// The request that this answers.
         request: RequestId,
@@ -69,47 +69,47 @@ pub enum Response<'a> {
     SessionOpened {
         /// The request that this answers.
         request: RequestId,
-        /// The number by which requests name it.
+        /// The id to use in later requests.
         session: SessionId,
     },
-    /// There is a log of that name.
+    /// The log was created, or already existed.
     LogCreated {
         /// The request that this answers.
         request: RequestId,
-        /// The number by which requests name it.
+        /// The id to use in later requests.
         log: LogId,
-        /// Whether it was not there before.
+        /// Whether this request created the log.
         created: bool,
     },
-    /// The log keeps its records from this position on.
+    /// The log has been trimmed.
     Trimmed {
         /// The request that this answers.
         request: RequestId,
-        /// The position of the oldest record that is kept; the tail if none is.
+        /// The position of the oldest retained record, or the log's tail if there is none.
         first: Position,
     },
-    /// The logs asked for.
+    /// The logs that were requested.
     LogsReply {
         /// The request that this answers.
         request: RequestId,
         /// JSON of a list of [`crate::LogStatus`].
         json: &'a [u8],
     },
-    /// The tokens asked for.
+    /// The access tokens that were requested.
     Tokens {
         /// The request that this answers.
         request: RequestId,
-        /// One after the other, for [`crate::Token::decode_all`].
+        /// The concatenated tokens. Decode them with [`crate::Token::decode_all`].
         tokens: &'a [u8],
     },
     /// The tokens that [`crate::AccessRequest::Export`] has asked for.
     StoredTokens {
         /// The request that this answers.
         request: RequestId,
-        /// One after the other, for [`crate::StoredToken::decode_all`].
+        /// The concatenated tokens. Decode them with [`crate::StoredToken::decode_all`].
         tokens: &'a [u8],
     },
-    /// What a key space replies.
+    /// The reply from a key space.
     Keys {
         /// The request that this answers.
         request: RequestId,
@@ -117,10 +117,10 @@ pub enum Response<'a> {
         term: u64,
         /// The leader, if the node knows one.
         leader: Option<NodeId>,
-        /// What it says: an encoded [`crate::kv::Reply`].
+        /// The result, as an encoded [`crate::kv::Reply`].
         reply: &'a [u8],
     },
-    /// It is done; or, for a follower, at its end.
+    /// The request succeeded, or the subscription has ended.
     Done {
         /// The request that this answers.
         request: RequestId,
@@ -129,13 +129,13 @@ pub enum Response<'a> {
     Failed {
         /// The request that this answers.
         request: RequestId,
-        /// The reason, for programs to act on.
+        /// The reason, in machine-readable form.
         error: ErrorCode,
-        /// Where to go instead, if known.
+        /// The leader to retry at, if known.
         leader: Option<NodeId>,
-        /// What the code says that it is; else 0.
+        /// A value whose meaning depends on the error code, or 0 if the code defines none.
         detail: u64,
-        /// The reason in words.
+        /// The reason, in human-readable form.
         text: &'a str,
     },
 }
@@ -166,7 +166,7 @@ impl Response<'_> {
 /// Adds the frame of `response` to the end of `out`.
 ///
 /// # Panics
-/// When a block or status is over the frame's payload limit, which the server keeps.
+/// If a block or status exceeds the frame's payload limit. The server must stay within it.
 pub fn encode_response(
     response: &Response<'_>,
     group: GroupId,
@@ -247,15 +247,15 @@ pub struct RecordsHead {
     pub request: RequestId,
     /// The position of the first record.
     pub first: Position,
-    /// The log's tail, as far as the node has applied.
+    /// The log's tail (the next position to be assigned), as applied on the replying node.
     pub tail: Position,
 }
 
-/// Adds the frame of [`Response::Records`] to the end of `out`; `put_block` adds the block itself,
-/// from wherever its pieces lie, and returns how many records it has added. It has no timestamps.
+/// Appends a [`Response::Records`] frame without timestamps to `out`. `put_block` writes the record
+/// block, which it may gather from several buffers, and returns the number of records written.
 ///
 /// # Panics
-/// As [`encode_response`].
+/// See [`encode_response`].
 pub fn encode_records(
     head: &RecordsHead,
     group: GroupId,
@@ -277,10 +277,10 @@ pub fn encode_records(
     encoder.finish(FrameKind::Records, group, start..meta_end, payload, out);
 }
 
-/// The response in `frame`. The block of a read is not walked here.
+/// Decodes the response in `frame`. A read's record block is not validated here.
 ///
 /// # Errors
-/// As [`crate::decode_request`].
+/// See [`crate::decode_request`].
 pub fn decode_response<'f, B: PayloadBuffer>(
     frame: &'f Frame<'_, B>,
 ) -> Result<Response<'f>, WireError> {
