@@ -78,7 +78,7 @@ impl Store {
         written.map_err(failed(name))?;
         if self.get(name)? != Some(bytes) {
             return Err(failed(name)(io::Error::other(
-                "the data read back differs from the data written"
+                "the data read back differs from the data written",
             )));
         }
         Ok(())

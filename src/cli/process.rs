@@ -26,4 +26,3 @@ pub(crate) fn own_executable() -> Result<PathBuf, CliError> {
     std::env::current_exe()
         .map_err(|error| CliError::failed(format!("cannot find this executable: {error}")))
 }
-

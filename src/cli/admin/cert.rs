@@ -55,7 +55,8 @@ fn issue(role: Role, name: &str, args: &IssueArgs) -> Result<(), CliError> {
     let own =
         Certificates::parse(&files, &pem).map_err(|error| wrong(error.to_string()))?.subject();
     let own = own.filter(|own| own.role == Role::Authority);
-    let own = own.ok_or_else(|| wrong(format!("{} does not name a cluster", files.ca.display())))?;
+    let own =
+        own.ok_or_else(|| wrong(format!("{} does not name a cluster", files.ca.display())))?;
     let key = pem.own.map(|(_, key)| key).unwrap_or_default();
     let authority = Authority::of_key(&own.cluster, &String::from_utf8_lossy(&key));
     let authority = authority.map_err(|error| wrong(error.to_string()))?;

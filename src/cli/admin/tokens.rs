@@ -64,7 +64,9 @@ fn create(output: &mut Output, args: &CreateTokenArgs) -> Result<(), CliError> {
     let client = connect(&args.target)?;
     let secret = client.create_token(&token).map_err(|error| CliError::operation(&error))?;
     output.set_effect(format!(
-        "the token {:?} was created, but its secret is lost: revoke it", token.name));
+        "the token {:?} was created, but its secret is lost: revoke it",
+        token.name
+    ));
     if client.status().is_ok_and(|status| !status.security.requires_token) {
         note!("loggos: the cluster does not require tokens until it runs with --root-token-file");
     }

@@ -88,8 +88,8 @@ fn wait_until_it_leads(
             return Ok(status);
         }
         if Instant::now() >= deadline {
-            let text = format!(
-                "node {} was told to take over, but is not the leader yet", status.node);
+            let text =
+                format!("node {} was told to take over, but is not the leader yet", status.node);
             return Err(CliError::unknown(text));
         }
         std::thread::sleep(ASK_INTERVAL);

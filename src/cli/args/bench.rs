@@ -274,8 +274,8 @@ fn listen_address(text: &str) -> Result<String, String> {
         Some((_, "0")) => true,
         _ => text.parse::<HostPort>().is_ok(),
     };
-    fine.then(|| text.to_owned()).ok_or_else(||
-        "not HOST:PORT (port 0 picks a free port)".to_owned())
+    fine.then(|| text.to_owned())
+        .ok_or_else(|| "not HOST:PORT (port 0 picks a free port)".to_owned())
 }
 
 impl BenchArgs {
@@ -312,10 +312,9 @@ impl BenchArgs {
         let lists = [&self.record_bytes[..], &self.records_per_append, &self.connections, inflight];
         let runs = lists.iter().fold(pacings.len(), |runs, list| runs.saturating_mul(list.len()));
         if runs > SWEEP_RUNS_MAX {
-            let message =
-                format!(
-                    "{runs} combinations exceed the limit of {SWEEP_RUNS_MAX}; shorten the lists"
-                );
+            let message = format!(
+                "{runs} combinations exceed the limit of {SWEEP_RUNS_MAX}; shorten the lists"
+            );
             return Err(CliError::usage(message));
         }
         if runs > 1 && self.ramp {

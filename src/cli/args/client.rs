@@ -327,9 +327,7 @@ pub(crate) struct AbandonArgs {
 
 /// The flags of `loggos log fence`.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Example:\n  loggos log fence --log orders --token 7"
-)]
+#[command(after_help = "Example:\n  loggos log fence --log orders --token 7")]
 pub(crate) struct FenceArgs {
     /// Which cluster to connect to.
     #[command(flatten)]
@@ -433,8 +431,7 @@ the node to take over. No append fails as a result. The transfer is rejected if 
 disconnected or too far behind. After a while, leadership also moves automatically to a node with a
 higher `serve --priority`.";
 
-const INIT_EXAMPLES: &str =
-    "Every member must be running, and formatted with the same member
+const INIT_EXAMPLES: &str = "Every member must be running, and formatted with the same member
 list. The command prints the cluster's id. Running it again prints the same id.
 
 Example:

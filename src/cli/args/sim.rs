@@ -6,9 +6,11 @@ use clap::Args;
 
 /// The flags of `loggos sim`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  loggos sim --runs 1000\n  loggos sim --seed 42\n  loggos sim \
+#[command(
+    after_help = "Examples:\n  loggos sim --runs 1000\n  loggos sim --seed 42\n  loggos sim \
     --seed 42 --shrink\n  LOGGOS_LOG=debug loggos sim --seed 42 --nodes-max 3 --strikes-max 7\n  \
-    loggos sim --datacentres 10,50,60\n  loggos sim --explore\n\nExits with 1 on a violation.")]
+    loggos sim --datacentres 10,50,60\n  loggos sim --explore\n\nExits with 1 on a violation."
+)]
 pub(crate) struct SimArgs {
     /// The first seed [default: derived from the clock, and printed]
     #[arg(long, value_name = "SEED")]

@@ -82,8 +82,9 @@ fn check<'a>(group: &'a GroupStatus, args: &AbandonArgs) -> Result<Vec<&'a LostR
     }
     lost.retain(|lost| Some(&lost.slot) <= args.slots.iter().max());
     match lost.iter().find(|lost| !args.slots.contains(&lost.slot)) {
-        Some(earlier) => Err(format!(
-            "slot {} is lost too, and must be abandoned first", earlier.slot)),
+        Some(earlier) => {
+            Err(format!("slot {} is lost too, and must be abandoned first", earlier.slot))
+        }
         None => Ok(lost),
     }
 }

@@ -87,8 +87,9 @@ async fn run_in(
             space.compact(to).await?;
             done("the history was compacted", to.0)
         }
-        KvCommand::Import { file, .. } => done(
-            "the keys were imported", import(space, file).await?),
+        KvCommand::Import { file, .. } => {
+            done("the keys were imported", import(space, file).await?)
+        }
         KvCommand::Get { keys, revision, level, json, .. } => {
             let range =
                 Range { revision: Revision(revision.unwrap_or(0)), ..Range::new(keys.range()) };

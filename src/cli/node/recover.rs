@@ -169,7 +169,9 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), CliError> {
         let founding = Founding { cluster, ..survivor.founding.clone() };
         DataDir::write_founding(&mut survivor.io, &founding, &decision).map_err(|error| {
             CliError::unknown(format!(
-                "node {}: {error}; run the command again", survivor.identity.node))
+                "node {}: {error}; run the command again",
+                survivor.identity.node
+            ))
         })?;
     }
     report(args, &decision, cluster, &here)

@@ -35,7 +35,8 @@ fn read_tokens(path: &Path) -> Result<Vec<Secret>, CliError> {
     tokens.ok_or_else(|| {
         wrong(
             "it does not contain a token: expected one line of up to 256 visible characters"
-        .to_owned())
+                .to_owned(),
+        )
     })
 }
 
@@ -56,7 +57,7 @@ impl CredentialArgs {
                 Ok(Some(TlsFiles { ca, own: own.zip(key) }))
             }
             _ => Err(CliError::usage(
-                "--tls-cert and --tls-key must be used together, and require --tls-ca"
+                "--tls-cert and --tls-key must be used together, and require --tls-ca",
             )),
         }
     }
@@ -66,9 +67,11 @@ impl CredentialArgs {
             return Ok(read_tokens(&path)?.into_iter().next());
         }
         let text = std::env::var_os("LOGGOS_TOKEN").filter(|text| !text.is_empty());
-        let wrong = || CliError::usage(
-            "LOGGOS_TOKEN is not a valid token: expected up to 256 visible characters"
-        );
+        let wrong = || {
+            CliError::usage(
+                "LOGGOS_TOKEN is not a valid token: expected up to 256 visible characters",
+            )
+        };
         text.map(|text| text.to_str().and_then(Secret::new).ok_or_else(wrong)).transpose()
     }
 
@@ -136,9 +139,8 @@ impl NodeSecurity {
         let root =
             args.root_token_file.as_deref().map(read_tokens).transpose()?.unwrap_or_default();
         if root.iter().any(|secret| secret.expose().len() < ROOT_TOKEN_BYTES_MIN) {
-            let least = format!(
-                "a root token must have at least {ROOT_TOKEN_BYTES_MIN} characters"
-            );
+            let least =
+                format!("a root token must have at least {ROOT_TOKEN_BYTES_MIN} characters");
             return Err(CliError::usage(format!("{least}: `loggos token generate` creates one")));
         }
         for path in args.root_token_file.iter().chain(&args.tls_key) {

@@ -82,7 +82,8 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), CliError> {
     let mut reports = Vec::new();
     // The sizes take turns, so that a machine whose speed drifts favours none of them.
     let mut sizes = (0..args.repeat).flat_map(|_| &args.local);
-    let result = sizes.try_for_each(|&size| measure_cluster(&setup, size, &workloads, &mut reports));
+    let result =
+        sizes.try_for_each(|&size| measure_cluster(&setup, size, &workloads, &mut reports));
     // The runs before a failure are still worth reporting.
     result.and(summarize(&setup, &reports))
 }
@@ -190,7 +191,6 @@ impl Setup<'_> {
         }
         output
     }
-
 }
 
 /// A cluster that is ready to be measured.
@@ -234,9 +234,14 @@ impl Bench<'_> {
         if self.setup.args.protocol != Protocol::Native {
             options.addresses =
                 self.target.cluster().map_or(options.addresses, LocalCluster::gateways);
-            http::run(&options, self.setup.args.protocol, watch, &self.setup.stop).map_err(|error| {
-                CliError::usage(format!("the gateways {}: {error}", options.addresses.join(", ")))
-            })
+            http::run(&options, self.setup.args.protocol, watch, &self.setup.stop).map_err(
+                |error| {
+                    CliError::usage(format!(
+                        "the gateways {}: {error}",
+                        options.addresses.join(", ")
+                    ))
+                },
+            )
         } else if agents.is_empty() {
             bench::run(&options, watch, &self.setup.stop).map_err(describe_run)
         } else {
@@ -423,7 +428,7 @@ fn folder(args: &BenchArgs) -> Result<Option<PathBuf>, CliError> {
     let candidates = [std::env::temp_dir(), PathBuf::from(".")];
     candidates.into_iter().find(is_real).map(Some).ok_or_else(|| {
         CliError::usage(
-            "neither the temporary nor the current directory is on a real disk; use --data DIR"
+            "neither the temporary nor the current directory is on a real disk; use --data DIR",
         )
     })
 }

@@ -16,7 +16,8 @@ fn bench(folder: &Path, line: &str) -> Output {
 
 /// A report with only the fields that every release has printed.
 fn saved(nodes: u8, per_s: f64) -> Value {
-    let latency = json!({"p50": 200, "p90": 300, "p99": 400, "p999": 500, "p9999": 600, "max": 700});
+    let latency =
+        json!({"p50": 200, "p90": 300, "p99": 400, "p999": 500, "p9999": 600, "max": 700});
     json!({
         "version": "0.1.0", "commit": "abc", "resources": {},
         "host": {"cpus": 2, "cpu_model": "<script>", "kernel": "6"},

@@ -46,7 +46,9 @@ fn every_command_prints_what_the_page_shows() {
     assert_eq!(printed.matches("@@\n").count(), steps.len(), "a command failed:\n{printed}");
     for ((line, shown), printed) in steps.iter().zip(printed.split("@@\n").map(str::trim)) {
         match shown.strip_prefix('…') {
-            Some(end) => assert!(!printed.is_empty() && printed.ends_with(end), "{line}: {printed}"),
+            Some(end) => {
+                assert!(!printed.is_empty() && printed.ends_with(end), "{line}: {printed}")
+            }
             None => assert_eq!(printed, *shown, "{line}"),
         }
     }

@@ -14,8 +14,9 @@ use crate::results::record::read_json;
 pub fn run(args: &PredictArgs) -> Result<(), Error> {
     let doctor: serde_json::Value = read_json(&args.doctor)?;
     let Some(loopback_us) = doctor["floor"]["round_trip"]["us_p50"].as_f64() else {
-        return Err(Error::content(&args.doctor,
-            "it contains no baseline from `loggos doctor --json`"
+        return Err(Error::content(
+            &args.doctor,
+            "it contains no baseline from `loggos doctor --json`",
         ));
     };
     let host = HostFacts::new("", &doctor);

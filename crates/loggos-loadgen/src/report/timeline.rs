@@ -20,7 +20,8 @@ pub fn timeline(intervals: &[Interval], measured: Duration) -> Vec<Second> {
         // After a stall, an interval may span several seconds. It counts for the last of them.
         let last = (interval.start + interval.length).saturating_sub(Duration::from_nanos(1));
         if let Some(second) = seconds.get_mut(last.as_secs() as usize) {
-            let count = if interval.tag == "read" { &mut second.reads } else { &mut second.appends };
+            let count =
+                if interval.tag == "read" { &mut second.reads } else { &mut second.appends };
             *count += interval.latencies.count();
         }
     }

@@ -40,7 +40,7 @@ impl Layout {
         {
             if given.is_some_and(|given| given != saved) {
                 let why = format!(
-                    "this cluster was created with {flag} {saved}; omit {flag}, or use another --data"
+                    "this cluster was created with {flag} {saved}; omit it, or use another --data"
                 );
                 return Err(CliError::file(&args.data, why));
             }
@@ -73,9 +73,11 @@ impl Layout {
     /// Fails if a port is in use, or if the three ranges overlap.
     pub(super) fn check_ports(&self) -> Result<(), CliError> {
         let mut held = Vec::new();
-        for (flag, port) in
-            [("--port", self.port), ("--http-port", self.http_port), ("--etcd-port", self.etcd_port)]
-        {
+        for (flag, port) in [
+            ("--port", self.port),
+            ("--http-port", self.http_port),
+            ("--etcd-port", self.etcd_port),
+        ] {
             for address in self.addresses(port) {
                 held.push(TcpListener::bind(&address).map_err(|error| {
                     CliError::usage(format!(

@@ -2,10 +2,10 @@
 //!
 //! Fresh runs are read from their JSON too, so `bench report` shows exactly what `bench` showed.
 
+mod input;
 mod page;
 mod plot;
 mod rows;
-mod saved;
 
 use std::fs::File;
 use std::path::Path;
@@ -15,15 +15,15 @@ use loggos_loadgen::report::Report;
 use crate::cli::args::ReportArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
+use input::Run;
 pub(super) use rows::Comparison;
-use saved::Run;
 
 /// `loggos bench report`: compares saved runs.
 pub(super) fn run(args: &ReportArgs) -> Result<(), CliError> {
     let page = args.report.as_deref();
     let mut runs = Vec::new();
     for path in &args.files {
-        runs.extend(saved::read(path)?);
+        runs.extend(input::read(path)?);
     }
     page.map(check_page).transpose()?;
     let comparison = Comparison::new(runs);
@@ -41,7 +41,7 @@ pub(super) fn of_reports(reports: &[Report]) -> Result<Comparison, CliError> {
 
 /// Fails if the page cannot be written, or would replace measurements. Changes nothing.
 pub(super) fn check_page(path: &Path) -> Result<(), CliError> {
-    if path.is_file() && saved::read(path).is_ok() {
+    if path.is_file() && input::read(path).is_ok() {
         return Err(CliError::file(path, "--report would overwrite these saved runs"));
     }
     let opened = if path.exists() {

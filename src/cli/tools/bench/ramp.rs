@@ -58,7 +58,11 @@ struct Step {
 }
 
 /// Finds the knee of `workload`, at whatever rate that has.
-pub(super) fn run(bench: &Bench<'_>, workload: &Workload, reports: &mut Vec<Report>) -> Result<(), CliError> {
+pub(super) fn run(
+    bench: &Bench<'_>,
+    workload: &Workload,
+    reports: &mut Vec<Report>,
+) -> Result<(), CliError> {
     let mut output = bench.setup.output();
     let json = bench.setup.args.json;
     let batch = workload.records_per_append as f64;
@@ -105,11 +109,7 @@ pub(super) fn run(bench: &Bench<'_>, workload: &Workload, reports: &mut Vec<Repo
         output.line(&verdict_text(&ramp, knee.as_ref()))?;
     }
     output.flush()?;
-    if found {
-        Ok(())
-    } else {
-        Err(CliError::failed("no rate was sustained; see the steps above"))
-    }
+    if found { Ok(()) } else { Err(CliError::failed("no rate was sustained; see the steps above")) }
 }
 
 fn operations(report: &Report) -> Found {
@@ -126,8 +126,9 @@ fn operations(report: &Report) -> Found {
 }
 
 fn whole(steps: Vec<Step>, ramp: &Ramp, knee: Option<Knee>) -> Result<RampReport, CliError> {
-    let first =
-        steps.first().ok_or_else(|| CliError::usage("--rate exceeds the load generator's limit"))?;
+    let first = steps
+        .first()
+        .ok_or_else(|| CliError::usage("--rate exceeds the load generator's limit"))?;
     let Report { version, commit, host, cluster, workload, .. } = first.report.clone();
     let ramp = Criteria {
         kept_min: PACE_KEPT_MIN,

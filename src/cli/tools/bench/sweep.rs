@@ -17,7 +17,11 @@ const CURVE_DURATION_MAX: Duration = Duration::from_secs(2);
 const CURVE_WARMUP_MAX: Duration = Duration::from_millis(500);
 
 /// Measures each of `workloads` in turn, and adds the reports to `all`.
-pub(super) fn run(bench: &Bench<'_>, workloads: &[Workload], all: &mut Vec<Report>) -> Result<(), CliError> {
+pub(super) fn run(
+    bench: &Bench<'_>,
+    workloads: &[Workload],
+    all: &mut Vec<Report>,
+) -> Result<(), CliError> {
     let (args, mut output, first) = (bench.setup.args, bench.setup.output(), all.len());
     for (index, workload) in workloads.iter().enumerate() {
         if workloads.len() > 1 {

@@ -154,4 +154,3 @@ pub(super) fn describe_local(error: &LocalError) -> CliError {
     };
     CliError::new(exit, format!("the embedded cluster: {error}"))
 }
-

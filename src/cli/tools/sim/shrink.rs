@@ -43,7 +43,7 @@ pub(super) fn shrink_seed(seed: u64, args: &SimArgs, limits: &Limits) -> Result<
     }
     let Some((_, text)) = run_apart(seed, &shrunk.limits)? else {
         return Err(CliError::failed(
-            "the smallest run no longer fails: the simulator is not deterministic"
+            "the smallest run no longer fails: the simulator is not deterministic",
         ));
     };
     let command = format!("loggos sim --seed {seed}{}", flags_of(&shrunk.limits));

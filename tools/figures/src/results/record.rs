@@ -107,9 +107,8 @@ impl Run {
     /// Understands `record`, which is or will be in `folder`.
     pub fn new(record: RunRecord, folder: &Path) -> Result<Run, Error> {
         let file = folder.join(record.file_name());
-        let bench = BenchReport::deserialize(&record.report).map_err(|error| {
-            Error::content(&file, format!("not a benchmark report: {error}"))
-        })?;
+        let bench = BenchReport::deserialize(&record.report)
+            .map_err(|error| Error::content(&file, format!("not a benchmark report: {error}")))?;
         Ok(Run { record, bench, folder: folder.to_owned() })
     }
 

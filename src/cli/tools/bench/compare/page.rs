@@ -40,7 +40,8 @@ fn by_size(rows: &[&Row], unit: &'static str) -> Vec<Plot> {
     sizes.sort_unstable();
     sizes.dedup();
     // A line joins the rows of several files, unless two of them have the same size.
-    let is_ambiguous = group_by(&rows, |row| (&row.load, row.rate(), row.nodes())).len() < rows.len();
+    let is_ambiguous =
+        group_by(&rows, |row| (&row.load, row.rate(), row.nodes())).len() < rows.len();
     let loads = group_by(&rows, |row| {
         let source = is_ambiguous.then(|| row.runs[0].source.clone());
         let rate = row.rate().map(|rate| format!("{rate:.0}/s"));
@@ -100,14 +101,21 @@ fn by_offered_load(comparison: &Comparison, title: &'static str, percentile: usi
         Line::new(label, rows.iter().filter_map(point))
     });
     let lines = lines.collect();
-    Plot { title, x_title: "offered records/s", x_axis: XAxis::Linear, y_axis: YAxis::Latency, lines }
+    Plot {
+        title,
+        x_title: "offered records/s",
+        x_axis: XAxis::Linear,
+        y_axis: YAxis::Latency,
+        lines,
+    }
 }
 
 fn figure(plot: &Plot) -> Result<String, CliError> {
     let svg = plot.to_svg().map_err(CliError::failed)?;
     let mut html = format!("<figure><figcaption>{}</figcaption>{svg}<ul>", plot.title);
     for (index, line) in plot.lines.iter().enumerate().filter(|(_, line)| !line.points.is_empty()) {
-        html += &format!("<li style=\"--line: #{:06x}\">{}</li>", colour(index), escape(&line.name));
+        html +=
+            &format!("<li style=\"--line: #{:06x}\">{}</li>", colour(index), escape(&line.name));
     }
     Ok(html + "</ul></figure>\n")
 }

@@ -17,7 +17,7 @@ pub(super) struct Line {
 }
 
 pub(super) enum XAxis {
-    /// Numbers from zero.
+    /// A numeric axis that starts at zero.
     Linear,
     /// A name for each of the values 0, 1, 2 and so on.
     Names(Vec<String>),

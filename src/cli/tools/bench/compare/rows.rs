@@ -2,9 +2,9 @@
 
 use loggos_loadgen::report::count;
 
-use super::saved::Run;
+use super::input::Run;
 
-/// Explains the table.
+/// Printed below the table, in the terminal and on the page.
 pub(super) const LEGEND: &str = "\
 Figures are medians of the runs. Ratios refer to the first row with the same load.
 The spread is the throughput of the slowest and the fastest second, relative to the median.
@@ -12,7 +12,7 @@ CPU is the time that all nodes together spend on an append.";
 
 /// Runs of one load on one cluster.
 pub(super) struct Row {
-    /// Never empty.
+    /// There is always at least one.
     pub runs: Vec<Run>,
     /// The settings in which the row differs from others.
     pub load: String,
@@ -155,7 +155,17 @@ impl Comparison {
             let errors = row.runs.iter().map(Run::operations);
             let errors = count(errors.map(|done| done.failed as f64 + done.unknown as f64).sum());
             let spread = row.spread().unwrap_or_else(|| "-".to_owned());
-            [row.name(), throughput, spread, p50, p99, p999, cpu, errors, row.runs.len().to_string()]
+            [
+                row.name(),
+                throughput,
+                spread,
+                p50,
+                p99,
+                p999,
+                cpu,
+                errors,
+                row.runs.len().to_string(),
+            ]
         });
         std::iter::once(headings.map(str::to_owned)).chain(cells).collect()
     }

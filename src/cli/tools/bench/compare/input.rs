@@ -112,7 +112,10 @@ impl Run {
     pub(super) fn origin(&self) -> String {
         let Run { version, commit, host: Host { cpus, cpu_model, kernel }, .. } = self;
         let place = if self.cluster.local { "All nodes and the load" } else { "The load" };
-        format!("{place} ran on {cpus} CPUs ({cpu_model}, Linux {kernel}) with loggos {version} ({commit}).")
+        format!(
+            "{place} ran on {cpus} CPUs ({cpu_model}, Linux {kernel}) with loggos \
+             {version} ({commit})."
+        )
     }
 
     /// Phrases that describe the run, apart from the cluster's size and the offered rate.
