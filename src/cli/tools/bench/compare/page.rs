@@ -22,7 +22,7 @@ pub(super) fn render(comparison: &Comparison) -> Result<String, CliError> {
         by_offered_load(comparison, "Median latency against offered load", P50),
         by_offered_load(comparison, "p99 latency against offered load", P99),
     ]);
-    for plot in plots.filter(|plot| plot.points().next().is_some()) {
+    for plot in plots.flat_map(Plot::split).filter(|plot| plot.points().next().is_some()) {
         page += &figure(&plot)?;
     }
     page += "</div>\n";

@@ -11,11 +11,13 @@ const VALUE_MAX: f64 = 1e15;
 
 type Drawn<T> = Result<T, DrawingAreaErrorKind<std::io::Error>>;
 
+#[derive(Clone)]
 pub(super) struct Line {
     pub name: String,
     pub points: Vec<(f64, f64)>,
 }
 
+#[derive(Clone)]
 pub(super) enum XAxis {
     /// A numeric axis that starts at zero.
     Linear,
@@ -23,6 +25,7 @@ pub(super) enum XAxis {
     Names(Vec<String>),
 }
 
+#[derive(Clone)]
 pub(super) enum YAxis {
     /// A rate with this unit, from zero.
     Rate(&'static str),
@@ -30,6 +33,7 @@ pub(super) enum YAxis {
     Latency,
 }
 
+#[derive(Clone)]
 pub(super) struct Plot {
     pub title: &'static str,
     pub x_title: &'static str,
@@ -54,6 +58,13 @@ pub(super) fn colour(index: usize) -> u32 {
 }
 
 impl Plot {
+    /// Divides the lines among several plots, so that no plot uses a colour twice.
+    pub(super) fn split(mut self) -> Vec<Plot> {
+        let lines = std::mem::take(&mut self.lines);
+        let part = |lines: &[Line]| Plot { lines: lines.to_vec(), ..self.clone() };
+        lines.chunks(COLOURS.len()).map(part).collect()
+    }
+
     pub(super) fn points(&self) -> impl Iterator<Item = (f64, f64)> {
         self.lines.iter().flat_map(|line| line.points.iter().copied())
     }
