@@ -26,6 +26,7 @@ jobs:
           # The upgrade test builds the last release.
           fetch-depth: 0
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy
+      - uses: mamba-org/setup-micromamba@v2
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest,cargo-deny
