@@ -1,10 +1,10 @@
 //! The gateway's clients of the cluster, which may not be there yet when it starts.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use loggos_client::{Client, ClientError, ClientOptions, Compression};
-use tokio::sync::watch;
+use loggos_client::{Client, ClientError, ClientOptions, Compression, RefuseReason};
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::compression;
@@ -12,10 +12,16 @@ use crate::limits::CONNECT_WAIT_MAX;
 
 /// Between two attempts to reach the cluster for the first time.
 const CONNECT_PAUSE: Duration = Duration::from_millis(500);
+/// The same while requests wait for the outcome.
+const CONNECT_PAUSE_MIN: Duration = Duration::from_millis(20);
 
 /// A client that is there once the cluster has answered for the first time.
 #[derive(Debug)]
-pub(crate) struct Connecting(watch::Receiver<Result<Client, ClientError>>);
+pub(crate) struct Connecting {
+    state: watch::Receiver<Result<Client, ClientError>>,
+    /// Shortens the pause before the next attempt.
+    hurry: Arc<Notify>,
+}
 
 impl Connecting {
     /// Tries until a node answers, in the background.
@@ -26,6 +32,8 @@ impl Connecting {
     ) -> Connecting {
         let why = "no node has answered yet".to_owned();
         let (sender, receiver) = watch::channel(Err(ClientError::Unavailable { why }));
+        let hurry = Arc::new(Notify::new());
+        let hurried = Arc::clone(&hurry);
         tokio::spawn(async move {
             while !sender.is_closed() {
                 let attempt = Client::connect(targets.clone(), options.clone()).await;
@@ -38,25 +46,39 @@ impl Connecting {
                     // From here on the client finds the nodes again by itself.
                     return;
                 }
-                sleep(CONNECT_PAUSE).await;
+                sleep(CONNECT_PAUSE_MIN).await;
+                _ = timeout(CONNECT_PAUSE - CONNECT_PAUSE_MIN, hurried.notified()).await;
             }
         });
-        Connecting(receiver)
+        Connecting { state: receiver, hurry }
     }
 
     pub(crate) async fn client(&self) -> Result<Client, ClientError> {
-        if let Ok(client) = &*self.0.borrow() {
+        if let Ok(client) = &*self.state.borrow() {
             return Ok(client.clone());
         }
-        let mut state = self.0.clone();
+        let mut state = self.state.clone();
         // A cluster that is not founded refuses, and does so for longer than a request can wait.
         let is_known = |state: &Result<Client, ClientError>| {
             matches!(state, Ok(_) | Err(ClientError::Refused { .. }))
         };
-        match timeout(CONNECT_WAIT_MAX, state.wait_for(is_known)).await {
-            Ok(Ok(state)) => state.clone(),
-            _ => self.0.borrow().clone(),
-        }
+        let settle = async {
+            // The cluster may have been founded since the last refusal. Of the next two attempts,
+            // at least the second begins after this request.
+            for _ in 0..2 {
+                let is_blank = matches!(
+                    *state.borrow_and_update(),
+                    Err(ClientError::Refused { reason: RefuseReason::NotFounded, .. })
+                );
+                if is_blank {
+                    self.hurry.notify_one();
+                    _ = state.changed().await;
+                }
+            }
+            _ = state.wait_for(is_known).await;
+        };
+        _ = timeout(CONNECT_WAIT_MAX, settle).await;
+        self.state.borrow().clone()
     }
 }
 

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::bad_input::assert_refused;
-use crate::harness::{Cluster, free_ports, http, loggos, read_all, scratch_dir, wait_for};
+use crate::harness::{Cluster, free_ports, http, loggos, read_all, scratch_dir, secure, wait_for};
 
 struct Dev(Child);
 
@@ -39,6 +39,7 @@ fn dev(data: &Path, nodes: u16, ports: &[u16]) -> Command {
 
 #[test]
 fn dev_keeps_its_data_and_never_replaces_it() {
+    secure::choose(None);
     let (folder, ports) = (scratch_dir(), free_ports(3));
     let (data, target) = (folder.path().join("my data"), format!("127.0.0.1:{}", ports[0]));
     let record = folder.path().join("record");
@@ -127,4 +128,16 @@ fn serve_founds_once_and_not_again_after_losing_every_disk() {
     for node in &cluster.nodes {
         assert_eq!(wait_for("the status", || node.status()).cluster_id, None);
     }
+}
+
+#[test]
+fn a_gateway_serves_as_soon_as_init_returns() {
+    secure::choose(None);
+    let (mut cluster, gateway) = (Cluster::blank(1), format!("127.0.0.1:{}", free_ports(1)[0]));
+    cluster.start_node_with(0, &["--http", &gateway]);
+    wait_for("the gateway", || TcpStream::connect(&gateway).ok());
+    let logs = || http::get(&gateway, "/api/v1/logs");
+    wait_for("a refusal", || (logs().json()["error"]["code"] == "not_founded").then_some(()));
+    cluster.found();
+    logs().ok();
 }
