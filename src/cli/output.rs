@@ -100,7 +100,7 @@ impl Output {
 fn output_error(error: &io::Error, effect: Option<&str>) -> CliError {
     match (error.kind(), effect) {
         (_, Some(effect)) => {
-            CliError::unknown(format!("{effect}, but standard output cannot be written: {error}"))
+            CliError::unknown(format!("{effect}, and standard output cannot be written: {error}"))
         }
         // Whoever reads has seen enough. No message: there is nothing wrong.
         (io::ErrorKind::BrokenPipe, None) => CliError::new(Exit::Ok, ""),

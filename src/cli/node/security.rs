@@ -103,7 +103,7 @@ pub(crate) fn check_exposure(
     };
     if require_auth {
         return Err(CliError::usage(format!(
-            "--require-auth is set, but these settings do not require {lacks}"
+            "--require-auth is set, but these settings would not require {lacks}"
         )));
     }
     if let Some(address) = exposed {
