@@ -1,5 +1,6 @@
 //! The APIs that other programs use: HTTP, S2, key spaces, and the Rust libraries.
 
+mod console;
 mod deprecated_client;
 mod examples;
 mod http;

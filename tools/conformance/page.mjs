@@ -1,48 +1,345 @@
-// The status page in Chromium: wide and light, then narrow and dark, used by keyboard alone.
+// Tests the console in headless Chromium, against three nodes that require tokens.
 import assert from "node:assert/strict";
+import { readFile } from "node:fs/promises";
+import { after, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { isDeepStrictEqual } from "node:util";
 import { chromium } from "playwright-core";
 
-const [executablePath, url, nodeProcess] = process.argv.slice(2);
-const password = process.env.LOGGOS_TOKEN;
-const httpCredentials = { username: "", password };
-const post = async (path, body) => {
-  const authorization = `Bearer ${password}`;
-  const how = { method: "POST", headers: { "content-type": "application/json", authorization } };
-  assert((await fetch(`${url}/api/v1/${path}`, { ...how, body: JSON.stringify(body) })).ok);
-};
-await post("logs", { name: "a/eu" });
-const headers = [{ name: "key", value: "<img src=x>" }];
-const records = Array.from({ length: 23 }, (_, id) => ({ headers, value: `{"id":${id}}` }));
-await post("logs/a%2Feu/records", { records });
+const [executablePath, url, thirdNodeProcess] = process.argv.slice(2);
+const ROOT_TOKEN = process.env.LOGGOS_TOKEN;
+const BIG = "1798291948906123457";
+const MARKUP = "<img src=x>";
+const STREAM = `eu/Zürich & ${MARKUP}?#%`;
+const LONG_NAME = "w".repeat(255);
+const TIMEOUT_MS = 30_000;
+const TIME_ZONE = "Asia/Kolkata";
+
+const range = (from, to) => Array.from({ length: to - from }, (_, index) => from + index);
+const newestFirst = (from, to) => range(from, to).reverse().map(String);
+const numbered = (prefix, from, to) => range(from, to).map(number => `${prefix}${1000 + number}`);
+
+async function api(method, path, body) {
+  const headers = {
+    authorization: `Bearer ${ROOT_TOKEN}`,
+    "content-type": "application/json",
+    "s2-basin": "shop-events",
+  };
+  const response = await fetch(url + path, { method, headers, body: JSON.stringify(body) });
+  const text = await response.text();
+  assert(response.ok, `${path}: ${text}`);
+  return text && JSON.parse(text);
+}
+
+const createLog = name => api("POST", "/api/v1/logs", { name });
+const put = (key, value, space = "default") =>
+  api("POST", `/api/v1/consensus/propose?space=${space}`, { key, value });
+const append = (log, values) =>
+  api("POST", `/api/v1/logs/${log}/records`, { records: values.map(of => ({ value: `${of}` })) });
+
+async function eventually(read, expected) {
+  const deadline = Date.now() + TIMEOUT_MS;
+  while (Date.now() < deadline) {
+    if (isDeepStrictEqual(await read(), expected)) return;
+    await sleep(50);
+  }
+  assert.deepEqual(await read(), expected);
+}
+
+/** The actions and expectations of a user. */
+function userOf(page) {
+  const field = label => page.getByLabel(label, { exact: true });
+  const button = name => page.getByRole("button", { name, exact: true });
+  return {
+    opens: hash => page.goto(`${url}/#${hash}`),
+    fills: (label, text) => field(label).fill(text),
+    selects: (label, option) => field(label).selectOption(option),
+    clicks: name => button(name).click(),
+    follows: name => page.getByRole("link", { name, exact: true }).click(),
+    sees: text => page.getByText(text).first().waitFor(),
+    seesDisabled: name => eventually(() => button(name).isDisabled(), true),
+    seesColumn: (name, cells) =>
+      eventually(() => page.locator(`td[data-name="${name}"]`).allTextContents(), cells),
+    async signsIn(token) {
+      await field("Access token").fill(token);
+      await page.keyboard.press("Enter");
+    },
+    async seeksTime(ms) {
+      const local = new Date(ms).toLocaleString("sv", { timeZone: TIME_ZONE });
+      await field("Local time").fill(local.replace(" ", "T").replace(/:00$/, ""));
+      await button("Go to local time").click();
+    },
+  };
+}
+
+await Promise.all(["a/eu", LONG_NAME, ...numbered("tenant-", 0, 120)].map(createLog));
+await api("POST", `/api/v1/logs/a%2Feu/records?fence=${BIG}`, {
+  records: [
+    { headers: [{ name: MARKUP, value: MARKUP }], value: `{"id":${BIG},"a":[1.0,{}],"s":"\\",:"}` },
+    { value: MARKUP },
+    { value_base64: "/wA=" },
+  ],
+});
+await append(LONG_NAME, ["w".repeat(3000)]);
+await put(MARKUP, `{"id":${BIG}}`);
+await put(LONG_NAME, LONG_NAME);
+await api("PUT", "/v1/basins/shop-events", {});
+await api("POST", "/v1/streams", { stream: STREAM });
+await api("POST", `/v1/streams/${encodeURIComponent(STREAM)}/records`, {
+  records: [{ body: "first", timestamp: 1000 }, { body: MARKUP, timestamp: 5000 }],
+});
 
 const browser = await chromium.launch({ executablePath });
-try {
-  for (const [width, colorScheme] of [[1200, "light"], [360, "dark"]]) {
-    const viewport = { width, height: 800 };
-    const page = await browser.newPage({ viewport, colorScheme, httpCredentials });
-    const wrong = [];
-    const shows = text => page.getByText(text).first().waitFor();
-    const press = async (...keys) => { for (const key of keys) await page.keyboard.press(key); };
-    page.on("pageerror", error => wrong.push(error));
-    page.on("request", request => request.url().startsWith(url) || wrong.push(request.url()));
+after(() => browser.close());
+
+/** Runs `steps` in a signed-in tab. Script errors and requests to other hosts fail the test. */
+function scenario(name, steps) {
+  test(name, async context => {
+    const page = await browser.newPage({ timezoneId: TIME_ZONE });
+    context.after(() => page.close());
+    const faults = [];
+    page.on("pageerror", error => faults.push(error));
+    page.on("console", of => /Content.Security.Policy/.test(of.text()) && faults.push(of.text()));
+    page.on("request", of => new URL(of.url()).origin === url || faults.push(of.url()));
+    const user = userOf(page);
     await page.goto(url);
-    await Promise.all(["healthy", "3 of 3", "a/eu"].map(shows));
-    await press("Tab", "Enter");
-    await Promise.all(['{"id":22}', "key: <img src=x>"].map(shows));
-    await press("Tab", "2", "0", "Tab", "ArrowDown", "ArrowDown");
-    await shows("7b 22 69 64 22 3a 32 30 7d");
-    await press("ArrowUp");
-    await shows('"id": 20');
-    assert.equal(await page.locator("#records tbody tr").count(), 3);
-    if (colorScheme === "dark") {
-      process.kill(nodeProcess, "SIGSTOP");
-      await shows("Node 3 does not answer");
-    }
-    await page.screenshot({ path: `page-${colorScheme}.png`, fullPage: true });
-    assert(await page.evaluate(() => document.documentElement.scrollWidth) <= width);
-    assert.deepEqual(wrong, []);
-  }
-} finally {
-  process.kill(nodeProcess, "SIGCONT");
-  await browser.close();
+    await user.signsIn(ROOT_TOKEN);
+    await user.sees("3 of 3");
+    await steps(user, page);
+    assert.deepEqual(faults, []);
+  });
 }
+
+scenario("prompts for a token, and again after it is revoked", async (user, page) => {
+  await user.opens("streams");
+  await user.clicks("Sign out");
+  await user.sees("requires an access token");
+  const rejection = page.waitForResponse(/cluster\/status|basins/);
+  await user.signsIn("wrong");
+  assert.equal(await (await rejection).headerValue("www-authenticate"), 'Bearer realm="loggos"');
+  await user.sees("unknown, revoked or expired");
+  const scope = { basins: { prefix: "" }, ops: ["list-basins"] };
+  await user.signsIn((await api("POST", "/v1/access-tokens", { id: "guest", scope })).access_token);
+  await user.seesColumn("Basin", ["shop-events"]);
+  await page.reload();
+  await user.follows("shop-events");
+  await user.sees("does not permit");
+  await api("DELETE", "/v1/access-tokens/guest");
+  await user.sees("unknown, revoked or expired");
+});
+
+scenario("searches and pages through logs", async (user, page) => {
+  await user.follows("Logs");
+  await user.seesColumn("Log", ["a/eu", "default", ...numbered("tenant-", 0, 48)]);
+  await user.fills("Log name", "ten");
+  await user.seesColumn("Log", numbered("tenant-", 0, 50));
+  await user.clicks("Next");
+  await user.clicks("Next");
+  await user.seesColumn("Log", numbered("tenant-", 100, 120));
+  await user.seesDisabled("Next");
+  await user.clicks("Previous");
+  await user.seesColumn("Log", numbered("tenant-", 50, 100));
+  await user.fills("Log name", "-111");
+  await user.sees("No logs match");
+  await user.selects("Match", "Contains");
+  await user.follows("tenant-1115");
+  await user.sees("There are no records");
+  await page.goBack();
+  await user.seesColumn("Log", numbered("tenant-", 110, 120));
+});
+
+scenario("shows integers exactly, and markup as text", async user => {
+  await user.opens("logs&search=a/");
+  await user.seesColumn("Fence", [BIG]);
+  await user.follows("a/eu");
+  await user.seesColumn("Headers", ["", "", `${MARKUP}: ${MARKUP}`]);
+  await user.selects("Show as", "JSON");
+  const json = `{\n  "id": ${BIG},\n  "a": [\n    1.0,\n    {}\n  ],\n  "s": "\\",:"\n}`;
+  await user.seesColumn("Value", ["(hex) ff 00", MARKUP, json]);
+  await user.selects("Show as", "Hex");
+  await user.sees("3c 69 6d 67");
+  await user.opens(`log=${encodeURIComponent(MARKUP)}`);
+  await user.sees(`Logs › ${MARKUP}`);
+});
+
+scenario("seeks by position and by time", async (user, page) => {
+  await createLog("seek");
+  await append("seek", range(0, 40));
+  await sleep(1500);
+  await append("seek", range(40, 100));
+  await api("POST", "/api/v1/logs/seek/trim", { before: 5 });
+  await user.opens("log=seek");
+  await user.seesColumn("Value", newestFirst(75, 100));
+  for (const [button, from] of [["Older", 50], ["Oldest", 5], ["Newer", 30], ["Newest", 75]]) {
+    await user.clicks(button);
+    await user.seesColumn("Value", newestFirst(from, from + 25));
+  }
+  const { records } = await api("GET", "/api/v1/logs/seek/records?from=40");
+  await user.seeksTime(records[0].timestamp_ms);
+  await user.seesColumn("Value", newestFirst(40, 65));
+  await page.reload();
+  await user.seesColumn("Value", newestFirst(40, 65));
+  await user.seeksTime(Date.now() + 60_000);
+  await user.sees("no records from position 100");
+  await user.fills("Position", "97");
+  await page.keyboard.press("Enter");
+  await user.seesColumn("Value", newestFirst(97, 100));
+});
+
+scenario("fills a page with large records, and downloads one", async (user, page) => {
+  await createLog("large");
+  const value = "€".repeat(250_000);
+  for (const _ of range(0, 3)) await append("large", [value]);
+  await user.opens("log=large");
+  await user.seesColumn("Position", newestFirst(0, 3));
+  await user.sees("€€€ …");
+  const download = page.waitForEvent("download");
+  await page.getByText("Download").first().click();
+  assert.equal(await readFile(await (await download).path(), "utf8"), value);
+});
+
+scenario("tails a log through a burst and a lost connection", async (user, page) => {
+  await createLog("live");
+  await user.opens("log=live");
+  await user.clicks("Live tail");
+  await user.sees("Following");
+  await append("live", range(0, 3));
+  await user.seesColumn("Value", newestFirst(0, 3));
+  await append("live", range(3, 5000));
+  await user.sees("Skipped 4,947");
+  await page.context().setOffline(true);
+  await user.sees("retrying");
+  await append("live", [5000]);
+  await page.context().setOffline(false);
+  await user.seesColumn("Value", newestFirst(4951, 5001));
+  await user.clicks("Live tail");
+  await append("live", [5001]);
+  await sleep(1500);
+  await user.seesColumn("Value", newestFirst(4951, 5001));
+});
+
+scenario("appends a record once", async (user, page) => {
+  await createLog("form");
+  await user.opens("log=form");
+  await page.getByText("Append a record").click();
+  await user.fills("Value", "zwölf");
+  await user.fills("Headers", "key: a:b");
+  await user.fills("Fencing token", BIG);
+  await page.getByRole("button", { name: "Append" }).dblclick({ delay: 100 });
+  await user.seesColumn("Headers", ["key: a:b"]);
+  await user.selects("Encoding", "Hex");
+  await user.clicks("Append");
+  await user.sees("pairs of the digits");
+  await user.fills("Value", "ff 00");
+  await user.fills("Only at position", "0");
+  await user.clicks("Append");
+  await user.sees("next position is 1");
+  await user.fills("Only at position", "1");
+  await user.clicks("Append");
+  await user.seesColumn("Value", ["(hex) ff 00", "zwölf"]);
+  await user.fills("Fencing token", "1");
+  await user.fills("Only at position", "");
+  await user.clicks("Append");
+  await user.sees(`fencing token ${BIG}`);
+  await page.context().setOffline(true);
+  await user.clicks("Append");
+  await user.sees("may have been appended");
+});
+
+scenario("uses S2 streams under their own names", async (user, page) => {
+  for (const name of ["S2 streams", "shop-events", STREAM]) await user.follows(name);
+  await user.seesColumn("Value", [MARKUP, "first"]);
+  await user.seeksTime(2000);
+  await user.seesColumn("Time", ["1970-01-01 05:30:05.000"]);
+  await user.seeksTime(9000);
+  await user.sees("no records from position 2");
+  await user.clicks("Live tail");
+  await page.getByText("Append a record").click();
+  await user.fills("Value", "third");
+  await user.fills("Headers", ": fence");
+  await user.clicks("Append");
+  await user.sees("Write each header as");
+  await user.fills("Headers", "by: me");
+  await user.fills("Only at position", "2");
+  await user.clicks("Append");
+  await user.seesColumn("Value", ["third", MARKUP, "first"]);
+  await user.seesColumn("Headers", ["by: me", "", ""]);
+  await user.clicks("Append");
+  await user.sees("next position is 3");
+  await user.opens("log=s2/catalog");
+  await user.sees("read-only");
+  assert.equal(await page.getByText("Append a record").count(), 0);
+});
+
+scenario("browses keys at one revision", async (user, page) => {
+  await Promise.all(numbered("k", 0, 52).map(key => put(key, "old", "config")));
+  await user.follows("Keys");
+  await user.seesColumn("Key", [MARKUP, LONG_NAME]);
+  await user.selects("Show as", "JSON");
+  await user.sees(`"id": ${BIG}`);
+  await eventually(() => page.locator("datalist option").allTextContents(), ["config", "default"]);
+  await user.fills("Key space", "config");
+  await user.seesColumn("Key", numbered("k", 0, 50));
+  const { revision } = await put("k1051", "new", "config");
+  await user.clicks("Next");
+  await user.seesColumn("Value", ["old", "old"]);
+  await user.fills("Key prefix", "k1051");
+  await user.seesColumn("Value", ["new"]);
+  await user.fills("Revision", `${revision - 1}`);
+  await user.seesColumn("Value", ["old"]);
+});
+
+scenario("charts the time before the page was opened", async (_user, page) => {
+  const history = () => api("GET", "/api/v1/cluster/history");
+  await eventually(async () => {
+    await append("default", range(0, 10));
+    return (await history()).samples.slice(-2).map(of => of.records_per_s > 0);
+  }, [true, true]);
+  await page.reload();
+  // One line for the throughput, three percentiles, and three nodes in each of four charts.
+  await eventually(() => page.locator('figure path[d*="L"]').count(), 16);
+  const chart = page.locator("figure", { hasText: "Throughput" });
+  assert.match(await chart.locator(".legend").textContent(), /^records\/s: \d/);
+  const times = (await history()).samples.map(sample =>
+    new Date(sample.timestamp_ms).toLocaleTimeString("sv", { timeZone: TIME_ZONE }));
+  await chart.locator("svg").hover({ position: { x: 1, y: 50 } });
+  await chart.getByText(times[0]).waitFor();
+  await chart.locator("svg").press("ArrowRight");
+  await chart.getByText(times[1]).waitFor();
+});
+
+scenario("fits every view into every width", async (user, page) => {
+  const views = {
+    overview: "overview",
+    logs: "logs",
+    "long-name": "logs&search=w",
+    records: "log=a/eu",
+    "long-record": `log=${LONG_NAME}`,
+    streams: "streams&basin=shop-events",
+    stream: `streams&basin=shop-events&stream=${encodeURIComponent(STREAM)}`,
+    keys: "keys",
+  };
+  for (const [name, hash] of Object.entries(views)) {
+    await user.opens(hash);
+    await page.reload();
+    await page.locator("td").first().waitFor();
+    for (const summary of await page.locator("summary").all()) await summary.click();
+    for (const width of [1280, 1090, 780, 320]) {
+      await page.setViewportSize({ width, height: 900 });
+      await page.emulateMedia({ colorScheme: width === 320 ? "dark" : "light" });
+      await page.screenshot({ path: `console-${name}-${width}.png` });
+      const used = await page.evaluate(() => document.documentElement.scrollWidth);
+      assert(used <= width, `${name} takes ${used} of ${width} pixels`);
+    }
+  }
+});
+
+scenario("reports a node that stops responding", async user => {
+  process.kill(thirdNodeProcess, "SIGSTOP");
+  try {
+    await Promise.all(["Node 3 does not respond", "2 of 3", "degraded"].map(user.sees));
+  } finally {
+    process.kill(thirdNodeProcess, "SIGCONT");
+  }
+  await user.sees("healthy");
+});

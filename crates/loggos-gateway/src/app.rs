@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::accounts::{Account, Accounts, Admission};
 use crate::connecting::{Clients, Connecting};
 use crate::error::ApiError;
+use crate::history::History;
 use crate::limits::{
     BODIES_BYTES_MAX, FOLLOWERS_MAX, LOG_NAMES_MAX, OPERATION_TIME_MAX, REQUESTS_MAX,
     STATUS_AGE_MAX,
@@ -37,6 +38,7 @@ pub(crate) struct App {
     /// How appends are compressed.
     pub(crate) codec: Compression,
     pub(crate) requests: RequestMetrics,
+    pub(crate) history: History,
     /// Turns true when the gateway is to end.
     pub(crate) stop: watch::Receiver<bool>,
     pub(crate) accounts: Accounts,
@@ -71,6 +73,7 @@ impl App {
             codec,
             options,
             requests: RequestMetrics::default(),
+            history: History::default(),
             stop,
             log_numbers: Mutex::default(),
             status: tokio::sync::Mutex::default(),

@@ -1,7 +1,7 @@
 //! How the cluster is, for people, programs and load balancers; and changes of its members.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use axum::Json;
 use axum::body::Body;
@@ -14,12 +14,14 @@ use loggos_client::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::time::timeout;
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::app::{App, stopped};
 use crate::body::{EVENT_STREAM, session_response};
 use crate::caller::Caller;
 use crate::error::ApiError;
+use crate::history::Sample;
+use crate::limits::HISTORY_INTERVAL;
 use crate::request::{NoQuery, read_json};
 
 /// Who asks whether the gateway is ready does not wait for long.
@@ -67,6 +69,42 @@ pub(crate) async fn events(caller: Caller) -> Result<Response, ApiError> {
         }
     });
     Ok(response)
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct HistoryPage {
+    /// The time between two samples.
+    interval_ms: u64,
+    /// The samples, oldest first.
+    samples: Vec<Sample>,
+}
+
+/// Returns the throughput, commit latency, lag and disk use of the last hour.
+///
+/// Each gateway keeps its own history in memory, from the time when it started.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/cluster/history", tag = "cluster",
+    responses((status = 200, description = "OK", body = inline(HistoryPage))),
+))]
+pub(crate) async fn history(State(app): State<Arc<App>>) -> Json<HistoryPage> {
+    let interval_ms = HISTORY_INTERVAL.as_millis() as u64;
+    Json(HistoryPage { interval_ms, samples: app.history.samples() })
+}
+
+/// Samples the cluster's status until the gateway's runtime ends.
+pub(crate) async fn record_history(app: Arc<App>) {
+    let mut ticks = interval(HISTORY_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut before = Arc::<ClusterStatus>::default();
+    loop {
+        ticks.tick().await;
+        // An unreachable cluster yields a sample without values.
+        let now = app.cluster_status().await.unwrap_or_default();
+        let timestamp_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        app.history.push(Sample::between(&before, &now, timestamp_ms));
+        before = now;
+    }
 }
 
 #[derive(Deserialize)]

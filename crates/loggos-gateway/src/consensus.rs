@@ -12,6 +12,7 @@ use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use loggos_client::GroupId;
 use loggos_client::kv::{
     Change, Compare, DEFAULT_SPACE, Delete, Event, Field, Header, KeyRange, KeySpace, KeyValue,
     KvError, Once, OpResult, Outcome, Put, Range, Replied, Revision, Txn, TxnResult, Watch,
@@ -357,6 +358,28 @@ pub(crate) async fn delete(
 }
 
 // ---- reads --------------------------------------------------------------------------------------
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct SpaceList {
+    /// The names, sorted. Each group has at most 1,024 key spaces.
+    spaces: Vec<String>,
+}
+
+/// Lists the key spaces. An access token must be permitted to read `kv/*`.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/consensus/spaces", tag = "keys",
+    responses((status = 200, description = "OK", body = inline(SpaceList))),
+))]
+pub(crate) async fn spaces(caller: Caller) -> JsonReply<SpaceList> {
+    let client = caller.client().await?;
+    let mut spaces = Vec::new();
+    for group in (0..client.group_count().await?).map(GroupId) {
+        spaces.extend(KeySpace::list(&client.of_group(group)).await?);
+    }
+    spaces.sort();
+    Ok(SortedJson(SpaceList { spaces }))
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 
 /// When a client that is told to come back should do so.
 pub(crate) const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
+/// The value of `WWW-Authenticate` that asks for an access token.
+pub(crate) const BEARER_CHALLENGE: &str = "Bearer realm=\"loggos\"";
 
 /// Identifies the kind of an error, for programs to act on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -299,7 +301,7 @@ impl IntoResponse for ApiError {
         }
         if self.status == StatusCode::UNAUTHORIZED {
             // A browser then asks for the token, as the password of any user.
-            let schemes = ["Bearer realm=\"loggos\"", "Basic realm=\"loggos\""];
+            let schemes = [BEARER_CHALLENGE, "Basic realm=\"loggos\""];
             for scheme in schemes.map(HeaderValue::from_static) {
                 headers.append(header::WWW_AUTHENTICATE, scheme);
             }

@@ -1,10 +1,10 @@
 //! HTTP for [Loggos](https://docs.rs/loggos), a replicated log: a JSON API, the APIs of S2 and of
-//! etcd, metrics for Prometheus and a status page, so that curl, any language and a browser can use
+//! etcd, metrics for Prometheus and a web console, so that curl, any language and a browser can use
 //! a cluster.
 //!
 //! A [`Gateway`] has threads of its own and talks to the cluster by the client library alone. So
 //! `loggos serve --http` embeds one, and `loggos gateway` runs any number of them elsewhere; they
-//! keep nothing. `docs/http.md` describes the API.
+//! store nothing on disk. `docs/http.md` describes the API.
 
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
@@ -19,16 +19,17 @@ mod compression;
 mod connecting;
 mod connection;
 mod consensus;
+mod console;
 mod error;
 mod etcd;
 mod follow;
+mod history;
 mod https;
 mod limits;
 mod logs;
 mod metrics;
 mod openapi;
 mod options;
-mod page;
 mod records;
 mod request;
 mod request_metrics;

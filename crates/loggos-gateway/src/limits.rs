@@ -49,6 +49,8 @@ pub(crate) const READ_BYTES_MAX: u32 = 1024 * 1024;
 pub(crate) const LOGS_DEFAULT: usize = 100;
 /// Logs on one page of the list.
 pub(crate) const LOGS_MAX: usize = 1000;
+/// Names of logs that one request examines in a search.
+pub(crate) const SEARCH_NAMES_MAX: usize = 10_000;
 /// A response or a stream is rendered in pieces of about this size, so that a slow reader costs no
 /// more than that beside the records themselves.
 pub(crate) const CHUNK_BYTES: usize = 64 * 1024;
@@ -73,3 +75,7 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) const CONNECT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The status of the cluster is asked for at most this often, whoever wants to know it.
 pub(crate) const STATUS_AGE_MAX: Duration = Duration::from_millis(500);
+/// The time between two samples of the cluster's history.
+pub(crate) const HISTORY_INTERVAL: Duration = Duration::from_secs(10);
+/// The history keeps the samples of one hour.
+pub(crate) const HISTORY_SAMPLES_MAX: usize = (3600 / HISTORY_INTERVAL.as_secs()) as usize;

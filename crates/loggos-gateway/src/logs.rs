@@ -1,5 +1,7 @@
 //! The logs of the cluster: list, create, show, change, delete, trim, fence.
 
+mod search;
+
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use loggos_client::{Client, FenceToken, LogConfig, LogStatus, Position, ReadLevel, Retention};
@@ -12,6 +14,7 @@ use crate::limits::{LOGS_DEFAULT, LOGS_MAX};
 use crate::request::{
     InPath, InQuery, Level, NoQuery, fence, read_json, refuse_body, refuse_parameters,
 };
+use search::Search;
 
 /// A log, as `loggos log list --json` prints it.
 #[derive(Serialize)]
@@ -58,6 +61,13 @@ pub(crate) struct ListQuery {
     #[serde(default)]
     #[cfg_attr(test, param(inline))]
     level: Level,
+    /// List only the logs whose names start with this text.
+    #[serde(default)]
+    prefix: String,
+    /// List only the logs whose names contain this text. A request examines a limited number of
+    /// names, so a page may be short or empty: continue until `next_after` is null.
+    #[serde(default)]
+    contains: String,
 }
 
 #[derive(Serialize)]
@@ -80,9 +90,11 @@ pub(crate) async fn list(caller: Caller, InQuery(query): InQuery<ListQuery>) -> 
     if limit == 0 {
         return Err(ApiError::bad_request("limit is from 1 on"));
     }
-    let client = caller.client().await?;
-    let logs = client.list_logs_after(&query.after, limit, query.level.into()).await?;
-    let next_after = logs.last().filter(|_| logs.len() == limit).map(|log| log.name.clone());
+    let (client, level) = (&caller.client().await?, ReadLevel::from(query.level));
+    let list =
+        |after: String, count| async move { client.list_logs_after(&after, count, level).await };
+    let ListQuery { after, prefix, contains, .. } = &query;
+    let (logs, next_after) = Search { after, prefix, contains, limit }.run(list).await?;
     Ok(SortedJson(LogPage { logs: logs.into_iter().map(Log::from).collect(), next_after }))
 }
 

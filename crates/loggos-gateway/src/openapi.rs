@@ -42,6 +42,7 @@ mod tests {
 
     use super::{DOCUMENT, generate};
     use crate::app::App;
+    use crate::console::{FILE_ROUTE, PAGE_ROUTE};
     use crate::limits::{LOGS_MAX, READ_WAIT_MAX};
     use crate::options::GatewayOptions;
     use crate::records::{RECORD_BYTES_MAX, RECORDS_MAX};
@@ -110,8 +111,8 @@ mod tests {
         let routes: BTreeSet<&str> = routes::table().into_iter().map(|(path, _)| path).collect();
         let document = generate::document();
         let described = document["paths"].as_object().expect("paths").keys().map(String::as_str);
-        // The page for browsers is no part of the API.
-        let described: BTreeSet<&str> = described.chain(["/"]).collect();
+        // The console is not part of the API.
+        let described: BTreeSet<&str> = described.chain([PAGE_ROUTE, FILE_ROUTE]).collect();
         assert_eq!(described, routes);
     }
 

@@ -8,7 +8,7 @@ use crate::limits::{CONNECTIONS_MAX, ETCD_FACTOR};
 /// What a gateway speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Api {
-    /// The JSON API, S2, metrics and the status page.
+    /// The JSON API, S2, metrics and the console.
     Http,
     /// etcd v3, by gRPC and as JSON.
     Etcd,

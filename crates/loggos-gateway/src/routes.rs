@@ -13,9 +13,10 @@ use axum::routing::{MethodRouter, get, post};
 use crate::app::App;
 use crate::body::Permit;
 use crate::caller::Caller;
+use crate::console::{self, ConsoleRequest};
 use crate::error::{ApiCode, ApiError};
 use crate::request::check_origin;
-use crate::{cluster, consensus, follow, logs, metrics, openapi, page, records, s2};
+use crate::{cluster, consensus, follow, logs, metrics, openapi, records, s2};
 
 /// What watches the process must learn of an overload, and not be stopped by it.
 const ALWAYS_ADMITTED: &str = "/metrics";
@@ -26,7 +27,8 @@ const OPEN: [&str; 5] =
 /// Every path with its methods. A new handler must also be listed in `openapi/generate.rs`.
 pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Arc<App>>)> {
     vec![
-        ("/", get(page::page)),
+        (console::PAGE_ROUTE, get(async || console::page())),
+        (console::FILE_ROUTE, get(console::file)),
         ("/healthz", get(cluster::health)),
         ("/readyz", get(cluster::ready)),
         ("/version", get(cluster::version)),
@@ -35,6 +37,7 @@ pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Arc<App>>)> {
         ("/api/v1/openapi.json", get(openapi::document)),
         ("/api/v1/cluster/status", get(cluster::status)),
         ("/api/v1/cluster/events", get(cluster::events)),
+        ("/api/v1/cluster/history", get(cluster::history)),
         ("/api/v1/cluster/add-node", post(cluster::add_node)),
         ("/api/v1/cluster/remove-node", post(cluster::remove_node)),
         ("/api/v1/consensus/propose", post(consensus::propose)),
@@ -42,6 +45,7 @@ pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Arc<App>>)> {
         ("/api/v1/consensus/delete", post(consensus::delete)),
         ("/api/v1/consensus/query", get(consensus::query)),
         ("/api/v1/consensus/range", get(consensus::range)),
+        ("/api/v1/consensus/spaces", get(consensus::spaces)),
         ("/api/v1/consensus/watch", get(consensus::watch)),
         ("/api/v1/log/entries", get(records::entries)),
         ("/api/v1/logs", get(logs::list).post(logs::create)),
@@ -80,13 +84,17 @@ async fn observe(State(app): State<Arc<App>>, request: Request, next: Next) -> R
     let path = request.extensions().get::<MatchedPath>().cloned();
     let route = path.as_ref().map_or("none", MatchedPath::as_str);
     let observed = app.requests.begin(request.method().as_str(), route);
+    let from_console = ConsoleRequest::detect(route, request.headers());
     let response = match admit(&app, route, request, next).await {
         Ok(response) => response,
         Err(error) if route.starts_with(s2::PATH_PREFIX) => s2::error_response(error),
         Err(error) => error.into_response(),
     };
     observed.answered(response.status());
-    response
+    match from_console {
+        Some(request) => request.prompt_for_token(response),
+        None => response,
+    }
 }
 
 /// Who asks, if the connection and the token are good enough.
@@ -110,8 +118,11 @@ async fn admit(
 ) -> Result<Response, ApiError> {
     let (mut head, body) = request.into_parts();
     check_origin(&head)?;
-    // They take no place: strangers could hold them all.
-    if OPEN.contains(&route) {
+    // The console's files draw the token prompt, so they need only an acceptable connection.
+    let is_public_file =
+        route == console::FILE_ROUTE && head.extensions.get::<ApiError>().is_none();
+    // These requests take no permit, or anonymous clients could hold them all.
+    if is_public_file || OPEN.contains(&route) {
         return Ok(next.run(Request::from_parts(head, body)).await);
     }
     let caller = authenticate(app, route, &head).await?;

@@ -29,7 +29,7 @@ use crate::limits::{
 };
 use crate::options::{Api, GatewayOptions};
 use crate::routes::router;
-use crate::{etcd, https};
+use crate::{cluster, etcd, https};
 
 /// A gateway takes a thread for every two cores, up to this many. The node needs the other cores.
 const THREADS_MAX: usize = 2;
@@ -128,7 +128,10 @@ async fn serve(
     let mut open = OpenConnections { taken: Vec::new(), count: options.connections_max };
     let app = Arc::new(App::new(options, codec, stopping.clone()));
     let router = match app.options.api {
-        Api::Http => router(app.clone()),
+        Api::Http => {
+            tokio::spawn(cluster::record_history(app.clone()));
+            router(app.clone())
+        }
         Api::Etcd => etcd::router(app.clone()),
     };
     let connections = GracefulShutdown::new();

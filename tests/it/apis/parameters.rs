@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::harness::http::{Gateways, get, open, send, try_request};
 
 /// These have no query parameters and destroy nothing. Programs may send them any query.
-const IGNORE_THE_QUERY: [&str; 10] = [
+const IGNORE_THE_QUERY: [&str; 12] = [
     "GET /healthz",
     "GET /readyz",
     "GET /version",
@@ -16,6 +16,8 @@ const IGNORE_THE_QUERY: [&str; 10] = [
     "GET /api/v1/openapi.json",
     "GET /api/v1/cluster/status",
     "GET /api/v1/cluster/events",
+    "GET /api/v1/cluster/history",
+    "GET /api/v1/consensus/spaces",
     "GET /api/v1/logs/{name}/records/{position}",
     "POST /api/v1/logs",
 ];

@@ -1,0 +1,63 @@
+// The form that appends one record.
+
+import { alertBox, div, element, field, form, select } from "./dom.js";
+import { fromHex, fromText } from "./value.js";
+
+/** A name must not be empty: S2 would take such a record for a command, such as a trim. */
+function parseHeaders(text) {
+  return text.split("\n").filter(line => line.trim()).map(line => {
+    const colon = line.indexOf(":");
+    const name = line.slice(0, Math.max(colon, 0)).trim();
+    if (!name) throw new Error("Write each header as “name: value” on its own line.");
+    return [name, line.slice(colon + 1).trim()];
+  });
+}
+
+/** An append is never retried automatically, because that could append the record twice. */
+function warnIfUncertain(error) {
+  if (!error.status || (error.status >= 500 && error.details.code !== "disk_full")) {
+    error.message = `The record may have been appended: check before you retry. ${error.message}`;
+  }
+  throw error;
+}
+
+export function appendForm(source, onAppended, signal) {
+  const value = element("textarea", { rows: 3, spellcheck: false });
+  const headers = element("textarea", { rows: 3, spellcheck: false, placeholder: "name: value" });
+  const encoding = select({ text: "Text", hex: "Hex" });
+  const ifTail = element("input", { pattern: "\\d+", placeholder: "optional" });
+  const fence = element("input", { placeholder: "optional" });
+  const submit = element("button", { className: "primary" }, "Append");
+  const [alert, result] = [alertBox(), element("p", { className: "good", role: "status" })];
+
+  async function append() {
+    alert.textContent = result.textContent = "";
+    submit.disabled = true;
+    try {
+      const record = {
+        value: encoding.value === "hex" ? fromHex(value.value) : fromText(value.value),
+        headers: parseHeaders(headers.value),
+        ifTail: ifTail.value,
+        fence: fence.value,
+      };
+      const position = await source.append(record, signal).catch(warnIfUncertain);
+      result.textContent = `Appended at position ${position}.`;
+      onAppended();
+    } catch (error) {
+      alert.textContent = error.message;
+    } finally {
+      submit.disabled = false;
+    }
+  }
+
+  // A fast append finishes between the two clicks of a double click.
+  submit.onclick = event => event.detail <= 1;
+  return element("details", { className: "card" },
+    element("summary", {}, "Append a record"),
+    form("", append,
+      div("row grow", field("Value", value), field("Headers", headers)),
+      div("row",
+        field("Encoding", encoding), field("Only at position", ifTail),
+        field("Fencing token", fence), submit)),
+    alert, result);
+}

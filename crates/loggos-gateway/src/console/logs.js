@@ -1,0 +1,114 @@
+// The list of logs, and a log as a source of records.
+
+import { request } from "./api.js";
+import { field, heading, hint, select } from "./dom.js";
+import { bytes, duration, integer } from "./format.js";
+import { PAGE_ROWS, pagedList, searchInput } from "./list.js";
+import { recordBrowser } from "./records.js";
+import { link, remember } from "./route.js";
+import { bytesOf, toBase64 } from "./value.js";
+
+/** The logs that store S2's streams have this prefix, and all sort before `S2_END`. */
+const S2_PREFIX = "s2/";
+const S2_END = "s2/~";
+const COLUMNS = {
+  Log: "text", Records: "", First: "", Next: "", Size: "", Fence: "", Retention: "text",
+};
+
+const recordCount = log => integer(BigInt(log.tail) - BigInt(log.first));
+
+function retention({ retention: { age_s, bytes: size, records } }) {
+  const limits = [
+    age_s && duration(age_s), size && bytes(size), records && `${integer(records)} records`,
+  ];
+  return limits.filter(Boolean).join(", ") || "unlimited";
+}
+
+/** Fills a page, which can take many requests: each one examines a bounded number of names. */
+async function findLogs({ search, match }, after, signal, report) {
+  const isHidden = name => name.startsWith(S2_PREFIX) && !search.startsWith(S2_PREFIX);
+  const found = [];
+  do {
+    // The additional log shows whether there is a next page.
+    const query = { [match]: search, after, limit: PAGE_ROWS + 1, level: "local" };
+    const page = await request("api/v1/logs", { query, signal });
+    found.push(...page.logs.filter(log => !isHidden(log.name)));
+    after = page.next_after && isHidden(page.next_after) ? S2_END : page.next_after;
+    if (after) report(`Searching… ${found.length} found up to ${after}`);
+  } while (after && found.length <= PAGE_ROWS);
+  const items = found.slice(0, PAGE_ROWS);
+  return { items, next: found.length > PAGE_ROWS && items.at(-1).name };
+}
+
+function logList(route, signal) {
+  const search = searchInput(route.search);
+  const match = select({ prefix: "Starts with", contains: "Contains" }, route.match);
+  const list = pagedList({
+    filters: [field("Log name", search), field("Match", match)],
+    columns: COLUMNS,
+    empty: "No logs match.",
+    load(after, signal, report) {
+      const filter = { search: search.value.trim(), match: match.value };
+      remember("logs", filter.search ? filter : {});
+      return findLogs(filter, after, signal, report);
+    },
+    row: log => [
+      link(log.name, "logs", { log: log.name }),
+      recordCount(log), integer(log.first), integer(log.tail), bytes(log.bytes),
+      log.fence, retention(log),
+    ],
+  }, signal);
+  return [heading("Logs"), list.element];
+}
+
+function logSource(name) {
+  const path = `api/v1/logs/${encodeURIComponent(name)}`;
+  return {
+    remember: from => remember("logs", { log: name, from }),
+    isReadOnly: name.startsWith(S2_PREFIX),
+
+    async describe(signal) {
+      const log = await request(path, { signal });
+      const facts = {
+        Records: recordCount(log), "First position": integer(log.first),
+        "Next position": integer(log.tail), Size: bytes(log.bytes), Retention: retention(log),
+      };
+      return { first: BigInt(log.first), tail: BigInt(log.tail), facts };
+    },
+
+    async read({ from, sinceMs, limit }, signal) {
+      const query = { from, since_ms: sinceMs, limit, encoding: "base64" };
+      try {
+        const { records } = await request(`${path}/records`, { query, signal });
+        return records.map(record => ({
+          position: BigInt(record.position),
+          timestampMs: record.timestamp_ms,
+          headers: (record.headers ?? []).map(header => [header.name, bytesOf(header, "value")]),
+          value: bytesOf(record, "value"),
+        }));
+      } catch (error) {
+        if (error.details?.code !== "trimmed") throw error;
+        return this.read({ from: error.details.first, limit }, signal);
+      }
+    },
+
+    async append({ value, headers, ifTail, fence }, signal) {
+      const record = {
+        value_base64: toBase64(value),
+        headers: headers.map(([name, value]) => ({ name, value })),
+      };
+      const options = { query: { if_tail: ifTail, fence }, body: { records: [record] }, signal };
+      return (await request(`${path}/records`, options)).first;
+    },
+  };
+}
+
+export function logsView(route, signal) {
+  if (!route.log) return logList(route, signal);
+  const source = logSource(route.log);
+  return [
+    heading(link("Logs", "logs"), route.log),
+    hint(source.isReadOnly && "This log belongs to the S2 API, so it is read-only here."),
+    recordBrowser(source, route.from, signal),
+  ];
+}

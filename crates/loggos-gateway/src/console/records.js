@@ -1,0 +1,158 @@
+// The records of a log or a stream, newest first: paging, seeking and the live tail.
+//
+// Positions are BigInts. A source has these members:
+//   describe(signal)                        returns {first, tail, facts}
+//   read({from | sinceMs, limit}, signal)   returns records, and skips trimmed ones
+//   append(record, signal)                  returns the new record's position
+//   remember(from)                          puts a position into the address
+//   isReadOnly
+
+import { appendForm } from "./append.js";
+import {
+  alertBox, button, div, element, field, figures, form, hint, table, tableRow,
+} from "./dom.js";
+import { dateTime, integer } from "./format.js";
+import { latestOnly, poll } from "./tasks.js";
+import { formatSelect, readable, valueView } from "./value.js";
+
+const PAGE_RECORDS = 25n;
+const LIVE_RECORDS = 50n;
+const LIVE_INTERVAL_MS = 500;
+const COLUMNS = { Position: "left", Time: "left", Headers: "text", Value: "value" };
+
+const max = (a, b) => (a > b ? a : b);
+const min = (a, b) => (a < b ? a : b);
+
+/** Reads `from..to`, newest first. Large records take several requests. */
+async function readRange(source, from, to, signal) {
+  const records = [];
+  while (from < to) {
+    const batch = await source.read({ from, limit: to - from }, signal);
+    if (!batch.length) break;
+    records.push(...batch.filter(record => record.position < to));
+    from = batch.at(-1).position + 1n;
+  }
+  return records.reverse();
+}
+
+class RecordTable {
+  element = table(COLUMNS, []);
+  format = Object.assign(formatSelect(), { onchange: () => this.replace(this.#records) });
+  #records = [];
+
+  replace(records) {
+    this.#records = [];
+    this.element.tBodies[0].replaceChildren();
+    this.prepend(records);
+  }
+
+  /** Leaves the existing rows in place, so that selected text stays selected. */
+  prepend(records) {
+    const body = this.element.tBodies[0];
+    this.#records = [...records, ...this.#records].slice(0, Number(LIVE_RECORDS));
+    body.prepend(...records.map(record => this.#row(record)));
+    while (body.rows.length > this.#records.length) body.deleteRow(-1);
+  }
+
+  #row({ position, timestampMs, headers, value }) {
+    const lines = headers.map(([name, bytes]) => `${name}: ${readable(bytes)}`);
+    return tableRow(COLUMNS, [
+      String(position),
+      dateTime(timestampMs),
+      lines.length > 0 && element("pre", {}, lines.join("\n")),
+      valueView(value, this.format.value, `record-${position}`),
+    ]);
+  }
+}
+
+function seekForm(label, properties, seek) {
+  const input = element("input", { required: true, ...properties });
+  const go = element("button", { ariaLabel: `Go to ${label.toLowerCase()}` }, "Go");
+  return form("row", () => seek(input.value), field(label, input), go);
+}
+
+export function recordBrowser(source, initialPosition, viewSignal) {
+  const [alert, facts, message, records] = [alertBox(), div(""), hint(), new RecordTable()];
+  const run = latestOnly(viewSignal, alert);
+  const [older, newer] = [button("Older"), button("Newer")];
+  const isLive = () => live.ariaPressed === "true";
+  const live = button("Live tail", () => (isLive() ? stopFollowing() : follow()));
+
+  async function describe(signal) {
+    const description = await source.describe(signal);
+    facts.replaceChildren(figures(description.facts));
+    return description;
+  }
+
+  function setNeighbours(from, to, { first, tail }) {
+    older.disabled = from <= first;
+    older.onclick = () => showPage(() => from - PAGE_RECORDS);
+    newer.disabled = to >= tail;
+    newer.onclick = () => showPage(() => to);
+  }
+
+  /** `locate(bounds, signal)` returns the page's first position. The default is the newest page. */
+  const showPage = locate => run(async signal => {
+    live.ariaPressed = "false";
+    const bounds = await describe(signal);
+    const wanted = locate ? await locate(bounds, signal) : bounds.tail - PAGE_RECORDS;
+    const from = max(bounds.first, min(wanted, bounds.tail));
+    const to = min(from + PAGE_RECORDS, bounds.tail);
+    records.replace(await readRange(source, from, to, signal));
+    message.textContent = from < to
+      ? `Positions ${from} to ${to - 1n}, newest first.`
+      : `There are no records from position ${from} on.`;
+    setNeighbours(from, to, bounds);
+    source.remember(locate && from);
+  });
+
+  const seekTime = text => showPage(async ({ tail }, signal) => {
+    const sinceMs = Math.max(0, new Date(text).getTime());
+    const [found] = await source.read({ sinceMs, limit: 1 }, signal);
+    return found?.position ?? tail;
+  });
+
+  // Polling bounds the traffic. A subscription would send every record of a busy log, which is far
+  // more than a browser can display.
+  const follow = () => run(signal => {
+    live.ariaPressed = "true";
+    source.remember(null);
+    let [next, skipped] = [null, 0n];
+    return poll(LIVE_INTERVAL_MS, signal, async () => {
+      const bounds = await describe(signal);
+      const oldest = max(bounds.first, bounds.tail - LIVE_RECORDS);
+      // The tail moves back if the log is deleted and created again.
+      const continues = next != null && oldest <= next && next <= bounds.tail;
+      const batch = await readRange(source, continues ? next : oldest, bounds.tail, signal);
+      if (continues) records.prepend(batch);
+      else records.replace(batch);
+      skipped += max(0n, oldest - (next ?? oldest));
+      next = bounds.tail;
+      setNeighbours(oldest, next, bounds);
+      alert.textContent = "";
+      message.textContent = "Following new records."
+        + (skipped ? ` Skipped ${integer(skipped)} to keep up.` : "");
+    }, error => (alert.textContent = `${error.message} (retrying)`));
+  });
+
+  const stopFollowing = () => run(() => {
+    live.ariaPressed = "false";
+    newer.disabled = false;
+    message.textContent = "Paused.";
+  });
+
+  showPage(/^\d+$/.test(initialPosition) ? () => BigInt(initialPosition) : null);
+  return div("",
+    facts,
+    !source.isReadOnly && appendForm(source, () => isLive() || showPage(), viewSignal),
+    div("row spread",
+      seekForm("Position", { pattern: "\\d+", inputMode: "numeric", size: 10 },
+        text => showPage(() => BigInt(text))),
+      seekForm("Local time", { type: "datetime-local", step: 1, max: "9999-12-31T23:59" },
+        seekTime),
+      div("row",
+        button("Oldest", () => showPage(({ first }) => first)), older,
+        newer, button("Newest", () => showPage())),
+      div("row", field("Show as", records.format), live)),
+    alert, message, records.element);
+}
