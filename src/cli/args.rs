@@ -86,7 +86,7 @@ pub(super) enum Command {
     Init(InitArgs),
     /// Runs a node of a cluster
     Serve(Box<ServeArgs>),
-    /// Serves HTTP for a cluster: a JSON API, the S2 and etcd APIs, metrics and a status page
+    /// Serves HTTP for a cluster: a JSON API, the S2 and etcd APIs, metrics and a console
     Gateway(GatewayArgs),
     /// Appends each line of standard input as a record, and prints the positions
     Append(AppendArgs),

@@ -189,7 +189,7 @@ scenario("seeks by position and by time", async (user, page) => {
 scenario("fills a page with large records, and downloads one", async (user, page) => {
   await createLog("large");
   const value = "€".repeat(250_000);
-  for (const _ of range(0, 3)) await append("large", [value]);
+  for (let count = 0; count < 3; count++) await append("large", [value]);
   await user.opens("log=large");
   await user.seesColumn("Position", newestFirst(0, 3));
   await user.sees("€€€ …");

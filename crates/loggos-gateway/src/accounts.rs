@@ -1,8 +1,8 @@
-//! The tokens that clients have shown, and what each one uses of the gateway.
+//! The access tokens that clients have presented, and the resources that each one uses.
 //!
 //! Owned by the [`crate::app::App`]. Only the cluster knows tokens, so each request asks it.
-//! Guarantee: an answer counts only for those who came before the question was sent. So a
-//! revocation needs no cache to expire, and many requests at a time still share one question.
+//! Guarantee: a lookup applies only to requests that arrived before it was sent. A revocation
+//! therefore takes effect at once, while concurrent requests still share one lookup.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};

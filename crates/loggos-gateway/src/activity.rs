@@ -1,6 +1,6 @@
-//! What the requests of one connection hold, so that a client cannot keep it for ever.
+//! Tracks the requests of a connection, so that a stalled client cannot hold resources forever.
 //!
-//! The socket does not show that: an HTTP/2 client can answer every ping, and never open its
+//! The socket does not reveal a stall: an HTTP/2 client can answer every ping, and never open its
 //! window. The server closes such a connection, and those without requests.
 
 use std::pin::Pin;

@@ -1,5 +1,5 @@
-//! What all requests share: the clients of the cluster, the numbers of logs, and the permits that
-//! bound what the gateway holds.
+//! State shared by all requests: the cluster's clients, the ids of logs, and the permits that limit
+//! the gateway's resources.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

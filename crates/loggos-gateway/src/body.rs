@@ -1,5 +1,5 @@
-//! Bodies of responses that are made piece by piece, so that a slow reader costs no more memory
-//! than one piece and what it is made from.
+//! Response bodies that are produced piece by piece, so that a slow reader costs no more memory
+//! than one piece and its source data.
 
 use std::convert::Infallible;
 use std::pin::Pin;

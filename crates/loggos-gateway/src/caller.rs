@@ -1,7 +1,7 @@
-//! Who asks: the token of a request, and the clients that act for it.
+//! The caller of a request: its access token, and the clients that act for it.
 //!
-//! Made for each request before its handler runs. The JSON API shows the caller's own token to the
-//! nodes, so they decide as for a native client. S2 is the gateway's own, and decides here.
+//! Made for each request before its handler runs. The JSON API passes the caller's token to the
+//! nodes, which authorise it as for a native client. S2 requests are authorised by the gateway.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! How the cluster is, for people, programs and load balancers; and changes of its members.
+//! The routes for the cluster's status, health checks and membership changes.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};

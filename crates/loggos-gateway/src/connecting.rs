@@ -1,4 +1,4 @@
-//! The gateway's clients of the cluster, which may not be there yet when it starts.
+//! The gateway's clients of the cluster, which may be unreachable when the gateway starts.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

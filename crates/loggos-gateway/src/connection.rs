@@ -1,5 +1,5 @@
-//! The socket of a client that is watched: one that sends no request, or takes no answer, does not
-//! keep its place.
+//! A client's socket, with timeouts. A client that sends no request or stops reading is
+//! disconnected.
 
 use std::io::{self, ErrorKind};
 use std::pin::Pin;

@@ -1,5 +1,4 @@
-//! What went wrong, as every client of the gateway reads it: a status code, and
-//! `{"error":{"code":"…","message":"…",…}}`.
+//! The errors of the JSON API: a status code, and `{"error":{"code":"…","message":"…",…}}`.
 //!
 //! Guarantee: a request that changes something and may have taken effect is answered with
 //! `outcome_unknown` (504) and with nothing else. Every other code says that it had no effect.

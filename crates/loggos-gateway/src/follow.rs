@@ -1,9 +1,9 @@
 //! Following a log by Server-Sent Events: every record once, in order, for as long as the client
 //! stays, whatever fails behind the gateway.
 //!
-//! Each event's id is the position of its record, so that a browser that connects again goes on
-//! behind the last one it has seen. Guarantee: a client that reads slowly holds one push of the
-//! node and a few pieces of text, and its connection is closed when it takes nothing for long.
+//! Each event's id is the position of its record, so that a browser that reconnects resumes after
+//! the last one it has seen. Guarantee: a client that reads slowly holds one push of the node and a
+//! few pieces of text, and its connection is closed if it stops reading for too long.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};

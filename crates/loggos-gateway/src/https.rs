@@ -1,4 +1,5 @@
-//! The beginning of a connection: TLS if its first byte says so, and whether that is good enough.
+//! Detects TLS from the first byte of a connection, and checks the connection against the TLS
+//! policy.
 
 use std::io;
 

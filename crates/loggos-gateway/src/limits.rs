@@ -1,5 +1,5 @@
-//! What one gateway takes and keeps, so that no client of it can use up the process's memory,
-//! files or time. The documentation lists them (`docs/http.md`).
+//! The limits of a gateway, which ensure that no client can exhaust the process's memory, files or
+//! time. The documentation lists them (`docs/http.md`).
 
 use std::time::Duration;
 

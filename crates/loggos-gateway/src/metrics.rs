@@ -1,8 +1,7 @@
-//! `/metrics`, in Prometheus' text format: what nodes tell of themselves, and the gateway's own
-//! requests.
+//! `/metrics`, in Prometheus' text format: the status of the nodes, and the gateway's own requests.
 //!
-//! An embedded gateway tells of its own node alone, so that a scrape of every node counts nothing
-//! twice; one that runs by itself tells of all members.
+//! An embedded gateway reports only its own node, so that a scrape of every node counts nothing
+//! twice; a standalone gateway reports all members.
 
 mod nodes;
 

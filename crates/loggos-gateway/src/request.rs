@@ -1,6 +1,6 @@
-//! What a request carries: path, query and body, each refused in the shape of [`ApiError`].
+//! Extracts the path, query and body of a request, and rejects invalid ones with an [`ApiError`].
 //!
-//! Guarantee: a field or parameter that is not known is an error. Dropped in silence, a misspelt
+//! Guarantee: a field or parameter that is not known is an error. If it were ignored, a misspelt
 //! condition would let an append pass that it should have stopped. Every handler that can destroy
 //! something therefore extracts [`InQuery`] or [`NoQuery`], and reads its body. A handler that has
 //! no parameters and destroys nothing accepts any query, because monitors add cache busters.

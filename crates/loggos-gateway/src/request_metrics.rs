@@ -1,4 +1,4 @@
-//! What a gateway counts of its own requests.
+//! Metrics about the gateway's own requests.
 
 use std::borrow::Cow;
 use std::fmt;

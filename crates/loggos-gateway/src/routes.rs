@@ -1,4 +1,4 @@
-//! Which path leads where, and what happens to every request on its way.
+//! The routing table, and the middleware that every request passes through.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The gateway as a part of a process: its threads, its connections, and how it ends.
+//! Runs a gateway: its threads, its connections and its shutdown.
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -38,7 +38,7 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(3);
 /// After a connection could not be taken, for want of files mostly.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// A gateway that runs.
+/// A handle to a running gateway.
 #[derive(Debug)]
 pub struct Gateway {
     address: SocketAddr,
@@ -46,23 +46,22 @@ pub struct Gateway {
     thread: JoinHandle<()>,
 }
 
-/// Tells a gateway to end, from any thread.
+/// Stops a gateway from any thread.
 #[derive(Clone, Debug)]
 pub struct StopHandle(watch::Sender<bool>);
 
 impl StopHandle {
-    /// From now on no connection is taken, streams end, and requests that are going on are answered
-    /// yet.
+    /// Stops accepting connections and ends all streams. Requests in progress are still answered.
     pub fn stop(&self) {
         self.0.send_replace(true);
     }
 }
 
 impl Gateway {
-    /// Serves on `listener`, on threads of its own. The cluster need not be there yet.
+    /// Serves on `listener`, on threads of its own. The cluster need not be reachable yet.
     ///
     /// # Errors
-    /// When the process can have no thread, or no event loop.
+    /// If a thread or the event loop cannot be created.
     pub fn start(listener: TcpListener, options: GatewayOptions) -> io::Result<Gateway> {
         Gateway::start_with_compression(listener, options, Compression::None)
     }
@@ -71,7 +70,7 @@ impl Gateway {
     /// [`loggos_client::Client::set_compression`]).
     ///
     /// # Errors
-    /// As there.
+    /// The same as for [`Gateway::start`].
     pub fn start_with_compression(
         listener: TcpListener,
         options: GatewayOptions,
@@ -99,18 +98,18 @@ impl Gateway {
         Ok(Gateway { address, stop, thread })
     }
 
-    /// Where it takes connections.
+    /// The address that the gateway listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What tells it to end.
+    /// Returns a handle that stops the gateway.
     pub fn stop_handle(&self) -> StopHandle {
         StopHandle(self.stop.clone())
     }
 
-    /// Waits until it has ended. After [`StopHandle::stop`] that takes as long as the requests that
-    /// are going on, and a few seconds at most.
+    /// Blocks until the gateway has stopped. After [`StopHandle::stop`], requests in progress get a
+    /// few seconds to finish.
     pub fn wait(self) {
         if self.thread.join().is_err() {
             tracing::error!("the thread of the HTTP gateway has panicked");

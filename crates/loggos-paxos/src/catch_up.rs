@@ -315,7 +315,7 @@ mod tests {
     }
 
     /// A member that is gone may have the next slot, and all others have dropped it: a replica
-    /// asked it for ever, and never for a snapshot (simulator seed 791).
+    /// must not ask it forever, but request a snapshot.
     #[test]
     fn absent_peer_holds_up_no_snapshot() {
         let (mut view, acceptor) = behind_two_peers(&[1]);

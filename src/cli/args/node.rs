@@ -143,7 +143,7 @@ pub(crate) struct ServeArgs {
     /// work. Pass the same list to every node; each logs a message once it has recorded them
     #[arg(long, value_name = "1=HOST:PORT,…")]
     pub addresses: Option<MemberList>,
-    /// Also serve HTTP on this address: a JSON API, the S2 API, metrics and a status page. Uses the
+    /// Also serve HTTP on this address: a JSON API, the S2 API, metrics and a console. Uses the
     /// node's TLS and access token settings [default: no HTTP]
     #[arg(long, value_name = "HOST:PORT")]
     pub http: Option<HostPort>,

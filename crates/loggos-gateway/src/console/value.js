@@ -32,7 +32,8 @@ export function readable(bytes) {
   try {
     // As a stream, the text may end in the middle of a character.
     const text = new TextDecoder("utf-8", { fatal: true }).decode(shown, { stream: isCut });
-    if (!/[\0-\x08]/.test(text)) return text + ellipsis;
+    // Bytes below the tab character indicate binary data.
+    if (shown.every((byte) => byte >= 9)) return text + ellipsis;
   } catch {
     // The bytes are not UTF-8.
   }

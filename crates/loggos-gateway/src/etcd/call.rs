@@ -1,6 +1,6 @@
 //! One call of a method: who makes it, and how its messages are encoded.
 //!
-//! Guarantee: a call is authenticated and has its place before its body is read, and a stream ends
+//! Guarantee: a call is authenticated and holds a permit before its body is read, and a stream ends
 //! with its client, or with the gateway.
 
 use std::sync::Arc;

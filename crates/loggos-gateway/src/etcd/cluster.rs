@@ -1,4 +1,4 @@
-//! etcd's service `Cluster`, and as much of `Auth` as it takes to show a token.
+//! etcd's service `Cluster`, and as much of `Auth` as it takes to present an access token.
 //!
 //! A member's number is that of its node, and its peer URL the node's address. Any gateway serves
 //! for any member, so each has the client URL under which this one was reached.

@@ -1,4 +1,4 @@
-//! etcd's service `Lease`. A lease that has ended is no error where its time is asked for.
+//! etcd's service `Lease`. Asking for the remaining time of an expired lease is not an error.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
-//! What makes a struct a message of etcd: `prost` encodes it for gRPC, and [`Json`] as etcd's JSON
+//! The encodings of etcd's messages: `prost` encodes them for gRPC, and [`Json`] as etcd's JSON
 //! gateway does.
 //!
 //! That is the JSON mapping of proto3: bytes in base64, 64-bit numbers as text, enums by name, and
 //! no field that has its default. A request may spell a name in camel case, and give any number
-//! either way. Unlike the API of `docs/http.md`, this one passes over fields that it does not know.
+//! either way. Unlike the API of `docs/http.md`, this one ignores unknown fields.
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};

@@ -1,8 +1,8 @@
 //! etcd's service `Watch`: any number of watches on one stream.
 //!
 //! Guarantee: each watch gets every event once and in order, or is cancelled with the revision up
-//! to which the history was compacted. Progress is told only of revisions whose events were all
-//! sent, and never below an event that was. A client that does not read holds one page for each
+//! to which the history was compacted. Progress is reported only for revisions whose events were
+//! all sent, and never below an event that was. A client that does not read holds one page for each
 //! watch, and nothing more is asked of the cluster for it.
 
 use std::collections::{BTreeMap, VecDeque};

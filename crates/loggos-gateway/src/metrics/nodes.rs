@@ -1,4 +1,4 @@
-//! What nodes tell of themselves, as metrics. The names are stable; `docs/http.md` lists them.
+//! Converts the status of nodes to metrics. The names are stable; `docs/http.md` lists them.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! What a request of the S2 API carries, each part refused with the code that S2 has for it.
+//! Extracts the parts of an S2 request, and rejects invalid ones with S2's error codes.
 //!
 //! Guarantee: no body is unpacked beyond its limit.
 

@@ -1,4 +1,4 @@
-//! The caller of an S2 request, with its scope: what every handler asks before it acts.
+//! The caller of an S2 request and its scope, which every handler checks before it acts.
 //!
 //! Guarantee: a handler gets the key of a stream only by naming an operation that is permitted on
 //! it. Operations that change names or settings are in the audit log before they begin.

@@ -1,7 +1,7 @@
 //! S2's records as records of a log, and back.
 //!
-//! Body and headers stay what they are, and S2's timestamp is the client's timestamp. So `loggos
-//! read` shows a stream as its users see it. Header names that begin with `s2:` are the gateway's.
+//! Body and headers are unchanged, and S2's timestamp is the client's timestamp. So `loggos read`
+//! shows a stream as its users see it. Header names that begin with `s2:` are the gateway's.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;

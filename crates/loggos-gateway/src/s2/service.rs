@@ -1,4 +1,4 @@
-//! What the handlers of the S2 API share.
+//! State shared by the handlers of the S2 API.
 
 use std::sync::Arc;
 

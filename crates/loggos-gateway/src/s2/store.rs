@@ -2,7 +2,7 @@
 //!
 //! Handlers, sequencers and the sweeper use it. A stream gets its log when it is first used. Every
 //! change goes to the catalog first, as a [`Phase`], and to the log second. So any gateway can
-//! finish what one that died has begun.
+//! finish a change that a crashed gateway began.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The work that no request waits for: deleted basins, delete-on-empty, and what a gateway left
-//! undone when it died.
+//! Background work: deleted basins, delete-on-empty, and changes that a crashed gateway left
+//! unfinished.
 //!
 //! Every gateway runs a sweeper. Each step is safe to take twice, also at the same time.
 

@@ -1,7 +1,8 @@
 //! `/v1/access-tokens`: issues, lists and revokes tokens with S2's scopes.
 //!
-//! They are tokens of the cluster, which `loggos token` lists and revokes too; those that it has
-//! made are out of reach here. Guarantee: a token issues none that permits more, or lives longer.
+//! They are tokens of the cluster, which `loggos token` lists and revokes too; tokens created by
+//! that command are not accessible here. Guarantee: a token cannot issue one with a wider scope or
+//! a later expiry.
 
 use axum::http::{StatusCode, Uri};
 use loggos_client::{Client, Token};

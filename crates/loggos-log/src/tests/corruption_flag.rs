@@ -325,7 +325,7 @@ fn scrub_goes_round_for_ever() {
 }
 
 /// The next round begins while the last read still holds it up: the log must not ask for turn after
-/// turn until then (simulator seed 2658).
+/// turn until then.
 #[test]
 fn scrub_waits_without_turns() {
     let mut fixture = filled(1);

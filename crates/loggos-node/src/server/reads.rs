@@ -148,7 +148,7 @@ impl ReadService {
     }
 
     /// Reads the slot with the next record from the log's files, when it is this client's turn. If
-    /// a full limit refused reads instead, one client could lose each time (seed 357).
+    /// a full limit refused reads instead, one client could lose each time.
     pub(super) fn read_disk<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
         let has_begun = read.deadline.is_some();
         let room = match read.purpose {

@@ -504,7 +504,7 @@ impl SimClient {
         let handshake = !link.protocol.is_ready() && now.since(link.since) >= HANDSHAKE_TIMEOUT;
         let late = |slot: &Slot| slot.deadline.is_some_and(|due| due <= now) && !slot.is_queued();
         // Nothing else is sent before the log is known, or while the window is full of requests
-        // that no process waits for: the client stayed with a node without power (seeds 941, 2343).
+        // that no process waits for: the client would stay with a node without power.
         let is_full = link.protocol.is_ready() && !link.protocol.can_submit();
         let is_waiting = self.creating || is_full;
         let is_silent = is_waiting && now.since(link.heard) >= self.workload.timeout;

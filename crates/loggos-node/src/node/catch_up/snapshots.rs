@@ -585,8 +585,8 @@ mod tests {
         assert_eq!(confirmed, [1, 2, 4], "slot 3 has another value, and slot 9 is not covered");
     }
 
-    /// Two of six peers had the slots, and each question went to the next one: 80 slots took more
-    /// than 25 s (simulator seed 8723).
+    /// If only two of six peers have the slots, sending each request to the next peer would cost
+    /// several timeouts per slot.
     #[test]
     fn peer_that_answers_is_asked_again() {
         let (mut state, source) = (complete(), Some(NodeId(2)));

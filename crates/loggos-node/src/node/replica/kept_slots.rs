@@ -70,7 +70,7 @@ impl KeptSlots<'_> {
     /// fetches nothing: else it would fill its disk with the whole log after a start.
     ///
     /// But it does before it gets its vote. It may replace the witness that holds the second copy
-    /// of what an absent voter has missed: in seed 3306 those records were left on one disk.
+    /// of what an absent voter has missed, which would leave those records on one disk.
     pub fn fetch_from(&self) -> Slot {
         let votes = || self.identity.own_member().is_some_and(|member| member.votes);
         let waits = self.held_by_voters() == Some(Slot::NONE) && votes();

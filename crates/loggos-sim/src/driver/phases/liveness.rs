@@ -213,7 +213,7 @@ fn begin_checklists(cluster: &mut Cluster, healed: &[usize]) -> Result<(), Viola
         session_life: None,
         transfers: false,
         // A client of the library keeps its own time-out, which may be shorter than an append takes
-        // behind everybody else's: seed 20080 had 0.8 s for appends that took 1.1 s.
+        // behind everybody else's.
         eases_off: !is_loaded || cluster.plan().library_clients > 0,
         ..cluster.plan().workload.clone()
     };

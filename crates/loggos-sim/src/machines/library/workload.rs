@@ -273,7 +273,7 @@ async fn work(worker: u32, setup: ClientSetup, log: Arc<Log>, reports: Arc<Repor
     let limit = setup.operation_timeout + GRACE;
     loop {
         // Where a node reads its disk for one client at a time, a client that never rests starves
-        // the others: seed 357.
+        // the others.
         let is_at_ease = reports.wanted().list.is_done();
         let think_max = if is_at_ease { EASE_PAUSE_MAX } else { setup.think_max };
         let mut pause = rng.between(Duration::ZERO, think_max);
