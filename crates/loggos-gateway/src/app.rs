@@ -149,7 +149,7 @@ impl App {
         let place = Admission::take(&self.request_permits, account.map(|of| &of.requests));
         place.ok_or_else(|| {
             let limit = self.options.api.factor() * REQUESTS_MAX;
-            ApiError::overloaded(format!("up to {limit} requests are going on"))
+            ApiError::overloaded(format!("too many concurrent requests (at most {limit})"))
         })
     }
 
@@ -158,7 +158,7 @@ impl App {
         let place = Admission::take(&self.follower_permits, account.map(|of| &of.followers));
         place.ok_or_else(|| {
             let limit = self.options.api.factor() * FOLLOWERS_MAX;
-            ApiError::overloaded(format!("up to {limit} followers are there"))
+            ApiError::overloaded(format!("too many subscribers (at most {limit})"))
         })
     }
 
@@ -178,7 +178,7 @@ pub(crate) struct BodyPermit<'a> {
 impl BodyPermit<'_> {
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
         let more = self.budget.try_acquire_many(bytes as u32);
-        more.map_err(|_| ApiError::overloaded("too many bytes of appends are on their way"))?
+        more.map_err(|_| ApiError::overloaded("too many bytes of appends are in flight"))?
             .forget();
         self.bytes += bytes;
         Ok(())

@@ -108,7 +108,7 @@ impl Caller {
             client.audit(&by.unwrap_or_default(), action, subject).await
         };
         // Whatever became of the note, the request itself has had no effect.
-        noted.await.map_err(|error| ApiError::unavailable(format!("the audit log fails: {error}")))
+        noted.await.map_err(|error| ApiError::unavailable(format!("the audit log failed: {error}")))
     }
 
     pub(crate) fn admit_request(&self) -> Result<Admission, ApiError> {

@@ -231,7 +231,7 @@ pub(crate) async fn version() -> Json<Version> {
 ))]
 pub(crate) async fn ready(State(app): State<Arc<App>>) -> Result<&'static str, ApiError> {
     if *app.stop.borrow() {
-        return Err(ApiError::unavailable("the gateway is ending"));
+        return Err(ApiError::unavailable("the gateway is shutting down"));
     }
     let asked = timeout(READY_TIME_MAX, async {
         let log = app.client().await?.of_log(LogId(0));

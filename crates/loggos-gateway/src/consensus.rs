@@ -1,7 +1,7 @@
 //! Keys over HTTP: `/api/v1/consensus/…`.
 //!
-//! Guarantee: a change with a `client_id` and a `sequence` takes effect once, through whichever
-//! gateway and however often it is sent, and gets the same `index` and `revision` each time.
+//! Guarantee: a change with a `client_id` and a `sequence` takes effect once, however often it is
+//! sent and through whichever gateway. It returns the same `index` and `revision` each time.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -143,7 +143,7 @@ impl From<&KeyValue> for Key {
     }
 }
 
-/// A version of a key, as the API and `loggos kv --json` print it.
+/// Converts a version of a key to the JSON used by the API and by `loggos kv --json`.
 pub fn key_json(kv: &KeyValue) -> Value {
     json!(Key::from(kv))
 }
@@ -259,7 +259,7 @@ impl ChangeBody {
             }
             _ => {
                 return Err(ApiError::bad_request(
-                    "give `client_id`, of 128 bytes at most, and `sequence`; or neither",
+                    "give both `client_id` (at most 128 bytes) and `sequence`, or neither",
                 ));
             }
         };

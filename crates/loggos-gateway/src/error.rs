@@ -1,7 +1,7 @@
 //! The errors of the JSON API: a status code, and `{"error":{"code":"…","message":"…",…}}`.
 //!
-//! Guarantee: a request that changes something and may have taken effect is answered with
-//! `outcome_unknown` (504) and with nothing else. Every other code says that it had no effect.
+//! Guarantee: a failed change that may have taken effect always returns `outcome_unknown` (504).
+//! Every other code means that the request had no effect.
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -162,7 +162,7 @@ impl ApiError {
     }
 
     pub(crate) fn outcome_unknown(why: &str) -> ApiError {
-        let message = format!("it may have taken effect, or may yet: {why}");
+        let message = format!("the request may have taken effect, or may do so later: {why}");
         ApiError::new(StatusCode::GATEWAY_TIMEOUT, ApiCode::OutcomeUnknown, message)
     }
 
@@ -245,7 +245,7 @@ impl From<AppendError> for ApiError {
             AppendError::Invalid(why @ SubmitError::TooLarge { .. }) => {
                 ApiError::too_large(why.to_string())
             }
-            AppendError::Invalid(SubmitError::Empty) => ApiError::bad_request("there is no record"),
+            AppendError::Invalid(SubmitError::Empty) => ApiError::bad_request("no records given"),
             AppendError::Invalid(why) => ApiError::unavailable(why.to_string()),
             AppendError::Rejected { code, text } => ApiError::of_server(code, &text),
             AppendError::TailMoved { tail } => ApiError::tail_moved(tail.0),

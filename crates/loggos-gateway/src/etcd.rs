@@ -1,7 +1,8 @@
-//! The API of etcd v3 on a key space, by gRPC and as JSON, so that its clients work unchanged.
+//! Serves a key space through the etcd v3 API (gRPC and JSON), so that etcd clients work unchanged.
 //!
-//! Each method is written once, from a request message to a response or a stream of them.
-//! [`call`] finds out how a request is encoded, and who sends it. `docs/etcd.md` says what differs.
+//! Each method is written once, as a function from a request to a response or a response stream.
+//! [`call`] determines a request's encoding and caller. `docs/etcd.md` lists the differences from
+//! etcd.
 
 mod call;
 mod cluster;

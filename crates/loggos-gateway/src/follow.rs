@@ -1,9 +1,9 @@
-//! Following a log by Server-Sent Events: every record once, in order, for as long as the client
-//! stays, whatever fails behind the gateway.
+//! Streams a log as Server-Sent Events. While the client stays connected, it receives every record
+//! once and in order, despite any failures behind the gateway.
 //!
 //! Each event's id is the position of its record, so that a browser that reconnects resumes after
-//! the last one it has seen. Guarantee: a client that reads slowly holds one push of the node and a
-//! few pieces of text, and its connection is closed if it stops reading for too long.
+//! the last one it has seen. Guarantee: a client that reads slowly holds one batch pushed by the
+//! node and a few chunks of text, and its connection is closed if it stops reading for too long.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -62,7 +62,7 @@ impl<'de> Deserialize<'de> for From {
         match &*String::deserialize(from)? {
             "tail" => Ok(From::Tail),
             number => number.parse().map(From::Position).map_err(|_| {
-                serde::de::Error::custom(format!("from={number} is no position, and not `tail`"))
+                serde::de::Error::custom(format!("from={number} must be a position or `tail`"))
             }),
         }
     }
@@ -72,7 +72,7 @@ impl<'de> Deserialize<'de> for From {
 pub(crate) fn resumed_from(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
     let Some(id) = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty()) else { return Ok(None) };
     let position = id.to_str().ok().and_then(|id| id.parse::<u64>().ok()?.checked_add(1));
-    position.map(Some).ok_or_else(|| ApiError::bad_request("last-event-id is no position"))
+    position.map(Some).ok_or_else(|| ApiError::bad_request("last-event-id is not a position"))
 }
 
 /// Streams a log's records as Server-Sent Events while they are appended.

@@ -40,7 +40,7 @@ pub(crate) async fn open(
     let subjects = Session::peer_of(stream.get_ref().1).zip(certificates.subject());
     let is_known = subjects
         .is_some_and(|(peer, own)| peer.cluster == own.cluster && peer.role != Role::Authority);
-    let why = "show a certificate of this cluster";
+    let why = "present a certificate of this cluster";
     let error = || ApiError::new(StatusCode::FORBIDDEN, ApiCode::CertificateRequired, why);
     Ok((Box::new(stream), (*verifies_clients && !is_known).then(error)))
 }

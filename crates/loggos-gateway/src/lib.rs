@@ -1,8 +1,8 @@
-//! HTTP for [Loggos](https://docs.rs/loggos), a replicated log: a JSON API, the APIs of S2 and of
-//! etcd, metrics for Prometheus and a web console, so that curl, any language and a browser can use
-//! a cluster.
+//! The HTTP gateway for [Loggos](https://docs.rs/loggos), a replicated log. It serves a JSON API,
+//! the S2 and etcd APIs, Prometheus metrics and a web console, so that a cluster can be used from
+//! curl, a browser or any language.
 //!
-//! A [`Gateway`] has threads of its own and talks to the cluster by the client library alone. So
+//! A [`Gateway`] runs on its own threads and talks to the cluster only through the client library.
 //! `loggos serve --http` embeds one, and `loggos gateway` runs any number of them elsewhere; they
 //! store nothing on disk. `docs/http.md` describes the API.
 

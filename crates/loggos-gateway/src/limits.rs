@@ -1,9 +1,10 @@
 //! The limits of a gateway, which ensure that no client can exhaust the process's memory, files or
-//! time. The documentation lists them (`docs/http.md`).
+//! time. They are listed in `docs/http.md`.
 
 use std::time::Duration;
 
-/// Connections at a time. One more takes the place of an idle one, or is told to come back.
+/// The default limit on concurrent connections. At the limit, a new connection replaces an idle
+/// one, or is rejected with status 429 if none is idle.
 pub const CONNECTIONS_MAX: usize = 1024;
 /// Requests at a time, over all connections; one more is told to come back. Its response counts
 /// until the last byte is handed to the connection.

@@ -88,7 +88,7 @@ pub(crate) struct LogPage {
 pub(crate) async fn list(caller: Caller, InQuery(query): InQuery<ListQuery>) -> JsonReply<LogPage> {
     let limit = query.limit.unwrap_or(LOGS_DEFAULT).min(LOGS_MAX);
     if limit == 0 {
-        return Err(ApiError::bad_request("limit is from 1 on"));
+        return Err(ApiError::bad_request("limit must be at least 1"));
     }
     let (client, level) = (&caller.client().await?, ReadLevel::from(query.level));
     let list =
@@ -380,7 +380,7 @@ pub(crate) async fn raise_fence(
     body: Body,
 ) -> JsonReply<Fenced> {
     let FenceBody { token } = read_json(&headers, body).await?;
-    let token = token.ok_or_else(|| ApiError::bad_request("token is a number from 1 on"))?;
+    let token = token.ok_or_else(|| ApiError::bad_request("token must be at least 1"))?;
     let tail = caller.with_log(&name, |log| async move { log.fence(token).await }).await?;
     Ok(SortedJson(Fenced { tail: tail.0, fence: token.0 }))
 }

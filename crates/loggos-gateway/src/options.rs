@@ -10,7 +10,7 @@ use crate::limits::{CONNECTIONS_MAX, ETCD_FACTOR};
 pub enum Api {
     /// The JSON API, S2, metrics and the console.
     Http,
-    /// etcd v3, by gRPC and as JSON.
+    /// etcd v3, over gRPC and JSON.
     Etcd,
 }
 
@@ -21,28 +21,29 @@ impl Api {
     }
 }
 
-/// Which cluster a gateway serves, and to whom.
+/// The configuration of a gateway: the cluster that it serves, and how clients connect.
 #[derive(Clone, Debug)]
 pub struct GatewayOptions {
     /// The API to serve on the port.
     pub api: Api,
-    /// Nodes of the cluster, `host:port`; one that answers is enough.
+    /// The addresses of the cluster's nodes, as `host:port`. One reachable node is enough.
     pub targets: Vec<String>,
-    /// How to connect to the nodes: the cluster's name, the transport and the token. With a token,
-    /// which must be an administrator's, the gateway asks each of its own clients for one.
+    /// How to connect to the nodes: the cluster's name, the transport and the access token. If a
+    /// token is set, it must be an administrator's, and the gateway requires its own clients to
+    /// authenticate too.
     pub client: ClientOptions,
-    /// The node that the gateway is embedded in. Its metrics are about this node alone, so that a
-    /// scrape of every node counts nothing twice. Without one they are about all members.
+    /// The node that the gateway is embedded in. The gateway's metrics cover only this node, so
+    /// that a scrape of every node counts nothing twice. With `None`, they cover all members.
     pub own_node: Option<String>,
     /// The maximum number of concurrent client connections.
     pub connections_max: usize,
-    /// The rates of S2 requests for each token that has no such limit of its own.
+    /// The default rate limits on S2 requests, for each access token without its own.
     pub quota: Quota,
     /// The TLS settings. With `None`, the gateway serves only plain HTTP.
     pub https: Option<HttpsOptions>,
 }
 
-/// TLS for the clients of a gateway, on the same port as plain text.
+/// The TLS settings for a gateway's clients. HTTPS and plain HTTP share one port.
 #[derive(Clone, Debug)]
 pub struct HttpsOptions {
     /// Must include the gateway's certificate, which should name its host.

@@ -159,7 +159,7 @@ fn decode(
             .map(Bytes::from)
             .map_err(|error| ApiError::bad_request(format!("{}.value_base64: {error}", place()))),
         _ => {
-            let why = format!("{} has either a value or a value_base64", place());
+            let why = format!("{} needs exactly one of value and value_base64", place());
             Err(ApiError::bad_request(why))
         }
     }
@@ -211,8 +211,8 @@ pub(crate) async fn append(
 ) -> JsonReply<Appended> {
     let (Parts { headers, .. }, body) = request.into_parts();
     if is_form(&headers) {
-        let why = "say what the body is: content-type application/json, or \
-                   application/octet-stream for one record as it is";
+        let why = "specify content-type application/json, or \
+                   application/octet-stream for a single raw record";
         return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, ApiCode::NoContentType, why));
     }
     let is_json = is_json(&headers);

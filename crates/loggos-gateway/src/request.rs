@@ -1,9 +1,9 @@
 //! Extracts the path, query and body of a request, and rejects invalid ones with an [`ApiError`].
 //!
-//! Guarantee: a field or parameter that is not known is an error. If it were ignored, a misspelt
-//! condition would let an append pass that it should have stopped. Every handler that can destroy
-//! something therefore extracts [`InQuery`] or [`NoQuery`], and reads its body. A handler that has
-//! no parameters and destroys nothing accepts any query, because monitors add cache busters.
+//! Guarantee: an unknown field or parameter is an error. If it were ignored, a misspelt condition
+//! would let an append pass that it should have stopped. Every handler that can destroy something
+//! therefore extracts [`InQuery`] or [`NoQuery`], and reads its body. A handler that has no
+//! parameters and destroys nothing accepts any query, because monitors add cache busters.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -115,7 +115,7 @@ impl From<Level> for ReadLevel {
 /// A fencing token; 0 stands for none in the protocol, so nobody can show it.
 pub(crate) fn fence<'de, D: Deserializer<'de>>(from: D) -> Result<Option<FenceToken>, D::Error> {
     match Option::<u64>::deserialize(from)? {
-        Some(0) => Err(serde::de::Error::custom("a fencing token is a number from 1 on")),
+        Some(0) => Err(serde::de::Error::custom("a fencing token must be at least 1")),
         token => Ok(token.map(FenceToken)),
     }
 }
@@ -157,7 +157,7 @@ pub(crate) fn check_origin(request: &Parts) -> Result<(), ApiError> {
     if is_own {
         Ok(())
     } else {
-        let why = "a page of another site may not change anything here";
+        let why = "cross-site requests may not make changes";
         Err(ApiError::new(StatusCode::FORBIDDEN, ApiCode::OtherOrigin, why))
     }
 }
@@ -169,7 +169,7 @@ pub(crate) fn check_record_count(body: &[u8], count_max: usize) -> Result<(), Ap
         records: Vec<IgnoredAny>,
     }
     if body.len() > JSON_BYTES_MAX && parse_json::<Counted>(body)?.records.len() > count_max {
-        return Err(ApiError::too_large(format!("an append has {count_max} records at most")));
+        return Err(ApiError::too_large(format!("an append is limited to {count_max} records")));
     }
     Ok(())
 }
@@ -193,7 +193,7 @@ pub(crate) async fn read_body(
         let mut received = 0;
         while let Some(frame) = poll_fn(|context| body.as_mut().poll_frame(context)).await {
             let frame = frame.map_err(|error| {
-                ApiError::bad_request(format!("the body has ended early: {error}"))
+                ApiError::bad_request(format!("the body is incomplete: {error}"))
             })?;
             let Ok(data) = frame.into_data() else { continue };
             received += data.len();
@@ -210,7 +210,7 @@ pub(crate) async fn read_body(
         if received > bytes_max { Err(too_large()) } else { Ok(bytes.freeze()) }
     };
     timeout(BODY_TIME_MAX, read).await.unwrap_or_else(|_| {
-        let why = format!("the body has not come within {} s", BODY_TIME_MAX.as_secs());
+        let why = format!("the body did not arrive within {} s", BODY_TIME_MAX.as_secs());
         Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, ApiCode::TooSlow, why))
     })
 }
@@ -218,7 +218,7 @@ pub(crate) async fn read_body(
 /// What a body of JSON says.
 pub(crate) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(body)
-        .map_err(|error| ApiError::bad_request(format!("the body is not as expected: {error}")))
+        .map_err(|error| ApiError::bad_request(format!("the request body is invalid: {error}")))
 }
 
 /// A small body of JSON, whatever it is said to be.

@@ -72,7 +72,7 @@ pub(crate) fn router(app: Arc<App>) -> Router {
             )
         })
         .method_not_allowed_fallback(|| async {
-            let why = "this path does not take this method";
+            let why = "this path does not support this method";
             ApiError::new(StatusCode::METHOD_NOT_ALLOWED, ApiCode::NoSuchMethod, why)
         })
         .layer(from_fn_with_state(app.clone(), observe))

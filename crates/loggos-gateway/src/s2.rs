@@ -1,7 +1,7 @@
-//! The API of [S2](https://s2.dev), version 1, so that its SDKs and its command line use a cluster.
+//! The API of [S2](https://s2.dev), version 1, so that its SDKs and its CLI can use a cluster.
 //!
 //! The wire types are those of the crate `s2-api`. Nodes know nothing of S2: each stream is a log,
-//! and names and settings are in one more log. `docs/s2.md` has the design.
+//! and names and settings are in one more log. `docs/s2.md` describes the design.
 
 mod append;
 mod basins;

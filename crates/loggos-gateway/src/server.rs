@@ -58,7 +58,7 @@ impl StopHandle {
 }
 
 impl Gateway {
-    /// Serves on `listener`, on threads of its own. The cluster need not be reachable yet.
+    /// Starts serving `listener` on dedicated threads. The cluster need not be reachable yet.
     ///
     /// # Errors
     /// If a thread or the event loop cannot be created.
@@ -66,7 +66,7 @@ impl Gateway {
         Gateway::start_with_compression(listener, options, Compression::None)
     }
 
-    /// As [`Gateway::start`], for a gateway that compresses the records of its appends (see
+    /// Like [`Gateway::start`], but the gateway compresses the records that it appends (see
     /// [`loggos_client::Client::set_compression`]).
     ///
     /// # Errors

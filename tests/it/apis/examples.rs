@@ -1,7 +1,7 @@
-//! The programs under `examples/` run against a real cluster and print what they promise.
+//! The programs under `examples/` run against a real cluster and print the expected output.
 //!
-//! `cargo test` builds them before it runs this; with `--test it`, say `cargo build
-//! --examples` first.
+//! `cargo test` builds them before it runs these tests. With `--test it`, run
+//! `cargo build --examples` first.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! HTTP, as any client speaks it, against real nodes that embed a gateway.
+//! Tests the HTTP API with a generic client, against real nodes that embed a gateway.
 
 use std::io::BufRead;
 use std::net::TcpStream;

@@ -1,6 +1,7 @@
-//! Key spaces on real nodes: by the client library while leaders die, by HTTP, and by commands.
+//! Key spaces on real nodes, through the client library (while leaders are killed), HTTP and the
+//! command line.
 //!
-//! `LOGGOS_KEYS_KILLS` says how many leaders are killed. etcd's own clients are under
+//! `LOGGOS_KEYS_KILLS` sets how many leaders are killed. etcd's own clients are under
 //! `tools/conformance/`.
 
 use std::collections::BTreeMap;

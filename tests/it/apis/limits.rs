@@ -1,4 +1,4 @@
-//! Limits that ordinary use can reach show in the status and the metrics, and in their errors.
+//! Limits that ordinary use can reach are reported in the status, the metrics and error messages.
 
 use loggos_client::kv::{Change, KeySpace, Once, Put, Settings, Txn};
 use serde_json::{Value, json};

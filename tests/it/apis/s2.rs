@@ -1,5 +1,5 @@
-//! The S2 API at several gateways at once, while they and their nodes are killed. What a single
-//! gateway answers is judged by S2's own SDKs, in `tools/conformance`.
+//! The S2 API at several gateways at once, while they and their nodes are killed. A single
+//! gateway's responses are tested with S2's own SDKs, in `tools/conformance`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

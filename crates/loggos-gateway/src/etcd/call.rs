@@ -1,7 +1,7 @@
-//! One call of a method: who makes it, and how its messages are encoded.
+//! A single method call: its caller and the encoding of its messages.
 //!
 //! Guarantee: a call is authenticated and holds a permit before its body is read, and a stream ends
-//! with its client, or with the gateway.
+//! when its client disconnects or the gateway stops.
 
 use std::sync::Arc;
 

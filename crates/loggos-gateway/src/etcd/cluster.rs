@@ -1,7 +1,7 @@
-//! etcd's service `Cluster`, and as much of `Auth` as it takes to present an access token.
+//! etcd's service `Cluster`, and the parts of `Auth` needed to present an access token.
 //!
-//! A member's number is that of its node, and its peer URL the node's address. Any gateway serves
-//! for any member, so each has the client URL under which this one was reached.
+//! A member's id is its node's id, and its peer URL is the node's address. Any gateway can stand in
+//! for any member, so every member's client URL is the URL used to reach this gateway.
 
 use std::sync::Arc;
 

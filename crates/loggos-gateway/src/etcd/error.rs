@@ -1,4 +1,4 @@
-//! Errors as etcd words them. Its clients tell them apart by code and text.
+//! Errors with etcd's wording, because etcd clients distinguish them by code and text.
 
 use axum::http::StatusCode;
 use loggos_client::ClientError;

@@ -1,8 +1,8 @@
 //! etcd's service `Maintenance`: status, alarms, hashes and snapshots of a key space.
 //!
 //! A snapshot is not in etcd's format. It has a line of JSON for each key of one revision, which
-//! `loggos kv import` reads; then empty lines up to a multiple of 512 bytes, and the SHA-256 of all
-//! that, for which `etcdctl` looks.
+//! `loggos kv import` reads. These lines are followed by empty lines up to a multiple of 512 bytes,
+//! and the SHA-256 of all preceding bytes, which `etcdctl` expects.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

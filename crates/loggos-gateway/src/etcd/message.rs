@@ -2,8 +2,8 @@
 //! gateway does.
 //!
 //! That is the JSON mapping of proto3: bytes in base64, 64-bit numbers as text, enums by name, and
-//! no field that has its default. A request may spell a name in camel case, and give any number
-//! either way. Unlike the API of `docs/http.md`, this one ignores unknown fields.
+//! default values omitted. A request may spell a name in camel case, and give any number as a JSON
+//! number or a string. Unlike the API of `docs/http.md`, this one ignores unknown fields.
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};

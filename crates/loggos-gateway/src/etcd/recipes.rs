@@ -1,4 +1,4 @@
-//! etcd's services `Lock` and `Election`, which are the client library's recipes.
+//! etcd's `Lock` and `Election` services, implemented with the client library's recipes.
 
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 //!
 //! Guarantee: each watch gets every event once and in order, or is cancelled with the revision up
 //! to which the history was compacted. Progress is reported only for revisions whose events were
-//! all sent, and never below an event that was. A client that does not read holds one page for each
-//! watch, and nothing more is asked of the cluster for it.
+//! all sent, and never below the revision of an event already sent. A client that does not read
+//! holds one page for each watch, and the gateway fetches no more events for that client.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! `POST /v1/streams/{stream}/records`: one batch, or a session of batches.
 //!
-//! Guarantee: a session's batches are appended in their order, and none after one that failed.
+//! Guarantee: a session's batches are appended in order, and none is appended after a failure.
 
 use std::sync::Arc;
 

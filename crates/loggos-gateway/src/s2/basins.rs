@@ -1,5 +1,5 @@
-//! `/v1/basins`: name spaces of streams, with defaults for them. A basin is an entry of the catalog
-//! and nothing else.
+//! `/v1/basins`: namespaces for streams, with default stream settings. A basin exists only as a
+//! catalog entry.
 
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;

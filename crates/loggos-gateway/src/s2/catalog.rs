@@ -1,10 +1,10 @@
 //! The names and settings of basins and streams: a map that is kept in the log `s2/catalog`.
 //!
 //! Each record sets or removes one key, and every gateway replays them. A change is appended on the
-//! condition that the log ends where it was read, so changes are serializable over all gateways.
+//! condition that the log ends where it was read, so changes are serializable across all gateways.
 //!
-//! The log does not grow for ever. Once it is twice as long as the map, changes carry copies of the
-//! oldest entries along, and the log is trimmed to the oldest entry that is left.
+//! The log does not grow for ever. Once it is twice as long as the map, changes also append copies
+//! of the oldest entries, and the log is trimmed to the oldest remaining entry.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

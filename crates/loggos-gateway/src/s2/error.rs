@@ -1,4 +1,4 @@
-//! Errors as S2's SDKs read them. They decide by the code whether to try again.
+//! Errors in the format that S2's SDKs expect. The SDKs use the code to decide whether to retry.
 //!
 //! Guarantee: a request that may have taken effect never gets a code that promises it had none.
 

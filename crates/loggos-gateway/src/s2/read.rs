@@ -1,6 +1,7 @@
 //! `GET /v1/streams/{stream}/records` and its tail: one answer, Server-Sent Events, or a session.
 //!
-//! Guarantee: a client that reads slowly holds one batch, beside that in its connection.
+//! Guarantee: a client that reads slowly holds one batch, in addition to the one buffered in its
+//! connection.
 
 use axum::http::Uri;
 use axum::response::{IntoResponse, Response};

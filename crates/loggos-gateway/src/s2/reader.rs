@@ -1,7 +1,7 @@
-//! Reads a stream from where S2's request begins to where it ends, whatever the encoding.
+//! Reads the range of a stream that an S2 request specifies, independently of the encoding.
 //!
-//! Guarantee: a read sees every append that was acknowledged before it began. Records come once and
-//! in order, and those that are trimmed meanwhile are left out.
+//! Guarantee: a read sees every append that was acknowledged before it began. Records are returned
+//! once and in order. Records trimmed during the read are skipped.
 
 use std::time::Duration;
 

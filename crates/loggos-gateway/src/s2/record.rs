@@ -1,7 +1,8 @@
-//! S2's records as records of a log, and back.
+//! Converts between S2 records and log records.
 //!
 //! Body and headers are unchanged, and S2's timestamp is the client's timestamp. So `loggos read`
-//! shows a stream as its users see it. Header names that begin with `s2:` are the gateway's.
+//! shows a stream as its users see it. Header names that begin with `s2:` are reserved for the
+//! gateway.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;

@@ -1,7 +1,8 @@
-//! One append to a stream's log, made of the inputs of any number of clients.
+//! One append to a stream's log, combining the inputs of any number of clients.
 //!
-//! The sequencer builds it. These are S2's rules for conditions, timestamps and commands, without
-//! I/O or a clock. The answers hold only if the log still ends where the round begins.
+//! The sequencer builds each round. This module implements S2's rules for conditions, timestamps
+//! and commands, without I/O or a clock. The responses are valid only if the log still ends where
+//! the round begins.
 
 use loggos_client::NewRecord;
 use s2_api::v1::stream::AppendConditionFailed::{FencingTokenMismatch, SeqNumMismatch};

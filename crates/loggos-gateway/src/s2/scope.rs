@@ -1,7 +1,7 @@
-//! What a token permits in the S2 API: operations, on basins, streams and tokens.
+//! The permissions of an access token in the S2 API: operations on basins, streams and tokens.
 //!
-//! A token that S2's API has issued carries its scope. A token of `loggos token create` has actions
-//! on patterns of basins, which stand for operations here.
+//! A token that S2's API has issued carries its scope. A token from `loggos token create` grants
+//! actions on basin patterns, which this module maps to operations.
 
 use loggos_client::{Action, Token};
 use s2_api::v1::access::{

@@ -3,10 +3,10 @@
 //! A record's timestamp depends on the record before it, and must be in the bytes that are stored.
 //! So the sequencer knows the end of its stream, builds a [`Round`] on it, and appends that on the
 //! condition that the log still ends there. The state machine checks the condition. If it fails,
-//! nothing of the round counts, and it is built again.
+//! the round has no effect and is rebuilt.
 //!
-//! On conditions alone a busy gateway would always win. So a sequencer first raises the fence of
-//! the log, which stops the others, and one that was stopped waits before it takes the stream back.
+//! With conditions alone, a busy gateway would always win. So a sequencer first raises the fence of
+//! the log, which stops other sequencers. A fenced sequencer waits before it takes the stream back.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

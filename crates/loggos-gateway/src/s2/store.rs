@@ -1,4 +1,4 @@
-//! Streams and their logs: keeps each log as the catalog says.
+//! Streams and their logs: keeps each log consistent with the catalog.
 //!
 //! Handlers, sequencers and the sweeper use it. A stream gets its log when it is first used. Every
 //! change goes to the catalog first, as a [`Phase`], and to the log second. So any gateway can

@@ -1,6 +1,6 @@
 //! `/v1/streams`: lists, creates, changes and deletes the streams of a basin.
 //!
-//! Guarantee: once a change or a deletion is answered, it holds at every gateway.
+//! Guarantee: once a change or a deletion is acknowledged, it is in effect at every gateway.
 
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;

@@ -1,7 +1,7 @@
 //! Background work: deleted basins, delete-on-empty, and changes that a crashed gateway left
 //! unfinished.
 //!
-//! Every gateway runs a sweeper. Each step is safe to take twice, also at the same time.
+//! Every gateway runs a sweeper. Each step is safe to run twice, even concurrently.
 
 use std::sync::Arc;
 use std::time::Duration;
