@@ -52,6 +52,7 @@ impl BootstrapArgs {
             segment_bytes: SEGMENT_BYTES_DEFAULT,
             preallocate_bytes: 0,
         };
-        options.validate().map(Some).map_err(CliError::usage)
+        let options = options.validate().map_err(|error| error.to_string());
+        options.map(Some).map_err(|why| CliError::usage(why.replace(" --", " --format-")))
     }
 }

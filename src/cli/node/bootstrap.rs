@@ -47,6 +47,9 @@ pub(super) fn found_in_background(
     options: ClientOptions,
 ) -> Result<(), CliError> {
     if !is_permitted(file)? {
+        if identity.founding.is_none() {
+            info!(file = %file.display(), "the --init-file does not exist, so this node waits");
+        }
         return Ok(());
     }
     // Without the flush, a power cut could bring the permission back after the founding.
