@@ -178,8 +178,7 @@ pub(crate) struct BodyPermit<'a> {
 impl BodyPermit<'_> {
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
         let more = self.budget.try_acquire_many(bytes as u32);
-        more.map_err(|_| ApiError::overloaded("too many bytes of appends are in flight"))?
-            .forget();
+        more.map_err(|_| ApiError::overloaded("too many bytes of appends are in flight"))?.forget();
         self.bytes += bytes;
         Ok(())
     }

@@ -541,8 +541,8 @@ mod tests {
         assert_eq!(String::from_utf8(out).unwrap(), expected);
 
         let both = read(r#"{"value":"","value_base64":""}"#).unwrap_err().to_json();
-        assert!(both.to_string().contains("records[2] has either"), "{both}");
+        assert!(both.to_string().contains("records[2] needs exactly"), "{both}");
         let no_value = read(r#"{"value":"","headers":[{"name":"n"}]}"#).unwrap_err().to_json();
-        assert!(no_value.to_string().contains("records[2].headers[0] has either"), "{no_value}");
+        assert!(no_value.to_string().contains("records[2].headers[0] needs exactly"), "{no_value}");
     }
 }
