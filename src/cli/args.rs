@@ -57,7 +57,8 @@ fn exit_codes() -> String {
     text.push_str(
         "\nEnvironment:\n  LOGGOS_LOG  the tracing filter for standard error, such as debug \
          (default: warn; serve: info)\n  LOGGOS_TARGET  the default for --target (otherwise \
-         127.0.0.1:7400)\n  LOGGOS_TOKEN  the access token; also LOGGOS_TOKEN_FILE and \
+         127.0.0.1:7400), except for bench, restore and migrate\n  \
+         LOGGOS_TOKEN  the access token; also LOGGOS_TOKEN_FILE and \
          LOGGOS_TLS_CA\n\nExamples:\n  loggos dev\n  loggos bench\n  loggos bench --target \
          10.0.0.1:7400,10.0.0.2:7400 --json\n  loggos doctor --data /var/lib/loggos\n",
     );
