@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
-use loggos_base::limits::{APPEND_BYTES_MAX, RESTORE_VALUES_MAX};
+use loggos_base::limits::{APPEND_BYTES_MAX, RECORD_BYTES_MAX, RESTORE_VALUES_MAX};
 use loggos_base::records::{Records, push_record_parts};
 use loggos_base::{
     AppendConditions, BlockPool, FenceToken, GroupId, LogConfig, LogId, Position, Retention,
@@ -211,7 +211,9 @@ impl<'a> RestorePlan<'a> {
             misdated += if is_misdated(&run, self.now_ms) { u64::from(run.records) } else { 0 };
             let limit = limits.entry(run.log).or_default();
             let records = Records::new(&run.block).map_while(Result::ok);
-            *limit = records.map(|record| record.size() as u32).fold(*limit, u32::max);
+            // The highest limit also admits oversize records.
+            let sizes = records.map(|record| record.size().min(RECORD_BYTES_MAX) as u32);
+            *limit = sizes.fold(*limit, u32::max);
             Ok(())
         })?;
         let is_short = |log: &&LogStatus| self.until_ms.is_none() && tails[&log.log] != log.tail;

@@ -5,6 +5,7 @@ mod deprecated_client;
 mod examples;
 mod http;
 mod keys;
+mod large_appends;
 mod limits;
 mod parameters;
 mod public_paths;

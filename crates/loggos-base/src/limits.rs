@@ -4,8 +4,8 @@
 //! `loggos-protocol`.
 
 pub use loggos_protocol::{
-    APPEND_BYTES_MAX, APPEND_RECORDS_MAX, GROUPS_MAX, LOG_NAME_BYTES_MAX, LOG_NUMBER_BITS,
-    MEMBERS_MAX, RECORD_BYTES_MAX, SESSION_WINDOW_MAX,
+    APPEND_BYTES_MAX, APPEND_RECORDS_MAX, GROUPS_MAX, LARGE_APPEND_BYTES_MAX, LOG_NAME_BYTES_MAX,
+    LOG_NUMBER_BITS, MEMBERS_MAX, RECORD_BYTES_MAX, SESSION_WINDOW_MAX,
 };
 
 /// One KiB in bytes.
@@ -44,7 +44,7 @@ const _: () = {
     assert!(BLOCK_SIZE.is_multiple_of(SECTOR_SIZE));
     assert!(ENTRY_HEADER_SIZE < BLOCK_SIZE);
     // A full append always fits an empty batch, whatever headers stand around it.
-    assert!(APPEND_BYTES_MAX + BLOCK_SIZE < VALUE_BYTES_MAX);
+    assert!(LARGE_APPEND_BYTES_MAX + BLOCK_SIZE < VALUE_BYTES_MAX);
 };
 
 /// The most values in one request of a restore: far fewer than a leader may have in flight.

@@ -10,9 +10,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use loggos_protocol::{
-    APPEND_BYTES_MAX, APPEND_RECORDS_MAX, AppendConditions, ClusterDigest, ClusterId, Compression,
-    ErrorCode, FenceToken, GROUPS_MAX, GroupId, LogConfig, LogId, LogStatus, NodeId, NodeStatus,
-    Position, RECORD_BYTES_MAX, ReadLevel, Retention, SessionConfig, push_record_parts,
+    APPEND_RECORDS_MAX, AppendConditions, ClusterDigest, ClusterId, Compression, ErrorCode,
+    FenceToken, GROUPS_MAX, GroupId, LARGE_APPEND_BYTES_MAX, LogConfig, LogId, LogStatus, NodeId,
+    NodeStatus, Position, RECORD_BYTES_MAX, ReadLevel, Retention, SessionConfig, push_record_parts,
 };
 
 use crate::addresses::AddressBook;
@@ -805,9 +805,13 @@ fn block_of<R: AsRecord>(records: &[R]) -> Result<Bytes, SubmitError> {
         return Err(SubmitError::TooLarge { what, size, limit: APPEND_RECORDS_MAX });
     }
     let block_size = block_size(records, RECORD_BYTES_MAX)?;
-    if block_size > APPEND_BYTES_MAX {
+    if block_size > LARGE_APPEND_BYTES_MAX {
         let what = "an append in bytes";
-        return Err(SubmitError::TooLarge { what, size: block_size, limit: APPEND_BYTES_MAX });
+        return Err(SubmitError::TooLarge {
+            what,
+            size: block_size,
+            limit: LARGE_APPEND_BYTES_MAX,
+        });
     }
     let mut block = Vec::with_capacity(block_size);
     records.iter().for_each(|record| push_record_parts(&mut block, &record.as_record()));

@@ -687,7 +687,8 @@ pub(crate) fn block_size<R: AsRecord>(
     let mut block_size = 0;
     for record in records {
         let size = record.as_record().size();
-        if size > record_max {
+        let is_exempt = || record_max == RECORD_BYTES_MAX && record.as_record().has_valid_size();
+        if size > record_max && !is_exempt() {
             let what = "a record in bytes";
             return Err(SubmitError::TooLarge { what, size, limit: record_max });
         }

@@ -10,6 +10,7 @@ mod clock;
 mod error;
 mod extract;
 mod grant;
+mod headers;
 mod read;
 mod reader;
 mod record;

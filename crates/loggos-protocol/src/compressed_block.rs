@@ -16,7 +16,7 @@
 //! needs, so replicas apply an append without decompressing it.
 
 use crate::compression::Compression;
-use crate::limits::{APPEND_BYTES_MAX, PAYLOAD_SIZE_MAX};
+use crate::limits::{APPEND_BYTES_MAX, PAYLOAD_SIZE_MAX, RECORD_BYTES_MAX};
 use crate::records::{RECORD_PREFIX_SIZE, Records, RecordsError, check_record_block, split_record};
 
 const COMPRESSED_BIT: u32 = 1 << 30;
@@ -78,7 +78,7 @@ impl<'a> CompressedBlock<'a> {
         let size = RECORD_PREFIX_SIZE + (field(0) & !COMPRESSED_BIT) as usize;
         let [plain_bytes, largest_record_bytes, data_bytes] =
             [9, 13, 17].map(|at| field(at) as usize);
-        let is_valid = plain_bytes <= APPEND_BYTES_MAX
+        let is_valid = may_compress(plain_bytes, largest_record_bytes)
             && data_bytes < size
             && size == framed_size(data_bytes, plain_bytes)
             && size < plain_bytes;
@@ -111,6 +111,11 @@ impl<'a> CompressedBlock<'a> {
     }
 }
 
+/// Replicas of earlier versions apply the limits of an ordinary append when they decompress.
+fn may_compress(plain_bytes: usize, largest_record_bytes: usize) -> bool {
+    plain_bytes <= APPEND_BYTES_MAX && largest_record_bytes <= RECORD_BYTES_MAX
+}
+
 fn framed_size(data_bytes: usize, plain_bytes: usize) -> usize {
     (HEADER_SIZE + data_bytes).max(plain_bytes.div_ceil(EXPANSION_MAX))
 }
@@ -133,7 +138,8 @@ pub fn push_compressed(out: &mut Vec<u8>, codec: Compression, plain: &[u8]) {
 }
 
 fn try_compress(out: &mut Vec<u8>, codec: Compression, plain: &[u8]) -> Option<()> {
-    let (records, largest) = measure(plain).filter(|_| plain.len() <= APPEND_BYTES_MAX)?;
+    let (records, largest) =
+        measure(plain).filter(|(_, largest)| may_compress(plain.len(), *largest))?;
     let start = out.len();
     out.resize(start + HEADER_SIZE, 0);
     let data_bytes = codec.compress(plain, out)?;
@@ -228,7 +234,6 @@ pub fn decompress_records<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::RECORD_BYTES_MAX;
     use crate::records::push_record;
 
     fn block_of<R: AsRef<[u8]>>(records: impl IntoIterator<Item = R>) -> Vec<u8> {

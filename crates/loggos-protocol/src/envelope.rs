@@ -14,11 +14,17 @@
 //!              value
 //! ```
 
+use crate::limits::{OVERSIZE_RECORD_BYTES_MAX, RECORD_BYTES_MAX};
+
 /// The name of the header that holds a record's key. Every protocol that has keys uses this one.
 pub const KEY_HEADER: &str = "key";
 /// The name of the header that marks an abandoned record: every copy of it was damaged, and an
 /// operator has given it up. Such a record keeps its position, and has no body.
 pub const LOST_HEADER: &str = "loggos-lost";
+/// As a record's first header, this name raises the size limit to [`OVERSIZE_RECORD_BYTES_MAX`],
+/// unless the log has a lower limit of its own. It is meant for gateways: other protocols also
+/// permit records of 1 MiB, but do not count the envelope.
+pub const OVERSIZE_HEADER: &str = "loggos-oversize";
 
 const VERSION: u8 = 1;
 const FLAG_TIMESTAMP: u8 = 1;
@@ -107,6 +113,14 @@ impl<'a> RecordParts<'a> {
     /// The size that counts towards record limits: the body plus the envelope, in bytes.
     pub fn size(&self) -> usize {
         self.envelope_size() + self.body.len()
+    }
+
+    /// Whether the record is within [`RECORD_BYTES_MAX`], or within the higher limit that
+    /// [`OVERSIZE_HEADER`] grants.
+    #[inline]
+    pub fn has_valid_size(&self) -> bool {
+        let is_marked = || matches!(self.headers.iter().next(), Some((OVERSIZE_HEADER, _)));
+        self.size() <= RECORD_BYTES_MAX || (self.size() <= OVERSIZE_RECORD_BYTES_MAX && is_marked())
     }
 
     fn envelope_size(&self) -> usize {

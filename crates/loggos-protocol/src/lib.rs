@@ -65,7 +65,9 @@ pub use compression::{Codecs, Compression};
 pub use conditions::{AppendConditions, LogConfig, Retention, SessionConfig};
 pub use configuration::{Configuration, FEATURE_LEVEL_MAX, Member, MemberChange, split_address};
 pub use decoder::{Frame, FrameDecoder, PayloadBuffer};
-pub use envelope::{EnvelopeError, HeaderList, KEY_HEADER, LOST_HEADER, RecordParts, push_header};
+pub use envelope::{
+    EnvelopeError, HeaderList, KEY_HEADER, LOST_HEADER, OVERSIZE_HEADER, RecordParts, push_header,
+};
 pub use error::WireError;
 pub use extent::Extent;
 pub use fields::{FieldReader, FieldWriter};
@@ -82,9 +84,9 @@ pub use ids::{
 };
 pub use kind::{FRAME_VERSION, FrameKind};
 pub use limits::{
-    ADDRESS_BYTES_MAX, APPEND_BYTES_MAX, APPEND_RECORDS_MAX, GROUPS_MAX, LOG_NAME_BYTES_MAX,
-    LOG_NUMBER_BITS, MEMBERS_MAX, META_SIZE_MAX, PAYLOAD_SIZE_MAX, RECORD_BYTES_MAX,
-    SESSION_WINDOW_MAX,
+    ADDRESS_BYTES_MAX, APPEND_BYTES_MAX, APPEND_RECORDS_MAX, GROUPS_MAX, LARGE_APPEND_BYTES_MAX,
+    LOG_NAME_BYTES_MAX, LOG_NUMBER_BITS, MEMBERS_MAX, META_SIZE_MAX, OVERSIZE_RECORD_BYTES_MAX,
+    PAYLOAD_SIZE_MAX, RECORD_BYTES_MAX, SESSION_WINDOW_MAX,
 };
 pub use messages::{
     AppendHead, ErrorCode, ReadLevel, RecordsHead, Request, RequestId, Response, decode_request,

@@ -9,11 +9,20 @@ const MIB: usize = 1024 * KIB;
 /// The largest record in bytes that a client may append.
 pub const RECORD_BYTES_MAX: usize = MIB;
 
+/// The largest record in bytes whose first header is [`crate::OVERSIZE_HEADER`].
+pub const OVERSIZE_RECORD_BYTES_MAX: usize = RECORD_BYTES_MAX + 16 * KIB;
+
 /// The maximum number of records in one append.
 pub const APPEND_RECORDS_MAX: usize = 16 * KIB;
 
-/// The largest record block (with their length prefixes) in one append, in bytes.
+/// The largest record block (with their length prefixes) in an ordinary append, in bytes. A writer
+/// that is free to split its records should stay within it.
 pub const APPEND_BYTES_MAX: usize = MIB + 64 * KIB;
+
+/// The largest record block in any append, in bytes. Above [`APPEND_BYTES_MAX`], a block is not
+/// compressed, a busy leader may ask for it to be sent again, and a leader of an earlier version
+/// rejects it. Replicas of every version can store and serve it, so it needs no feature level.
+pub const LARGE_APPEND_BYTES_MAX: usize = PAYLOAD_SIZE_MAX - 8 * KIB;
 
 /// The longest name of a log, in bytes.
 pub const LOG_NAME_BYTES_MAX: usize = 255;
@@ -42,8 +51,8 @@ pub const META_SIZE_MAX: usize = 8 * KIB;
 pub const PAYLOAD_SIZE_MAX: usize = 2 * MIB - 20 * KIB;
 
 const _: () = {
-    assert!(RECORD_BYTES_MAX + 4 <= APPEND_BYTES_MAX);
-    assert!(APPEND_BYTES_MAX < PAYLOAD_SIZE_MAX);
+    assert!(OVERSIZE_RECORD_BYTES_MAX + 4 <= APPEND_BYTES_MAX);
+    assert!(APPEND_BYTES_MAX < LARGE_APPEND_BYTES_MAX);
     assert!(SESSION_WINDOW_MAX <= u16::MAX as usize);
     assert!(META_SIZE_MAX <= u16::MAX as usize);
     assert!(PAYLOAD_SIZE_MAX <= u32::MAX as usize);

@@ -8,7 +8,7 @@
 //! ([`FramedRecord::framed`]). Nothing here allocates.
 
 use crate::envelope::{EnvelopeError, RecordParts};
-use crate::limits::{APPEND_BYTES_MAX, APPEND_RECORDS_MAX, RECORD_BYTES_MAX};
+use crate::limits::{APPEND_RECORDS_MAX, LARGE_APPEND_BYTES_MAX, RECORD_BYTES_MAX};
 
 /// The size of a record's length prefix, in bytes.
 pub const RECORD_PREFIX_SIZE: usize = 4;
@@ -29,8 +29,8 @@ pub enum RecordsError {
     /// More than [`APPEND_RECORDS_MAX`] records.
     #[error("{0} records in one append are over the limit of {APPEND_RECORDS_MAX}")]
     TooMany(u32),
-    /// The block is larger than [`APPEND_BYTES_MAX`].
-    #[error("{0} bytes in one append are over the limit of {APPEND_BYTES_MAX}")]
+    /// The block is larger than [`LARGE_APPEND_BYTES_MAX`].
+    #[error("{0} bytes in one append are over the limit of {LARGE_APPEND_BYTES_MAX}")]
     BlockTooLarge(usize),
     /// The envelope of a record cannot be read.
     #[error(transparent)]
@@ -88,10 +88,10 @@ pub fn push_record(block: &mut Vec<u8>, record: &[u8]) {
 /// Adds a record to the end of a block.
 ///
 /// # Panics
-/// See [`push_record`].
+/// Unless [`RecordParts::has_valid_size`].
 pub fn push_record_parts(block: &mut Vec<u8>, record: &RecordParts<'_>) {
     let size = record.size();
-    assert!(size <= RECORD_BYTES_MAX, "the caller checks the record's size");
+    assert!(record.has_valid_size(), "the caller checks the record's size");
     let envelope_bit = if record.has_envelope() { ENVELOPE_BIT } else { 0 };
     block.extend_from_slice(&(size as u32 | envelope_bit).to_le_bytes());
     record.put_envelope(block);
@@ -101,7 +101,7 @@ pub fn push_record_parts(block: &mut Vec<u8>, record: &RecordParts<'_>) {
 /// Checks that `block` holds `stated` whole records within the limits of one append.
 #[inline]
 pub fn check_record_block(block: &[u8], stated: u32) -> Result<(), RecordsError> {
-    if block.len() > APPEND_BYTES_MAX {
+    if block.len() > LARGE_APPEND_BYTES_MAX {
         return Err(RecordsError::BlockTooLarge(block.len()));
     }
     if stated as usize > APPEND_RECORDS_MAX {
@@ -111,7 +111,7 @@ pub fn check_record_block(block: &[u8], stated: u32) -> Result<(), RecordsError>
     let mut rest = block;
     while !rest.is_empty() {
         let (record, tail) = split_record(rest)?;
-        if record.size() > RECORD_BYTES_MAX {
+        if record.size() > RECORD_BYTES_MAX && !record.parts().is_ok_and(|of| of.has_valid_size()) {
             return Err(RecordsError::RecordTooLarge(record.size() as u32));
         }
         if record.has_envelope {
@@ -216,11 +216,26 @@ mod tests {
         let absurd = RecordsError::RecordTooLarge(u32::MAX >> 1);
         assert_eq!(check_record_block(&[0xff; 8], 1), Err(absurd));
         assert_eq!(check_record_block(&[], u32::MAX), Err(RecordsError::TooMany(u32::MAX)));
-        let huge = vec![0; APPEND_BYTES_MAX + 1];
+        let huge = vec![0; LARGE_APPEND_BYTES_MAX + 1];
         assert_eq!(check_record_block(&huge, 1), Err(RecordsError::BlockTooLarge(huge.len())));
         // A body that is taken for an envelope.
         block[3] |= 0x80;
         assert!(matches!(check_record_block(&block, 1), Err(RecordsError::Envelope(_))));
+    }
+
+    #[test]
+    fn a_marked_record_has_a_higher_limit_and_is_never_compressed() {
+        use crate::{Compression, HeaderList, OVERSIZE_HEADER, OVERSIZE_RECORD_BYTES_MAX};
+
+        let (mut header, mut block, mut sent) = (Vec::new(), Vec::new(), Vec::new());
+        crate::push_header(&mut header, OVERSIZE_HEADER, &[]);
+        let empty = RecordParts { headers: HeaderList::new(&header), ..RecordParts::default() };
+        let body = vec![0; OVERSIZE_RECORD_BYTES_MAX - empty.size() + 1];
+        assert!(!RecordParts { body: &body, ..empty }.has_valid_size());
+        push_record_parts(&mut block, &RecordParts { body: &body[1..], ..empty });
+        assert_eq!(check_record_block(&block, 1), Ok(()));
+        crate::push_compressed(&mut sent, Compression::Lz4, &block);
+        assert!(sent == block);
     }
 
     #[test]

@@ -146,6 +146,11 @@ fn what_one_gateway_has_answered_holds_at_the_others() {
     let append = |at: usize, token: &str| {
         ask(&http[at], APPEND, json!({"records": [{"timestamp": 1}], "fencing_token": token}))
     };
+    let basin = ask(&http[2], "GET /v1/basins/of-tests", Value::Null).ok();
+    assert_eq!(basin["default_stream_config"]["storage_class"], "express");
+    let ensured = ask(&http[1], "PUT /v1/basins/of-tests", json!({"config": basin}));
+    assert_eq!(ensured.header("s2-provision-result"), Some("noop"));
+
     append(1, "").ok();
     // The token and the timestamp outlive their record, and its gateway.
     let command = |name, body| json!({"headers": [["", name]], "body": body, "timestamp": 9});

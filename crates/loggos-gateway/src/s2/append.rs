@@ -34,8 +34,9 @@ use crate::body::session_response;
 use crate::limits::APPEND_JSON_BYTES_MAX;
 use crate::request::{check_record_count, is_json};
 
-/// The largest batch in protobuf, as in a frame of a session.
-const PROTO_BYTES_MAX: usize = 2 << 20;
+/// The largest batch in protobuf. Tiny headers take twice their metered size, and timestamps and
+/// conditions are not metered.
+const PROTO_BYTES_MAX: usize = 2 * RECORD_BATCH_MAX.bytes + 16 * RECORD_BATCH_MAX.count;
 const ACK_FRAME_BYTES_ESTIMATE: usize = 64;
 /// An append session ends after this long without a batch. SDKs then open another one.
 const SESSION_IDLE_MAX: Duration = Duration::from_secs(3600);
@@ -57,7 +58,7 @@ pub(super) async fn append(
             response_mime,
         } => {
             refuse_encryption(encryption_key)?;
-            let inputs: Arc<[Input]> = Arc::new([grant.permit(input.try_into()?)?.detached()]);
+            let inputs: Arc<[Input]> = Arc::new([grant.permit(input.into())?.detached()]);
             grant.admit(&key, &inputs).await?;
             let append = |stream| sequencers.append(stream, inputs.clone());
             let access = grant.append_access(create_stream_config_patch);
@@ -154,7 +155,7 @@ impl Session {
             return self.held.take();
         }
         Some(match self.inputs.next().await? {
-            Ok(input) => input.try_into().and_then(|input| self.grant.permit(input)),
+            Ok(input) => self.grant.permit(input.into()),
             Err(AppendInputStreamError::Validation(error)) => Err(error.into()),
             Err(error) => Err(S2Error::new(ErrorCode::BadFrame, error)),
         })

@@ -18,7 +18,7 @@ use super::error::{S2Result, refuse_encryption};
 use super::extract::{JsonBody, Named, optional_header, query};
 use super::grant::Grant;
 use super::service::{Provision, Provisioned, Shared, date, page};
-use super::store::{Store, check_storage_class};
+use super::store::{DEFAULT_STORAGE_CLASS, Store, check_storage_class};
 
 fn info(name: BasinName, basin: &Basin) -> BasinInfo {
     let (created_at, deleted_at) = (date(basin.created_ms), basin.deleted_ms.map(date));
@@ -28,7 +28,14 @@ fn info(name: BasinName, basin: &Basin) -> BasinInfo {
 fn checked(config: config::BasinConfig) -> S2Result<BasinConfig> {
     refuse_encryption(config.stream_cipher)?;
     check_storage_class(&config.default_stream_config)?;
-    Ok(config.into())
+    Ok(with_storage_class(config.into()))
+}
+
+/// Fills in the default, which is also missing from basins that earlier versions have stored.
+fn with_storage_class(mut config: BasinConfig) -> BasinConfig {
+    let streams = config.default_stream_config.get_or_insert_default();
+    streams.storage_class.get_or_insert(DEFAULT_STORAGE_CLASS.into());
+    config
 }
 
 pub(super) async fn list(
@@ -85,7 +92,8 @@ async fn provision(
         let config = config.clone();
         let (done, basin) = if view.get(&key).is_some() {
             let old = view.live_basin(&name)?;
-            (how.of_existing(&old.request, old.config == config)?, Basin { config, ..old.clone() })
+            let is_same = with_storage_class(old.config.clone()) == config;
+            (how.of_existing(&old.request, is_same)?, Basin { config, ..old.clone() })
         } else {
             let (created_ms, request) = (now_ms(), how.token());
             (Provisioned::Created, Basin { created_ms, deleted_ms: None, request, config })
@@ -102,7 +110,8 @@ pub(super) async fn show(
     Named(name): Named<BasinName>,
 ) -> S2Result<Json<BasinConfig>> {
     grant.basin(Operation::GetBasinConfig, &name)?;
-    service.store.catalog.read(|view| Ok(Json(view.basin(&name)?.config.clone()))).await
+    let config = service.store.catalog.read(|view| Ok(view.basin(&name)?.config.clone())).await?;
+    Ok(Json(with_storage_class(config)))
 }
 
 pub(super) async fn change(

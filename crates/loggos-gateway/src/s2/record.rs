@@ -1,30 +1,37 @@
 //! Converts between S2 records and log records.
 //!
-//! Body and headers are unchanged, and S2's timestamp is the client's timestamp. So `loggos read`
-//! shows a stream as its users see it. Header names that begin with `s2:` are reserved for the
-//! gateway.
+//! The body is unchanged, S2's timestamp is the client's timestamp, and [`headers`] stores the
+//! headers. Guarantee: every batch within S2's limits fits one append.
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use loggos_client::{AsRecord, Headers, NewRecord};
-use loggos_protocol::{APPEND_BYTES_MAX, RECORD_BYTES_MAX, RECORD_PREFIX_SIZE};
+use loggos_client::{AsRecord, Headers, NewRecord, RecordParts};
+use loggos_protocol::{
+    APPEND_BYTES_MAX, LARGE_APPEND_BYTES_MAX, OVERSIZE_RECORD_BYTES_MAX, RECORD_BYTES_MAX,
+    RECORD_PREFIX_SIZE,
+};
 use s2_api::v1::error::ErrorCode;
+use s2_common::caps::RECORD_BATCH_MAX;
 use s2_common::record::{
     CommandRecord, FencingToken, Header, Metered, Record, SequencedRecord, StreamPosition,
 };
 use s2_common::stream::{AppendInput, AppendRecordParts};
 
 use super::error::{S2Error, S2Result};
+use super::headers;
 
-const OWN_PREFIX: &str = "s2:";
-/// Before a name in base64: one that is not UTF-8, or looks like the gateway's.
-const ESCAPE_PREFIX: &str = "s2:base64:";
 /// The header that holds [`Effects`].
 const EFFECTS_HEADER: &str = "s2:effects";
 /// Any record may get that header.
 const EFFECTS_BYTES_MAX: usize = 64;
-/// The records of one append to the log, with their lengths.
+/// Inputs are merged into one append up to this size.
 pub(super) const ROUND_BYTES_MAX: usize = APPEND_BYTES_MAX - EFFECTS_BYTES_MAX;
+/// The size of an input that is appended alone.
+const INPUT_BYTES_MAX: usize = LARGE_APPEND_BYTES_MAX - EFFECTS_BYTES_MAX;
+
+const _: () = {
+    assert!(headers::packed_batch_bytes_max(1) + EFFECTS_BYTES_MAX <= OVERSIZE_RECORD_BYTES_MAX);
+    assert!(headers::packed_batch_bytes_max(RECORD_BATCH_MAX.count) <= INPUT_BYTES_MAX);
+};
 
 const _: () = assert!(
     16 + EFFECTS_HEADER.len() + s2_common::record::MAX_FENCING_TOKEN_LENGTH <= EFFECTS_BYTES_MAX
@@ -72,47 +79,45 @@ impl Input {
     }
 }
 
-impl TryFrom<AppendInput> for Input {
-    type Error = S2Error;
-
-    fn try_from(input: AppendInput) -> S2Result<Input> {
+impl From<AppendInput> for Input {
+    fn from(input: AppendInput) -> Input {
         let AppendInput { records: given, match_seq_num, fencing_token: token } = input;
-        let (mut records, mut commands, mut bytes) = (Vec::with_capacity(given.len()), vec![], 0);
+        let (mut parts, mut commands) = (Vec::with_capacity(given.len()), Vec::new());
         for (index, record) in (0..).zip(given) {
             let AppendRecordParts { timestamp, record } = record.into_parts();
             if let Record::Command(command) = &*record {
                 commands.push((index, command.clone()));
             }
-            let (headers, body) = record.into_inner().into_parts();
-            let headers = headers.iter().map(|of| (escape(&of.name), &of.value)).collect();
-            let record = NewRecord { bytes: body, headers, client_timestamp_ms: Some(0) };
-            let size = record.as_record().size();
-            bytes += RECORD_PREFIX_SIZE + size;
-            if size > RECORD_BYTES_MAX - EFFECTS_BYTES_MAX || bytes > ROUND_BYTES_MAX {
-                return Err(S2Error::invalid(format!(
-                    "record {index} is over the limit: as it is stored it has {size} bytes, and \
-                     the batch {bytes}"
-                )));
-            }
-            records.push(NewRecord { client_timestamp_ms: timestamp, ..record });
+            parts.push((record.into_inner().into_parts(), timestamp));
         }
-        Ok(Input { records, commands, match_seq_num, token, bytes })
+        let encode_all = |store| {
+            let records = parts.iter().map(|(record, timestamp)| encode(record, *timestamp, store));
+            let records = Vec::from_iter(records);
+            (records.iter().map(|of| RECORD_PREFIX_SIZE + stamped_size(of)).sum(), records)
+        };
+        let (mut bytes, mut records) = encode_all(headers::plain);
+        if bytes > INPUT_BYTES_MAX {
+            (bytes, records) = encode_all(headers::packed);
+        }
+        Input { records, commands, match_seq_num, token, bytes }
     }
 }
 
-fn escape(name: &[u8]) -> std::borrow::Cow<'_, str> {
-    match str::from_utf8(name) {
-        Ok(name) if !name.starts_with(OWN_PREFIX) => name.into(),
-        _ => format!("{ESCAPE_PREFIX}{}", BASE64_STANDARD.encode(name)).into(),
-    }
+/// The size of a record once the sequencer has given it a timestamp.
+fn stamped_size(record: &NewRecord) -> usize {
+    RecordParts { client_timestamp_ms: Some(0), ..record.as_record() }.size()
 }
 
-/// `None`: the header is the gateway's.
-fn unescape(name: &str) -> Option<Bytes> {
-    if !name.starts_with(OWN_PREFIX) {
-        return Some(Bytes::copy_from_slice(name.as_bytes()));
+fn encode(
+    (given, body): &(Vec<Header>, Bytes),
+    client_timestamp_ms: Option<u64>,
+    store: fn(&[Header]) -> Headers,
+) -> NewRecord {
+    let mut record = NewRecord { bytes: body.clone(), headers: store(given), client_timestamp_ms };
+    if stamped_size(&record) + EFFECTS_BYTES_MAX > RECORD_BYTES_MAX {
+        record.headers = headers::packed(given);
     }
-    BASE64_STANDARD.decode(name.strip_prefix(ESCAPE_PREFIX)?).ok().map(Bytes::from)
+    record
 }
 
 /// S2's timestamp of a record. What stands for an abandoned record has none of its own.
@@ -122,25 +127,11 @@ pub(super) fn timestamp_of(record: &loggos_client::Record) -> u64 {
 
 pub(super) fn decode(record: loggos_client::Record) -> S2Result<Metered<SequencedRecord>> {
     let at = StreamPosition { seq_num: record.position.0, timestamp: timestamp_of(&record) };
-    let headers = record.headers.iter().filter_map(|(name, value)| {
-        Some(Header { name: unescape(name)?, value: Bytes::copy_from_slice(value) })
-    });
-    match Record::try_from_parts(headers.collect(), record.bytes) {
+    let invalid = |why| S2Error::new(ErrorCode::Storage, format!("record {at}: {why}"));
+    let headers = headers::decode(&record.headers)
+        .ok_or_else(|| invalid("its packed headers are malformed".to_owned()))?;
+    match Record::try_from_parts(headers, record.bytes) {
         Ok(record) => Ok(Metered::from(record).sequenced(at)),
-        Err(error) => Err(S2Error::new(ErrorCode::Storage, format!("record {at}: {error}"))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clients_cannot_forge_the_headers_of_the_gateway() {
-        for name in [&b"key"[..], b"", b"\xff\x00", EFFECTS_HEADER.as_bytes(), b"s2:base64:YQ=="] {
-            assert_ne!(escape(name), EFFECTS_HEADER);
-            assert_eq!(unescape(&escape(name)).unwrap(), name);
-        }
-        assert_eq!(unescape(EFFECTS_HEADER), None);
+        Err(error) => Err(invalid(error.to_string())),
     }
 }

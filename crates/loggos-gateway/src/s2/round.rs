@@ -121,7 +121,7 @@ mod tests {
 
     fn input(json: Value) -> Input {
         let input: s2_api::v1::stream::AppendInput = serde_json::from_value(json).unwrap();
-        input.decode(Default::default()).unwrap().try_into().unwrap()
+        input.decode(Default::default()).unwrap().into()
     }
 
     #[test]

@@ -44,11 +44,12 @@ pub(super) struct RoundSize {
 }
 
 impl RoundSize {
-    /// Counts these too, and returns whether everything still fits.
+    /// Counts these too, and returns whether everything still fits. The first inputs always do.
     pub(super) fn add(&mut self, inputs: &[Input]) -> bool {
+        let is_first = self.records == 0;
         self.bytes += inputs.iter().map(|input| input.bytes).sum::<usize>();
         self.records += inputs.iter().map(|input| input.records.len()).sum::<usize>();
-        self.bytes <= ROUND_BYTES_MAX && self.records <= APPEND_RECORDS_MAX
+        is_first || (self.bytes <= ROUND_BYTES_MAX && self.records <= APPEND_RECORDS_MAX)
     }
 }
 

@@ -22,8 +22,9 @@ use crate::app::App;
 
 /// So much of a stream's name is in the name of its log, for operators.
 const NAME_CHARS_MAX: usize = 128;
+pub(super) const DEFAULT_STORAGE_CLASS: &str = "express";
 /// A storage class is kept and shown, and has no effect.
-const STORAGE_CLASSES: [&str; 2] = ["express", "standard"];
+const STORAGE_CLASSES: [&str; 2] = [DEFAULT_STORAGE_CLASS, "standard"];
 /// How often work on a log begins again because others have changed its stream meanwhile.
 const ATTEMPTS_MAX: usize = 16;
 
@@ -42,7 +43,7 @@ pub(super) fn new_stream(basin: &Basin, config: OptionalStreamConfig) -> S2Resul
     check_storage_class(&config)?;
     let mut config =
         config.merge(BasinConfig::try_from(basin.config.clone())?.default_stream_config);
-    config.storage_class.get_or_insert(STORAGE_CLASSES[0].into());
+    config.storage_class.get_or_insert(DEFAULT_STORAGE_CLASS.into());
     Ok(Stream { id: nonce(), created_ms: now_ms(), config: config.into(), ..Stream::default() })
 }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use loggos_base::limits::{APPEND_BYTES_MAX, MIB};
+use loggos_base::limits::{APPEND_BYTES_MAX, LARGE_APPEND_BYTES_MAX, MIB};
+use loggos_base::memory::BUFFER_BYTES_MAX;
 use loggos_base::sectors::value_bytes_max;
 use loggos_base::{BlockPool, ClusterId, GroupId, NodeId};
 use loggos_log::{Identity, LogOptions, Reachability};
@@ -44,8 +45,9 @@ pub struct NodeOptions {
     pub pool: BlockPool,
     /// Memory that the cache of recently applied slots may keep alive, in bytes.
     pub cache_bytes_max: usize,
-    /// The largest record block of one append, in bytes. Clients learn it at the handshake. Must be
-    /// the same on every replica, because a client retries a run unchanged at the next leader.
+    /// The largest record block of an ordinary append, in bytes: the open batch keeps room for one.
+    /// Must be the same on every replica, because a client retries a run unchanged at the next
+    /// leader.
     pub append_bytes_max: usize,
     /// The hash of the state is compared with the peers' at multiples of so many slots. Must be the
     /// same on every replica.
@@ -129,6 +131,14 @@ impl NodeOptions {
     /// The largest value of a slot that fits an entry of the log.
     pub(super) fn value_bytes_max(&self) -> usize {
         value_bytes_max(self.log.entry_bytes_max)
+    }
+
+    /// The largest block of any command, in bytes. Clients learn it at the handshake. A node whose
+    /// limits were lowered accepts only ordinary appends.
+    pub(crate) fn large_append_bytes_max(&self) -> usize {
+        let has_default_limits = self.append_bytes_max == APPEND_BYTES_MAX
+            && self.log.entry_bytes_max == BUFFER_BYTES_MAX;
+        if has_default_limits { LARGE_APPEND_BYTES_MAX } else { self.append_bytes_max }
     }
 
     pub(super) fn validate(&self) -> Result<(), ConfigError> {

@@ -37,7 +37,7 @@ pub(crate) struct AppendBatcher {
 }
 
 impl AppendBatcher {
-    /// An append has at most `append_bytes_max` bytes, a batch at most `value_bytes_max`.
+    /// An ordinary append has at most `append_bytes_max` bytes, a batch at most `value_bytes_max`.
     pub(crate) fn new(
         pool: BlockPool,
         append_bytes_max: usize,
@@ -54,9 +54,16 @@ impl AppendBatcher {
         }
     }
 
-    /// Whether the open batch takes an append of any permitted size.
+    /// Whether the open batch takes any ordinary append.
     pub(crate) fn has_room(&self) -> bool {
         self.fits(self.append_bytes_max)
+    }
+
+    /// As [`AppendBatcher::has_room`], for a command that may be larger than an ordinary append.
+    /// Always keeping room for the largest one would leave none for batching.
+    #[inline]
+    pub(crate) fn has_room_for(&self, command: &Command<'_>) -> bool {
+        self.fits(self.append_bytes_max.max(command.block.len()))
     }
 
     /// Whether the open batch takes a command with a block of this size.

@@ -45,7 +45,7 @@ fn frees_space(kind: CommandKind) -> bool {
 }
 
 impl Node {
-    /// Whether an append of any permitted size would be accepted now, or rejected for a reason that
+    /// Whether any ordinary append would be accepted now, or rejected for a reason that
     /// waiting does not change. Otherwise the client sockets are not read: back-pressure.
     #[inline]
     pub(crate) fn has_append_room(&self) -> bool {
@@ -97,10 +97,10 @@ impl Node {
         if !self.log.has_room() && !may_use_reserve {
             return Err(Rejection::DiskFull);
         }
-        if !self.proposer.appends.has_room() && self.may_propose() {
+        if !self.proposer.appends.has_room_for(command) && self.may_propose() {
             self.propose(now);
         }
-        if !self.proposer.appends.has_room() {
+        if !self.proposer.appends.has_room_for(command) {
             return Err(Rejection::Overloaded);
         }
         self.proposer.appends.push(now, handle, command);
@@ -286,7 +286,7 @@ impl Node {
 
     /// The reply to a handshake.
     pub(crate) fn reply_to(&self, hello: &Hello) -> HelloReply {
-        let append_bytes_max = self.options.append_bytes_max as u32;
+        let append_bytes_max = self.options.large_append_bytes_max() as u32;
         let limits = Limits { append_bytes_max, ..Limits::default() };
         let identity = &self.options.identity;
         let mut reply = identity.reply_to(hello, self.options.group, self.core.leader(), limits);

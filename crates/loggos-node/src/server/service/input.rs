@@ -6,7 +6,7 @@
 //! queued without a bound. Waiting principals take turns and get an equal number of bytes, however
 //! many connections they have.
 
-use loggos_base::limits::{APPEND_BYTES_MAX, KIB};
+use loggos_base::limits::{KIB, LARGE_APPEND_BYTES_MAX};
 use loggos_base::{GroupId, NodeId, Quota};
 use loggos_io::{Channel, ConnId, Io, Net, Source};
 use loggos_protocol::decode_hello_with_codecs;
@@ -128,7 +128,7 @@ impl Server {
             };
             match served {
                 Ok(None) => {}
-                Ok(Some(HandshakeOutcome::Stays)) => decoder.limit_payload(APPEND_BYTES_MAX),
+                Ok(Some(HandshakeOutcome::Stays)) => decoder.limit_payload(LARGE_APPEND_BYTES_MAX),
                 Ok(Some(HandshakeOutcome::OtherGroup(group))) => {
                     self.clients.migrate(conn, group);
                     self.migrating.push(conn);

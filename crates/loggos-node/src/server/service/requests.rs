@@ -284,7 +284,7 @@ impl Server {
         if CompressedBlock::begins(append.block) {
             check_compressed_append(&self.node, &self.limits, &append)?;
         } else {
-            check_append(&append, self.node.options().append_bytes_max)?;
+            check_append(&append, self.node.options().large_append_bytes_max())?;
         }
         Ok(self.node.submit(caller.now, caller.handle, &append)?)
     }
