@@ -9,9 +9,8 @@ use serde::Serialize;
 
 /// What follows from the loss of both copies of the promise.
 pub(super) const PROMISE_LOST: &str = "without its promise this node must not vote until it is \
-                                       replaced by a directory that is formatted again. Members \
-                                       cannot be replaced yet (`loggos member replace` comes with \
-                                       a later version): keep the others running";
+                                       replaced: keep the other members running, and see \
+                                       `loggos member replace`";
 
 /// Damage in one place.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
