@@ -14,7 +14,7 @@ use hdrhistogram::serialization::interval_log::{
 use hdrhistogram::serialization::{
     DeserializeError, Deserializer, Serializer, V2DeflateSerializer, V2Serializer,
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// The largest latency told apart in nanoseconds; a longer one counts as this.
 pub(crate) const LATENCY_NS_MAX: u64 = 600 * 1_000_000_000;
@@ -123,7 +123,7 @@ impl Latencies {
 }
 
 /// Latencies of acknowledged operations in microseconds.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LatencyReport {
     /// Half of all are not longer.
     pub p50: f64,
@@ -138,6 +138,7 @@ pub struct LatencyReport {
     /// The longest of all latencies.
     pub max: f64,
     /// The mean of all latencies.
+    #[serde(default)]
     pub mean: f64,
 }
 

@@ -645,7 +645,7 @@ impl Link {
     }
 
     /// Ends the run: what waits to be sent again is without effect, what was due in the measured
-    /// phase and never sent has failed. Returns how many the latter are.
+    /// phase until `now` and never sent has failed. Returns how many the latter are.
     pub(crate) fn finish(&mut self, now: Nanos, shared: &mut Shared) -> u64 {
         self.disconnected(now, shared);
         while let Some(slot) = self.retry.pop() {
@@ -655,7 +655,7 @@ impl Link {
         let unsent = self
             .schedule
             .as_ref()
-            .map_or(0, |schedule| schedule.untaken_between(measure_begin, measure_end));
+            .map_or(0, |schedule| schedule.untaken_between(measure_begin, measure_end.min(now)));
         let appends = unsent * u64::from(self.workload.append_percent) / 100;
         shared.appends.lost(&self.phases, measure_begin, Loss::Failed, appends);
         shared.reads.lost(&self.phases, measure_begin, Loss::Failed, unsent - appends);

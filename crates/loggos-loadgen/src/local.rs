@@ -325,23 +325,7 @@ impl LocalCluster {
     }
 
     fn end_nodes(&mut self) {
-        for node in &self.nodes {
-            let pid = i32::try_from(node.child.id()).ok().and_then(Pid::from_raw);
-            if let Some(Err(error)) = pid.map(|pid| kill_process(pid, Signal::TERM)) {
-                tracing::debug!(node = node.number, %error, "the node has ended already");
-            }
-        }
-        let give_up = Instant::now() + STOP_TIMEOUT;
-        for node in &mut self.nodes {
-            while matches!(node.child.try_wait(), Ok(None)) && Instant::now() < give_up {
-                std::thread::sleep(POLL_PAUSE);
-            }
-            // No error when it has ended and was waited for.
-            let ended = node.child.kill().and_then(|()| node.child.wait());
-            if let Err(error) = ended {
-                tracing::warn!(node = node.number, %error, "the node could not be ended");
-            }
-        }
+        stop_children(self.nodes.iter_mut().map(|node| &mut node.child), STOP_TIMEOUT);
         self.nodes.clear();
     }
 
@@ -362,6 +346,25 @@ impl Drop for LocalCluster {
         self.end_nodes();
         if let Err(error) = self.dispose() {
             tracing::warn!(%error, "the data of the embedded cluster stays");
+        }
+    }
+}
+
+/// Sends SIGTERM to all children, and kills those that are still running after `timeout`.
+pub fn stop_children<'a>(children: impl Iterator<Item = &'a mut Child>, timeout: Duration) {
+    let is_running = |child: &mut Child| matches!(child.try_wait(), Ok(None));
+    // The id of a child that has been reaped may belong to another process by now.
+    let running = Vec::from_iter(children.filter_map(|child| is_running(child).then_some(child)));
+    for child in &running {
+        _ = kill_process(Pid::from_child(child), Signal::TERM);
+    }
+    let give_up = Instant::now() + timeout;
+    for child in running {
+        while is_running(child) && Instant::now() < give_up {
+            std::thread::sleep(POLL_PAUSE);
+        }
+        if let Err(error) = child.kill().and_then(|()| child.wait()) {
+            tracing::warn!(process = child.id(), %error, "a node could not be stopped");
         }
     }
 }

@@ -255,6 +255,8 @@ struct ConnectionSlot {
     /// Wakes the connection's task.
     waker: RefCell<Option<Waker>>,
     woken: Cell<bool>,
+    /// When the task found the run to be over. Operations that were due later have not failed.
+    over_at: Cell<Option<Nanos>>,
     /// The task has ended.
     ended: Cell<bool>,
     /// Of a connection that only reads: whose turn it is among the nodes.
@@ -299,6 +301,7 @@ impl Worker {
             link: RefCell::new(Link::new(&plan.workload, phases, index, &mut shared)),
             waker: RefCell::new(None),
             woken: Cell::new(false),
+            over_at: Cell::new(None),
             ended: Cell::new(false),
             reader: Cell::new(plan.workload.reader(index)),
         };
@@ -353,7 +356,8 @@ impl Worker {
                 break;
             }
         }
-        let unsent = slot.link.borrow_mut().finish(Nanos::now(), &mut self.shared.borrow_mut());
+        let over_at = slot.over_at.get().unwrap_or_else(Nanos::now);
+        let unsent = slot.link.borrow_mut().finish(over_at, &mut self.shared.borrow_mut());
         self.unsent.set(self.unsent.get() + unsent);
         slot.ended.set(true);
         self.arm(Nanos::now());
@@ -467,7 +471,8 @@ impl Worker {
             if let Err(error) = handled {
                 return Leave::Lost(error.to_string());
             }
-            if slot.link.borrow().is_done_here(now) || self.is_over(slot, now) {
+            slot.over_at.set(self.is_over(slot, now).then_some(now));
+            if slot.link.borrow().is_done_here(now) || slot.over_at.get().is_some() {
                 return Leave::Done;
             }
         }

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use loggos_loadgen::local::command_without_settings;
-use rustix::process::{Pid, Signal, kill_process};
+use loggos_loadgen::local::{command_without_settings, stop_children};
 
 use super::layout::Layout;
 use crate::cli::error::CliError;
@@ -91,19 +90,9 @@ impl Nodes {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        let deadline = Instant::now() + STOP_TIMEOUT;
-        // A child keeps its process id until it is reaped, so no signal can reach a stranger.
-        for child in self.0.iter().filter_map(|node| node.child.as_ref()) {
-            _ = kill_process(Pid::from_child(child), Signal::TERM);
-        }
+        stop_children(self.0.iter_mut().filter_map(|node| node.child.as_mut()), STOP_TIMEOUT);
         for node in &mut self.0 {
-            while node.child.is_some() && node.reap().is_none() && Instant::now() < deadline {
-                std::thread::sleep(POLL_INTERVAL);
-            }
-            if let Some(child) = &mut node.child {
-                _ = child.kill().and_then(|()| child.wait());
-                node.reap();
-            }
+            node.reap();
         }
     }
 }

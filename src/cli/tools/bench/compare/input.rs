@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use loggos_loadgen::histogram::LatencyReport;
 use loggos_loadgen::report::DURABILITY_NULL;
 use serde::Deserialize;
 use serde_json::Value;
@@ -69,17 +70,7 @@ pub(super) struct Operations {
     pub failed: u64,
     pub unknown: u64,
     pub per_s: f64,
-    pub latency_us: Latency,
-}
-
-#[derive(Debug, Deserialize)]
-pub(super) struct Latency {
-    pub p50: f64,
-    pub p90: f64,
-    pub p99: f64,
-    pub p999: f64,
-    pub p9999: f64,
-    pub max: f64,
+    pub latency_us: LatencyReport,
 }
 
 #[derive(Debug, Deserialize)]
