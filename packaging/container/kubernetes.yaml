@@ -1,7 +1,7 @@
 # Three nodes. Push the image of the Containerfile, name it below, and found the cluster once:
 #
 #   kubectl apply -f kubernetes.yaml
-#   kubectl exec loggos-0 -- loggos init --target loggos-0.loggos:7400
+#   kubectl exec loggos-0 -- loggos init
 #
 # Changing `replicas` does not change the members, and a pod that has lost its volume is refused
 # until it joins as a new member: see docs/members.md. No port asks for TLS or a token: see docs/security.md.
@@ -58,8 +58,11 @@ spec:
           image: loggos
           env:
             - { name: LOGGOS_HTTP, value: "0.0.0.0:7480" }
+            - { name: NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+            # Clients learn the members' addresses, so they must resolve from other namespaces too.
+            - { name: DOMAIN, value: "loggos.$(NAMESPACE).svc" }
             - name: MEMBERS
-              value: 1=loggos-0.loggos:7400,2=loggos-1.loggos:7400,3=loggos-2.loggos:7400
+              value: 1=loggos-0.$(DOMAIN):7400,2=loggos-1.$(DOMAIN):7400,3=loggos-2.$(DOMAIN):7400
           command: [sh, -ec]
           args:
             - |
