@@ -19,14 +19,13 @@ use serde::{Deserialize, Serialize};
 use super::error::BackupError;
 use super::keys::SavedSpace;
 use super::object::Object;
-use super::store::{Existing, Store};
+use super::store::{Existing, LATEST, Store};
 use super::tokens::SavedToken;
 
 /// A point without key spaces. Every version reads it.
 pub(super) const FORMAT_OF_LOGS: u32 = 1;
 /// A point with key spaces. Versions that would restore only its logs refuse it.
 pub(super) const FORMAT_WITH_KEYS: u32 = 2;
-const LATEST: &str = "latest";
 
 /// What one backup has found and written.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -4,12 +4,18 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use rustix::fs::{Advice, fadvise};
 
+#[cfg(feature = "object-storage")]
+use super::bucket::Bucket;
 use super::error::BackupError;
+
+/// The object that holds the number of the last point.
+pub(super) const LATEST: &str = "latest";
 
 /// Whether a write may take the place of an object with the same name.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -21,7 +27,7 @@ pub(super) enum Existing {
 pub(crate) enum Store {
     Folder(PathBuf),
     #[cfg(feature = "object-storage")]
-    Bucket(bucket::Bucket),
+    Bucket(Bucket),
 }
 
 fn failed(name: &str) -> impl FnOnce(io::Error) -> BackupError {
@@ -32,10 +38,15 @@ impl Store {
     /// The store at a path or a URL. Nothing is read or made yet.
     pub(crate) fn at(place: &str) -> Result<Store, BackupError> {
         if !place.contains("://") {
+            let has_scheme = ["s3:", "gs:", "az:"].iter().any(|scheme| place.starts_with(scheme));
+            if place.is_empty() || (has_scheme && !Path::new(place).is_dir()) {
+                let why = "expected a directory, or a URL such as s3://bucket/prefix";
+                return Err(failed(&format!("{place:?}"))(io::Error::other(why)));
+            }
             return Ok(Store::Folder(place.into()));
         }
         #[cfg(feature = "object-storage")]
-        let opened = bucket::Bucket::at(place).map(Store::Bucket);
+        let opened = Bucket::at(place).map(Store::Bucket);
         #[cfg(not(feature = "object-storage"))]
         let opened = Err(io::Error::other("this needs a build with `--features object-storage`"));
         opened.map_err(failed(place))
@@ -73,7 +84,7 @@ impl Store {
         let written = match self {
             Store::Folder(folder) => write_file(folder, name, &bytes, existing),
             #[cfg(feature = "object-storage")]
-            Store::Bucket(bucket) => bucket.put(name, bytes.clone(), existing),
+            Store::Bucket(bucket) => bucket.put(name, bytes.clone(), existing == Existing::Replace),
         };
         written.map_err(failed(name))?;
         if self.get(name)? != Some(bytes) {
@@ -87,6 +98,11 @@ impl Store {
 
 fn write_file(folder: &Path, name: &str, bytes: &[u8], existing: Existing) -> io::Result<()> {
     let mut temporary = tempfile::NamedTempFile::new_in(folder)?;
+    if let Ok(latest) = folder.join(LATEST).metadata() {
+        // After a backup by root, the set's owner must still be able to read it. Other users, and
+        // some network file systems, cannot change the owner.
+        _ = fchown(temporary.as_file(), Some(latest.uid()), Some(latest.gid()));
+    }
     temporary.write_all(bytes)?;
     temporary.as_file().sync_all()?;
     // So that it is read back from the disk.
@@ -96,53 +112,4 @@ fn write_file(folder: &Path, name: &str, bytes: &[u8], existing: Existing) -> io
         Existing::Replace => temporary.persist(folder.join(name))?,
     };
     File::open(folder)?.sync_all()
-}
-
-#[cfg(feature = "object-storage")]
-mod bucket {
-    use std::io;
-
-    use bytes::Bytes;
-    use object_store::path::Path;
-    use object_store::{ObjectStore, ObjectStoreExt, PutMode, parse_url_opts};
-    use tokio::runtime::{Builder, Runtime};
-
-    use super::Existing;
-
-    pub(crate) struct Bucket {
-        store: Box<dyn ObjectStore>,
-        prefix: Path,
-        runtime: Runtime,
-    }
-
-    impl Bucket {
-        /// Credentials and endpoints come from each provider's usual variables.
-        pub(super) fn at(url: &str) -> io::Result<Bucket> {
-            let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
-                Some((name.to_str()?.to_lowercase(), value.into_string().ok()?))
-            };
-            let is_option =
-                |name: &str| ["aws_", "google_", "azure_"].iter().any(|of| name.starts_with(of));
-            let options = std::env::vars_os().filter_map(text).filter(|(name, _)| is_option(name));
-            let (store, prefix) = parse_url_opts(&url.parse().map_err(io::Error::other)?, options)?;
-            Ok(Bucket {
-                store,
-                prefix,
-                runtime: Builder::new_current_thread().enable_all().build()?,
-            })
-        }
-
-        pub(super) fn get(&self, name: &str) -> io::Result<Bytes> {
-            let path = self.prefix.clone().join(name);
-            Ok(self.runtime.block_on(async { self.store.get(&path).await?.bytes().await })?)
-        }
-
-        pub(super) fn put(&self, name: &str, bytes: Bytes, existing: Existing) -> io::Result<()> {
-            let mode =
-                if existing == Existing::Keep { PutMode::Create } else { PutMode::Overwrite };
-            let path = self.prefix.clone().join(name);
-            self.runtime.block_on(self.store.put_opts(&path, bytes.into(), mode.into()))?;
-            Ok(())
-        }
-    }
 }

@@ -2,9 +2,8 @@
 
 use std::str::FromStr;
 
+use loggos_flags::duration;
 use toml::value::{Date, Datetime, Offset, Time};
-
-use super::units::duration;
 
 /// What is said of any other text.
 const FORMS: &str = "expected an age (90s, 30m, 2h, 7d), a time like 2026-01-31T12:00:00Z, or \

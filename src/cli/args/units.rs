@@ -1,50 +1,35 @@
 //! Parses sizes and durations in flags.
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use bytesize::ByteSize;
+pub(super) use loggos_flags::bytes_in;
+use loggos_flags::{bytes, duration, item};
 
 /// The value of a flag that sets a limit. `None`: there is no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limit(pub Option<u64>);
 
-/// A number of bytes: `4096`, `64MiB`, `1.5GB`. A single letter is a binary unit, as for `dd`.
-fn bytes(text: &str) -> Option<u64> {
-    let is_letter = text.ends_with(|last: char| "KMGTP".contains(last.to_ascii_uppercase()));
-    let size: ByteSize = format!("{text}{}", if is_letter { "iB" } else { "" }).parse().ok()?;
-    // A product that is too large saturates.
-    (size.0 < u64::MAX || text.parse::<u64>().is_ok()).then_some(size.0)
-}
-
-/// The parser for a number of bytes within a range.
-pub(super) fn bytes_in(
-    range: RangeInclusive<u64>,
-) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync {
-    move |text| {
-        let bytes = bytes(text).ok_or("expected a size such as 4096, 64M or 1.5GB")?;
-        range.contains(&bytes).then_some(bytes).ok_or(format!("{bytes} is not in {range:?}"))
-    }
-}
-
-/// A length of time with units: `90s`, `1h30m`, `7 days`.
-pub(super) fn duration(text: &str) -> Option<Duration> {
-    // The parser takes `M` for months, but people who type `30M` mean minutes.
-    humantime::parse_duration(text).ok().filter(|_| !text.contains('M'))
-}
+/// 500 years are as good as forever, and can still be added to any clock.
+const TIME_MAX: Duration = Duration::from_secs(500 * 365 * 24 * 3600);
 
 /// A length of time, in seconds unless it has a unit.
 pub(super) fn seconds(text: &str) -> Result<Duration, String> {
-    match text.trim_end_matches('s').parse() {
+    match item(text.trim_end_matches('s')) {
         Ok(number) => Duration::try_from_secs_f64(number).ok(),
         Err(_) => duration(text),
     }
+    .map(|time| time.min(TIME_MAX))
     .ok_or_else(|| "expected a number of seconds, or a time such as 500ms or 5m".to_owned())
+}
+
+/// As [`seconds`], above 0.
+pub(super) fn timeout(text: &str) -> Result<Duration, String> {
+    Some(seconds(text)?).filter(|time| !time.is_zero()).ok_or("expected a time above 0".to_owned())
 }
 
 /// A length of time of up to an hour, in milliseconds unless it has a unit.
 pub(super) fn milliseconds(text: &str) -> Result<Duration, String> {
-    let time = text.parse().ok().map(Duration::from_millis).or_else(|| duration(text));
+    let time = item(text).ok().map(Duration::from_millis).or_else(|| duration(text));
     let time = time.filter(|time| time.subsec_nanos() % 1_000_000 == 0);
     match time.ok_or("not a whole number of milliseconds")? {
         time if (1..=3_600_000).contains(&time.as_millis()) => Ok(time),
@@ -55,7 +40,7 @@ pub(super) fn milliseconds(text: &str) -> Result<Duration, String> {
 /// `none`, or the `number` that the text was read as, which must be above 0.
 fn limit(text: &str, number: Option<u64>, forms: &str) -> Result<Limit, String> {
     match number {
-        _ if text == "none" => Ok(Limit(None)),
+        _ if text.trim().eq_ignore_ascii_case("none") => Ok(Limit(None)),
         Some(1..) => Ok(Limit(number)),
         _ => Err(format!("expected {forms}, or none")),
     }
@@ -64,7 +49,7 @@ fn limit(text: &str, number: Option<u64>, forms: &str) -> Result<Limit, String> 
 /// A limit in seconds.
 pub(super) fn age(text: &str) -> Result<Limit, String> {
     let whole = || duration(text).filter(|time| time.subsec_nanos() == 0);
-    let seconds = text.parse().ok().or_else(|| Some(whole()?.as_secs()));
+    let seconds = item(text).ok().or_else(|| Some(whole()?.as_secs()));
     limit(text, seconds, "a time above 0 in whole seconds, such as 90s, 30m, 12h or 7d")
 }
 
@@ -75,7 +60,7 @@ pub(super) fn size(text: &str) -> Result<Limit, String> {
 
 /// A limit without a unit.
 pub(super) fn count(text: &str) -> Result<Limit, String> {
-    limit(text, text.parse().ok(), "a whole number above 0")
+    limit(text, item(text).ok(), "a whole number above 0")
 }
 
 #[cfg(test)]
@@ -91,6 +76,7 @@ mod tests {
             ("1.5h", 5400),
             ("1h 30m", 5400),
             ("7d", 7 * 24 * 3600),
+            ("7D", 7 * 24 * 3600),
             ("7 days", 7 * 24 * 3600),
             ("2w", 14 * 24 * 3600),
         ] {
