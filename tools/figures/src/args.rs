@@ -4,7 +4,9 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::EnumValueParser;
 use clap::{Args, ValueEnum};
+use loggos_flags::{MILLISECOND, SECOND, Trimmed, bytes_in, duration, item, size_as, time_as};
 
 /// Where results go; the same for everything that measures.
 #[derive(Clone, Debug, Args)]
@@ -39,10 +41,12 @@ pub struct SweepArgs {
     pub quick: bool,
     /// Run only these: `depth`, `size`, `rates`, or a prefix of a run's name, such as n3 or
     /// n3-b256-d64
-    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',',
+          value_parser = item::<String>)]
     pub only: Vec<String>,
     /// Cluster sizes [default: 1,3,5,7; 1,3 with --quick]
-    #[arg(long, value_name = "N,…", value_delimiter = ',', alias = "sizes")]
+    #[arg(long, value_name = "N,…", value_delimiter = ',', alias = "sizes",
+          value_parser = item::<usize>)]
     pub nodes: Vec<usize>,
     /// The number of complete passes; the spread between them shows the noise
     #[arg(long, value_name = "N", default_value_t = 1,
@@ -75,11 +79,13 @@ pub struct MatrixArgs {
 pub struct HostsArgs {
     /// The cluster hosts, as `ssh` destinations; a cluster of N nodes uses the first N. Append
     /// `=ADDRESS` if the nodes should use a different address from `ssh`
-    #[arg(long, value_name = "[USER@]HOST,…", value_delimiter = ',', required = true)]
+    #[arg(long, value_name = "[USER@]HOST,…", value_delimiter = ',', required = true,
+          value_parser = item::<String>)]
     pub hosts: Vec<String>,
     /// The hosts that generate the load [default: the last of --hosts, which takes part in the
     /// largest cluster only]
-    #[arg(long, value_name = "[USER@]HOST,…", value_delimiter = ',')]
+    #[arg(long, value_name = "[USER@]HOST,…", value_delimiter = ',',
+          value_parser = item::<String>)]
     pub load_hosts: Vec<String>,
     /// Which runs are made.
     #[command(flatten)]
@@ -92,11 +98,13 @@ pub struct HostsArgs {
     #[arg(long, value_name = "TIME,…", value_delimiter = ',', value_parser = round_trip)]
     pub rtt: Vec<Duration>,
     /// Also measure these systems, if they are installed on all members
-    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',',
+          value_parser = Trimmed(EnumValueParser::<PeerName>::new()))]
     pub peers: Vec<PeerName>,
     /// Bytes of log to preallocate on each node before a run [default: 1 GiB, like an idle node; 0
     /// with --quick]
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES",
+          value_parser = size)]
     pub preallocate_bytes: Option<u64>,
     /// The first of three consecutive ports that are free on all hosts
     #[arg(long, value_name = "PORT", default_value_t = 7400,
@@ -150,7 +158,8 @@ impl PeerName {
 pub struct DriveArgs {
     pub peer: PeerName,
     /// The addresses of all servers, in order
-    #[arg(long, value_delimiter = ',', required = true)]
+    #[arg(long, value_delimiter = ',', required = true,
+          value_parser = item::<String>)]
     pub target: Vec<String>,
     #[arg(long)]
     pub depth: usize,
@@ -172,7 +181,7 @@ pub struct PredictArgs {
     pub doctor: PathBuf,
     /// The number of replicas per group
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "1,3,5,7",
-          alias = "sizes", value_parser = clap::value_parser!(u16).range(1..=15))]
+          alias = "sizes", value_parser = Trimmed(clap::value_parser!(u16).range(1..=15)))]
     pub nodes: Vec<u16>,
     /// The number of groups; each runs the load shown in a row
     #[arg(long, value_name = "N", default_value = "1")]
@@ -185,7 +194,8 @@ pub struct PredictArgs {
     #[arg(long, value_name = "N")]
     pub cores: Option<NonZeroU32>,
     /// Durable bandwidth of each host's disks in MB/s [default: as reported]
-    #[arg(long, value_name = "MB/S")]
+    #[arg(long, value_name = "MB/S",
+          value_parser = megabytes)]
     pub disk_mb: Option<NonZeroU32>,
     /// Bandwidth of each host's network in Gbit/s, in each direction
     #[arg(long, value_name = "GBIT/S", default_value = "10")]
@@ -199,7 +209,8 @@ pub struct PredictArgs {
 #[derive(Clone, Debug, Args)]
 pub struct PeersArgs {
     /// Measure only these systems [default: all that are installed]
-    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',',
+          value_parser = Trimmed(EnumValueParser::<PeerName>::new()))]
     pub only: Vec<PeerName>,
     /// Run only 256 in flight at 256 B, this many times on each peer, alternating with Loggos
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -212,7 +223,8 @@ pub struct PeersArgs {
     pub warmup: Option<f64>,
     /// Bytes of log to preallocate on each Loggos node, like `loggos format --preallocate-bytes`,
     /// so that writes overwrite existing blocks [default: as in `loggos bench`]
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES",
+          value_parser = size)]
     pub preallocate_bytes: Option<u64>,
     /// Where the results are written.
     #[command(flatten)]
@@ -224,7 +236,7 @@ pub struct PeersArgs {
 pub struct FailoverArgs {
     /// The cluster sizes to measure; failover needs at least 3 nodes
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "3",
-          value_parser = clap::value_parser!(u16).range(3..=15))]
+          value_parser = Trimmed(clap::value_parser!(u16).range(3..=15)))]
     pub nodes: Vec<u16>,
     /// The number of kills per cluster size; fewer than 20 counts as a smoke test
     #[arg(long, value_name = "N", default_value_t = 20,
@@ -271,8 +283,9 @@ fn plain_name(text: &str) -> Result<String, String> {
 
 /// The default election timeout leaves room for no longer ones.
 fn round_trip(text: &str) -> Result<Duration, String> {
-    match text.strip_suffix("ms").map(str::parse::<f64>) {
-        Some(Ok(ms)) if (0.01..=200.0).contains(&ms) => {
+    let ms = text.strip_suffix("ms").and_then(|number| item::<f64>(number).ok());
+    match ms.or_else(|| Some(duration(text)?.div_duration_f64(MILLISECOND))) {
+        Some(ms) if (0.01..=200.0).contains(&ms) => {
             Ok(Duration::from_micros((ms * 1e3).round() as u64))
         }
         _ => Err("expected a time from 0.01ms to 200ms".to_owned()),
@@ -280,8 +293,8 @@ fn round_trip(text: &str) -> Result<Duration, String> {
 }
 
 pub fn seconds(text: &str) -> Result<f64, String> {
-    match text.parse::<f64>() {
-        Ok(value) if (0.1..=3600.0).contains(&value) => Ok(value),
+    match time_as(text, SECOND) {
+        Some(value) if (0.1..=3600.0).contains(&value) => Ok(value),
         _ => Err("expected 0.1 to 3600 seconds".to_owned()),
     }
 }
@@ -294,9 +307,32 @@ pub fn scale(text: &str) -> Result<f64, String> {
     }
 }
 
-pub fn positive(text: &str) -> Result<f64, String> {
-    match text.parse::<f64>() {
-        Ok(value) if value > 0.0 && value <= 1e6 => Ok(value),
+pub fn size(text: &str) -> Result<u64, String> {
+    bytes_in(0..=u64::MAX)(text)
+}
+
+fn megabytes(text: &str) -> Result<NonZeroU32, &'static str> {
+    let rounded = size_as(text, 1_000_000).filter(|mb| mb.is_finite()).map(|mb| mb.round() as u32);
+    rounded.and_then(NonZeroU32::new).ok_or("expected a size of at least 1 MB")
+}
+
+pub fn mebibytes(text: &str) -> Result<u64, &'static str> {
+    let whole = size_as(text, 1 << 20).filter(|mib| mib.fract() == 0.0).map(|mib| mib as u64);
+    whole.filter(|mib| (1..=65536).contains(mib)).ok_or("expected 1 to 65536 whole MiB")
+}
+
+pub fn gigabytes(text: &str) -> Result<f64, String> {
+    positive(size_as(text, 1_000_000_000))
+}
+
+/// As [`seconds`], for loads that may last for days.
+pub fn long_seconds(text: &str) -> Result<f64, String> {
+    positive(time_as(text, SECOND))
+}
+
+fn positive(number: Option<f64>) -> Result<f64, String> {
+    match number {
+        Some(value) if value > 0.0 && value <= 1e6 => Ok(value),
         _ => Err("expected a number above 0, and at most 1000000".to_owned()),
     }
 }
@@ -313,15 +349,26 @@ pub mod tests {
     }
 
     #[test]
+    fn values_take_units_and_lists_take_spaces() {
+        assert_eq!([seconds("2m"), long_seconds("1.5H")], [Ok(120.0), Ok(5400.0)]);
+        assert_eq!((gigabytes("500MB"), mebibytes("1G")), (Ok(0.5), Ok(1024)));
+        assert_eq!(round_trip(" 500us"), Ok(Duration::from_micros(500)));
+        let command = SweepArgs::augment_args(clap::Command::new("figures"));
+        let matches = command.try_get_matches_from(["figures", "--nodes=1, 3", "--only=a, b"]);
+        let args: SweepArgs = clap::FromArgMatches::from_arg_matches(&matches.unwrap()).unwrap();
+        assert_eq!((args.nodes, args.only.concat()), (vec![1, 3], "ab".to_owned()));
+    }
+
+    #[test]
     fn values_out_of_range_are_rejected() {
         for bad in ["0", "nan", "-1", "x", "99999"] {
             assert!(seconds(bad).is_err(), "{bad}");
         }
         assert_eq!(round_trip("0.5ms"), Ok(Duration::from_micros(500)));
         assert!(["10", "0ms", "1s", "nanms"].iter().all(|bad| round_trip(bad).is_err()));
-        assert_eq!(positive("0.05"), Ok(0.05));
+        assert_eq!(gigabytes("0.05"), Ok(0.05));
         assert!(scale("0.1").is_ok() && scale("0.05").is_err());
-        assert!(["0", "-1", "nan", "inf"].iter().all(|bad| positive(bad).is_err()));
+        assert!(["0", "-1", "nan", "inf"].iter().all(|bad| gigabytes(bad).is_err()));
         assert!(plain_name("box-1").is_ok());
         assert!(plain_name("../x").is_err() && plain_name("").is_err());
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
+use loggos_flags::Trimmed;
 use serde_json::{Map, Value};
 
 use crate::args::{PathArgs, seconds};
@@ -35,7 +36,7 @@ pub struct BuildsArgs {
     before: PathBuf,
     /// Run only these loads
     #[arg(long, value_name = "NAME,…", value_delimiter = ',',
-          value_parser = PossibleValuesParser::new(LOADS.map(|(name, _)| name)))]
+          value_parser = Trimmed(PossibleValuesParser::new(LOADS.map(|(name, _)| name))))]
     only: Vec<String>,
     /// How many times each load runs with each build
     #[arg(long, value_name = "N", default_value_t = 2,

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use clap::{Args, Subcommand};
 
-use crate::args::{PathArgs, seconds};
+use crate::args::{PathArgs, seconds, size};
 use crate::error::Error;
 use crate::local::load::LoadReport;
 use crate::local::loggos::Loggos;
@@ -30,7 +30,8 @@ pub struct GatewayArgs {
           value_parser = clap::value_parser!(u32).range(1..))]
     turns: Option<u32>,
     /// Bytes of log that each node preallocates before a run
-    #[arg(long, global = true, value_name = "BYTES", default_value_t = 128 << 20)]
+    #[arg(long, global = true, value_name = "BYTES", default_value_t = 128 << 20,
+          value_parser = size)]
     preallocate_bytes: u64,
     #[command(flatten)]
     paths: PathArgs,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use crate::args::{PathArgs, seconds};
+use crate::args::{PathArgs, seconds, size};
 use crate::error::Error;
 use crate::local::cluster::{Cluster, Setup};
 use crate::local::etcd::find_leader;
@@ -31,7 +31,8 @@ pub struct KeysArgs {
     #[command(flatten)]
     paths: PathArgs,
     /// Bytes of log that each node preallocates [default: that of `loggos serve`]
-    #[arg(long, global = true, value_name = "BYTES")]
+    #[arg(long, global = true, value_name = "BYTES",
+          value_parser = size)]
     preallocate_bytes: Option<u64>,
 }
 

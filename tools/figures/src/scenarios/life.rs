@@ -7,7 +7,7 @@ mod space;
 
 use clap::{Args, Subcommand};
 
-use crate::args::{PathArgs, positive, scale};
+use crate::args::{PathArgs, gigabytes, long_seconds, scale};
 use crate::error::Error;
 use crate::local::loggos::Loggos;
 use crate::os::host::Stop;
@@ -29,27 +29,27 @@ pub struct LifeArgs {
 enum Part {
     /// Keeps one old record in each of 1,000 logs while this many GB pass through another log
     Space {
-        #[arg(value_parser = positive)]
+        #[arg(value_parser = gigabytes)]
         gb: f64,
     },
     /// Cold scans of a log of this size, and restarts, after nine times as much was trimmed
     Scan {
-        #[arg(value_parser = positive)]
+        #[arg(value_parser = gigabytes)]
         gb: f64,
     },
     /// Commits during four scans of a log of this size, and while a follower catches up
     Beside {
-        #[arg(value_parser = positive)]
+        #[arg(value_parser = gigabytes)]
         gb: f64,
     },
     /// A follower returns after this long under load; then one needs a snapshot of 5 GB
     Away {
-        #[arg(value_parser = positive)]
+        #[arg(value_parser = long_seconds)]
         seconds: f64,
     },
     /// Half the maximum sustainable load on 100 logs with retention, while old records are kept
     Soak {
-        #[arg(value_parser = positive)]
+        #[arg(value_parser = long_seconds)]
         seconds: f64,
     },
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use crate::args::{PathArgs, positive, scale};
+use crate::args::{PathArgs, gigabytes, scale};
 use crate::error::Error;
 use crate::local::cluster::{Cluster, Setup};
 use crate::local::load::LoadReport;
@@ -39,7 +39,7 @@ enum Part {
     /// At half the maximum sustainable load: replaces a dead member of a log of this size, takes a
     /// backup and three increments, restores them to one node and compares the records
     Copies {
-        #[arg(value_parser = positive)]
+        #[arg(value_parser = gigabytes)]
         gb: f64,
     },
     /// Two voters and a witness against three voters

@@ -8,7 +8,7 @@ use std::time::Instant;
 use clap::Args;
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::args::PathArgs;
+use crate::args::{PathArgs, mebibytes};
 use crate::error::Error;
 use crate::local::turns::{Order, alternate};
 use crate::os::disk::{self, BLOCK_BYTES, Block};
@@ -31,7 +31,7 @@ const METHODS: [(&str, Method); 4] = [
 pub struct ReuseArgs {
     /// The size of a segment in MiB
     #[arg(long, value_name = "MIB", default_value_t = 64,
-          value_parser = clap::value_parser!(u64).range(1..=65536))]
+          value_parser = mebibytes)]
     segment_mib: u64,
     /// How many times each variant runs
     #[arg(long, value_name = "N", default_value_t = 3,

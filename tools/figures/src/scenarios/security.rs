@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use loggos_flags::{SECOND, time_in};
 use serde_json::json;
 
-use crate::args::{PathArgs, seconds};
+use crate::args::{PathArgs, seconds, size};
 use crate::error::Error;
 use crate::local::load::LoadReport;
 use crate::local::loggos::Loggos;
@@ -34,7 +35,7 @@ enum Part {
     Speed(SpeedArgs),
     /// Replaces the certificates of all nodes every 5 s, at 500 appends a second
     Rotation {
-        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+        #[arg(value_parser = time_in::<u64>(SECOND, 1..=u64::MAX))]
         seconds: u64,
     },
     /// Latency of 10,000 appends a second while unauthenticated clients flood the leader
@@ -67,7 +68,8 @@ struct SpeedArgs {
           value_parser = clap::value_parser!(u32).range(1..))]
     turns: u32,
     /// Bytes of log that each node preallocates; an eighth of that for lone appends
-    #[arg(long, value_name = "BYTES", default_value_t = 512 << 20)]
+    #[arg(long, value_name = "BYTES", default_value_t = 512 << 20,
+          value_parser = size)]
     preallocate_bytes: u64,
 }
 
