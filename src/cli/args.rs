@@ -8,6 +8,7 @@ mod bench;
 mod bootstrap;
 mod client;
 mod dev;
+mod invocation;
 mod keys;
 mod member;
 mod migrate;
@@ -15,6 +16,7 @@ mod node;
 mod security;
 #[cfg(feature = "sim")]
 mod sim;
+mod target;
 mod time_of_day;
 mod units;
 
@@ -22,11 +24,12 @@ pub(super) use backup::{BackupArgs, RestoreArgs};
 pub(super) use bench::{AgentArgs, BenchArgs, BenchRole, JanitorArgs, ListenArgs, ReportArgs};
 pub(super) use client::{
     AbandonArgs, AppendArgs, CredentialArgs, FILE_BYTES_MAX, FenceArgs, InitArgs, LogArgs,
-    LogCommand, LogNameArgs, ReadArgs, StatusArgs, TARGET_DEFAULT, TailArgs, TargetArgs,
-    TransferLeaderArgs, TrimArgs,
+    LogCommand, LogNameArgs, ReadArgs, RetentionArgs, StatusArgs, TARGET_DEFAULT, TailArgs,
+    TargetArgs, TransferLeaderArgs, TrimArgs,
 };
 pub(super) use dev::DevArgs;
-pub(super) use keys::{ElectArgs, KvCommand, LockArgs, SpaceArgs};
+pub(super) use invocation::Invocation;
+pub(super) use keys::{ElectArgs, GuardArgs, KvCommand, LockArgs, SpaceArgs};
 pub(super) use member::{ChangeArgs, ClusterCommand, MemberCommand, RecoverArgs};
 use member::{ClusterArgs, MemberArgs};
 pub(super) use migrate::MigrateArgs;
@@ -36,8 +39,7 @@ pub(super) use security::{
 };
 #[cfg(feature = "sim")]
 pub(super) use sim::SimArgs;
-use time_of_day::TimeOfDay;
-pub(super) use time_of_day::now_ms;
+pub(super) use time_of_day::{TimeOfDay, now_ms};
 
 use clap::{Parser, Subcommand};
 
@@ -104,6 +106,9 @@ pub(super) enum Command {
     Kv(KvCommand),
     /// Runs a command while holding a lock
     Lock(LockArgs),
+    /// Supervises the command of a lock; started by `loggos lock` itself
+    #[command(hide = true)]
+    LockGuard(GuardArgs),
     /// Campaigns in an election, or shows its leader
     Elect(ElectArgs),
     /// Shows the members of a cluster and their health
@@ -159,13 +164,6 @@ pub(super) enum Generated {
     },
 }
 
-fn positive(text: &str) -> Result<f64, String> {
-    match text.parse() {
-        Ok(number) if number > 0.0 && number < f64::INFINITY => Ok(number),
-        _ => Err("not a number above 0".to_owned()),
-    }
-}
-
 /// The most that is preallocated, in bytes: 1 TiB.
 const PREALLOCATE_BYTES_MAX: u64 = 1 << 40;
 
@@ -175,7 +173,7 @@ mod tests {
     use clap::CommandFactory;
 
     pub(super) fn parse(line: &str) -> Result<Command, clap::Error> {
-        Cli::try_parse_from(line.split_whitespace()).map(|cli| cli.command)
+        Invocation::parse(line.split_whitespace()).map(|(command, _)| command)
     }
 
     #[test]
@@ -191,6 +189,36 @@ mod tests {
         for (exit, name, _) in Exit::ALL {
             assert!(help.contains(&format!("  {}  {name}", exit.code())), "{help}");
         }
+    }
+
+    #[test]
+    fn every_size_duration_list_and_target_takes_the_usual_forms() {
+        let (mut commands, mut checked) = (vec![Cli::command()], 0);
+        while let Some(command) = commands.pop() {
+            commands.extend(command.get_subcommands().cloned());
+            for flag in command.get_arguments().filter(|flag| flag.get_id() != "timestamp") {
+                let alone = clap::Arg::new("value").value_parser(flag.get_value_parser().clone());
+                let alone = clap::Command::new("test").arg(alone);
+                let takes = |text: &str| alone.clone().try_get_matches_from(["test", text]).is_ok();
+                let unit = flag.get_value_names().and_then(|names| names[0].split(',').next());
+                let forms: &[&str] = match unit {
+                    Some("BYTES" | "SIZE") => &["8M", "1GB", "1GiB"],
+                    Some("SECONDS" | "TIME" | "DAYS") => &["1.5h", "7D"],
+                    Some("MS" | "US") => &["5ms", "0.005S"],
+                    _ if flag.get_id() == "target" => &["host", "[::1]"],
+                    _ => &[],
+                };
+                let name = format!("{} {}", command.get_name(), flag.get_id());
+                assert!(forms.iter().all(|text| takes(text)), "{name}");
+                checked += forms.len();
+                if flag.get_value_delimiter().is_some() {
+                    for item in ["1", "a:1", "read", "http://a"] {
+                        assert_eq!(takes(&format!(" {item}")), takes(item), "{name}");
+                    }
+                }
+            }
+        }
+        assert!(checked > 100, "{checked}");
     }
 
     #[test]
@@ -223,7 +251,10 @@ mod tests {
             "loggos bench --inflight 1,many",
             "loggos bench --duration -1",
             "loggos bench --duration soon",
-            "loggos bench --target nowhere",
+            "loggos bench --target 7400",
+            "loggos tail --timeout 0",
+            "loggos cert node 1 --host a:7400",
+            "loggos append --log a --log b",
             "loggos serve",
             "loggos serve --data d --election-timeout 0",
             "loggos serve --data d --log-sync never",

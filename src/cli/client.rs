@@ -9,3 +9,4 @@ pub(crate) mod logs;
 pub(crate) mod printed;
 pub(crate) mod read;
 pub(crate) mod targets;
+mod txn_syntax;

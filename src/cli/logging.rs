@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::{self, IsTerminal};
 
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 
@@ -11,6 +12,10 @@ use super::error::CliError;
 use super::stderr::LogWriter;
 
 const VARIABLE: &str = "LOGGOS_LOG";
+
+/// The beginnings of the names of the crates that log.
+const CRATES: [&str; 8] =
+    ["loggos", "axum", "h2", "hyper", "object_store", "reqwest", "tokio", "tower"];
 
 /// Filters name modules. These had other paths in release 0.2.0: the old one below `loggos::`, and
 /// the present one.
@@ -55,14 +60,36 @@ const MOVED: &[(&str, &str)] = &[
 
 /// Starts logging, with the `default` filter unless the environment has one.
 pub(super) fn init(default: &str) -> Result<(), CliError> {
-    let text = std::env::var(VARIABLE).unwrap_or_else(|_| default.to_owned());
-    let filter = EnvFilter::try_new(with_present_paths(&text)).map_err(|error| {
+    let text = std::env::var(VARIABLE).unwrap_or_default();
+    let (filter, unknown) = complete(&text, default);
+    if let Some(word) = unknown {
+        warning!(
+            "{VARIABLE}: `{word}` is neither a level nor a module; the levels are off, error, \
+             warn, info, debug and trace"
+        );
+    }
+    let filter = EnvFilter::try_new(with_present_paths(&filter)).map_err(|error| {
         CliError::usage(format!("{VARIABLE}={text} is not a valid filter: {error}; try `info`"))
     })?;
     let subscriber =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(LogWriter).with_timer(Timer);
     let subscriber = subscriber.with_ansi(io::stderr().is_terminal());
     subscriber.with_target(false).try_init().map_err(CliError::failed)
+}
+
+/// Returns the filter to use, and its first unknown word. `tracing` takes any word for a module and
+/// silences all others, so such a filter gets the `default` level unless it has one.
+fn complete<'a>(text: &'a str, default: &'a str) -> (String, Option<&'a str>) {
+    let mut directives = Vec::from_iter(text.split(',').map(str::trim).filter(|of| !of.is_empty()));
+    let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
+    let is_known = |word: &str| {
+        is_level(word) || word.contains(['[', ']']) || CRATES.iter().any(|of| word.starts_with(of))
+    };
+    let unknown = directives.iter().copied().find(|word| !is_known(word));
+    if (unknown.is_some() || directives.is_empty()) && !directives.iter().copied().any(is_level) {
+        directives.push(default);
+    }
+    (directives.join(","), unknown)
 }
 
 /// Translates the old paths of modules in a filter.
@@ -93,6 +120,20 @@ impl FormatTime for Timer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mistake_does_not_silence_the_log() {
+        for (text, filter, unknown) in [
+            ("", "info", None),
+            ("verbose", "verbose,info", Some("verbose")),
+            ("node=debug", "node=debug,info", Some("node=debug")),
+            ("error,verbose", "error,verbose", Some("verbose")),
+            ("WARN, loggos_log=debug", "WARN,loggos_log=debug", None),
+            ("loggos_node", "loggos_node", None),
+        ] {
+            assert_eq!(complete(text, "info"), (filter.to_owned(), unknown));
+        }
+    }
 
     #[test]
     fn old_module_paths_are_translated() {

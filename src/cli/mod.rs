@@ -10,6 +10,7 @@ mod admin;
 mod args;
 mod client;
 pub(crate) mod error;
+mod lints;
 mod logging;
 mod node;
 pub(crate) mod options;
@@ -22,12 +23,11 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use clap::Parser;
 use clap::error::ErrorKind;
-use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use rustix::process::Signal;
 use signal_hook::consts::SIGHUP;
 
-use args::{Cli, Command, ServeArgs};
+use args::{Command, Invocation, ServeArgs};
 use error::{CliError, Exit};
 
 /// Runs the command that the process was started with.
@@ -46,18 +46,23 @@ fn run_command_line() -> ExitCode {
         Ok(settings) => settings.unwrap_or_default(),
         Err(error) => return exit_code(Err(error)),
     };
-    let cli = match Cli::try_parse_from(line.into_iter().chain(settings.flags)) {
-        Ok(cli) => cli,
+    let (command, invocation) = match Invocation::parse(line.into_iter().chain(settings.flags)) {
+        Ok(parsed) => parsed,
         Err(error) => return refuse(&error),
     };
-    let default = match cli.command {
+    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    let names = Vec::from_iter(names.filter(|name| name.starts_with("LOGGOS_")));
+    for text in lints::warnings(&invocation, &names) {
+        warning!("{text}");
+    }
+    let default = match command {
         Command::Serve(_) | Command::Gateway(_) => "info",
         // What simulated nodes warn of is what they are put through.
         #[cfg(feature = "sim")]
         Command::Sim(_) => "off",
         _ => "warn",
     };
-    exit_code(logging::init(default).and_then(|()| run(cli.command, &settings.listing)))
+    exit_code(logging::init(default).and_then(|()| run(command, &settings.listing)))
 }
 
 fn exit_code(result: Result<ExitCode, CliError>) -> ExitCode {
@@ -96,6 +101,7 @@ fn refuse(error: &clap::Error) -> ExitCode {
 fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
     let done = match command {
         Command::Lock(args) => return client::locks::lock(&args),
+        Command::LockGuard(args) => return client::locks::guard::run(&args),
         Command::Elect(args) => client::locks::elect(&args),
         Command::Kv(command) => client::keys::run(&command),
         Command::Bench(args) => tools::bench::run(&args),
@@ -138,7 +144,7 @@ fn run_serve(args: ServeArgs, settings: &str) -> Result<(), CliError> {
         return node::serve::check(&args.options()?, &security, settings);
     }
     if let Some(parent) = args.exit_with_parent {
-        follow_parent(parent)?;
+        process::follow_parent(parent, Signal::KILL)?;
     }
     ignore_hangups()?;
     node::serve::run(&args.options()?, &security)
@@ -150,16 +156,4 @@ fn ignore_hangups() -> Result<(), CliError> {
     signal_hook::flag::register(SIGHUP, flag)
         .map(drop)
         .map_err(|error| CliError::failed(format!("cannot ignore SIGHUP: {error}")))
-}
-
-/// Has the kernel kill this process when its parent ends, however that happens.
-fn follow_parent(parent: u32) -> Result<(), CliError> {
-    let cannot = |error| CliError::failed(format!("cannot monitor the parent process: {error}"));
-    set_parent_process_death_signal(Some(Signal::KILL)).map_err(cannot)?;
-    // The parent may have ended before the line above: then somebody else is the parent now.
-    let now = getppid().map(Pid::as_raw_nonzero).map_or(0, |pid| pid.get());
-    match u32::try_from(now) {
-        Ok(now) if now == parent => Ok(()),
-        _ => Err(CliError::failed(format!("the parent process {parent} has exited"))),
-    }
 }

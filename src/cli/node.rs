@@ -8,6 +8,7 @@ pub(crate) mod format;
 pub(crate) mod gateway;
 pub(crate) mod inspect;
 pub(crate) mod listen;
+mod ownership;
 pub(crate) mod recover;
 pub(crate) mod resources;
 pub(crate) mod security;

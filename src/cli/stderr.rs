@@ -40,6 +40,11 @@ macro_rules! note {
     ($($argument:tt)*) => { $crate::cli::stderr::note(format!($($argument)*)) };
 }
 
+/// As `note!`, for something that did not go as the user asked although the command continues.
+macro_rules! warning {
+    ($($argument:tt)*) => { note!("loggos: warning: {}", format_args!($($argument)*)) };
+}
+
 /// Writes `text` and a line break. Waits for room in the queue, for a bounded time: a command that
 /// prints much is not to lose lines only because the reader is slow.
 pub(super) fn note(mut text: String) {

@@ -1,5 +1,6 @@
 //! The commands, as users type them and read their output.
 
+mod arguments;
 mod backup;
 mod bad_input;
 mod bench;
@@ -8,9 +9,11 @@ mod comparisons;
 mod documents;
 mod erasing;
 mod first_start;
+mod locks;
 mod logging;
 mod migrate;
 mod outputs;
 mod recover;
+mod service;
 mod tutorial;
 mod without_io_uring;

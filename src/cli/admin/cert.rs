@@ -1,5 +1,7 @@
 //! `loggos cert`: a certificate authority in a folder, and the certificates that it issues.
 
+use std::fs::{File, Metadata, Permissions};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -68,11 +70,24 @@ fn issue(role: Role, name: &str, args: &IssueArgs) -> Result<(), CliError> {
 }
 
 fn write(issued: &Issued, folder: &Path, name: &str) -> Result<(), CliError> {
+    let replaced = folder.join(format!("{name}.key")).metadata();
     let written = std::fs::create_dir_all(folder).and_then(|()| issued.write(folder, name));
     let (certificate, key) =
         written.map_err(|error| CliError::failed(format!("{}: {error}", folder.display())))?;
+    if let Ok(replaced) = replaced
+        && let Err(error) = copy_access(&replaced, &key)
+    {
+        warning!("{} no longer has its previous owner: {error}", key.display());
+    }
     let mut output = Output::stdout();
     output.set_effect(format!("{} is written", certificate.display()));
     output.line(&format!("{}\n{}", certificate.display(), key.display()))?;
     output.flush()
+}
+
+/// A node must still be able to read its key after root has renewed it.
+fn copy_access(from: &Metadata, to: &Path) -> std::io::Result<()> {
+    let file = File::options().read(true).custom_flags(libc::O_NOFOLLOW).open(to)?;
+    fchown(&file, Some(from.uid()), Some(from.gid()))?;
+    file.set_permissions(Permissions::from_mode(from.mode() & 0o660))
 }

@@ -126,7 +126,7 @@ impl FromStr for MemberList {
         for part in text.split(',') {
             let shape = || AddressError::Member(part.trim().to_owned());
             let (node, address) = part.trim().split_once('=').ok_or_else(shape)?;
-            let node: u16 = node.parse().map_err(|_| shape())?;
+            let node: u16 = node.trim().parse().map_err(|_| shape())?;
             if node == 0 {
                 return Err(shape());
             }

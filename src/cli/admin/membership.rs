@@ -115,7 +115,9 @@ fn change(
             note!("{} s, group {group}: {text}", began.elapsed().as_secs());
         }
     };
-    client.change_members(&steps(&client)?, options, on_wait).map_err(|error| {
+    let steps = steps(&client)?;
+    warn_if_learner_votes(&client, &steps);
+    client.change_members(&steps, options, on_wait).map_err(|error| {
         match CliError::operation(&error) {
             CliError { exit: Exit::Unknown, message } => {
                 CliError::unknown(format!("{message}; repeat the command to finish it"))
@@ -128,6 +130,16 @@ fn change(
     list(&client, output, args.json).map_err(|error| {
         CliError::unknown(format!("the change is done, but the result cannot be shown: {error}"))
     })
+}
+
+/// Adding a member again changes nothing, so `--learner` does not take its vote away.
+fn warn_if_learner_votes(client: &Client, steps: &[MemberChange]) {
+    if let Some(MemberChange::Add(Member { node, votes: false, .. })) = steps.first()
+        && let Ok(status) = client.status()
+        && status.members.iter().any(|of| of.id == node.0 && of.role == MemberRole::Voter)
+    {
+        warning!("node {node} is already a voter and stays one; see `loggos member demote`");
+    }
 }
 
 /// What `member list --json` prints: the configuration of group 0.

@@ -5,7 +5,8 @@ use std::time::Duration;
 use clap::Args;
 use loggos_base::limits::MIB;
 
-use super::units::{bytes_in, seconds};
+use super::target::TargetParser;
+use super::units::{bytes_in, timeout};
 use super::{TargetArgs, TimeOfDay};
 use crate::cli::admin::members::HostPort;
 
@@ -56,11 +57,11 @@ pub(crate) struct RestoreArgs {
         long,
         value_name = "HOST:PORT,…",
         value_delimiter = ',',
-        required_unless_present = "check"
-    )]
+        required_unless_present = "check",
+          value_parser = TargetParser)]
     pub target: Vec<HostPort>,
     /// The timeout for each request in seconds, including retries
-    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = timeout)]
     pub timeout: Duration,
     /// Only verify the set, and show its points and what would be restored
     #[arg(long, conflicts_with_all = ["target", "resume"])]

@@ -6,14 +6,16 @@ use std::time::Duration;
 use clap::builder::TypedValueParser;
 use clap::{Args, Subcommand};
 use loggos_base::limits::{GROUPS_MAX, MEMBERS_MAX};
+use loggos_flags::{MILLISECOND, Trimmed, item, time_as};
 use loggos_loadgen::http::{Protocol, STAMP_BYTES};
 use loggos_loadgen::payload::Payload;
 use loggos_loadgen::workload::{Pacing, ReadFrom, ReadLevel, Workload};
 use loggos_protocol::Compression;
 
 use super::super::error::CliError;
+use super::PREALLOCATE_BYTES_MAX;
+use super::target::TargetParser;
 use super::units::{bytes_in, seconds};
-use super::{PREALLOCATE_BYTES_MAX, positive};
 use crate::cli::admin::members::HostPort;
 use crate::cli::node::backend::IoFlag;
 
@@ -47,7 +49,7 @@ pub(crate) struct BenchArgs {
     /// and compared in one table
     #[arg(long, value_name = "N,…", default_value = "3", value_delimiter = ',',
           conflicts_with = "target",
-          value_parser = clap::value_parser!(u16).range(1..=MEMBERS_MAX as i64))]
+          value_parser = Trimmed(clap::value_parser!(u16).range(1..=MEMBERS_MAX as i64)))]
     pub local: Vec<u16>,
     /// Measure everything this many times, alternating between the sizes, and report medians
     #[arg(long, value_name = "N", default_value_t = 1,
@@ -77,7 +79,8 @@ pub(crate) struct BenchArgs {
           value_parser = bytes_in(0..=PREALLOCATE_BYTES_MAX))]
     pub preallocate_bytes: Option<u64>,
     /// Benchmark the running cluster at these comma-separated addresses instead
-    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',',
+          value_parser = TargetParser)]
     pub target: Vec<HostPort>,
     /// The protocol that the load uses. All except native append over HTTP/2 and subscribe with
     /// Server-Sent Events; --target must then list gateways or another S2 server
@@ -98,14 +101,18 @@ pub(crate) struct BenchArgs {
           conflicts_with_all = ["follow", "history"])]
     pub agents: Vec<HostPort>,
     /// The number of connections; a comma-separated list runs a sweep (see --record-bytes)
-    #[arg(long, value_name = "N,…", default_value = "4", value_delimiter = ',')]
+    /// [default: 4, or as many as the groups, agents or HTTP logs need]
+    #[arg(long, value_name = "N,…", value_delimiter = ',',
+          value_parser = item::<usize>)]
     pub connections: Vec<usize>,
     /// Operations in flight on each connection; an upper limit in an open loop [default: 64; 1024
     /// with --ramp]
-    #[arg(long, value_name = "N,…", value_delimiter = ',')]
+    #[arg(long, value_name = "N,…", value_delimiter = ',',
+          value_parser = item::<usize>)]
     pub inflight: Vec<usize>,
     /// Records in each append
-    #[arg(long, value_name = "N,…", default_value = "1", value_delimiter = ',')]
+    #[arg(long, value_name = "N,…", default_value = "1", value_delimiter = ',',
+          value_parser = item::<usize>)]
     pub records_per_append: Vec<usize>,
     /// Size of each record in bytes, up to 1048576. Lists of sizes, depths and rates run a sweep:
     /// up to 256 combinations, in turn on the same cluster. With --json, each prints one line
@@ -128,7 +135,8 @@ pub(crate) struct BenchArgs {
     pub warmup: Option<Duration>,
     /// Run an open loop: send this many records per second on a fixed schedule, and measure latency
     /// from the scheduled times [default: a closed loop, as fast as replies arrive]
-    #[arg(long, value_name = "RECORDS/S,…", value_delimiter = ',')]
+    #[arg(long, value_name = "RECORDS/S,…", value_delimiter = ',',
+          value_parser = item::<f64>)]
     pub rate: Vec<f64>,
     /// Find the highest sustainable rate (the knee). Starts at --rate, or at an eighth of the
     /// closed-loop throughput, doubles the rate until the cluster falls behind, then narrows it
@@ -138,7 +146,7 @@ pub(crate) struct BenchArgs {
     pub ramp: bool,
     /// With --ramp: the p99 in ms above which a rate is too high
     /// [default: 10 times the lowest p99 of any step]
-    #[arg(long, value_name = "MS", requires = "ramp", value_parser = positive)]
+    #[arg(long, value_name = "MS", requires = "ramp", value_parser = latency_ms)]
     pub ramp_p99_ms: Option<f64>,
     /// The percentage of operations that are appends; the rest are reads
     #[arg(long, value_name = "PERCENT", default_value_t = 100)]
@@ -259,6 +267,10 @@ pub(crate) struct ListenArgs {
     pub exit_with_parent: Option<u32>,
 }
 
+fn latency_ms(text: &str) -> Result<f64, &'static str> {
+    time_as(text, MILLISECOND).filter(|ms| *ms > 0.0 && ms.is_finite()).ok_or("not a time above 0")
+}
+
 fn payload(text: &str) -> Result<Payload, String> {
     match text.to_ascii_lowercase().as_str() {
         "random" => Ok(Payload::Random),
@@ -309,7 +321,11 @@ impl BenchArgs {
             [] => &[INFLIGHT],
             given => given,
         };
-        let lists = [&self.record_bytes[..], &self.records_per_append, &self.connections, inflight];
+        let connections = match &self.connections[..] {
+            [] => &[self.connections_default()],
+            given => given,
+        };
+        let lists = [&self.record_bytes[..], &self.records_per_append, connections, inflight];
         let runs = lists.iter().fold(pacings.len(), |runs, list| runs.saturating_mul(list.len()));
         if runs > SWEEP_RUNS_MAX {
             let message = format!(
@@ -327,7 +343,7 @@ impl BenchArgs {
         let mut workloads = Vec::with_capacity(runs);
         for &record_bytes in &self.record_bytes {
             for &records_per_append in &self.records_per_append {
-                for &connections in &self.connections {
+                for &connections in connections {
                     if connections < usize::from(self.groups) {
                         let groups = self.groups;
                         return Err(CliError::usage(format!(
@@ -352,6 +368,12 @@ impl BenchArgs {
             }
         }
         Ok(workloads)
+    }
+
+    /// A connection belongs to one agent, and reaches one group, or over HTTP one log.
+    fn connections_default(&self) -> usize {
+        let logs = if self.protocol == Protocol::Native { 1 } else { self.logs };
+        Workload::default().connections.max(self.groups.into()).max(self.agents.len()).max(logs)
     }
 
     /// Refuses what only the native protocol can do.
@@ -426,6 +448,21 @@ mod tests {
         assert_eq!(args.target.len(), 2);
         let Ok(Command::Bench(args)) = parse("loggos bench --inflight 0") else { panic!() };
         assert_eq!(args.workloads().unwrap_err().exit, Exit::Usage);
+    }
+
+    #[test]
+    fn defaults_follow_the_other_flags() {
+        for (flags, connections, target) in [
+            ("--groups 8", 8, None),
+            ("--logs 6 --target a", 4, Some("a:7400")),
+            ("--logs 6 --target a --protocol s2", 6, Some("a:7480")),
+        ] {
+            let Ok(Command::Bench(args)) = parse(&format!("loggos bench {flags}")) else {
+                panic!()
+            };
+            assert_eq!(args.workloads().unwrap()[0].connections, connections);
+            assert_eq!(args.target.first().map(ToString::to_string).as_deref(), target);
+        }
     }
 
     #[test]

@@ -10,12 +10,14 @@ use loggos_base::limits::RECORD_BYTES_MAX;
 use loggos_base::records::KEY_HEADER;
 use loggos_base::{DEFAULT_LOG_NAME, Position};
 use loggos_client::{Headers, NewRecord, Retention};
+use loggos_flags::item;
 use loggos_loadgen::workload::ReadLevel;
 use loggos_protocol::Compression;
 
 use super::super::error::CliError;
 use super::TimeOfDay;
-use super::units::{Limit, age, bytes_in, count, seconds, size};
+use super::target::TargetParser;
+use super::units::{Limit, age, bytes_in, count, size, timeout};
 use crate::cli::admin::members::HostPort;
 
 /// The first node of `loggos dev`.
@@ -24,12 +26,14 @@ pub(crate) const TARGET_DEFAULT: &str = "127.0.0.1:7400";
 /// Where a cluster is.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TargetArgs {
-    /// Comma-separated addresses of nodes in the cluster; one reachable node is enough
+    /// Comma-separated addresses of nodes in the cluster; one reachable node is enough. The
+    /// default port is 7400
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',',
-          env = "LOGGOS_TARGET", hide_env_values = true, default_value = TARGET_DEFAULT)]
+          env = "LOGGOS_TARGET", hide_env_values = true, default_value = TARGET_DEFAULT,
+          value_parser = TargetParser)]
     pub target: Vec<HostPort>,
     /// The timeout for each operation in seconds, including retries
-    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = timeout)]
     pub timeout: Duration,
     /// The credentials for the cluster.
     #[command(flatten)]
@@ -211,6 +215,10 @@ pub(crate) struct RetentionArgs {
 }
 
 impl RetentionArgs {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.retention_age.or(self.retention_bytes).or(self.retention_records).is_none()
+    }
+
     /// `present` with what the flags change.
     pub(crate) fn apply(&self, present: Retention) -> Retention {
         Retention {
@@ -254,10 +262,13 @@ pub(crate) enum LogCommand {
         /// Which cluster to connect to.
         #[command(flatten)]
         target: TargetArgs,
-        /// The maximum record size in bytes, up to 1048576
-        #[arg(long, value_name = "BYTES", default_value_t = RECORD_BYTES_MAX as u32,
+        /// The maximum record size in bytes, up to 1048576 [default: 1048576]
+        #[arg(long, value_name = "BYTES",
               value_parser = bytes_in(0..=u32::MAX.into()).map(|bytes| bytes as u32))]
-        record_bytes_max: u32,
+        record_bytes_max: Option<u32>,
+        /// Exit with 3 if the log exists with other settings than those given [default: warn]
+        #[arg(long)]
+        strict: bool,
         /// How much of it is kept.
         #[command(flatten)]
         retention: RetentionArgs,
@@ -312,13 +323,15 @@ pub(crate) struct AbandonArgs {
     #[command(flatten)]
     pub target: TargetArgs,
     /// The lost slots, separated by commas
-    #[arg(long, value_name = "N,…", value_delimiter = ',', required = true)]
+    #[arg(long, value_name = "N,…", value_delimiter = ',', required = true,
+          value_parser = item::<u64>)]
     pub slots: Vec<u64>,
     /// The group that the slots belong to
     #[arg(long, value_name = "G", default_value_t = 0)]
     pub group: u16,
     /// Proceed even though these members are unreachable. They may hold the only intact copy
-    #[arg(long, value_name = "N,…", value_delimiter = ',')]
+    #[arg(long, value_name = "N,…", value_delimiter = ',',
+          value_parser = item::<u16>)]
     pub without_nodes: Vec<u16>,
     /// Print one JSON object per line: {"slot":4711,"log":"orders","first":80,"last":82}
     #[arg(long)]

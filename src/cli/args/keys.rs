@@ -80,6 +80,7 @@ pub(crate) enum KvCommand {
         /// The key, which is created if necessary
         key: OsString,
         /// The new value [default: standard input]
+        #[arg(allow_negative_numbers = true)]
         value: Option<OsString>,
         /// Delete the key after this many seconds
         #[arg(long, value_name = "SECONDS", value_parser = seconds)]
@@ -132,6 +133,9 @@ pub(crate) enum KvCommand {
         at: SpaceArgs,
     },
     /// Runs a conditional transaction; exits with 3 if a condition fails and there is no --else
+    ///
+    /// Keys and values may be quoted. Without --if, --then and --else, the transaction is read from
+    /// standard input, in the format of `etcdctl txn`.
     Txn {
         /// A condition: FIELD(KEY), an operator (= != < >) and a value. FIELD is value, version,
         /// create or mod. May be repeated
@@ -144,6 +148,9 @@ pub(crate) enum KvCommand {
         /// An operation to run if any condition fails. May be repeated
         #[arg(long = "else", value_name = "OPERATION")]
         otherwise: Vec<String>,
+        /// Take keys and values exactly as they are written, including quotes and leading spaces
+        #[arg(long)]
+        literal: bool,
         /// Where the keys are.
         #[command(flatten)]
         at: SpaceArgs,
@@ -185,7 +192,8 @@ const LOCK_EXAMPLES: &str = "Examples:
   loggos lock writer -- sh -c 'loggos append --fence $LOGGOS_FENCING_TOKEN'
 
 COMMAND gets the fencing token in LOGGOS_FENCING_TOKEN, and `loggos lock` returns its exit code.
-If the lock may have been lost while COMMAND runs, COMMAND is killed and the exit code is 4.";
+If the lock may have been lost while COMMAND runs, COMMAND and its descendants are killed, and the
+exit code is 4. The wait for the lock has no limit unless you give --timeout; then it ends with 3.";
 
 /// The flags of `loggos lock`.
 #[derive(Debug, Args)]
@@ -201,12 +209,25 @@ pub(crate) struct LockArgs {
     pub command: Vec<OsString>,
 }
 
+/// The arguments that `loggos lock` passes to its guard.
+#[derive(Debug, Args)]
+pub(crate) struct GuardArgs {
+    /// The id of the process that holds the lock
+    pub parent: u32,
+    /// The command to run and supervise
+    #[arg(last = true, required = true)]
+    pub command: Vec<OsString>,
+}
+
 /// The lease of a process that holds a lock, or leads.
 #[derive(Debug, Args)]
 pub(crate) struct LeaseArgs {
     /// Let another client take over this many seconds after this process last renewed its key lease
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub ttl: Duration,
+    /// How long to wait for the present holder: `--timeout`, but only if the user has given it.
+    #[arg(skip)]
+    pub wait: Option<Duration>,
     /// Where the lease is.
     #[command(flatten)]
     pub at: SpaceArgs,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use loggos_base::ClusterId;
+use loggos_flags::{MILLISECOND, item, time_in};
 use loggos_node::wire::status::MemberRole;
 
 use super::TargetArgs;
@@ -141,7 +142,7 @@ pub(crate) enum ClusterCommand {
         accept_quorum: Option<u8>,
         /// The leader lease in ms, up to the initial value of 250. With 0, lease reads contact a
         /// quorum and do not rely on clocks
-        #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u8).range(..=250))]
+        #[arg(long, value_name = "MS", value_parser = time_in::<u8>(MILLISECOND, 0..=250))]
         lease_ms: Option<u8>,
         #[command(flatten)]
         change: ChangeArgs,
@@ -178,10 +179,12 @@ pub(crate) struct RecoverArgs {
     #[arg(long, value_name = "DIR", required = true)]
     pub data: Vec<PathBuf>,
     /// The members that are permanently lost
-    #[arg(long, value_name = "N,…", required = true, value_delimiter = ',')]
+    #[arg(long, value_name = "N,…", required = true, value_delimiter = ',',
+          value_parser = item::<u16>)]
     pub abandon_members: Vec<u16>,
     /// All survivors, if some are on other hosts [default: the nodes given with --data]
-    #[arg(long, value_name = "N,…", value_delimiter = ',')]
+    #[arg(long, value_name = "N,…", value_delimiter = ',',
+          value_parser = item::<u16>)]
     pub survivors: Vec<u16>,
     /// The new cluster id that this command printed on the first host [default: a random one]
     #[arg(long, value_name = "ID", value_parser = cluster_id)]

@@ -6,7 +6,8 @@ use std::time::Duration;
 use clap::Args;
 
 use super::CredentialArgs;
-use super::units::seconds;
+use super::target::TargetParser;
+use super::units::timeout;
 use crate::cli::admin::members::HostPort;
 
 const EXAMPLES: &str = "Examples:
@@ -28,11 +29,11 @@ pub(crate) struct MigrateArgs {
         long,
         value_name = "HOST:PORT,…",
         value_delimiter = ',',
-        required_unless_present = "check"
-    )]
+        required_unless_present = "check",
+          value_parser = TargetParser)]
     pub target: Vec<HostPort>,
     /// The timeout for each request in seconds, including retries
-    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = timeout)]
     pub timeout: Duration,
     /// Only verify the directories, and list the logs that would be migrated
     #[arg(long, conflicts_with = "target")]

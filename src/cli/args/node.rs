@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use loggos_base::NodeId;
 use loggos_base::limits::GROUPS_MAX;
+use loggos_flags::{DAY, MICROSECOND, SECOND, item, time_as, time_in};
 use loggos_io::LogSync;
 #[cfg(feature = "mutants")]
 use loggos_mutants::Mutant;
@@ -21,6 +22,7 @@ use super::super::options::{
     SEGMENT_BYTES_MIN, ServeOptions,
 };
 use super::PREALLOCATE_BYTES_MAX;
+use super::target::TargetParser;
 use super::units::{bytes_in, milliseconds};
 use crate::cli::admin::members::{HostPort, MemberList};
 use crate::cli::node::backend::{IoFlag, NetworkCardOptions};
@@ -52,7 +54,8 @@ pub(crate) struct FormatArgs {
     /// Create a node that will join the cluster at these addresses, and print N=HOST:PORT for
     /// `member add`
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', requires = "address",
-          conflicts_with_all = ["cluster", "members", "groups", "segment_bytes"])]
+          conflicts_with_all = ["cluster", "members", "groups", "segment_bytes"],
+          value_parser = TargetParser)]
     pub join: Vec<HostPort>,
     /// With --join: the address that other members use to reach this node
     #[arg(long, value_name = "HOST:PORT", requires = "join", conflicts_with = "members")]
@@ -103,7 +106,7 @@ impl FormatArgs {
 
 const BUSY_POLL_US_DEFAULT: u32 = UringOptions::BUSY_POLL_DEFAULT.as_micros() as u32;
 /// Polling longer than this is spinning.
-const BUSY_POLL_US_MAX: i64 = 10_000;
+const BUSY_POLL_US_MAX: u64 = 10_000;
 const SCRUB_DAYS_DEFAULT: f64 = 30.0;
 /// Ten years: longer ones mean never, which 0 says.
 const SCRUB_DAYS_MAX: f64 = 3650.0;
@@ -111,8 +114,8 @@ const SCRUB_DAYS_MAX: f64 = 3650.0;
 const SCRUB_DAYS_MIN: f64 = 0.00001;
 
 fn scrub_days(text: &str) -> Result<f64, String> {
-    match text.parse() {
-        Ok(days) if days == 0.0 || (SCRUB_DAYS_MIN..=SCRUB_DAYS_MAX).contains(&days) => Ok(days),
+    match time_as(text, DAY) {
+        Some(days) if days == 0.0 || (SCRUB_DAYS_MIN..=SCRUB_DAYS_MAX).contains(&days) => Ok(days),
         _ => Err(format!("expected {SCRUB_DAYS_MIN} to {SCRUB_DAYS_MAX} days, or 0")),
     }
 }
@@ -174,7 +177,8 @@ pub(crate) struct ServeArgs {
     pub clock_drift_ppm: u32,
     /// When the clocks of a majority jump forward, retention by age ignores the jump for this many
     /// seconds, or until `cluster confirm-clock`
-    #[arg(long, value_name = "SECONDS", default_value_t = CLOCK_JUMP_HOLD.as_secs())]
+    #[arg(long, value_name = "SECONDS", default_value_t = CLOCK_JUMP_HOLD.as_secs(),
+          value_parser = time_in::<u64>(SECOND, 0..=u64::MAX))]
     pub clock_jump_hold: u64,
     /// This node's priority for leadership. After leading for ten election timeouts, a leader
     /// transfers leadership to a connected, up-to-date node with a higher priority. The wait grows
@@ -222,12 +226,13 @@ pub(crate) struct ServeArgs {
     /// Let each group's thread poll for up to this many microseconds before it sleeps; 0 disables
     /// polling. An idle node does not poll
     #[arg(long, value_name = "US", default_value_t = BUSY_POLL_US_DEFAULT,
-          value_parser = clap::value_parser!(u32).range(..=BUSY_POLL_US_MAX))]
+          value_parser = time_in::<u32>(MICROSECOND, 0..=BUSY_POLL_US_MAX))]
     pub busy_poll: u32,
     #[command(flatten)]
     pub network_card: NetworkCardOptions,
     /// Pin the group threads to these cores, round-robin; the first core is 0 [default: not pinned]
-    #[arg(long, value_name = "CORE,…", value_delimiter = ',')]
+    #[arg(long, value_name = "CORE,…", value_delimiter = ',',
+          value_parser = item::<usize>)]
     pub pin: Vec<usize>,
     /// Exit when the parent process with this id exits
     #[arg(long, value_name = "PID", hide = true)]

@@ -1,15 +1,18 @@
 //! The shared flags for TLS, access tokens and quotas, and the flags of `loggos gateway`, `token`,
 //! `cert` and `audit`.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use loggos_base::{Action, Quota};
+use loggos_flags::{DAY, time_in};
 use loggos_protocol::Compression;
 use loggos_security::TlsMode;
 
 use super::TimeOfDay;
 use super::client::{CredentialArgs, TLS_HEADING, TargetArgs};
+use super::target::TargetParser;
 use super::units::{age, count, size};
 use crate::cli::admin::members::HostPort;
 
@@ -99,7 +102,8 @@ pub(crate) struct GatewayArgs {
     /// Comma-separated addresses of nodes in the cluster. One reachable node is enough, and it may
     /// start after the gateway
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',',
-          env = "LOGGOS_TARGET", hide_env_values = true, default_value = super::TARGET_DEFAULT)]
+          env = "LOGGOS_TARGET", hide_env_values = true, default_value = super::TARGET_DEFAULT,
+          value_parser = TargetParser)]
     pub target: Vec<HostPort>,
     /// Where to listen for HTTP/1.1 and HTTP/2
     #[arg(long, value_name = "HOST:PORT", required_unless_present = "etcd")]
@@ -190,7 +194,7 @@ pub(crate) struct CreateTokenArgs {
 }
 
 fn action(text: &str) -> Result<Action, &'static str> {
-    let found = Action::ALL.into_iter().find(|action| action.name() == text);
+    let found = Action::ALL.into_iter().find(|action| action.name() == text.trim());
     found.ok_or("expected append, read, trim, manage or admin")
 }
 
@@ -230,7 +234,7 @@ pub(crate) enum CertCommand {
         dir: PathBuf,
         /// The validity period in days
         #[arg(long, value_name = "N", default_value_t = 3650,
-              value_parser = clap::value_parser!(u16).range(1..))]
+              value_parser = time_in::<u16>(DAY, 1..=u16::MAX.into()))]
         days: u16,
     },
     /// Issues a node certificate
@@ -259,14 +263,23 @@ pub(crate) struct IssueArgs {
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub dir: PathBuf,
     /// The host names and addresses that HTTPS clients connect to [default: none]
-    #[arg(long = "host", value_name = "HOST,…", value_delimiter = ',')]
+    #[arg(long = "host", value_name = "HOST,…", value_delimiter = ',',
+          value_parser = host)]
     pub hosts: Vec<String>,
     /// The validity period in days
     #[arg(long, value_name = "N", default_value_t = 365,
-          value_parser = clap::value_parser!(u16).range(1..))]
+          value_parser = time_in::<u16>(DAY, 1..=u16::MAX.into()))]
     pub days: u16,
     /// The start of the validity period: a date such as 2026-01-31T12:00:00Z, or an age such as 2d
     /// [default: now]
     #[arg(long, value_name = "TIME")]
     pub valid_from: Option<TimeOfDay>,
+}
+
+/// Any text fits into a certificate, but no client would match a URL or a port.
+fn host(text: &str) -> Result<String, &'static str> {
+    let host = text.trim().trim_start_matches('[').trim_end_matches(']');
+    let is_name = !host.is_empty() && !host.contains([':', '/', ' ', ';']);
+    let is_valid = is_name || host.parse::<IpAddr>().is_ok();
+    is_valid.then(|| host.to_owned()).ok_or("expected a name or an IP address, without a port")
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use loggos_flags::{MILLISECOND, item, time_in};
 
 /// The flags of `loggos sim`.
 #[derive(Debug, Args)]
@@ -32,18 +33,20 @@ pub(crate) struct SimArgs {
     #[arg(long, value_name = "FILE")]
     pub history: Option<PathBuf>,
     /// Disable these comma-separated faults, named as in the summary
-    #[arg(long, value_name = "FAULT,…", value_delimiter = ',')]
+    #[arg(long, value_name = "FAULT,…", value_delimiter = ',',
+          value_parser = item::<String>)]
     pub without: Vec<String>,
     /// Allow only these comma-separated faults, named as in the summary; `none` disables all faults
-    #[arg(long, value_name = "FAULT,…", value_delimiter = ',')]
+    #[arg(long, value_name = "FAULT,…", value_delimiter = ',',
+          value_parser = item::<String>)]
     pub only: Vec<String>,
     /// Inject only these faults, many times in every run
     #[arg(
         long,
         value_name = "FAULT,…",
         value_delimiter = ',',
-        conflicts_with_all = ["only", "without"]
-    )]
+        conflicts_with_all = ["only", "without"],
+          value_parser = item::<String>)]
     pub repeat: Vec<String>,
     /// Give every run this focus: a few faults that are injected repeatedly, such as `transfers` or
     /// `snapshots` [default: a random focus in one run out of four]
@@ -56,7 +59,8 @@ pub(crate) struct SimArgs {
     #[arg(long)]
     pub mutants: bool,
     /// With --mutants, check only these comma-separated mutants; otherwise enable this one mutant
-    #[arg(long, value_name = "MUTANT,…", value_delimiter = ',')]
+    #[arg(long, value_name = "MUTANT,…", value_delimiter = ',',
+          value_parser = item::<String>)]
     pub mutant: Vec<String>,
     /// Check only this many mutants, chosen at random from --seed
     #[arg(long, value_name = "N", requires_all = ["mutants", "seed"])]
@@ -83,8 +87,8 @@ pub(crate) struct SimArgs {
         long,
         value_name = "MS,MS,MS",
         value_delimiter = ',',
-        conflicts_with_all = ["runs", "explore", "shrink", "mutants", "only", "without", "repeat"]
-    )]
+        conflicts_with_all = ["runs", "explore", "shrink", "mutants", "only", "without", "repeat"],
+          value_parser = time_in::<u64>(MILLISECOND, 0..=u64::MAX))]
     pub datacentres: Vec<u64>,
     /// Visit every reachable state of small worlds instead (about half an hour, 2 GiB of memory);
     /// with --json one object per line

@@ -52,6 +52,9 @@ pub(crate) fn run(output: &mut Output, args: &AbandonArgs) -> Result<(), CliErro
     let client = connect(&args.target)?;
     let group = group_status(&client, args.group)?;
     let lost = check(&group, args).map_err(CliError::failed)?;
+    for slot in args.slots.iter().filter(|slot| lost.iter().all(|lost| lost.slot != **slot)) {
+        warning!("slot {slot} holds no retained records, so there is nothing to abandon in it");
+    }
     if let Some(last) = lost.last() {
         wait_until_passed(&client.of_group(GroupId(args.group)), args, last.slot)?;
         output.set_effect("the records were abandoned".to_owned());

@@ -122,6 +122,10 @@ fn append_lines(
             "the input is empty: nothing was appended, and the log was not fenced with token \
              {token}; `loggos log fence` raises a fence without a record"
         ))),
+        (None, _) if lines_appended == 0 && conditions.if_tail.is_some() => {
+            warning!("the input is empty, so --if-tail was not checked");
+            Ok(())
+        }
         (None, _) => Ok(()),
     }
 }

@@ -5,8 +5,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
 use loggos_client::kv::{
-    Compare, Delete, Field, KeyRange, KeySpace, KeyValue, KvError, LeaseId, Op, OpResult, Put,
-    Range, Relation, Revision, Settings, Txn,
+    KeyRange, KeySpace, KeyValue, KvError, LeaseId, OpResult, Put, Range, Revision, Settings, Txn,
 };
 use loggos_gateway::{SnapshotLine, key_json};
 use loggos_protocol::kv::VALUE_BYTES_MAX;
@@ -14,6 +13,7 @@ use serde_json::json;
 
 use super::confirm;
 use super::targets::with_key_space;
+use super::txn_syntax::Syntax;
 use crate::cli::args::{KvCommand, SpaceArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
@@ -102,14 +102,9 @@ async fn run_in(
         KvCommand::Watch { keys, from, json, .. } => {
             watch(space, keys.range(), *from, *json, output).await
         }
-        KvCommand::Txn { conditions, then, otherwise, .. } => {
-            let ops = |texts: &[String]| {
-                texts.iter().map(|text| parse_op(text)).collect::<Result<_, _>>()
-            };
-            let compares =
-                conditions.iter().map(|text| parse_compare(text)).collect::<Result<_, _>>()?;
-            txn(space, Txn { compares, success: ops(then)?, failure: ops(otherwise)? }, output)
-                .await
+        KvCommand::Txn { conditions, then, otherwise, literal, .. } => {
+            let syntax = Syntax { is_literal: *literal };
+            txn(space, syntax.read([conditions, then, otherwise])?, output).await
         }
         KvCommand::Space { quota_bytes, history_revisions, .. } => {
             let (quota_bytes, history) =
@@ -143,6 +138,9 @@ async fn delete_by_empty_prefix(
 fn read_value() -> Result<Vec<u8>, CliError> {
     let mut value = Vec::new();
     let read = std::io::stdin().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value);
+    if matches!(read, Ok(0)) {
+        warning!("there is no VALUE and standard input is empty, so the value is empty");
+    }
     read.map(|_| value).map_err(|error| CliError::failed(format!("standard input: {error}")))
 }
 
@@ -175,42 +173,6 @@ async fn watch(
         output.flush()?;
     }
     Ok(())
-}
-
-fn parse_compare(text: &str) -> Result<Compare, CliError> {
-    use Relation::{Equal, Greater, Less, NotEqual};
-    let parsed = || {
-        let (name, rest) = text.split_once('(')?;
-        let (key, rest) = rest.split_once(')')?;
-        let signs = [("=", Equal), ("!=", NotEqual), ("<", Less), (">", Greater)];
-        let (value, relation) =
-            signs.into_iter().find_map(|(sign, of)| Some((rest.strip_prefix(sign)?, of)))?;
-        let field = match name {
-            "value" => Field::Value(value.to_owned().into()),
-            "version" => Field::Version(value.parse().ok()?),
-            "create" => Field::CreateRevision(Revision(value.parse().ok()?)),
-            "mod" => Field::ModRevision(Revision(value.parse().ok()?)),
-            _ => return None,
-        };
-        Some(Compare { keys: KeyRange::key(key.to_owned()), relation, field })
-    };
-    parsed().ok_or_else(|| {
-        CliError::usage(format!(
-            "{text:?} is not a condition such as `value(KEY)=blue` or `version(KEY)>0`"
-        ))
-    })
-}
-
-fn parse_op(text: &str) -> Result<Op, CliError> {
-    let words: Vec<String> = text.splitn(3, ' ').map(str::to_owned).collect();
-    match &words[..] {
-        [verb, key, value] if verb == "put" => Ok(Put::new(key.clone(), value.clone()).into()),
-        [verb, key] if verb == "get" => Ok(Range::new(KeyRange::key(key.clone())).into()),
-        [verb, key] if verb == "del" => Ok(Delete::new(KeyRange::key(key.clone())).into()),
-        _ => {
-            Err(CliError::usage(format!("{text:?} is not `put KEY VALUE`, `get KEY` or `del KEY`")))
-        }
-    }
 }
 
 /// Prints which branch was taken, the revision, and the keys that were read.

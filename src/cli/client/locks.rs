@@ -1,16 +1,18 @@
 //! `loggos lock` and `loggos elect`: the client library's locks and elections, for scripts.
 //!
-//! Guarantee: as long as `loggos lock` is running, it kills its command by the time the key lease
-//! can expire. If this process is paused or killed, only the fencing token protects the command's
-//! writes.
+//! Guarantee: the command and its descendants are killed by the time the key lease can expire, even
+//! if `loggos lock` is killed. If this process is paused, or killed together with its [`guard`],
+//! only the fencing token protects the command's writes.
 
-use std::os::unix::process::ExitStatusExt;
-use std::process::{Command, ExitCode};
+mod descendants;
+pub(crate) mod guard;
+
+use std::process::ExitCode;
+use std::time::Duration;
 
 use loggos_client::kv::KeySpace;
 use loggos_client::recipes::{Election, Lease, Lock};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use signal_hook::consts::{SIGINT, SIGTERM};
+use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
 use signal_hook::iterator::Signals;
 use tokio::sync::mpsc;
 use tracing::warn;
@@ -19,24 +21,27 @@ use super::targets::with_key_space;
 use crate::cli::args::{ElectArgs, LockArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
+use crate::cli::process::stop_signals;
+use descendants::Descendants;
 
 /// The variable in which a command finds the fencing token of its lock.
 const TOKEN_VARIABLE: &str = "LOGGOS_FENCING_TOKEN";
 
-/// Gets something for each SIGINT and SIGTERM.
+/// Gets something for each signal to stop.
 fn watch_signals() -> Result<mpsc::Receiver<()>, CliError> {
     let cannot = |error| CliError::failed(format!("cannot watch for signals: {error}"));
-    let mut signals = Signals::new([SIGINT, SIGTERM]).map_err(cannot)?;
+    let mut signals = Signals::new(stop_signals()).map_err(cannot)?;
     let (sender, receiver) = mpsc::channel(1);
     let forward = move || signals.forever().try_for_each(|_| sender.blocking_send(()));
     std::thread::Builder::new().name("loggos-signals".to_owned()).spawn(forward).map_err(cannot)?;
     Ok(receiver)
 }
 
-/// Waits for a lock, unless a signal comes or the lease is lost before.
+/// Waits for a lock, unless a signal comes, the lease is lost or `wait` has passed before.
 async fn acquire(
     acquiring: impl Future<Output = Result<Lock, loggos_client::kv::KvError>>,
     lease: &Lease,
+    wait: Option<Duration>,
     signals: &mut mpsc::Receiver<()>,
 ) -> Result<Lock, CliError> {
     tokio::select! {
@@ -46,6 +51,9 @@ async fn acquire(
             "interrupted while waiting for the lock or leadership"
         )),
         lock = acquiring => Ok(lock?),
+        () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => Err(
+            CliError::failed("--timeout passed while waiting for the lock or leadership")
+        ),
     }
 }
 
@@ -82,17 +90,18 @@ async fn run_locked(
     lease: &Lease,
     signals: &mut mpsc::Receiver<()>,
 ) -> Result<ExitCode, CliError> {
-    let lock = acquire(Lock::acquire(space, &args.name, lease.id()), lease, signals).await?;
-    let (program, arguments) = args.command.split_first().expect("it is required");
-    let mut command = Command::new(program);
-    let child = command.args(arguments).env(TOKEN_VARIABLE, lock.token().to_string()).spawn();
-    let mut child =
-        child.map_err(|error| CliError::failed(format!("{}: {error}", program.display())))?;
+    let lock =
+        acquire(Lock::acquire(space, &args.name, lease.id()), lease, args.lease.wait, signals)
+            .await?;
+    let cannot = |error| CliError::failed(format!("cannot start the command: {error}"));
+    let descendants = Descendants::adopt().map_err(cannot)?;
+    let child = guard::command(&args.command).env(TOKEN_VARIABLE, lock.token().to_string()).spawn();
+    let mut child = child.map_err(cannot)?;
     // Unlike its number, this never names another process.
     let process = match pidfd_open(Pid::from_child(&child), PidfdFlags::empty()) {
         Ok(process) => process,
         Err(error) => {
-            let killed = child.kill().and_then(|()| child.wait());
+            let killed = descendants.end(|| true);
             return Err(CliError::unknown(format!(
                 "cannot wait for the command: {error} ({killed:?})"
             )));
@@ -105,19 +114,24 @@ async fn run_locked(
     let status = loop {
         tokio::select! {
             status = &mut ended => break status.map_err(CliError::unknown)?,
-            _ = signals.recv() => send(Signal::TERM),
+            _ = signals.recv() => send(guard::STOP),
             () = lost(&lock, lease), if !is_lost => {
                 is_lost = true;
-                send(Signal::KILL);
+                send(guard::ABORT);
             }
         }
     };
-    if is_lost {
-        return Err(CliError::unknown("the lock may have been lost: the command was killed"));
+    let code = status.ok().and_then(|status| status.code());
+    if code.is_none() {
+        descendants.end(|| true).map_err(CliError::unknown)?;
     }
-    let status = status.map_err(CliError::unknown)?;
-    // As a shell tells of a signal.
-    Ok(ExitCode::from(status.code().or(status.signal().map(|of| 128 + of)).unwrap_or(1) as u8))
+    match code {
+        _ if is_lost => {
+            Err(CliError::unknown("the lock may have been lost: the command was killed"))
+        }
+        Some(code) => Ok(ExitCode::from(code as u8)),
+        None => Err(CliError::unknown("the command was killed because its guard process died")),
+    }
 }
 
 /// Campaigns, or observes who leads.
@@ -136,7 +150,13 @@ pub(crate) fn elect(args: &ElectArgs) -> Result<(), CliError> {
         let mut signals = watch_signals()?;
         let lease = Lease::grant(&space, args.lease.ttl).await?;
         let lead = async {
-            let lock = acquire(election.campaign(lease.id(), value), &lease, &mut signals).await?;
+            let lock = acquire(
+                election.campaign(lease.id(), value),
+                &lease,
+                args.lease.wait,
+                &mut signals,
+            )
+            .await?;
             output.line(&lock.token().to_string())?;
             output.flush()?;
             tokio::select! {

@@ -2,9 +2,7 @@
 
 use loggos_base::{FenceToken, LogId, Position};
 use loggos_client::blocking::Client;
-use loggos_client::{
-    ClientError, LogConfig, LogStatus, ReadLevel, ReadOptions, Retention, TrimError,
-};
+use loggos_client::{ClientError, LogConfig, LogStatus, ReadLevel, ReadOptions, TrimError};
 use loggos_loadgen::report::bytes;
 use serde_json::{Value, json};
 use time::UtcDateTime;
@@ -12,7 +10,7 @@ use time::UtcDateTime;
 use super::append::describe;
 use super::confirm;
 use super::targets::{connect, connect_to_stay, find_log, select_log};
-use crate::cli::args::{FenceArgs, LogArgs, LogCommand, TrimArgs};
+use crate::cli::args::{FenceArgs, LogArgs, LogCommand, RetentionArgs, TrimArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
@@ -73,19 +71,24 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             let logs = client.list_logs(ReadLevel::ReadIndex).map_err(CliError::failed)?;
             print(&mut output, &logs, *json)?;
         }
-        LogCommand::Create { name, target, record_bytes_max, retention } => {
-            let retention = retention.apply(Retention::default());
-            let (name, record_bytes_max) = (name.clone(), *record_bytes_max);
-            let config = LogConfig { name, record_bytes_max, retention };
-            if let Err(fault) = config.validate() {
-                return Err(CliError::usage(fault));
+        LogCommand::Create { name, target, record_bytes_max, strict, retention } => {
+            let mut config = LogConfig::named(name);
+            config.record_bytes_max = record_bytes_max.unwrap_or(config.record_bytes_max);
+            config.retention = retention.apply(config.retention);
+            config.validate().map_err(CliError::usage)?;
+            let client = connect(target)?;
+            let log = client.create_log(&config).map_err(|error| CliError::operation(&error))?;
+            match check_settings(&client, name, *record_bytes_max, retention) {
+                Err(error) if !strict => warning!("{error}"),
+                checked => checked?,
             }
-            let created = connect(target)?.create_log(&config);
-            let log = created.map_err(|error| CliError::operation(&error))?;
             output.set_effect(format!("there is a log {:?} now", config.name));
             output.line(&log.to_string())?;
         }
         LogCommand::Set { name, target, retention, json } => {
+            if retention.is_empty() {
+                warning!("no setting was given, so the log stays as it is");
+            }
             let client = connect(target)?;
             let found = find_log(&client, name)?;
             let retention = retention.apply(found.retention);
@@ -115,6 +118,42 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
         }
     }
     output.flush()
+}
+
+/// Fails unless the log has the settings that were given. Creating it again does not apply them.
+fn check_settings(
+    client: &Client,
+    name: &str,
+    record_bytes_max: Option<u32>,
+    retention: &RetentionArgs,
+) -> Result<(), CliError> {
+    if record_bytes_max.is_none() && retention.is_empty() {
+        return Ok(());
+    }
+    let found = find_log(client, name).map_err(|error| {
+        CliError::unknown(format!("the log exists, but its settings cannot be checked: {error}"))
+    })?;
+    let (has, wanted) = (found.retention, retention.apply(found.retention));
+    let size = |bytes: u32| Some(u64::from(bytes));
+    let wanted_size = record_bytes_max.unwrap_or(found.record_bytes_max);
+    let settings = [
+        ("--record-bytes-max", size(found.record_bytes_max), size(wanted_size), ""),
+        ("--retention-age", has.age_s, wanted.age_s, "s"),
+        ("--retention-bytes", has.bytes, wanted.bytes, ""),
+        ("--retention-records", has.records, wanted.records, ""),
+    ];
+    let differing = settings.into_iter().filter(|(_, has, wanted, _)| has != wanted);
+    let differing = Vec::from_iter(differing.map(|(flag, has, _, unit)| {
+        has.map_or(format!("{flag} none"), |has| format!("{flag} {has}{unit}"))
+    }));
+    if differing.is_empty() {
+        return Ok(());
+    }
+    let advice = if has == wanted { "" } else { "; `loggos log set` changes its retention" };
+    Err(CliError::failed(format!(
+        "the log {name:?} already exists with {}, and was not changed{advice}",
+        differing.join(" ")
+    )))
 }
 
 /// One log. A fence that was never raised is null.

@@ -34,6 +34,12 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
             found.map_err(|error| describe(&error, args.level))?
         }
     };
+    if from > Position(0) {
+        let tail = client.tail(args.level.into()).map_err(|error| describe(&error, args.level))?;
+        if from > tail {
+            warning!("--from {from} is beyond the tail, which is {tail}");
+        }
+    }
     let scan = Scan {
         next,
         to,

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
+use loggos_flags::{MICROSECOND, time_in};
 use loggos_node::wire::status::IoBackend;
 use loggos_reactor::Reactor;
 use loggos_sys::posix::{Posix, PosixOptions};
@@ -89,7 +90,7 @@ pub(crate) struct NetworkCardOptions {
     /// Poll the network card's receive queues for this many microseconds before sleeping, instead
     /// of waiting for an interrupt; 0 disables polling. Needs Linux 6.9
     #[arg(long, value_name = "US", default_value_t = 0,
-          value_parser = clap::value_parser!(u32).range(..=10_000))]
+          value_parser = time_in::<u32>(MICROSECOND, 0..=10_000))]
     pub napi_poll: u32,
 }
 

@@ -17,6 +17,7 @@ use loggos_sys::shared::DirectStorage;
 use tracing::{error, info};
 
 use crate::cli::error::CliError;
+use crate::cli::options::FormatOptions;
 
 /// How long the permission lasts while other members are missing.
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -28,6 +29,24 @@ pub(crate) fn is_unformatted(data: &Path) -> bool {
         || DirectStorage::new(data).is_ok_and(|mut storage| {
             matches!(DataDir::load(&mut storage), Err(IdentityError::Unformatted))
         })
+}
+
+/// Reports the `--format-…` settings that the directory does not have. They are no error, because
+/// the replacement of a member often runs with the settings of its predecessor.
+pub(super) fn warn_of_differences(wanted: &FormatOptions, found: &Identity) {
+    let members = found.members.iter().map(|member| format!("{}={}", member.node, member.address));
+    for (flag, wanted, found) in [
+        ("cluster", wanted.cluster.clone(), found.cluster.clone()),
+        ("node", wanted.node.to_string(), found.node.to_string()),
+        ("members", wanted.members.to_string(), Vec::from_iter(members).join(",")),
+        ("groups", wanted.groups.to_string(), found.group_count.to_string()),
+    ] {
+        if wanted != found {
+            warning!(
+                "--format-{flag} {wanted} has no effect: the directory was formatted with {found}"
+            );
+        }
+    }
 }
 
 /// Whether the permission to found exists. Only an empty file counts, so no data is ever deleted.

@@ -13,6 +13,7 @@ use loggos_node::wire::NodeStatus;
 use loggos_sys::shared::{DirectStorage, lock_data_dir, random_u128};
 use loggos_sys::uring::host::require_real_disk;
 
+use super::ownership::OwnerGuard;
 use crate::cli::admin::members::{self, HostPort, MemberList};
 use crate::cli::args::{FormatArgs, TargetArgs};
 use crate::cli::client::targets::connect;
@@ -57,9 +58,9 @@ fn exists(folder: &Path) -> bool {
 
 /// Makes a founder's directory, or that of a node which is to join.
 pub(crate) fn run(args: FormatArgs) -> Result<(), CliError> {
-    let Some(address) = &args.address else { return make(&args.options()?, None) };
+    let Some(address) = &args.address else { return make_for_owner(&args.options()?, None) };
     let (options, founding) = ask_cluster(&args, address)?;
-    make(&options, Some(founding))?;
+    make_for_owner(&options, Some(founding))?;
     let mut output = Output::stdout();
     output.set_effect(format!("node {} was formatted", options.node));
     output.line(&format!("{}={address}", options.node))?;
@@ -108,6 +109,15 @@ fn founding_of(status: &NodeStatus) -> Option<Founding> {
     let members = founders.map(|(node, at)| Some((NodeId(*node), Incarnation(number(at)?))));
     let cluster = ClusterId(number(status.cluster_id.as_ref()?)?);
     Founding::decode(&Founding { cluster, members: members.collect::<Option<_>>()? }.encode())
+}
+
+/// As [`make`]. If root formats, the node belongs to the owner of the directory, or of its parent.
+fn make_for_owner(options: &FormatOptions, founding: Option<Founding>) -> Result<(), CliError> {
+    let data = &options.data;
+    let model = if data.exists() { data.clone() } else { data.join("..") };
+    make(options, founding)?;
+    drop(OwnerGuard::to_owner_of(&model, data));
+    Ok(())
 }
 
 /// Makes the directory if it is not there, and the member in it.

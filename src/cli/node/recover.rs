@@ -21,6 +21,7 @@ use loggos_sys::shared::{DirLock, lock_data_dir, random_u128};
 use serde::Serialize;
 use serde_json::json;
 
+use super::ownership::OwnerGuard;
 use super::serve::{describe, identity_exit};
 use crate::cli::admin::status::write_rows;
 use crate::cli::args::RecoverArgs;
@@ -148,12 +149,18 @@ impl Survivor {
 
 /// Checks the directories, writes the decision, and reports.
 pub(crate) fn run(args: &RecoverArgs) -> Result<(), CliError> {
+    let _owner_guards = Vec::from_iter(args.data.iter().map(|data| OwnerGuard::of_formatted(data)));
     let open = |data: &Path| {
         Survivor::open(data)
             .map_err(|error| CliError::new(error.exit, format!("{}: {error}", data.display())))
     };
     let mut here = args.data.iter().map(|data| open(data)).collect::<Result<Vec<_>, _>>()?;
     let decision = decide(args, &here).map_err(CliError::failed)?;
+    for node in decision.abandoned.iter().chain(&decision.survivors) {
+        if !here.iter().any(|of| of.members.contains(node)) {
+            warning!("node {node} is not a member according to these directories");
+        }
+    }
     // A repetition finishes what was begun.
     let begun = here.iter().find(|of| of.identity.abandonment == decision);
     let cluster = match args.cluster_id.or(begun.map(|of| of.founding.cluster)) {

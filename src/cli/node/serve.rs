@@ -35,6 +35,7 @@ use signal_hook::iterator::Signals;
 use tracing::{error, info, warn};
 
 use super::backend::{self, Backend, BackendOptions};
+use super::ownership::OwnerGuard;
 use super::security::NodeSecurity;
 use super::{bootstrap, format, gateway, listen, resources};
 use crate::cli::admin::membership;
@@ -106,6 +107,7 @@ fn check_data(options: &ServeOptions) -> Result<(DirectStorage, DiskIdentity, u6
     let mut storage = DirectStorage::new(&options.data)
         .map_err(|error| CliError::usage(format!("{data} cannot be used: {error}")))?;
     let identity = DataDir::load(&mut storage).map_err(|error| unusable(options, &error))?;
+    options.format.iter().for_each(|wanted| bootstrap::warn_of_differences(wanted, &identity));
     Ok((storage, identity, filesystem.free_bytes))
 }
 
@@ -117,6 +119,10 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
     }
     // A directory that is not formatted is not even locked.
     let (mut storage, _, free_bytes) = check_data(options)?;
+    let owner_guard = OwnerGuard::of_formatted(&options.data);
+    if owner_guard.is_some() {
+        warn!("running as root in another user's directory: new files are root's until it stops");
+    }
     let lock = lock_data_dir(&options.data).map_err(CliError::usage)?;
     let identity = DataDir::open(&mut storage).map_err(|error| unusable(options, &error))?;
     resources::watch_disk(options.data.clone()).map_err(CliError::failed)?;
@@ -514,6 +520,11 @@ fn serve_on<B: Backend>(
     }
     let (cluster, id) = (node_options.identity.cluster_name.clone(), node_options.identity.node);
     let node = Node::open(io, node_options).map_err(|failure| describe(&failure))?;
+    for moved in options.addresses.iter().filter(|_| group == GroupId(0)) {
+        if node.identity().members.iter().all(|(member, _)| *member != moved.node) {
+            warning!("--addresses names node {}, which is not a known member", moved.node);
+        }
+    }
     // One port: the first group's thread accepts, and migrates what is for the others. It listens
     // once its log is open: until then whoever connects is refused at once, and asks another node,
     // where a connection that the kernel took would lie unanswered.

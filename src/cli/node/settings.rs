@@ -29,7 +29,7 @@ fn command() -> Command {
     ServeArgs::augment_args(Command::new("serve"))
 }
 
-fn variable_of(name: &str) -> String {
+pub(crate) fn variable_of(name: &str) -> String {
     format!("LOGGOS_{}", name.to_uppercase().replace('-', "_"))
 }
 

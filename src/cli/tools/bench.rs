@@ -132,10 +132,18 @@ fn measure_cluster(
             .change_members(&steps, ChangeOptions::default(), |_, _| {})
             .map_err(CliError::usage)?;
     }
+    let mut workloads = workloads.to_vec();
+    if let Some(client) = client.as_ref().filter(|_| args.connections.is_empty()) {
+        // The groups of a running cluster are known only now.
+        let groups = usize::from(client.group_count().map_err(CliError::failed)?);
+        for load in &mut workloads {
+            load.connections = load.connections.max(groups.min(load.logs));
+        }
+    }
     let mut bench = Bench { setup, target, credentials, client };
-    let result = match (args.ramp, workloads) {
+    let result = match (args.ramp, &workloads[..]) {
         (true, [workload]) => ramp::run(&bench, workload, reports),
-        _ => sweep::run(&bench, workloads, reports),
+        _ => sweep::run(&bench, &workloads, reports),
     };
     if let (Err(_), Target::Local(cluster)) = (&result, &mut bench.target) {
         // A node that has died says more than what its clients saw of it.

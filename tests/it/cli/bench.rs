@@ -6,10 +6,11 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::harness;
-use crate::harness::{Cluster, loggos, run};
+use crate::harness::{Cluster, loggos, run, wait_for};
 
 pub(super) fn stdout(output: &Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -281,4 +282,26 @@ fn every_protocol_appends_what_it_counts() {
         assert_eq!(3.0 * number(report, "/appends/ok"), records, "{report}");
         assert_eq!(number(report, "/follow/records"), records, "{report}");
     }
+}
+
+#[test]
+fn an_interrupted_open_loop_counts_only_the_operations_that_were_due() {
+    // The default connections must also be enough for these groups.
+    let mut cluster = Cluster::formatted_with(1, &["--groups", "5", "--segment-bytes", "4M"]);
+    cluster.start_node(0);
+    cluster.wait_for_leader();
+    let flags =
+        "bench --rate 50 --inflight 1024 --warmup 0 --duration 10m --logs 5 --json --target";
+    let mut command = loggos();
+    command.args(flags.split(' ')).arg(cluster.targets());
+    let bench = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let client = cluster.client();
+    wait_for("some appends", || {
+        let logs = client.list_logs(loggos_client::ReadLevel::ReadIndex).ok()?;
+        logs.iter().any(|log| log.name.starts_with("bench") && log.tail > 10).then_some(())
+    });
+    kill_process(Pid::from_child(&bench), Signal::INT).unwrap();
+    let output = bench.wait_with_output().unwrap();
+    let report: Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
+    assert!(report["interrupted"] == true && report["appends"]["failed"] == 0, "{report}");
 }

@@ -11,9 +11,9 @@ use loggos_loadgen::{agents, scratch};
 
 use crate::cli::args::{AgentArgs, JanitorArgs, ListenArgs};
 use crate::cli::error::CliError;
-use crate::cli::follow_parent;
 use crate::cli::node::backend;
 use crate::cli::output::Output;
+use crate::cli::process::follow_parent;
 
 /// Runs a null server until the process is ended.
 pub(super) fn null(args: &ListenArgs) -> Result<(), CliError> {
@@ -48,7 +48,7 @@ pub(super) fn janitor(args: &JanitorArgs) -> Result<(), CliError> {
 
 fn listen(args: &ListenArgs) -> Result<TcpListener, CliError> {
     if let Some(parent) = args.exit_with_parent {
-        follow_parent(parent)?;
+        follow_parent(parent, rustix::process::Signal::KILL)?;
     }
     TcpListener::bind(&args.listen)
         .map_err(|error| CliError::usage(format!("--listen {}: {error}", args.listen)))

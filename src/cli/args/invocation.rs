@@ -1,0 +1,66 @@
+//! Parses the command line, and keeps track of which flags the user has actually given.
+
+use std::ffi::OsString;
+
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches};
+use loggos_loadgen::http::Protocol;
+
+use super::target::{HTTP_PORT, with_default_port};
+use super::{Cli, Command, ElectArgs, LockArgs};
+
+/// The innermost subcommand of a command line, with its arguments as they were typed.
+pub(crate) struct Invocation {
+    /// The words that name the command, such as `log create`.
+    pub(crate) name: String,
+    pub(crate) definition: clap::Command,
+    pub(crate) matches: ArgMatches,
+}
+
+impl Invocation {
+    pub(crate) fn parse(
+        line: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    ) -> Result<(Command, Invocation), clap::Error> {
+        let mut root = Cli::command();
+        let mut matches = root.try_get_matches_from_mut(line)?;
+        let mut command = Cli::from_arg_matches(&matches)?.command;
+        let (mut words, mut definition) = (Vec::new(), &root);
+        while let Some((word, inner)) = matches.remove_subcommand() {
+            definition = definition.find_subcommand(&word).expect("it was just parsed");
+            matches = inner;
+            words.push(word);
+        }
+        let typed = Invocation { name: words.join(" "), definition: definition.clone(), matches };
+        typed.apply_dependent_defaults(&mut command);
+        Ok((command, typed))
+    }
+
+    fn apply_dependent_defaults(&self, command: &mut Command) {
+        match command {
+            Command::Lock(LockArgs { lease, .. }) | Command::Elect(ElectArgs { lease, .. }) => {
+                lease.wait = self.has("timeout").then_some(lease.at.target.timeout);
+            }
+            Command::Bench(args) if args.protocol != Protocol::Native => {
+                let gateway = |text| with_default_port(text, HTTP_PORT).expect("it is valid");
+                args.target = self.values("target").map(gateway).collect();
+            }
+            _ => {}
+        }
+    }
+
+    /// The arguments on the command line.
+    pub(crate) fn given(&self) -> impl Iterator<Item = &Arg> {
+        self.definition.get_arguments().filter(|arg| {
+            self.matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
+        })
+    }
+
+    pub(crate) fn has(&self, id: &str) -> bool {
+        self.given().any(|arg| arg.get_id() == id)
+    }
+
+    /// The values of an argument that are text.
+    pub(crate) fn values(&self, id: &str) -> impl Iterator<Item = &str> {
+        self.matches.get_raw(id).into_iter().flatten().filter_map(|value| value.to_str())
+    }
+}

@@ -1,0 +1,171 @@
+//! Finds arguments that are valid, but have no effect or are probably not read as the user meant.
+//!
+//! `main` prints the findings as warnings. They are not errors, because scripts often pass the same
+//! flags and variables to several commands.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use clap::Arg;
+
+use crate::cli::args::{Invocation, TimeOfDay};
+use crate::cli::client::logs::utc;
+use crate::cli::node::settings::variable_of;
+
+const CREDENTIALS: [&str; 4] = ["tls_ca", "tls_cert", "tls_key", "token_file"];
+/// Variables that have a meaning of their own.
+const VARIABLES: [&str; 3] = ["LOGGOS_LOG", "LOGGOS_TARGET", "LOGGOS_TOKEN"];
+/// From 1973 to 5138. A present time in seconds or microseconds is outside this range.
+const PLAUSIBLE_MS: Range<u64> = 100_000_000_000..100_000_000_000_000;
+
+/// The warnings for a command line. `variables` are the names of the variables that are set.
+pub(crate) fn warnings(line: &Invocation, variables: &[String]) -> Vec<String> {
+    let of_flags = line.given().filter_map(|arg| {
+        let name = arg.get_long().map_or_else(|| arg.to_string(), |long| format!("--{long}"));
+        let unused = unused(line, arg).map(|when| format!("has no effect {when}"));
+        Some(format!("{name} {}", unused.or_else(|| surprising(line, arg))?))
+    });
+    of_flags.chain(variables.iter().filter_map(|name| unread(line, name))).collect()
+}
+
+/// The circumstance that leaves this flag without an effect.
+fn unused(line: &Invocation, arg: &Arg) -> Option<&'static str> {
+    let (id, has) = (arg.get_id().as_str(), |id| line.has(id));
+    let is_credential = CREDENTIALS.contains(&id);
+    let is_one_of = |ids: &[&str]| ids.contains(&id);
+    let only_appends = || line.matches.get_one("append_percent") == Some(&100u8);
+    Some(match (line.name.as_str(), id) {
+        ("bench", "level" | "read_from") if only_appends() => "without reads; see --append-percent",
+        ("bench", "data") if (has("target") || has("null")) && !has("floor") => {
+            "without an embedded cluster or --floor"
+        }
+        ("bench", _) if is_credential && !has("target") => "without --target",
+        ("format", _) if is_credential && !has("join") => "without --join",
+        ("restore" | "migrate", _) if (is_credential || id == "timeout") && has("check") => {
+            "with --check"
+        }
+        ("cluster upgrade", "if_epoch" | "wait") if !has("finalize") => "without --finalize",
+        ("elect", "ttl") if !has("value") => "without a VALUE to campaign with",
+        ("kv txn", "otherwise") if !has("conditions") => "without --if",
+        ("serve", "gateway_compression") | ("gateway", "compression")
+            if !has("http") && line.values(id).ne(["none"]) =>
+        {
+            "without --http"
+        }
+        ("serve", "zero_copy_send") if has("tls_ca") => "with TLS",
+        ("sim", "json") => return None,
+        ("sim", _) if has("explore") && !is_one_of(&["explore", "worlds"]) => "with --explore",
+        ("sim", _) if has("datacentres") && !is_one_of(&["datacentres", "seed"]) => {
+            "with --datacentres"
+        }
+        ("sim", "runs" | "violations_max" | "history" | "shrink") if has("mutants") => {
+            "with --mutants"
+        }
+        ("sim", "runs" | "violations_max" | "threads") if has("shrink") => "with --shrink",
+        _ => return None,
+    })
+}
+
+/// How the value is read, if the user probably meant something else.
+fn surprising(line: &Invocation, arg: &Arg) -> Option<String> {
+    let id = arg.get_id().as_str();
+    let text = line.values(id).next()?;
+    let is_time = id == "timestamp" || line.matches.try_get_one::<TimeOfDay>(id).is_ok();
+    let is_path = arg.get_value_names()?.iter().any(|of| of.contains("DIR") || of.contains("FILE"));
+    match (line.name.as_str(), id) {
+        _ if is_time => {
+            let ms = text.parse().ok().filter(|ms| *ms > 0 && !PLAUSIBLE_MS.contains(ms))?;
+            Some(format!("{text} is read as milliseconds since 1970, which is {}", utc(ms)))
+        }
+        _ if is_path && text.starts_with("~/") => {
+            Some(format!("{text} is in a directory named `~`, not in your home directory"))
+        }
+        (_, "ttl") => {
+            let ttl: &Duration = line.matches.try_get_one(id).ok()??;
+            (ttl.subsec_nanos() > 0).then(|| format!("{text} is rounded up to whole seconds"))
+        }
+        ("append", "key") if line.values("headers").any(|header| header.starts_with("key=")) => {
+            Some("and --header both set the header `key`, so each record gets it twice".to_owned())
+        }
+        ("lock" | "elect", "name") if text.is_empty() => Some("is empty".to_owned()),
+        ("sim", "nodes_max" | "clients_max" | "violations_max" | "threads") if text == "0" => {
+            Some("0 is raised to 1".to_owned())
+        }
+        _ => None,
+    }
+}
+
+/// Warns of a variable that is named after one of the command's flags, but is not read.
+fn unread(line: &Invocation, variable: &str) -> Option<String> {
+    let flags = line.definition.get_arguments().filter_map(|arg| Some((arg, arg.get_long()?)));
+    let distance = |long| strsim::osa_distance(variable, &variable_of(long));
+    let (arg, long) = flags.min_by_key(|(_, long)| distance(long))?;
+    let id = arg.get_id().as_str();
+    let is_read = line.name == "serve" || arg.get_env().is_some() || CREDENTIALS.contains(&id);
+    match distance(long) {
+        _ if line.has(id) || VARIABLES.contains(&variable) => None,
+        0 if !is_read => Some(format!("this command does not read {variable}; use --{long}")),
+        1 if is_read => Some(format!("{variable} is unknown; did you mean {}?", variable_of(long))),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The words that begin with `LOGGOS_` are variables.
+    fn warnings_of(line: &str) -> Vec<String> {
+        let words = ["loggos"].into_iter().chain(line.split(' ')).map(str::to_owned);
+        let (variables, words): (Vec<_>, Vec<_>) = words.partition(|of| of.starts_with("LOGGOS_"));
+        warnings(&Invocation::parse(words).unwrap().1, &variables)
+    }
+
+    #[test]
+    fn a_flag_is_reported_until_it_has_an_effect() {
+        for (line, remedy) in [
+            ("bench --level=lease", "--append-percent=50"),
+            ("bench --read-from=any", "--append-percent=50"),
+            ("bench --tls-ca=f", "--target=a"),
+            ("bench --target=a --data=d", "--floor"),
+            ("cluster upgrade --if-epoch=1", "--finalize"),
+            ("elect chief --ttl=5", "me"),
+            ("kv txn --else=x", "--if=y"),
+            ("serve --data=d --gateway-compression=lz4", "--http=a:1"),
+            ("gateway --etcd=a:1 --compression=lz4", "--http=a:2"),
+        ] {
+            let flag = line.rsplit([' ', '=']).nth(1).unwrap();
+            assert!(warnings_of(line)[0].starts_with(&format!("{flag} has no effect")), "{line}");
+            assert!(warnings_of(&format!("{line} {remedy}")).is_empty(), "{line}");
+        }
+    }
+
+    #[test]
+    fn likely_mistakes_are_reported() {
+        for (line, expected) in [
+            ("read --since 1700000000", "which is 1970-01-20T"),
+            ("audit --since 20260131", "which is 1970-01-01T"),
+            ("append --timestamp 1700000000000000", "read as milliseconds"),
+            ("append --key a --header key=b", "twice"),
+            ("kv put k v --ttl 500ms", "rounded up"),
+            ("backup --to=~/set", "not in your home"),
+            ("lock  -- true", "<NAME> is empty"),
+            ("restore --from d --check --timeout 5", "with --check"),
+            #[cfg(feature = "sim")]
+            ("sim --explore --threads 2", "--threads has no effect"),
+            ("LOGGOS_SPACE kv get k", "use --space"),
+            ("LOGGOS_TARGETS tail", "did you mean LOGGOS_TARGET?"),
+            ("LOGGOS_SCRUB_DAY serve --data d", "did you mean LOGGOS_SCRUB_DAYS?"),
+        ] {
+            let found = warnings_of(line);
+            assert!(found.len() == 1 && found[0].contains(expected), "{line}: {found:?}");
+        }
+        for line in [
+            "LOGGOS_LOG LOGGOS_TARGET LOGGOS_TLS_CA LOGGOS_DATA read --since 1700000000000 --to 5",
+            "LOGGOS_SERVICE_HOST LOGGOS_HTTP serve --data d --gateway-compression none",
+            "LOGGOS_SPACE kv put ~/k -5 --ttl 1.5h --space s",
+        ] {
+            assert_eq!(warnings_of(line), [""; 0], "{line}");
+        }
+    }
+}

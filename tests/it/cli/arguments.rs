@@ -1,0 +1,60 @@
+//! A command does what its arguments say, or says that it did not.
+
+use std::process::{Command, Output};
+
+use super::bad_input::assert_refused;
+use crate::harness::{Cluster, secure};
+
+/// Runs a shell's command line in the cluster's directory.
+pub(super) fn shell(cluster: &Cluster, line: &str) -> Output {
+    let mut shell = Command::new("sh");
+    let script = format!("loggos() {{ \"$0\" \"$@\"; }}; {line}");
+    shell.args(["-ec", &script, env!("CARGO_BIN_EXE_loggos")]).current_dir(&cluster.dir);
+    shell.envs(secure::variables()).env("LOGGOS_TARGET", cluster.targets()).output().unwrap()
+}
+
+#[test]
+fn arguments_are_honoured_or_reported() {
+    let cluster = Cluster::start(1);
+    cluster.wait_for_leader();
+    for (line, printed) in [
+        ("loggos log create a --retention-age 7D --record-bytes-max 1K", ""),
+        ("loggos log create a --retention-age 168h --strict; loggos log create a --strict", ""),
+        (r#"loggos tail --timeout 1e19 --target "$LOGGOS_TARGET, $LOGGOS_TARGET""#, "0\n"),
+        ("loggos kv put k -5; loggos kv get k", "-5\n"),
+        (r#"loggos kv txn --if 'version("k")=0' --then 'del k' --else 'get "k"'"#, "k=-5\n"),
+        (r#"printf 'value("k") = "-5"\n\nput k "a b"\nget k\n' | loggos kv txn"#, "k=a b\n"),
+        (r#"loggos kv txn --literal --then 'put k "a"' --then 'get k'"#, "k=\"a\"\n"),
+    ] {
+        let output = shell(&cluster, line);
+        let is_quiet = output.status.success() && output.stderr.is_empty();
+        assert!(is_quiet && output.stdout.ends_with(printed.as_bytes()), "{line}: {output:?}");
+    }
+    for (line, code, said) in [
+        ("loggos log create a --retention-age 1d", 0, "exists with --retention-age 604800s"),
+        ("loggos log create a --record-bytes-max 1M --strict", 3, "--record-bytes-max 1024"),
+        ("loggos log set a", 0, "no setting"),
+        ("loggos log abandon --slots 0", 0, "nothing to abandon"),
+        ("loggos append --if-tail 7", 0, "--if-tail was not checked"),
+        ("loggos read --from 1000", 0, "beyond the tail, which is 0"),
+        ("loggos read --since 1700000000", 0, "1970-01-20"),
+        ("loggos kv put k=v", 0, "the value is empty"),
+        ("loggos kv txn", 0, "the transaction is empty"),
+        ("loggos kv txn --then 'put a 1; put b 2'", 2, "repeat the flag"),
+        ("loggos lock job -- ./missing", 3, "./missing"),
+        ("loggos member add 1=$LOGGOS_TARGET --learner", 0, "already a voter"),
+        ("loggos backup --to s3:/bucket", 2, "s3://bucket/prefix"),
+        ("export LOGGOS_LOG=verbose; loggos tail", 0, "`verbose` is neither"),
+        ("export LOGGOS_TARGET=; loggos tail", 2, "in LOGGOS_TARGET: an address is empty"),
+        ("loggos tail --target a:b", 2, "for '--target"),
+        (
+            "unset LOGGOS_TLS_CA LOGGOS_TLS_CERT LOGGOS_TLS_KEY
+             loggos serve --check --data node-1 --format-cluster test --format-node 1 \
+             --format-members 1=$LOGGOS_TARGET --format-groups 2",
+            0,
+            "--format-groups 2 has no effect",
+        ),
+    ] {
+        assert_refused(&shell(&cluster, line), code, &[said]);
+    }
+}
