@@ -60,6 +60,11 @@ impl AddressBook {
         }
     }
 
+    /// The only cluster that this client may use, once that is decided.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.known().cluster
+    }
+
     /// A node of this cluster has told a position.
     pub(crate) fn bind(&self, cluster: ClusterId) {
         self.known().cluster.get_or_insert(cluster);

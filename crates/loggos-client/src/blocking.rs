@@ -233,6 +233,11 @@ impl Client {
         Follower { follower: self.client.follow(from), runtime: self.runtime.clone() }
     }
 
+    /// The cluster that this client's positions belong to. See [`crate::Client::cluster_id`].
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.client.cluster_id()
+    }
+
     /// The blocking version of [`crate::Client::tail`].
     ///
     /// # Errors

@@ -176,6 +176,13 @@ impl Client {
         self.log
     }
 
+    /// The cluster that this client's positions, revisions and log ids belong to. It is known once
+    /// a read, an append or a lookup has succeeded, and never changes. A restore or a recovery
+    /// gives a cluster a new id, so store it with any position that outlives the client.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.inner.addresses.cluster()
+    }
+
     /// Returns a client for another log of the same cluster. Logs in the same group share a
     /// connection.
     ///

@@ -143,11 +143,21 @@ impl Follower {
                     self.backoff.reset();
                     return Ok(batch);
                 }
-                Ok(Some(Reply::Failed {
-                    code: code @ (ErrorCode::NoSuchLog | ErrorCode::Denied),
-                    text,
-                    ..
-                })) => {
+                Ok(Some(Reply::Failed { code: ErrorCode::NoSuchLog, text, .. })) => {
+                    let session = stream.session.clone();
+                    self.stream = None;
+                    // A lagging replica does not know a new log yet.
+                    let tail = Operation::Tail { log: self.log, level: ReadLevel::ReadIndex };
+                    let confirmed = session.call(tail, self.deadline()).await;
+                    if let Ok(Reply::Failed { code, text, .. }) = confirmed
+                        && matches!(code, ErrorCode::NoSuchLog | ErrorCode::Denied)
+                    {
+                        return Err(ClientError::Server { code, text });
+                    }
+                    self.link.move_from(&session, None);
+                    self.leave(format!("{} lags: {text}", session.target), deadline).await?;
+                }
+                Ok(Some(Reply::Failed { code: code @ ErrorCode::Denied, text, .. })) => {
                     self.stream = None;
                     return Err(ClientError::Server { code, text });
                 }

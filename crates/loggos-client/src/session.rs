@@ -628,6 +628,7 @@ fn has_position(incoming: &Incoming<'_, ReplyTo>) -> bool {
         Response::Appended { .. }
             | Response::Records { .. }
             | Response::TailReply { .. }
+            | Response::LogsReply { .. }
             | Response::Keys { .. }
     )
 }

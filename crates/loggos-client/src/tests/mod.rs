@@ -358,6 +358,29 @@ async fn a_follower_goes_on_over_reconnects_without_gap_or_double() {
 }
 
 #[tokio::test]
+async fn a_subscriber_reports_a_missing_log_only_if_a_linearizable_read_agrees() {
+    let (address, server) = alone(|listener, welcome| {
+        for linearizable in [ErrorCode::Unavailable, ErrorCode::NoSuchLog] {
+            let mut served = Served::welcome(&listener, &welcome);
+            let follow = served.next();
+            if linearizable == ErrorCode::NoSuchLog {
+                served.answer_records(&follow, &["r0"], 1);
+            }
+            served.answer(&follow.failed(ErrorCode::NoSuchLog, None));
+            let mut requests = std::iter::repeat_with(|| served.next());
+            let tail = requests.find(|got| !matches!(got, Got::Unfollow { .. })).unwrap();
+            served.answer(&tail.failed(linearizable, None));
+        }
+    });
+    let client = Client::connect([address], options()).await.unwrap();
+    let mut follower = client.follow(Position(0));
+    assert_eq!(follower.next().await.unwrap().bytes, "r0");
+    let error = follower.next().await.unwrap_err();
+    assert!(matches!(error, ClientError::Server { code: ErrorCode::NoSuchLog, .. }), "{error}");
+    tokio::task::spawn_blocking(move || join(server)).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_follower_gives_credit_for_what_it_has_taken_and_no_more() {
     let (address, server) = alone(|listener, welcome| {
         let mut served = Served::welcome(&listener, &welcome);
