@@ -4,7 +4,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use loggos_client::Compression;
+use loggos_client::{Compression, NewRecord, NodeId};
+use loggos_protocol::{OVERSIZE_HEADER, RECORD_BYTES_MAX};
 
 use crate::harness;
 use crate::harness::history::History;
@@ -96,4 +97,24 @@ fn upgrade_is_taken_back_and_then_finalized_under_load() {
     let from = client.append(&[&record]).expect("a quorum runs").first.to_string();
     let read = old_program().args(["read", "--from", &from, "--target", &targets]).output();
     assert!(String::from_utf8_lossy(&read.expect("it runs").stdout).contains(&record));
+}
+
+#[test]
+#[ignore = "needs the old program that tools/upgrade/run builds"]
+fn old_replicas_and_readers_accept_large_appends() {
+    let mut cluster = Cluster::blank(2);
+    (0..2).for_each(|index| restart(&mut cluster, index, Old));
+    cluster.found();
+    restart(&mut cluster, 0, New);
+    let (client, targets) = (cluster.client(), cluster.targets());
+    let records = [RECORD_BYTES_MAX, 1_000_000]
+        .map(|bytes| NewRecord::new(vec![b'x'; bytes]).with_header(OVERSIZE_HEADER, ""));
+    wait_for("the new version appends", || {
+        client.transfer_leadership(NodeId(1)).ok()?;
+        cluster.client().append(&records).ok()
+    });
+    restart(&mut cluster, 0, Old);
+    let read = old_program().args(["read", "--target", &targets]).output().expect("it runs");
+    assert_eq!(read.stdout.len(), RECORD_BYTES_MAX + 1_000_000 + 2);
+    assert!(client.append(&records).expect_err("an old leader rejects it").had_no_effect());
 }
