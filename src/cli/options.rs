@@ -9,7 +9,7 @@ use clap::builder::PossibleValue;
 use loggos_base::NodeId;
 use loggos_base::limits::{BLOCK_SIZE, GROUPS_MAX, MIB};
 use loggos_base::memory::BUFFER_BYTES_MAX;
-use loggos_gateway::Api;
+use loggos_gateway::{AllowedOrigin, Api};
 use loggos_io::LogSync;
 use loggos_log::{PREALLOCATE_BYTES_DEFAULT, segment_bytes_min};
 use loggos_node::wire::status::MemberRole;
@@ -74,6 +74,8 @@ pub(crate) struct ServeOptions {
     pub gateways: GatewayAddresses,
     /// How they compress their appends.
     pub gateway_compression: Compression,
+    /// The other web sites whose pages may use the HTTP gateway.
+    pub allowed_origins: Vec<AllowedOrigin>,
     /// How the node asks to be added to its cluster; none: it does not.
     pub join: Option<JoinOptions>,
     /// How to format the directory if it is empty.
@@ -286,6 +288,7 @@ mod tests {
             clock_jump_hold: Duration::ZERO,
             gateways: GatewayAddresses::default(),
             gateway_compression: Compression::None,
+            allowed_origins: Vec::new(),
             join: None,
             format: None,
             init_file: None,

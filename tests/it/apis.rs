@@ -1,12 +1,15 @@
 //! The APIs that other programs use: HTTP, S2, key spaces, and the Rust libraries.
 
 mod console;
+mod cors;
 mod deprecated_client;
 mod examples;
 mod http;
 mod keys;
 mod large_appends;
 mod limits;
+mod ndjson;
 mod parameters;
 mod public_paths;
 mod s2;
+mod subscribers;

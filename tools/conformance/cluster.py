@@ -53,7 +53,8 @@ class Cluster:
 
     def __init__(self, loggos, data, has_tokens, etcd):
         self.loggos, self.data, self.processes = loggos, data, {}
-        addresses = free_addresses(11)
+        *addresses, site = free_addresses(12)
+        self.origin = f"http://{site}"
         self.native, self.http, self.etcd = addresses[:3], addresses[3:7], addresses[7:]
         self.etcd[0], self.has_tokens = etcd or self.etcd[0], has_tokens
         self.targets = ",".join(self.native)
@@ -69,6 +70,7 @@ class Cluster:
     def start(self, node):
         args = ["gateway", "--target", self.targets] if node == 0 else [
             "serve", "--data", self.data / str(node), "--preallocate-bytes", "0"]
+        args += ["--http-allow-origin", self.origin]
         if self.has_tokens:
             args += ["--root-token-file" if node else "--token-file", self.token_file]
         with open(WORK / f"{node}.log", "a") as log:

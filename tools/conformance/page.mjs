@@ -218,6 +218,21 @@ scenario("tails a log through a burst and a lost connection", async (user, page)
   await user.seesColumn("Value", newestFirst(4951, 5001));
 });
 
+scenario("reports that a tailed log was replaced", async (user, page) => {
+  await createLog("replaced");
+  await append("replaced", ["old"]);
+  await user.opens("log=replaced");
+  await user.clicks("Live tail");
+  await user.sees("Following");
+  await page.context().setOffline(true);
+  await api("DELETE", "/api/v1/logs/replaced");
+  await createLog("replaced");
+  await append("replaced", range(0, 3));
+  await page.context().setOffline(false);
+  await user.sees("Started over");
+  await user.seesColumn("Value", newestFirst(0, 3));
+});
+
 scenario("appends a record once", async (user, page) => {
   await createLog("form");
   await user.opens("log=form");

@@ -1,4 +1,4 @@
-"""S2's Python SDK against a gateway: append, read, tail, sessions, fence and trim."""
+"""S2's Python SDK against a gateway: append, read, tail, sessions, fence, trim and full batches."""
 import asyncio
 import os
 
@@ -40,6 +40,20 @@ async def check(stream):
     assert (await stream.check_tail()).seq_num == 203
 
 
+async def check_full_batches(stream):
+    headers = [(b"name-%d" % n, b"value") for n in range(10)]
+    records = [Record(body=b"%04d" % n * 256, headers=headers) for n in range(5000)]
+    # The largest body, and the most headers, that S2 permits in a record.
+    room = (1 << 20) - 8
+    records += [Record(body=bytes(room)), Record(body=b"", headers=[(b"\xff", b"")] * (room // 3))]
+    async with stream.producer() as producer:
+        tickets = [await producer.submit(record) for record in records]
+    assert [(await ticket).seq_num for ticket in tickets] == list(range(len(records)))
+    session = stream.read_session(start=SeqNum(0), limit=ReadLimit(count=len(records)))
+    read = [(record.body, record.headers) async for batch in session for record in batch.records]
+    assert read == [(record.body, record.headers) for record in records]
+
+
 async def main():
     for compression in Compression:
         token, endpoints = os.environ["S2_ACCESS_TOKEN"], Endpoints.from_env()
@@ -48,6 +62,9 @@ async def main():
             basin, name = s2.basin("from-python"), f"jobs/{compression.name} é"
             await basin.create_stream(name)
             await check(basin.stream(name))
+            if compression is Compression.NONE:
+                await basin.create_stream("full")
+                await check_full_batches(basin.stream("full"))
 
 
 asyncio.run(main())

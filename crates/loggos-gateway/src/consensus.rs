@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -26,10 +26,11 @@ use crate::app::stopped;
 use crate::body::{EVENT_STREAM, JsonReply, SortedJson, session_response};
 use crate::caller::Caller;
 use crate::error::{ApiCode, ApiError};
-use crate::follow::resumed_from;
 use crate::limits::{APPEND_JSON_BYTES_MAX, HEARTBEAT_INTERVAL};
 use crate::records::Encoding;
 use crate::request::{InQuery, Level, parse_json, read_body};
+use crate::subscription::{Start, Subscription, error_event, locate};
+use crate::timeline::Timeline;
 
 /// The replies to so many sequence numbers of a client are kept, up to its highest one.
 const SEQUENCES_KEPT: u64 = 128;
@@ -444,6 +445,10 @@ pub(crate) struct RangeQuery {
     from_base64: Option<String>,
     /// Stop before this key.
     to: Option<String>,
+    /// Fail with 410 `timeline_changed` unless this is still the value of the response header
+    /// `loggos-timeline`, which changes whenever revisions may be reused.
+    #[cfg_attr(test, param(value_type = Option<String>))]
+    if_timeline: Option<Timeline>,
     /// The maximum number of keys.
     #[cfg_attr(test, param(
         value_type = Option<u64>, minimum = 1, default = json!(RANGE_KEYS_DEFAULT),
@@ -481,7 +486,7 @@ pub(crate) struct KeyPage {
 pub(crate) async fn range(
     caller: Caller,
     InQuery(query): InQuery<RangeQuery>,
-) -> JsonReply<KeyPage> {
+) -> Result<(Timeline, SortedJson<KeyPage>), ApiError> {
     let space = open(&caller, query.space.as_deref()).await?.with_level(query.level.into());
     let mut keys = KeyRange::prefix(query.prefix);
     if let Some(to) =
@@ -502,11 +507,14 @@ pub(crate) async fn range(
         limit: limit.saturating_add(1),
         ..Range::new(keys)
     };
-    let Replied { header, value: (mut found, next) } = space.page(range).await?;
+    let page = space.page(range).await;
+    // A change of timeline explains why the revision is missing, so it is reported first.
+    let timeline = Timeline::of_keys(space.client())?.check(query.if_timeline)?;
+    let Replied { header, value: (mut found, next) } = page?;
     let next = if found.kvs.len() as u64 > limit { found.kvs.pop().map(|kv| kv.key) } else { next };
     let (next, next_base64) = next.as_deref().map(text_or_base64).unwrap_or_default();
     let keys = found.kvs.iter().map(Key::from).collect();
-    Ok(SortedJson(KeyPage { consensus: header.into(), keys, next, next_base64 }))
+    Ok((timeline, SortedJson(KeyPage { consensus: header.into(), keys, next, next_base64 })))
 }
 
 #[derive(Deserialize)]
@@ -522,6 +530,10 @@ pub(crate) struct WatchQuery {
     prefix: Option<String>,
     /// The first revision to report. Defaults to the next one. `Last-Event-ID` overrides it.
     from: Option<u64>,
+    /// Fail with 410 `timeline_changed` unless this is still the value of the response header
+    /// `loggos-timeline`, which changes whenever revisions may be reused.
+    #[cfg_attr(test, param(value_type = Option<String>))]
+    if_timeline: Option<Timeline>,
 }
 
 /// Streams the changes of keys as Server-Sent Events.
@@ -542,55 +554,69 @@ pub(crate) async fn watch(
     let (permit, keys) = (caller.admit_follower()?, keys_of(query.key, query.prefix)?);
     let name = query.space.as_deref().unwrap_or(DEFAULT_SPACE);
     let space = KeySpace::open(&caller.followers().await?, name).await?;
-    let Replied { header, value: status } = space.status().await?;
-    let from = resumed_from(&headers)?.or(query.from).map_or(header.revision.next(), Revision);
-    if from < status.compacted {
-        return Err(ApiError::compacted(status.compacted.0));
-    }
+    let subscription = Subscription::new(&headers, query.if_timeline)?;
+    let find = |level| {
+        let space = space.with_level(level);
+        async move {
+            let Replied { header, value: status } = space.status().await?;
+            let (timeline, tail) = (Timeline::of_keys(space.client())?, header.revision.next().0);
+            let start = subscription.start(timeline, query.from.unwrap_or(tail), tail)?;
+            if start.next < status.compacted.0 {
+                return Err(ApiError::compacted(status.compacted.0));
+            }
+            Ok(start)
+        }
+    };
+    let start = locate(find).await?;
     let (pieces, response) = session_response(EVENT_STREAM, permit);
     let mut stop = caller.app.stop.clone();
     tokio::spawn(async move {
         tokio::select! {
-            _ = feed(space.watch(keys, from), from, &pieces) => {}
+            _ = feed(space.watch(keys, Revision(start.next)), start, &pieces) => {}
             () = pieces.closed() => {}
             () = stopped(&mut stop) => {}
         }
     });
-    Ok(response)
+    Ok((start.timeline, response).into_response())
 }
 
 /// Ends when the client has gone, or with an event that says why the watch cannot go on.
 async fn feed(
     mut watch: Watch,
-    from: Revision,
+    start: Start,
     pieces: &mpsc::Sender<Bytes>,
 ) -> Result<(), mpsc::error::SendError<Bytes>> {
     // With an id: a client that connects again before its first event goes on from here.
-    pieces.send(format!(": watching\nid: {}\n\n", from.0.saturating_sub(1)).into()).await?;
-    let mut sent_at = Instant::now();
+    let opening = format!(": watching\nid: {}\n\n", start.next.saturating_sub(1));
+    pieces.send((opening + &start.cursor(start.next)).into()).await?;
+    let (mut next, mut sent_at) = (start.next, Instant::now());
     loop {
-        let text = match watch.progress().await.map(|replied| replied.value) {
-            Ok(events) if !events.is_empty() => render(&events),
+        let progress = watch.progress().await.map(|Replied { header, value: events }| {
+            // A lagging replica reports an earlier revision.
+            next = next.max(header.revision.next().0);
+            events
+        });
+        let text = match progress {
+            Ok(events) if !events.is_empty() => render(&events, start),
             Ok(_) if sent_at.elapsed() < HEARTBEAT_INTERVAL => continue,
-            Ok(_) => ": heartbeat\n\n".to_owned(),
+            // The cursor advances, so that an idle watch can resume after a history compaction.
+            Ok(_) => format!(": heartbeat\n\n{}", start.cursor(next)),
             Err(error) if KvError::is_transient(&error) => {
                 sleep(RETRY_PAUSE).await;
                 ": no node answers, trying again\n\n".to_owned()
             }
-            Err(error) => {
-                let error = ApiError::from(error).to_json();
-                return pieces.send(format!("event: error\ndata: {error}\n\n").into()).await;
-            }
+            Err(error) => return pieces.send(error_event(&error.into()).into()).await,
         };
         pieces.send(text.into()).await?;
         sent_at = Instant::now();
     }
 }
 
-fn render(events: &[Event]) -> String {
+fn render(events: &[Event], start: Start) -> String {
     let event = |events: &[Event]| {
         let changes: Value = events.iter().map(|event| key_json(&event.kv)).collect();
-        format!("id: {}\ndata: {changes}\n\n", events[0].kv.mod_revision)
+        let revision = events[0].kv.mod_revision;
+        format!("id: {revision}\ndata: {changes}\n\n{}", start.cursor(revision.next().0))
     };
     events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision).map(event).collect()
 }

@@ -54,6 +54,7 @@ pub(crate) enum ApiCode {
     TokenExists,
     NoSuchToken,
     BeyondTail,
+    TimelineChanged,
 }
 
 /// The body of every error response.
@@ -305,6 +306,8 @@ impl IntoResponse for ApiError {
                 headers.append(header::WWW_AUTHENTICATE, scheme);
             }
         }
+        // Middleware may present the error in another form.
+        response.extensions_mut().insert(self);
         response
     }
 }

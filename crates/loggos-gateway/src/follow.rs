@@ -10,9 +10,11 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use axum::http::HeaderMap;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use loggos_client::{ClientError, ErrorCode, Follower, LogId, Position, ReadLevel, Record};
+use loggos_client::{
+    Client, ClientError, ErrorCode, Follower, LogId, Position, Record, RefuseReason,
+};
 use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -24,9 +26,9 @@ use crate::error::ApiError;
 use crate::limits::{CHUNK_BYTES, HEARTBEAT_INTERVAL};
 use crate::records::{Encoding, write_json};
 use crate::request::{InPath, InQuery};
+use crate::subscription::{Start, Subscription, error_event, locate};
+use crate::timeline::Timeline;
 
-/// The position of the last record that the client has seen.
-const LAST_EVENT_ID: &str = "last-event-id";
 /// Between two attempts to go on, beside those of the client library.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -38,6 +40,10 @@ pub(crate) struct FollowQuery {
     /// record.
     #[cfg_attr(test, param(value_type = Option<crate::openapi::PositionOrTail>, inline))]
     from: Option<From>,
+    /// Fail with 410 `timeline_changed` unless this is still the value of the response header
+    /// `loggos-timeline`, which changes whenever positions may be reused.
+    #[cfg_attr(test, param(value_type = Option<String>))]
+    if_timeline: Option<Timeline>,
     /// Continue at the oldest retained record if the next record was trimmed.
     #[serde(default)]
     #[cfg_attr(test, param(default = false))]
@@ -68,13 +74,6 @@ impl<'de> Deserialize<'de> for From {
     }
 }
 
-/// The position behind the last event that the client has seen.
-pub(crate) fn resumed_from(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
-    let Some(id) = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty()) else { return Ok(None) };
-    let position = id.to_str().ok().and_then(|id| id.parse::<u64>().ok()?.checked_add(1));
-    position.map(Some).ok_or_else(|| ApiError::bad_request("last-event-id is not a position"))
-}
-
 /// Streams a log's records as Server-Sent Events while they are appended.
 #[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/logs/{name}/follow", tag = "records",
@@ -82,16 +81,17 @@ pub(crate) fn resumed_from(headers: &HeaderMap) -> Result<Option<u64>, ApiError>
         crate::openapi::LogName,
         FollowQuery,
         (
-            "Last-Event-ID" = Option<u64>, Header, nullable = false,
-            description = "Resume after this position. Browsers send it when they reconnect. \
-                           It overrides `from`.",
+            "Last-Event-ID" = Option<String>, Header, nullable = false,
+            description = "Resume after this position, or at this cursor. Browsers send it when \
+                           they reconnect. It overrides `from`.",
         ),
     ),
     responses((
         status = 200, body = String, content_type = "text/event-stream",
         description = "One event per record, with the position as its id and a Record as its \
                        data. An idle stream carries a comment every 10 s. An `error` event ends \
-                       the stream.",
+                       the stream. With `Accept: text/event-stream`, each event is followed by a \
+                       cursor: an id without data that also identifies the log's timeline.",
     )),
 ))]
 pub(crate) async fn follow(
@@ -101,28 +101,38 @@ pub(crate) async fn follow(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let permit = caller.admit_follower()?;
-    let resumed = resumed_from(&headers)?;
-    let log = caller.find_log(&name, ReadLevel::ReadIndex).await?;
-    let from = match (resumed, query.from) {
-        (Some(position), _) | (None, Some(From::Position(position))) => position,
-        (None, Some(From::Tail)) => log.tail,
-        (None, None) => log.first,
+    let subscription = Subscription::new(&headers, query.if_timeline)?;
+    let (caller, name) = (&caller, &name);
+    let find = |level| async move {
+        let log = caller.find_log(name, level).await?;
+        let timeline = Timeline::of_log(&caller.client().await?.of_log(LogId(log.log)))?;
+        let from = match query.from {
+            Some(From::Position(position)) => position,
+            Some(From::Tail) => log.tail,
+            None => log.first,
+        };
+        let start = subscription.start(timeline, from, log.tail)?;
+        if start.next < log.first && !query.skip_trimmed {
+            return Err(ApiError::trimmed(log.first));
+        }
+        Ok((LogId(log.log), start))
     };
-    if from < log.first && !query.skip_trimmed {
-        return Err(ApiError::trimmed(log.first));
-    }
-    let follower = caller.followers().await?.of_log(LogId(log.log)).follow(Position(from));
+    let (log, start) = locate(find).await?;
+    let log = caller.followers().await?.of_log(log);
+    let follower = log.follow(Position(start.next));
     let follower = if query.skip_trimmed { follower.skip_trimmed() } else { follower };
     let (pieces, response) = session_response(EVENT_STREAM, permit);
-    tokio::spawn(
-        Feed { pieces, encoding: query.encoding, stop: caller.app.stop.clone() }.run(follower),
-    );
-    Ok(response)
+    let (encoding, stop) = (query.encoding, caller.app.stop.clone());
+    tokio::spawn(Feed { pieces, log, start, encoding, stop }.run(follower));
+    Ok((start.timeline, response).into_response())
 }
 
 /// What turns the records of one follower into events.
 struct Feed {
     pieces: mpsc::Sender<Bytes>,
+    /// The client that the subscriber reads with.
+    log: Client,
+    start: Start,
     encoding: Encoding,
     stop: watch::Receiver<bool>,
 }
@@ -131,8 +141,10 @@ impl Feed {
     /// Ends with the client, with the gateway, or with an event that says why the log cannot be
     /// followed any further.
     async fn run(mut self, mut follower: Follower) {
-        // Sent at once, so that the client knows that it is connected.
-        if self.pieces.send(Bytes::from_static(b": following\n\n")).await.is_err() {
+        // Sent at once, so that the client knows that it is connected, and where to resume if it
+        // is disconnected before the first record.
+        let opening = format!(": following\n\n{}", self.start.cursor(self.start.next));
+        if self.pieces.send(opening.into()).await.is_err() {
             return;
         }
         while let Some(next) = self.next(&mut follower).await {
@@ -140,6 +152,9 @@ impl Feed {
             let Ok(room) = self.pieces.reserve().await else { return };
             match next {
                 Ok(record) => {
+                    if let Err(error) = self.check_timeline() {
+                        return room.send(error_event(&error).into());
+                    }
                     let mut piece = Vec::new();
                     self.render(&record, &mut piece);
                     while piece.len() < CHUNK_BYTES
@@ -150,8 +165,7 @@ impl Feed {
                     room.send(piece.into());
                 }
                 Err(error) if is_final(&error) => {
-                    let error = ApiError::from(error).to_json();
-                    return room.send(format!("event: error\ndata: {error}\n\n").into());
+                    return room.send(error_event(&error.into()).into());
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a follower waits for the cluster");
@@ -181,10 +195,17 @@ impl Feed {
         }
     }
 
+    /// Subscribers have their own client. If it connected while there was no leader, only the first
+    /// record binds it to a cluster, and a recovery may have happened by then.
+    fn check_timeline(&self) -> Result<Timeline, ApiError> {
+        Timeline::of_log(&self.log)?.check(Some(self.start.timeline))
+    }
+
     fn render(&self, record: &Record, piece: &mut Vec<u8>) {
         piece.extend_from_slice(format!("id: {}\ndata: ", record.position).as_bytes());
         write_json(record, self.encoding, piece);
         piece.extend_from_slice(b"\n\n");
+        piece.extend_from_slice(self.start.cursor(record.position.0 + 1).as_bytes());
     }
 }
 
@@ -206,29 +227,8 @@ fn is_final(error: &ClientError) -> bool {
             matches!(code, ErrorCode::NoSuchLog | ErrorCode::Denied | ErrorCode::Unauthenticated)
         }
         ClientError::Refused { reason, .. } => {
-            *reason == loggos_client::RefuseReason::Unauthenticated
+            matches!(reason, RefuseReason::Unauthenticated | RefuseReason::OtherCluster)
         }
         _ => false,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use axum::http::HeaderValue;
-
-    use super::*;
-
-    #[test]
-    fn a_client_that_comes_back_goes_on_behind_the_last_event() {
-        let with = |id| {
-            let mut headers = HeaderMap::new();
-            headers.insert(LAST_EVENT_ID, HeaderValue::from_static(id));
-            resumed_from(&headers)
-        };
-        assert_eq!(resumed_from(&HeaderMap::new()), Ok(None));
-        assert_eq!((with(""), with("41")), (Ok(None), Ok(Some(42))));
-        for wrong in ["x", "-1", "18446744073709551615"] {
-            assert!(with(wrong).is_err(), "{wrong}");
-        }
     }
 }

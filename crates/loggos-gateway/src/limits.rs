@@ -76,6 +76,8 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) const CONNECT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The status of the cluster is asked for at most this often, whoever wants to know it.
 pub(crate) const STATUS_AGE_MAX: Duration = Duration::from_millis(500);
+/// How long a browser may cache the response to a CORS preflight request.
+pub(crate) const PREFLIGHT_AGE_MAX: Duration = Duration::from_secs(600);
 /// The time between two samples of the cluster's history.
 pub(crate) const HISTORY_INTERVAL: Duration = Duration::from_secs(10);
 /// The history keeps the samples of one hour.

@@ -4,7 +4,9 @@ mod search;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, Uri};
-use loggos_client::{Client, FenceToken, LogConfig, LogStatus, Position, ReadLevel, Retention};
+use loggos_client::{
+    Client, FenceToken, LogConfig, LogId, LogStatus, Position, ReadLevel, Retention,
+};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::body::{JsonReply, SortedJson};
@@ -14,6 +16,7 @@ use crate::limits::{LOGS_DEFAULT, LOGS_MAX};
 use crate::request::{
     InPath, InQuery, Level, NoQuery, fence, read_json, refuse_body, refuse_parameters,
 };
+use crate::timeline::Timeline;
 use search::Search;
 
 /// A log, as `loggos log list --json` prints it.
@@ -168,8 +171,10 @@ pub(crate) async fn show(
     caller: Caller,
     InPath(name): InPath<String>,
     InQuery(query): InQuery<LevelQuery>,
-) -> JsonReply<Log> {
-    Ok(SortedJson(caller.find_log(&name, query.level.into()).await?.into()))
+) -> Result<(Timeline, SortedJson<Log>), ApiError> {
+    let found = caller.find_log(&name, query.level.into()).await?;
+    let log = caller.client().await?.of_log(LogId(found.log));
+    Ok((Timeline::of_log(&log)?, SortedJson(found.into())))
 }
 
 /// A limit that a request names, be it to lift it with `null`.
@@ -248,7 +253,7 @@ pub(crate) async fn delete(
     refuse_body(&headers, body).await?;
     let found = caller.find_log(&name, ReadLevel::ReadIndex).await?;
     // False: somebody else was faster, or a lost answer was asked for again.
-    let _ = caller.client().await?.delete_log(loggos_client::LogId(found.log)).await?;
+    let _ = caller.client().await?.delete_log(LogId(found.log)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -268,10 +273,11 @@ pub(crate) async fn tail(
     caller: Caller,
     InPath(name): InPath<String>,
     InQuery(query): InQuery<LevelQuery>,
-) -> JsonReply<Tail> {
+) -> Result<(Timeline, SortedJson<Tail>), ApiError> {
     let level = query.level.into();
-    let tail = caller.with_log(&name, |log| async move { log.tail(level).await }).await?;
-    Ok(SortedJson(Tail { tail: tail.0 }))
+    let read = |log: Client| async move { log.tail(level).await.map(|tail| (log, tail.0)) };
+    let (log, tail) = caller.with_log(&name, read).await?;
+    Ok((Timeline::of_log(&log)?, SortedJson(Tail { tail })))
 }
 
 #[derive(Deserialize)]

@@ -1,9 +1,10 @@
 //! The options for starting a gateway.
 
-use loggos_client::{ClientOptions, Quota};
+use loggos_client::{ClientOptions, Compression, Quota};
 use loggos_tls::Certificates;
 
 use crate::limits::{CONNECTIONS_MAX, ETCD_FACTOR};
+use crate::origin::AllowedOrigin;
 
 /// The APIs that a gateway can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +42,16 @@ pub struct GatewayOptions {
     pub quota: Quota,
     /// The TLS settings. With `None`, the gateway serves only plain HTTP.
     pub https: Option<HttpsOptions>,
+}
+
+/// Further settings, for [`crate::Gateway::start_with`]. Start from the default and set fields.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ExtraOptions {
+    /// How the gateway compresses the records that it appends.
+    pub compression: Compression,
+    /// The other web sites whose pages may use [`Api::Http`] (CORS).
+    pub allowed_origins: Vec<AllowedOrigin>,
 }
 
 /// The TLS settings for a gateway's clients. HTTPS and plain HTTP share one port.

@@ -1,12 +1,14 @@
 //! The records of a log: append and read.
 
+mod lines;
+
 use std::iter::from_fn;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -26,8 +28,10 @@ use crate::limits::{
     APPEND_JSON_BYTES_MAX, CHUNK_BYTES, READ_BYTES_MAX, READ_RECORDS_DEFAULT, READ_WAIT_MAX,
 };
 use crate::request::{
-    InPath, InQuery, Level, check_record_count, fence, is_form, is_json, parse_json, read_body,
+    InPath, InQuery, Level, accepts, check_record_count, fence, is_form, is_json, parse_json,
+    read_body,
 };
+use crate::timeline::Timeline;
 
 /// The largest record of any log.
 pub(crate) const RECORD_BYTES_MAX: usize = 1024 * 1024;
@@ -35,7 +39,11 @@ pub(crate) const RECORD_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) const RECORDS_MAX: u32 = 16 * 1024;
 
 /// When the record arrived, beside a record that is the whole body.
-const TIMESTAMP_HEADER: HeaderName = HeaderName::from_static("loggos-timestamp-ms");
+pub(crate) const TIMESTAMP_HEADER: HeaderName = HeaderName::from_static("loggos-timestamp-ms");
+/// These repeat the fields of a [`RecordPage`], which NDJSON has no place for.
+pub(crate) const NEXT_HEADER: HeaderName = HeaderName::from_static("loggos-next");
+pub(crate) const TAIL_HEADER: HeaderName = HeaderName::from_static("loggos-tail");
+const NDJSON: &str = "application/x-ndjson";
 
 /// How bytes are represented in JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -114,6 +122,17 @@ pub(crate) struct AppendQuery {
     #[serde(default, deserialize_with = "fence")]
     #[cfg_attr(test, param(value_type = Option<u64>, minimum = 1))]
     fence: Option<FenceToken>,
+    /// With `lines`, each line of the body is one record, as in NDJSON. Blank lines are skipped.
+    #[cfg_attr(test, param(inline))]
+    split: Option<Split>,
+}
+
+/// How a body is divided into records.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+enum Split {
+    Lines,
 }
 
 #[derive(Deserialize)]
@@ -194,10 +213,12 @@ pub(crate) struct Appended {
     post, path = "/api/v1/logs/{name}/records", tag = "records",
     params(crate::openapi::LogName, AppendQuery),
     request_body(
-        description = "JSON with one or more records. A body of any other type is one record.",
+        description = "JSON with one or more records. A body of any other type is one record. \
+                       With `split=lines`, a body of any type has one record per line.",
         content(
             (inline(AppendBody) = "application/json"),
             (serde_json::Value = "application/octet-stream"),
+            (String = "application/x-ndjson"),
             (String = "text/plain"),
         ),
     ),
@@ -211,15 +232,26 @@ pub(crate) async fn append(
 ) -> JsonReply<Appended> {
     let (Parts { headers, .. }, body) = request.into_parts();
     if is_form(&headers) {
-        let why = "specify content-type application/json, or \
-                   application/octet-stream for a single raw record";
+        let why = match query.split {
+            Some(Split::Lines) => {
+                "specify content-type application/x-ndjson or text/plain; with curl, use \
+                 --data-binary, because -d removes a file's line breaks"
+            }
+            None => {
+                "specify content-type application/json, or \
+                 application/octet-stream for a single raw record"
+            }
+        };
         return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, ApiCode::NoContentType, why));
     }
     let is_json = is_json(&headers);
-    let bytes_max = if is_json { APPEND_JSON_BYTES_MAX } else { RECORD_BYTES_MAX };
+    let bytes_max =
+        if is_json || query.split.is_some() { APPEND_JSON_BYTES_MAX } else { RECORD_BYTES_MAX };
     let mut permit = caller.app.admit_body();
     let body = read_body(&headers, body, bytes_max, |bytes| permit.grow(bytes)).await?;
-    let records: Vec<NewRecord> = if is_json {
+    let records: Vec<NewRecord> = if let Some(Split::Lines) = query.split {
+        lines::split(&headers, &body)?
+    } else if is_json {
         check_record_count(&body, RECORDS_MAX as usize)?;
         let AppendBody { records } = parse_json(&body)?;
         let records = records.into_iter().enumerate();
@@ -243,6 +275,10 @@ pub(crate) struct ReadQuery {
     /// Start at the first record that arrived at or after this time, in milliseconds since 1970.
     /// Cannot be combined with `from`.
     since_ms: Option<u64>,
+    /// Fail with 410 `timeline_changed` unless this is still the value of the response header
+    /// `loggos-timeline`, which changes whenever positions may be reused.
+    #[cfg_attr(test, param(value_type = Option<String>))]
+    if_timeline: Option<Timeline>,
     /// The maximum number of records. Fewer are returned if they exceed 1 MiB together.
     #[cfg_attr(test, param(minimum = 1, maximum = 16384, default = json!(READ_RECORDS_DEFAULT)))]
     limit: Option<u32>,
@@ -259,6 +295,19 @@ pub(crate) struct ReadQuery {
     #[serde(default)]
     #[cfg_attr(test, param(inline))]
     encoding: Encoding,
+    /// `ndjson` returns one Record per line. Defaults to `json`, unless `Accept` names
+    /// `application/x-ndjson`.
+    #[cfg_attr(test, param(inline))]
+    format: Option<Format>,
+}
+
+/// How a page of records is represented.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+enum Format {
+    Json,
+    Ndjson,
 }
 
 #[derive(Serialize)]
@@ -276,12 +325,21 @@ struct RecordPage<'r> {
 #[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/logs/{name}/records", tag = "records",
     params(crate::openapi::LogName, ReadQuery),
-    responses((status = 200, description = "OK", body = inline(RecordPage))),
+    responses((
+        status = 200, description = "OK",
+        content((inline(RecordPage) = "application/json"), (String = "application/x-ndjson")),
+        headers(
+            ("loggos-next" = u64, description = "The position to continue reading from."),
+            ("loggos-tail" = u64, description = "The log's next position."),
+            ("loggos-timeline" = String, description = "The next read's `if_timeline`."),
+        ),
+    )),
 ))]
 pub(crate) async fn read(
     caller: Caller,
     InPath(name): InPath<String>,
     InQuery(query): InQuery<ReadQuery>,
+    headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let options = ReadOptions {
         level: query.level.into(),
@@ -296,9 +354,35 @@ pub(crate) async fn read(
         (None, Some(timestamp_ms)) => Start::Time(timestamp_ms),
         (None, None) => Start::Oldest,
     };
-    let batch =
-        caller.with_log(&name, |log| read_until(&caller.app, log, from, options, until)).await?;
-    Ok(render(&batch, query.encoding))
+    let (log, timeline, mut batch) =
+        read_now(&caller, &name, from, options, query.if_timeline).await?;
+    if batch.is_empty() && query.wait_ms > 0 {
+        // The wait stays with this log and position, even if the log is replaced or trimmed.
+        batch = read_until(&caller.app, log, Start::Position(batch.next()), options, until).await?;
+    }
+    let accepted = if accepts(&headers, NDJSON) { Format::Ndjson } else { Format::Json };
+    let page = render(&batch, query.format.unwrap_or(accepted), query.encoding);
+    Ok((timeline, page).into_response())
+}
+
+/// Reads without waiting. Also returns a client of the log that has this name, and its timeline.
+async fn read_now(
+    caller: &Caller,
+    name: &str,
+    from: Start,
+    options: ReadOptions,
+    if_timeline: Option<Timeline>,
+) -> Result<(Client, Timeline, RecordBatch), ApiError> {
+    let read = |log: Client| async move {
+        match read_until(&caller.app, log.clone(), from, options, Instant::now()).await {
+            // A trim on another timeline says nothing about the client's position.
+            read @ (Ok(_) | Err(ClientError::Trimmed { .. })) => Ok((log, read)),
+            Err(error) => Err(error),
+        }
+    };
+    let (log, read) = caller.with_log(name, read).await?;
+    let timeline = Timeline::of_log(&log)?.check(if_timeline)?;
+    Ok((log, timeline, read?))
 }
 
 /// Where a read begins.
@@ -345,15 +429,21 @@ async fn read_until(
     }
 }
 
-/// `{"next":…,"tail":…,"records":[…]}`, made while the client takes it.
-fn render(batch: &RecordBatch, encoding: Encoding) -> Response {
-    const PAGE_END: &[u8] = b"]}";
+/// A [`RecordPage`], or one record per line. It is rendered while the client reads it.
+fn render(batch: &RecordBatch, format: Format, encoding: Encoding) -> Response {
+    let (next, tail) = (batch.next().0, batch.tail().0);
+    let (content_type, mut piece, between, end) = match format {
+        Format::Json => {
+            const PAGE_END: &str = "]}";
+            let empty = RecordPage { next, tail, records: Vec::new() };
+            let mut start = serde_json::to_vec(&empty).expect("numbers always serialize");
+            start.truncate(start.len() - PAGE_END.len());
+            ("application/json", start, ",", PAGE_END)
+        }
+        Format::Ndjson => (NDJSON, Vec::new(), "\n", if batch.is_empty() { "" } else { "\n" }),
+    };
     // They share the memory of the batch.
     let mut records = batch.iter().collect::<Vec<Record>>().into_iter();
-    let (next, tail) = (batch.next().0, batch.tail().max(batch.next()).0);
-    let empty = RecordPage { next, tail, records: Vec::new() };
-    let mut piece = serde_json::to_vec(&empty).expect("numbers always serialize");
-    piece.truncate(piece.len() - PAGE_END.len());
     let mut separator = "";
     let mut has_ended = false;
     let pieces = from_fn(move || {
@@ -365,17 +455,22 @@ fn render(batch: &RecordBatch, encoding: Encoding) -> Response {
                 Some(record) => {
                     piece.extend_from_slice(separator.as_bytes());
                     write_json(&record, encoding, &mut piece);
-                    separator = ",";
+                    separator = between;
                 }
                 None => {
-                    piece.extend_from_slice(PAGE_END);
+                    piece.extend_from_slice(end.as_bytes());
                     has_ended = true;
                 }
             }
         }
         Some(Bytes::from(std::mem::take(&mut piece)))
     });
-    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
+    let headers = [
+        (header::CONTENT_TYPE, HeaderValue::from_static(content_type)),
+        (header::VARY, header::ACCEPT.into()),
+        (NEXT_HEADER, next.into()),
+        (TAIL_HEADER, tail.into()),
+    ];
     (headers, Body::new(Pieces(pieces))).into_response()
 }
 
@@ -422,6 +517,10 @@ pub(crate) struct EntriesQuery {
     /// The name of the log to read.
     #[cfg_attr(test, param(default = "default"))]
     log: Option<String>,
+    /// Fail with 410 `timeline_changed` unless this is still the value of the response header
+    /// `loggos-timeline`, which changes whenever positions may be reused.
+    #[cfg_attr(test, param(value_type = Option<String>))]
+    if_timeline: Option<Timeline>,
 }
 
 #[derive(Serialize)]
@@ -458,8 +557,8 @@ struct Entry {
 pub(crate) async fn entries(
     caller: Caller,
     InQuery(query): InQuery<EntriesQuery>,
-) -> JsonReply<EntryPage> {
-    let EntriesQuery { start_index, end_index, log } = query;
+) -> Result<(Timeline, SortedJson<EntryPage>), ApiError> {
+    let EntriesQuery { start_index, end_index, log, if_timeline } = query;
     let name = log.as_deref().unwrap_or("default");
     let start = start_index.unwrap_or(0);
     let wanted = match end_index {
@@ -471,19 +570,14 @@ pub(crate) async fn entries(
     };
     let options = ReadOptions { records_max: wanted, ..ReadOptions::default() };
     let from = start_index.map_or(Start::Oldest, |index| Start::Position(Position(index)));
-    let now = Instant::now();
-    let app = &caller.app;
-    let read = |log: Client| async move {
-        let batch = read_until(app, log.clone(), from, options, now).await?;
-        // A record stores no ballot, because each new leader may choose it again in a higher one.
-        Ok::<_, ClientError>((batch, log.status().await?.ballot.round))
-    };
-    let (batch, term) = caller.with_log(name, read).await?;
+    let (log, timeline, batch) = read_now(&caller, name, from, options, if_timeline).await?;
+    // A record stores no ballot, because each new leader may choose it again in a higher one.
+    let term = log.status().await?.ballot.round;
     let in_range = |record: &Record| end_index.is_none_or(|end| record.position.0 <= end);
     let entries: Vec<Entry> =
         batch.iter().take_while(in_range).map(|record| entry(&record, term)).collect();
     let next_index = batch.first().0 + entries.len() as u64;
-    Ok(SortedJson(EntryPage { entries, next_index }))
+    Ok((timeline, SortedJson(EntryPage { entries, next_index })))
 }
 
 fn entry(record: &Record, term: u64) -> Entry {

@@ -132,6 +132,16 @@ pub(crate) fn is_form(headers: &HeaderMap) -> bool {
     forms.iter().any(|form| form.eq_ignore_ascii_case(found))
 }
 
+/// Whether `Accept` names this media type explicitly, and not with a weight of zero.
+pub(crate) fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
+    let lines = headers.get_all(header::ACCEPT).iter().filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(',')).any(|range| {
+        let mut parts = range.split(';').map(str::trim);
+        parts.next().is_some_and(|name| name.eq_ignore_ascii_case(media_type))
+            && !parts.any(|part| part.strip_prefix("q=").is_some_and(|of| of.parse() == Ok(0.0)))
+    })
+}
+
 fn media_type(headers: &HeaderMap) -> &str {
     let value = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let name = value.and_then(|value| value.split(';').next()).unwrap_or_default();
@@ -157,7 +167,7 @@ pub(crate) fn check_origin(request: &Parts) -> Result<(), ApiError> {
     if is_own {
         Ok(())
     } else {
-        let why = "cross-site requests may not make changes";
+        let why = "cross-site requests may not make changes; see --http-allow-origin";
         Err(ApiError::new(StatusCode::FORBIDDEN, ApiCode::OtherOrigin, why))
     }
 }

@@ -11,18 +11,22 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 
 use crate::app::App;
-use crate::body::Permit;
+use crate::body::{EVENT_STREAM, Permit};
 use crate::caller::Caller;
 use crate::console::{self, ConsoleRequest};
 use crate::error::{ApiCode, ApiError};
-use crate::request::check_origin;
-use crate::{cluster, consensus, follow, logs, metrics, openapi, records, s2};
+use crate::request::{accepts, check_origin};
+use crate::subscription::keep_reconnecting;
+use crate::{cluster, consensus, cors, follow, logs, metrics, openapi, records, s2};
 
 /// What watches the process must learn of an overload, and not be stopped by it.
 const ALWAYS_ADMITTED: &str = "/metrics";
 /// They need neither a token nor TLS, and tell nothing of the cluster but whether it is ready.
 const OPEN: [&str; 5] =
     ["/healthz", "/readyz", "/version", "/openapi.json", "/api/v1/openapi.json"];
+/// The routes that an `EventSource` can use.
+const EVENT_STREAMS: [&str; 3] =
+    ["/api/v1/cluster/events", "/api/v1/consensus/watch", "/api/v1/logs/{name}/follow"];
 
 /// Every path with its methods. A new handler must also be listed in `openapi/generate.rs`.
 pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Arc<App>>)> {
@@ -85,6 +89,7 @@ async fn observe(State(app): State<Arc<App>>, request: Request, next: Next) -> R
     let route = path.as_ref().map_or("none", MatchedPath::as_str);
     let observed = app.requests.begin(request.method().as_str(), route);
     let from_console = ConsoleRequest::detect(route, request.headers());
+    let reconnects = EVENT_STREAMS.contains(&route) && accepts(request.headers(), EVENT_STREAM);
     let response = match admit(&app, route, request, next).await {
         Ok(response) => response,
         Err(error) if route.starts_with(s2::PATH_PREFIX) => s2::error_response(error),
@@ -93,6 +98,7 @@ async fn observe(State(app): State<Arc<App>>, request: Request, next: Next) -> R
     observed.answered(response.status());
     match from_console {
         Some(request) => request.prompt_for_token(response),
+        None if reconnects => keep_reconnecting(response),
         None => response,
     }
 }
@@ -117,7 +123,9 @@ async fn admit(
     next: Next,
 ) -> Result<Response, ApiError> {
     let (mut head, body) = request.into_parts();
-    check_origin(&head)?;
+    if !cors::permits_change(&head) {
+        check_origin(&head)?;
+    }
     // The console's files draw the token prompt, so they need only an acceptable connection.
     let is_public_file =
         route == console::FILE_ROUTE && head.extensions.get::<ApiError>().is_none();

@@ -27,9 +27,9 @@ use crate::limits::{
     CHUNK_BYTES, H2_STREAMS_MAX, H2_WINDOW_BYTES, HEADER_BYTES_MAX, HEADER_LINES_MAX,
     HEADER_TIME_MAX, WRITE_STALL_MAX,
 };
-use crate::options::{Api, GatewayOptions};
+use crate::options::{Api, ExtraOptions, GatewayOptions};
 use crate::routes::router;
-use crate::{cluster, etcd, https};
+use crate::{cluster, cors, etcd, https};
 
 /// A gateway takes a thread for every two cores, up to this many. The node needs the other cores.
 const THREADS_MAX: usize = 2;
@@ -76,6 +76,19 @@ impl Gateway {
         options: GatewayOptions,
         codec: Compression,
     ) -> io::Result<Gateway> {
+        let extra = ExtraOptions { compression: codec, ..ExtraOptions::default() };
+        Gateway::start_with(listener, options, extra)
+    }
+
+    /// Like [`Gateway::start`], with further settings.
+    ///
+    /// # Errors
+    /// The same as for [`Gateway::start`].
+    pub fn start_with(
+        listener: TcpListener,
+        options: GatewayOptions,
+        extra: ExtraOptions,
+    ) -> io::Result<Gateway> {
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -91,7 +104,7 @@ impl Gateway {
         };
         let thread = std::thread::Builder::new().name("loggos-http-main".to_owned());
         let thread = thread.spawn(move || {
-            runtime.block_on(serve(listener, options, codec, stopping));
+            runtime.block_on(serve(listener, options, extra, stopping));
             // Whatever is left has had its time.
             runtime.shutdown_background();
         })?;
@@ -121,15 +134,15 @@ impl Gateway {
 async fn serve(
     listener: tokio::net::TcpListener,
     options: GatewayOptions,
-    codec: Compression,
+    extra: ExtraOptions,
     mut stopping: watch::Receiver<bool>,
 ) {
     let mut open = OpenConnections { taken: Vec::new(), count: options.connections_max };
-    let app = Arc::new(App::new(options, codec, stopping.clone()));
+    let app = Arc::new(App::new(options, extra.compression, stopping.clone()));
     let router = match app.options.api {
         Api::Http => {
             tokio::spawn(cluster::record_history(app.clone()));
-            router(app.clone())
+            cors::allow(router(app.clone()), &extra.allowed_origins)
         }
         Api::Etcd => etcd::router(app.clone()),
     };

@@ -8,6 +8,7 @@ use clap::Args;
 use loggos_base::NodeId;
 use loggos_base::limits::GROUPS_MAX;
 use loggos_flags::{DAY, MICROSECOND, SECOND, item, time_as, time_in};
+use loggos_gateway::AllowedOrigin;
 use loggos_io::LogSync;
 #[cfg(feature = "mutants")]
 use loggos_mutants::Mutant;
@@ -158,6 +159,10 @@ pub(crate) struct ServeArgs {
     /// The first use raises the cluster's feature level to 3
     #[arg(long, value_name = "CODEC", default_value_t)]
     pub gateway_compression: Compression,
+    /// Let web pages from these origins use --http (CORS): for example `https://app.example.com`,
+    /// or '*' for any origin [default: none]
+    #[arg(long, value_name = "ORIGIN,…", value_delimiter = ',', requires = "http")]
+    pub http_allow_origin: Vec<AllowedOrigin>,
     /// The backend for disk and network I/O [default: uring, or posix if the host forbids io_uring]
     #[arg(long, value_enum)]
     pub io: Option<IoFlag>,
@@ -267,6 +272,7 @@ impl ServeArgs {
             addresses: self.addresses.map(|list| list.0).unwrap_or_default(),
             gateways: GatewayAddresses::new(self.http, self.etcd),
             gateway_compression: self.gateway_compression,
+            allowed_origins: self.http_allow_origin,
             join: self
                 .join_as
                 .map(|role| JoinOptions { role, replaces: self.replaces.map(NodeId) }),

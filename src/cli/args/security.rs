@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use loggos_base::{Action, Quota};
 use loggos_flags::{DAY, time_in};
+use loggos_gateway::AllowedOrigin;
 use loggos_protocol::Compression;
 use loggos_security::TlsMode;
 
@@ -115,6 +116,10 @@ pub(crate) struct GatewayArgs {
     /// The first use raises the cluster's feature level to 3
     #[arg(long, value_name = "CODEC", default_value_t)]
     pub compression: Compression,
+    /// Let web pages from these origins use --http (CORS): for example `https://app.example.com`,
+    /// or '*' for any origin [default: none]
+    #[arg(long, value_name = "ORIGIN,…", value_delimiter = ',', requires = "http")]
+    pub http_allow_origin: Vec<AllowedOrigin>,
     /// Connect only to nodes of the cluster with this name [default: any]
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,

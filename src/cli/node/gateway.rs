@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use loggos_client::{ClientOptions, Compression};
-use loggos_gateway::{Api, Gateway, GatewayOptions, HttpsOptions};
+use loggos_gateway::{AllowedOrigin, Api, ExtraOptions, Gateway, GatewayOptions, HttpsOptions};
 use loggos_security::{Credentials, Reloader};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -56,7 +56,8 @@ pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
         https,
         ..GatewayOptions::default()
     };
-    let gateways = start(listen(&addresses)?, &options, args.compression)?;
+    let extra = extra_options(args.compression, &args.http_allow_origin);
+    let gateways = start(listen(&addresses)?, &options, &extra)?;
     for signal in signals.forever() {
         if signal != SIGHUP {
             info!(signal, "asked to stop");
@@ -67,6 +68,13 @@ pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
     gateways.iter().for_each(|gateway| gateway.stop_handle().stop());
     gateways.into_iter().for_each(Gateway::wait);
     Ok(())
+}
+
+pub(crate) fn extra_options(compression: Compression, origins: &[AllowedOrigin]) -> ExtraOptions {
+    let mut extra = ExtraOptions::default();
+    extra.compression = compression;
+    extra.allowed_origins = origins.to_vec();
+    extra
 }
 
 fn client_options(credentials: &Credentials) -> ClientOptions {
@@ -110,7 +118,7 @@ pub(crate) fn start_beside_node(
     others: impl Iterator<Item = String>,
     security: &NodeSecurity,
     connections_max: usize,
-    codec: Compression,
+    extra: &ExtraOptions,
 ) -> Result<Vec<Gateway>, CliError> {
     let own = node.reached_at();
     let targets = std::iter::once(own.clone()).chain(others);
@@ -123,7 +131,7 @@ pub(crate) fn start_beside_node(
         connections_max: (connections_max / listeners.len().max(1)).max(1),
         ..GatewayOptions::default()
     };
-    start(listeners, &options, codec)
+    start(listeners, &options, extra)
 }
 
 /// How many clients the gateway of a node takes, in a process that may open so many files.
@@ -135,11 +143,11 @@ pub(crate) fn connections_within(files: u64) -> usize {
 fn start(
     listeners: Vec<(Api, TcpListener)>,
     options: &GatewayOptions,
-    codec: Compression,
+    extra: &ExtraOptions,
 ) -> Result<Vec<Gateway>, CliError> {
     let start = |(api, listener)| {
         let options = GatewayOptions { api, ..options.clone() };
-        let gateway = Gateway::start_with_compression(listener, options, codec)
+        let gateway = Gateway::start_with(listener, options, extra.clone())
             .map_err(|error| CliError::failed(format!("cannot start the HTTP gateway: {error}")))?;
         match api {
             Api::Http => info!(http = %gateway.address(), "serving HTTP"),

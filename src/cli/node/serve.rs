@@ -151,7 +151,7 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
         others,
         &security,
         http_connections_max,
-        options.gateway_compression,
+        &gateway::extra_options(options.gateway_compression, &options.allowed_origins),
     )?;
     if let Some(join) = options.join {
         membership::join_in_background(

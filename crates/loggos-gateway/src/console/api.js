@@ -18,7 +18,8 @@ export function encodeQuery(parameters) {
 }
 
 /**
- * Sends a GET, or a POST if there is a `body`, and returns the JSON response.
+ * Sends a GET, or a POST if there is a `body`, and returns the JSON response. Its
+ * `timeline` is taken from the header `loggos-timeline`.
  *
  * An error has the response's `status` and `details`, unless no response arrived. A 401 also raises
  * the event `unauthenticated` on the window.
@@ -44,7 +45,9 @@ export async function request(path, { query = {}, headers, body, signal }) {
     signal.throwIfAborted();
     throw new Error("The gateway does not respond.", { cause });
   }
-  if (response.ok) return parseExact(text);
+  if (response.ok) {
+    return { ...parseExact(text), timeline: response.headers.get("loggos-timeline") };
+  }
 
   const { status } = response;
   if (status === 401) dispatchEvent(new Event("unauthenticated"));

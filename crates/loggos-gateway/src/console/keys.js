@@ -36,7 +36,9 @@ export function keysView(route, signal) {
       // Later pages are read at the revision of the first, so that they form one snapshot.
       const at = Number(query.revision) ? query.revision : page.revision;
       shownRevision.textContent = `at revision ${at}`;
-      const next = { from: page.next, from_base64: page.next_base64, revision: at };
+      const next = {
+        from: page.next, from_base64: page.next_base64, revision: at, if_timeline: page.timeline,
+      };
       return { items: page.keys, next: (next.from ?? next.from_base64) && next };
     },
     row: key => [

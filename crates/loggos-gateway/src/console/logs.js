@@ -73,7 +73,7 @@ function logSource(name) {
         Records: recordCount(log), "First position": integer(log.first),
         "Next position": integer(log.tail), Size: bytes(log.bytes), Retention: retention(log),
       };
-      return { first: BigInt(log.first), tail: BigInt(log.tail), facts };
+      return { first: BigInt(log.first), tail: BigInt(log.tail), timeline: log.timeline, facts };
     },
 
     async read({ from, sinceMs, limit }, signal) {

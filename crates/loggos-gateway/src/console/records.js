@@ -1,7 +1,7 @@
 // The records of a log or a stream, newest first: paging, seeking and the live tail.
 //
 // Positions are BigInts. A source has these members:
-//   describe(signal)                        returns {first, tail, facts}
+//   describe(signal)                        returns {first, tail, timeline, facts}
 //   read({from | sinceMs, limit}, signal)   returns records, and skips trimmed ones
 //   append(record, signal)                  returns the new record's position
 //   remember(from)                          puts a position into the address
@@ -117,20 +117,23 @@ export function recordBrowser(source, initialPosition, viewSignal) {
   const follow = () => run(signal => {
     live.ariaPressed = "true";
     source.remember(null);
-    let [next, skipped] = [null, 0n];
+    let [next, skipped, timeline, wasReplaced] = [null, 0n, null, false];
     return poll(LIVE_INTERVAL_MS, signal, async () => {
       const bounds = await describe(signal);
       const oldest = max(bounds.first, bounds.tail - LIVE_RECORDS);
-      // The tail moves back if the log is deleted and created again.
-      const continues = next != null && oldest <= next && next <= bounds.tail;
+      if (timeline && timeline !== bounds.timeline) [next, skipped, wasReplaced] = [null, 0n, true];
+      timeline = bounds.timeline;
+      const continues = next != null && oldest <= next;
       const batch = await readRange(source, continues ? next : oldest, bounds.tail, signal);
       if (continues) records.prepend(batch);
       else records.replace(batch);
-      skipped += max(0n, oldest - (next ?? oldest));
+      // This includes records that were trimmed during the read.
+      if (next != null) skipped += bounds.tail - next - BigInt(batch.length);
       next = bounds.tail;
       setNeighbours(oldest, next, bounds);
       alert.textContent = "";
       message.textContent = "Following new records."
+        + (wasReplaced ? " Started over, because the log was restored or created again." : "")
         + (skipped ? ` Skipped ${integer(skipped)} to keep up.` : "");
     }, error => (alert.textContent = `${error.message} (retrying)`));
   });

@@ -49,7 +49,7 @@ function streamSource(basin, stream) {
     remember: from => remember("streams", { basin, stream, from }),
 
     async describe(signal) {
-      const { tail } = await request(`${path}/tail`, { headers, signal });
+      const { tail, timeline } = await request(`${path}/tail`, { headers, signal });
       // S2 reveals the trim point only by starting a read there.
       const [oldest] = await this.read({ from: 0, limit: 1 }, signal);
       const next = BigInt(tail.seq_num);
@@ -58,7 +58,7 @@ function streamSource(basin, stream) {
         Records: integer(next - first), "First position": integer(first),
         "Next position": integer(next), "Last record": next ? dateTime(tail.timestamp) : MISSING,
       };
-      return { first, tail: next, facts };
+      return { first, tail: next, timeline, facts };
     },
 
     async read({ from, sinceMs, limit }, signal) {

@@ -97,6 +97,8 @@ impl From<ApiError> for S2Error {
     fn from(error: ApiError) -> S2Error {
         let code = match error.code {
             ApiCode::NoSuchLog => return S2Error::no_stream(),
+            // The SDKs do not retry this code.
+            ApiCode::TimelineChanged => ErrorCode::StreamNotFound,
             ApiCode::BadRequest | ApiCode::TooLarge => ErrorCode::Invalid,
             ApiCode::Unauthenticated => ErrorCode::Authn,
             ApiCode::Denied

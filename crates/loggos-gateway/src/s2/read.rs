@@ -19,6 +19,7 @@ use s2_common::http::extract::HeaderRejection;
 use s2_common::read_extent::{CountOrBytes, ReadLimit};
 use s2_common::record::MeteredSize;
 use s2_common::stream::{ReadBatch, ReadEnd, ReadFrom, ReadSessionOutput, ReadStart};
+use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
 
 use super::clock::now_ms;
@@ -31,16 +32,23 @@ use super::store::Store;
 use crate::app::stopped;
 use crate::body::{EVENT_STREAM, session_response};
 use crate::limits::READ_WAIT_MAX;
+use crate::timeline::Timeline;
+
+/// An extension of S2's API, whose cursors do not identify their stream.
+#[derive(Deserialize)]
+struct TimelineQuery {
+    if_timeline: Option<Timeline>,
+}
 
 pub(super) async fn tail(
     service: Shared,
     grant: Grant,
     path: StreamPath,
-) -> S2Result<Json<TailResponse>> {
+) -> S2Result<(Timeline, Json<TailResponse>)> {
     let key = grant.stream(Operation::CheckTail, &path)?;
     let (store, access) = (&service.store, grant.read_access(Default::default()));
-    let (_, tail) = store.with_stream(&key, &access, |stream| open(store, stream)).await?;
-    Ok(Json(TailResponse { tail: tail.into() }))
+    let (log, tail) = store.with_stream(&key, &access, |stream| open(store, stream)).await?;
+    Ok((Timeline::of_log(&log.client)?, Json(TailResponse { tail: tail.into() })))
 }
 
 pub(super) async fn read(
@@ -52,7 +60,7 @@ pub(super) async fn read(
 ) -> S2Result<Response> {
     let key = grant.stream(Operation::Read, &path)?;
     let (request, app) = (request?, &service.store.app);
-    let reader = begin(&service.store, &grant, &key, &uri, &request).await?;
+    let (timeline, reader) = begin(&service.store, &grant, &key, &uri, &request).await?;
     let mut stop = app.stop.clone();
     let (content_type, encoding) = match request {
         ReadRequest::Unary { format, response_mime, .. } => {
@@ -61,17 +69,18 @@ pub(super) async fn read(
                 () = stopped(&mut stop) => return Err(S2Error::draining()),
             };
             grant.release(batch.records.metered_size()).await?;
-            return Ok(match response_mime {
+            let response = match response_mime {
                 JsonOrProto::Json => Json(serialize_read_batch(format, &batch)).into_response(),
                 JsonOrProto::Proto => Proto(proto::ReadBatch::from(batch)).into_response(),
-            });
+            };
+            return Ok((timeline, response).into_response());
         }
         ReadRequest::EventStream { format, .. } => (EVENT_STREAM, Encoding::Events(format)),
         ReadRequest::S2s { response_compression: packed, .. } => (S2S, Encoding::Frames(packed)),
     };
     let (pieces, response) = session_response(content_type, grant.caller.admit_follower()?);
     tokio::spawn(feed(reader, grant, encoding, pieces, stop));
-    Ok(response)
+    Ok((timeline, response).into_response())
 }
 
 async fn begin(
@@ -80,13 +89,14 @@ async fn begin(
     key: &str,
     uri: &Uri,
     request: &ReadRequest,
-) -> S2Result<Reader> {
+) -> S2Result<(Timeline, Reader)> {
     let (ReadRequest::Unary { encryption_key, create_stream_config_patch: config, .. }
     | ReadRequest::EventStream { encryption_key, create_stream_config_patch: config, .. }
     | ReadRequest::S2s { encryption_key, create_stream_config_patch: config, .. }) = request;
     refuse_encryption(encryption_key.as_ref())?;
     let mut start = ReadStart::try_from(query::<api::ReadStart>(uri)?)?;
     let mut end = ReadEnd::from(query::<api::ReadEnd>(uri)?);
+    let TimelineQuery { if_timeline } = query(uri)?;
     let mut delivered = CountOrBytes::ZERO;
     match *request {
         ReadRequest::Unary { .. } => {
@@ -94,14 +104,18 @@ async fn begin(
             end.wait = end.wait.map(|wait| wait.min(READ_WAIT_MAX));
         }
         ReadRequest::EventStream { last_event_id: Some(last), .. } => {
-            start.from = ReadFrom::SeqNum(last.seq_num.saturating_add(1));
+            start.from = ReadFrom::SeqNum(last.seq_num.wrapping_add(1));
+            // An id beyond the tail is from an earlier stream with this name.
+            start.clamp = false;
             delivered = CountOrBytes { count: last.count, bytes: last.bytes };
         }
         _ => {}
     }
     let access = grant.read_access(config.clone());
     let opened = store.with_stream(key, &access, |stream| open(store, stream)).await?;
-    Reader::new(&store.app.followers().await?, opened, (start, end), delivered).await
+    let timeline = Timeline::of_log(&opened.0.client)?.check(if_timeline)?;
+    let client = store.app.followers().await?;
+    Ok((timeline, Reader::new(&client, opened, (start, end), delivered).await?))
 }
 
 /// Ends with the read, the client or the gateway.
@@ -140,6 +154,7 @@ impl Encoding {
         let frame = |compression, batch: ReadBatch| {
             Ok(SessionMessage::regular(compression, &proto::ReadBatch::from(batch))?.encode())
         };
+        let id = |seq_num| LastEventId { seq_num, count: delivered.count, bytes: delivered.bytes };
         let rendered = match (self, output) {
             (Encoding::Frames(packed), ReadSessionOutput::Batch(batch)) => frame(packed, batch),
             (Encoding::Frames(packed), ReadSessionOutput::Heartbeat(tail)) => {
@@ -147,11 +162,13 @@ impl Encoding {
             }
             (Encoding::Events(format), ReadSessionOutput::Batch(batch)) => {
                 let seq_num = batch.records.last().expect("it has records").position().seq_num;
-                let id = LastEventId { seq_num, count: delivered.count, bytes: delivered.bytes };
-                event(&format!("batch\nid: {id}"), &serialize_read_batch(format, &batch))
+                event(&format!("batch\nid: {}", id(seq_num)), &serialize_read_batch(format, &batch))
             }
             (Encoding::Events(_), ReadSessionOutput::Heartbeat(tail)) => {
-                event("ping", &PingEventData { timestamp: now_ms(), tail: tail.into() })
+                // With this id, a client that started at the tail resumes where it started. The id
+                // wraps around if the stream is empty.
+                let head = format!("ping\nid: {}", id(tail.seq_num.wrapping_sub(1)));
+                event(&head, &PingEventData { timestamp: now_ms(), tail: tail.into() })
             }
         };
         rendered.map_err(|error| S2Error::new(ErrorCode::Other, error))
