@@ -11,7 +11,7 @@ use loggos_client::{ClientError, ErrorCode};
 pub(crate) enum Exit {
     /// Everything was done as asked.
     Ok = 0,
-    /// Damage or a violation was found (`inspect`, `sim`).
+    /// Damage or a violation was found (`inspect`, `sim`, `status --check`).
     Found = 1,
     /// Wrong flags, an unusable directory, unreachable targets: nothing was done.
     Usage = 2,
@@ -39,7 +39,7 @@ impl Exit {
     /// Every code with its name and meaning, in order.
     pub(crate) const ALL: [(Exit, &'static str, &'static str); 11] = [
         (Exit::Ok, "ok", "done"),
-        (Exit::Found, "found", "damage or a violation was found (inspect, sim)"),
+        (Exit::Found, "found", "damage or a violation was found (inspect, sim, status --check)"),
         (Exit::Usage, "usage", "invalid flags, unusable directory or unreachable targets"),
         (Exit::Failed, "failed", "the operation failed and had no effect"),
         (

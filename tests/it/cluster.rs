@@ -1,6 +1,7 @@
 //! Clusters in ordinary operation: members, leaders, sessions, and the life of the log.
 
 mod admission;
+mod certificate_tokens;
 mod compaction;
 mod compression;
 mod conditions;
@@ -9,7 +10,9 @@ mod identity;
 mod leadership;
 mod life;
 mod members;
+mod outages;
 mod permissions;
+mod relays;
 mod security;
 mod sessions;
 mod snapshots;

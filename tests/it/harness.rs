@@ -230,6 +230,17 @@ impl Cluster {
         cluster
     }
 
+    /// As [`Cluster::start`], at feature level 0.
+    pub(crate) fn start_at_level_0(count: usize) -> Cluster {
+        let mut cluster = Cluster::blank(count);
+        (0..count).for_each(|index| cluster.start_node(index));
+        wait_for("the cluster is founded", || cluster.command("init --feature-level-max 0").ok());
+        wait_for("every node has learnt it", || {
+            cluster.nodes.iter().try_for_each(|node| node.status()?.cluster_id.map(drop))
+        });
+        cluster
+    }
+
     /// Formats `count` nodes and founds their cluster; none runs.
     pub(crate) fn formatted(count: usize) -> Cluster {
         Cluster::formatted_with(count, &[])

@@ -4,35 +4,53 @@
 //! other members while the connected node is silent ([`crate::probe::Prober`]). The addresses that
 //! members advertise may belong to a network that the client cannot reach. So an address that has
 //! worked is remembered as long as the node remains a member with the same advertised address, and
-//! no other node answers there.
+//! no other node answers there. A member without such an address is reached through another one.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use loggos_protocol::{ClusterId, NodeId, RefuseReason, Welcome};
+use tokio::time::Instant;
 
 use crate::handshake::OpenError;
+use crate::route::Route;
+
+/// After a member could be reached only through another one, new connections try that way first for
+/// this long. Otherwise each group would wait for the unreachable address again.
+const RELAY_PREFERRED_FOR: Duration = Duration::from_secs(10);
 
 /// The addresses known to one client. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct AddressBook(Arc<Mutex<Known>>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Known {
     /// What the user gave.
     targets: Vec<String>,
     /// As the node reached last has said.
     members: Vec<(NodeId, String)>,
-    /// By which address each member was reached last.
-    reached: BTreeMap<NodeId, String>,
+    /// The address at which each member last answered, the most recent one last.
+    reached: Vec<(NodeId, String)>,
+    /// Until when a relay is the first route to each member.
+    relayed_until: BTreeMap<NodeId, Instant>,
     /// The first cluster that was found with a leader, or has told a position.
     cluster: Option<ClusterId>,
 }
 
+fn address_in(list: &[(NodeId, String)], node: NodeId) -> Option<&String> {
+    list.iter().find(|(member, _)| *member == node).map(|(_, address)| address)
+}
+
+impl Known {
+    fn prefers_relay(&self, node: NodeId) -> bool {
+        self.relayed_until.get(&node).is_some_and(|until| Instant::now() < *until)
+    }
+}
+
 impl AddressBook {
     pub(crate) fn new(targets: Vec<String>) -> AddressBook {
-        let (members, reached) = (Vec::new(), BTreeMap::new());
-        AddressBook(Arc::new(Mutex::new(Known { targets, members, reached, cluster: None })))
+        AddressBook(Arc::new(Mutex::new(Known { targets, ..Known::default() })))
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -70,22 +88,40 @@ impl AddressBook {
         self.known().cluster.get_or_insert(cluster);
     }
 
-    /// `address` has answered with `welcome`.
-    pub(crate) fn learn(&self, address: &str, welcome: &Welcome) {
+    /// `route` has answered with `welcome`.
+    pub(crate) fn learn(&self, route: &Route, welcome: &Welcome) {
+        self.learn_members(&welcome.members);
+        self.learn_route(route, welcome.node);
+    }
+
+    fn learn_members(&self, new: &[(NodeId, String)]) {
         let mut known = self.known();
-        let Known { members, reached, .. } = &mut *known;
-        reached.retain(|node, _| {
-            let own = |members: &[(NodeId, String)]| {
-                members.iter().find(|(member, _)| member == node).map(|(_, own)| own.clone())
-            };
-            let now = own(&welcome.members);
-            now.is_some() && own(members) == now
-        });
-        // A name may lead to another node today: a client that is sent to the leader would else
-        // come back to this one for ever.
-        reached.retain(|_, reached_by| reached_by != address);
-        members.clone_from(&welcome.members);
-        reached.insert(welcome.node, address.to_owned());
+        let Known { members, reached, relayed_until, .. } = &mut *known;
+        let stays =
+            |node| address_in(new, node).is_some_and(|now| address_in(members, node) == Some(now));
+        reached.retain(|(node, _)| stays(*node));
+        relayed_until.retain(|node, _| stays(*node));
+        *members = new.to_vec();
+    }
+
+    /// `node` has answered on `route`.
+    pub(crate) fn learn_route(&self, route: &Route, node: NodeId) {
+        let mut known = self.known();
+        if route.relayed_to() != Some(node) {
+            // A name may lead to another node today: a client that is sent to the leader would
+            // else come back to this one for ever.
+            known.reached.retain(|(other, address)| *other != node && address != route.address());
+            known.reached.push((node, route.address().to_owned()));
+            known.relayed_until.remove(&node);
+        } else if !known.prefers_relay(node) {
+            known.relayed_until.insert(node, Instant::now() + RELAY_PREFERRED_FOR);
+        }
+    }
+
+    /// Whether a member has answered at an address other than the one that it advertises.
+    pub(crate) fn is_translated(&self) -> bool {
+        let known = self.known();
+        known.reached.iter().any(|reached| !known.members.contains(reached))
     }
 
     /// Whether any node has been reached.
@@ -94,12 +130,37 @@ impl AddressBook {
     }
 
     /// Where `node` may be found, the likeliest first.
-    pub(crate) fn of(&self, node: NodeId) -> Vec<String> {
+    fn of(&self, node: NodeId) -> Vec<String> {
         let known = self.known();
-        let reached = known.reached.get(&node);
-        let own = known.members.iter().find(|(member, _)| *member == node);
-        let own = own.map(|(_, address)| address).filter(|own| Some(*own) != reached);
+        let reached = address_in(&known.reached, node);
+        let own = address_in(&known.members, node).filter(|own| Some(*own) != reached);
         reached.into_iter().chain(own).cloned().collect()
+    }
+
+    /// The routes to `node`, the best first.
+    pub(crate) fn routes_to(&self, node: NodeId) -> Vec<Route> {
+        self.routes(node, self.of(node))
+    }
+
+    /// The same, for a caller that may know of a newer address that the member advertises.
+    pub(crate) fn routes_to_member(&self, node: NodeId, advertised: &str) -> Vec<Route> {
+        let is_known = address_in(&self.known().members, node).is_some_and(|own| own == advertised);
+        self.routes(node, if is_known { self.of(node) } else { vec![advertised.to_owned()] })
+    }
+
+    fn routes(&self, node: NodeId, direct: Vec<String>) -> Vec<Route> {
+        let aliases = self.aliases().into_iter();
+        let known = self.known();
+        let mut routes = Vec::from_iter(direct.into_iter().map(|at| Route::Direct(at, node)));
+        if address_in(&known.reached, node).is_none() {
+            let open = aliases.filter(|alias| known.reached.iter().all(|(_, at)| at != alias));
+            routes.extend(open.map(|alias| Route::Guess(alias, node)));
+        }
+        if let Some((_, relay)) = known.reached.iter().rfind(|(other, _)| *other != node) {
+            let place = if known.prefers_relay(node) { 0 } else { routes.len() };
+            routes.insert(place, Route::Relayed(relay.clone(), node));
+        }
+        routes
     }
 
     /// What the user gave and, unless the client is `pinned` to that, the other members' own; no
@@ -116,6 +177,13 @@ impl AddressBook {
         all
     }
 
+    /// The targets that no member advertises as its address.
+    pub(crate) fn aliases(&self) -> Vec<String> {
+        let known = self.known();
+        let is_alias = |target: &&String| known.members.iter().all(|(_, own)| own != *target);
+        known.targets.iter().filter(is_alias).cloned().collect()
+    }
+
     /// Where others than `node` may be found.
     pub(crate) fn except(&self, node: NodeId) -> Vec<String> {
         let its_own = self.of(node);
@@ -129,13 +197,29 @@ mod tests {
     use crate::tests::welcome_of;
 
     #[test]
+    fn a_relay_is_the_last_route_until_it_was_needed() {
+        let (node, members) =
+            (NodeId(2), [(NodeId(1), "one".to_owned()), (NodeId(2), "two".to_owned())]);
+        let book = AddressBook::new(vec!["a".to_owned(), "b".to_owned()]);
+        book.learn(&Route::Any("a".to_owned()), &welcome_of(1, Some(2), &members));
+        let direct = |address: &str| Route::Direct(address.to_owned(), node);
+        let (guess, relayed) =
+            (Route::Guess("b".to_owned(), node), Route::Relayed("a".to_owned(), node));
+        assert_eq!(book.routes_to(node), [direct("two"), guess.clone(), relayed.clone()]);
+        book.learn_route(&relayed, node);
+        assert_eq!(book.routes_to(node), [relayed.clone(), direct("two"), guess.clone()]);
+        book.learn_route(&guess, node);
+        assert_eq!(book.routes_to(node), [direct("b"), direct("two"), relayed]);
+    }
+
+    #[test]
     fn an_address_belongs_to_the_node_that_answered_there_last() {
         let members = [(NodeId(1), "one".to_owned()), (NodeId(3), "three".to_owned())];
         let book = AddressBook::new(vec!["three".to_owned()]);
         // The name of node 3 leads to node 1 for a while.
-        book.learn("three", &welcome_of(1, Some(1), &members));
+        book.learn(&Route::Any("three".to_owned()), &welcome_of(1, Some(1), &members));
         assert_eq!(book.of(NodeId(1)), ["three", "one"]);
-        book.learn("three", &welcome_of(3, Some(1), &members));
+        book.learn(&Route::Any("three".to_owned()), &welcome_of(3, Some(1), &members));
         assert_eq!(book.of(NodeId(1)), ["one"]);
         assert_eq!(book.of(NodeId(3)), ["three"]);
     }

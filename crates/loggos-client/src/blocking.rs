@@ -336,6 +336,26 @@ impl Client {
         self.runtime.block_on(self.client.status_of(target))
     }
 
+    /// The blocking version of [`crate::Client::status_of_member`].
+    ///
+    /// # Errors
+    /// The same as for the async method.
+    pub fn status_of_member(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
+        self.runtime.block_on(self.client.status_of_member(node))
+    }
+
+    /// The blocking version of [`crate::Client::create_certificate_token`].
+    ///
+    /// # Errors
+    /// The same as for the async method.
+    pub fn create_certificate_token(
+        &self,
+        token: &Token,
+        subject: &str,
+    ) -> Result<(), ClientError> {
+        self.runtime.block_on(self.client.create_certificate_token(token, subject))
+    }
+
     /// The blocking version of [`crate::Client::create_token`].
     ///
     /// # Errors

@@ -24,6 +24,7 @@ use crate::error::{AppendError, ClientError};
 use crate::find_time::find_time;
 use crate::follower::Follower;
 use crate::link::{Backoff, Link};
+use crate::member_status::{ask_status, member_status};
 use crate::new_record::AsRecord;
 use crate::options::{AppendOptions, ClientOptions, ReadOptions};
 use crate::records::RecordBatch;
@@ -231,7 +232,7 @@ impl Client {
     }
 
     /// The way to the group of the client's log.
-    fn link(&self) -> &Arc<Link> {
+    pub(crate) fn link(&self) -> &Arc<Link> {
         &self.end().link
     }
 
@@ -245,7 +246,7 @@ impl Client {
         (&self.inner.options, &self.inner.keys)
     }
 
-    fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + self.inner.options.operation_timeout
     }
 
@@ -630,31 +631,6 @@ impl Client {
         }
     }
 
-    /// Asks the member at `target` to found the cluster, using a separate connection. Every member
-    /// must be running, blank, and configured with the same member list. The call is safe to repeat
-    /// on any member, and returns the same cluster id. Waits up to `operation_timeout`.
-    ///
-    /// # Errors
-    /// [`ClientError::Server`] with [`ErrorCode::NotFounded`] if founding did not start (for
-    /// example, a member is unreachable, has a different member list or belongs to another
-    /// cluster), or with [`ErrorCode::OutcomeUnknown`] if it started but has not finished. After
-    /// any other error, founding may or may not have started.
-    pub async fn init_at(&self, target: &str) -> Result<ClusterId, ClientError> {
-        let deadline = self.deadline();
-        let session = self.link().open(target, deadline).await?;
-        // The node answers before this client stops waiting.
-        let wait = deadline.saturating_duration_since(Instant::now()).mul_f64(0.9);
-        let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-        match session.call(Operation::Init { wait_ms }, deadline).await {
-            Ok(Reply::Founded(cluster)) => Ok(cluster),
-            Ok(Reply::Failed { code, text, .. }) => Err(ClientError::Server { code, text }),
-            Ok(other) => Err(bad_answer(target.to_owned(), &other)),
-            Err(NoAnswer { why, .. }) => {
-                Err(ClientError::Server { code: ErrorCode::OutcomeUnknown, text: why })
-            }
-        }
-    }
-
     /// Returns the status of the client's group on the node at `target`. Uses a separate connection
     /// and does not retry.
     ///
@@ -663,12 +639,23 @@ impl Client {
     pub async fn status_of(&self, target: &str) -> Result<NodeStatus, ClientError> {
         let deadline = self.deadline();
         let session = self.link().open(target, deadline).await?;
-        match session.call(Operation::Status, deadline).await {
-            Ok(Reply::Status(status)) => Ok(*status),
-            Ok(Reply::Failed { code, text, .. }) => Err(ClientError::Server { code, text }),
-            Ok(other) => Err(bad_answer(target.to_owned(), &other)),
-            Err(NoAnswer { why, .. }) => Err(ClientError::Unavailable { why }),
-        }
+        ask_status(&session, deadline).await
+    }
+
+    /// Returns the status of the client's group on a member. If the client cannot reach the
+    /// member's address, another member relays the request. Does not retry.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn status_of_member(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
+        let deadline = self.deadline();
+        let known = &self.link().session(deadline).await?.welcome;
+        let Some((_, address)) = known.members.iter().find(|(member, _)| *member == node) else {
+            let text = format!("there is no node {node}");
+            return Err(ClientError::Server { code: ErrorCode::BadRequest, text });
+        };
+        let status = member_status(self.link(), known, (node, address), deadline).await;
+        status.map_err(|why| ClientError::Unavailable { why: format!("node {node}: {why}") })
     }
 
     /// The members and their addresses, as reported by the connected node.

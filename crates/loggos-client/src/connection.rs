@@ -14,9 +14,9 @@ use loggos_protocol::{
     AccessRequest, AppendConditions, AppendHead, ClusterDigest, Codecs, Compression, Epoch,
     FenceToken, Frame, FrameDecoder, FrameEncoder, GroupId, Hello, HelloReply, HelloRole, Limits,
     LogConfig, LogId, MemberChange, NodeId, PROTOCOL_VERSION, Position, RECORD_BYTES_MAX,
-    RECORD_PREFIX_SIZE, ReadLevel, RefuseReason, Request, RequestId, Response, Retention, Secret,
-    SessionConfig, SessionId, Welcome, WireError, decode_hello_reply, decode_response,
-    decompress_records, encode_append, encode_hello_with_codecs, encode_request, push_compressed,
+    RECORD_PREFIX_SIZE, ReadLevel, RefuseReason, Request, RequestId, Response, Retention, Routing,
+    Secret, SessionConfig, SessionId, Welcome, WireError, decode_hello_reply, decode_response,
+    decompress_records, encode_append, encode_request, encode_routed_hello, push_compressed,
     push_record_parts,
 };
 
@@ -166,12 +166,25 @@ impl<T> ClientConnection<T> {
         token: Option<Secret>,
         inflight_max: usize,
     ) -> ClientConnection<T> {
+        Self::to_member(cluster, group, token, None, inflight_max)
+    }
+
+    /// Like [`ClientConnection::with_token`], but asks the node to relay the connection to
+    /// `member`. An older node answers itself instead, so check [`Welcome::node`].
+    pub fn to_member(
+        cluster: Option<ClusterDigest>,
+        group: GroupId,
+        token: Option<Secret>,
+        member: Option<NodeId>,
+        inflight_max: usize,
+    ) -> ClientConnection<T> {
         assert!((1..=INFLIGHT_MAX).contains(&inflight_max), "inflight_max {inflight_max}");
         let mut encoder = FrameEncoder::new();
         let mut output = Vec::new();
         let role = HelloRole::Client;
         let hello = Hello { protocol_version: PROTOCOL_VERSION, cluster, role, group, token };
-        encode_hello_with_codecs(&hello, Codecs::BUILT_IN, &mut encoder, &mut output);
+        let routing = Routing { to: member, origin: None };
+        encode_routed_hello(&hello, Codecs::BUILT_IN, &routing, &mut encoder, &mut output);
         ClientConnection {
             encoder,
             decoder: FrameDecoder::new(),

@@ -6,6 +6,8 @@ use loggos_protocol::{RefuseReason, Welcome};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::connection::{ClientConnection, Incoming};
+use crate::error::ClientError;
+use crate::route::Route;
 use crate::transport::{Connection, Destination};
 
 /// Bytes read from a connection at a time.
@@ -18,13 +20,25 @@ pub(crate) enum OpenError {
     Failed(String),
 }
 
-/// Connects to `target` and says hello. Returns what both ends go on with.
+impl OpenError {
+    /// The error for the caller, who has tried to connect to `target`.
+    pub(crate) fn at(self, target: &str) -> ClientError {
+        match self {
+            OpenError::Refused { reason, text } => {
+                ClientError::Refused { target: target.to_owned(), reason, text }
+            }
+            OpenError::Failed(why) => ClientError::Unavailable { why },
+        }
+    }
+}
+
+/// Connects by `route` and says hello. Returns what both ends go on with.
 pub(crate) async fn connect<T>(
-    target: &str,
+    route: &Route,
     destination: &Destination,
     inflight_max: usize,
 ) -> Result<(Connection, ClientConnection<T>, Welcome), OpenError> {
-    let failed = |error: &dyn std::fmt::Display| OpenError::Failed(format!("{target}: {error}"));
+    let failed = |error: &dyn std::fmt::Display| OpenError::Failed(format!("{route}: {error}"));
     let broken = |error: io::Error| {
         // The node's alert about a certificate comes after this side's handshake has ended.
         #[cfg(feature = "tls")]
@@ -38,10 +52,15 @@ pub(crate) async fn connect<T>(
         }
     };
     let Destination { transport, cluster, group, token, .. } = destination;
-    let dialled = transport.dial_group(target.to_owned(), *group).await;
+    let dialled = transport.dial_group(route.address().to_owned(), *group).await;
     let mut stream = dialled.map_err(broken)?;
-    let mut connection =
-        ClientConnection::with_token(*cluster, *group, token.clone(), inflight_max);
+    let mut connection = ClientConnection::to_member(
+        *cluster,
+        *group,
+        token.clone(),
+        route.relayed_to(),
+        inflight_max,
+    );
     let hello = connection.take_output(Vec::new());
     stream.writer.write_all(&hello).await.map_err(|error| failed(&error))?;
     stream.writer.flush().await.map_err(|error| failed(&error))?;
@@ -54,6 +73,10 @@ pub(crate) async fn connect<T>(
         let mut result = None;
         let received = connection.receive(&buffer[..size], |incoming| match incoming {
             Incoming::Welcome(welcome) => result = Some(Ok(welcome.clone())),
+            // The node cannot relay at the moment, which says nothing about this client.
+            Incoming::Refused { reason: RefuseReason::WrongNode, text } => {
+                result = Some(Err(failed(&text)));
+            }
             Incoming::Refused { reason, text } => {
                 result = Some(Err(OpenError::Refused { reason, text: text.to_owned() }));
             }

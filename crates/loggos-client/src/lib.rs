@@ -64,11 +64,15 @@ mod find_time;
 #[cfg(feature = "tokio")]
 mod follower;
 #[cfg(feature = "tokio")]
+mod founding;
+#[cfg(feature = "tokio")]
 mod handshake;
 #[cfg(feature = "tokio")]
 pub mod kv;
 #[cfg(feature = "tokio")]
 mod link;
+#[cfg(feature = "tokio")]
+mod member_status;
 #[cfg(feature = "tokio")]
 mod operator;
 #[cfg(feature = "tokio")]
@@ -83,6 +87,8 @@ pub mod recipes;
 mod records;
 #[cfg(feature = "tokio")]
 mod replica;
+#[cfg(feature = "tokio")]
+mod route;
 #[cfg(feature = "tokio")]
 mod sequences;
 #[cfg(feature = "tokio")]

@@ -1,23 +1,22 @@
 //! Finds a group's leader, keeps one connection to it, and searches again after a failure.
 //!
 //! The search tries the leader named in the last reply, then every known address in turn, with
-//! randomised exponential backoff after each failed round. If an address has not answered within
-//! `attempt_delay`, the next one is tried in parallel, and the first to answer wins (as in RFC
-//! 8305, section 5). So a stopped node costs only that delay, not the whole `connect_timeout`.
+//! randomised exponential backoff after each failed round. The routes [race](Race), and the first
+//! to answer wins. A leader that the client cannot reach is reached through another member.
 
 use std::sync::{Arc, Mutex as StdMutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Mutex;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use loggos_protocol::{NodeId, RefuseReason};
+use loggos_protocol::{NodeId, RefuseReason, Welcome};
 
 use crate::addresses::AddressBook;
 use crate::error::ClientError;
 use crate::handshake::OpenError;
 use crate::options::ClientOptions;
+use crate::route::{Race, Route};
 use crate::session::Session;
 use crate::transport::Destination;
 
@@ -26,6 +25,9 @@ const LEADER_HOPS_MAX: usize = 3;
 /// How long the leader that a node names is waited for before the client stays with that node for
 /// now: the leader may be the one that has just failed.
 const LEADER_HOP_TIMEOUT: Duration = Duration::from_millis(500);
+/// While nodes keep naming a leader that was not reached, that time grows up to this factor: the
+/// leader may be far away.
+const LEADER_HOP_FACTOR_MAX: u32 = 5;
 /// The first pause after a fruitless round is at most this long; each one doubles it.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// No pause is longer than this.
@@ -67,6 +69,7 @@ struct Current {
 /// Where a call has been, and where it was sent.
 #[derive(Debug)]
 struct Departure {
+    node: NodeId,
     target: String,
     leader: Option<NodeId>,
 }
@@ -74,17 +77,44 @@ struct Departure {
 #[derive(Debug)]
 struct Search {
     /// Where the leader is said to be.
-    preferred: Vec<String>,
+    preferred: Vec<Route>,
+    /// A node that could not serve a call, and named no leader.
+    unable: Option<NodeId>,
+    /// The leader that the last hops have failed to reach, and their number.
+    missed: Option<(NodeId, u32)>,
     cursor: usize,
     rng: fastrand::Rng,
     last_failure: String,
+}
+
+impl Search {
+    /// The member to move on to from the node that has sent `welcome`, and how long to wait for it.
+    fn next_hop(&mut self, welcome: &Welcome) -> Option<(NodeId, Duration)> {
+        let is_back = self.unable.take() == Some(welcome.node);
+        let missed = self.missed.take();
+        match welcome.leader {
+            Some(leader) if leader != welcome.node => {
+                let misses =
+                    missed.filter(|(node, _)| *node == leader).map_or(0, |(_, count)| count);
+                self.missed = Some((leader, LEADER_HOP_FACTOR_MAX.min(misses + 1)));
+                Some((leader, LEADER_HOP_TIMEOUT * misses.max(1)))
+            }
+            // No other address has answered, but the node may relay. This is how a local read gets
+            // past a witness while there is no leader.
+            None if is_back => {
+                let others = welcome.members.iter().filter(|(node, _)| *node != welcome.node);
+                Some((self.rng.choice(Vec::from_iter(others))?.0, LEADER_HOP_TIMEOUT))
+            }
+            _ => None,
+        }
+    }
 }
 
 /// The client's way to one group of its cluster.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) options: ClientOptions,
-    addresses: AddressBook,
+    pub(crate) addresses: AddressBook,
     destination: Destination,
     /// Never held while anything is waited for: a call can leave a connection while another one
     /// searches.
@@ -103,6 +133,8 @@ impl Link {
         let cursor = rng.usize(..addresses.all(true).len().max(1));
         let search = Search {
             preferred: Vec::new(),
+            unable: None,
+            missed: None,
             cursor,
             rng,
             last_failure: "no node has been tried yet".to_owned(),
@@ -126,7 +158,7 @@ impl Link {
             (current.session.take(), current.left.take())
         };
         if let Some(leader) = ended.and_then(|ended| ended.deposed_by()) {
-            search.preferred = self.addresses.of(leader);
+            search.preferred = self.addresses.routes_to(leader);
         }
         if let Some(left) = left {
             self.pass_over(&mut search, &left);
@@ -154,14 +186,20 @@ impl Link {
             leader.filter(|leader| *leader != session.welcome.node && !self.options.pin_to_targets);
         *current = Current {
             session: None,
-            left: Some(Departure { target: session.target.clone(), leader }),
+            left: Some(Departure {
+                node: session.welcome.node,
+                target: session.target.clone(),
+                leader,
+            }),
         };
     }
 
     /// The next one goes to the leader that was named. Else the next in turn is the one behind the
     /// node just left: where no leader can be reached by its address, each gets its turn.
     fn pass_over(&self, search: &mut Search, left: &Departure) {
-        search.preferred = left.leader.map(|leader| self.addresses.of(leader)).unwrap_or_default();
+        search.preferred =
+            left.leader.map(|leader| self.addresses.routes_to(leader)).unwrap_or_default();
+        search.unable = left.leader.is_none().then_some(left.node);
         let all = self.addresses.all(self.options.pin_to_targets);
         if let Some(left) = all.iter().position(|address| *address == left.target) {
             search.cursor = (left + 1) % all.len();
@@ -178,24 +216,32 @@ impl Link {
         target: &str,
         deadline: Instant,
     ) -> Result<Session, ClientError> {
-        self.opening(target.to_owned(), deadline).await.map_err(|error| match error {
-            OpenError::Refused { reason, text } => {
-                ClientError::Refused { target: target.to_owned(), reason, text }
-            }
-            OpenError::Failed(why) => ClientError::Unavailable { why },
-        })
+        let opened = self.opening(Route::Any(target.to_owned()), deadline).await;
+        opened.map_err(|error| error.at(target))
     }
 
     /// The same, for a task of its own.
-    fn opening(
+    pub(crate) fn opening(
         &self,
-        target: String,
+        route: Route,
         deadline: Instant,
     ) -> impl Future<Output = Result<Session, OpenError>> + Send + use<> {
         let deadline = deadline.min(Instant::now() + self.options.connect_timeout);
         let (options, destination) = (self.options.clone(), self.destination.clone());
         let addresses = self.addresses.clone();
-        async move { Session::open(&target, &addresses, &destination, &options, deadline).await }
+        async move { Session::open(&route, &addresses, &destination, &options, deadline).await }
+    }
+
+    /// Learns from a node that has answered, and checks that the route was meant for it.
+    fn accept(&self, route: &Route, session: Session) -> Result<Session, OpenError> {
+        let session = self.founded(session)?;
+        let node = session.welcome.node;
+        if !route.is_for(node) {
+            self.addresses.learn_route(route, node);
+            return Err(OpenError::Failed(format!("node {node} answers at {}", route.address())));
+        }
+        self.addresses.learn(route, &session.welcome);
+        Ok(session)
     }
 
     /// Refuses a blank node, and one of another cluster: they have nothing for this client.
@@ -221,7 +267,7 @@ impl Link {
             let mut in_turn = self.addresses.all(self.options.pin_to_targets);
             let count = in_turn.len();
             in_turn.rotate_left(search.cursor % count);
-            candidates.extend(in_turn);
+            candidates.extend(in_turn.into_iter().map(Route::Any));
             let tried = candidates.len();
             let found = self.first_to_answer(search, candidates, deadline).await;
             let (refused, refusals) = match found {
@@ -244,41 +290,23 @@ impl Link {
     async fn first_to_answer(
         &self,
         search: &mut Search,
-        candidates: Vec<String>,
+        candidates: Vec<Route>,
         deadline: Instant,
     ) -> Result<Session, (Option<ClientError>, usize)> {
-        let mut candidates = candidates.into_iter().peekable();
-        let mut attempts: JoinSet<(String, Result<Session, OpenError>)> = JoinSet::new();
-        let mut next_at = Instant::now();
+        let mut race = Race::new(candidates, self.options.attempt_delay);
         let (mut refused, mut refusals) = (None, 0);
-        while candidates.peek().is_some() || !attempts.is_empty() {
-            tokio::select! {
-                biased;
-                Some(attempt) = attempts.join_next() => {
-                    let (target, result) = match attempt {
-                        Ok(ended) => ended,
-                        // Only a runtime that shuts down ends an attempt early.
-                        Err(_) => continue,
-                    };
-                    let error = match result.and_then(|session| self.founded(session)) {
-                        Ok(session) => return Ok(session),
-                        Err(error) => error,
-                    };
-                    // A cluster that has been reached was founded, so a blank node is only broken.
-                    let was_founded = self.addresses.has_reached() && !self.options.allow_blank;
-                    refusals += usize::from(is_final(&error, was_founded));
-                    note_failure(search, &target, &error);
-                    if let OpenError::Refused { reason, text } = error {
-                        refused = Some(ClientError::Refused { target, reason, text });
-                    }
-                    next_at = Instant::now();
-                }
-                () = sleep_until(next_at), if candidates.peek().is_some() => {
-                    let target = candidates.next().expect("looked at above");
-                    let opening = self.opening(target.clone(), deadline);
-                    attempts.spawn(async move { (target, opening.await) });
-                    next_at = Instant::now() + self.options.attempt_delay;
-                }
+        while let Some((route, result)) = race.next(|route| self.opening(route, deadline)).await {
+            let error = match result.and_then(|session| self.accept(&route, session)) {
+                Ok(session) => return Ok(session),
+                Err(error) => error,
+            };
+            // A cluster that has been reached was founded, so a blank node is only broken.
+            let was_founded = self.addresses.has_reached() && !self.options.allow_blank;
+            refusals += usize::from(is_final(&error, was_founded));
+            let target = route.to_string();
+            note_failure(search, &target, &error);
+            if let OpenError::Refused { .. } = error {
+                refused = Some(error.at(&target));
             }
         }
         Err((refused, refusals))
@@ -292,17 +320,13 @@ impl Link {
         deadline: Instant,
     ) -> Arc<Session> {
         let hops_max = if self.options.pin_to_targets { 0 } else { LEADER_HOPS_MAX };
-        self.addresses.learn(&session.target, &session.welcome);
         for _ in 0..hops_max {
-            let leader = session.welcome.leader.filter(|leader| *leader != session.welcome.node);
-            let Some(leader) = leader else { break };
-            let candidates = self.addresses.of(leader);
-            let by = Instant::now() + LEADER_HOP_TIMEOUT;
-            match self.first_to_answer(search, candidates, deadline.min(by)).await {
-                Ok(next) => session = next,
-                Err(_) => break,
-            }
-            self.addresses.learn(&session.target, &session.welcome);
+            let Some((next, wait)) = search.next_hop(&session.welcome) else { break };
+            let (routes, by) = (self.addresses.routes_to(next), Instant::now() + wait);
+            let Ok(next) = self.first_to_answer(search, routes, deadline.min(by)).await else {
+                break;
+            };
+            (session, search.missed) = (next, None);
         }
         let session = Arc::new(session);
         self.current().session = Some(session.clone());

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use loggos_protocol::{
     AccessRequest, Epoch, ErrorCode, FenceToken, GroupId, Incarnation, LogStatus, Member,
     MemberChange, MemberRole, NodeId, NodeStatus, Position, ReadLevel, Secret, StoredToken, Token,
+    Welcome,
 };
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -19,12 +20,16 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::client::{Client, bad_answer};
 use crate::cluster_status::{Answers, ClusterStatus, GroupStatus};
 use crate::error::{ClientError, TrimError};
+use crate::member_status::member_status;
+use crate::route::{Race, Route};
 use crate::session::{Operation, Reply};
 
 /// A member that has not answered after this long is silent: one that is stopped takes connections
 /// and never answers.
 const SILENCE_MAX: Duration = Duration::from_millis(750);
 
+/// The same behind a NAT, where a relay is tried only after the member's own address.
+const RELAYED_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The pause before a leader is asked again.
 const ASK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -89,13 +94,13 @@ impl Client {
     }
 
     /// Queries all members in parallel for the status of each group. Members that do not reply
-    /// within 750 ms are reported as silent.
+    /// within 750 ms (2 s behind a NAT), directly or through another one, are reported as silent.
     ///
     /// # Errors
     /// [`ClientError`] when no member can be reached.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
-        let known = self.members().await?;
-        let status = self.ask_members(known.clone()).await?;
+        let welcome = self.link().session(self.deadline()).await?.welcome.clone();
+        let status = self.ask_members(&welcome, welcome.members.clone()).await?;
         // The members may have changed since the connection was made, the addresses of all too.
         let mut newest: Vec<_> =
             status.all_groups().iter().filter_map(GroupStatus::newest).cloned().collect();
@@ -108,19 +113,22 @@ impl Client {
         let members: BTreeMap<_, _> =
             listed.map(|of| (NodeId(of.id), of.address.clone())).collect();
         let members = Vec::from_iter(members);
-        let has_changed = newest.iter().any(|of| of.epoch > 0) && members != known;
-        if has_changed { self.ask_members(members).await } else { Ok(status) }
+        let has_changed = newest.iter().any(|of| of.epoch > 0) && members != welcome.members;
+        if has_changed { self.ask_members(&welcome, members).await } else { Ok(status) }
     }
 
     async fn ask_members(
         &self,
+        known: &Welcome,
         members: Vec<(NodeId, String)>,
     ) -> Result<ClusterStatus, ClientError> {
         let group_count = self.group_count().await?;
         let mut asking = JoinSet::new();
-        for (place, (_, address)) in members.iter().enumerate() {
-            let (client, address) = (self.clone(), address.clone());
-            asking.spawn(async move { (place, client.ask_member(&address, group_count).await) });
+        for (place, (node, address)) in members.iter().cloned().enumerate() {
+            let (client, known) = (self.clone(), known.clone());
+            asking.spawn(async move {
+                (place, client.ask_member(&known, (node, &address), group_count).await)
+            });
         }
         let mut groups: Vec<Answers> = vec![Vec::new(); usize::from(group_count)];
         let mut answers: Vec<Vec<Result<NodeStatus, String>>> = vec![Vec::new(); members.len()];
@@ -130,11 +138,6 @@ impl Client {
         }
         for ((node, address), of_member) in members.into_iter().zip(answers) {
             for (group, answer) in groups.iter_mut().zip(of_member) {
-                // Its successor may run at its address.
-                let answer = answer.and_then(|of| match of.node {
-                    other if other != node.0 => Err(format!("node {other} answers at its address")),
-                    _ => Ok(of),
-                });
                 group.push((node, address.clone(), answer));
             }
         }
@@ -142,19 +145,24 @@ impl Client {
     }
 
     /// One answer for each group. A member that is silent once is not asked again.
-    async fn ask_member(&self, address: &str, groups: u16) -> Vec<Result<NodeStatus, String>> {
+    async fn ask_member(
+        &self,
+        known: &Welcome,
+        member: (NodeId, &str),
+        groups: u16,
+    ) -> Vec<Result<NodeStatus, String>> {
+        let is_translated = self.link().addresses.is_translated();
+        let silence_max = if is_translated { RELAYED_SILENCE_MAX } else { SILENCE_MAX };
         let mut answers: Vec<Result<NodeStatus, String>> = Vec::new();
         for group in (0..groups).map(GroupId) {
             let answer = match answers.last() {
                 Some(Err(before)) => Err(before.clone()),
                 _ => {
                     let client = self.of_group(group);
-                    match timeout(SILENCE_MAX, client.status_of(address)).await {
-                        Ok(answer) => answer.map_err(|error| error.to_string()),
-                        Err(_) => {
-                            Err(format!("it has said nothing for {} ms", SILENCE_MAX.as_millis()))
-                        }
-                    }
+                    let asked = member_status(client.link(), known, member, self.deadline());
+                    timeout(silence_max, asked).await.unwrap_or_else(|_| {
+                        Err(format!("it has said nothing for {} ms", silence_max.as_millis()))
+                    })
                 }
             };
             answers.push(answer);
@@ -189,6 +197,8 @@ impl Client {
     }
 
     /// Queries the identity of the node at `address`, and returns it as a member with this role.
+    /// Waits up to `operation_timeout` for a node that is still starting. If the client reaches the
+    /// node at another address, that must be one of its targets.
     ///
     /// # Errors
     /// [`ClientError`] when it does not answer, is not `node`, or was not formatted to join this
@@ -199,8 +209,19 @@ impl Client {
         address: &str,
         role: MemberRole,
     ) -> Result<Member, ClientError> {
+        self.identify_by(node, address, role, self.deadline()).await
+    }
+
+    async fn identify_by(
+        &self,
+        node: NodeId,
+        address: &str,
+        role: MemberRole,
+        deadline: Instant,
+    ) -> Result<Member, ClientError> {
         let first = self.of_group(GroupId(0));
-        let (cluster, found) = (first.status().await?, first.status_of(address).await?);
+        let (cluster, found) =
+            (first.status().await?, first.await_node(node, address, deadline).await?);
         if found.cluster_id != cluster.cluster_id {
             let text = format!("the node at {address} was not made for this cluster");
             return Err(refused(format!("{text}: make it with `loggos format --join`")));
@@ -218,6 +239,43 @@ impl Client {
             is_witness: role == MemberRole::Witness,
             address: address.to_owned(),
         })
+    }
+
+    /// The status of the node at `address`, as soon as it listens. It is asked at least once.
+    async fn await_node(
+        &self,
+        node: NodeId,
+        address: &str,
+        deadline: Instant,
+    ) -> Result<NodeStatus, ClientError> {
+        let link = self.link();
+        let advertises_it = |status: &NodeStatus| {
+            status.node == node.0
+                && status.members.iter().any(|own| own.id == node.0 && own.address == address)
+        };
+        let ask = |route: Route| {
+            let client = self.clone();
+            async move { client.status_of(route.address()).await }
+        };
+        loop {
+            let aliases = link.addresses.aliases().into_iter().map(|at| Route::Guess(at, node));
+            let routes = [Route::Any(address.to_owned())].into_iter().chain(aliases).collect();
+            let mut race = Race::new(routes, link.options.attempt_delay);
+            let mut outcome = Err(ClientError::Unavailable { why: format!("{address} is silent") });
+            while let Some((route, status)) = race.next(ask).await {
+                match (route, status) {
+                    (_, Ok(status)) if advertises_it(&status) => return Ok(status),
+                    (Route::Any(_), status) => outcome = status,
+                    _ => {}
+                }
+            }
+            match outcome {
+                Err(ClientError::Unavailable { .. }) if Instant::now() < deadline => {
+                    sleep(ASK_INTERVAL).await
+                }
+                outcome => return outcome,
+            }
+        }
     }
 
     /// Performs these steps (see, for example, [`MemberChange::steps_to_add`]) and returns when the
@@ -284,7 +342,7 @@ impl Client {
                 }
                 // An address may change before its node moves, unless every quorum needs the node.
                 MemberChange::SetAddress(node, address) if !can_spare(*node) => {
-                    self.identify(*node, address, MemberRole::Voter).await?;
+                    self.identify_by(*node, address, MemberRole::Voter, Instant::now()).await?;
                 }
                 _ => {}
             }
@@ -380,6 +438,45 @@ impl Client {
             why: format!("cannot get random bytes from the OS: {error}"),
         })?;
         let secret = Secret::of_random(random);
+        self.store_token(token, &secret).await.map(|()| secret)
+    }
+
+    /// Creates an access token without a secret. It applies to every client that presents no secret
+    /// and has a trusted certificate with this subject: its common name, or the name that was given
+    /// to `loggos cert client`. Raises the feature level to [`Token::CERTIFICATE_FEATURE_LEVEL`].
+    ///
+    /// # Errors
+    /// [`ErrorCode::TokenExists`] when another token has the name or the subject. The call is safe
+    /// to repeat.
+    pub async fn create_certificate_token(
+        &self,
+        token: &Token,
+        subject: &str,
+    ) -> Result<(), ClientError> {
+        token.validate().map_err(ClientError::Options)?;
+        let secret = Secret::of_certificate(subject).map_err(ClientError::Options)?;
+        self.require_feature_level("a certificate's token", Token::CERTIFICATE_FEATURE_LEVEL)
+            .await?;
+        self.store_token(token, &secret).await
+    }
+
+    /// Returns the valid access token that is bound to a certificate's subject. The check needs no
+    /// quorum and may be stale.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn certificate_token(&self, subject: &str) -> Result<Option<Token>, ClientError> {
+        let secret = Secret::of_certificate(subject).map_err(ClientError::Options)?;
+        // An older node has no such tokens, and would close the connection.
+        if self.of_group(GroupId(0)).status().await?.feature_level_max
+            < Token::CERTIFICATE_FEATURE_LEVEL
+        {
+            return Ok(None);
+        }
+        self.check_token(&secret, false).await
+    }
+
+    async fn store_token(&self, token: &Token, secret: &Secret) -> Result<(), ClientError> {
         let create = Operation::Access(AccessRequest::Create(token.clone(), secret.clone()));
         for group in 0..self.group_count().await? {
             let client = self.of_group(GroupId(group));
@@ -394,7 +491,7 @@ impl Client {
             };
             created.map_err(|error| after_effect(group, error))?;
         }
-        Ok(secret)
+        Ok(())
     }
 
     /// Raises the feature level, unless every group has reached it.

@@ -13,6 +13,7 @@ use loggos_protocol::{NodeId, Welcome};
 
 use crate::addresses::AddressBook;
 use crate::handshake::connect;
+use crate::route::Route;
 use crate::transport::Destination;
 
 /// The least pause between two probes. It grows with the silence, so that a node that is merely
@@ -64,14 +65,16 @@ impl Prober {
         async move {
             let others = addresses.except(node);
             let asked = others.get(turn.checked_rem(others.len())?)?;
-            let welcome = ask(asked, &addresses, &destination).await?;
+            let welcome = ask(&Route::Any(asked.clone()), &addresses, &destination).await?;
             let named = welcome.leader.filter(|named| *named != node)?;
             if named == welcome.node {
                 return Some(named);
             }
-            for address in addresses.of(named) {
-                if let Some(welcome) = ask(&address, &addresses, &destination).await {
-                    return welcome.leader.filter(|says| *says == named && welcome.node == named);
+            for route in addresses.routes_to(named) {
+                if let Some(welcome) = ask(&route, &addresses, &destination).await
+                    && welcome.node == named
+                {
+                    return welcome.leader.filter(|says| *says == named);
                 }
             }
             None
@@ -84,10 +87,11 @@ impl Prober {
     }
 }
 
-/// What the node at `address` says of itself; `None` when it does not answer.
-async fn ask(address: &str, addresses: &AddressBook, destination: &Destination) -> Option<Welcome> {
-    let connected = timeout(PROBE_TIMEOUT, connect::<()>(address, destination, 1)).await;
+/// What the node on `route` says of itself; `None` when it does not answer.
+async fn ask(route: &Route, addresses: &AddressBook, destination: &Destination) -> Option<Welcome> {
+    let connected = timeout(PROBE_TIMEOUT, connect::<()>(route, destination, 1)).await;
     let (_, _, welcome) = connected.ok()?.ok()?;
-    addresses.learn(address, &welcome);
+    addresses.check_cluster(&welcome).ok()?;
+    addresses.learn(route, &welcome);
     Some(welcome)
 }

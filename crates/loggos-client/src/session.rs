@@ -31,6 +31,7 @@ use crate::handshake::{OpenError, RECEIVE_BYTES, connect};
 use crate::options::ClientOptions;
 use crate::probe::Prober;
 use crate::records::RecordBatch;
+use crate::route::Route;
 use crate::transport::{Connection, Destination, write};
 
 /// Calls handed to a connection and not yet encoded; more wait.
@@ -263,15 +264,16 @@ impl End {
 }
 
 impl Session {
-    /// Connects to `target` and says hello.
+    /// Connects by `route` and says hello.
     pub(crate) async fn open(
-        target: &str,
+        route: &Route,
         addresses: &AddressBook,
         destination: &Destination,
         options: &ClientOptions,
         deadline: Instant,
     ) -> Result<Session, OpenError> {
-        let connecting = connect(target, destination, options.inflight_max);
+        let target = route.to_string();
+        let connecting = connect(route, destination, options.inflight_max);
         let (stream, connection, welcome) = match timeout_at(deadline, connecting).await {
             Ok(result) => result?,
             Err(_) => return Err(OpenError::Failed(format!("{target} does not answer"))),
@@ -295,9 +297,9 @@ impl Session {
             prober,
             unbound: welcome.standing.cluster.map(|cluster| (addresses.clone(), cluster)),
         };
-        let (said, name) = (ended.clone(), target.to_owned());
+        let (said, name) = (ended.clone(), target.clone());
         tokio::spawn(async move { task.run(stream, &name, &said).await });
-        Ok(Session { commands, welcome, target: target.to_owned(), ended, received_bytes })
+        Ok(Session { commands, welcome, target, ended, received_bytes })
     }
 
     /// How much has come on this connection, answers that are not complete yet included.

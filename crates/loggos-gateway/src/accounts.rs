@@ -48,8 +48,11 @@ pub(crate) struct Account {
     pub(crate) followers: Arc<()>,
 }
 
-fn invalid_token() -> ApiError {
-    ApiError::unauthenticated("the token is not known, was revoked, or has expired")
+fn invalid_token(secret: &Secret) -> ApiError {
+    ApiError::unauthenticated(match secret.certificate_subject() {
+        Some(subject) => format!("no token is bound to the certificate subject {subject:?}"),
+        None => "the token is not known, was revoked, or has expired".to_owned(),
+    })
 }
 
 impl Account {
@@ -75,7 +78,8 @@ impl Account {
         options: &ClientOptions,
         codec: Compression,
     ) -> &Clients {
-        let options = || ClientOptions { token: Some(self.secret.clone()), ..options.clone() };
+        let token = || options.token.as_ref().map(|own| self.secret.vouched_by(own));
+        let options = || ClientOptions { token: token(), ..options.clone() };
         self.clients.get_or_init(|| Clients::new(targets, options(), codec))
     }
 
@@ -94,7 +98,9 @@ impl Account {
         }
         let asked_at = Instant::now();
         let result = match client.check_token(&self.secret, is_linearizable).await {
-            Ok(token) => token.map(drop).ok_or_else(invalid_token),
+            // A certificate's subject may have been bound to another token since.
+            Ok(token) if token.as_ref() == Some(&self.token) => Ok(()),
+            Ok(_) => Err(invalid_token(&self.secret)),
             Err(error) => {
                 Err(ApiError::unavailable(format!("the token cannot be checked: {error}")))
             }
@@ -169,22 +175,24 @@ impl Accounts {
             *used_at = Instant::now();
             account.clone()
         });
-        let account = match known {
-            Some(account) => account,
-            None => self.add(self.ask(client, &secret).await?, secret),
-        };
-        let checked = account.check(client, is_linearizable).await;
-        if checked == Err(invalid_token()) {
-            self.known().remove(&account.secret);
+        if let Some(account) = known {
+            match account.check(client, is_linearizable).await {
+                Err(error) if error == invalid_token(&secret) => _ = self.known().remove(&secret),
+                checked => return checked.map(|()| account),
+            }
         }
-        checked.map(|()| account)
+        let account = self.add(self.ask(client, &secret).await?, secret);
+        account.check(client, is_linearizable).await.map(|()| account)
     }
 
     /// Asks twice: the node may learn of a new token during the delay.
     async fn ask(&self, client: &Client, secret: &Secret) -> Result<Token, ApiError> {
         let ask = async || {
             let _turn = self.new_secrets.acquire().await;
-            let token = client.check_token(secret, false).await;
+            let token = match secret.certificate_subject() {
+                Some(subject) => client.certificate_token(subject).await,
+                None => client.check_token(secret, false).await,
+            };
             token.map_err(|error| {
                 ApiError::unavailable(format!("the token cannot be checked: {error}"))
             })
@@ -193,7 +201,7 @@ impl Accounts {
             return Ok(token);
         }
         sleep(REFUSAL_DELAY).await;
-        ask().await?.ok_or_else(invalid_token)
+        ask().await?.ok_or_else(|| invalid_token(secret))
     }
 
     fn add(&self, token: Token, secret: Secret) -> Arc<Account> {

@@ -16,6 +16,7 @@ use crate::accounts::{Account, Admission, Usage};
 use crate::app::App;
 use crate::connecting::Clients;
 use crate::error::{ApiCode, ApiError};
+use crate::https::certificate_secret;
 
 /// The client of a request.
 #[derive(Clone, Debug)]
@@ -38,13 +39,14 @@ pub(crate) fn secret_of(headers: &HeaderMap) -> Option<Secret> {
 }
 
 impl Caller {
-    /// Checks the token of a request, if the gateway asks for one.
+    /// Checks the token of a request or of its certificate, if the gateway asks for one.
     pub(crate) async fn authenticate(
         app: &Arc<App>,
-        headers: &HeaderMap,
+        head: &Parts,
         is_linearizable: bool,
     ) -> Result<Caller, ApiError> {
-        Caller::of_secret(app, secret_of(headers), is_linearizable).await
+        let secret = secret_of(&head.headers).or_else(|| certificate_secret(head));
+        Caller::of_secret(app, secret, is_linearizable).await
     }
 
     /// The same, where the secret has come in another way.
@@ -151,9 +153,24 @@ impl Caller {
     /// Does `operation` with a client of the log. Numbers of logs are remembered; they are never
     /// used again, so that an old one leads to no other log, but to none. Then the name is looked
     /// up again, since a new log may have it.
-    pub(crate) async fn with_log<T, E, F>(
+    pub(crate) fn with_log<T, E, F>(
         &self,
         name: &str,
+        operation: impl Fn(Client) -> F,
+    ) -> impl Future<Output = Result<T, ApiError>>
+    where
+        E: Into<ApiError>,
+        F: Future<Output = Result<T, E>>,
+    {
+        self.with_log_at(name, ReadLevel::ReadIndex, operation)
+    }
+
+    /// The same for a read, which looks the name up at its own `level`: a local read must not wait
+    /// for a quorum.
+    pub(crate) async fn with_log_at<T, E, F>(
+        &self,
+        name: &str,
+        level: ReadLevel,
         operation: impl Fn(Client) -> F,
     ) -> Result<T, ApiError>
     where
@@ -168,7 +185,7 @@ impl Caller {
             }
         }
         // Rare steps are boxed, because every request moves its future several times.
-        let found = Box::pin(self.find_log(name, ReadLevel::ReadIndex)).await?;
+        let found = Box::pin(self.find_log(name, level)).await?;
         operation(client.of_log(LogId(found.log))).await.map_err(Into::into)
     }
 }

@@ -276,7 +276,7 @@ pub(crate) async fn tail(
 ) -> Result<(Timeline, SortedJson<Tail>), ApiError> {
     let level = query.level.into();
     let read = |log: Client| async move { log.tail(level).await.map(|tail| (log, tail.0)) };
-    let (log, tail) = caller.with_log(&name, read).await?;
+    let (log, tail) = caller.with_log_at(&name, level, read).await?;
     Ok((Timeline::of_log(&log)?, SortedJson(Tail { tail })))
 }
 

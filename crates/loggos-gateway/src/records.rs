@@ -380,7 +380,7 @@ async fn read_now(
             Err(error) => Err(error),
         }
     };
-    let (log, read) = caller.with_log(name, read).await?;
+    let (log, read) = caller.with_log_at(name, options.level, read).await?;
     let timeline = Timeline::of_log(&log)?.check(if_timeline)?;
     Ok((log, timeline, read?))
 }

@@ -108,7 +108,7 @@ async fn authenticate(app: &Arc<App>, route: &str, head: &Parts) -> Result<Calle
     let is_s2 = route.starts_with(s2::PATH_PREFIX);
     let caller = match head.extensions.get::<ApiError>() {
         Some(of_connection) => Err(of_connection.clone()),
-        None => Caller::authenticate(app, &head.headers, is_s2).await,
+        None => Caller::authenticate(app, head, is_s2).await,
     };
     if caller.as_ref().is_err_and(|error| error.status.is_client_error()) {
         app.requests.authentication_failures.inc();

@@ -256,11 +256,9 @@ fn serve_connection(
         if opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
             app.requests.tls_failures.inc();
         }
-        let (socket, error) = opened?;
+        let (socket, peer) = opened?;
         let service = service_fn(move |mut request: hyper::Request<_>| {
-            if let Some(error) = &error {
-                request.extensions_mut().insert(error.clone());
-            }
+            peer.describe(request.extensions_mut());
             let open = of_requests.begin_request();
             router.call(request).map_ok(|response| open.respond(response))
         });

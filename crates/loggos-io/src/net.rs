@@ -124,6 +124,11 @@ pub trait Net {
     fn channel(&self, _conn: ConnId) -> Channel {
         Channel::Plain
     }
+    /// The subject of a client's verified certificate, to which an access token may be bound.
+    fn client_name(&self, _conn: ConnId) -> Option<String> {
+        None
+    }
+
     /// Sends `parts` one after the other, whole: the implementation continues short sends. Ends in
     /// `Sent` or `Closed`. At most [`Net::SEND_PARTS_MAX`] parts, not all empty.
     ///

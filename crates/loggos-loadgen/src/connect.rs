@@ -1,18 +1,24 @@
 //! Finding the leader: blocking connects and hellos, off the measuring threads.
 //!
 //! When a worker needs a connection, it runs this on a separate thread. The result is a connection,
-//! with its handshake complete, to a node that claims to be the leader.
+//! with its handshake complete, to a node that claims to be the leader. If the leader cannot be
+//! reached directly, another member relays the connection.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::sync::{Once, mpsc};
 use std::time::Duration;
 
 use loggos_base::{GroupId, NodeId};
-use loggos_client::{ClientConnection, ConnectionError, Incoming, Welcome};
+use loggos_client::{
+    ClientConnection, ConnectionError, Incoming, MemberRole, NodeStatus, Response, Welcome,
+};
 use loggos_security::Credentials;
 
 /// How long one connect or one hello may take.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the leader's own address is waited for before other ways are tried.
+const DIRECT_HEAD_START: Duration = Duration::from_millis(250);
 /// Bytes of a hello's answer read at once.
 const HELLO_READ_BYTES: usize = 8 * 1024;
 
@@ -126,12 +132,43 @@ pub struct Session {
     pub welcome: Welcome,
     /// The protocol's half, ready for requests; their tags are the caller's places.
     pub connection: ClientConnection<u32>,
+    /// The address that was dialled.
+    address: String,
+    /// The node at that address relays the connection.
+    pub(crate) is_relayed: bool,
 }
 
 impl Session {
     /// Whether the node said that it leads.
     pub(crate) fn is_leader(&self) -> bool {
         self.welcome.leader == Some(self.welcome.node)
+    }
+
+    /// Asks the node whether it is a witness, which serves no records.
+    fn is_witness(&mut self) -> io::Result<bool> {
+        self.connection.status(0).map_err(|(_, error)| io::Error::other(error))?;
+        let mut request = self.connection.take_output(Vec::new());
+        self.cipher.encrypt(&mut request);
+        self.stream.write_all(&request)?;
+        self.stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+        let mut status = NodeStatus::default();
+        while self.connection.inflight_count() > 0 {
+            let mut buffer = read_some(&mut self.stream)?;
+            self.cipher.decrypt(&mut buffer)?;
+            let received = self.connection.receive(&buffer, |incoming| {
+                if let Incoming::Reply { response: Response::StatusReply { json, .. }, .. } =
+                    incoming
+                {
+                    status = serde_json::from_slice(json).unwrap_or_default();
+                }
+            });
+            received.map_err(io::Error::other)?;
+        }
+        self.stream.set_read_timeout(None)?;
+        Ok(status
+            .members
+            .iter()
+            .any(|own| own.id == status.node && own.role == MemberRole::Witness))
     }
 
     /// The address of member `node`, as the node knows it.
@@ -152,6 +189,32 @@ pub fn connect(
     group: GroupId,
     inflight_max: usize,
 ) -> Result<Session, ConnectError> {
+    connect_through(address, None, credentials, group, inflight_max)
+}
+
+/// Like [`connect`], but moves on to the leader if the node keeps no records.
+pub(crate) fn connect_to_read(
+    address: &str,
+    credentials: &Credentials,
+    group: GroupId,
+    inflight_max: usize,
+) -> Result<Session, ConnectError> {
+    let mut session = connect(address, credentials, group, inflight_max)?;
+    let unreachable = |source| ConnectError::Unreachable { address: address.to_owned(), source };
+    if session.is_leader() || !session.is_witness().map_err(unreachable)? {
+        return Ok(session);
+    }
+    connect_to_leader(&[session.address], credentials, group, inflight_max)
+}
+
+/// Like [`connect`], but the node relays the connection to `member`, if one is given.
+fn connect_through(
+    address: &str,
+    member: Option<NodeId>,
+    credentials: &Credentials,
+    group: GroupId,
+    inflight_max: usize,
+) -> Result<Session, ConnectError> {
     let address_owned = || address.to_owned();
     let unreachable =
         |source: io::Error| ConnectError::Unreachable { address: address_owned(), source };
@@ -159,7 +222,7 @@ pub fn connect(
     let mut cipher =
         Cipher::start(&mut stream, address, credentials, group).map_err(unreachable)?;
     let mut connection =
-        ClientConnection::with_token(None, group, credentials.token.clone(), inflight_max);
+        ClientConnection::to_member(None, group, credentials.token.clone(), member, inflight_max);
     let mut hello = connection.take_output(Vec::new());
     cipher.encrypt(&mut hello);
     stream.write_all(&hello).map_err(unreachable)?;
@@ -182,7 +245,14 @@ pub fn connect(
         Ok(welcome) => {
             stream.set_read_timeout(None).map_err(unreachable)?;
             stream.set_write_timeout(None).map_err(unreachable)?;
-            Ok(Session { stream, cipher, welcome, connection })
+            Ok(Session {
+                stream,
+                cipher,
+                welcome,
+                connection,
+                address: address_owned(),
+                is_relayed: member.is_some(),
+            })
         }
         Err(text) => Err(ConnectError::Refused { address: address_owned(), text }),
     }
@@ -218,31 +288,76 @@ pub(crate) fn connect_to_leader(
     group: GroupId,
     inflight_max: usize,
 ) -> Result<Session, ConnectError> {
-    let connect = |address: &str| connect(address, credentials, group, inflight_max);
     let mut last = ConnectError::NoLeader { asked: addresses.join(", ") };
+    let mut hop: Option<Hop> = None;
     for address in addresses {
-        match connect(address).and_then(|session| follow(session, connect)) {
-            Ok(session) => return Ok(session),
-            // That there is no leader says more than that some other node is down.
-            Err(error) if !matches!(last, ConnectError::Refused { .. }) => last = error,
-            Err(_) => {}
+        let error = match connect(address, credentials, group, inflight_max) {
+            Ok(session) if session.is_leader() => return Ok(session),
+            Ok(session) => match session.welcome.leader {
+                None => ConnectError::NoLeader { asked: format!("node {}", session.welcome.node) },
+                Some(leader) => {
+                    if hop.as_ref().is_none_or(|hop| hop.leader != leader) {
+                        let started = Hop::start(session, leader, credentials, group, inflight_max);
+                        if let Some(session) = hop.insert(started).direct(DIRECT_HEAD_START) {
+                            return Ok(session);
+                        }
+                    }
+                    ConnectError::Stale(leader)
+                }
+            },
+            Err(error) => error,
+        };
+        // A refusal says more than that some other node is down.
+        if !matches!(last, ConnectError::Refused { .. }) {
+            last = error;
         }
     }
-    Err(last)
-}
-
-/// The session itself if its node leads, else one with the node that it names.
-fn follow(
-    session: Session,
-    connect: impl Fn(&str) -> Result<Session, ConnectError>,
-) -> Result<Session, ConnectError> {
-    if session.is_leader() {
+    let Some(hop) = hop else { return Err(last) };
+    let (relay, leader) = (&hop.from.address, hop.leader);
+    let relayed = connect_through(relay, Some(leader), credentials, group, inflight_max);
+    let relayed = relayed.and_then(|session| Some(session).filter(Session::is_leader).ok_or(last));
+    if let Some(session) =
+        hop.direct(if relayed.is_ok() { Duration::ZERO } else { CONNECT_TIMEOUT })
+    {
         return Ok(session);
     }
-    let Some(leader) = session.welcome.leader else {
-        return Err(ConnectError::NoLeader { asked: format!("node {}", session.welcome.node) });
-    };
-    let address = session.address_of(leader).ok_or(ConnectError::Stale(leader))?.to_owned();
-    let next = connect(&address)?;
-    if next.is_leader() { Ok(next) } else { Err(ConnectError::Stale(leader)) }
+    static WARNED: Once = Once::new();
+    relayed.inspect(|_| {
+        WARNED.call_once(|| tracing::warn!("{relay} relays to the leader, which adds latency"));
+    })
+}
+
+/// An attempt, on a thread of its own, to reach the leader at the address that a node has named.
+struct Hop {
+    from: Session,
+    leader: NodeId,
+    connected: mpsc::Receiver<Result<Session, ConnectError>>,
+}
+
+impl Hop {
+    fn start(
+        from: Session,
+        leader: NodeId,
+        credentials: &Credentials,
+        group: GroupId,
+        inflight_max: usize,
+    ) -> Hop {
+        let (result, connected) = mpsc::channel();
+        if let Some(address) = from.address_of(leader) {
+            let (address, credentials) = (address.to_owned(), credentials.clone());
+            let attempt =
+                move || drop(result.send(connect(&address, &credentials, group, inflight_max)));
+            // Without a thread the channel closes, and the attempt counts as failed.
+            drop(std::thread::Builder::new().spawn(attempt));
+        }
+        Hop { from, leader, connected }
+    }
+
+    /// The connection, if it is made within `wait` and leads to the leader of the same cluster.
+    fn direct(&self, wait: Duration) -> Option<Session> {
+        let session = self.connected.recv_timeout(wait).ok()?.ok()?;
+        let is_same_cluster =
+            session.welcome.standing.cluster == self.from.welcome.standing.cluster;
+        (is_same_cluster && session.is_leader()).then_some(session)
+    }
 }

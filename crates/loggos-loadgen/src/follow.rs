@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::clock::Nanos;
-use super::connect::{Cipher, ConnectError, connect};
+use super::connect::{Cipher, ConnectError, connect_to_read};
 use super::histogram::Latencies;
 use super::link::LinkError;
 use super::report::FollowReport;
@@ -284,10 +284,11 @@ impl Follower {
 
     async fn open(&mut self, address: String) -> Result<Stream, Lost> {
         let (credentials, group) = (self.credentials.clone(), self.log.group());
-        let session =
-            tokio::task::spawn_blocking(move || connect(&address, &credentials, group, INFLIGHT))
-                .await
-                .expect("connecting does not panic")?;
+        let session = tokio::task::spawn_blocking(move || {
+            connect_to_read(&address, &credentials, group, INFLIGHT)
+        })
+        .await
+        .expect("connecting does not panic")?;
         session.stream.set_nonblocking(true)?;
         let socket = TcpStream::from_std(session.stream)?;
         let (cipher, connection) = (session.cipher, session.connection);

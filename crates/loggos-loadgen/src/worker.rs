@@ -30,7 +30,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 
 use super::clock::{NANOS_PER_S, Nanos, cpu_time};
-use super::connect::{ConnectError, Session, connect, connect_to_leader};
+use super::connect::{ConnectError, Session, connect_to_leader, connect_to_read};
 use super::history::Recorder;
 use super::link::{Link, LinkError, Shared, group_of};
 use super::schedule::PACE_NS;
@@ -228,7 +228,9 @@ async fn find_node(
     let (credentials, inflight) = (plan.credentials.clone(), plan.workload.inflight);
     let find = move || match reader {
         None => connect_to_leader(&addresses, &credentials, group, inflight),
-        Some(turn) => connect(&addresses[turn % addresses.len()], &credentials, group, inflight),
+        Some(turn) => {
+            connect_to_read(&addresses[turn % addresses.len()], &credentials, group, inflight)
+        }
     };
     tokio::task::spawn_blocking(find).await.expect("connecting does not panic")
 }
@@ -395,6 +397,10 @@ impl Worker {
 
     /// Keeps the addresses that were given and the cluster's own, the leader's first.
     fn learn_addresses(&self, session: &Session) {
+        if session.is_relayed {
+            // From here, the members' own addresses may lead nowhere, or into another cluster.
+            return;
+        }
         let leader = session.welcome.node;
         let (first, rest): (Vec<_>, Vec<_>) =
             session.welcome.members.iter().partition(|(node, _)| *node == leader);

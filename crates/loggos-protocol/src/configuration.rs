@@ -20,9 +20,9 @@ use crate::limits::{ADDRESS_BYTES_MAX, MEMBERS_MAX};
 use crate::status::MemberRole;
 
 /// The highest feature level that this version supports. It also supports every lower level, and a
-/// new cluster starts at level 0. Level 1 adds access tokens, keys and a higher limit on logs.
+/// cluster is founded at level 0. Level 1 adds access tokens, keys and a higher limit on logs.
 /// Level 2 allows a group's time to be set back. Level 3 adds compressed records.
-pub const FEATURE_LEVEL_MAX: u16 = 3;
+pub const FEATURE_LEVEL_MAX: u16 = 4;
 
 /// So many removed nodes are listed. Then every free id below the list counts as removed too.
 const REMOVED_MAX: usize = 256;

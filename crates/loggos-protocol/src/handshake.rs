@@ -7,9 +7,11 @@
 //!
 //! ```text
 //! Hello       protocol u16, role u8 (1 peer, 2 client), cluster name known u8, its digest u64,
-//!             node u16, to u16, members digest u64, group count u16        (0 for clients),
+//!             node u16, to u16, members digest u64, group count u16
+//!                              (0 for clients, which may set `to`: see `routing.rs`),
 //!             group u16        (a client leaves it out when it is 0 and nothing follows)
-//!   client:   its token's secret as a text (empty: none), the codecs that it reads u8
+//!   client:   its token's secret as a text (empty: none), the codecs that it reads u8,
+//!             its origin, if a member relays the connection
 //!                                            (each left out when it is none and nothing follows)
 //!   peer:     standing, founding it has accepted (length u16, bytes),
 //!             configuration (length u16, bytes; empty in epoch 0), highest feature level u16
@@ -40,6 +42,7 @@ use crate::limits::{
     ADDRESS_BYTES_MAX, APPEND_BYTES_MAX, APPEND_RECORDS_MAX, MEMBERS_MAX, META_SIZE_MAX,
     PAYLOAD_SIZE_MAX, RECORD_BYTES_MAX,
 };
+use crate::routing::{Origin, Routing};
 use crate::tokens::Secret;
 
 /// The version of the protocol that follows the handshake. It must match on both sides.
@@ -194,7 +197,7 @@ pub enum RefuseReason {
     OtherCluster,
     /// The sender speaks a different protocol version.
     OtherVersion,
-    /// The sender dialled one node and reached another.
+    /// The sender dialled one node and reached another, which cannot relay the connection.
     WrongNode,
     /// The sender has a different member list.
     MembersMismatch,
@@ -306,6 +309,17 @@ pub fn encode_hello_with_codecs(
     encoder: &mut FrameEncoder,
     out: &mut Vec<u8>,
 ) {
+    encode_routed_hello(hello, codecs, &Routing::default(), encoder, out);
+}
+
+/// Like [`encode_hello_with_codecs`], for a client whose connection may be relayed.
+pub fn encode_routed_hello(
+    hello: &Hello,
+    codecs: Codecs,
+    routing: &Routing,
+    encoder: &mut FrameEncoder,
+    out: &mut Vec<u8>,
+) {
     let start = FrameEncoder::begin(out);
     out.put_u16(hello.protocol_version);
     let role = match hello.role {
@@ -319,7 +333,7 @@ pub fn encode_hello_with_codecs(
         HelloRole::Peer { node, to, members_digest, group_count, .. } => {
             (node, to, members_digest, group_count)
         }
-        HelloRole::Client => (NodeId(0), NodeId(0), 0, 0),
+        HelloRole::Client => (NodeId(0), routing.to.unwrap_or_default(), 0, 0),
     };
     out.put_u16(node.0);
     out.put_u16(to.0);
@@ -333,13 +347,17 @@ pub fn encode_hello_with_codecs(
             out.put_bytes(&configuration.as_ref().map(Configuration::encode).unwrap_or_default());
             out.put_u16(*feature_level_max);
         }
-    } else if codecs != Codecs::default() {
+    } else if codecs != Codecs::default() || routing.origin.is_some() {
         out.put_u16(hello.group.0);
-        out.put_text(hello.token.as_ref().map_or("", Secret::expose), Secret::BYTES_MAX);
+        out.put_text(hello.token.as_ref().map_or("", Secret::expose), Secret::ENCODED_BYTES_MAX);
         out.put_u8(codecs.0);
+        routing.origin.iter().for_each(|origin| origin.write(out));
     } else if hello.group != GroupId(0) || hello.token.is_some() {
         out.put_u16(hello.group.0);
-        hello.token.iter().for_each(|token| out.put_text(token.expose(), Secret::BYTES_MAX));
+        hello
+            .token
+            .iter()
+            .for_each(|token| out.put_text(token.expose(), Secret::ENCODED_BYTES_MAX));
     }
     let meta_end = out.len();
     encoder.finish(FrameKind::Hello, GroupId(0), start..meta_end, PayloadStamp::NONE, out);
@@ -361,6 +379,16 @@ pub fn decode_hello<B: PayloadBuffer>(frame: &Frame<'_, B>) -> Result<Hello, Wir
 pub fn decode_hello_with_codecs<B: PayloadBuffer>(
     frame: &Frame<'_, B>,
 ) -> Result<(Hello, Codecs), WireError> {
+    decode_routed_hello(frame).map(|(hello, codecs, _)| (hello, codecs))
+}
+
+/// Like [`decode_hello_with_codecs`], and also returns a client's routing.
+///
+/// # Errors
+/// See [`decode_hello`].
+pub fn decode_routed_hello<B: PayloadBuffer>(
+    frame: &Frame<'_, B>,
+) -> Result<(Hello, Codecs, Routing), WireError> {
     let kind = frame.kind;
     if kind != FrameKind::Hello {
         return Err(WireError::UnexpectedKind { kind, expected: "a hello" });
@@ -399,7 +427,9 @@ pub fn decode_hello_with_codecs<B: PayloadBuffer>(
     let is_known_client = role == HelloRole::Client && protocol_version == PROTOCOL_VERSION;
     let token = Secret::read(&mut fields).ok().filter(|_| is_known_client);
     let codecs = Codecs(fields.u8().ok().filter(|_| is_known_client).unwrap_or(0));
-    Ok((Hello { protocol_version, cluster, role, group, token }, codecs))
+    let to = Some(to).filter(|to| is_known_client && *to != NodeId(0));
+    let origin = to.and_then(|_| Origin::read(&mut fields).ok());
+    Ok((Hello { protocol_version, cluster, role, group, token }, codecs, Routing { to, origin }))
 }
 
 /// Adds the frame of `reply` to the end of `out`.

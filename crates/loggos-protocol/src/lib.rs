@@ -49,6 +49,7 @@ mod limits;
 mod messages;
 mod quota;
 mod records;
+mod routing;
 mod status;
 #[doc(hidden)]
 pub mod steady_clock;
@@ -75,8 +76,9 @@ pub use founding::Founding;
 pub use frame::{FRAME_HEADER_SIZE, FrameEncoder, PayloadStamp};
 pub use handshake::{
     CLUSTER_NAME_BYTES_MAX, Hello, HelloReply, HelloRole, Limits, PROTOCOL_VERSION, RefuseReason,
-    Standing, Welcome, decode_hello, decode_hello_reply, decode_hello_with_codecs, encode_hello,
-    encode_hello_reply, encode_hello_with_codecs, members_digest,
+    Standing, Welcome, decode_hello, decode_hello_reply, decode_hello_with_codecs,
+    decode_routed_hello, encode_hello, encode_hello_reply, encode_hello_with_codecs,
+    encode_routed_hello, members_digest,
 };
 pub use ids::{
     ClusterDigest, ClusterId, DEFAULT_LOG_NAME, Epoch, FenceToken, GroupId, Incarnation, LogId,
@@ -97,6 +99,7 @@ pub use records::{
     FramedRecord, RECORD_PREFIX_SIZE, Records, RecordsError, check_record_block, push_record,
     push_record_parts, split_record,
 };
+pub use routing::{Origin, Routing};
 pub use status::{
     ActivityStatus, BallotStatus, BatchingStatus, CertificateStatus, ClockStatus, CompactionStatus,
     DamageStatus, IoBackend, LeaseStatus, LimitStatus, LogStatus, LostRecords, MemberRole,

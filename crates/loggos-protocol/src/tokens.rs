@@ -27,6 +27,10 @@ const NOTE_BYTES_MAX: usize = 1024;
 /// The names of the logs behind the S2 API begin so.
 const S2_PREFIX: &str = "s2/";
 
+/// Precedes the subject of a certificate. No other secret contains a space, so none has the same
+/// hash, and older nodes reject it.
+const CERTIFICATE_PREFIX: &str = "certificate ";
+
 /// The secret that a client presents to authenticate with a token. `Debug` does not print it.
 #[derive(Clone, Eq)]
 pub struct Secret(String);
@@ -34,6 +38,9 @@ pub struct Secret(String);
 impl Secret {
     /// The maximum length of a secret, in bytes.
     pub const BYTES_MAX: usize = 256;
+    /// The longest text in a frame: a certificate's subject with a voucher.
+    pub(crate) const ENCODED_BYTES_MAX: usize =
+        CERTIFICATE_PREFIX.len() + 2 * Secret::BYTES_MAX + 1;
 
     /// Parses a secret, ignoring surrounding whitespace. Returns `None` unless it consists of 1 to
     /// [`Secret::BYTES_MAX`] visible ASCII characters.
@@ -49,13 +56,56 @@ impl Secret {
         Secret(bytes.iter().fold("loggos_".to_owned(), |text, byte| format!("{text}{byte:02x}")))
     }
 
+    /// Stands in for the secret of a token that is bound to a certificate's subject. Anybody can
+    /// build this value, so it authenticates nobody unless it is [vouched for](Secret::vouched_by).
+    ///
+    /// # Errors
+    /// If a token cannot be bound to this subject.
+    pub fn of_certificate(subject: &str) -> Result<Secret, &'static str> {
+        if !(1..=Secret::BYTES_MAX).contains(&subject.len()) || subject.contains(char::is_control) {
+            Err("a certificate's subject must have 1 to 256 bytes and no control characters")
+        } else if subject.trim() != subject {
+            Err("a certificate's subject must not begin or end with a space")
+        } else {
+            Ok(Secret(format!("{CERTIFICATE_PREFIX}{subject}")))
+        }
+    }
+
+    /// The subject that was passed to [`Secret::of_certificate`].
+    pub fn certificate_subject(&self) -> Option<&str> {
+        self.0.strip_prefix(CERTIFICATE_PREFIX)?.lines().next()
+    }
+
+    /// The secret that a gateway presents for a client whose certificate it has verified. `admin`
+    /// is the gateway's own secret. Ordinary secrets need no voucher, and are returned unchanged.
+    #[must_use]
+    pub fn vouched_by(&self, admin: &Secret) -> Secret {
+        match self.certificate_subject() {
+            Some(subject) => Secret(format!("{CERTIFICATE_PREFIX}{subject}\n{}", admin.0)),
+            None => self.clone(),
+        }
+    }
+
+    /// The secret that was passed to [`Secret::vouched_by`]. It is never that of a certificate.
+    pub fn voucher(&self) -> Option<Secret> {
+        Secret::new(self.0.split_once('\n')?.1)
+    }
+
     /// The text itself, to be sent or shown once.
     pub fn expose(&self) -> &str {
         &self.0
     }
 
     pub(crate) fn read(fields: &mut FieldReader<'_>) -> Result<Secret, WireError> {
-        Secret::new(fields.text()?).ok_or_else(|| fields.malformed("invalid secret"))
+        Secret::decode(fields.text()?).ok_or_else(|| fields.malformed("invalid secret"))
+    }
+
+    fn decode(text: &str) -> Option<Secret> {
+        let Some(rest) = text.strip_prefix(CERTIFICATE_PREFIX) else { return Secret::new(text) };
+        let Some((subject, voucher)) = rest.split_once('\n') else {
+            return Secret::of_certificate(rest).ok();
+        };
+        Some(Secret::of_certificate(subject).ok()?.vouched_by(&Secret::new(voucher)?))
     }
 }
 
@@ -138,6 +188,8 @@ impl Token {
     pub const AUDIT_PREFIX: &str = "loggos/audit/";
     /// The feature level required for access tokens.
     pub const FEATURE_LEVEL: u16 = 1;
+    /// The feature level required for tokens that are bound to a certificate's subject.
+    pub const CERTIFICATE_FEATURE_LEVEL: u16 = 4;
 
     const NAME_BYTES_MAX: usize = 96;
     const PATTERNS_MAX: usize = 32;
@@ -359,7 +411,7 @@ impl AccessRequest {
         match self {
             AccessRequest::Create(token, secret) => {
                 let mut out = [&[1][..], &token.encode()].concat();
-                out.put_text(secret.expose(), Secret::BYTES_MAX);
+                out.put_text(secret.expose(), Secret::ENCODED_BYTES_MAX);
                 out
             }
             AccessRequest::Revoke(name) => texts(2, &[name]),
@@ -439,6 +491,24 @@ mod tests {
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert!(Token::decode(&flipped).is_none_or(|other| other.encode() == flipped));
             assert_eq!(Token::decode(&bytes[..bit / 8]), None);
+        }
+    }
+
+    #[test]
+    fn secret_of_a_certificate_cannot_be_typed_and_survives_a_frame() {
+        let longest = "x".repeat(Secret::BYTES_MAX);
+        let (bare, admin) =
+            (Secret::of_certificate(&longest).unwrap(), Secret::new(&longest).unwrap());
+        let vouched = bare.vouched_by(&admin);
+        assert_eq!((bare.voucher(), vouched.voucher()), (None, Some(admin)));
+        for secret in [bare, vouched] {
+            assert_eq!(secret.certificate_subject(), Some(&*longest));
+            let request = AccessRequest::Create(token(), secret);
+            assert_eq!(AccessRequest::decode(&request.encode()), Ok(request));
+        }
+        assert_eq!(Secret::new(Secret::of_certificate("a").unwrap().expose()), None);
+        for subject in ["", " ", "a ", "a\nb", &format!("{longest}x")] {
+            assert!(Secret::of_certificate(subject).is_err(), "{subject:?}");
         }
     }
 

@@ -99,6 +99,10 @@ impl Connection {
         self.channel
     }
 
+    pub(super) fn client_name(&self, cluster: &str) -> Option<String> {
+        self.session.client_name(cluster)
+    }
+
     pub(super) fn is_sending(&self) -> bool {
         self.in_flight.is_some()
     }

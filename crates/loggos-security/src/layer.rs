@@ -120,6 +120,11 @@ impl<C: Deref<Target = [u8]>> TlsLayer<C> {
         }
     }
 
+    pub(super) fn client_name(&self, conn: ConnId) -> Option<String> {
+        let State::Open { connection, .. } = self.states.get(&conn)? else { return None };
+        connection.client_name(&self.options.as_ref()?.cluster)
+    }
+
     pub(super) fn send(&mut self, net: &mut impl Net, conn: ConnId, parts: Vec<SendPart>) {
         match self.states.get_mut(&conn) {
             None => net.send(conn, parts),

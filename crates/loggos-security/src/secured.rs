@@ -76,6 +76,10 @@ impl<I: Io> Net for Secured<'_, I> {
         self.layer.channel(conn)
     }
 
+    fn client_name(&self, conn: ConnId) -> Option<String> {
+        self.layer.client_name(conn)
+    }
+
     fn send(&mut self, conn: ConnId, parts: Vec<SendPart>) {
         self.layer.send(self.io, conn, parts);
     }

@@ -13,6 +13,7 @@
 #![warn(unreachable_pub)]
 
 mod certificates;
+mod client_name;
 mod error;
 mod session;
 mod subject;

@@ -12,6 +12,7 @@ use rustls::server::{Accepted, AcceptedAlert, Acceptor};
 use rustls::{ClientConnection, CommonState, Connection};
 
 use crate::certificates::Certificates;
+use crate::client_name::client_name;
 use crate::error::failure;
 use crate::subject::Subject;
 use crate::verifier::Destination;
@@ -117,6 +118,19 @@ impl Session {
         Subject::of(
             connection.peer_certificates().filter(|_| !connection.is_handshaking())?.first()?,
         )
+    }
+
+    /// The subject to which an access token of `cluster` can be bound for the other side, once the
+    /// handshake is complete: its certificate's common name, or the name that was given to
+    /// `loggos cert client`. Members and the clients of other clusters have none.
+    pub fn client_name_of(connection: &CommonState, cluster: &str) -> Option<String> {
+        let chain = connection.peer_certificates().filter(|_| !connection.is_handshaking())?;
+        client_name(chain.first()?, cluster)
+    }
+
+    /// Calls [`Session::client_name_of`] on this connection.
+    pub fn client_name(&self, cluster: &str) -> Option<String> {
+        Session::client_name_of(&self.0, cluster)
     }
 
     /// Begins the handshake with a `group` of the node at `target` (`host:port`).

@@ -96,7 +96,8 @@ fn identify(client: &Client, named: &NamedMember, role: MemberRole) -> Result<Me
     let NamedMember { node, address } = named;
     client.identify(*node, &address.to_string(), role).map_err(|error| match error {
         ClientError::Unavailable { why } => CliError::failed(format!(
-            "node {node} does not answer at {address} ({why}): start `loggos serve` there first"
+            "node {node} does not answer at {address} ({why}): start `loggos serve` there \
+             first; if this host reaches it at another address, add that to --target"
         )),
         other => CliError::failed(other),
     })

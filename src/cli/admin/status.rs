@@ -11,10 +11,10 @@ use loggos_node::wire::status::{
 };
 
 use super::warnings::{write_clocks, write_limits};
-use crate::cli::args::StatusArgs;
+use crate::cli::args::{StatusArgs, StatusCheck};
 use crate::cli::client::abandon::{command_for, describe, lost_records};
 use crate::cli::client::targets::connect_to_blank;
-use crate::cli::error::CliError;
+use crate::cli::error::{CliError, Exit};
 use crate::cli::node::backend::POSIX_COST;
 use crate::cli::output::Output;
 
@@ -30,7 +30,35 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), CliError> {
     } else {
         output.write(table(&status).as_bytes())?;
     }
-    output.flush()
+    output.flush()?;
+    let Some(wanted) = args.check else { return Ok(()) };
+    status.all_groups().iter().try_for_each(|group| {
+        check(group, wanted).map_err(|why| {
+            CliError::new(Exit::Found, format!("the check has failed{}: {why}", of_group(group)))
+        })
+    })
+}
+
+/// Fails with the reason if the group is not as `--check` requires.
+fn check(group: &GroupStatus, wanted: StatusCheck) -> Result<(), String> {
+    let needs_all = wanted == StatusCheck::Healthy;
+    let has_votes = match group.quorum.state {
+        QuorumState::Blank => return Err("the cluster is not yet founded".to_owned()),
+        QuorumState::Healthy => true,
+        QuorumState::Degraded => !needs_all,
+        QuorumState::VotesLost | QuorumState::Lost => false,
+    };
+    if !has_votes || lacks_room(group) {
+        return Err(describe_quorum(group));
+    }
+    let mut answers = group.nodes.iter().filter_map(|node| node.status.as_ref());
+    if !answers.any(|of| of.role == RoleStatus::Leader && Some(of.node) == group.leader) {
+        return Err("no member leads".to_owned());
+    }
+    match group.nodes.iter().find(|node| needs_all && node.status.is_none()) {
+        Some(silent) => Err(format!("node {} does not answer", silent.node)),
+        None => Ok(()),
+    }
 }
 
 const COLUMNS: [&str; 12] = [

@@ -23,8 +23,12 @@ pub(crate) fn run(command: &TokenCommand) -> Result<(), CliError> {
             output.line(random_secret().map_err(CliError::failed)?.expose())?
         }
         TokenCommand::Create(args) => create(&mut output, args)?,
-        TokenCommand::List { target, json } => {
-            let tokens = connect(target)?.list_tokens().map_err(CliError::failed)?;
+        TokenCommand::List { certificate_subject, target, json } => {
+            let tokens = connect(target)?.block_on(async |client| match certificate_subject {
+                Some(subject) => client.certificate_token(subject).await.map(Vec::from_iter),
+                None => client.list_tokens().await,
+            });
+            let tokens = tokens.map_err(CliError::failed)?;
             if *json {
                 tokens.iter().try_for_each(|token| output.json(token))?;
             } else {
@@ -62,20 +66,29 @@ fn create(output: &mut Output, args: &CreateTokenArgs) -> Result<(), CliError> {
         _ => {}
     }
     let client = connect(&args.target)?;
-    let secret = client.create_token(&token).map_err(|error| CliError::operation(&error))?;
-    output.set_effect(format!(
-        "the token {:?} was created, but its secret is lost: revoke it",
-        token.name
-    ));
+    let created = match &args.certificate_subject {
+        Some(subject) => client.create_certificate_token(&token, subject).map(|()| None),
+        None => client.create_token(&token).map(Some),
+    };
+    let secret = created.map_err(|error| CliError::operation(&error))?;
+    let loss = if secret.is_some() { ", but its secret is lost: revoke it" } else { "" };
+    output.set_effect(format!("the token {:?} was created{loss}", token.name));
+    if let Some(name) = args.certificate_subject.as_ref().and_then(|of| of.strip_prefix("client "))
+    {
+        note!("loggos: the subject of a certificate from `loggos cert client` is just {name:?}");
+    }
     if client.status().is_ok_and(|status| !status.security.requires_token) {
         note!("loggos: the cluster does not require tokens until it runs with --root-token-file");
     }
     if args.json {
         let mut object = json!(token);
-        object["secret"] = secret.expose().into();
+        match &secret {
+            Some(secret) => object["secret"] = secret.expose().into(),
+            None => object["certificate_subject"] = json!(args.certificate_subject),
+        }
         return output.json(&object);
     }
-    output.line(secret.expose())
+    secret.map_or(Ok(()), |secret| output.line(secret.expose()))
 }
 
 fn table(tokens: &[Token]) -> String {

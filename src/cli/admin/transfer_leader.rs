@@ -21,11 +21,11 @@ pub(crate) fn run(args: &TransferLeaderArgs) -> Result<(), CliError> {
     let client = connect(&args.target)?;
     let node = NodeId(args.node);
     let members = client.members().map_err(CliError::usage)?;
-    let Some((_, address)) = members.iter().find(|(id, _)| *id == node) else {
+    if members.iter().all(|(id, _)| *id != node) {
         let known: Vec<String> = members.iter().map(|(id, _)| id.to_string()).collect();
         let known = known.join(", ");
         return Err(CliError::usage(format!("there is no node {node}; the members are {known}")));
-    };
+    }
     let count = client.group_count().map_err(CliError::usage)?;
     let groups: Vec<GroupId> = match args.group {
         Some(group) if group >= count => {
@@ -55,7 +55,7 @@ pub(crate) fn run(args: &TransferLeaderArgs) -> Result<(), CliError> {
             }
         })?;
         output.set_effect(format!("node {node} takes over the leadership{of_group}"));
-        let status = wait_until_it_leads(&client, address, start + args.target.timeout)?;
+        let status = wait_until_it_leads(&client, node, start + args.target.timeout)?;
         let took_ms = start.elapsed().as_secs_f64() * 1000.0;
         if args.json {
             let mut report = json!({
@@ -79,11 +79,11 @@ pub(crate) fn run(args: &TransferLeaderArgs) -> Result<(), CliError> {
 /// It has begun to take over: what is left are a few round trips.
 fn wait_until_it_leads(
     client: &Client,
-    address: &str,
+    node: NodeId,
     deadline: Instant,
 ) -> Result<NodeStatus, CliError> {
     loop {
-        let status = client.status_of(address).map_err(CliError::unknown)?;
+        let status = client.status_of_member(node).map_err(CliError::unknown)?;
         if status.role == RoleStatus::Leader {
             return Ok(status);
         }

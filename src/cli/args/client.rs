@@ -431,9 +431,21 @@ pub(crate) struct StatusArgs {
     /// Print the time that slots spend in each stage, in microseconds, since each node started
     #[arg(long)]
     pub stages: bool,
+    /// Exit with 1 unless every group has a leader and a quorum that can store appends. With
+    /// `healthy`, every member must also answer, and every voter must be able to vote
+    #[arg(long, value_enum, value_name = "WHAT")]
+    #[arg(num_args = 0..=1, default_missing_value = "available")]
+    pub check: Option<StatusCheck>,
     /// Print one JSON object, stages included [default: a table]
     #[arg(long)]
     pub json: bool,
+}
+
+/// What `loggos status --check` requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum StatusCheck {
+    Available,
+    Healthy,
 }
 
 const TRANSFER_LEADER_EXAMPLES: &str = "Example:
@@ -457,6 +469,10 @@ pub(crate) struct InitArgs {
     /// The members; the first that answers founds the cluster.
     #[command(flatten)]
     pub target: TargetArgs,
+    /// Start a new cluster at no higher feature level than this, so that older versions can run in
+    /// it [default: the highest level that all members support]
+    #[arg(long, value_name = "N")]
+    pub feature_level_max: Option<u16>,
     /// Print one JSON object instead of text
     #[arg(long)]
     pub json: bool,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use loggos_base::{Action, Quota};
+use loggos_base::{Action, Quota, Secret};
 use loggos_flags::{DAY, time_in};
 use loggos_gateway::AllowedOrigin;
 use loggos_protocol::Compression;
@@ -150,6 +150,9 @@ pub(crate) enum TokenCommand {
     Create(Box<CreateTokenArgs>),
     /// Lists the tokens, without their secrets
     List {
+        /// List only the valid token that is bound to this certificate subject [default: all]
+        #[arg(long, value_name = "CN", value_parser = certificate_subject)]
+        certificate_subject: Option<String>,
         /// Which cluster to connect to.
         #[command(flatten)]
         target: TargetArgs,
@@ -184,6 +187,10 @@ pub(crate) struct CreateTokenArgs {
     /// Grant the permissions on this S2 basin; a trailing `*` matches any suffix. May be repeated
     #[arg(long = "basin", value_name = "PATTERN", requires = "allow")]
     pub basins: Vec<String>,
+    /// Create no secret, and apply the token to clients whose certificate has this common name, or
+    /// was issued by `loggos cert client` for this name
+    #[arg(long, value_name = "CN", value_parser = certificate_subject)]
+    pub certificate_subject: Option<String>,
     /// Expire the token after this long: 30s, 12h, 90d [default: never]
     #[arg(long, value_name = "TIME", value_parser = |text: &str| amount(age(text)?.0))]
     pub expires_in: Option<u64>,
@@ -196,6 +203,13 @@ pub(crate) struct CreateTokenArgs {
     /// How much its holders may use together.
     #[command(flatten)]
     pub quota: QuotaArgs,
+}
+
+fn certificate_subject(text: &str) -> Result<String, &'static str> {
+    if text.replace(' ', "").to_ascii_uppercase().contains("CN=") {
+        return Err("expected only the common name, without `CN=` or other attributes");
+    }
+    Secret::of_certificate(text).map(|_| text.to_owned())
 }
 
 fn action(text: &str) -> Result<Action, &'static str> {

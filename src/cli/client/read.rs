@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::printed::{PrintedHeader, PrintedValue, printed_headers};
-use super::targets::{connect_to_stay, missing_log, select_log};
+use super::targets::{connect_to_stay, missing_log, select_log_at};
 use crate::cli::args::{ReadArgs, TailArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
@@ -26,7 +26,7 @@ const FOLLOW_WAIT: Duration = Duration::from_secs(1);
 /// also while nothing is appended.
 pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
     let (from, to) = args.range()?;
-    let client = select_log(connect_to_stay(&args.target)?, &args.log)?;
+    let client = select_log_at(connect_to_stay(&args.target)?, &args.log, args.level.into())?;
     let next = match args.since {
         None => from,
         Some(time) => {
@@ -154,7 +154,7 @@ impl<'a> PrintedRecord<'a> {
 
 /// Prints where the next record of a log will stand.
 pub(crate) fn tail(args: &TailArgs) -> Result<(), CliError> {
-    let client = select_log(connect_to_stay(&args.target)?, &args.log)?;
+    let client = select_log_at(connect_to_stay(&args.target)?, &args.log, args.level.into())?;
     let mut output = Output::stdout();
     if args.json {
         let name = &args.log.name;

@@ -6,10 +6,10 @@
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use loggos_base::{DEFAULT_LOG_NAME, LogId};
+use loggos_base::{DEFAULT_LOG_NAME, GroupId, LogId};
 use loggos_client::blocking::Client;
 use loggos_client::kv::KeySpace;
-use loggos_client::{ClientError, ClientOptions, LogStatus, ReadLevel};
+use loggos_client::{ClientError, ClientOptions, LogStatus, MemberRole, NodeStatus, ReadLevel};
 
 use crate::cli::admin::members::HostPort;
 use crate::cli::args::{LogNameArgs, SpaceArgs, TargetArgs};
@@ -30,9 +30,20 @@ pub(crate) fn connect_to_blank(args: &TargetArgs) -> Result<Client, CliError> {
     connect_with(args, |options| ClientOptions { allow_blank: true, stall_timeout, ..options })
 }
 
-/// As [`connect`], but stays with the nodes that the flags name: their replicas are read.
+/// As [`connect`], but stays with the nodes that the flags name: their replicas are read. If
+/// only witnesses answer there, which keep no records, the client moves to another member.
 pub(crate) fn connect_to_stay(args: &TargetArgs) -> Result<Client, CliError> {
-    connect_with(args, |options| ClientOptions { pin_to_targets: true, ..options })
+    let client = connect_with(args, |options| ClientOptions { pin_to_targets: true, ..options })?;
+    let is_witness = |status: NodeStatus| {
+        status.members.iter().any(|own| own.id == status.node && own.role == MemberRole::Witness)
+    };
+    let has_records = |target: &HostPort| {
+        client.status_of(&target.to_string()).is_ok_and(|status| !is_witness(status))
+    };
+    if client.status().is_ok_and(is_witness) && !args.target.iter().any(has_records) {
+        return connect(args);
+    }
+    Ok(client)
 }
 
 fn connect_with(
@@ -87,6 +98,28 @@ pub(crate) fn select_log(client: Client, log: &LogNameArgs) -> Result<Client, Cl
     }
     let found = find_log(&client, &log.name)?;
     Ok(client.of_log(LogId(found.log)))
+}
+
+/// As [`select_log`], for a read at `level`: a local read must not wait for a quorum.
+pub(crate) fn select_log_at(
+    client: Client,
+    log: &LogNameArgs,
+    level: ReadLevel,
+) -> Result<Client, CliError> {
+    if level != ReadLevel::Local || log.name == DEFAULT_LOG_NAME {
+        return select_log(client, log);
+    }
+    if let Some(found) = client.find_log(&log.name, level).map_err(CliError::failed)? {
+        return Ok(client.of_log(LogId(found.log)));
+    }
+    // The log may have been created a moment ago. Only a leader can tell.
+    let group = GroupId::of_log_name(&log.name, client.group_count().map_err(CliError::failed)?);
+    let status = client.of_group(group).status().map_err(CliError::failed)?;
+    if status.leader.is_some() {
+        return select_log(client, log);
+    }
+    let (node, name) = (status.node, &log.name);
+    Err(CliError::failed(format!("there is no log {name:?} on node {node}, which knows no leader")))
 }
 
 /// The log of this name.

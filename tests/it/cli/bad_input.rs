@@ -203,7 +203,9 @@ fn a_directory_in_use_is_refused() {
 
 #[test]
 fn members_that_do_not_match_do_not_form_a_cluster() {
-    let mut cluster = Cluster::formatted(2);
+    // Member lists are compared only in epoch 0.
+    let mut cluster = Cluster::start_at_level_0(2);
+    (0..2).for_each(|index| cluster.kill_node(index));
     let data = cluster.nodes[1].data.clone();
     fs::remove_dir_all(&data).expect("it can be removed");
     let (one, two) = (&cluster.nodes[0].address, &cluster.nodes[1].address);

@@ -59,7 +59,7 @@ fn ask(cluster: &Cluster, request: Request<'_>) -> Result<Vec<u8>, ErrorCode> {
 #[test]
 fn invalid_blocks_are_refused_and_old_clients_read_valid_ones() {
     harness::secure::choose(None);
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::start_at_level_0(1);
     let (mut plain, mut block) = (Vec::new(), Vec::new());
     (0..3).for_each(|number| push_record(&mut plain, text(number).as_bytes()));
     push_compressed(&mut block, Compression::Zstd, &plain);

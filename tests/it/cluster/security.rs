@@ -19,7 +19,10 @@ use crate::harness::{
 };
 
 /// A running cluster that requires TLS and tokens. Commands of this thread show the root token.
-fn secure_cluster(count: usize, format_flags: &[&str]) -> (Cluster, Keys, tempfile::TempDir) {
+pub(super) fn secure_cluster(
+    count: usize,
+    format_flags: &[&str],
+) -> (Cluster, Keys, tempfile::TempDir) {
     let folder = scratch_dir();
     let keys = Keys::make(folder.path().join("keys"), "test", count as u16);
     secure::choose(Some(&keys));

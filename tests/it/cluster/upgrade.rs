@@ -49,7 +49,8 @@ fn roll(cluster: &mut Cluster, index: usize, version: Version) {
 fn upgrade_is_taken_back_and_then_finalized_under_load() {
     let mut cluster = Cluster::blank(3);
     (0..3).for_each(|index| restart(&mut cluster, index, Old));
-    cluster.found();
+    wait_for("the cluster is founded", || cluster.command("init --feature-level-max 0").ok());
+    cluster.wait_until_equal();
     let (client, targets) = (cluster.client(), cluster.targets());
     let (history, stop) = (Arc::new(History::default()), Arc::new(AtomicBool::new(false)));
     let writers = [0, 1].map(|name| writer(name, client.clone(), history.clone(), stop.clone()));
@@ -66,6 +67,8 @@ fn upgrade_is_taken_back_and_then_finalized_under_load() {
     if old_level < new_level {
         let early = finalize();
         assert!(String::from_utf8_lossy(&early.stderr).contains("upgrade it first"), "{early:?}");
+    }
+    if old_level < Compression::FEATURE_LEVEL {
         assert!(client.set_compression(Compression::Lz4).is_err(), "one member is too old");
     }
     if old_level == 0 {

@@ -9,8 +9,8 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use loggos::wire::hello::decode_hello;
 use loggos::wire::{FrameDecoder, HelloRole};
+use loggos_protocol::decode_routed_hello;
 
 use super::{Cluster, free_ports};
 
@@ -27,7 +27,8 @@ struct Flow {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Proxies {
     /// Where each node listens.
-    listen: Vec<String>,
+    pub listen: Vec<String>,
+    ignores_clients: Arc<AtomicBool>,
     flows: Arc<Mutex<Vec<Flow>>>,
 }
 
@@ -58,6 +59,11 @@ impl Proxies {
         cluster.start_node_with(index, &flags);
     }
 
+    /// From now on, clients get no answer at the member addresses, as if they were outside a NAT.
+    pub(crate) fn ignore_clients(&self) {
+        self.ignores_clients.store(true, Ordering::Relaxed);
+    }
+
     /// The thread ends with the test's process.
     fn serve(&self, listener: TcpListener, to: u16, port: u16) {
         let proxies = self.clone();
@@ -83,8 +89,13 @@ impl Proxies {
             match decoder.next(&mut &buffer[..count], &()) {
                 Ok(None) => {}
                 Err(_) => return,
-                Ok(Some(frame)) => match decode_hello(&frame).map(|hello| hello.role) {
-                    Ok(HelloRole::Peer { node, .. }) => break Some(node.0),
+                Ok(Some(frame)) => match decode_routed_hello(&frame)
+                    .map(|(hello, _, routing)| (hello.role, routing.origin))
+                {
+                    Ok((HelloRole::Peer { node, .. }, _)) => break Some(node.0),
+                    Ok((_, None)) if self.ignores_clients.load(Ordering::Relaxed) => {
+                        return drop(std::io::copy(&mut near, &mut std::io::sink()));
+                    }
                     _ => break None,
                 },
             }

@@ -108,6 +108,14 @@ impl Keys {
         files.map(|(flag, name)| format!("--tls-{flag}={}", self.file(name))).to_vec()
     }
 
+    /// With the certificate in `NAME.pem`, and no token.
+    pub(crate) fn options_of_certificate(&self, name: &str) -> ClientOptions {
+        let [own, key] = ["pem", "key"].map(|kind| self.file(&format!("{name}.{kind}")).into());
+        let files = TlsFiles { ca: self.file("ca.pem").into(), own: Some((own, key)) };
+        let tls = Tls::of_cluster(Certificates::load(&files).expect("they are there"), CLUSTER);
+        ClientOptions { transport: Arc::new(tls), ..ClientOptions::default() }
+    }
+
     /// With TLS and the root token.
     pub(crate) fn options(&self) -> ClientOptions {
         let files = TlsFiles { ca: self.file("ca.pem").into(), own: None };

@@ -28,6 +28,7 @@ use crate::app::{App, stopped};
 use crate::body::Permit;
 use crate::caller::{Caller, secret_of};
 use crate::error::ApiError;
+use crate::https::certificate_secret;
 use crate::limits::{ETCD_BYTES_MAX, JSON_BYTES_MAX};
 use crate::request::{check_origin, read_body};
 
@@ -192,11 +193,18 @@ impl Call {
         let Parts { headers, uri, .. } = &self.head;
         let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
         let bare = || text("token").or(text("authorization")).and_then(Secret::new);
-        let secret = secret_of(headers).or_else(bare);
+        let secret = secret_of(headers).or_else(bare).or_else(|| certificate_secret(&self.head));
         if secret.is_none() && self.app.options.client.token.is_some() {
             return Err(EtcdError::invalid("etcdserver: user name is empty"));
         }
-        let caller = Caller::of_secret(&self.app, secret, false).await?;
+        let is_certificate = secret.as_ref().and_then(Secret::certificate_subject).is_some();
+        let caller = match Caller::of_secret(&self.app, secret, false).await {
+            // After "invalid auth token", etcd's clients would retry until their deadline.
+            Err(error) if is_certificate && error.status.is_client_error() => {
+                return Err(Status::permission_denied(error.message).into());
+            }
+            caller => caller?,
+        };
         let (place, client) = if is_lasting {
             (caller.admit_follower()?, caller.followers().await?)
         } else {

@@ -198,9 +198,21 @@ impl Node {
         self.with_peer_events(io.now(), |peers, events| peers.on_received(io, conn, bytes, events));
     }
 
-    /// A send on a connection of the node has completed.
-    pub(crate) fn on_sent(&mut self, conn: ConnId, parts: Vec<SendPart>) {
-        self.peers.on_sent(conn, parts);
+    /// A send has completed. Gives the parts back if the connection is not the node's.
+    #[inline]
+    pub(crate) fn on_sent(
+        &mut self,
+        conn: ConnId,
+        parts: Vec<SendPart>,
+    ) -> Result<(), Vec<SendPart>> {
+        self.peers.on_sent(conn, parts)
+    }
+
+    /// The address of a member that is connected and supports this feature level.
+    pub(crate) fn peer_address(&self, member: NodeId, feature_level: u16) -> Option<SocketAddr> {
+        self.peers
+            .connected_at(member)
+            .filter(|_| self.peers.feature_level_max(member) >= feature_level)
     }
 
     /// A connection of the node has ended.

@@ -90,13 +90,12 @@ impl AuditEntry {
     }
 }
 
-/// Whether a restore is raising the feature level to make room for its logs. Like the rest of a
-/// restore this is not audited: timestamps never go back, so the audit record would force the
-/// present time on every restored record. Only a restore creates logs without a timestamp.
-pub(super) fn is_part_of_restore(node: &Node, request: &Request<'_>) -> bool {
+/// Whether `init` or a restore is raising the feature level of a group that has no timestamp yet.
+/// This is not audited: timestamps never go back, so the audit record would force the present time
+/// on every restored record.
+pub(super) fn prepares_new_group(node: &Node, request: &Request<'_>) -> bool {
     let Request::ChangeMembers { change, .. } = *request else { return false };
     matches!(MemberChange::decode(change), Ok(MemberChange::RaiseFeatureLevel(_)))
-        && node.machine().logs().count() > 1
         && node.machine().timestamp_ms() == 0
 }
 

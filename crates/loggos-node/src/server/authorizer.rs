@@ -7,14 +7,15 @@
 
 use std::net::SocketAddr;
 
-use loggos_base::{AccessRequest, Instant, LogId, Secret, Token, TokenId};
+use loggos_base::{AccessRequest, Action, Instant, LogId, Secret, Token, TokenId};
 use loggos_io::{ConnId, Net};
 use loggos_state::{Command, CommandKind, StoredToken};
 use serde_json::{Value, json};
 
 use super::access::{AccessOptions, hash_secret};
 use super::accounts::Principal;
-use super::audit_log::{AuditEntry, AuditLog, is_part_of_restore};
+use super::audit_log::{AuditEntry, AuditLog, prepares_new_group};
+use super::client_hello::ClientHello;
 use super::clients::Clients;
 use super::commands::invalid_argument;
 use super::error::RequestError;
@@ -59,8 +60,27 @@ impl Authorizer {
         self.now_ms = time_of_day_ms;
     }
 
-    /// Whose secret this is, if it is valid.
-    pub(super) fn identify(&self, node: &Node, secret: &Secret) -> Option<Principal> {
+    /// The principal that a client has proved to be. A secret takes precedence over a certificate,
+    /// even if it is invalid.
+    pub(super) fn authenticate(&self, node: &Node, client: &ClientHello) -> Option<Principal> {
+        let subject = match &client.hello.token {
+            None => client.origin.subject.as_deref()?,
+            Some(secret) => match secret.certificate_subject() {
+                None => return self.identify(node, secret),
+                Some(subject) if self.is_admin(node, &secret.voucher()?) => subject,
+                Some(_) => return None,
+            },
+        };
+        self.identify(node, &Secret::of_certificate(subject).ok()?)
+    }
+
+    fn is_admin(&self, node: &Node, secret: &Secret) -> bool {
+        let token = self.identify(node, secret).and_then(|found| self.token_of(node, found).ok());
+        token.is_some_and(|token| token.is_none_or(|token| token.has(Action::Admin)))
+    }
+
+    /// Looks up a valid secret. That of a certificate is found too, although it proves nothing.
+    fn identify(&self, node: &Node, secret: &Secret) -> Option<Principal> {
         self.options.identify(secret, node.machine().tokens(), self.now_ms)
     }
 
@@ -138,7 +158,7 @@ impl Authorizer {
         let Some(entry) = is_audited.then(|| AuditEntry::of(request, node)).flatten() else {
             return Ok(());
         };
-        if is_part_of_restore(node, request) {
+        if prepares_new_group(node, request) {
             return Ok(());
         }
         // Under another ballot the earlier record may have been lost.
@@ -201,7 +221,11 @@ impl Authorizer {
             }
             AccessRequest::Create(token, secret) => {
                 token.validate().map_err(invalid_argument)?;
-                let entry = AuditEntry::new("create-token", &token.name, json!(token));
+                let mut detail = json!(token);
+                if let Some(subject) = secret.certificate_subject() {
+                    detail["certificate_subject"] = subject.into();
+                }
+                let entry = AuditEntry::new("create-token", &token.name, detail);
                 let stored = StoredToken { hash: hash_secret(&secret), token };
                 (CommandKind::CreateToken, stored.encode(), entry.needing_space())
             }

@@ -16,6 +16,7 @@ use super::access::REFUSAL_DELAY;
 use super::accounts::{Accounts, Principal, Usage};
 use super::admission::{Admission, ConnectionLimits, LogRateLimiter};
 use super::audit_log::AuditEntry;
+use super::client_hello::ClientHello;
 use super::error::{RequestError, refusal};
 use super::log_numbers::LogNumbers;
 use super::reply_buffers::ReplyBuffers;
@@ -25,7 +26,7 @@ use crate::wire::client::encode_response;
 use crate::wire::hello::encode_hello_reply;
 use crate::wire::status::SecurityStatus;
 use crate::wire::{
-    ErrorCode, FrameDecoder, FrameEncoder, Hello, HelloReply, RefuseReason, RequestId, Response,
+    ErrorCode, FrameDecoder, FrameEncoder, HelloReply, RefuseReason, RequestId, Response,
 };
 
 /// The state of a connection.
@@ -88,7 +89,7 @@ struct Client {
     /// The codecs that it can decompress.
     codecs: Codecs,
     /// Its hello, while the reply is delayed.
-    delayed: Option<Box<Hello>>,
+    delayed: Option<Box<ClientHello>>,
     last_audited: Option<Box<(Ballot, AuditEntry)>>,
     /// Everything received so far, as long as the connection may be for another group's thread.
     /// Bounded by [`MIGRATION_BYTES_MAX`].
@@ -217,8 +218,10 @@ impl Clients {
         self.conns.get(&conn).map(|client| client.codecs).unwrap_or_default()
     }
 
-    pub(super) fn set_codecs(&mut self, conn: ConnId, codecs: Codecs) {
-        self.client_mut(conn).codecs = codecs;
+    /// Takes note of a client's codecs and address. A relayed client keeps its own address.
+    pub(super) fn on_hello(&mut self, conn: ConnId, hello: &ClientHello) {
+        let client = self.client_mut(conn);
+        (client.codecs, client.from) = (hello.codecs, hello.origin.address);
     }
 
     pub(super) fn address(&mut self, conn: ConnId) -> SocketAddr {
@@ -280,10 +283,15 @@ impl Clients {
         }
     }
 
-    /// The refusal of a client, if there is no room for it.
-    pub(super) fn check_room(&self, principal: Principal, quota: &Quota) -> Option<HelloReply> {
+    /// The refusal of a client, if there is no room for it beside the `relayed` connections.
+    pub(super) fn check_room(
+        &self,
+        principal: Principal,
+        quota: &Quota,
+        relayed: usize,
+    ) -> Option<HelloReply> {
         let clients_max = self.admission.clients_max();
-        let text = if self.admission.clients() >= clients_max {
+        let text = if self.admission.clients() + relayed >= clients_max {
             format!("{clients_max} clients are connected, as many as this node takes")
         } else if !self.accounts.has_room(principal, quota) {
             "this client has as many connections as its quota permits".to_owned()
@@ -294,14 +302,14 @@ impl Clients {
     }
 
     /// Puts the reply to a hello off. It stays a pending handshake, with their bound.
-    pub(super) fn delay(&mut self, now: Instant, conn: ConnId, hello: Hello) {
+    pub(super) fn delay(&mut self, now: Instant, conn: ConnId, hello: ClientHello) {
         let client = self.client_mut(conn);
         (client.phase, client.delayed) = (Phase::Delayed, Some(Box::new(hello)));
         self.delayed.push_back((now + REFUSAL_DELAY, conn));
     }
 
     /// A hello whose delay is over.
-    pub(super) fn take_delayed(&mut self, now: Instant) -> Option<(ConnId, Box<Hello>)> {
+    pub(super) fn take_delayed(&mut self, now: Instant) -> Option<(ConnId, Box<ClientHello>)> {
         while self.delayed.front().is_some_and(|(until, _)| *until <= now) {
             let (_, conn) = self.delayed.pop_front()?;
             if let Some(hello) = self.conns.get_mut(&conn).and_then(|of| of.delayed.take()) {

@@ -131,7 +131,8 @@ pub(super) fn outcome_response(
         }
         CommandOutcome::Token(TokenOutcome::Unknown) => Err(RequestError::no_such_token()),
         CommandOutcome::Token(TokenOutcome::Exists) => {
-            Err(RequestError::new(ErrorCode::TokenExists, "another token has this name"))
+            let text = "another token has this name or certificate subject";
+            Err(RequestError::new(ErrorCode::TokenExists, text))
         }
         CommandOutcome::NoLogDeleted(log) => Err(numbers.no_such_log(log)),
     }

@@ -19,6 +19,7 @@ use super::keys::{KeyService, Replica};
 use super::log_numbers::LogNumbers;
 use super::read_index::ReadIndexWaits;
 use super::reads::{Backend, ReadService};
+use super::relays::Relays;
 use super::shutdown::{Shutdown, StopStage};
 use super::{AccessOptions, ConnectionLimits, Gauges, ServerCounters, ServerLimits};
 use crate::node::{CommitStage, Node, NodeFailure, Reply};
@@ -34,6 +35,7 @@ pub struct Server {
     node: Node,
     numbers: LogNumbers,
     clients: Clients,
+    relays: Relays,
     authorizer: Authorizer,
     reads: ReadService,
     keys: KeyService,
@@ -100,6 +102,7 @@ impl Server {
             authorizer: Authorizer::new(AccessOptions::default(), &node),
             node,
             numbers,
+            relays: Relays::default(),
             reads: ReadService::default(),
             keys: KeyService::default(),
             read_index: ReadIndexWaits::default(),
@@ -258,7 +261,10 @@ impl Server {
                 self.clients.accept(io, conn, from);
                 self.on_received(io, conn, &received);
             }
-            Event::Connected { conn } => self.node.on_connected(io, conn),
+            Event::Connected { conn } if self.node.owns_conn(conn) => {
+                self.node.on_connected(io, conn)
+            }
+            Event::Connected { conn } => self.relays.on_connected(io, conn),
             Event::Received { conn, chunk } => {
                 if self.node.owns_conn(conn) {
                     self.node.on_received(io, conn, &chunk);
@@ -268,7 +274,11 @@ impl Server {
             }
             Event::Sent { conn, parts } => match self.clients.on_sent(conn, parts) {
                 Ok(()) => self.resume_followers(io, conn),
-                Err(parts) => self.node.on_sent(conn, parts),
+                Err(parts) => {
+                    if let Err(parts) = self.node.on_sent(conn, parts) {
+                        self.relays.on_sent(io, conn, parts);
+                    }
+                }
             },
             Event::Closed { conn, reason } => {
                 if self.clients.on_closed(io.now(), conn, &reason) {
@@ -276,6 +286,7 @@ impl Server {
                     self.drop_reads(conn);
                 } else {
                     self.node.on_closed(io.now(), conn, &reason);
+                    self.relays.on_closed(io, conn);
                 }
             }
             Event::LookedUp { lookup, addresses } => self.node.on_looked_up(io, lookup, addresses),

@@ -117,6 +117,10 @@ impl LibraryClients {
             let host = HostId((plan.nodes + plan.clients + index) as u16);
             let seed = Stream::Library.seed(plan.seed, 1 + index);
             let setup = draw_setup(plan, index, HostNet::new(host, wake.clone()), seed);
+            // One client in four reaches a single node, which must relay to the others.
+            if Rng::new(seed.rotate_left(17)).below(4) == 0 {
+                setup.net.set_forwarded(setup.targets.first().cloned());
+            }
             let reports = Arc::new(Reports::new(wake.clone()));
             LibraryClient { setup, host, reports, operations: Vec::new() }
         });
@@ -220,6 +224,8 @@ impl LibraryClients {
     /// been connected, and has no address of one.
     pub(crate) fn begin_checklists(&mut self, appends: usize, healed: &[usize]) {
         for client in &self.clients {
+            // Its only reachable node may stay broken.
+            client.setup.net.set_forwarded(None);
             let targets = &client.setup.target_nodes;
             if client.reports.has_connected() || targets.iter().any(|node| healed.contains(node)) {
                 client.reports.begin_checklist(appends, client.setup.must_follow);

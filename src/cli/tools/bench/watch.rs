@@ -107,8 +107,8 @@ impl<'a> Watch<'a> {
     /// The members' own word on what they use; none unless all of them answer.
     fn usage_elsewhere(&self) -> Option<Usage> {
         let (client, mut usage) = (self.client?, Usage::default());
-        for (_, address) in client.members().ok()? {
-            let resources = client.status_of(&address).ok()?.resources;
+        for (node, _) in client.members().ok()? {
+            let resources = client.status_of_member(node).ok()?.resources;
             usage.cpu_s += resources.cpu_us as f64 / 1e6;
             usage.rss_bytes_max = usage.rss_bytes_max.max(resources.rss_bytes_max);
         }

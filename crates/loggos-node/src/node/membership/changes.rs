@@ -48,7 +48,9 @@ pub enum ChangeRefusal {
     TooManyWitnesses,
     #[error("an accept quorum is from 2 to the number of voters, which is {0}")]
     QuorumSize(usize),
-    #[error("node {0} does not answer, or does not know that feature level: upgrade it first")]
+    #[error("node {0} does not answer, and the feature level needs every member: start it first")]
+    Silent(NodeId),
+    #[error("node {0} does not know that feature level: upgrade it first")]
     OldVersion(NodeId),
     #[error("{answering} of the voters would answer, and {needed} must: start the others first")]
     NoQuorum { answering: usize, needed: usize },
@@ -137,7 +139,8 @@ pub(crate) fn next_step(
     if next.feature_level > current.feature_level
         && let Some(old) = next.members.iter().find(is_old)
     {
-        return Err(ChangeRefusal::OldVersion(old.node));
+        let refusal = if answers(&old) { ChangeRefusal::OldVersion } else { ChangeRefusal::Silent };
+        return Err(refusal(old.node));
     }
     if !is_established {
         return Ok(ChangeStep::AwaitQuorum);
@@ -331,7 +334,7 @@ mod tests {
         for (roles, states, change, refusal) in [
             ("VVV", "..x", votes(0, 2), NoQuorum { answering: 1, needed: 2 }),
             ("VVL", "..o", MemberChange::RaiseFeatureLevel(1), OldVersion(NodeId(3))),
-            ("VVV", "..x", MemberChange::RaiseFeatureLevel(1), OldVersion(NodeId(3))),
+            ("VVV", "..x", MemberChange::RaiseFeatureLevel(1), Silent(NodeId(3))),
             ("VVV", "..x", moved(2, "other:1"), NoQuorum { answering: 1, needed: 2 }),
             ("VVV", "..x", moved(1, "other:1"), NoQuorum { answering: 1, needed: 2 }),
             ("VVV", "...", moved(2, "other:1/"), NoAddress("other:1/".to_owned())),

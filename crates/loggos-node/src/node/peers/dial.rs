@@ -75,6 +75,9 @@ pub(crate) struct Outbound {
     found: Vec<SocketAddr>,
     /// Those of them that are to be tried before the next look-up.
     untried: VecDeque<SocketAddr>,
+    /// The address that was dialled last, and the one at which the member last answered.
+    dialled: Option<SocketAddr>,
+    reached: Option<SocketAddr>,
     current: Option<Box<PeerConnection>>,
     dial: Dial,
     backoff: Duration,
@@ -102,6 +105,8 @@ impl Outbound {
             lookup: None,
             found: Vec::new(),
             untried: VecDeque::new(),
+            dialled: None,
+            reached: None,
             current: None,
             dial: Dial::Idle { retry_at: Instant(0) },
             backoff: REDIAL_MIN,
@@ -146,6 +151,11 @@ impl Outbound {
     /// Whether messages to the member would be sent now.
     pub(crate) fn is_open(&self) -> bool {
         self.current.is_some()
+    }
+
+    /// The address of the connection in use.
+    pub(crate) fn connected_at(&self) -> Option<SocketAddr> {
+        self.reached.filter(|_| self.is_open())
     }
 
     /// What is known of the member since it was last dialled.
@@ -311,6 +321,7 @@ impl Outbound {
         let now = io.now();
         if let Some(address) = self.untried.pop_front().or(self.literal) {
             let conn = io.connect_member(address, self.id);
+            self.dialled = Some(address);
             self.dial = Dial::Connecting { conn, since: now };
             return;
         }
@@ -430,6 +441,7 @@ impl Outbound {
             unreachable!("a welcome replies to a handshake")
         };
         connection.established(now);
+        self.reached = self.dialled;
         debug!(peer = %self.id, address = %self.address, "connected");
         self.failures_logged.clear();
         self.untried.clear();

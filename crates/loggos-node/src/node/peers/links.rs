@@ -165,6 +165,11 @@ impl Peers {
         self.peer(id).is_some_and(Outbound::is_open)
     }
 
+    /// The address at which the member is connected.
+    pub(crate) fn connected_at(&self, id: NodeId) -> Option<SocketAddr> {
+        self.peer(id)?.connected_at()
+    }
+
     /// How many other members there are.
     pub(crate) fn count(&self) -> usize {
         self.outbound.len()
@@ -319,11 +324,16 @@ impl Peers {
         }
     }
 
-    /// A send has completed.
-    pub(crate) fn on_sent(&mut self, conn: ConnId, parts: Vec<SendPart>) {
-        if let Some(peer) = self.owner_mut(conn) {
-            peer.on_sent(conn, parts);
-        }
+    /// A send has completed. Gives the parts back if the connection is not a member's.
+    #[inline]
+    pub(crate) fn on_sent(
+        &mut self,
+        conn: ConnId,
+        parts: Vec<SendPart>,
+    ) -> Result<(), Vec<SendPart>> {
+        let Some(peer) = self.owner_mut(conn) else { return Err(parts) };
+        peer.on_sent(conn, parts);
+        Ok(())
     }
 
     /// Bytes have arrived on a connection that belongs here.

@@ -9,10 +9,11 @@
 use loggos_base::limits::{KIB, LARGE_APPEND_BYTES_MAX};
 use loggos_base::{GroupId, NodeId, Quota};
 use loggos_io::{Channel, ConnId, Io, Net, Source};
-use loggos_protocol::decode_hello_with_codecs;
+use loggos_protocol::decode_routed_hello;
 
 use super::Server;
 use crate::server::accounts::Principal;
+use crate::server::client_hello::ClientHello;
 use crate::server::clients::{Input, NextFrame, Phase};
 use crate::server::error::{RequestError, refusal};
 use crate::wire::{
@@ -27,7 +28,7 @@ const QUANTUM_BYTES: usize = 64 * KIB;
 enum HandshakeOutcome {
     /// The connection is a member's, which knows the feature levels up to this one.
     Peer((NodeId, Standing, u16)),
-    /// The connection is a client's, is being closed, or waits for its reply.
+    /// The connection is a client's, is relayed, is being closed, or waits for its reply.
     Stays,
     /// The thread of another group must reply to the handshake.
     OtherGroup(GroupId),
@@ -52,7 +53,7 @@ impl Server {
             Input::TooMuch => {
                 return self.clients.reject(io, conn, "it sends too much with its handshake");
             }
-            Input::Done => return,
+            Input::Done => return self.relays.on_received(io, conn, bytes),
         };
         if !rest.is_empty() {
             self.clients.pause(io, conn, rest);
@@ -172,7 +173,7 @@ impl Server {
         conn: ConnId,
         frame: &Frame<'_>,
     ) -> HandshakeOutcome {
-        let (hello, codecs) = match decode_hello_with_codecs(frame) {
+        let (hello, codecs, routing) = match decode_routed_hello(frame) {
             Ok(decoded) => decoded,
             Err(error) => {
                 return self.refuse(io, conn, &refusal(RefuseReason::Malformed, error.to_string()));
@@ -190,12 +191,18 @@ impl Server {
             };
         }
         let HelloRole::Peer { node, standing, feature_level_max, .. } = hello.role else {
-            self.clients.set_codecs(conn, codecs);
-            let is_unknown = |secret| self.authorizer.identify(&self.node, secret).is_none();
-            if options.requires_token() && hello.token.as_ref().is_some_and(is_unknown) {
-                self.clients.delay(io.now(), conn, hello);
+            let (from, subject) = (self.clients.address(conn), io.client_name(conn));
+            let client =
+                ClientHello::new((hello, codecs, routing), from, io.channel(conn), subject);
+            self.clients.on_hello(conn, &client);
+            if let Some(refused) = options.check_channel(client.channel(), &HelloRole::Client) {
+                return self.refuse(io, conn, &refused);
+            }
+            let is_unknown = || self.authorizer.authenticate(&self.node, &client).is_none();
+            if options.requires_token() && client.has_credentials() && is_unknown() {
+                self.clients.delay(io.now(), conn, client);
             } else {
-                self.answer_client(io, conn, &hello);
+                self.answer_client(io, conn, &client);
             }
             return HandshakeOutcome::Stays;
         };
@@ -220,31 +227,36 @@ impl Server {
         }
     }
 
-    /// Welcomes a client, or refuses it. A valid token holds its client to its scope, also where
-    /// none is required.
-    fn answer_client<I: Io>(&mut self, io: &mut I, conn: ConnId, hello: &Hello) {
+    /// Welcomes, relays or refuses a client. A valid token holds its client to its scope, also
+    /// where none is required.
+    #[cold]
+    fn answer_client<I: Io>(&mut self, io: &mut I, conn: ConnId, client: &ClientHello) {
         let (node, options) = (&self.node, self.authorizer.options());
-        let identified = hello.token.as_ref().and_then(|of| self.authorizer.identify(node, of));
+        let identified = self.authorizer.authenticate(node, client);
         let anybody = Principal::Address(Source::of(self.clients.address(conn)));
         let Some(principal) = identified.or((!options.requires_token()).then_some(anybody)) else {
-            let text = match hello.token {
-                Some(_) => "the token is not known, was revoked, or has expired",
-                None => "this node asks for a token: give --token-file, or set LOGGOS_TOKEN",
-            };
-            let refused = refusal(RefuseReason::Unauthenticated, text.to_owned());
-            return self.clients.reply_to_handshake(io, conn, &refused);
+            return self.clients.reply_to_handshake(io, conn, &client.unauthenticated());
         };
         let token = self.authorizer.token_of(node, principal).expect("it was just identified");
         let quota = match token {
             None if principal == Principal::Root => Quota::default(),
             _ => token.map(|token| token.quota).unwrap_or_default().or(options.quota),
         };
-        let reply = match node.reply_to(hello) {
-            HelloReply::Welcome(welcome) => {
-                self.clients.check_room(principal, &quota).unwrap_or(HelloReply::Welcome(welcome))
+        let onward = client.to.filter(|to| *to != node.identity().node);
+        let relayed = self.relays.connections() + usize::from(onward.is_some());
+        let reply = match node.reply_to(&client.hello) {
+            welcome @ HelloReply::Welcome(_) => {
+                self.clients.check_room(principal, &quota, relayed).unwrap_or(welcome)
             }
             refused => refused,
         };
+        if let (HelloReply::Welcome(_), Some(member)) = (&reply, onward) {
+            match self.relays.start(io, node, (conn, client), member) {
+                Some(refused) => self.clients.reply_to_handshake(io, conn, &refused),
+                None => _ = self.clients.remove(conn),
+            }
+            return;
+        }
         self.clients.reply_to_handshake(io, conn, &reply);
         if let HelloReply::Welcome(_) = reply {
             self.clients.promote(conn, principal, &quota);

@@ -560,7 +560,8 @@ impl Server {
     fn status(&self, now: Instant) -> NodeStatus {
         let resources = ResourceStatus {
             block_bytes_live: self.node.options().pool.live_bytes() as u64,
-            client_connections: self.clients.admission().clients() as u32,
+            client_connections: (self.clients.admission().clients() + self.relays.connections())
+                as u32,
             uptime_ms: now.since(self.started).as_millis() as u64,
             ..(self.resources)()
         };

@@ -73,6 +73,8 @@ struct State {
     lookup_count: u64,
     ends: BTreeMap<ConnId, End>,
     lookups: BTreeMap<LookupId, Lookup>,
+    /// Behind a NAT: the only target that can be dialled. Other attempts get no answer.
+    forwarded: Option<String>,
 }
 
 /// The network as one host sees it.
@@ -92,12 +94,18 @@ impl HostNet {
             lookup_count: 0,
             ends: BTreeMap::new(),
             lookups: BTreeMap::new(),
+            forwarded: None,
         };
         HostNet { state: Mutex::new(state), wake }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("one thread, which does not panic and go on")
+    }
+
+    /// Lets new connections reach only this target, or every target again.
+    pub(super) fn set_forwarded(&self, target: Option<String>) {
+        self.lock().forwarded = target;
     }
 
     pub(super) fn take_commands(&self) -> Vec<NetCommand> {
@@ -188,6 +196,9 @@ pub(super) struct SimTransport(pub(super) Arc<HostNet>);
 
 impl Transport for SimTransport {
     fn dial(&self, target: String) -> Dialing {
+        if self.0.lock().forwarded.as_ref().is_some_and(|forwarded| *forwarded != target) {
+            return Box::pin(std::future::pending());
+        }
         let net = self.0.clone();
         Box::pin(async move {
             let address = net.resolve(&target).await?;

@@ -1,0 +1,90 @@
+//! What works while members are down, and how scripts find out about it.
+
+use loggos_client::{LogConfig, ReadLevel};
+use loggos_protocol::FEATURE_LEVEL_MAX;
+
+use crate::harness::{Cluster, free_ports, http, run, secure, wait_for};
+
+#[test]
+fn new_cluster_takes_keys_with_a_member_down_and_status_checks_its_quorum() {
+    let mut cluster = Cluster::start(3);
+    let targets = cluster.targets();
+    let check = |flag| run(&["status", flag, "--target", &targets]).status.code();
+    wait_for("it is healthy", || cluster.command("status --check healthy").ok());
+    assert_eq!(cluster.client().status().unwrap().feature_level, FEATURE_LEVEL_MAX);
+
+    cluster.kill_node(2);
+    cluster.command("kv put colour blue").unwrap();
+    wait_for("it is available", || cluster.command("status --check").ok());
+    assert_eq!(check("--check=healthy"), Some(1));
+
+    cluster.kill_node(1);
+    assert_eq!((check("--check"), check("--json")), (Some(1), Some(0)));
+    assert!(cluster.command("status --check").unwrap_err().contains("quorum lost"));
+}
+
+#[test]
+fn level_of_a_used_cluster_rises_only_on_request_and_with_every_member() {
+    let mut cluster = Cluster::start_at_level_0(3);
+    cluster.client().append(&["used"]).unwrap();
+    cluster.command("init").unwrap();
+    assert_eq!(cluster.client().status().unwrap().feature_level, 0);
+
+    cluster.kill_node(2);
+    let error = cluster.command("kv put colour blue").unwrap_err();
+    assert!(error.contains("node 3 does not answer") && !error.contains("upgrade it"), "{error}");
+    cluster.start_node(2);
+    wait_for("the first key raises the level", || cluster.command("kv put colour blue").ok());
+    assert_eq!(cluster.client().status().unwrap().feature_level, 1);
+}
+
+#[test]
+fn node_and_gateway_that_start_without_a_quorum_serve_local_reads() {
+    secure::choose(None);
+    let mut cluster = Cluster::formatted_with(2, &["--groups", "2"]);
+    (0..2).for_each(|index| cluster.start_node(index));
+    let token = cluster.command("token create reader --allow read --log *").unwrap();
+    cluster.command("kv put colour blue").unwrap();
+    let client = cluster.client();
+    let orders = client.of_log(client.create_log(&LogConfig::named("orders")).unwrap());
+    orders.append(&["first", "second"]).unwrap();
+    assert_eq!(orders.tail(ReadLevel::ReadIndex).unwrap().0, 2);
+    // After a crash, a node knows a slot to be chosen only from a later one.
+    cluster.command("token create later").unwrap();
+    (0..2).for_each(|index| cluster.kill_node(index));
+
+    let [root, reader] = [("root", &"r".repeat(32)), ("reader", &token)].map(|(name, secret)| {
+        let path = cluster.dir.path().join(name);
+        std::fs::write(&path, secret).unwrap();
+        path.display().to_string()
+    });
+    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    cluster.start_node_with(0, &["--root-token-file", &root, "--http", &address]);
+    let local = |line| cluster.command(&format!("{line} --level local --token-file {reader}"));
+    for (line, printed) in [
+        ("read --log orders", "first\nsecond\n"),
+        ("read --log orders --since 1h", "first\nsecond\n"),
+        ("tail --log orders", "2\n"),
+        ("kv get colour", "blue\n"),
+    ] {
+        assert_eq!(local(line).as_deref(), Ok(printed), "{line}");
+    }
+    assert!(local("read --log other").unwrap_err().contains("there is no log"));
+
+    let bearer = format!("Bearer {}", token.trim());
+    for (path, status, part) in [
+        ("logs/other/tail?", 404, "no_such_log"),
+        ("logs/other/records?", 404, "no_such_log"),
+        ("logs/orders/records?since_ms=1&", 200, r#""position":1"#),
+        ("logs/orders/tail?", 200, r#""tail":2"#),
+        ("logs/orders?", 200, r#""tail":2"#),
+        ("logs?", 200, "orders"),
+        ("consensus/query?key=colour&", 200, "blue"),
+    ] {
+        let request = format!("GET /api/v1/{path}level=local");
+        let reply =
+            http::try_request(&address, &request, &[("authorization", &bearer)], &[]).unwrap();
+        let body = reply.json().to_string();
+        assert!(reply.status == status && body.contains(part), "{path}: {body}");
+    }
+}

@@ -1,0 +1,134 @@
+//! Clients that reach only one member, and not at its member address.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use loggos_client::blocking::Client;
+use loggos_client::{
+    ClientError, ClientOptions, Dialing, ErrorCode, GroupId, LogConfig, NodeId, Position,
+    QuorumState, ReadLevel, Transport,
+};
+use serde_json::Value;
+
+use super::security::secure_cluster;
+use crate::harness::proxy::Proxies;
+use crate::harness::{Cluster, TEST_TIMEOUT, free_ports, run, secure, wait_for};
+
+/// Translates some addresses. Connections to any other get no answer.
+#[derive(Debug)]
+struct Nat {
+    inner: Arc<dyn Transport>,
+    forwards: BTreeMap<String, String>,
+}
+
+impl Transport for Nat {
+    fn dial(&self, target: String) -> Dialing {
+        self.dial_group(target, GroupId(0))
+    }
+
+    fn dial_group(&self, target: String, group: GroupId) -> Dialing {
+        match self.forwards.get(&target) {
+            Some(real) => self.inner.dial_group(real.clone(), group),
+            None => Box::pin(std::future::pending()),
+        }
+    }
+}
+
+/// A client whose target leads to `entry`, and for which each address in `wrong` leads to another.
+fn outside(entry: &str, wrong: &[(&str, &str)], options: ClientOptions) -> Client {
+    let target = "forwarded:1";
+    let pairs = wrong.iter().copied().chain([(target, entry)]);
+    let forwards = pairs.map(|(from, to)| (from.to_owned(), to.to_owned())).collect();
+    let transport = Arc::new(Nat { inner: options.transport.clone(), forwards });
+    Client::connect(
+        [target],
+        ClientOptions { transport, operation_timeout: TEST_TIMEOUT, ..options },
+    )
+    .unwrap()
+}
+
+fn add(cluster: &mut Cluster, role: &str) -> String {
+    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let index = cluster.format_newcomer(address.clone());
+    cluster.start_node(index);
+    cluster.command(&format!("member add {}={address} --{role}", index + 1)).unwrap();
+    address
+}
+
+#[test]
+fn learner_relays_every_group_with_only_the_clients_authority() {
+    let (mut cluster, keys, _folder) = secure_cluster(3, &["--groups", "2"]);
+    keys.cert(&["node", "4"]);
+    keys.cert(&["client", "shop"]);
+    let (entry, foreign) = (add(&mut cluster, "learner"), Cluster::start(1));
+    let own = cluster.addresses();
+    let wrong = [(&*own[0], &*foreign.nodes[0].address), (&*own[1], &*entry)];
+    foreign.wait_for_leader();
+    let root = outside(&entry, &wrong, keys.options());
+    let id = root.status().unwrap().cluster_id;
+    let status = wait_for("all members answer", || {
+        let status = root.cluster_status().ok()?;
+        status.groups.iter().all(|of| of.quorum.state == QuorumState::Healthy).then_some(status)
+    });
+    assert_eq!(status.first.nodes[0].status.as_ref().unwrap().cluster_id, id);
+
+    // More than a relay queues, in each direction.
+    let records = [vec![7; 900_000]];
+    for group in [0, 1].map(GroupId) {
+        let mut names = (0..).map(|number| format!("log-{number}"));
+        let name = names.find(|name| GroupId::of_log_name(name, 2) == group).unwrap();
+        let log = root.of_log(root.create_log(&LogConfig::named(&name)).unwrap());
+        let mut subscriber = log.follow(Position(0));
+        for leader in 1..=3 {
+            wait_for("it takes over", || log.transfer_leadership(NodeId(leader)).ok());
+            assert_eq!(log.append(&records).unwrap().first.0, u64::from(leader) - 1);
+            assert!(subscriber.next().unwrap().bytes == records[0]);
+        }
+    }
+
+    cluster
+        .command("token create shop --allow append --log default --certificate-subject shop")
+        .unwrap();
+    let shop = outside(&entry, &[], keys.options_of_certificate("client-shop"));
+    assert_eq!(shop.append(&["before"]).unwrap().first, Position(0));
+    assert!(matches!(shop.list_tokens(), Err(ClientError::Server { code: ErrorCode::Denied, .. })));
+    cluster.kill_node(cluster.wait_for_leader());
+    assert_eq!(shop.append(&["after"]).unwrap().first, Position(1));
+    assert_eq!(foreign.client().tail(ReadLevel::ReadIndex), Ok(Position(0)));
+}
+
+#[test]
+fn commands_work_through_a_witness_or_a_follower() {
+    secure::choose(None);
+    let (mut cluster, proxies) = Proxies::start_cluster(2, &[]);
+    let witness = add(&mut cluster, "witness");
+    cluster.client().append(&["first"]).unwrap();
+    cluster.command("cluster set --accept-quorum 3").unwrap();
+    proxies.ignore_clients();
+    let through = |target: &str, line: &str| {
+        let output = run(&Vec::from_iter(line.split(' ').chain(["--target", target])));
+        output
+            .status
+            .success()
+            .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+            .ok_or(output)
+    };
+    wait_for("node 1 leads", || through(&witness, "transfer-leader --to 1").ok());
+    for target in [&witness, &proxies.listen[1]] {
+        wait_for("it is healthy", || through(target, "status --check healthy").ok());
+        through(target, &format!("kv put entry {target}")).unwrap();
+        assert_eq!(through(target, "kv get entry").unwrap().trim(), target);
+        assert_eq!(through(target, "read").unwrap(), "first\n");
+    }
+    let bench = "bench --json --duration 0.3 --warmup 0 --connections 1 --inflight 1 --follow 1";
+    let report: Value = serde_json::from_str(&through(&witness, bench).unwrap()).unwrap();
+    assert!(
+        through(&proxies.listen[1], "tail").unwrap().trim().parse::<u64>().unwrap() > 1,
+        "{report}"
+    );
+
+    // The remaining two are no quorum.
+    cluster.kill_node(0);
+    assert_eq!(through(&witness, "read --level local --to 1 --timeout 60").unwrap(), "first\n");
+    assert_eq!(through(&witness, "status --check").unwrap_err().status.code(), Some(1));
+}
