@@ -1,7 +1,7 @@
 //! Parses the conditions and operations of `loggos kv txn`, including etcdctl's forms of them.
 //!
 //! An unquoted value extends to the end of its expression. If it seems to contain more syntax, such
-//! as a flag or a second operation, it is rejected instead of being stored or compared.
+//! as a flag or a second operation, it is still taken as it is written, but with a warning.
 
 use std::io::{self, IsTerminal, Read};
 
@@ -29,7 +29,12 @@ impl Syntax {
     /// The transaction of `--if`, `--then` and `--else`, or without them that on standard input.
     pub(super) fn read(self, flags: [&[String]; 3]) -> Result<Txn, CliError> {
         if flags.iter().any(|texts| !texts.is_empty()) {
-            return self.txn(flags.map(|texts| texts.iter().map(String::as_str).collect()));
+            let texts = flags.map(|texts| texts.iter().map(String::as_str).collect());
+            let txn = self.txn(texts.clone())?;
+            if (Syntax { is_literal: true }).txn(texts).is_ok_and(|literal| literal != txn) {
+                note!("quotes, spaces and `==` were read as syntax; --literal makes them text");
+            }
+            return Ok(txn);
         }
         let mut script = String::new();
         if !io::stdin().is_terminal() {
@@ -86,7 +91,7 @@ impl Syntax {
             ">" => Greater,
             _ => return Err("the operator must be =, !=, < or >"),
         };
-        let value = self.value(value)?;
+        let value = self.value(if self.is_literal { value } else { value.trim_start_matches(' ') });
         let number = || value.trim().parse().or(Err("expected a whole number after the operator"));
         let field = match name.trim() {
             "value" | "val" => Field::Value(value.into()),
@@ -111,7 +116,7 @@ impl Syntax {
         match (verb, rest.trim()) {
             _ if key.is_empty() => Err("the key is empty"),
             ("put", _) => {
-                Ok(Put::new(key, self.value(rest.strip_prefix(' ').ok_or(OPERATION)?)?).into())
+                Ok(Put::new(key, self.value(rest.strip_prefix(' ').ok_or(OPERATION)?)).into())
             }
             ("get", "") => Ok(Range::new(KeyRange::key(key)).into()),
             ("del", "") => Ok(Delete::new(KeyRange::key(key)).into()),
@@ -131,23 +136,27 @@ impl Syntax {
         quoted(text).unwrap_or_else(|| Ok((key.trim_end().to_owned(), rest)))
     }
 
-    fn value(self, text: &str) -> Parsed<String> {
+    fn value(self, text: &str) -> String {
         if self.is_literal {
-            return Ok(text.to_owned());
+            return text.to_owned();
         }
-        let text = text.trim_start_matches(' ');
-        let is_flag = |word| word == "--ttl" || ETCDCTL_PUT_FLAGS.contains(&word);
-        match quoted(text).transpose()? {
-            Some((value, rest)) if rest.trim().is_empty() => Ok(value),
-            Some(_) => Err("there is more text after the quoted value; see also --literal"),
-            None if text.split([' ', '=']).any(is_flag) => {
-                Err("`put` takes no flags here; quote the value if they are part of it")
-            }
-            None if has_second_expression(text) => {
-                Err("repeat the flag for each expression; quote the value if this is only one")
-            }
-            None => Ok(text.to_owned()),
-        }
+        unquote(text).unwrap_or_else(|why| {
+            warning!("all of `{text}` is taken as one value, because {why}; see also --literal");
+            text.to_owned()
+        })
+    }
+}
+
+/// Returns a value without its quotes, or the reason to doubt that it is meant as written.
+fn unquote(text: &str) -> Parsed<String> {
+    let is_flag = |word| word == "--ttl" || ETCDCTL_PUT_FLAGS.contains(&word);
+    match quoted(text.trim_start_matches(' ')) {
+        Some(Ok((value, rest))) if rest.trim().is_empty() => Ok(value),
+        Some(_) => Err("it is not a single quoted string"),
+        None if text.starts_with(' ') => Err("the value begins after the first space"),
+        None if text.split([' ', '=']).any(is_flag) => Err("`put` takes no flags here"),
+        None if has_second_expression(text) => Err("you must repeat the flag for each expression"),
+        None => Ok(text.to_owned()),
     }
 }
 
@@ -201,8 +210,7 @@ mod tests {
             assert_eq!(syntax.condition(text), Ok(expected), "{text}");
         }
         assert_eq!(USUAL.condition(r#"mod("k") > "3""#), LITERAL.condition("mod(k)>3"));
-        for wrong in ["value(k)>=v", "value(k)<>v", "value(a)=1 and value(b)=2", "mod(k)=x", "k=v"]
-        {
+        for wrong in ["value(k)>=v", "value(k)<>v", "mod(k)=x", "k=v"] {
             assert!(USUAL.condition(wrong).is_err(), "{wrong}");
         }
     }
@@ -225,16 +233,20 @@ mod tests {
         for wrong in [
             "put k",
             "put  two words",
-            "put k v --lease=5",
             "put --lease=5 k v",
-            "put a 1; put b 2",
-            "put k \"v",
-            "put k 'a' 'b'",
             "del --prefix",
             "del '' --prefix",
             "get a z",
         ] {
             assert!(USUAL.operation(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn doubtful_values_are_noticed_and_kept_as_written() {
+        for value in ["v --lease=5", "1; put b 2", "1 and value(b)=2", "\"v", "'a' 'b'", " v"] {
+            assert!(unquote(value).is_err(), "{value}");
+            assert_eq!(USUAL.operation(&format!("put k {value}")), Ok(Put::new("k", value).into()));
         }
     }
 

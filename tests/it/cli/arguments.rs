@@ -40,7 +40,7 @@ fn arguments_are_honoured_or_reported() {
         ("loggos read --since 1700000000", 0, "1970-01-20"),
         ("loggos kv put k=v", 0, "the value is empty"),
         ("loggos kv txn", 0, "the transaction is empty"),
-        ("loggos kv txn --then 'put a 1; put b 2'", 2, "repeat the flag"),
+        ("loggos kv txn --then 'put a 1; put b 2'", 0, "repeat the flag"),
         ("loggos lock job -- ./missing", 3, "./missing"),
         ("loggos member add 1=$LOGGOS_TARGET --learner", 0, "already a voter"),
         ("loggos backup --to s3:/bucket", 2, "s3://bucket/prefix"),
