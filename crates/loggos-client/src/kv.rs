@@ -17,13 +17,16 @@
 //! # }
 //! ```
 
+mod import;
+mod large_txn;
 mod space;
 mod watch;
 
+pub use import::{Import, ImportError};
 pub use loggos_protocol::kv::{
-    Change, Compare, DEFAULT_SPACE, Delete, Event, Field, KeyRange, KeyValue, LeaseId, LeaseStatus,
-    Once, Op, OpResult, Outcome, Put, Range, RangeResult, Rejection, Relation, Revision, Settings,
-    SortBy, SpaceStatus, Txn, TxnResult,
+    Alarm, AlarmKind, Change, Compare, DEFAULT_SPACE, Delete, Event, Field, KeyRange, KeyValue,
+    LeaseId, LeaseStatus, Once, Op, OpResult, Outcome, Put, Range, RangeResult, Rejection,
+    Relation, Revision, Settings, SortBy, SpaceStatus, Txn, TxnResult,
 };
 pub use space::KeySpace;
 pub use watch::Watch;

@@ -110,10 +110,10 @@ pub use new_record::{AsRecord, NewRecord};
 // What users of the above name.
 pub use loggos_protocol::{
     AccessRequest, Action, AppendConditions, ClockStatus, ClusterDigest, ClusterId, Compression,
-    Epoch, ErrorCode, FenceToken, GroupId, HeaderList, LOST_HEADER, LimitStatus, Limits, LogConfig,
-    LogId, LogStatus, Member, MemberChange, MemberRole, NodeId, NodeStatus, Position, Quota,
-    ReadLevel, RecordParts, RefuseReason, RequestId, Response, Retention, Secret, Sequence,
-    SessionConfig, SessionId, StoredToken, Token, Welcome, WireError,
+    Epoch, ErrorCode, FenceToken, GroupId, HeaderList, KeySpaceStatus, LOST_HEADER, LimitStatus,
+    Limits, LogConfig, LogId, LogStatus, Member, MemberChange, MemberRole, NodeId, NodeStatus,
+    Position, Quota, ReadLevel, RecordParts, RefuseReason, RequestId, Response, Retention, Secret,
+    Sequence, SessionConfig, SessionId, StoredToken, Token, Welcome, WireError,
 };
 
 #[cfg(feature = "tokio")]

@@ -47,6 +47,12 @@ impl Shared {
         self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// A number that no other call of any client is likely to get.
+    pub(crate) fn unique_number(&self) -> u64 {
+        let nonce = self.name.iter().fold(0_u64, |sum, byte| sum.rotate_left(8) ^ u64::from(*byte));
+        nonce.wrapping_add(self.begin(Duration::ZERO).0.sequence)
+    }
+
     /// Numbers a change whose call takes `timeout` at most.
     pub(crate) fn begin(&self, timeout: Duration) -> (Once, OpenChange<'_>) {
         let mut window = self.window();

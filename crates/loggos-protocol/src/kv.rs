@@ -7,6 +7,7 @@
 mod codec;
 mod messages;
 mod model;
+mod space_change;
 
 pub use codec::{Encoded, Reader};
 pub use messages::{
@@ -17,6 +18,7 @@ pub use model::{
     Compare, Delete, Event, Field, KeyRange, KeyValue, LeaseId, Op, OpResult, Put, Range,
     RangeResult, Relation, Revision, SortBy, Txn, TxnResult,
 };
+pub use space_change::{Alarm, AlarmKind, ImportEnd, ImportPart, SpaceChange, SpaceRequest};
 
 /// The key space that is used when none is specified.
 pub const DEFAULT_SPACE: &str = crate::DEFAULT_LOG_NAME;
@@ -24,6 +26,8 @@ pub const DEFAULT_SPACE: &str = crate::DEFAULT_LOG_NAME;
 pub const ALL_SPACES: &str = "*";
 /// The feature level required for key spaces.
 pub const FEATURE_LEVEL: u16 = 1;
+/// The feature level required for imports, removal, raised alarms and the higher limits.
+pub const EXTENDED_FEATURE_LEVEL: u16 = 4;
 /// Access tokens treat the key space `NAME` as if it were the log `kv/NAME`.
 pub const SCOPE_PREFIX: &str = "kv/";
 
@@ -31,11 +35,15 @@ pub const SCOPE_PREFIX: &str = "kv/";
 pub const SPACE_NAME_BYTES_MAX: usize = 128;
 /// The longest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 8 * 1024;
-/// The largest value, in bytes.
+/// The largest value, in bytes. It equals etcd's default limit on a request.
+pub const LARGE_VALUE_BYTES_MAX: usize = 1536 * 1024;
+/// The largest value below [`EXTENDED_FEATURE_LEVEL`], in bytes.
 pub const VALUE_BYTES_MAX: usize = 1_000_000;
 /// The maximum number of compares and operations of a transaction, nested ones included.
 pub const TXN_OPS_MAX: usize = 1024;
 /// The maximum number of keys that a transaction may examine, or that a lease may hold.
+pub const WIDE_TXN_KEYS_MAX: usize = 1024 * 1024;
+/// The same limit below [`EXTENDED_FEATURE_LEVEL`].
 pub const TXN_KEYS_MAX: usize = 64 * 1024;
 /// The maximum size of the keys in one reply, measured by [`KeyValue::size`].
 pub const REPLY_BYTES_MAX: usize = 2_040_000;
@@ -46,7 +54,8 @@ pub const GROUP_BYTES_MAX: u64 = 2 << 30;
 pub const TTL_S_MAX: u64 = 9_000_000_000;
 
 const _: () = {
-    // An event fits a reply together with the version before it.
+    assert!(KEY_BYTES_MAX + LARGE_VALUE_BYTES_MAX + KeyValue::OVERHEAD_BYTES <= REPLY_BYTES_MAX);
+    // Without large values, an event fits a reply together with the version before it.
     assert!(2 * (KEY_BYTES_MAX + VALUE_BYTES_MAX + KeyValue::OVERHEAD_BYTES) <= REPLY_BYTES_MAX);
     assert!(REPLY_BYTES_MAX + KEY_BYTES_MAX + 16 * TXN_OPS_MAX <= crate::PAYLOAD_SIZE_MAX);
 };

@@ -102,9 +102,9 @@ pub use records::{
 pub use routing::{Origin, Routing};
 pub use status::{
     ActivityStatus, BallotStatus, BatchingStatus, CertificateStatus, ClockStatus, CompactionStatus,
-    DamageStatus, IoBackend, LeaseStatus, LimitStatus, LogStatus, LostRecords, MemberRole,
-    MemberStatus, NodeStatus, ResourceStatus, RoleStatus, SecurityStatus, SessionsStatus,
-    SnapshotStatus, SpaceHeldStatus, StageStatus, StateDiffers, StateStatus,
+    DamageStatus, IoBackend, KeySpaceStatus, LeaseStatus, LimitStatus, LogStatus, LostRecords,
+    MemberRole, MemberStatus, NodeStatus, ResourceStatus, RoleStatus, SecurityStatus,
+    SessionsStatus, SnapshotStatus, SpaceHeldStatus, StageStatus, StateDiffers, StateStatus,
 };
 pub use timestamps::{Timestamps, push_timestamp};
 pub use tokens::{AccessRequest, Action, Secret, StoredToken, Token};

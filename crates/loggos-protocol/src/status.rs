@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::conditions::Retention;
+use crate::kv::{Revision, SpaceStatus};
 
 /// One log of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,6 +118,11 @@ pub struct NodeStatus {
     pub clock: ClockStatus,
     /// How much of each limit of the group is in use.
     pub limits: Vec<LimitStatus>,
+    /// The group's largest key spaces, at most 64 of them.
+    pub key_spaces: Vec<KeySpaceStatus>,
+    /// The URL of the node's etcd API, if it serves one. An unspecified host, such as `0.0.0.0`,
+    /// stands for the host of the node's member address.
+    pub etcd_url: Option<String>,
     /// The hash of the state.
     pub state: StateStatus,
     /// Statistics about client sessions.
@@ -158,6 +164,44 @@ pub struct ClockStatus {
 impl ClockStatus {
     /// The feature level required to set a group's time back.
     pub const FEATURE_LEVEL: u16 = 2;
+}
+
+/// The size and activity of one key space.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeySpaceStatus {
+    /// The name of the key space.
+    pub name: String,
+    /// The newest revision that the node has applied.
+    pub revision: u64,
+    /// The oldest revision that can be read.
+    pub compacted: u64,
+    /// The number of keys that exist.
+    pub keys: u64,
+    /// The number of key leases.
+    pub leases: u64,
+    /// The number of bytes that count against the quota.
+    pub bytes: u64,
+    /// Puts are rejected above this many bytes.
+    pub quota_bytes: u64,
+    /// Whether the key space has an alarm.
+    pub alarm: bool,
+}
+
+impl KeySpaceStatus {
+    /// Summarises a key space's reply to a status query.
+    pub fn new(name: &str, revision: Revision, status: &SpaceStatus) -> KeySpaceStatus {
+        KeySpaceStatus {
+            name: name.to_owned(),
+            revision: revision.0,
+            compacted: status.compacted.0,
+            keys: status.keys,
+            leases: status.leases,
+            bytes: status.bytes,
+            quota_bytes: status.settings.quota_bytes,
+            alarm: status.has_alarm,
+        }
+    }
 }
 
 /// A limit that ordinary use can reach.

@@ -32,7 +32,7 @@
 //! batch: a later format looks like that, and an honest leader proposes nothing else. Replicas
 //! still accept and store such a value, because values are opaque to the protocol.
 
-use loggos_protocol::kv::ChangeRequest;
+use loggos_protocol::kv::{ChangeRequest, SpaceRequest};
 
 use super::kv::Tick;
 use super::relocation::Relocation;
@@ -101,7 +101,7 @@ pub enum CommandKind {
     CreateToken = 12,
     /// Revokes the token whose name its block holds. From feature level 1 on.
     RevokeToken = 13,
-    /// Changes a key space; the block holds a [`ChangeRequest`]. From feature level 1 on.
+    /// Changes a key space; the block holds a [`SpaceRequest`]. From feature level 1 on.
     ChangeKeys = 14,
     /// Lets time pass for the leases of key spaces (`kv/clock.rs`). From feature level 1 on.
     Tick = 15,
@@ -210,7 +210,9 @@ impl<'a> Command<'a> {
             CommandKind::CreateToken => StoredToken::decode(self.block).is_some(),
             CommandKind::RevokeToken => str::from_utf8(self.block).is_ok(),
             // What cannot be decoded in this format is rejected, alike by every version.
-            CommandKind::ChangeKeys => self.block.first() == Some(&ChangeRequest::FORMAT),
+            CommandKind::ChangeKeys => {
+                matches!(self.block, [ChangeRequest::FORMAT | SpaceRequest::FORMAT, ..])
+            }
             CommandKind::Tick => Tick::decode(self.block).is_some(),
             _ => true,
         };

@@ -5,8 +5,11 @@
 //! slots are applied. Guarantee: the reply to a change depends only on the commands before it.
 //! Compares and quotas are checked here, and nowhere else.
 
+mod alarms;
 mod clock;
+mod events;
 mod history;
+mod import;
 mod leases;
 mod limits;
 mod replies;
@@ -20,8 +23,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use imbl::OrdMap;
 use loggos_protocol::kv::{
-    ALL_SPACES, Change, ChangeRequest, Encoded, GROUP_BYTES_MAX, KeyValue, Outcome, Query,
-    RangeResult, Reader, Rejection, Reply, Revision, SCOPE_PREFIX, TXN_KEYS_MAX,
+    ALL_SPACES, Change, EXTENDED_FEATURE_LEVEL, Encoded, GROUP_BYTES_MAX, KeyValue, Outcome, Query,
+    RangeResult, Reader, Rejection, Reply, Revision, SCOPE_PREFIX, SpaceChange, SpaceRequest,
+    TXN_KEYS_MAX, WIDE_TXN_KEYS_MAX,
 };
 
 use super::outcome::AppendRejection;
@@ -36,6 +40,10 @@ use txn::Budget;
 
 /// The most key spaces of a group.
 const SPACES_MAX: usize = 1024;
+/// The most names, including those of removed key spaces. Beyond it, a removed one is forgotten.
+const NAMES_MAX: usize = 4 * SPACES_MAX;
+/// The size of the compacted events that are kept for running watches, shared among the key spaces.
+const SWEPT_BYTES_MAX: usize = 8 << 20;
 /// The most bytes of replies that a group remembers. One key space may use half of that.
 const REPLY_BYTES_MAX: u64 = 128 << 20;
 /// Once the changes of a slot have looked at so many keys, its others are refused, and sent again.
@@ -57,6 +65,8 @@ struct Usage {
     bytes: u64,
     reply_bytes: u64,
     leases: u64,
+    /// Removed key spaces do not count.
+    spaces: usize,
 }
 
 impl Usage {
@@ -64,6 +74,11 @@ impl Usage {
         self.bytes = self.bytes + after.bytes - before.bytes;
         self.reply_bytes = self.reply_bytes + after.reply_bytes - before.reply_bytes;
         self.leases = self.leases + after.leases - before.leases;
+        self.spaces = self.spaces + after.spaces - before.spaces;
+    }
+
+    fn swept_bytes_per_space(&self) -> usize {
+        SWEPT_BYTES_MAX / self.spaces.max(1)
     }
 }
 
@@ -78,6 +93,8 @@ pub struct KeySpaces {
     has_backlog: bool,
     /// How many keys the changes of the present slot have looked at.
     slot_keys: usize,
+    /// The feature level of the present slot permits [`WIDE_TXN_KEYS_MAX`].
+    is_wide: bool,
     slot_reply_bytes: usize,
     /// The replies to the changes of the present slot, in order.
     replies: Vec<Bytes>,
@@ -97,9 +114,14 @@ pub fn permits(token: &Token, action: Action, space: &str) -> bool {
 }
 
 /// Whether the token may ask for this change.
-pub fn permits_change(token: &Token, request: &ChangeRequest) -> bool {
+pub fn permits_change(token: &Token, request: &SpaceRequest) -> bool {
     let may = |action| permits(token, action, &request.space);
-    match &request.change {
+    let change = match &request.change {
+        SpaceChange::Keys(change) => change,
+        SpaceChange::Remove | SpaceChange::SetAlarm(..) => return may(Action::Manage),
+        _ => return may(Action::Manage) && may(Action::Append),
+    };
+    match change {
         Change::Txn(txn) => may(Action::Append) && (!txn.reads() || may(Action::Read)),
         Change::Grant(..) | Change::KeepAlive(_) | Change::Revoke(_) => may(Action::Append),
         Change::Compact(_) => may(Action::Trim),
@@ -116,7 +138,8 @@ impl KeySpaces {
     // ---- changes ----------------------------------------------------------------------------
 
     /// To be called before the commands of each slot.
-    pub(super) fn begin_slot(&mut self) {
+    pub(super) fn begin_slot(&mut self, feature_level: u16) {
+        self.is_wide = feature_level >= EXTENDED_FEATURE_LEVEL;
         (self.slot_keys, self.slot_reply_bytes) = (0, 0);
         self.replies.clear();
     }
@@ -139,14 +162,14 @@ impl KeySpaces {
         if self.slot_keys >= SLOT_KEYS_MAX || self.slot_reply_bytes >= SLOT_REPLY_BYTES_MAX {
             return Err(AppendRejection::Busy);
         }
-        let request = ChangeRequest::from_block(block).filter(|of| of.validate().is_ok());
+        let request = SpaceRequest::from_block(block).filter(|of| of.validate().is_ok());
         let refuse = |why| reply(slot, Revision::NONE, Err(why)).encode().into();
         let encoded: Bytes = match request {
             None => refuse(Rejection::Malformed),
             Some(request) if token.is_some_and(|token| !permits_change(token, &request)) => {
                 return Err(AppendRejection::Denied);
             }
-            Some(request) if !self.create(&request.space) => refuse(Rejection::NoSpace),
+            Some(request) if !self.create(&request) => refuse(Rejection::NoSpace),
             Some(request) => self.change(slot, owner, &request).ok_or(AppendRejection::Busy)?,
         };
         self.slot_reply_bytes += encoded.len();
@@ -154,26 +177,42 @@ impl KeySpaces {
         Ok(self.replies.last().expect("it was just added"))
     }
 
-    /// Whether the key space exists now.
-    fn create(&mut self, name: &str) -> bool {
-        if !self.spaces.contains_key(name) {
-            if self.spaces.len() == SPACES_MAX {
-                return false;
+    /// Adds the request's key space if it is missing. Returns `false` if there is no room for it.
+    fn create(&mut self, request: &SpaceRequest) -> bool {
+        if !self.has_room_for_space(request) {
+            return false;
+        }
+        if !self.spaces.contains_key(&request.space) {
+            if self.spaces.len() == NAMES_MAX {
+                self.forget_removed_space();
             }
-            self.spaces.insert(name.to_owned(), Space::default());
+            let is_ordinary = matches!(request.change, SpaceChange::Keys(_));
+            let space = if is_ordinary { Space::default() } else { Space::absent() };
+            self.usage.replace(Usage::default(), space.usage());
+            self.spaces.insert(request.space.clone(), space);
         }
         true
     }
 
+    /// Forgets the removed key space that was used least.
+    fn forget_removed_space(&mut self) {
+        let removed = self.spaces.iter().filter(|(_, space)| space.is_removed());
+        let least = removed.min_by_key(|(_, of)| (of.usage().reply_bytes > 0, of.revision()));
+        let (name, space) = least.expect("there are more names than key spaces");
+        self.usage.replace(space.usage(), Usage::default());
+        self.spaces.remove(&name.clone());
+    }
+
     /// `None`: there is no room for its reply at the moment.
-    fn change(&mut self, slot: Slot, owner: TokenId, request: &ChangeRequest) -> Option<Bytes> {
+    fn change(&mut self, slot: Slot, owner: TokenId, request: &SpaceRequest) -> Option<Bytes> {
         let space = self.spaces.get_mut(&request.space).expect("the caller has created it");
         let (before, clock) = (space.usage(), self.clock);
         let room = Allowance { bytes: GROUP_BYTES_MAX.saturating_sub(self.usage.bytes), clock };
         let mut change = |space: &mut Space| {
-            let mut budget = Budget::of_txn();
+            let mut budget =
+                Budget::new(if self.is_wide { WIDE_TXN_KEYS_MAX } else { TXN_KEYS_MAX });
             let outcome = space.change(&request.change, room, &mut budget);
-            self.slot_keys += TXN_KEYS_MAX - budget.keys();
+            self.slot_keys += budget.spent();
             Bytes::from(reply(slot, space.revision(), outcome).encode())
         };
         let has_room =
@@ -192,6 +231,7 @@ impl KeySpaces {
             },
         };
         self.usage.replace(before, space.usage());
+        space.limit_swept_events(self.usage.swept_bytes_per_space());
         self.has_backlog |= space.has_backlog(clock);
         encoded
     }
@@ -226,12 +266,17 @@ impl KeySpaces {
             let before = space.usage();
             space.sweep(self.clock, &mut of_leases, &mut of_garbage);
             self.usage.replace(before, space.usage());
+            space.limit_swept_events(self.usage.swept_bytes_per_space());
             self.has_backlog |= space.has_backlog(self.clock);
         }
         true
     }
 
     // ---- queries ----------------------------------------------------------------------------
+
+    fn existing(&self) -> impl Iterator<Item = (&String, &Space)> {
+        self.spaces.iter().filter(|(_, space)| !space.is_removed())
+    }
 
     fn with_space<T>(&self, name: &str, read: impl FnOnce(&Space) -> T) -> T {
         match self.spaces.get(name) {
@@ -245,16 +290,16 @@ impl KeySpaces {
         if space == ALL_SPACES {
             let as_key =
                 |name: &String| KeyValue { key: name.clone().into(), ..KeyValue::default() };
-            let kvs = self.spaces.keys().map(as_key).collect();
-            let names = RangeResult { kvs, count: self.spaces.len() as u64, has_more: false };
+            let kvs = self.existing().map(|(name, _)| as_key(name)).collect();
+            let names = RangeResult { kvs, count: self.usage.spaces as u64, has_more: false };
             return reply(applied, Revision::NONE, Ok(Outcome::Range(names, None)));
         }
         self.with_space(space, |of| reply(applied, of.revision(), of.query(query, self.clock)))
     }
 
-    /// Whether a change has created this key space.
+    /// Whether a change has created this key space, and it has not been removed since.
     pub fn contains(&self, space: &str) -> bool {
-        self.spaces.contains_key(space)
+        self.spaces.get(space).is_some_and(|space| !space.is_removed())
     }
 
     /// The revision of a key space.
@@ -272,7 +317,7 @@ impl KeySpaces {
 
     /// At least the size of the encoding, in bytes.
     pub(super) fn encoded_bytes_max(&self) -> usize {
-        (self.usage.bytes + self.usage.reply_bytes) as usize + 256 * (1 + self.spaces.len())
+        (self.usage.bytes + self.usage.reply_bytes) as usize + 1024 * (1 + self.spaces.len())
     }
 
     /// Begins to encode the key spaces as they are now.
@@ -295,13 +340,13 @@ impl KeySpaces {
     pub(super) fn decode(from: &mut Reader<'_>) -> Option<KeySpaces> {
         let clock = LeaseClock::take(from)?;
         let mut decoded = KeySpaces { clock, ..KeySpaces::default() };
-        for _ in 0..u64::take(from).filter(|count| (1..=SPACES_MAX as u64).contains(count))? {
+        for _ in 0..u64::take(from).filter(|count| (1..=NAMES_MAX as u64).contains(count))? {
             let (name, space) = (String::take(from)?, Space::decode(from)?);
             decoded.usage.replace(Usage::default(), space.usage());
             decoded.has_backlog |= space.has_backlog(clock);
             decoded.spaces.insert(name, space).is_none().then_some(())?;
         }
-        Some(decoded)
+        (decoded.usage.spaces <= SPACES_MAX).then_some(decoded)
     }
 }
 

@@ -18,7 +18,7 @@
 //!                u64 number, u32 timeout in ms, u32 window, u64 owner if bit 31 of that is set,
 //!                u128 nonce, u64 log time of its last command, u64 its last sequence, u32
 //!                remembered results, each u32 kind, u32, u64
-//!      keys:     in version 6: the key spaces (`kv.rs`)
+//!      keys:     from version 6 on: the key spaces (`kv.rs`)
 //!      u32 checksum of everything before
 //! ```
 //!
@@ -30,7 +30,7 @@ use loggos_base::{Checksum, Configuration, RunningChecksum};
 use loggos_protocol::kv::Reader;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
-const VERSION: u16 = Parts::Keys as u16;
+const VERSION: u16 = Parts::ExtendedKeys as u16;
 /// The oldest version that is still read. No log of it was relocated; the rest is the same.
 const VERSION_OLDEST: u16 = 3;
 const CHECKSUM_SIZE: usize = 4;
@@ -50,6 +50,8 @@ pub(super) enum Parts {
     Logs = 4,
     Tokens = 5,
     Keys = 6,
+    /// Key spaces at feature level 4, which earlier versions would take for damage.
+    ExtendedKeys = 7,
 }
 
 impl Parts {
@@ -194,7 +196,8 @@ impl<'a> Decoder<'a> {
         }
         match version {
             VERSION_OLDEST..=VERSION => {
-                head.parts = Parts::of(version == Parts::Tokens as u16, version == VERSION);
+                head.parts =
+                    Parts::of(version == Parts::Tokens as u16, version >= Parts::Keys as u16);
             }
             version if version > VERSION => return Err(DecodeError::Newer(version)),
             version => return Err(DecodeError::Version(version)),

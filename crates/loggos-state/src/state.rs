@@ -10,6 +10,7 @@ use loggos_base::{
     Action, Checksum, Configuration, Epoch, FEATURE_LEVEL_MAX, LogConfig, LogId, Position,
     Retention, SessionConfig, SessionId, Slot, SlotLayout, TokenId,
 };
+use loggos_protocol::kv::EXTENDED_FEATURE_LEVEL;
 
 use super::batch::{BatchError, BatchView, Command, CommandKind, configuration_of};
 use super::hash::{SlotStateHash, StateHash};
@@ -170,7 +171,10 @@ impl StateMachine {
 
     /// Encodes what stands before the logs and the sessions (`encoding.rs`).
     pub(super) fn encode_head(&self) -> Encoder {
-        let parts = Parts::of(self.tokens.is_used(), self.keys.is_used());
+        let parts = match Parts::of(self.tokens.is_used(), self.keys.is_used()) {
+            Parts::Keys if self.feature_level() >= EXTENDED_FEATURE_LEVEL => Parts::ExtendedKeys,
+            parts => parts,
+        };
         let mut out = Encoder::begin(self.configuration.as_ref(), parts);
         out.put_u64(self.applied.0);
         out.put_u64(self.records);
@@ -252,7 +256,7 @@ impl StateMachine {
         self.time_ms = self.time_ms.max(batch.log_time_ms());
         self.timestamp_ms = self.timestamp_ms.max(batch.timestamp_ms());
         self.sessions.sweep(self.time_ms);
-        self.keys.begin_slot();
+        self.keys.begin_slot(self.feature_level());
         let mut layout = SlotLayout::default();
         for (index, command) in batch.commands().enumerate() {
             let (outcome, is_new) = self.apply_command(&command, batch.timestamp_ms());

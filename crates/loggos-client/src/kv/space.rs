@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_protocol::kv::{
-    ALL_SPACES, ChangeRequest, Encoded, FEATURE_LEVEL, Query, QueryRequest, check_space_name,
+    ALL_SPACES, Encoded, FEATURE_LEVEL, Query, QueryRequest, SpaceChange, SpaceRequest,
+    check_space_name,
 };
 
 use super::{
-    Change, Delete, Header, KeyRange, KeyValue, KvError, LeaseId, LeaseStatus, Once, OpResult,
-    Outcome, Put, Range, RangeResult, Rejection, Replied, Revision, Settings, SortBy, SpaceStatus,
-    Txn, TxnResult,
+    Alarm, Change, Delete, Header, KeyRange, KeyValue, KvError, LeaseId, LeaseStatus, Once,
+    OpResult, Outcome, Put, Range, RangeResult, Rejection, Replied, Revision, Settings, SortBy,
+    SpaceStatus, Txn, TxnResult, large_txn,
 };
 use crate::client::bad_answer;
 use crate::session::{Operation, Reply};
@@ -35,7 +36,7 @@ pub(super) use unpack;
 /// A client of one key space. It is cheap to clone, and calls run concurrently, in no set order.
 ///
 /// Every call is retried until the client's `operation_timeout`, and reports failure as a
-/// [`KvError`]. The first change to any key raises the cluster's feature level to 1.
+/// [`KvError`]. A change raises the cluster's feature level if it needs a higher one.
 #[derive(Clone, Debug)]
 pub struct KeySpace {
     client: Client,
@@ -73,6 +74,11 @@ impl KeySpace {
         KeySpace { level, ..self.clone() }
     }
 
+    /// The name of the key space.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// The consistency level of this handle's reads.
     pub fn level(&self) -> ReadLevel {
         self.level
@@ -99,7 +105,7 @@ impl KeySpace {
         Ok(self.txn(Txn::of(Put::new(key, value))).await?.header.revision)
     }
 
-    /// Deletes keys, 65,536 at most, and returns how many there were.
+    /// Deletes keys, 1,048,576 at most, and returns how many there were.
     ///
     /// An empty prefix selects every key. [`KeySpace::delete_strict`] refuses that.
     pub async fn delete(&self, keys: KeyRange) -> Result<u64, KvError> {
@@ -120,7 +126,7 @@ impl KeySpace {
         self.delete(keys).await
     }
 
-    /// Deletes every key, 65,536 at most, and returns how many there were.
+    /// Deletes every key, 1,048,576 at most, and returns how many there were.
     pub async fn delete_all(&self) -> Result<u64, KvError> {
         self.delete(KeyRange::prefix("")).await
     }
@@ -162,7 +168,19 @@ impl KeySpace {
     }
 
     /// Runs a transaction. A read-only transaction uses this handle's read level.
+    ///
+    /// Results of more than 2 MB are read from the history afterwards, so the call fails if a
+    /// history compaction overtakes it. The error then says whether the transaction has written.
     pub async fn txn(&self, txn: Txn) -> Result<Replied<TxnResult>, KvError> {
+        match (txn.reads().then(|| txn.clone()), self.txn_in_one_reply(txn).await) {
+            (Some(txn), Err(KvError::Rejected(Rejection::TooManyKeys))) => {
+                Box::pin(large_txn::run(self, &txn)).await
+            }
+            (_, replied) => replied,
+        }
+    }
+
+    pub(super) async fn txn_in_one_reply(&self, txn: Txn) -> Result<Replied<TxnResult>, KvError> {
         let replied = if txn.writes() {
             self.change(Change::Txn(txn)).await?
         } else {
@@ -196,7 +214,17 @@ impl KeySpace {
         id: LeaseId,
         with_keys: bool,
     ) -> Result<Replied<LeaseStatus>, KvError> {
-        unpack!(self.query(Query::Lease(id, with_keys)).await?, Outcome::Lease(lease) => lease)
+        let ask = async |with_keys| unpack!(self.query(Query::Lease(id, with_keys)).await?, Outcome::Lease(lease) => lease);
+        match ask(with_keys).await {
+            Err(KvError::Rejected(Rejection::TooManyKeys)) => {}
+            replied => return replied,
+        }
+        // The keys do not fit one reply, so they are picked from all keys.
+        let mut lease = ask(false).await?;
+        let all = Range { keys_only: true, ..Range::new(KeyRange::prefix("")) };
+        let all = self.range(Range { revision: lease.header.revision, ..all }).await?.value.kvs;
+        lease.value.keys = all.into_iter().filter(|kv| kv.lease == id).map(|kv| kv.key).collect();
+        Ok(lease)
     }
 
     /// The ids of all leases.
@@ -221,11 +249,39 @@ impl KeySpace {
         Ok(self.change(Change::Configure(settings)).await?.header)
     }
 
+    /// Drops the key space with its keys, leases, history and settings, and returns whether it
+    /// existed. Its watches fail with [`Rejection::Compacted`]. If the name is used again, the
+    /// revisions continue, so that fencing tokens keep rising.
+    pub async fn remove(&self) -> Result<bool, KvError> {
+        Ok(self.administer(SpaceChange::Remove).await?.value)
+    }
+
+    /// Raises or clears an alarm, and returns whether that changed anything. The changes that an
+    /// alarm blocks fail with [`Rejection::NoSpace`].
+    pub async fn set_alarm(&self, alarm: Alarm, is_raised: bool) -> Result<bool, KvError> {
+        Ok(self.administer(SpaceChange::SetAlarm(alarm, is_raised)).await?.value)
+    }
+
+    /// The alarms that were raised with [`KeySpace::set_alarm`].
+    pub async fn raised_alarms(&self) -> Result<Vec<Alarm>, KvError> {
+        let replied = match self.query(Query::list_alarms()).await {
+            // A node that does not know the query cannot have such alarms.
+            Err(KvError::Client(ClientError::Server { code: ErrorCode::BadRequest, .. })) => {
+                return Ok(Vec::new());
+            }
+            replied => replied?,
+        };
+        let found = unpack!(replied, Outcome::Range(found, None) => found)?.value;
+        Ok(found.kvs.iter().filter_map(|kv| Alarm::decode(&kv.key)).collect())
+    }
+
+    pub(super) async fn administer(&self, change: SpaceChange) -> Result<Replied<bool>, KvError> {
+        unpack!(self.send_once(change).await?, Outcome::Txn(result) => result.succeeded)
+    }
+
     /// Applies an arbitrary change exactly once.
     pub async fn change(&self, change: Change) -> Result<Replied<Outcome>, KvError> {
-        let (options, shared) = self.client.for_keys();
-        let (once, _open) = shared.begin(options.operation_timeout);
-        self.change_as(Some(once), change).await
+        self.send_once(SpaceChange::Keys(change)).await
     }
 
     /// Applies a change using the caller's own client name and sequence number for deduplication.
@@ -235,30 +291,46 @@ impl KeySpace {
         once: Option<Once>,
         change: Change,
     ) -> Result<Replied<Outcome>, KvError> {
-        let request = ChangeRequest { space: self.name.as_ref().to_owned(), once, change };
+        self.send(once, SpaceChange::Keys(change)).await
+    }
+
+    async fn send_once(&self, change: SpaceChange) -> Result<Replied<Outcome>, KvError> {
+        let (options, shared) = self.client.for_keys();
+        let (once, _open) = shared.begin(options.operation_timeout);
+        self.send(Some(once), change).await
+    }
+
+    async fn send(
+        &self,
+        once: Option<Once>,
+        change: SpaceChange,
+    ) -> Result<Replied<Outcome>, KvError> {
+        let request = SpaceRequest { space: self.name.as_ref().to_owned(), once, change };
         request.validate()?;
-        let operation = Operation::Keys(None, request.to_block().into());
+        let block = request.to_block();
+        let level = request.feature_level(block.len());
+        let operation = Operation::Keys(None, block.into());
         match self.ask(&operation).await {
-            Err(KvError::Client(ClientError::Server { code: ErrorCode::Unsupported, text })) => {
+            // An older node takes a newer kind of change for a bad request.
+            Err(KvError::Client(ClientError::Server { code, .. }))
+                if code == ErrorCode::Unsupported
+                    || (code == ErrorCode::BadRequest && level > FEATURE_LEVEL) =>
+            {
                 // On the heap: each call would be as large as this rare branch.
-                Box::pin(self.upgrade(&text)).await?;
+                Box::pin(self.upgrade(level)).await?;
                 self.ask(&operation).await
             }
             replied => replied,
         }
     }
 
-    /// Raises the feature level. `why`: what the cluster has said of it.
-    async fn upgrade(&self, why: &str) -> Result<(), ClientError> {
+    /// Raises the feature level if necessary. After an error the change itself has had no effect.
+    async fn upgrade(&self, level: u16) -> Result<(), ClientError> {
         let _turn = self.client.for_keys().1.upgrade.lock().await;
-        if self.client.status().await?.feature_level >= FEATURE_LEVEL {
+        if self.client.status().await?.feature_level >= level {
             return Ok(());
         }
-        // Whatever became of that, the change itself has had no effect.
-        self.client.raise_feature_level(FEATURE_LEVEL).await.map_err(|error| ClientError::Server {
-            code: ErrorCode::Unsupported,
-            text: format!("{why} ({error})"),
-        })
+        self.client.require_feature_level("this change of keys", level).await
     }
 
     pub(super) async fn query(&self, query: Query) -> Result<Replied<Outcome>, KvError> {

@@ -3,23 +3,27 @@
 //! A watch requests one page at a time, and each request says where to resume. So a failover loses
 //! no events, and a slow reader costs the cluster nothing.
 
-use loggos_protocol::kv::{EventQuery, Query};
+use loggos_protocol::kv::{EventPage, EventQuery, Query};
 
 use super::space::unpack;
-use super::{Event, Header, KeyRange, KeySpace, KvError, Outcome, Replied, Revision};
+use super::{
+    Event, Header, KeyRange, KeySpace, KvError, Outcome, Range, Rejection, Replied, Revision,
+};
 use crate::ReadLevel;
 
 /// The changes to a range of keys. Each is delivered once, in revision order, and the changes of
 /// one revision are delivered together.
 ///
 /// Calls are cancel safe. They may be retried after any error except
-/// [`Rejection::Compacted`](super::Rejection::Compacted), which means that the events are gone.
+/// [`Rejection::Compacted`], which means that the events are gone.
 #[derive(Debug)]
 pub struct Watch {
     space: KeySpace,
     query: EventQuery,
     /// Events of a revision of which more may come.
     held: Vec<Event>,
+    /// The watch started before its next revision was compacted, if that has happened.
+    is_running: bool,
 }
 
 impl KeySpace {
@@ -32,7 +36,7 @@ impl KeySpace {
         let query = EventQuery { keys, from, skip: 0, with_previous: false, wait_ms };
         // A replica that is cut off from its leader then refuses, and another one is asked.
         let level = if self.level() == ReadLevel::Local { self.level() } else { ReadLevel::Lease };
-        Watch { space: self.with_level(level), query, held: Vec::new() }
+        Watch { space: self.with_level(level), query, held: Vec::new(), is_running: false }
     }
 }
 
@@ -40,6 +44,18 @@ impl Watch {
     /// Includes the key's previous version in each event.
     pub fn with_previous(mut self) -> Watch {
         self.query.with_previous = true;
+        self
+    }
+
+    /// Declares that this watch continues an earlier one. Like any running watch, it then still
+    /// gets the most recently compacted events.
+    pub fn resumed(self) -> Watch {
+        Watch { is_running: true, ..self }
+    }
+
+    /// Makes [`Watch::progress`] return at once if there are no events.
+    pub fn without_waiting(mut self) -> Watch {
+        self.query.wait_ms = 0;
         self
     }
 
@@ -56,8 +72,8 @@ impl Watch {
     /// Returns the next events, or an empty list after a few seconds. On return, all events up to
     /// the revision in the header have been delivered.
     pub async fn progress(&mut self) -> Result<Replied<Vec<Event>>, KvError> {
-        let replied = self.space.query(Query::Events(self.query.clone())).await?;
-        let Replied { header, value: page } = unpack!(replied, Outcome::Events(page) => page)?;
+        let Replied { header, value: page } = self.next_page().await?;
+        self.is_running = true;
         (self.query.from, self.query.skip) = (page.next, page.skip);
         self.held.extend(page.events);
         let whole = self.held.partition_point(|event| event.kv.mod_revision < page.next);
@@ -66,5 +82,28 @@ impl Watch {
             header: Header { revision, ..header },
             value: self.held.drain(..whole).collect(),
         })
+    }
+
+    async fn next_page(&self) -> Result<Replied<EventPage>, KvError> {
+        let replied = match self.space.query(Query::Events(self.query.clone())).await {
+            Err(KvError::Rejected(Rejection::Compacted(_))) if self.is_running => {
+                self.space.query(Query::Events(self.query.clone().resumed())).await?
+            }
+            replied => replied?,
+        };
+        let mut page = unpack!(replied, Outcome::Events(page) => page)?;
+        // A node omits a previous version that does not fit the reply.
+        for Event { kv, previous } in &mut page.value.events {
+            if self.query.with_previous && previous.is_none() && kv.version > 1 {
+                let revision = Revision(kv.mod_revision.0 - 1);
+                let range = Range { revision, ..Range::new(KeyRange::key(kv.key.clone())) };
+                match self.space.range(range).await {
+                    // As in etcd, a compacted version may be missing.
+                    Err(KvError::Rejected(Rejection::Compacted(_))) => {}
+                    found => *previous = found?.value.kvs.pop(),
+                }
+            }
+        }
+        Ok(page)
     }
 }

@@ -62,6 +62,8 @@ pub struct NodeOptions {
     pub compaction_round_bytes: usize,
     /// How long a forward jump of the clocks must persist before retention by age follows it.
     pub clock_jump_hold: Duration,
+    /// Where the process serves the etcd API. The node only reports it in its status.
+    pub etcd_url: Option<String>,
     /// The bounds of the queues towards clients and peers.
     pub limits: NodeLimits,
     /// Keeps everything applied, and what the start found on the disk, in the [`super::Audit`]. For
@@ -99,6 +101,7 @@ impl NodeOptions {
             compaction_slack_bytes: COMPACTION_SLACK_BYTES,
             compaction_round_bytes: COMPACTION_ROUND_BYTES,
             clock_jump_hold: CLOCK_JUMP_HOLD,
+            etcd_url: None,
             limits: NodeLimits::default(),
             audit: false,
             checkpoint_at_every_stop: false,

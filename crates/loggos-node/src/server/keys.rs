@@ -11,8 +11,8 @@ use std::time::Duration;
 use loggos_base::{Action, GroupId, Instant, Token, TokenId};
 use loggos_io::ConnId;
 use loggos_protocol::kv::{
-    ALL_SPACES, ChangeRequest, Encoded, EventPage, EventQuery, Outcome, Query, QueryRequest, Reply,
-    Revision,
+    ALL_SPACES, Encoded, EventPage, EventQuery, FEATURE_LEVEL, Outcome, Query, QueryRequest, Reply,
+    Revision, SpaceRequest,
 };
 use loggos_state::{RepliesFull, permits, permits_change};
 
@@ -54,27 +54,32 @@ pub(super) fn check_change(
     (owner, token): (TokenId, Option<&Token>),
     block: &[u8],
 ) -> Result<(), RequestError> {
-    let request = ChangeRequest::from_block(block).filter(|of| of.validate().is_ok());
+    let request = SpaceRequest::from_block(block).filter(|of| of.validate().is_ok());
     let request = request.ok_or_else(|| invalid_argument("this is no valid change of keys"))?;
     check_space(node, &request.space, token.is_none_or(|token| permits_change(token, &request)))?;
-    if block.len() > node.options().append_bytes_max {
+    if block.len() > node.options().large_append_bytes_max() {
         return Err(RequestError::new(ErrorCode::TooLarge, "the change is over this node's limit"));
     }
-    if node.feature_level() >= limits.keys_feature_level {
+    let level = match request.feature_level(block.len()) {
+        FEATURE_LEVEL => limits.keys_feature_level,
+        _ => limits.extended_keys_feature_level,
+    };
+    if node.feature_level() >= level {
         return if node.leads() { check_room(node, owner, &request) } else { Ok(()) };
     }
     // Only the leader is sure of the level.
     if !node.leads() {
         return Err(node.not_leader().into());
     }
-    let text = "keys need feature level 1: run `loggos cluster upgrade --finalize`";
+    let needs = if level == FEATURE_LEVEL { "keys need" } else { "this change needs" };
+    let text = format!("{needs} feature level {level}: run `loggos cluster upgrade --finalize`");
     Err(RequestError::new(ErrorCode::Unsupported, text))
 }
 
 /// Refuses a change that would pass a limit, with an error that names it.
-fn check_room(node: &Node, owner: TokenId, request: &ChangeRequest) -> Result<(), RequestError> {
+fn check_room(node: &Node, owner: TokenId, request: &SpaceRequest) -> Result<(), RequestError> {
     let keys = node.machine().keys();
-    if !keys.has_room_for_space(&request.space) {
+    if !keys.has_room_for_space(request) {
         let text = "the limit `key_spaces` is reached: this group has 1,024 key spaces";
         return Err(RequestError::new(ErrorCode::LimitReached, text));
     }
@@ -133,7 +138,7 @@ impl Replica<'_> {
     /// asks again.
     fn send_events(&mut self, space: &str, Poll { asker, wanted, .. }: Poll) {
         let reply = if self.clients.takes_replies(asker.0, self.limits) {
-            self.node.query_keys(space, &Query::Events(wanted))
+            self.node.query_keys(space, &Query::Events(wanted.resumed()))
         } else {
             let page = EventPage { events: Vec::new(), next: wanted.from, skip: wanted.skip };
             Reply { outcome: Outcome::Events(page), ..self.node.query_keys(space, &Query::Status) }
@@ -220,7 +225,8 @@ impl KeyService {
             return at.send(asker, &reply);
         };
         let EventPage { events, next, skip } = page;
-        if !events.is_empty() || *next <= reply.revision || wanted.wait_ms == 0 {
+        let may_wait = wanted.wait_ms > 0 && !wanted.is_resumed();
+        if !events.is_empty() || *next <= reply.revision || !may_wait {
             return at.send(asker, &reply);
         }
         if self.by_deadline.len() + self.woken.len() >= at.limits.waiting_reads_max {

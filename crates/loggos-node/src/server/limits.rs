@@ -23,6 +23,8 @@ pub struct ServerLimits {
     pub client_queue_bytes_max: usize,
     /// Keys are changed from this feature level on. Simulated clusters stay at level 0.
     pub keys_feature_level: u16,
+    /// The same for imports, removal, raised alarms and large values.
+    pub extended_keys_feature_level: u16,
     /// The same for compressed appends.
     pub compression_feature_level: u16,
 }
@@ -36,6 +38,7 @@ impl Default for ServerLimits {
             read_bytes_max: MIB,
             client_queue_bytes_max: 4 * MIB,
             keys_feature_level: loggos_protocol::kv::FEATURE_LEVEL,
+            extended_keys_feature_level: loggos_protocol::kv::EXTENDED_FEATURE_LEVEL,
             compression_feature_level: loggos_protocol::Compression::FEATURE_LEVEL,
         }
     }

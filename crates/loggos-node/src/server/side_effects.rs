@@ -5,9 +5,9 @@
 //! creates its key space. Neither can be undone. The state machine permits both, and has to: old
 //! slots must replay to the same state. So such requests are refused before they are proposed.
 //!
-//! A fence never decreases and a key space is never removed, so a request that passes here has no
-//! side effect when it is applied. A request that fails may have reached a lagging replica. It is
-//! held until a read index is confirmed, and then checked again.
+//! A fence never decreases and a history compaction does not bring a removed key space back, so a
+//! request that passes here has no side effect when it is applied. A request that fails may have
+//! reached a lagging replica. It is held until a read index is confirmed, and then checked again.
 
 use loggos_base::{Action, FenceToken, LogId, Position, Token};
 use loggos_protocol::kv::{Change, ChangeRequest};

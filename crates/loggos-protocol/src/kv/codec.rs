@@ -190,7 +190,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::kv::{Change, ChangeRequest, Op, Put, QueryRequest, Reply, Txn};
+    use crate::kv::{Change, ChangeRequest, Op, Put, QueryRequest, Reply, SpaceRequest, Txn};
 
     fn encoded(value: &impl Encoded) -> Vec<u8> {
         let mut out = Vec::new();
@@ -205,6 +205,7 @@ mod tests {
         let bytes = b"\x01\x01s\0\0\0\x01\x01\x01k\x01\x01v\x01\0\0\0";
         assert_eq!(request.to_block(), bytes);
         assert_eq!(ChangeRequest::from_block(bytes), Some(request));
+        assert_eq!(SpaceRequest::from_block(bytes).unwrap().to_block(), bytes);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::model::{
     Delete, Event, KeyRange, LeaseId, Op, Range, RangeResult, Revision, Txn, TxnResult,
 };
 use super::{
-    ALL_SPACES, GROUP_BYTES_MAX, KEY_BYTES_MAX, TTL_S_MAX, TXN_OPS_MAX, VALUE_BYTES_MAX,
+    ALL_SPACES, GROUP_BYTES_MAX, KEY_BYTES_MAX, LARGE_VALUE_BYTES_MAX, TTL_S_MAX, TXN_OPS_MAX,
     check_space_name,
 };
 
@@ -103,10 +103,19 @@ impl ChangeRequest {
     /// # Errors
     /// The reason that any key space would reject the request.
     pub fn validate(&self) -> Result<(), Rejection> {
-        if check_space_name(&self.space).is_err() || !self.once.iter().all(Once::is_valid) {
-            return Err(Rejection::Malformed);
-        }
-        match &self.change {
+        validate_sender(&self.space, self.once.as_ref())?;
+        self.change.validate()
+    }
+}
+
+pub(super) fn validate_sender(space: &str, once: Option<&Once>) -> Result<(), Rejection> {
+    let is_valid = check_space_name(space).is_ok() && once.is_none_or(Once::is_valid);
+    if is_valid { Ok(()) } else { Err(Rejection::Malformed) }
+}
+
+impl Change {
+    pub(super) fn validate(&self) -> Result<(), Rejection> {
+        match self {
             Change::Txn(txn) => txn.validate(),
             Change::Grant(_, ttl_s) if !(1..=TTL_S_MAX).contains(ttl_s) => Err(Rejection::BadTtl),
             _ => Ok(()),
@@ -127,6 +136,22 @@ pub struct EventQuery {
     pub with_previous: bool,
     /// How long to wait for an event before replying, in milliseconds.
     pub wait_ms: u64,
+}
+
+impl EventQuery {
+    /// Marks a resumed query. Nodes that predate the mark treat it as an ordinary query.
+    const RESUMED_WAIT_MS: u64 = 1 << 62;
+
+    /// The same query for a watch that was already running when its next revision was compacted.
+    /// The node answers at once if it still has those events.
+    pub fn resumed(self) -> EventQuery {
+        EventQuery { wait_ms: EventQuery::RESUMED_WAIT_MS, ..self }
+    }
+
+    /// Whether the query was made by [`EventQuery::resumed`].
+    pub fn is_resumed(&self) -> bool {
+        self.wait_ms == EventQuery::RESUMED_WAIT_MS
+    }
 }
 
 /// All events from the requested point up to the start of the next page.
@@ -157,6 +182,14 @@ pub enum Query {
     Status,
 }
 
+impl Query {
+    /// Asks for the raised alarms, which are returned encoded as the keys of one
+    /// [`Outcome::Range`]. Nodes that predate this query reject it as a bad request.
+    pub fn list_alarms() -> Query {
+        Query::Range(Range { revision: Revision(u64::MAX), ..Range::default() })
+    }
+}
+
 /// A query as it is sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueryRequest {
@@ -184,6 +217,7 @@ impl QueryRequest {
         }
         check_space_name(&self.space).map_err(|_| Rejection::Malformed)?;
         match &self.query {
+            query if *query == Query::list_alarms() => Ok(()),
             Query::Txn(txn) if txn.writes() => Err(Rejection::Malformed),
             Query::Txn(txn) => txn.validate(),
             Query::Range(Range { keys, .. }) | Query::Events(EventQuery { keys, .. }) => {
@@ -224,7 +258,7 @@ impl Txn {
             Op::Range(Range { keys, .. }) | Op::Delete(Delete { keys, .. }) => keys.validate(),
             Op::Put(put) => match (put.key.len(), put.value.as_ref().map_or(0, Bytes::len)) {
                 (0, _) => Err(Rejection::EmptyKey),
-                (..=KEY_BYTES_MAX, ..=VALUE_BYTES_MAX) => Ok(()),
+                (..=KEY_BYTES_MAX, ..=LARGE_VALUE_BYTES_MAX) => Ok(()),
                 _ => Err(Rejection::TooLarge),
             },
             Op::Txn(nested) => nested.validate_within(depth - 1, count),
@@ -256,7 +290,8 @@ pub struct SpaceStatus {
     pub leases: u64,
     /// The number of bytes that count against the quota.
     pub bytes: u64,
-    /// A change was rejected for lack of space, and the key space's size has not changed since.
+    /// A change was rejected for lack of space, and the key space's size has not changed since;
+    /// or an operator has raised an alarm.
     pub has_alarm: bool,
     /// The key space's quota and history retention.
     pub settings: Settings,
@@ -272,14 +307,17 @@ pub enum Rejection {
     #[error("a key must have at least one byte")]
     EmptyKey,
     /// A key, a value or the whole request is over its limit.
-    #[error("a key is limited to 8 KiB, a value to 1,000,000 bytes, and a request to 1 MiB")]
+    #[error("a key is limited to 8 KiB, a value to 1.5 MiB, and a request to 2 MB")]
     TooLarge,
     /// A transaction is too long, or nests too deeply.
     #[error("a transaction is limited to 1,024 compares and operations, and 8 nesting levels")]
     TooManyOps,
     /// The request would examine too many keys, return too much data, or attach too many keys to a
     /// lease.
-    #[error("a transaction or a lease is limited to 65,536 keys, and a reply to 2 MB")]
+    #[error(
+        "a transaction or a lease is limited to 1,048,576 keys (65,536 below feature level 4), \
+         and a reply to 2 MB"
+    )]
     TooManyKeys,
     /// A transaction would change a key twice.
     #[error("the transaction changes a key twice")]
@@ -305,7 +343,8 @@ pub enum Rejection {
     /// The quota is exhausted, or the limit on leases or key spaces has been reached.
     #[error(
         "the key space is full: delete keys, and compact the history. It has reached the limit \
-         `key_space_quota`, or else `key_bytes` or `key_leases`; `loggos status` says which"
+         `key_space_quota`, or else `key_bytes` or `key_leases`; `loggos status` says which. \
+         Or an operator has raised an alarm, which `etcdctl alarm disarm` clears"
     )]
     NoSpace,
     /// The number is below [`Once::sequence_min`] of an earlier change.

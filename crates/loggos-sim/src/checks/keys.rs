@@ -77,6 +77,10 @@ impl KeyHistory<'_> {
                 coverage.hit(Check::KeyReadChecked);
             }
             KeyExchange::Events(keys, through, Ok(Replied { header, value })) => {
+                let mut replaced = model.replaced.range(through.next()..);
+                if let Some(passed) = replaced.next().filter(|at| **at <= header.revision) {
+                    return Err(format!("it passes the import or removal at revision {passed}"));
+                }
                 let expected = model.events(keys, through.next(), header.revision);
                 if *value != expected {
                     return Err(format!("the model has {expected:?}"));

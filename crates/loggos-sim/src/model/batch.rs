@@ -8,7 +8,7 @@
 
 use loggos_base::records::{HeaderList, RecordParts};
 use loggos_base::{FenceToken, LogId, Position, Sequence, SessionId, Slot};
-use loggos_protocol::kv::ChangeRequest;
+use loggos_protocol::kv::SpaceRequest;
 
 const MAGIC: &[u8] = b"LGB1";
 
@@ -50,7 +50,7 @@ pub(crate) enum Command<'a> {
         before: Position,
     },
     Relocate(Relocate<'a>),
-    ChangeKeys(Box<ChangeRequest>),
+    ChangeKeys(Box<SpaceRequest>),
     /// How many ticks it follows, and how many milliseconds have passed.
     Tick(u64, u64),
 }
@@ -211,7 +211,7 @@ fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
         7 => Command::Trim { log, fence, before: Position(block.number(8)?) },
         9 => Command::Relocate(read_relocate(log, &mut block)?),
         14 => {
-            let request = ChangeRequest::from_block(std::mem::take(&mut block.0));
+            let request = SpaceRequest::from_block(std::mem::take(&mut block.0));
             Command::ChangeKeys(Box::new(request.ok_or("a change of keys is malformed")?))
         }
         15 => Command::Tick(block.number(8)?, block.number(8)?),

@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use loggos_base::Slot;
 use loggos_protocol::kv::{
-    Change, ChangeRequest, Event, EventPage, EventQuery, KeyRange, KeyValue, LeaseId, LeaseStatus,
-    Op, OpResult, Outcome, Query, Range, RangeResult, Rejection, Reply, Revision, Txn, TxnResult,
+    Change, Event, EventPage, EventQuery, KeyRange, KeyValue, LeaseId, LeaseStatus, Op, OpResult,
+    Outcome, Query, Range, RangeResult, Rejection, Reply, Revision, SpaceChange, SpaceRequest, Txn,
+    TxnResult,
 };
 use loggos_state::StateMachine;
 
@@ -43,6 +44,11 @@ pub(crate) struct KeysModel {
     /// Of each client: the numbers that it has used, and the lowest that it may send.
     clients: BTreeMap<Bytes, (BTreeSet<u64>, u64)>,
     points: BTreeMap<Slot, Point>,
+    /// The id and the keys of an uncommitted import. Simulated imports have one part.
+    staged: Option<(u64, Keys)>,
+    exists: bool,
+    /// The revisions of imports and removals, which no watch may pass.
+    pub replaced: BTreeSet<Revision>,
     /// Every change that was made or rejected, without its repetitions.
     pub made: Vec<(Change, Reply)>,
     /// The leases that have run out, each with its slot.
@@ -89,19 +95,53 @@ impl KeysModel {
             .insert(slot, Point { revision: self.revision(), compacted: self.compacted, leases });
     }
 
-    pub(super) fn apply(&mut self, slot: Slot, request: &ChangeRequest) {
+    pub(super) fn apply(&mut self, slot: Slot, request: &SpaceRequest) {
+        self.exists |= self.name.is_empty() && matches!(request.change, SpaceChange::Keys(_));
         self.name.clone_from(&request.space);
         let is_new = request.once.as_ref().is_none_or(|once| {
             let (used, lowest) = self.clients.entry(once.client.clone()).or_default();
             *lowest = once.sequence_min.max(*lowest);
             once.sequence >= *lowest && used.insert(once.sequence)
         });
-        if is_new {
-            let outcome = self.change(&request.change).unwrap_or_else(Outcome::Rejected);
-            let reply = Reply { slot: slot.0, revision: self.revision(), outcome };
-            self.made.push((request.change.clone(), reply));
-            self.end_command(slot);
+        match &request.change {
+            _ if !is_new => return,
+            SpaceChange::Keys(change) => {
+                let outcome = self.change(change);
+                self.exists |= outcome.is_ok() && !matches!(change, Change::Compact(_));
+                let outcome = outcome.unwrap_or_else(Outcome::Rejected);
+                let reply = Reply { slot: slot.0, revision: self.revision(), outcome };
+                self.made.push((change.clone(), reply));
+            }
+            change => self.administer(change),
         }
+        self.end_command(slot);
+    }
+
+    fn administer(&mut self, change: &SpaceChange) {
+        let is_empty = self.leases.is_empty() && self.keys_at(self.revision()).is_empty();
+        match change {
+            SpaceChange::Stage(part) if is_empty => {
+                let keys = part.keys.iter().map(|kv| (kv.key.clone(), kv.clone()));
+                (self.staged, self.exists) = (Some((part.import, keys.collect())), true);
+            }
+            SpaceChange::Commit(end) if is_empty => {
+                if let Some((_, keys)) = self.staged.take_if(|(id, _)| *id == end.import) {
+                    self.replace(keys, end.revision);
+                }
+            }
+            SpaceChange::Remove if self.exists => {
+                (self.leases, self.staged, self.history_revisions, self.exists) =
+                    Default::default();
+                self.replace(Keys::new(), Revision::NONE);
+            }
+            _ => {}
+        }
+    }
+
+    fn replace(&mut self, keys: Keys, revision: Revision) {
+        self.compacted = revision.max(self.revision().next());
+        self.states.resize(self.compacted.0 as usize - 1, keys);
+        self.replaced.insert(self.compacted);
     }
 
     pub(super) fn tick(&mut self, slot: Slot, after: u64, elapsed_ms: u64) {
@@ -271,6 +311,7 @@ impl KeysModel {
     /// Whether the history ever began with this revision.
     pub(crate) fn was_compacted_to(&self, first: Revision) -> bool {
         self.points.values().any(|point| point.compacted == first)
+            || self.replaced.contains(&Revision(first.0 - 1))
     }
 
     /// Compares an encoded state with the model's after `slot`, by what it answers.
@@ -290,7 +331,12 @@ impl KeysModel {
         };
         let wanted =
             EventQuery { keys: keys.clone(), from, skip: 0, with_previous: true, wait_ms: 0 };
-        let of_events = (Query::Events(wanted), Outcome::Events(page));
+        let outcome = if self.replaced.contains(&from) {
+            Outcome::Rejected(Rejection::Compacted(from.next()))
+        } else {
+            Outcome::Events(page)
+        };
+        let of_events = (Query::Events(wanted), outcome);
         for (query, outcome) in
             [range(from), range(revision), of_events, (Query::Leases, Outcome::Leases(leases))]
         {

@@ -47,7 +47,7 @@ pub(super) struct FoundLog {
 pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     let bytes = &mut Bytes(state);
     let has_keys = match (bytes.take(4)?, bytes.number(2)?) {
-        (b"LgM1", version @ (4 | 6)) => version == 6,
+        (b"LgM1", version @ (4 | 6 | 7)) => version >= 6,
         _ => return Err("it does not start as a state does".to_owned()),
     };
     let size = bytes.number(2)?;

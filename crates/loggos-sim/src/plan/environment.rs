@@ -128,6 +128,7 @@ impl Default for Environment {
         let limits = LimitsPlan {
             server: ServerLimits {
                 keys_feature_level: 0,
+                extended_keys_feature_level: 0,
                 compression_feature_level: 0,
                 ..ServerLimits::default()
             },

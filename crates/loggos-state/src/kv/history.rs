@@ -12,13 +12,14 @@ use bytes::Bytes;
 use imbl::{OrdMap, Vector};
 use loggos_protocol::kv::{Encoded, KeyRange, KeyValue, LeaseId, Reader, Rejection, Revision};
 
+use super::events::SweptEvents;
 use super::{Rows, counter, pop_first, row_of};
 
 #[derive(Debug, PartialEq)]
-struct Version {
+pub(super) struct Version {
     /// How many versions of any key were written before it.
     number: u64,
-    kv: KeyValue,
+    pub kv: KeyValue,
 }
 
 /// A list of versions, the oldest first.
@@ -134,17 +135,46 @@ impl History {
         })
     }
 
-    /// The versions that were written from `revision` on, but for the first `skip`.
+    /// Checks that a new watch may start at `revision`.
+    pub(super) fn check_watchable(&self, revision: Revision) -> Result<(), Rejection> {
+        if revision < self.compacted {
+            return Err(Rejection::Compacted(self.compacted));
+        }
+        Ok(())
+    }
+
+    /// The unswept versions that were written from `revision` on, except for the first `skip`.
     pub(super) fn changes_from(
         &self,
         revision: Revision,
         skip: u64,
-    ) -> Result<impl Iterator<Item = &KeyValue>, Rejection> {
-        if revision < self.compacted {
-            return Err(Rejection::Compacted(self.compacted));
-        }
+    ) -> impl Iterator<Item = &KeyValue> {
         let first = count_before(&self.changes, revision).saturating_add(skip as usize);
-        Ok((first..self.changes.len()).map(|at| &self.changes[at].kv))
+        (first..self.changes.len()).map(|at| &self.changes[at].kv)
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
+    /// Adds a key with its own revisions, as if its change had been swept.
+    pub(super) fn import(&mut self, kv: KeyValue) -> Result<(), Rejection> {
+        assert!(!self.has_changes(), "swept versions have the lowest numbers");
+        if self.versions(&kv.key).is_some() {
+            return Err(Rejection::DuplicateKey);
+        }
+        self.skip_to(kv.mod_revision);
+        self.bytes += kv.size() as u64;
+        let (key, version) = (kv.key.clone(), Version { number: self.written, kv });
+        self.live.insert(key, Versions::unit(Arc::new(version)));
+        self.written += 1;
+        Ok(())
+    }
+
+    /// Raises the revision to at least `revision`, and compacts everything before it.
+    pub(super) fn skip_to(&mut self, revision: Revision) {
+        self.revision = self.revision.max(revision);
+        self.compacted = self.revision;
     }
 
     /// Adds the version that `make` derives from the newest one, which may be a tombstone. A key
@@ -202,8 +232,7 @@ impl History {
     /// Compacts to a new revision that has no change. A compaction keeps what its own revision has
     /// deleted, for watches; and in a full key space no put could make a later one.
     pub(super) fn compact_all(&mut self) {
-        self.revision = self.revision.next();
-        self.compacted = self.revision;
+        self.skip_to(self.revision.next());
     }
 
     /// Whether [`History::sweep`] has work.
@@ -212,7 +241,7 @@ impl History {
     }
 
     /// Frees what nobody can read, and counts the versions that it looks at down from `budget`.
-    pub(super) fn sweep(&mut self, budget: &mut usize) {
+    pub(super) fn sweep(&mut self, budget: &mut usize, events: &mut SweptEvents) {
         while *budget > 0 && self.has_garbage() {
             *budget -= 1;
             let swept = self.changes.pop_front().expect("it is the garbage");
@@ -220,6 +249,8 @@ impl History {
             let key = &swept.kv.key[..];
             let versions = self.live.get_mut(key).or_else(|| self.deleted.get_mut(key));
             let versions = versions.expect("each change has its key");
+            // Each sweep leaves its own version at the front, unless that is a tombstone.
+            let previous = versions.front().filter(|of| of.number < swept.number).cloned();
             while let Some(oldest) = versions.front().filter(|of| of.number < first_kept) {
                 self.bytes -= oldest.kv.size() as u64;
                 versions.pop_front();
@@ -227,6 +258,7 @@ impl History {
             if versions.is_empty() {
                 self.deleted.remove(key);
             }
+            events.push((swept, previous));
         }
     }
 

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use loggos_protocol::kv::{
-    Encoded, KeyValue, LeaseId, LeaseStatus, Reader, Rejection, TTL_S_MAX, TXN_KEYS_MAX,
+    Encoded, KeyValue, LeaseId, LeaseStatus, Reader, Rejection, TTL_S_MAX, WIDE_TXN_KEYS_MAX,
 };
 
 use super::clock::LeaseClock;
@@ -94,6 +94,14 @@ impl Leases {
         Ok(())
     }
 
+    /// Replaces all leases with `next`, whose times to live start now. Ids are not reused.
+    pub(super) fn replace(&mut self, next: Leases, clock: LeaseClock) {
+        *self = Leases { given: self.given, ..next };
+        for id in self.ids() {
+            self.renew(id, clock).expect("it was just listed");
+        }
+    }
+
     /// The lease that has been over for longest, if any is.
     pub(super) fn expired(&self, clock: LeaseClock) -> Option<LeaseId> {
         let (deadline_ms, id) = self.by_deadline.get_min()?;
@@ -113,13 +121,14 @@ impl Leases {
         key: &Bytes,
         from: LeaseId,
         to: LeaseId,
+        keys_max: usize,
     ) -> Result<(), Rejection> {
         if from == to {
             return Ok(());
         }
         if to != LeaseId::NONE {
             let keys = &mut self.by_id.get_mut(&to).ok_or(Rejection::LeaseNotFound)?.keys;
-            if keys.len() >= TXN_KEYS_MAX {
+            if keys.len() >= keys_max {
                 return Err(Rejection::TooManyKeys);
             }
             keys.insert(key.clone());
@@ -159,6 +168,6 @@ impl Leases {
 
     /// `None`: its lease is not there, or is full.
     pub(super) fn restore_key(&mut self, kv: &KeyValue) -> Option<()> {
-        self.move_key(&kv.key, LeaseId::NONE, kv.lease).ok()
+        self.move_key(&kv.key, LeaseId::NONE, kv.lease, WIDE_TXN_KEYS_MAX).ok()
     }
 }

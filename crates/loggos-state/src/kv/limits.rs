@@ -17,8 +17,8 @@
 //! state, so replicas of different versions still agree.
 
 use loggos_base::TokenId;
-use loggos_protocol::LimitStatus;
-use loggos_protocol::kv::{GROUP_BYTES_MAX, Once};
+use loggos_protocol::kv::{GROUP_BYTES_MAX, Once, SpaceChange, SpaceRequest};
+use loggos_protocol::{KeySpaceStatus, LimitStatus};
 
 use super::leases::LEASES_MAX;
 use super::replies::ClientUsage;
@@ -34,6 +34,9 @@ const BRIEF_KEEP_S_MAX: u64 = 600;
 const LIGHT_BYTES_MAX: u64 = 64 * 1024;
 /// The most key spaces that are listed for one limit.
 const SPACES_LISTED_MAX: usize = 8;
+
+/// The most key spaces that have metrics of their own.
+const SPACES_REPORTED_MAX: usize = 64;
 
 /// Why a change is not admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,9 +63,19 @@ fn bytes_up_to(mark: u64, limit_bytes: u64) -> u64 {
 }
 
 impl KeySpaces {
-    /// Whether the key space exists, or could be created.
-    pub fn has_room_for_space(&self, name: &str) -> bool {
-        self.spaces.len() < SPACES_MAX || self.contains(name)
+    /// Whether the request stays within the limit on key spaces.
+    pub fn has_room_for_space(&self, request: &SpaceRequest) -> bool {
+        self.usage.spaces < SPACES_MAX
+            || self.contains(&request.space)
+            || request.change == SpaceChange::Remove
+    }
+
+    /// The largest key spaces, for a node's status.
+    pub fn largest(&self) -> Vec<KeySpaceStatus> {
+        let mut spaces = Vec::from_iter(self.existing());
+        spaces.sort_by_key(|(_, space)| std::cmp::Reverse(space.usage().bytes));
+        let largest = spaces.into_iter().take(SPACES_REPORTED_MAX);
+        largest.map(|(name, of)| KeySpaceStatus::new(name, of.revision(), &of.status())).collect()
     }
 
     /// Checks that a change of the token `owner` may take room for its reply.
@@ -97,7 +110,7 @@ impl KeySpaces {
     pub(crate) fn limits(&self) -> Vec<LimitStatus> {
         let replies_max = bytes_up_to(LOWEST_MARK, REPLY_BYTES_MAX);
         let mut limits = vec![
-            limit("key_spaces", self.spaces.len() as u64, SPACES_MAX as u64),
+            limit("key_spaces", self.usage.spaces as u64, SPACES_MAX as u64),
             limit("key_bytes", self.usage.bytes, GROUP_BYTES_MAX),
             limit("key_replies", self.usage.reply_bytes, replies_max),
         ];
@@ -110,7 +123,7 @@ impl KeySpaces {
     /// The key space that is nearest to a limit, and the others that are near it too. `measure`
     /// returns the use and the limit.
     fn fullest(&self, name: &str, measure: impl Fn(&Space) -> (u64, u64)) -> Vec<LimitStatus> {
-        let mut spaces = Vec::from_iter(self.spaces.iter().map(|(name, of)| (name, measure(of))));
+        let mut spaces = Vec::from_iter(self.existing().map(|(name, of)| (name, measure(of))));
         let share = |(used, max): (u64, u64)| used as f64 / max.max(1) as f64;
         spaces.sort_by(|a, b| share(b.1).total_cmp(&share(a.1)));
         let listed = spaces.into_iter().take(SPACES_LISTED_MAX).map(|(space, (used, max))| {
@@ -145,7 +158,7 @@ mod tests {
     ) -> Result<(), RepliesFull> {
         keys.admit("a", owner, &once)?;
         let request = ChangeRequest { space: "a".to_owned(), once: Some(once), change };
-        keys.begin_slot();
+        keys.begin_slot(1);
         keys.apply(Slot(1), &request.to_block(), (owner, None)).expect("the table has room");
         Ok(())
     }

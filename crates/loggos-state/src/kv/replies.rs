@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use loggos_base::{Checksum, TokenId};
-use loggos_protocol::kv::{Change, Encoded, Once, Reader, Rejection};
+use loggos_protocol::kv::{Encoded, Once, Reader, Rejection, SpaceChange};
 
 use super::clock::LeaseClock;
 use super::{Rows, counter, pop_first, row_of};
@@ -128,7 +128,7 @@ impl Replies {
         &mut self,
         owner: TokenId,
         once: &'a Once,
-        change: &Change,
+        change: &SpaceChange,
         has_room: bool,
     ) -> Lookup<'a> {
         let mut encoded = Vec::with_capacity(512);

@@ -5,16 +5,19 @@
 
 use loggos_base::TokenId;
 use loggos_protocol::kv::{
-    Change, Encoded, Event, EventPage, EventQuery, KeyValue, LeaseId, Once, Outcome, Query, Reader,
-    Rejection, Revision, Settings, SpaceStatus, TXN_KEYS_MAX,
+    Change, Encoded, ImportEnd, ImportPart, LeaseId, Once, Outcome, Query, Reader, Rejection,
+    Revision, Settings, SpaceChange, SpaceStatus, TxnResult, WIDE_TXN_KEYS_MAX,
 };
 
+use super::alarms::Alarms;
 use super::clock::LeaseClock;
+use super::events::SweptEvents;
 use super::history::History;
+use super::import::StagedImport;
 use super::leases::{LEASE_BYTES, Leases};
 use super::replies::{ClientUsage, Replies};
 use super::txn::{Budget, Transaction, read_range, tombstone};
-use super::{Rows, Usage, row_of};
+use super::{Rows, Usage, counter, row_of};
 
 /// So many old versions are freed with each change, and one more for each key that it looks at. So
 /// a history of a fixed length needs no ticks.
@@ -22,6 +25,13 @@ const SWEPT_PER_CHANGE: usize = 2;
 
 /// A key space with less room than this may refuse a put.
 const FULL_BYTES: u64 = 1 << 20;
+
+/// The flags of a key space in a checkpoint. All but the first need feature level 4.
+const IS_FULL: u64 = 1;
+const IS_REMOVED: u64 = 2;
+const WAS_REPLACED: u64 = 4;
+const HAS_RAISED_ALARMS: u64 = 8;
+const HAS_IMPORT: u64 = 16;
 
 /// What the group lets a change use.
 #[derive(Clone, Copy, Debug)]
@@ -38,10 +48,31 @@ pub(super) struct Space {
     leases: Leases,
     replies: Replies,
     settings: Settings,
+    /// The alarm of the quota, which clears itself.
     has_alarm: bool,
+    raised_alarms: Alarms,
+    import: Option<Box<StagedImport>>,
+    /// The revision of the last import or removal. It has no events, so no watch can pass it.
+    replaced_at: Revision,
+    /// A removed key space is empty, and is kept so that its revision never goes back.
+    is_removed: bool,
+    swept: SweptEvents,
 }
 
 impl Space {
+    /// A key space that does not count as created until a change to it succeeds.
+    pub(super) fn absent() -> Space {
+        Space { is_removed: true, ..Space::default() }
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.is_removed
+    }
+
+    pub(super) fn limit_swept_events(&mut self, bytes_max: usize) {
+        self.swept.limit(bytes_max);
+    }
+
     pub(super) fn revision(&self) -> Revision {
         self.history.revision()
     }
@@ -61,8 +92,17 @@ impl Space {
 
     pub(super) fn usage(&self) -> Usage {
         let leases = self.leases.count();
-        let bytes = self.history.bytes() + leases * LEASE_BYTES;
-        Usage { bytes, reply_bytes: self.replies.bytes(), leases }
+        let bytes = self.history.bytes() + leases * LEASE_BYTES + self.import_bytes();
+        Usage {
+            bytes,
+            reply_bytes: self.replies.bytes(),
+            leases,
+            spaces: (!self.is_removed).into(),
+        }
+    }
+
+    fn import_bytes(&self) -> u64 {
+        self.import.as_ref().map_or(0, |import| import.bytes())
     }
 
     // ---- changes ----------------------------------------------------------------------------
@@ -70,15 +110,25 @@ impl Space {
     /// Applies a valid change.
     pub(super) fn change(
         &mut self,
-        change: &Change,
+        change: &SpaceChange,
         room: Allowance,
         budget: &mut Budget,
     ) -> Result<Outcome, Rejection> {
         let bytes = self.usage().bytes;
         let free = room.bytes.min(self.settings.quota_bytes.saturating_sub(bytes));
-        let outcome = self.try_change(change, Allowance { bytes: free, ..room }, budget);
+        let room = Allowance { bytes: free, ..room };
+        let outcome = match change {
+            SpaceChange::Keys(change) if self.raised_alarms.blocks(change) => {
+                return Err(Rejection::NoSpace);
+            }
+            SpaceChange::Keys(change) => self.try_change(change, room, budget),
+            change => self
+                .administer(change, room)
+                .map(|succeeded| Outcome::Txn(TxnResult { succeeded, results: Vec::new() })),
+        };
+        self.is_removed &= !(outcome.is_ok() && may_create(change));
         self.limit_history();
-        self.history.sweep(&mut (SWEPT_PER_CHANGE + TXN_KEYS_MAX - budget.keys()));
+        self.history.sweep(&mut (SWEPT_PER_CHANGE + budget.spent()), &mut self.swept);
         self.has_alarm &= self.usage().bytes == bytes;
         self.has_alarm |= outcome == Err(Rejection::NoSpace);
         outcome
@@ -116,9 +166,53 @@ impl Space {
             }
             Change::Revoke(id) => budget.spend(self.end_lease(id)?, 0)?,
             Change::Configure(settings) => (self.settings, self.has_alarm) = (settings, false),
-            Change::ClearAlarm => self.has_alarm = false,
+            Change::ClearAlarm => (self.has_alarm, self.raised_alarms) = Default::default(),
         }
         Ok(Outcome::Done)
+    }
+
+    /// Applies a change to the key space as a whole, and returns whether it had an effect.
+    fn administer(&mut self, change: &SpaceChange, room: Allowance) -> Result<bool, Rejection> {
+        let is_in_use = self.history.live_keys() > 0 || self.leases.count() > 0;
+        match *change {
+            SpaceChange::Stage(_) | SpaceChange::Commit(_) if is_in_use => return Ok(false),
+            SpaceChange::Stage(ref part) => self.stage(part, room)?,
+            SpaceChange::Commit(ImportEnd { import, parts, revision }) => {
+                let staged = self.import.take_if(|of| (of.id, of.parts) == (import, parts));
+                let Some(staged) = staged else { return Ok(false) };
+                self.replace_contents(*staged, revision, room.clock);
+            }
+            SpaceChange::Abort(id) => return Ok(self.import.take_if(|of| of.id == id).is_some()),
+            SpaceChange::Remove if self.is_removed => return Ok(false),
+            SpaceChange::Remove => {
+                self.replace_contents(StagedImport::default(), Revision::NONE, room.clock);
+                (self.settings, self.raised_alarms, self.import) = Default::default();
+                (self.has_alarm, self.is_removed) = (false, true);
+            }
+            SpaceChange::SetAlarm(alarm, is_raised) => {
+                return self.raised_alarms.set(alarm, is_raised);
+            }
+            _ => return Err(Rejection::Malformed),
+        }
+        Ok(true)
+    }
+
+    fn stage(&mut self, part: &ImportPart, room: Allowance) -> Result<(), Rejection> {
+        let so_far = self.import.as_deref().filter(|staged| staged.id == part.import);
+        let staged = so_far.cloned().unwrap_or_default().with(part, room.clock)?;
+        if staged.bytes() > self.import_bytes() + room.bytes {
+            return Err(Rejection::NoSpace);
+        }
+        self.import = Some(Box::new(staged));
+        Ok(())
+    }
+
+    fn replace_contents(&mut self, mut next: StagedImport, revision: Revision, clock: LeaseClock) {
+        next.history.skip_to(revision.max(self.revision().next()));
+        self.replaced_at = next.history.revision();
+        self.swept = SweptEvents::before(&next.history);
+        self.history = next.history;
+        self.leases.replace(next.leases, clock);
     }
 
     fn limit_history(&mut self) {
@@ -153,7 +247,7 @@ impl Space {
         }
         self.limit_history();
         self.replies.sweep(clock, budget);
-        self.history.sweep(budget);
+        self.history.sweep(budget, &mut self.swept);
         self.has_alarm &= self.usage().bytes == bytes;
     }
 
@@ -163,17 +257,25 @@ impl Space {
     pub(super) fn query(&self, query: &Query, clock: LeaseClock) -> Result<Outcome, Rejection> {
         Ok(match query {
             Query::Txn(txn) => {
-                let (history, budget) = (&mut self.history.clone(), &mut Budget::of_txn());
+                let (history, budget) =
+                    (&mut self.history.clone(), &mut Budget::new(WIDE_TXN_KEYS_MAX));
                 Outcome::Txn(Transaction::new(history, &mut Leases::default(), budget, 0).run(txn)?)
+            }
+            query if *query == Query::list_alarms() => {
+                Outcome::Range(self.raised_alarms.listing(), None)
             }
             Query::Range(range) => {
                 let (found, next) = read_range(&self.history, range, &mut Budget::of_page())?;
                 Outcome::Range(found, next)
             }
-            Query::Events(wanted) => Outcome::Events(self.events(wanted)?),
+            Query::Events(wanted) if wanted.from.max(Revision(1)) <= self.replaced_at => {
+                let first = self.replaced_at.next().max(self.history.compacted());
+                return Err(Rejection::Compacted(first));
+            }
+            Query::Events(wanted) => Outcome::Events(self.swept.page(&self.history, wanted)?),
             Query::Lease(id, with_keys) => {
                 let ((mut status, keys), mut budget) =
-                    (self.leases.status(*id, clock)?, Budget::of_txn());
+                    (self.leases.status(*id, clock)?, Budget::new(WIDE_TXN_KEYS_MAX));
                 for key in keys.iter().take_while(|_| *with_keys) {
                     budget.spend(1, key.len() + size_of::<u16>())?;
                     status.keys.push(key.clone());
@@ -181,45 +283,25 @@ impl Space {
                 Outcome::Lease(status)
             }
             Query::Leases => Outcome::Leases(self.leases.ids()),
-            Query::Status => Outcome::Status(SpaceStatus {
-                compacted: self.history.compacted(),
-                keys: self.history.live_keys(),
-                leases: self.leases.count(),
-                bytes: self.usage().bytes,
-                has_alarm: self.has_alarm,
-                settings: self.settings,
-            }),
+            Query::Status => Outcome::Status(self.status()),
         })
     }
 
-    fn events(&self, wanted: &EventQuery) -> Result<EventPage, Rejection> {
-        let mut page = EventPage { events: Vec::new(), next: wanted.from, skip: wanted.skip };
-        let mut budget = Budget::of_page();
-        for kv in self.history.changes_from(wanted.from, wanted.skip)? {
-            if kv.mod_revision > page.next {
-                (page.next, page.skip) = (kv.mod_revision, 0);
-            }
-            let event = wanted.keys.contains(&kv.key).then(|| {
-                let before = || self.history.get(&kv.key, Revision(kv.mod_revision.0 - 1)).cloned();
-                Event { kv: kv.clone(), previous: wanted.with_previous.then(before).flatten() }
-            });
-            let versions = event.iter().flat_map(|of| of.previous.iter().chain([&of.kv]));
-            if budget.spend(1, versions.map(KeyValue::size).sum()).is_err() {
-                return Ok(page);
-            }
-            page.events.extend(event);
-            page.skip += 1;
+    pub(super) fn status(&self) -> SpaceStatus {
+        SpaceStatus {
+            compacted: self.history.compacted(),
+            keys: self.history.live_keys(),
+            leases: self.leases.count(),
+            bytes: self.usage().bytes,
+            has_alarm: self.has_alarm || !self.raised_alarms.is_empty(),
+            settings: self.settings,
         }
-        // A replica that is behind has nothing to say of what was asked for.
-        if wanted.from <= self.revision() {
-            (page.next, page.skip) = (self.revision().next(), 0);
-        }
-        Ok(page)
     }
 
     /// What [`super::KeySpaces::changed_keys`] says of this key space.
     pub(super) fn changed_keys(&self, after: Revision) -> Option<Vec<&[u8]>> {
-        let changes = self.history.changes_from(after.next(), 0).ok()?;
+        self.history.check_watchable(after.next()).ok().filter(|()| after >= self.replaced_at)?;
+        let changes = self.history.changes_from(after.next(), 0);
         let limit = Budget::of_page().keys();
         let mut keys: Vec<&[u8]> = changes.take(limit).map(|kv| &kv.key[..]).collect();
         keys.sort_unstable();
@@ -231,15 +313,58 @@ impl Space {
     pub(super) fn rows(&self) -> impl Iterator<Item = Rows> {
         let mut head = Vec::new();
         self.settings.put(&mut head);
-        self.has_alarm.put(&mut head);
+        let was_replaced = self.replaced_at != Revision::NONE;
+        let flags = [
+            (IS_FULL, self.has_alarm),
+            (IS_REMOVED, self.is_removed),
+            (WAS_REPLACED, was_replaced),
+            (HAS_RAISED_ALARMS, !self.raised_alarms.is_empty()),
+            (HAS_IMPORT, self.import.is_some()),
+        ];
+        flags.iter().map(|(flag, is_set)| flag * u64::from(*is_set)).sum::<u64>().put(&mut head);
+        if was_replaced {
+            self.replaced_at.put(&mut head);
+        }
+        if !self.raised_alarms.is_empty() {
+            self.raised_alarms.put(&mut head);
+        }
         let parts = [self.leases.rows(), self.history.rows(), self.replies.rows()];
-        std::iter::once(row_of(head)).chain(parts.into_iter().flatten())
+        let import = self.import.iter().flat_map(|import| import.rows());
+        std::iter::once(row_of(head)).chain(parts.into_iter().flatten()).chain(import)
     }
 
     pub(super) fn decode(from: &mut Reader<'_>) -> Option<Space> {
-        let (settings, has_alarm) = (Settings::take(from)?, bool::take(from)?);
+        let settings = Settings::take(from)?;
+        let flags = u64::take(from).filter(|flags| *flags < 2 * HAS_IMPORT)?;
+        let has = |flag: u64| flags & flag != 0;
+        let replaced_at = Revision(if has(WAS_REPLACED) { counter(from)? } else { 0 });
+        let raised_alarms =
+            if has(HAS_RAISED_ALARMS) { Alarms::take(from)? } else { Alarms::default() };
         let mut leases = Leases::decode(from)?;
         let history = History::decode(from, |kv| leases.restore_key(kv))?;
-        Some(Space { history, leases, replies: Replies::decode(from)?, settings, has_alarm })
+        let replies = Replies::decode(from)?;
+        let import = if has(HAS_IMPORT) { Some(StagedImport::decode(from)?.into()) } else { None };
+        Some(Space {
+            swept: SweptEvents::before(&history),
+            history,
+            leases,
+            replies,
+            settings,
+            has_alarm: has(IS_FULL),
+            raised_alarms,
+            import,
+            replaced_at,
+            is_removed: has(IS_REMOVED),
+        })
     }
+}
+
+/// Whether the change brings a removed key space back if it succeeds.
+pub(super) fn may_create(change: &SpaceChange) -> bool {
+    matches!(
+        change,
+        SpaceChange::Keys(Change::Txn(_) | Change::Grant(..) | Change::Configure(_))
+            | SpaceChange::Stage(_)
+            | SpaceChange::SetAlarm(_, true)
+    )
 }

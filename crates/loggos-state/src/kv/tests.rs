@@ -3,8 +3,9 @@
 
 use loggos_base::rng::Rng;
 use loggos_protocol::kv::{
-    Compare, Delete, EventQuery, Field, KeyRange, LeaseId, Once, Op, Put, Range, Settings,
-    SpaceStatus, Txn, VALUE_BYTES_MAX,
+    Alarm, AlarmKind, ChangeRequest, Compare, Delete, EventQuery, Field, ImportEnd, ImportPart,
+    KeyRange, LeaseId, LeaseStatus, Once, Op, Put, Range, Settings, SpaceStatus, Txn,
+    VALUE_BYTES_MAX,
 };
 
 use super::*;
@@ -20,8 +21,20 @@ impl Fixture {
     }
 
     fn change(&mut self, change: Change) -> Outcome {
-        self.0.begin_slot();
+        self.0.begin_slot(1);
         self.send(None, change).unwrap().outcome
+    }
+
+    /// Returns whether the change had an effect.
+    fn administer(&mut self, space: &str, change: SpaceChange) -> Result<bool, Rejection> {
+        let block = SpaceRequest { space: space.to_owned(), once: None, change }.to_block();
+        self.0.begin_slot(EXTENDED_FEATURE_LEVEL);
+        let reply = self.0.apply(Slot(1), &block, (TokenId::NONE, None)).unwrap();
+        match Reply::decode(reply).unwrap().outcome {
+            Outcome::Txn(result) => Ok(result.succeeded),
+            Outcome::Rejected(why) => Err(why),
+            other => panic!("{other:?}"),
+        }
     }
 
     fn op(&mut self, op: impl Into<Op>) -> Outcome {
@@ -128,7 +141,7 @@ fn a_client_with_many_replies_waits_for_its_oldest_change() {
     (1..=5).for_each(|sequence| drop(keys.send(once(sequence, 0), read()).unwrap()));
     assert_eq!(keys.send(once(6, 0), put("")), Err(AppendRejection::Busy));
     assert!(keys.send(once(0, 0), put("")).is_ok() && keys.send(once(6, 6), put("")).is_ok());
-    keys.0.begin_slot();
+    keys.0.begin_slot(1);
     assert_eq!((0..100).filter(|_| keys.send(None, read()).is_ok()).count(), 17, "in one slot");
 }
 
@@ -163,16 +176,132 @@ fn no_request_does_unbounded_work() {
     assert!(pages > 1 && deleted.len() == TXN_KEYS_MAX && deleted.is_sorted_by(|a, b| a < b));
 }
 
+#[test]
+fn a_higher_feature_level_permits_wider_deletions() {
+    let mut keys = Fixture::default();
+    keys.fill(70_000);
+    let delete = Change::Txn(Txn::of(Delete::new(KeyRange::prefix(""))));
+    assert_eq!(keys.administer("s", SpaceChange::Keys(delete)), Ok(true));
+    assert_eq!((keys.status().keys, keys.0.revision("s")), (0, Revision(70_002)));
+}
+
+fn events_from(revision: u64) -> EventQuery {
+    let (keys, from) = (KeyRange::prefix(""), Revision(revision));
+    EventQuery { keys, from, skip: 0, with_previous: true, wait_ms: 0 }
+}
+
+#[test]
+fn a_running_watch_gets_compacted_events_until_they_are_evicted() {
+    let mut keys = Fixture::default();
+    for value in ["a", "b", "c"] {
+        keys.change(put(value));
+        keys.fill(2);
+        keys.op(Delete::new(KeyRange::prefix("0")));
+    }
+    let queries = (2..=13).map(events_from).chain([EventQuery { skip: 1, ..events_from(5) }]);
+    let before = Vec::from_iter(queries.map(|of| (keys.query(Query::Events(of.clone())), of)));
+    keys.change(Change::Compact(Revision(13)));
+    // A part of the events is swept at once, and the rest by the tick.
+    for _ in 0..2 {
+        for (page, query) in &before {
+            assert_eq!(keys.query(Query::Events(query.clone().resumed())), *page);
+        }
+        keys.tick(0);
+    }
+    let compacted = |first| Outcome::Rejected(Rejection::Compacted(Revision(first)));
+    assert_eq!(keys.query(Query::Events(events_from(12))), compacted(13), "a new watch");
+    let restarted = Fixture(KeySpaces::decode(&mut Reader::new(&keys.encoded())).unwrap());
+    assert_eq!(restarted.query(Query::Events(events_from(12).resumed())), compacted(13));
+    (0..7).for_each(|_| drop(keys.op(Put::new("k", vec![0; VALUE_BYTES_MAX]))));
+    keys.change(Change::Compact(Revision(20)));
+    keys.tick(0);
+    assert_eq!(keys.query(Query::Events(events_from(13).resumed())), compacted(20));
+}
+
+/// A part with one key, which has a lease of one second.
+fn stage(import: u64, key: &str, lease: u64) -> SpaceChange {
+    let (key, lease, at) = (key.to_owned().into(), LeaseId(lease), Revision(5));
+    let kv = KeyValue {
+        key,
+        create_revision: at,
+        mod_revision: at,
+        version: 1,
+        lease,
+        value: "".into(),
+    };
+    let leases = vec![LeaseStatus { id: lease, ttl_s: 1, remaining_ms: 0, keys: Vec::new() }];
+    SpaceChange::Stage(ImportPart { import, leases, keys: vec![kv] })
+}
+
+fn commit(import: u64, parts: u64, revision: u64) -> SpaceChange {
+    SpaceChange::Commit(ImportEnd { import, parts, revision: Revision(revision) })
+}
+
+#[test]
+fn an_import_appears_whole_or_not_at_all() {
+    let mut keys = Fixture::default();
+    let steps = [
+        (stage(1, "a", 1), Ok(true)),
+        (stage(2, "x", 1), Ok(true)),
+        (stage(1, "b", 2), Ok(true)),
+        (commit(1, 2, 90), Ok(false)),
+        (stage(3, "c", 1), Ok(true)),
+        (stage(3, "c", 2), Err(Rejection::DuplicateKey)),
+        (stage(3, "d", 2), Ok(true)),
+    ];
+    for (step, result) in steps {
+        assert_eq!(keys.administer("s", step), result);
+        (0..5).for_each(|_| keys.tick(400));
+        assert_eq!((keys.status().keys, keys.0.revision("s")), (0, Revision(1)));
+    }
+    assert_eq!(keys.administer("s", commit(3, 2, 90)), Ok(true));
+    keys.tick(400);
+    assert_eq!((keys.status().keys, keys.0.revision("s")), (2, Revision(90)));
+    assert_eq!(keys.administer("s", stage(4, "e", 3)), Ok(false));
+    let compacted = Outcome::Rejected(Rejection::Compacted(Revision(91)));
+    assert_eq!(keys.query(Query::Events(events_from(90).resumed())), compacted);
+    (0..5).for_each(|_| keys.tick(400));
+    let Outcome::Events(expired) = keys.query(Query::Events(events_from(91))) else { panic!() };
+    assert_eq!(expired.events.len(), 2);
+}
+
+#[test]
+fn a_removed_key_space_frees_its_place_and_keeps_its_revision() {
+    let (mut keys, write) = (Fixture::default(), || SpaceChange::Keys(put("")));
+    keys.fill(5);
+    (1..SPACES_MAX).for_each(|name| assert!(keys.administer(&name.to_string(), write()).unwrap()));
+    assert_eq!(keys.administer("new", write()), Err(Rejection::NoSpace));
+    assert_eq!([(); 2].map(|()| keys.administer("s", SpaceChange::Remove)), [Ok(true), Ok(false)]);
+    keys.change(Change::KeepAlive(LeaseId(1)));
+    for name in SPACES_MAX..NAMES_MAX + 2 {
+        for change in [write(), SpaceChange::Remove] {
+            assert_eq!(keys.administer(&name.to_string(), change), Ok(true));
+        }
+    }
+    keys.change(put(""));
+    assert_eq!((keys.status().keys, keys.0.revision("s")), (1, Revision(8)));
+    assert!(KeySpaces::decode(&mut Reader::new(&keys.encoded())) == Some(keys.0));
+}
+
 fn random_change(keys: &mut Fixture, rng: &mut Rng, sequence: u64) {
     let (key, lease) = (format!("k{}", rng.below(40)), LeaseId(rng.below(4)));
     let change = match rng.below(12) {
+        4 if rng.below(3) == 0 => {
+            let alarm = Alarm { kind: AlarmKind::NoSpace, member: 1 };
+            let alarm = SpaceChange::SetAlarm(alarm, rng.below(4) == 0);
+            let steps = [SpaceChange::Remove, stage(1, &key, 7), alarm, commit(1, 1, sequence)];
+            for step in steps.into_iter().filter(|_| rng.below(3) > 0) {
+                _ = keys.administer("s", step);
+            }
+            return;
+        }
         0 => Change::Grant(lease, 1),
         1 => Change::Compact(Revision(keys.0.revision("s").0.saturating_sub(rng.below(20)))),
         2 => Change::Txn(Txn::of(Delete::new(KeyRange::prefix(key)))),
         3 if keys.0.is_used() => return keys.tick(400),
         _ => Change::Txn(Txn::of(Put::new(key, sequence.to_string()).with_lease(lease))),
     };
-    keys.0.begin_slot();
+    keys.0.begin_slot(1);
     keys.send(once(sequence, sequence.saturating_sub(3)), change).unwrap();
 }
 

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use loggos_protocol::kv::{
     Compare, Delete, KeyValue, LeaseId, Op, OpResult, Put, REPLY_BYTES_MAX, Range, RangeResult,
-    Rejection, Revision, SortBy, TXN_KEYS_MAX, Txn, TxnResult,
+    Rejection, Revision, SortBy, Txn, TxnResult,
 };
 
 use super::history::History;
@@ -19,17 +19,23 @@ const PAGE_KEYS_MAX: usize = 16 * 1024;
 /// What is left of the work that one request may cause.
 #[derive(Debug)]
 pub(super) struct Budget {
+    keys_max: usize,
     keys: usize,
     reply_bytes: usize,
 }
 
 impl Budget {
-    pub(super) fn of_txn() -> Budget {
-        Budget { keys: TXN_KEYS_MAX, reply_bytes: REPLY_BYTES_MAX }
+    pub(super) fn new(keys_max: usize) -> Budget {
+        Budget { keys_max, keys: keys_max, reply_bytes: REPLY_BYTES_MAX }
     }
 
     pub(super) fn of_page() -> Budget {
-        Budget { keys: PAGE_KEYS_MAX, reply_bytes: REPLY_BYTES_MAX }
+        Budget::new(PAGE_KEYS_MAX)
+    }
+
+    /// How many keys have been looked at.
+    pub(super) fn spent(&self) -> usize {
+        self.keys_max - self.keys
     }
 
     /// How many more keys may be looked at.
@@ -170,7 +176,8 @@ impl<'a> Transaction<'a> {
             }
             previous = old.filter(|_| put.returns_previous).cloned();
             self.budget.spend(1, previous.as_ref().map_or(0, KeyValue::size))?;
-            self.leases.move_key(&kv.key, old.map_or(LeaseId::NONE, |kv| kv.lease), kv.lease)?;
+            let old_lease = old.map_or(LeaseId::NONE, |kv| kv.lease);
+            self.leases.move_key(&kv.key, old_lease, kv.lease, self.budget.keys_max)?;
             Ok(kv)
         })?;
         Ok(previous)
@@ -188,7 +195,7 @@ impl<'a> Transaction<'a> {
             found.extend(kv.cloned());
         }
         for kv in &found {
-            self.leases.move_key(&kv.key, kv.lease, LeaseId::NONE)?;
+            self.leases.move_key(&kv.key, kv.lease, LeaseId::NONE, self.budget.keys_max)?;
             self.history.push(tombstone(kv.key.clone(), revision));
         }
         let count = found.len() as u64;

@@ -85,6 +85,8 @@ impl NodeReport<'_> {
             timestamp_ms: machine.timestamp_ms(),
             clock: self.clock_status(now),
             limits: machine.limits(),
+            key_spaces: machine.keys().largest(),
+            etcd_url: self.options.etcd_url.clone(),
             next_node: known.next_node().map(|node| node.0),
             founders: founders.map(|(node, at)| (node.0, at.to_string())).collect(),
             segment_bytes: self.options.log.segment_bytes,

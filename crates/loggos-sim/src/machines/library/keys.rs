@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use loggos_base::rng::Rng;
 use loggos_client::kv::{
-    Change, Compare, Delete, Field, KeyRange, KeySpace, KvError, LeaseId, Op, Put, Range,
+    Change, Compare, Delete, Field, KeyRange, KeySpace, KeyValue, KvError, LeaseId, Op, Put, Range,
     Rejection, Relation, Revision, Settings, SortBy, Txn,
 };
 use loggos_client::recipes::{Lease, Lock};
@@ -90,6 +90,8 @@ impl User {
                     self.revision = found.header.revision;
                     self.report(invoked, KeyExchange::Read(range, is_linearizable, found));
                 }
+            } else if self.rng.below(150) == 0 {
+                self.remove_and_import().await;
             } else {
                 let change = self.change();
                 let told = self.space.change(change.clone()).await;
@@ -97,6 +99,21 @@ impl User {
                 self.report(invoked, KeyExchange::Change(change, told));
             }
         }
+    }
+
+    /// The results show in later reads, watches and checkpoints, which the model checks.
+    async fn remove_and_import(&mut self) {
+        drop(self.space.remove().await);
+        let (key, at, mut import) = (self.key().into(), self.revision, self.space.import());
+        let kv = KeyValue {
+            key,
+            create_revision: at,
+            mod_revision: at,
+            version: 1,
+            ..Default::default()
+        };
+        drop(import.add_key(kv).await);
+        drop(import.commit(Revision(at.0 + self.rng.below(10))).await);
     }
 
     fn key(&mut self) -> String {
@@ -166,6 +183,10 @@ impl User {
             // Now and then it falls behind a compaction.
             let times = [1, 1, 1, 30][self.rng.below(4) as usize];
             self.think(times).await;
+            // Only a running watch gets compacted events.
+            if self.rng.below(2) == 0 {
+                watch = self.space.watch(keys.clone(), through.next()).with_previous();
+            }
             let (invoked, from) = (self.setup.now(), through);
             let page = match watch.progress().await {
                 Ok(page) => Ok(page),
