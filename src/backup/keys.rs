@@ -4,29 +4,27 @@
 //! key space. It reuses the previous point's objects if the revision is unchanged.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_base::GroupId;
-use loggos_base::limits::MIB;
 use loggos_client::kv::{
-    Change, DEFAULT_SPACE, KeyRange, KeySpace, KeyValue, KvError, LeaseId, Put, Range, Rejection,
-    Revision, Settings, Txn,
+    DEFAULT_SPACE, ImportError, KeyRange, KeySpace, KeyValue, KvError, LeaseId, Range, Rejection,
+    Revision, Settings,
 };
 use loggos_client::{Client, ClientError, ErrorCode, blocking};
-use loggos_protocol::kv::{Encoded, FEATURE_LEVEL, Reader};
+use loggos_protocol::kv::{
+    EXTENDED_FEATURE_LEVEL, Encoded, FEATURE_LEVEL, Reader, VALUE_BYTES_MAX,
+};
 use serde::{Deserialize, Serialize};
 
 use super::error::BackupError;
 use super::object::{OBJECT_BYTES, Object};
-use super::replay::{FIRST_REVISION, Replay, Step};
 use super::store::Store;
 
-/// How many requests are under way at once, and how many bytes of transactions.
+/// The revision of a key space that was never changed.
+const FIRST_REVISION: u64 = 1;
+/// How many requests are under way at once.
 const WINDOW: usize = 1024;
-const WINDOW_BYTES: usize = 8 * MIB;
-/// This many of the longest keys fit one transaction.
-const ATTACHED_KEYS_MAX: usize = 100;
 
 /// A key space in a point.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -38,6 +36,9 @@ pub(crate) struct SavedSpace {
     /// The time to live of each lease in seconds, by its id.
     pub(super) leases: BTreeMap<u64, u64>,
     pub objects: Vec<Object>,
+    /// Some value is too large for versions without feature level 4.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_large_values: bool,
 }
 
 impl SavedSpace {
@@ -51,6 +52,7 @@ impl SavedSpace {
             history_revisions,
             leases: BTreeMap::new(),
             objects: Vec::new(),
+            has_large_values: false,
         }
     }
 
@@ -136,6 +138,7 @@ pub(super) fn save_space(
         while let Some(kv) = keys.next_if(|_| content.len() < OBJECT_BYTES) {
             kv.put(&mut content);
             count += 1;
+            saved.has_large_values |= kv.value.len() > VALUE_BYTES_MAX;
         }
         on_copied(content.len() as u64);
         let stem = format!("{stem}-{:04}", saved.objects.len());
@@ -157,7 +160,7 @@ async fn read_space(
     let mut saved = SavedSpace { quota_bytes, history_revisions, ..SavedSpace::unused(name) };
     let mut keys = Vec::new();
     match before.filter(|before| before.revision == status.header.revision.0) {
-        Some(same) => (saved.revision, saved.objects) = (same.revision, same.objects.clone()),
+        Some(same) => saved = SavedSpace { quota_bytes, history_revisions, ..same.clone() },
         None => (saved.revision, keys) = read_all_keys(&space, name, attempts).await?,
     }
     let leases = space.leases().await?.value.into_iter().map(|id| {
@@ -187,68 +190,56 @@ async fn read_all_keys(
 
 // ---- restore --------------------------------------------------------------------------------
 
-/// Restores a key space, or finishes a restore that was interrupted.
+/// Restores a key space at `revision_min` or above, or finishes a restore that was interrupted.
 pub(super) async fn restore_space(
     client: &Client,
     saved: &SavedSpace,
     keys: &[KeyValue],
-    on_revision: impl FnMut(u64),
+    revision_min: u64,
 ) -> Result<(), BackupError> {
     let space = KeySpace::open(client, &saved.name).await?;
-    let replay = Replay::new(keys, saved.revision);
-    let end = Revision(replay.end());
-    let unlimited = Settings::default();
-    // The history of the replay is made up, so none of it is kept. A key space that has revisions
-    // either has this setting from an interrupted restore, or is somebody else's.
-    if space.status().await?.header.revision.0 == FIRST_REVISION {
-        space.configure(Settings { history_revisions: 1, ..unlimited }).await?;
-    }
-    if !apply(&space, replay, on_revision).await? || !has_keys(&space, keys).await? {
-        return Err(BackupError::KeysDiffer(saved.name.clone()));
-    }
-    if space.status().await?.value.compacted < end {
-        space.compact(end).await?;
+    let differs = || BackupError::KeysDiffer(saved.name.clone());
+    // An import is atomic, so a key space with revisions is either complete or somebody else's.
+    match space.status().await?.header.revision.0 {
+        FIRST_REVISION => match import(&space, saved, keys, revision_min).await {
+            Err(ImportError::Request(error)) => return Err(error.into()),
+            imported => imported.map_err(|_| differs())?,
+        },
+        revision if revision >= saved.revision && has_keys(&space, keys).await? => {}
+        _ => return Err(differs()),
     }
     let SavedSpace { quota_bytes, history_revisions, .. } = *saved;
-    space.configure(Settings { history_revisions, ..unlimited }).await?;
-    restore_leases(&space, saved, keys).await?;
     space.configure(Settings { quota_bytes, history_revisions }).await?;
     Ok(())
 }
 
-/// Sends the steps that the key space has not applied yet, a window at a time. A step that arrives
-/// out of order has no effect, and is sent again. Returns `false` if the key space is not at a step
-/// of this replay.
-async fn apply(
+async fn import(
     space: &KeySpace,
-    mut replay: Replay,
-    mut on_revision: impl FnMut(u64),
-) -> Result<bool, KvError> {
-    let mut reached = space.status().await?.header.revision.0;
-    let mut window: Vec<Step> = Vec::new();
-    loop {
-        window.retain(|step| step.revision > reached);
-        let mut bytes: usize = window.iter().map(|step| step.bytes).sum();
-        while window.len() < WINDOW
-            && bytes < WINDOW_BYTES
-            && let Some(step) = replay.find(|step| step.revision > reached)
-        {
-            bytes += step.bytes;
-            window.push(step);
-        }
-        if window.is_empty() {
-            return Ok(true);
-        }
-        let changes = window.iter().map(|step| {
-            let (space, change) = (space.clone(), Change::Txn(step.txn.clone()));
-            async move { Ok(space.change_as(None, change).await?.header.revision.0) }
-        });
-        match run_all(changes).await?.into_iter().max() {
-            Some(revision) if revision > reached => reached = revision,
-            _ => return Ok(false),
-        }
-        on_revision(reached);
+    saved: &SavedSpace,
+    keys: &[KeyValue],
+    revision_min: u64,
+) -> Result<(), ImportError> {
+    let mut import = space.import();
+    for (id, ttl_s) in &saved.leases {
+        import.add_lease(LeaseId(*id), *ttl_s).await?;
     }
+    for kv in keys {
+        import.add_key(kv.clone()).await?;
+    }
+    import.commit(Revision(saved.revision.max(revision_min))).await.map(drop)
+}
+
+/// Raises the revision of `default` when the backup lacks that key space. Clients may have begun to
+/// use it after the backup. This alone does not justify raising the feature level.
+pub(super) async fn advance_unused_default(
+    client: &Client,
+    revision_min: u64,
+) -> Result<(), BackupError> {
+    if revision_min > 0 && client.status().await?.feature_level >= EXTENDED_FEATURE_LEVEL {
+        restore_space(client, &SavedSpace::unused(DEFAULT_SPACE), &[], revision_min).await?;
+        KeySpace::open(client, DEFAULT_SPACE).await?.remove().await?;
+    }
+    Ok(())
 }
 
 /// Whether the key space holds exactly these keys. Those with a lease may have expired since an
@@ -259,32 +250,4 @@ async fn has_keys(space: &KeySpace, keys: &[KeyValue]) -> Result<bool, KvError> 
     let found = space.range(Range::new(KeyRange::prefix(""))).await?.value.kvs;
     let found = found.iter().filter(|kv| !leased.contains(&kv.key));
     Ok(found.map(|kv| (&kv.key, &kv.value)).eq(lasting.iter().map(|kv| (&kv.key, &kv.value))))
-}
-
-/// Grants the leases, and attaches their keys. This follows the replay, which may take longer than
-/// a lease lasts.
-async fn restore_leases(
-    space: &KeySpace,
-    saved: &SavedSpace,
-    keys: &[KeyValue],
-) -> Result<(), KvError> {
-    let mut attachments: BTreeMap<LeaseId, Vec<Put>> = BTreeMap::new();
-    for kv in keys.iter().filter(|kv| kv.lease != LeaseId::NONE) {
-        let put = Put { value: None, ..Put::new(kv.key.clone(), "").with_lease(kv.lease) };
-        attachments.entry(kv.lease).or_default().push(put);
-    }
-    let leases = saved.leases.iter().map(|(&id, &ttl_s)| {
-        let (space, puts) = (space.clone(), attachments.remove(&LeaseId(id)).unwrap_or_default());
-        async move {
-            // An interrupted restore may have granted the lease, and it may have expired since.
-            let granted = space.grant(LeaseId(id), Duration::from_secs(ttl_s)).await;
-            unless(Rejection::LeaseExists, granted)?;
-            for puts in puts.chunks(ATTACHED_KEYS_MAX) {
-                let success = puts.iter().cloned().map(Into::into).collect();
-                unless(Rejection::KeyNotFound, space.txn(Txn { success, ..Txn::default() }).await)?;
-            }
-            Ok(())
-        }
-    });
-    run_all(leases).await.map(drop)
 }

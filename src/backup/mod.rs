@@ -17,7 +17,6 @@ mod error;
 mod keys;
 mod object;
 mod point;
-mod replay;
 mod restore;
 mod runs;
 mod store;

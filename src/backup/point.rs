@@ -26,6 +26,8 @@ use super::tokens::SavedToken;
 pub(super) const FORMAT_OF_LOGS: u32 = 1;
 /// A point with key spaces. Versions that would restore only its logs refuse it.
 pub(super) const FORMAT_WITH_KEYS: u32 = 2;
+/// A point with values that need feature level 4.
+pub(super) const FORMAT_WITH_LARGE_VALUES: u32 = 3;
 
 /// What one backup has found and written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -70,8 +72,9 @@ impl Point {
         let Some(LeftOut { access_tokens, audit_log, other_key_spaces }) = self.left_out else {
             return vec![format!(
                 "point {number} was written by an earlier version, and has no keys, leases, \
-                 access tokens, audit log, sessions or members; locks will hand out fencing \
-                 tokens from the beginning again unless you restore with --bump-revision"
+                 access tokens, audit log, sessions or members; locks outside the key space \
+                 `default` will hand out fencing tokens from the beginning again (see \
+                 --bump-revision)"
             )];
         };
         let mut lines = Vec::new();
@@ -118,7 +121,7 @@ pub(crate) fn load_points(store: &Store, last: Option<usize>) -> Result<Vec<Poin
             }
             break;
         };
-        if point.format > FORMAT_WITH_KEYS {
+        if point.format > FORMAT_WITH_LARGE_VALUES {
             return Err(BackupError::NewerVersion(name));
         }
         if point.number != number

@@ -21,7 +21,7 @@ use loggos_state::{BATCH_HEADER_SIZE, BatchBuilder, Command, CommandKind, comman
 use serde::Serialize;
 
 use super::error::BackupError;
-use super::keys::{SavedSpace, restore_space};
+use super::keys::{SavedSpace, advance_unused_default, restore_space};
 use super::object::Object;
 use super::point::Point;
 use super::runs::{Run, RunSource, is_misdated, merge};
@@ -69,6 +69,10 @@ pub(crate) struct RestorePlan<'a> {
     /// By their numbers in the set, each from its `first` up to its `tail` at most.
     logs: BTreeMap<u32, LogStatus>,
     key_spaces: BTreeMap<String, SavedSpace>,
+    /// Key spaces continue at this revision or above. By default it is the time in microseconds,
+    /// which exceeds every revision of the old cluster and of earlier restores, so that a watch
+    /// which resumes from one of those fails instead of missing events.
+    revision_min: u64,
     /// Those of the newest point, whatever the target time: a revoked token must stay revoked.
     access_tokens: &'a [SavedToken],
     /// When the plan was made. Records from the future are restored with this timestamp.
@@ -91,7 +95,7 @@ impl<'a> RestorePlan<'a> {
         store: &'a Store,
         points: &'a [Point],
         until_ms: Option<u64>,
-        revision_bump: u64,
+        revision_bump: Option<u64>,
     ) -> Result<RestorePlan<'a>, BackupError> {
         let access_tokens = points.last().map_or(&[][..], |newest| &newest.access_tokens);
         let has_passed = |ms: u64| until_ms.is_none_or(|until_ms| ms <= until_ms);
@@ -126,7 +130,7 @@ impl<'a> RestorePlan<'a> {
             let space = key_spaces.entry(later.name.clone());
             space.or_insert_with(|| later.without_contents()).revision = later.revision;
         }
-        if revision_bump > 0 {
+        if let Some(revision_bump @ 1..) = revision_bump {
             let default = key_spaces.entry(DEFAULT_SPACE.to_owned());
             default.or_insert_with(|| SavedSpace::unused(DEFAULT_SPACE));
             key_spaces.values_mut().for_each(|space| space.revision += revision_bump);
@@ -137,6 +141,7 @@ impl<'a> RestorePlan<'a> {
             logs,
             key_spaces,
             access_tokens,
+            revision_min: if revision_bump.is_some() { 0 } else { now_ms() * 1000 },
             now_ms: now_ms(),
             until_ms,
             base,
@@ -312,14 +317,12 @@ impl RestoreTarget {
         Ok(RestoreTarget { client, groups })
     }
 
-    /// Writes the plan. `contents`: what [`RestorePlan::verify`] has returned. `on_revision` is
-    /// called with each key space's name and revision while that is being restored.
+    /// Writes the plan. `contents`: what [`RestorePlan::verify`] has returned.
     pub(crate) fn restore(
         mut self,
         plan: &RestorePlan<'_>,
         contents: &Contents,
         on_read: impl FnMut(u64),
-        mut on_revision: impl FnMut(&str, u64),
     ) -> Result<(), BackupError> {
         let logs = &contents.logs;
         let made = match self.create_logs(logs) {
@@ -355,8 +358,11 @@ impl RestoreTarget {
         }
         for space in plan.key_spaces.values() {
             let keys = space.read_keys(plan.store)?;
-            let on_revision = |revision| on_revision(&space.name, revision);
-            self.client.block_on(async |to| restore_space(to, space, &keys, on_revision).await)?;
+            self.client
+                .block_on(async |to| restore_space(to, space, &keys, plan.revision_min).await)?;
+        }
+        if !plan.key_spaces.contains_key(DEFAULT_SPACE) {
+            self.client.block_on(async |to| advance_unused_default(to, plan.revision_min).await)?;
         }
         self.restore_tokens(plan.access_tokens)?;
         for log in logs {

@@ -10,7 +10,9 @@ use loggos_client::copy::{Copied, CopyError, LogCopier};
 use super::error::BackupError;
 use super::keys::{list_spaces, save_space};
 use super::object::{OBJECT_BYTES, Object};
-use super::point::{FORMAT_OF_LOGS, FORMAT_WITH_KEYS, LeftOut, Point, load_points};
+use super::point::{
+    FORMAT_OF_LOGS, FORMAT_WITH_KEYS, FORMAT_WITH_LARGE_VALUES, LeftOut, Point, load_points,
+};
 use super::runs::{Run, is_misdated};
 use super::store::Store;
 use super::tokens::save_tokens;
@@ -69,7 +71,9 @@ pub(crate) fn take_point(
         let place = (store, &*format!("keys-{number:06}-{index:05}"));
         point.key_spaces.extend(save_space(client, name, before, place, attempts, &mut on_copied)?);
     }
-    if !point.key_spaces.is_empty() {
+    if point.key_spaces.iter().any(|space| space.has_large_values) {
+        point.format = FORMAT_WITH_LARGE_VALUES;
+    } else if !point.key_spaces.is_empty() {
         point.format = FORMAT_WITH_KEYS;
     }
     let tokens = client.block_on(save_tokens)?;

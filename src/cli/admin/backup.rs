@@ -35,18 +35,6 @@ fn progress(done: &'static str, bytes_per_s: u64) -> impl FnMut(u64) {
     }
 }
 
-/// Reports the revision that the restore of a key space has reached.
-fn revision_progress() -> impl FnMut(&str, u64) {
-    let (began, mut due) = (Instant::now(), PROGRESS_INTERVAL);
-    move |space, revision| {
-        let took = began.elapsed();
-        if took >= due {
-            due = took + PROGRESS_INTERVAL;
-            note!("{} s: the key space {space:?} is at revision {revision}", took.as_secs());
-        }
-    }
-}
-
 fn warn_of(omissions: &[String]) {
     for omission in omissions {
         note!("warning: {omission}");
@@ -159,7 +147,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     let mut output = Output::stdout();
     if let Some(target) = target {
         let on_read = progress("restored", u64::MAX);
-        target.restore(&plan, &contents, on_read, revision_progress()).map_err(|error| {
+        target.restore(&plan, &contents, on_read).map_err(|error| {
             let advice = match error {
                 BackupError::NoRoom(_) | BackupError::TimestampsLost => "",
                 _ => ": run the command again with --resume",

@@ -73,11 +73,12 @@ pub(crate) struct RestoreArgs {
     /// 2026-01-31T12:00:00Z, or milliseconds since 1970 [default: all]
     #[arg(long, value_name = "TIME")]
     pub until: Option<TimeOfDay>,
-    /// Add this much to the revision of every key space, to skip the fencing tokens that locks
-    /// issued after the backup
-    #[arg(long, value_name = "N", default_value_t = 0,
+    /// Add exactly this much to the revision of every key space. Watches and fencing tokens are
+    /// safe only if that skips all revisions made after the backup [default: continue from the
+    /// current time in microseconds]
+    #[arg(long, value_name = "N",
           value_parser = clap::value_parser!(u64).range(..=u64::from(u32::MAX)))]
-    pub bump_revision: u64,
+    pub bump_revision: Option<u64>,
     /// Omit the access tokens, so that the old cluster's secrets do not work on the new one
     #[arg(long)]
     pub without_tokens: bool,

@@ -56,7 +56,7 @@ fn key_spaces_come_back_with_their_revisions_and_settings() {
                 space.put(format!("key-{}", number % 3), format!("{name} {number}")).await?;
             }
             space.txn(put_many(300)).await?;
-            space.put("\0loggos-restore", "the name of the marker").await?;
+            space.put("\0", "the lowest key").await?;
             space.put(vec![0xff, 0], vec![7; 1_000_000]).await?;
             space.delete(KeyRange::key("key-1")).await?;
             space.configure(Settings { quota_bytes: 2_000_000, history_revisions: 5 }).await
@@ -71,7 +71,7 @@ fn key_spaces_come_back_with_their_revisions_and_settings() {
     backup(&source, &set);
     assert_eq!(files(), before + 2, "a point, and the one key space that has changed");
 
-    assert_eq!(restore(&target, &set, &[]), Some(0));
+    assert_eq!(restore(&target, &set, &["--bump-revision", "0"]), Some(0));
     assert!(contents(&target) == contents(&source));
     for name in names {
         assert!(state(&target, name) == state(&source, name), "{name}");
@@ -133,7 +133,10 @@ fn restore_to_a_time_has_earlier_keys_and_revisions_above_the_later_fences() {
 fn restore_of_keys_is_resumed_after_it_and_the_leader_were_killed() {
     let (source, mut target) = (Cluster::start(1), Cluster::start(3));
     let (set, leader) = (folder(&source), target.wait_for_leader());
-    // The restore needs two operations of each transaction for itself.
+    // Each of these takes a request of its own.
+    for key in 0..20 {
+        in_space(&source, "default", async |space| space.put(vec![key], vec![key; 600_000]).await);
+    }
     in_space(&source, "default", async |space| space.txn(put_many(1024)).await);
     backup(&source, &set);
     let flags = ["--bump-revision", "5000", "--resume"];
@@ -142,16 +145,15 @@ fn restore_of_keys_is_resumed_after_it_and_the_leader_were_killed() {
     let mut first = first.expect("it starts");
     wait_for("it has begun", || {
         let status = in_space(&target, "default", async |space| space.status().await);
-        (status.header.revision > Revision(2)).then_some(())
+        (status.value.bytes > 0).then_some(())
     });
     first.kill().expect("it is our child");
     first.wait().expect("it is our child");
     target.kill_node(leader);
     assert_eq!(restore(&target, &set, &flags), Some(0));
-    let pairs = |keys: Vec<KeyValue>| Vec::from_iter(keys.into_iter().map(|kv| (kv.key, kv.value)));
     let (revision, _, keys) = state(&target, "default");
-    assert_eq!(revision, Revision(5002));
-    assert!(pairs(keys) == pairs(state(&source, "default").2));
+    assert_eq!(revision, Revision(5022));
+    assert!(keys == state(&source, "default").2);
 }
 
 #[test]
@@ -172,5 +174,29 @@ fn restore_is_not_resumed_over_other_keys() {
         let resumed = command(&target, &["restore", "--from", &folder(&source), "--resume"]);
         assert!(messages(&resumed, 4).contains("is not what was restored"));
         assert_eq!(state(&target, "default"), before);
+    }
+}
+
+#[test]
+fn a_watch_cannot_resume_among_the_revisions_of_a_restored_cluster() {
+    let source = Cluster::start(1);
+    let put = |cluster: &Cluster, bytes| {
+        in_space(cluster, "default", async |space| space.put("k", vec![1; bytes]).await)
+    };
+    backup(&source, &folder(&source));
+    put(&source, 1_500_000);
+    backup(&source, &folder(&source));
+    let mut seen = put(&source, 1);
+    // The first point has no key space, and the last restore replaces an earlier one.
+    for (point, keys) in [("2", 1), ("1", 0)] {
+        let target = Cluster::start(1);
+        assert_eq!(restore(&target, &folder(&source), &["--point", point]), Some(0));
+        assert_eq!(state(&target, "default").2.len(), keys);
+        let resume_at = seen.next();
+        (0..5).for_each(|_| seen = put(&target, 1));
+        let page = in_space(&target, "default", async |space| {
+            Ok(space.watch(KeyRange::key("k"), resume_at).resumed().progress().await)
+        });
+        assert!(matches!(page, Err(KvError::Rejected(Rejection::Compacted(_)))), "{page:?}");
     }
 }
