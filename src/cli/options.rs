@@ -72,6 +72,8 @@ pub(crate) struct ServeOptions {
     pub addresses: Vec<Member>,
     /// Where to serve HTTP, and etcd's clients.
     pub gateways: GatewayAddresses,
+    /// Where clients reach the etcd API, if the node serves it.
+    pub etcd_advertised: Option<HostPort>,
     /// How they compress their appends.
     pub gateway_compression: Compression,
     /// The other web sites whose pages may use the HTTP gateway.
@@ -287,6 +289,7 @@ mod tests {
             addresses: Vec::new(),
             clock_jump_hold: Duration::ZERO,
             gateways: GatewayAddresses::default(),
+            etcd_advertised: None,
             gateway_compression: Compression::None,
             allowed_origins: Vec::new(),
             join: None,

@@ -19,6 +19,10 @@ use crate::limits::{CHUNK_BYTES, IDLE_TIME_MAX, WRITE_STALL_MAX};
 /// Whatever waits for the client holds the period in which it began to wait.
 type Period = Arc<()>;
 
+/// In the extensions of a response: its client may leave it unread for as long as it likes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MayStall;
+
 #[derive(Debug)]
 struct State {
     requests: usize,
@@ -48,7 +52,7 @@ impl Activity {
 
     pub(crate) fn begin_request(&self) -> OpenRequest {
         self.state().requests += 1;
-        OpenRequest { activity: self.clone(), _permit: None }
+        OpenRequest { activity: self.clone(), _permit: None, may_stall: false }
     }
 
     /// Ends when the connection has been idle for long, or has left a response waiting for a whole
@@ -70,17 +74,19 @@ impl Activity {
 pub(crate) struct OpenRequest {
     activity: Activity,
     _permit: Option<Permit>,
+    may_stall: bool,
 }
 
 impl OpenRequest {
     pub(crate) fn respond(mut self, mut response: Response) -> Response<WatchedBody> {
         self._permit = response.extensions_mut().remove();
+        self.may_stall = response.extensions().get::<MayStall>().is_some();
         let (waiting, request) = (Some(self.period()), Arc::new(self));
         response.map(|body| WatchedBody { body, rest: Bytes::new(), request, waiting })
     }
 
     fn period(&self) -> Period {
-        self.activity.state().period.clone()
+        if self.may_stall { Period::default() } else { self.activity.state().period.clone() }
     }
 }
 
@@ -172,5 +178,13 @@ mod tests {
         assert!(stalls().await && permits.available_permits() == 0, "its last piece is not taken");
         drop(piece);
         assert!(activity.idle_since().is_some() && permits.available_permits() == 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unread_watch_stream_leaves_its_connection_open() {
+        let (activity, mut response) = (Activity::new(), Response::new(Body::from("events")));
+        response.extensions_mut().insert(MayStall);
+        let _unread = activity.begin_request().respond(response);
+        assert!(timeout(10 * IDLE_TIME_MAX, activity.stalled()).await.is_err());
     }
 }

@@ -121,6 +121,15 @@ impl Caller {
         self.app.admit_follower(self.account.as_deref())
     }
 
+    /// Takes one of these places, within the share of its token's followers.
+    pub(crate) fn admit_to(
+        &self,
+        places: &Arc<tokio::sync::Semaphore>,
+    ) -> Result<Admission, ApiError> {
+        let place = Admission::take(places, self.account.as_ref().map(|of| &of.followers));
+        place.ok_or_else(|| ApiError::overloaded("too many streams"))
+    }
+
     fn clients(&self) -> Option<&Clients> {
         let App { options, codec, .. } = &*self.app;
         Some(self.account.as_ref()?.clients(&options.targets, &options.client, *codec))

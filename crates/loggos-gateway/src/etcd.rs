@@ -4,30 +4,50 @@
 //! [`call`] determines a request's encoding and caller. `docs/etcd.md` lists the differences from
 //! etcd.
 
+mod alarms;
 mod call;
 mod cluster;
+mod context;
+mod duplicates;
 mod error;
+mod format;
+mod health;
 mod kv;
+mod leader;
 mod leases;
 mod maintenance;
+mod members;
 mod message;
 mod messages;
+mod metadata;
+mod metrics;
 mod recipes;
+mod remote;
+mod snapshot;
 mod watch;
 
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use loggos_client::kv::{DEFAULT_SPACE, KeySpace};
 use serde_json::json;
-use tonic::Status;
+use tokio::time::Instant;
+use tonic::{Code, Status};
 
-pub use maintenance::SnapshotLine;
+pub(crate) use metrics::METRICS;
+pub use remote::{RemoteError, RemoteEtcd};
+pub use snapshot::SnapshotLine;
 
 use crate::app::App;
-use call::{Call, Format};
+use crate::error::ApiError;
+use call::Call;
+use context::Port;
+use format::Format;
+use metadata::Metadata;
 
 /// The version of etcd whose behaviour is offered. Clients choose paths and features by it.
 const VERSION: &str = "3.5.21";
@@ -41,7 +61,7 @@ macro_rules! methods {
             let json = versions.iter().find_map(|version| path.strip_prefix(version));
             match (path, json) {
                 $(($name, _) => Some(($name, Format::Grpc)),
-                  (_, Some($($path)|*)) => Some(($name, Format::Json)),)*
+                  $((_, Some($path)) => Some(($name, Format::Json)),)*)*
                 _ => None,
             }
         }
@@ -64,7 +84,7 @@ methods! {
     "/etcdserverpb.Watch/Watch" ["watch"] stream watch::watch;
     "/etcdserverpb.Lease/LeaseGrant" ["lease/grant"] unary leases::grant;
     "/etcdserverpb.Lease/LeaseRevoke" ["lease/revoke", "kv/lease/revoke"] unary leases::revoke;
-    "/etcdserverpb.Lease/LeaseKeepAlive" ["lease/keepalive"] stream leases::keep_alive;
+    "/etcdserverpb.Lease/LeaseKeepAlive" ["lease/keepalive"] renewals leases::keep_alive;
     "/etcdserverpb.Lease/LeaseTimeToLive" ["lease/timetolive", "kv/lease/timetolive"]
         unary leases::time_to_live;
     "/etcdserverpb.Lease/LeaseLeases" ["lease/leases", "kv/lease/leases"] unary leases::list;
@@ -76,11 +96,11 @@ methods! {
     "/etcdserverpb.Maintenance/MoveLeader" ["maintenance/transfer-leadership"]
         unary cluster::move_leader;
     "/etcdserverpb.Maintenance/Status" ["maintenance/status"] unary maintenance::status;
-    "/etcdserverpb.Maintenance/Alarm" ["maintenance/alarm"] unary maintenance::alarm;
+    "/etcdserverpb.Maintenance/Alarm" ["maintenance/alarm"] unary alarms::alarm;
     "/etcdserverpb.Maintenance/Defragment" ["maintenance/defragment"] unary maintenance::defragment;
-    "/etcdserverpb.Maintenance/Hash" ["maintenance/hash"] unary maintenance::hash;
-    "/etcdserverpb.Maintenance/HashKV" ["maintenance/hashkv"] unary maintenance::hash;
-    "/etcdserverpb.Maintenance/Snapshot" ["maintenance/snapshot"] stream maintenance::snapshot;
+    "/etcdserverpb.Maintenance/Hash" ["maintenance/hash"] unary snapshot::hash;
+    "/etcdserverpb.Maintenance/HashKV" ["maintenance/hashkv"] unary snapshot::hash;
+    "/etcdserverpb.Maintenance/Snapshot" ["maintenance/snapshot"] stream snapshot::snapshot;
     "/etcdserverpb.Auth/Authenticate" ["auth/authenticate"] open cluster::authenticate;
     "/etcdserverpb.Auth/AuthStatus" ["auth/status"] unary cluster::auth_status;
     "/v3lockpb.Lock/Lock" ["lock/lock"] waiting recipes::lock;
@@ -90,26 +110,57 @@ methods! {
     "/v3electionpb.Election/Leader" ["election/leader"] unary recipes::leader;
     "/v3electionpb.Election/Observe" ["election/observe"] stream recipes::observe;
     "/v3electionpb.Election/Resign" ["election/resign"] unary recipes::resign;
+    "/grpc.health.v1.Health/Check" [] open health::check;
+    "/grpc.health.v1.Health/Watch" [] open_stream health::watch;
 }
 
 pub(crate) fn router(app: Arc<App>) -> Router {
     let version = async || Json(json!({"etcdserver": VERSION, "etcdcluster": "3.5.0"}));
-    let health =
-        async |app| crate::cluster::ready(app).await.map(|_| Json(json!({"health": "true"})));
-    Router::new()
+    let port = Arc::new(Port::new(app.clone()));
+    tokio::spawn(observe_cluster(port.clone()));
+    health::routes()
         .route("/version", get(version))
-        .route("/health", get(health))
-        .fallback(post(serve))
+        .route("/metrics", get(scrape))
+        .fallback(post(move |request| serve(port, request)))
         .with_state(app)
 }
 
-async fn serve(State(app): State<Arc<App>>, request: Request) -> Response {
+/// Learns about the leader and the members early, while they can still be asked.
+async fn observe_cluster(port: Arc<Port>) {
+    let start_probe = async || {
+        let space = KeySpace::open(&port.app.client().await.ok()?, DEFAULT_SPACE).await.ok()?;
+        port.leaders.of(&space).await.ok()
+    };
+    let probing = async {
+        while start_probe().await.is_none() {
+            tokio::time::sleep(leader::PROBE_INTERVAL).await;
+        }
+    };
+    tokio::join!(probing, port.members.keep_refreshing());
+}
+
+async fn scrape(app: State<Arc<App>>, head: Parts) -> Result<Response, ApiError> {
+    crate::request::check_origin(&head)?;
+    crate::routes::authenticate(&app, "/metrics", &head).await?;
+    crate::metrics::scrape(app).await
+}
+
+async fn serve(port: Arc<Port>, request: Request) -> Response {
     let Some((name, format)) = method_of(request.uri().path()) else {
         let is_json = request.uri().path().starts_with("/v3/");
         let why = format!("Loggos does not have {}", request.uri().path());
         return (if is_json { Format::Json } else { Format::Grpc })
             .error(Status::unimplemented(why));
     };
-    let served = dispatch(name, Call::new(app, format, request)).await;
+    let began = Instant::now();
+    let served = match Metadata::of(request.headers()) {
+        Ok(metadata) => tokio::select! {
+            biased;
+            served = dispatch(name, Call::new(port, format, metadata, request)) => served,
+            status = metadata.expired() => Err(status),
+        },
+        Err(status) => Err(status),
+    };
+    METRICS.answered(name, served.as_ref().err().map_or(Code::Ok, Status::code), began.elapsed());
     served.unwrap_or_else(|status| format.error(status))
 }

@@ -42,7 +42,7 @@ mod subscription;
 mod timeline;
 
 pub use consensus::key_json;
-pub use etcd::SnapshotLine;
+pub use etcd::{RemoteError, RemoteEtcd, SnapshotLine};
 pub use limits::CONNECTIONS_MAX;
 pub use options::{Api, ExtraOptions, GatewayOptions, HttpsOptions};
 pub use origin::AllowedOrigin;

@@ -13,8 +13,23 @@ pub(crate) const REQUESTS_MAX: usize = 512;
 /// pieces of text for a reader that is slow: 4 MiB where records have 1 MiB.
 pub(crate) const FOLLOWERS_MAX: usize = 512;
 /// For etcd's clients the limits on requests, followers and the streams of a connection are so many
-/// times as high: each watch counts as a follower, and a client has one connection.
+/// times as high: each stream counts as a follower, and a client has one connection.
 pub(crate) const ETCD_FACTOR: usize = 8;
+/// etcd watches at a time, over all streams.
+pub(crate) const WATCHES_MAX: usize = 256 * 1024;
+/// A watch counts once more for each so many bytes of its keys.
+pub(crate) const WATCH_KEY_BYTES: usize = 512;
+/// The bytes of events that wait for one watch stream. Later events are read from the history.
+pub(crate) const WATCH_INBOX_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// The pages of the history that one watch stream reads at a time.
+pub(crate) const WATCH_PAGES_MAX: usize = 4;
+/// Streams that renew key leases, at a time.
+pub(crate) const RENEWAL_STREAMS_MAX: usize = 16 * 1024;
+/// An etcd call that requires a leader fails once there has been none for this long, which is more
+/// than a failover takes.
+pub(crate) const LEADER_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The same for a stream that is already open.
+pub(crate) const STREAM_LEADER_WAIT_MAX: Duration = Duration::from_secs(4);
 /// Tokens that have connections of their own to the cluster, and a count of their quota.
 pub(crate) const ACCOUNTS_MAX: usize = 128;
 /// Questions to the cluster at a time about secrets that were not seen before.
@@ -32,7 +47,7 @@ pub(crate) const HEADER_LINES_MAX: usize = 64;
 /// The body of an append in JSON: the largest append in base64, or as text that is mostly escaped.
 pub(crate) const APPEND_JSON_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// A request of etcd: the largest value, in base64.
-pub(crate) const ETCD_BYTES_MAX: usize = 3 * 512 * 1024;
+pub(crate) const ETCD_BYTES_MAX: usize = 2 * 1024 * 1024 + 64 * 1024;
 /// The body of any other request in JSON.
 pub(crate) const JSON_BYTES_MAX: usize = 64 * 1024;
 /// What is still read, and dropped, of a body that is too large.

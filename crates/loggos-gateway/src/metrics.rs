@@ -43,8 +43,8 @@ pub(crate) async fn scrape(State(app): State<Arc<App>>) -> Result<Response, ApiE
         );
     }
     let mut text = String::new();
-    let encoded =
-        encode(&mut text, &registry).and_then(|()| encode(&mut text, app.requests.registry()));
+    let registries = [&registry, app.requests.registry(), &crate::etcd::METRICS.registry];
+    let encoded = registries.into_iter().try_for_each(|registry| encode(&mut text, registry));
     encoded.map_err(|_| {
         let why = "the metrics cannot be written as text";
         ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, ApiCode::Internal, why)

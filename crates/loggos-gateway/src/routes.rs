@@ -104,7 +104,11 @@ async fn observe(State(app): State<Arc<App>>, request: Request, next: Next) -> R
 }
 
 /// Who asks, if the connection and the token are good enough.
-async fn authenticate(app: &Arc<App>, route: &str, head: &Parts) -> Result<Caller, ApiError> {
+pub(crate) async fn authenticate(
+    app: &Arc<App>,
+    route: &str,
+    head: &Parts,
+) -> Result<Caller, ApiError> {
     let is_s2 = route.starts_with(s2::PATH_PREFIX);
     let caller = match head.extensions.get::<ApiError>() {
         Some(of_connection) => Err(of_connection.clone()),

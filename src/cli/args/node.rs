@@ -155,6 +155,10 @@ pub(crate) struct ServeArgs {
     /// settings [default: none]
     #[arg(long, value_name = "HOST:PORT")]
     pub etcd: Option<HostPort>,
+    /// The address that etcd's member list gives for this node [default: that of --etcd, with the
+    /// member's host in place of 0.0.0.0]
+    #[arg(long, value_name = "HOST:PORT", requires = "etcd")]
+    pub etcd_advertise: Option<HostPort>,
     /// Compress the records that are appended through --http: none, lz4 or zstd.
     /// The first use raises the cluster's feature level to 3
     #[arg(long, value_name = "CODEC", default_value_t)]
@@ -270,6 +274,7 @@ impl ServeArgs {
             data: self.data,
             listen: self.listen,
             addresses: self.addresses.map(|list| list.0).unwrap_or_default(),
+            etcd_advertised: self.etcd_advertise.or(self.etcd.clone()),
             gateways: GatewayAddresses::new(self.http, self.etcd),
             gateway_compression: self.gateway_compression,
             allowed_origins: self.http_allow_origin,

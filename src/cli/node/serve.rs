@@ -512,6 +512,8 @@ fn serve_on<B: Backend>(
     let mut node_options = node_options(options, group, identity, pool.clone());
     node_options.log.preallocate_bytes = shared.preallocate_bytes / u64::from(identity.group_count);
     node_options.log.preallocate_pause *= identity.group_count.into();
+    let scheme = if shared.security.https().is_some() { "https" } else { "http" };
+    node_options.etcd_url = options.etcd_advertised.as_ref().map(|at| format!("{scheme}://{at}"));
     node_options.fresh_cluster = shared.fresh_cluster;
     if group != GroupId(0) && identity.founding.is_none() {
         // Until then nobody is let in to this group, and its log is blank. A stop does not wait for

@@ -97,10 +97,9 @@ const RENAMED_MESSAGES: [(&str, &str); 8] = [
 ];
 
 /// Response fields that the gateway never sets.
-const UNUSED_FIELDS: [&str; 5] = [
+const UNUSED_FIELDS: [&str; 4] = [
     "etcdserverpb.AuthStatusResponse.authRevision",
     "etcdserverpb.SnapshotResponse.version",
-    "etcdserverpb.StatusResponse.isLearner",
     "etcdserverpb.StatusResponse.storageVersion",
     "etcdserverpb.StatusResponse.downgradeInfo",
 ];

@@ -1,4 +1,4 @@
-//! A single method call: its caller and the encoding of its messages.
+//! A single method call: its caller, its permit and its shape.
 //!
 //! Guarantee: a call is authenticated and holds a permit before its body is read, and a stream ends
 //! when its client disconnects or the gateway stops.
@@ -8,28 +8,31 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::uri::Authority;
-use axum::http::{HeaderValue, header};
-use axum::response::{IntoResponse, Response};
-use bytes::{Buf, BufMut, Bytes};
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use loggos_client::Secret;
-use loggos_client::kv::{self, DEFAULT_SPACE, KeySpace};
-use serde_json::{Value, json};
+use loggos_client::kv::{DEFAULT_SPACE, KeySpace};
+use serde_json::Value;
 use tonic::Status;
-use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBody, EncodeBuf, Encoder, Streaming};
+use tonic::codec::Streaming;
 
-use super::error::{EtcdError, http_status};
+use super::alarms;
+use super::context::{Context, Port};
+use super::error::{EtcdError, NO_LEADER};
+use super::format::{Format, Framed};
+use super::leader::Leader;
 use super::message::Message;
-use super::messages::Header;
+use super::metadata::Metadata;
 use crate::accounts::Admission;
+use crate::activity::MayStall;
 use crate::app::{App, stopped};
-use crate::body::Permit;
 use crate::caller::{Caller, secret_of};
 use crate::error::ApiError;
 use crate::https::certificate_secret;
-use crate::limits::{ETCD_BYTES_MAX, JSON_BYTES_MAX};
+use crate::limits::{ETCD_BYTES_MAX, JSON_BYTES_MAX, LEADER_WAIT_MAX, STREAM_LEADER_WAIT_MAX};
 use crate::request::{check_origin, read_body};
 
 /// Names the key space of a request.
@@ -38,147 +41,39 @@ const SPACE_HEADER: &str = "loggos-space";
 /// Messages as they come, or as they are sent.
 pub(super) type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
 
-/// What a method has besides its request.
-#[derive(Clone, Debug)]
-pub(super) struct Context {
-    pub caller: Caller,
-    pub space: KeySpace,
-    /// The gateway, as the client has named it.
-    pub authority: Option<Authority>,
-    cluster_id: u64,
-}
+/// The largest request of a method that needs no token, in bytes.
+const OPEN_BYTES_MAX: usize = 1024;
 
-impl Context {
-    /// The header of a response. The leader stands for the member that has answered.
-    pub(super) fn header(&self, of: kv::Header) -> Option<Header> {
-        Some(Header {
-            cluster_id: self.cluster_id,
-            member_id: of.leader.map_or(0, |leader| leader.0.into()),
-            revision: of.revision.0 as i64,
-            raft_term: of.term,
-        })
-    }
-}
-
-/// How the messages of a call are encoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Format {
-    Grpc,
-    Json,
-}
-
-/// Leaves messages as bytes, so that the framing is compiled once for all methods.
-struct Framed;
-
-impl Framed {
-    /// Each call has two buffers, and most messages are small.
-    fn settings() -> BufferSettings {
-        BufferSettings::new(512, 32 * 1024)
-    }
-}
-
-impl Encoder for Framed {
-    type Item = Vec<u8>;
-    type Error = Status;
-
-    fn encode(&mut self, item: Vec<u8>, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        to.put_slice(&item);
-        Ok(())
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        Framed::settings()
-    }
-}
-
-impl Decoder for Framed {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(from.copy_to_bytes(from.remaining())))
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        Framed::settings()
-    }
-}
-
-fn error_json(status: &Status) -> Value {
-    json!({"error": status.message(), "code": status.code() as i32, "message": status.message()})
-}
-
-impl Format {
-    pub(super) fn error(self, status: Status) -> Response {
-        match self {
-            Format::Grpc => status.into_http(),
-            Format::Json => {
-                (http_status(status.code()), axum::Json(error_json(&status))).into_response()
-            }
-        }
-    }
-
-    fn decode<M: Message>(self, bytes: Bytes) -> Result<M, EtcdError> {
-        let decoded = match self {
-            Format::Grpc => M::decode(bytes).ok(),
-            Format::Json if bytes.trim_ascii().is_empty() => Some(M::default()),
-            Format::Json => {
-                serde_json::from_slice(&bytes).ok().and_then(|of| M::from_json(&of, &[]))
-            }
-        };
-        decoded.ok_or_else(|| EtcdError::invalid("the request is not a message of this method"))
-    }
-
-    fn encode(self, message: &impl Message) -> Vec<u8> {
-        match self {
-            Format::Grpc => message.encode_to_vec(),
-            Format::Json => message.to_json(&[]).unwrap_or_default().to_string().into_bytes(),
-        }
-    }
-
-    fn respond(self, body: Body, place: Admission) -> Response {
-        let name = if self == Format::Grpc { "application/grpc" } else { "application/json" };
-        let mut response = Response::new(body);
-        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(name));
-        response.extensions_mut().insert(Permit::new(place));
-        response
-    }
-
-    fn respond_once(self, message: Vec<u8>, place: Admission) -> Response {
-        match self {
-            Format::Grpc => self.respond_stream(stream::iter([Ok(message)]).boxed(), place),
-            Format::Json => self.respond(message.into(), place),
-        }
-    }
-
-    fn respond_stream(self, messages: Messages<Vec<u8>>, place: Admission) -> Response {
-        let messages = messages.map_err(Status::from);
-        let line = |message: Result<Vec<u8>, Status>| match message {
-            Ok(message) => Ok::<_, Status>([b"{\"result\":", &message[..], b"}\n"].concat()),
-            Err(status) => Ok(format!("{}\n", json!({"error": error_json(&status)})).into_bytes()),
-        };
-        let body = match self {
-            Format::Grpc => {
-                Body::new(EncodeBody::new_server(Framed, messages, None, Default::default(), None))
-            }
-            Format::Json => Body::from_stream(messages.map(line)),
-        };
-        self.respond(body, place)
-    }
+/// The limit that a call counts against.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Request,
+    /// Streams, and calls that wait.
+    Lasting,
+    Renewals,
 }
 
 /// A request whose method is known.
 pub(super) struct Call {
     app: Arc<App>,
+    port: Arc<Port>,
     format: Format,
+    metadata: Metadata,
+    /// Set at admission, if the call requires a leader.
+    leader: Option<Leader>,
     head: Parts,
     body: Body,
 }
 
 impl Call {
-    pub(super) fn new(app: Arc<App>, format: Format, request: Request) -> Call {
+    pub(super) fn new(
+        port: Arc<Port>,
+        format: Format,
+        metadata: Metadata,
+        request: Request,
+    ) -> Call {
         let (head, body) = request.into_parts();
-        Call { app, format, head, body }
+        Call { app: port.app.clone(), port, format, metadata, leader: None, head, body }
     }
 
     fn check_connection(&self) -> Result<(), EtcdError> {
@@ -187,8 +82,7 @@ impl Call {
         of_connection.map_or(Ok(()), |error| Err(Status::permission_denied(&error.message).into()))
     }
 
-    /// Streams, and calls that wait, are `lasting`: they count as followers do.
-    async fn admit(&mut self, is_lasting: bool) -> Result<(Context, Admission), EtcdError> {
+    async fn admit(&mut self, class: Class) -> Result<(Context, Admission), EtcdError> {
         self.check_connection()?;
         let Parts { headers, uri, .. } = &self.head;
         let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
@@ -205,37 +99,55 @@ impl Call {
             }
             caller => caller?,
         };
-        let (place, client) = if is_lasting {
-            (caller.admit_follower()?, caller.followers().await?)
-        } else {
-            (caller.admit_request()?, caller.client().await?)
+        let (place, client) = match class {
+            Class::Request => (caller.admit_request()?, caller.client().await?),
+            Class::Lasting => (caller.admit_follower()?, caller.followers().await?),
+            Class::Renewals => {
+                (caller.admit_to(&self.port.renewal_streams)?, caller.client().await?)
+            }
         };
         let space = KeySpace::open(&client, text(SPACE_HEADER).unwrap_or(DEFAULT_SPACE)).await?;
         let authority = uri.authority().cloned().or_else(|| text("host")?.parse().ok());
-        Ok((Context { caller, space, authority, cluster_id: self.app.cluster_id().await? }, place))
+        if self.metadata.requires_leader {
+            let leader = self.leader.insert(self.port.leaders.of(&space).await?);
+            if !leader.is_there(LEADER_WAIT_MAX).await {
+                return Err(Status::unavailable(NO_LEADER).into());
+            }
+        }
+        let (port, cluster_id) = (self.port.clone(), self.app.cluster_id().await?);
+        let member = port.members.own_id().await;
+        Ok((Context { port, caller, space, authority, cluster_id, member }, place))
     }
 
     /// The bytes of the only message of a request.
-    async fn read_one(self, bytes_max: usize) -> Result<Bytes, EtcdError> {
-        let mut permit = self.app.admit_body();
+    async fn read_one(&mut self, bytes_max: usize) -> Result<Bytes, EtcdError> {
+        let (mut permit, body) = (self.app.admit_body(), std::mem::take(&mut self.body));
         let body =
-            read_body(&self.head.headers, self.body, bytes_max, |bytes| permit.grow(bytes)).await?;
+            read_body(&self.head.headers, body, bytes_max, |bytes| permit.grow(bytes)).await?;
         if self.format == Format::Json {
             return Ok(body);
         }
-        let mut messages = Streaming::new_request(Framed, Body::from(body), None, Some(bytes_max));
+        let mut messages = self.unframe(body.into(), bytes_max);
         messages.message().await?.ok_or_else(|| EtcdError::invalid("the request has no message"))
+    }
+
+    /// The limit also applies after decompression.
+    fn unframe(&self, body: Body, bytes_max: usize) -> Streaming<Bytes> {
+        Streaming::new_request(Framed, body, self.metadata.encoding, Some(bytes_max))
     }
 
     async fn once<Q: Message, R: Message, F: Future<Output = Result<R, EtcdError>>>(
         mut self,
-        is_lasting: bool,
+        class: Class,
         method: fn(Context, Q) -> F,
     ) -> Result<Response, Status> {
-        let ((context, place), format) = (self.admit(is_lasting).await?, self.format);
-        let bytes_max = if is_lasting { JSON_BYTES_MAX } else { ETCD_BYTES_MAX };
-        let response = method(context, format.decode(self.read_one(bytes_max).await?)?).await?;
-        Ok(format.respond_once(format.encode(&response), place))
+        let ((context, place), format) = (self.admit(class).await?, self.format);
+        let bytes_max = if class == Class::Lasting { JSON_BYTES_MAX } else { ETCD_BYTES_MAX };
+        let space = context.space.clone();
+        match method(context, format.decode(self.read_one(bytes_max).await?)?).await {
+            Ok(response) => Ok(format.respond_once(format.encode(&response), place)),
+            Err(error) => Err(Box::pin(alarms::refine(error, &space)).await.into()),
+        }
     }
 
     /// Serves a method with one request and one response.
@@ -243,7 +155,7 @@ impl Call {
         self,
         method: fn(Context, Q) -> F,
     ) -> Result<Response, Status> {
-        self.once(false, method).await
+        self.once(Class::Request, method).await
     }
 
     /// The same, for one that may wait for as long as its client does.
@@ -255,33 +167,62 @@ impl Call {
         self,
         method: fn(Context, Q) -> F,
     ) -> Result<Response, Status> {
-        self.once(true, method).await
+        self.once(Class::Lasting, method).await
     }
 
     /// The same, for one that needs no token, and so takes no place while it is read.
     pub(super) async fn open<Q: Message, R: Message, F: Future<Output = Result<R, EtcdError>>>(
-        self,
+        mut self,
         method: fn(Arc<App>, Q) -> F,
     ) -> Result<Response, Status> {
         self.check_connection()?;
         let (app, format) = (self.app.clone(), self.format);
-        let response = method(app.clone(), format.decode(self.read_one(1024).await?)?).await?;
+        let response =
+            method(app.clone(), format.decode(self.read_one(OPEN_BYTES_MAX).await?)?).await?;
         let place = app.admit_request(None).map_err(EtcdError::from)?;
         Ok(format.respond_once(format.encode(&response), place))
     }
 
+    /// Serves a method that needs no token, with one request and a stream of responses.
+    pub(super) async fn open_stream<Q: Message, R: Message>(
+        mut self,
+        method: fn(Q) -> Messages<R>,
+    ) -> Result<Response, Status> {
+        self.check_connection()?;
+        let format = self.format;
+        let responses = method(format.decode(self.read_one(OPEN_BYTES_MAX).await?)?);
+        let place = Admission::take(&self.port.open_streams, None);
+        let place = place.ok_or_else(|| Status::unavailable("etcdserver: too many requests"))?;
+        Ok(self.respond(responses.map_ok(move |response| format.encode(&response)).boxed(), place))
+    }
+
     /// Serves a method with a stream in each direction. As JSON, the requests come first.
     pub(super) async fn stream<Q: Message, R: Message>(
+        self,
+        method: fn(Context, Messages<Q>) -> Messages<R>,
+    ) -> Result<Response, Status> {
+        self.stream_as(Class::Lasting, method).await
+    }
+
+    /// The same, for the renewals of leases.
+    pub(super) async fn renewals<Q: Message, R: Message>(
+        self,
+        method: fn(Context, Messages<Q>) -> Messages<R>,
+    ) -> Result<Response, Status> {
+        self.stream_as(Class::Renewals, method).await
+    }
+
+    async fn stream_as<Q: Message, R: Message>(
         mut self,
+        class: Class,
         method: fn(Context, Messages<Q>) -> Messages<R>,
     ) -> Result<Response, Status> {
         let ((context, place), format) =
-            (self.admit(true).await.map_err(EtcdError::of_stream)?, self.format);
-        let mut stop = self.app.stop.clone();
+            (self.admit(class).await.map_err(EtcdError::of_stream)?, self.format);
         let requests = match format {
             Format::Grpc => {
-                let framed = Streaming::new_request(Framed, self.body, None, Some(JSON_BYTES_MAX));
-                framed.map(move |bytes| format.decode(bytes?)).boxed()
+                let body = std::mem::take(&mut self.body);
+                self.unframe(body, JSON_BYTES_MAX).map(move |bytes| format.decode(bytes?)).boxed()
             }
             Format::Json => {
                 let body = self.read_one(JSON_BYTES_MAX).await?;
@@ -295,18 +236,33 @@ impl Call {
                 stream::iter(values.map(message).collect::<Result<Vec<Q>, _>>()?).map(Ok).boxed()
             }
         };
-        let is_stopping = stop.clone();
-        let responses =
-            method(context, requests).take_until(async move { stopped(&mut stop).await });
-        // With this error a client goes on at another gateway.
-        let end = stream::iter([()]).filter_map(move |()| {
-            let stopped = Status::unavailable("etcdserver: server stopped");
-            std::future::ready(is_stopping.borrow().then_some(Err(stopped.into())))
+        let responses = method(context, requests).map_ok(move |response| format.encode(&response));
+        Ok(self.respond(responses.boxed(), place))
+    }
+
+    /// Sends a stream of responses until it ends or is interrupted.
+    fn respond(self, responses: Messages<Vec<u8>>, place: Admission) -> Response {
+        let (mut stop, metadata, leader) = (self.app.stop.clone(), self.metadata, self.leader);
+        let interruption = Box::pin(async move {
+            let lost = OptionFuture::from(leader.map(|of| of.lost_for(STREAM_LEADER_WAIT_MAX)));
+            tokio::select! {
+                // With this error a client continues at another gateway.
+                () = stopped(&mut stop) => Status::unavailable("etcdserver: server stopped"),
+                Some(()) = lost => Status::unavailable(NO_LEADER),
+                status = metadata.expired() => status,
+            }
         });
-        let encoded = responses
-            .map_ok(move |response| format.encode(&response))
-            .map_err(EtcdError::of_stream)
-            .chain(end);
-        Ok(format.respond_stream(encoded.boxed(), place))
+        let next = stream::try_unfold((responses, interruption), async |mut state| {
+            let response = tokio::select! {
+                biased;
+                status = &mut state.1 => return Err(status.into()),
+                response = state.0.try_next() => response.map_err(EtcdError::of_stream)?,
+            };
+            Ok(response.map(|response| (response, state)))
+        });
+        let mut response = self.format.respond_stream(next.boxed(), place);
+        // Closing the connection would also end the client's other calls, such as its renewals.
+        response.extensions_mut().insert(MayStall);
+        response
     }
 }

@@ -1,14 +1,14 @@
 //! etcd's service `Cluster`, and the parts of `Auth` needed to present an access token.
 //!
-//! A member's id is its node's id, and its peer URL is the node's address. Any gateway can stand in
-//! for any member, so every member's client URL is the URL used to reach this gateway.
+//! A member's id is its node's id, and its peer URL is the node's address. This gateway stands in
+//! for the members that do not serve the etcd API themselves.
 
 use std::sync::Arc;
 
 use loggos_client::{MemberChange, MemberRole, NodeId, Secret};
 use tonic::Status;
 
-use super::call::Context;
+use super::context::Context;
 use super::error::EtcdError;
 use super::messages::{
     AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty, HeaderOnly, Member,
@@ -19,13 +19,16 @@ use crate::caller::Caller;
 use crate::cluster::change_members;
 
 pub(super) async fn list(at: Context, _: Empty) -> Result<MemberListResponse, EtcdError> {
-    let header = at.header(at.space.status().await?.header);
+    let header = at.header(at.latest_status().await?.header);
     let scheme = if at.caller.app.options.https.is_some() { "https" } else { "http" };
-    let members = at.space.client().status().await?.members.into_iter().map(|member| Member {
+    let members = at.space.client().status().await?.members;
+    at.port.members.discover(&members).await;
+    let own_url = || at.authority.as_ref().map(|own| format!("{scheme}://{own}"));
+    let members = members.iter().map(|member| Member {
         id: member.id.into(),
         name: format!("node-{}", member.id),
         peer_urls: vec![format!("{scheme}://{}", member.address)],
-        client_urls: at.authority.iter().map(|own| format!("{scheme}://{own}")).collect(),
+        client_urls: Vec::from_iter(at.port.members.client_url(member, scheme).or_else(own_url)),
         is_learner: member.role == MemberRole::Learner,
     });
     Ok(MemberListResponse { header, members: members.collect() })

@@ -7,6 +7,7 @@ use tonic::{Code, Status};
 
 use crate::error::{ApiCode, ApiError};
 
+pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 const TOO_LARGE: &str = "etcdserver: request is too large";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
@@ -87,7 +88,7 @@ impl From<ApiError> for EtcdError {
             }
             StatusCode::PAYLOAD_TOO_LARGE => (Code::InvalidArgument, TOO_LARGE),
             StatusCode::INSUFFICIENT_STORAGE => (Code::ResourceExhausted, NO_SPACE),
-            // The only error after which a change may have taken effect.
+            // The change may have taken effect.
             StatusCode::GATEWAY_TIMEOUT => (Code::Unavailable, "etcdserver: request timed out"),
             // Not in etcd's words for a lost leader: at those its client ends all watches.
             StatusCode::SERVICE_UNAVAILABLE => (Code::Unavailable, &*error.message),
@@ -124,6 +125,7 @@ pub(super) fn http_status(code: Code) -> StatusCode {
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,

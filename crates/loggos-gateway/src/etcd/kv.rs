@@ -2,11 +2,11 @@
 
 use loggos_client::ReadLevel;
 use loggos_client::kv::{
-    self, Delete, Field, KeyRange, KeySpace, LeaseId, Op, OpResult, Put, Range, RangeResult,
-    Rejection, Relation, Replied, Revision, SortBy, Txn, TxnResult,
+    self, Delete, Field, KeyRange, KeySpace, KvError, LeaseId, Op, OpResult, Put, Range,
+    RangeResult, Rejection, Relation, Replied, Revision, SortBy, Txn, TxnResult,
 };
 
-use super::call::Context;
+use super::context::Context;
 use super::error::EtcdError;
 use super::messages::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, Header, HeaderOnly, KeyValue, PutRequest,
@@ -36,7 +36,10 @@ pub(super) async fn txn(at: Context, request: TxnRequest) -> Result<TxnResponse,
     let is_serializable =
         |op: &RequestOp| op.request_range.as_ref().is_some_and(|of| of.serializable);
     let space = reading(&at, ops().next().is_some() && ops().all(is_serializable));
-    let Replied { header, value } = space.txn(txn_of(request)?).await?;
+    let txn = txn_of(request)?;
+    txn.validate()?;
+    super::duplicates::check(&txn)?;
+    let Replied { header, value } = space.txn(txn).await?;
     Ok(txn_response(value, at.header(header)))
 }
 
@@ -44,7 +47,14 @@ pub(super) async fn compact(
     at: Context,
     request: RevisionRequest,
 ) -> Result<HeaderOnly, EtcdError> {
-    Ok(HeaderOnly { header: at.header(at.space.compact(revision_of(request.revision)).await?) })
+    let header = match at.space.compact(revision_of(request.revision)).await {
+        // etcd accepts revision 0 before the first compaction.
+        Err(KvError::Rejected(Rejection::Compacted(Revision::NONE))) if request.revision == 0 => {
+            at.space.status().await?.header
+        }
+        compacted => compacted?,
+    };
+    Ok(HeaderOnly { header: at.header(header) })
 }
 
 fn reading(at: &Context, is_serializable: bool) -> KeySpace {
@@ -79,6 +89,8 @@ fn range_of(request: RangeRequest) -> Result<Range, EtcdError> {
     let targets = [Key, Version, CreateRevision, ModRevision, Value];
     let sort_by =
         targets.get(request.sort_target as usize).filter(|_| (0..=2).contains(&request.sort_order));
+    // A negative upper bound excludes every key.
+    let excludes_all = request.max_mod_revision.min(request.max_create_revision) < 0;
     Ok(Range {
         keys: keys_of(request.key, request.range_end),
         revision: revision_of(request.revision),
@@ -86,7 +98,7 @@ fn range_of(request: RangeRequest) -> Result<Range, EtcdError> {
         sort_by: *sort_by.ok_or_else(|| EtcdError::invalid("etcdserver: invalid sort option"))?,
         is_descending: request.sort_order == 2,
         keys_only: request.keys_only,
-        count_only: request.count_only,
+        count_only: request.count_only || excludes_all,
         mod_revision_min: revision_of(request.min_mod_revision),
         mod_revision_max: revision_of(request.max_mod_revision),
         create_revision_min: revision_of(request.min_create_revision),
@@ -177,8 +189,28 @@ fn range_response(found: RangeResult, header: Option<Header>) -> RangeResponse {
     RangeResponse { header, kvs, more: found.has_more, count: found.count as i64 }
 }
 
+fn has_written(result: &OpResult) -> bool {
+    match result {
+        OpResult::Txn(nested) => nested.results.iter().any(has_written),
+        result => matches!(result, OpResult::Put(_) | OpResult::Delete(1.., _)),
+    }
+}
+
 fn txn_response(result: TxnResult, header: Option<Header>) -> TxnResponse {
+    let mut is_before_write = result.results.iter().any(has_written);
+    nested_response(result, header, &mut is_before_write)
+}
+
+/// The operations before the first write report the revision before the transaction.
+fn nested_response(
+    result: TxnResult,
+    last: Option<Header>,
+    is_before_write: &mut bool,
+) -> TxnResponse {
     let response = |result| {
+        *is_before_write &= matches!(result, OpResult::Txn(_)) || !has_written(&result);
+        let header =
+            last.map(|of| Header { revision: of.revision - i64::from(*is_before_write), ..of });
         let mut op = ResponseOp::default();
         match result {
             OpResult::Range(found) => op.response_range = Some(range_response(found, header)),
@@ -191,10 +223,12 @@ fn txn_response(result: TxnResult, header: Option<Header>) -> TxnResponse {
                 let prev_kvs = previous.into_iter().map(KeyValue::from).collect();
                 op.response_delete_range = Some(DeleteRangeResponse { header, deleted, prev_kvs });
             }
-            OpResult::Txn(nested) => op.response_txn = Some(txn_response(nested, header)),
+            OpResult::Txn(nested) => {
+                op.response_txn = Some(nested_response(nested, last, is_before_write))
+            }
         }
         op
     };
     let responses = result.results.into_iter().map(response).collect();
-    TxnResponse { header, succeeded: result.succeeded, responses }
+    TxnResponse { header: last, succeeded: result.succeeded, responses }
 }

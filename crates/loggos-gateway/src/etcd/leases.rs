@@ -5,7 +5,8 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt};
 use loggos_client::kv::{KvError, LeaseId, LeaseStatus, Rejection, Replied};
 
-use super::call::{Context, Messages};
+use super::call::Messages;
+use super::context::Context;
 use super::error::EtcdError;
 use super::messages::{
     Header, HeaderOnly, Lease, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse,

@@ -392,6 +392,8 @@ pub(super) struct StatusResponse {
     pub errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(int64, tag = "9")]
     pub db_size_in_use: i64,
+    #[prost(bool, tag = "10")]
+    pub is_learner: bool,
     #[prost(int64, tag = "12")]
     pub db_size_quota: i64,
 }
@@ -700,6 +702,7 @@ json_mapping! {
         raft_applied_index: "raftAppliedIndex",
         errors: "errors",
         db_size_in_use: "dbSizeInUse",
+        is_learner: "isLearner",
         db_size_quota: "dbSizeQuota",
     }
     AlarmRequest {

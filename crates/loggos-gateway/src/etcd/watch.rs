@@ -1,232 +1,309 @@
 //! etcd's service `Watch`: any number of watches on one stream.
 //!
+//! A watch is either attached to the [`feed`] of its key space, or behind it and in [`catch_up`].
+//!
 //! Guarantee: each watch gets every event once and in order, or is cancelled with the revision up
 //! to which the history was compacted. Progress is reported only for revisions whose events were
 //! all sent, and never below the revision of an event already sent. A client that does not read
-//! holds one page for each watch, and the gateway fetches no more events for that client.
+//! holds a bounded inbox and a few pages, for as long as it likes.
 
-use std::collections::{BTreeMap, VecDeque};
+mod catch_up;
+mod feed;
+mod range_index;
+mod watcher;
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::{self, AbortHandle, BoxStream, SelectAll};
-use loggos_client::kv::{self, KvError, Rejection, Replied, Revision, Watch};
-use prost::Message;
-use tokio::time::Instant;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use loggos_client::kv::{self, KvError, Rejection, Replied, Revision, SpaceStatus, Watch};
+use loggos_protocol::kv::KEY_BYTES_MAX;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
-use super::call::{Context, Messages};
+use super::call::Messages;
+use super::context::Context;
 use super::error::EtcdError;
 use super::kv::{keys_of, revision_of};
-use super::messages::{Event, WatchCreateRequest, WatchRequest, WatchResponse};
+use super::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
+use super::metrics::METRICS;
 use crate::accounts::Admission;
+use crate::limits::WATCH_KEY_BYTES;
+use catch_up::{CatchUp, Fetched};
+pub(super) use feed::Feeds;
+use feed::{Delivery, Subscription, WatchId};
+use watcher::Watcher;
 
-/// A watch that has asked for it is told of its progress after so long without an event.
+/// The time between two progress notifications to an idle watch that has asked for them.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// Events are sent in responses of about this size. Only fragments split a revision.
-const RESPONSE_BYTES: usize = 1024 * 1024;
 /// In a response: it is about every watch of the stream, or about one that was not created.
-const NO_WATCH: i64 = -1;
+const NO_WATCH: WatchId = -1;
+/// Requests that arrive together share one query for the current revision, up to this many.
+const REQUESTS_PER_QUERY_MAX: usize = 128;
 
-type Page = Result<Replied<Vec<kv::Event>>, KvError>;
-
-struct Watcher {
-    /// By the kind of an event: whether it is left out.
-    skips: [bool; 2],
-    takes_fragments: bool,
-    /// When it is told of its progress, if it has asked for that.
-    progress_at: Option<Instant>,
-    /// All of its events up to here are sent, or queued.
-    through: Revision,
-    pages: AbortHandle,
-    /// Its place among the followers of the gateway.
-    place: Option<Admission>,
-}
+type Requests = Vec<Result<WatchRequest, EtcdError>>;
 
 /// One stream, with its watches.
 struct Watches {
     at: Context,
-    /// None once the client has sent all.
-    requests: Option<Messages<WatchRequest>>,
-    watchers: BTreeMap<i64, Watcher>,
-    next_id: i64,
-    pages: SelectAll<BoxStream<'static, (i64, Page)>>,
+    /// `None` once the client has closed its side.
+    requests: Option<BoxStream<'static, Requests>>,
+    watchers: HashMap<WatchId, Watcher>,
+    next_id: WatchId,
+    /// Counts the stream's places, so that it cannot take all of them.
+    holder: Arc<()>,
+    feed: Subscription,
+    /// Taken from the feed, and turned into responses one at a time.
+    deliveries: std::vec::IntoIter<(WatchId, Delivery)>,
+    /// Every attached watch has reached this revision, once `deliveries` is empty.
+    through: kv::Header,
+    behind: CatchUp,
     queued: VecDeque<WatchResponse>,
-    /// The highest revision of any event that was sent.
-    sent_max: Revision,
-    /// The client waits until all watches have come so far.
-    progress_wanted: Option<kv::Header>,
+    /// The unanswered progress requests, and the revision that they wait for.
+    progress_wanted: (usize, Revision),
+    progress_ticks: Interval,
+    is_tick_due: bool,
 }
 
 pub(super) fn watch(at: Context, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
-    let watches = Watches {
-        at,
-        requests: Some(requests),
-        watchers: BTreeMap::new(),
-        next_id: 0,
-        pages: SelectAll::new(),
-        queued: VecDeque::new(),
-        sent_max: Revision::NONE,
-        progress_wanted: None,
-    };
     let next = async |mut watches: Watches| Ok(watches.next().await?.map(|sent| (sent, watches)));
-    stream::try_unfold(watches, next).boxed()
-}
-
-async fn next_request(
-    requests: &mut Option<Messages<WatchRequest>>,
-) -> Option<Result<WatchRequest, EtcdError>> {
-    requests.as_mut()?.next().await
+    let opened = stream::once(Watches::open(at, requests));
+    opened.map_ok(move |watches| stream::try_unfold(watches, next)).try_flatten().boxed()
 }
 
 impl Watches {
-    /// The next response; `None` when there can be no further one.
-    async fn next(&mut self) -> Result<Option<WatchResponse>, EtcdError> {
-        while self.queued.is_empty() && (self.requests.is_some() || !self.watchers.is_empty()) {
-            tokio::select! {
-                biased;
-                request = next_request(&mut self.requests), if self.requests.is_some() => {
-                    match request {
-                        Some(request) => self.on_request(request?).await?,
-                        None => self.requests = None,
-                    }
-                }
-                Some((id, page)) = self.pages.next() => self.on_page(id, page).await?,
-            }
-            self.tell_progress();
-        }
-        Ok(self.queued.pop_front())
+    async fn open(at: Context, requests: Messages<WatchRequest>) -> Result<Watches, EtcdError> {
+        // This also proves that the caller may read the key space.
+        let through = at.latest_status().await?.header;
+        let token = at.caller.token().map(|token| &*token.name);
+        let mut progress_ticks = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+        progress_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Ok(Watches {
+            feed: at.port.feeds.subscribe(token, &at.space, through),
+            at,
+            requests: Some(requests.ready_chunks(REQUESTS_PER_QUERY_MAX).boxed()),
+            watchers: HashMap::new(),
+            next_id: 0,
+            holder: Arc::new(()),
+            deliveries: Default::default(),
+            through,
+            behind: CatchUp::default(),
+            queued: VecDeque::new(),
+            progress_wanted: (0, Revision::NONE),
+            progress_ticks,
+            is_tick_due: false,
+        })
     }
 
-    fn response(&self, header: kv::Header, watch_id: i64) -> WatchResponse {
+    /// The next response; `None` when there can be no further one.
+    async fn next(&mut self) -> Result<Option<WatchResponse>, EtcdError> {
+        loop {
+            while self.queued.is_empty()
+                && let Some((id, delivery)) = self.deliveries.next()
+            {
+                self.on_delivery(id, delivery);
+            }
+            if self.queued.is_empty() {
+                self.report_progress();
+            }
+            if !self.queued.is_empty() || (self.requests.is_none() && self.watchers.is_empty()) {
+                return Ok(self.queued.pop_front());
+            }
+            self.wait().await?;
+            let Replied { header, value } = self.feed.take(self.progress_wanted.0 > 0)?;
+            (self.through, self.deliveries) = (header, value.into_iter());
+        }
+    }
+
+    async fn wait(&mut self) -> Result<(), EtcdError> {
+        let is_open = self.requests.is_some();
+        tokio::select! {
+            requests = async { self.requests.as_mut()?.next().await }, if is_open => {
+                match requests {
+                    Some(requests) => self.on_requests(requests).await?,
+                    None => self.requests = None,
+                }
+            }
+            Some(fetched) = self.behind.next() => self.on_page(fetched)?,
+            () = self.feed.changed() => {}
+            _ = self.progress_ticks.tick() => self.is_tick_due = true,
+        }
+        Ok(())
+    }
+
+    fn response(&self, header: kv::Header, watch_id: WatchId) -> WatchResponse {
         WatchResponse { header: self.at.header(header), watch_id, ..WatchResponse::default() }
     }
 
-    async fn on_request(&mut self, request: WatchRequest) -> Result<(), EtcdError> {
-        let now = self.at.space.status().await?.header;
-        if let Some(create) = request.create_request {
-            let response = match self.create(create, now.revision) {
-                Ok(id) => self.response(now, id),
-                Err(why) => {
-                    let cancel_reason = why.0.message().to_owned();
-                    WatchResponse { canceled: true, cancel_reason, ..self.response(now, NO_WATCH) }
+    // ---- requests ---------------------------------------------------------------------------
+
+    async fn on_requests(&mut self, requests: Requests) -> Result<(), EtcdError> {
+        let now = self.at.latest_status().await?;
+        for request in requests {
+            let request = request?;
+            if let Some(create) = request.create_request {
+                if let Err(why) = self.create(create, &now) {
+                    self.queued.push_back(WatchResponse {
+                        created: true,
+                        canceled: true,
+                        cancel_reason: why.to_owned(),
+                        ..self.response(now.header, NO_WATCH)
+                    });
                 }
-            };
-            self.queued.push_back(WatchResponse { created: true, ..response });
-        } else if let Some(cancel) = request.cancel_request {
-            self.cancel(now, cancel.watch_id, Revision::NONE);
-        } else if request.progress_request.is_some() {
-            self.progress_wanted = Some(now);
+            } else if let Some(cancel) = request.cancel_request {
+                self.cancel(now.header, cancel.watch_id, Revision::NONE);
+            } else if request.progress_request.is_some() {
+                let count = REQUESTS_PER_QUERY_MAX.min(self.progress_wanted.0 + 1);
+                self.progress_wanted = (count, now.header.revision.max(self.progress_wanted.1));
+            }
         }
         Ok(())
     }
 
-    fn create(&mut self, request: WatchCreateRequest, now: Revision) -> Result<i64, EtcdError> {
+    fn create(
+        &mut self,
+        request: WatchCreateRequest,
+        now: &Replied<SpaceStatus>,
+    ) -> Result<(), &'static str> {
+        let key = if request.key.is_empty() { vec![0] } else { request.key };
+        let keys = keys_of(key, request.range_end);
+        if !keys.contains(&keys.start) {
+            return Err("mvcc: watcher range is empty");
+        }
+        if keys.start.len().max(keys.end.len()) > KEY_BYTES_MAX {
+            return Err("etcdserver: request is too large");
+        }
+        let places = (0..=(keys.start.len() + keys.end.len()) / WATCH_KEY_BYTES)
+            .map(|_| Admission::take(&self.at.port.watches, Some(&self.holder)));
+        let _places = places.collect::<Option<_>>().ok_or("etcdserver: too many requests")?;
+        let id = self.assign_id(request.watch_id)?;
+        let from = match revision_of(request.start_revision) {
+            Revision::NONE => now.header.revision.next(),
+            from => from,
+        };
+        let watcher = Watcher {
+            keys,
+            from,
+            is_attached: false,
+            skips: [0, 1].map(|kind| request.filters.contains(&kind)),
+            takes_previous: request.prev_kv,
+            takes_fragments: request.fragment,
+            takes_progress: request.progress_notify,
+            is_idle: true,
+            _places,
+        };
+        self.watchers.insert(id, watcher);
+        METRICS.watches.inc();
+        self.queued.push_back(WatchResponse { created: true, ..self.response(now.header, id) });
+        if from < now.value.compacted {
+            self.cancel(now.header, id, now.value.compacted);
+        } else {
+            self.continue_from(id, from, None);
+        }
+        Ok(())
+    }
+
+    fn assign_id(&mut self, wanted: WatchId) -> Result<WatchId, &'static str> {
+        if wanted != 0 {
+            let is_taken = wanted == NO_WATCH || self.watchers.contains_key(&wanted);
+            let why = "mvcc: duplicate watch ID provided on the WatchStream";
+            return if is_taken { Err(why) } else { Ok(wanted) };
+        }
         while self.watchers.contains_key(&self.next_id) {
             self.next_id += 1;
         }
-        let id = match request.watch_id {
-            0 => self.next_id,
-            id if id < 0 || self.watchers.contains_key(&id) => {
-                return Err(EtcdError::invalid(
-                    "mvcc: duplicate watch ID provided on the WatchStream",
-                ));
-            }
-            id => id,
-        };
-        self.next_id += i64::from(id == self.next_id);
-        // The first watch has the place of its stream.
-        let needsplace = self.watchers.values().any(|other| other.place.is_none());
-        let place = needsplace.then(|| self.at.caller.admit_follower()).transpose()?;
-        let from = if request.start_revision > 0 {
-            revision_of(request.start_revision)
-        } else {
-            now.next()
-        };
-        let key = if request.key.is_empty() { vec![0] } else { request.key };
-        let watch = self.at.space.watch(keys_of(key, request.range_end), from);
-        let watch = if request.prev_kv { watch.with_previous() } else { watch };
-        let page =
-            move |mut watch: Watch| async move { Some(((id, watch.progress().await), watch)) };
-        let (stream, pages) = stream::abortable(stream::unfold(watch, page));
-        self.pages.push(stream.boxed());
-        let watcher = Watcher {
-            skips: [0, 1].map(|kind| request.filters.contains(&kind)),
-            takes_fragments: request.fragment,
-            progress_at: request.progress_notify.then(|| Instant::now() + PROGRESS_INTERVAL),
-            through: Revision(from.0 - 1),
-            pages,
-            place,
-        };
-        self.watchers.insert(id, watcher);
-        Ok(id)
+        self.next_id += 1;
+        Ok(self.next_id - 1)
     }
 
-    fn cancel(&mut self, now: kv::Header, id: i64, compacted: Revision) {
-        if let Some(watcher) = self.watchers.remove(&id) {
-            watcher.pages.abort();
-            let compact_revision = compacted.0 as i64;
-            self.queued.push_back(WatchResponse {
-                canceled: true,
-                compact_revision,
-                ..self.response(now, id)
-            });
+    fn cancel(&mut self, now: kv::Header, id: WatchId, compacted: Revision) {
+        let Some(watcher) = self.watchers.remove(&id) else { return };
+        METRICS.watches.dec();
+        METRICS.compacted_watches.inc_by((compacted != Revision::NONE).into());
+        if watcher.is_attached {
+            self.feed.cancel(id)
+        } else {
+            self.behind.cancel(id)
+        }
+        let (compact_revision, response) = (compacted.0 as i64, self.response(now, id));
+        self.queued.push_back(WatchResponse { canceled: true, compact_revision, ..response });
+    }
+
+    // ---- events -----------------------------------------------------------------------------
+
+    /// Attaches a watch to the feed, or else queues it for a page of the history, using `reader`
+    /// if it already has one.
+    fn continue_from(&mut self, id: WatchId, from: Revision, reader: Option<Watch>) {
+        let watcher = self.watchers.get_mut(&id).expect("a cancelled watch does not continue");
+        watcher.from = watcher.from.max(from);
+        watcher.is_attached = self.feed.attach(id, &watcher.keys, watcher.from);
+        if !watcher.is_attached {
+            let new = || {
+                let reader = self.at.space.watch(watcher.keys.clone(), watcher.from);
+                let reader = reader.resumed().without_waiting();
+                if watcher.takes_previous { reader.with_previous() } else { reader }
+            };
+            self.behind.push(id, reader.unwrap_or_else(new));
         }
     }
 
-    async fn on_page(&mut self, id: i64, page: Page) -> Result<(), EtcdError> {
-        match page {
-            Ok(Replied { header, value }) => self.send(id, header, value),
-            Err(KvError::Rejected(Rejection::Compacted(first))) => {
-                self.cancel(self.at.space.status().await?.header, id, first);
+    fn on_delivery(&mut self, id: WatchId, delivery: Delivery) {
+        match delivery {
+            Delivery::Events(header, events) => self.send(id, header, events),
+            Delivery::Detached(from) => {
+                METRICS.slow_watches.inc();
+                self.continue_from(id, from, None);
             }
-            // The client begins a new stream, from where each of its watches is.
-            Err(error) => return Err(error.into()),
+        }
+    }
+
+    fn on_page(&mut self, (id, reader, page): Fetched) -> Result<(), KvError> {
+        match page {
+            Ok(Replied { header, value }) => {
+                self.send(id, header, value.into_iter().map(Arc::new).collect());
+                self.continue_from(id, header.revision.next(), Some(reader));
+            }
+            Err(KvError::Rejected(Rejection::Compacted(first))) => {
+                self.cancel(self.through, id, first);
+            }
+            Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    fn send(&mut self, id: i64, header: kv::Header, events: Vec<kv::Event>) {
+    fn send(&mut self, id: WatchId, header: kv::Header, events: Vec<Arc<kv::Event>>) {
+        METRICS.events.inc_by(events.len() as u64);
         let empty = self.response(header, id);
-        let watcher = self.watchers.get_mut(&id).expect("a cancelled watch has no further page");
-        // A replica that is behind says nothing new, and nor does one before the first revision.
-        let is_current = header.revision >= watcher.through;
-        watcher.through = watcher.through.max(header.revision);
-        let (mut response, mut bytes, mut last) = (empty.clone(), 0, Revision::NONE);
-        for kv::Event { kv, previous } in events {
-            let kind = usize::from(kv.is_tombstone());
-            if watcher.skips[kind] {
-                continue;
-            }
-            let splits = std::mem::replace(&mut last, kv.mod_revision) == kv.mod_revision;
-            let event =
-                Event { kind: kind as i32, kv: Some(kv.into()), prev_kv: previous.map(Into::into) };
-            bytes += event.encoded_len();
-            if bytes > RESPONSE_BYTES
-                && !response.events.is_empty()
-                && (watcher.takes_fragments || !splits)
-            {
-                let full = std::mem::replace(&mut response, empty.clone());
-                self.queued.push_back(WatchResponse { fragment: splits, ..full });
-                bytes = event.encoded_len();
-            }
-            response.events.push(event);
-        }
-        let now = Instant::now();
-        if !response.events.is_empty()
-            || (is_current && watcher.progress_at.is_some_and(|at| at <= now))
-        {
-            watcher.progress_at = watcher.progress_at.map(|_| now + PROGRESS_INTERVAL);
-            self.sent_max = self.sent_max.max(last);
-            self.queued.push_back(response);
-        }
+        let watcher = self.watchers.get_mut(&id).expect("a cancelled watch has no more events");
+        watcher.send(events, &empty, &mut self.queued);
     }
 
-    fn tell_progress(&mut self) {
-        let Some(wanted) = self.progress_wanted else { return };
-        let revision = wanted.revision.max(self.sent_max);
-        if self.watchers.values().all(|watcher| watcher.through >= revision) {
-            self.progress_wanted = None;
-            self.queued.push_back(self.response(kv::Header { revision, ..wanted }, NO_WATCH));
+    /// A client resumes after the reported revision, so no watch may be behind it or ahead of it.
+    fn report_progress(&mut self) {
+        let (revision, response) = (self.through.revision, self.response(self.through, NO_WATCH));
+        let is_level = |watcher: &Watcher| watcher.is_attached && watcher.from <= revision.next();
+        if std::mem::take(&mut self.is_tick_due) {
+            for (id, watcher) in self.watchers.iter_mut().filter(|(_, of)| of.takes_progress) {
+                if std::mem::replace(&mut watcher.is_idle, true) && is_level(watcher) {
+                    self.queued.push_back(WatchResponse { watch_id: *id, ..response.clone() });
+                }
+            }
         }
+        let (count, wanted) = self.progress_wanted;
+        if count > 0
+            && wanted <= revision
+            && self.behind.is_empty()
+            && self.watchers.values().all(is_level)
+        {
+            self.progress_wanted.0 = 0;
+            self.queued.extend(std::iter::repeat_n(response, count));
+        }
+    }
+}
+
+impl Drop for Watches {
+    fn drop(&mut self) {
+        METRICS.watches.dec_by(self.watchers.len() as i64);
     }
 }

@@ -252,6 +252,28 @@ impl Nodes {
         )
     }
 
+    fn encode_key_spaces(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        type Value = fn(&loggos_client::KeySpaceStatus) -> u64;
+        let gauges: [(&str, &str, Value); 7] = [
+            ("key_space_revision", "The newest revision", |of| of.revision),
+            ("key_space_compacted_revision", "The oldest readable revision", |of| of.compacted),
+            ("key_space_keys", "Keys that exist", |of| of.keys),
+            ("key_space_leases", "Key leases that have not ended", |of| of.leases),
+            ("key_space_bytes", "The size of keys, history and leases", |of| of.bytes),
+            ("key_space_quota_bytes", "The size at which puts are rejected", |of| of.quota_bytes),
+            ("key_space_alarm", "Whether the key space has an alarm", |of| of.alarm.into()),
+        ];
+        gauges.into_iter().try_for_each(|(name, help, value)| {
+            let samples = self.groups().flat_map(|status| {
+                let spaces = status.key_spaces.iter();
+                spaces.map(move |of| {
+                    (with(of_group(status), "key_space", &of.name), value(of) as f64)
+                })
+            });
+            write(encoder, (name, help), MetricType::Gauge, samples)
+        })
+    }
+
     fn encode_failures(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let failures = self.groups().flat_map(|status| {
             let counts = status.failures.iter();
@@ -332,6 +354,7 @@ impl Collector for Nodes {
         }
         self.encode_members(encoder)?;
         self.encode_limits(encoder)?;
+        self.encode_key_spaces(encoder)?;
         self.encode_failures(encoder)?;
         self.encode_stages(encoder)
     }

@@ -1,0 +1,84 @@
+//! The state that the calls on an etcd port share, and the context of one call.
+
+use std::sync::Arc;
+
+use axum::http::uri::Authority;
+use loggos_client::ReadLevel;
+use loggos_client::kv::{self, KeySpace, KvError, Replied, SpaceStatus};
+use tokio::sync::Semaphore;
+
+use super::leader::Leaders;
+use super::members::Members;
+use super::messages::Header;
+use super::watch::Feeds;
+use crate::app::App;
+use crate::caller::Caller;
+use crate::limits::{LEADER_WAIT_MAX, RENEWAL_STREAMS_MAX, WATCHES_MAX};
+
+#[derive(Debug)]
+pub(super) struct Port {
+    pub app: Arc<App>,
+    pub feeds: Feeds,
+    pub leaders: Leaders,
+    pub members: Members,
+    pub watches: Arc<Semaphore>,
+    /// Streams that renew leases have places of their own, so that nothing else can end a lease.
+    pub renewal_streams: Arc<Semaphore>,
+    /// Streams that need no token must not keep all connections busy.
+    pub open_streams: Arc<Semaphore>,
+}
+
+impl Port {
+    pub(super) fn new(app: Arc<App>) -> Port {
+        Port {
+            feeds: Feeds::default(),
+            leaders: Leaders::new(app.clone()),
+            members: Members::new(app.clone()),
+            watches: Arc::new(Semaphore::new(WATCHES_MAX)),
+            renewal_streams: Arc::new(Semaphore::new(RENEWAL_STREAMS_MAX)),
+            open_streams: Arc::new(Semaphore::new(app.options.connections_max.div_ceil(2))),
+            app,
+        }
+    }
+}
+
+/// What a method has besides its request.
+#[derive(Clone, Debug)]
+pub(super) struct Context {
+    pub port: Arc<Port>,
+    pub caller: Caller,
+    pub space: KeySpace,
+    /// The gateway, as the client has named it.
+    pub authority: Option<Authority>,
+    pub cluster_id: u64,
+    /// The node that the gateway is embedded in.
+    pub member: Option<u16>,
+}
+
+impl Context {
+    /// The header of a response. A gateway that belongs to no node stands for the leader.
+    pub(super) fn header(&self, of: kv::Header) -> Option<Header> {
+        Some(Header {
+            cluster_id: self.cluster_id,
+            member_id: self.member.or(of.leader.map(|leader| leader.0)).unwrap_or(0).into(),
+            revision: of.revision.0 as i64,
+            raft_term: of.term,
+        })
+    }
+
+    /// The status of the key space on any reachable replica. It needs no quorum.
+    pub(super) async fn local_status(&self) -> Result<Replied<SpaceStatus>, KvError> {
+        self.space.with_level(ReadLevel::Local).status().await
+    }
+
+    /// The current status of the key space, or a local one if there is no leader.
+    pub(super) async fn latest_status(&self) -> Result<Replied<SpaceStatus>, KvError> {
+        let leader = self.port.leaders.of(&self.space).await?;
+        let current = self.space.with_level(ReadLevel::Lease);
+        tokio::select! {
+            biased;
+            () = leader.lost_for(LEADER_WAIT_MAX) => self.local_status().await,
+            status = current.status() => status,
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! The snapshots and hashes of etcd's service `Maintenance`.
+//!
+//! A snapshot is not in etcd's format. It has a line of JSON for each key of one revision, which
+//! `loggos kv import` reads. These lines are followed by empty lines up to a multiple of 512 bytes,
+//! and the SHA-256 of all preceding bytes, which `etcdctl` expects.
+
+use std::io::{self, BufRead, Read};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use loggos_client::kv::{self, KeyRange, KeySpace, KeyValue, Range, Replied, Revision};
+use loggos_protocol::kv::LARGE_VALUE_BYTES_MAX;
+use ring::digest;
+use serde::{Deserialize, Serialize};
+
+use super::call::Messages;
+use super::context::Context;
+use super::error::EtcdError;
+use super::kv::revision_of;
+use super::messages::{Empty, HashResponse, RevisionRequest, SnapshotResponse};
+
+/// All keys of one revision, a page at a time.
+struct Pages {
+    space: KeySpace,
+    revision: Revision,
+    next: Option<Bytes>,
+}
+
+impl Pages {
+    fn new(at: &Context, revision: Revision) -> Pages {
+        Pages { space: at.space.clone(), revision, next: Some(Bytes::new()) }
+    }
+
+    async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, EtcdError> {
+        let Some(start) = self.next.take() else { return Ok(None) };
+        let range = Range { revision: self.revision, ..Range::new(KeyRange::starting_at(start)) };
+        let found;
+        (found, self.next) = self.space.page(range).await?.value;
+        Ok(Some(found.kvs))
+    }
+}
+
+/// Of the keys as they are at a revision. It cannot be compared with one of etcd.
+pub(super) async fn hash(at: Context, request: RevisionRequest) -> Result<HashResponse, EtcdError> {
+    let Replied { header, value } = at.space.status().await?;
+    let revision =
+        if request.revision > 0 { revision_of(request.revision) } else { header.revision };
+    let (mut pages, mut hash) = (Pages::new(&at, revision), crc32fast::Hasher::new());
+    hash.update(&revision.0.to_le_bytes());
+    while let Some(page) = pages.next().await? {
+        page.iter().for_each(|kv| hash.update(&SnapshotLine::encode(kv)));
+    }
+    // etcd tells of no compaction by -1.
+    let compact_revision =
+        if value.compacted == Revision::NONE { -1 } else { value.compacted.0 as i64 };
+    let hash_revision = revision.0 as i64;
+    Ok(HashResponse {
+        header: at.header(header),
+        hash: hash.finalize(),
+        compact_revision,
+        hash_revision,
+    })
+}
+
+/// One key in a snapshot.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SnapshotLine {
+    key: String,
+    value: String,
+    lease: u64,
+}
+
+impl SnapshotLine {
+    fn encode(kv: &KeyValue) -> Vec<u8> {
+        let (key, value) = (STANDARD.encode(&kv.key), STANDARD.encode(&kv.value));
+        let line = serde_json::json!(SnapshotLine { key, value, lease: kv.lease.0 });
+        format!("{line}\n").into_bytes()
+    }
+
+    /// The keys of a whole snapshot, as puts. `None`: it is cut off, damaged, or something else.
+    pub fn decode_all(snapshot: &[u8]) -> Option<Vec<kv::Put>> {
+        SnapshotLine::read_all(snapshot).ok().flatten()
+    }
+
+    /// Like [`SnapshotLine::decode_all`], but stops reading at the first line that is not a key.
+    ///
+    /// # Errors
+    /// If `input` cannot be read.
+    pub fn read_all(mut input: impl BufRead) -> io::Result<Option<Vec<kv::Put>>> {
+        const SUM_BYTES: usize = digest::SHA256_OUTPUT_LEN;
+        let (mut puts, mut sum) = (Vec::new(), digest::Context::new(&digest::SHA256));
+        // The checksum may begin with white space, so that is held back until a key follows.
+        let mut held = Vec::new();
+        while held.len() < 2 * LARGE_VALUE_BYTES_MAX {
+            let start = held.len();
+            input.by_ref().take(2 * LARGE_VALUE_BYTES_MAX as u64).read_until(b'\n', &mut held)?;
+            if let Some(put) = SnapshotLine::decode(&held[start..]) {
+                puts.push(put);
+                sum.update(&std::mem::take(&mut held));
+            } else if start == held.len() || !held[start..].trim_ascii().is_empty() {
+                break;
+            }
+        }
+        input.take(SUM_BYTES as u64 + 1).read_to_end(&mut held)?;
+        let Some((padding, stored)) = held.split_last_chunk::<SUM_BYTES>() else { return Ok(None) };
+        sum.update(padding);
+        Ok((padding.trim_ascii().is_empty() && sum.finish().as_ref() == stored).then_some(puts))
+    }
+
+    fn decode(line: &[u8]) -> Option<kv::Put> {
+        let SnapshotLine { key, value, lease } = serde_json::from_slice(line).ok()?;
+        let put = kv::Put::new(STANDARD.decode(key).ok()?, STANDARD.decode(value).ok()?);
+        Some(put.with_lease(kv::LeaseId(lease)))
+    }
+}
+
+/// A snapshot that is being sent.
+struct Snapshot {
+    at: Context,
+    pages: Option<(kv::Header, Pages)>,
+    sum: digest::Context,
+    sent_bytes: usize,
+}
+
+impl Snapshot {
+    /// The next part, and what is left after it.
+    async fn next(mut self) -> Result<(SnapshotResponse, Option<Snapshot>), EtcdError> {
+        let (header, mut pages) = match self.pages.take() {
+            Some(begun) => begun,
+            None => {
+                let header = self.at.space.status().await?.header;
+                (header, Pages::new(&self.at, header.revision))
+            }
+        };
+        let page = pages.next().await?;
+        let padding = || vec![b'\n'; 512 - self.sent_bytes % 512];
+        let lines = |page: &Vec<KeyValue>| page.iter().flat_map(SnapshotLine::encode).collect();
+        let mut blob = page.as_ref().map_or_else(padding, lines);
+        if blob.is_empty() {
+            // A page of deleted keys. No part is empty.
+            blob.push(b' ');
+        }
+        self.sum.update(&blob);
+        self.sent_bytes += blob.len();
+        let mut response =
+            SnapshotResponse { header: self.at.header(header), remaining_bytes: 0, blob };
+        if page.is_none() {
+            response.blob.extend_from_slice(self.sum.finish().as_ref());
+            return Ok((response, None));
+        }
+        // At least that much: the size is not known before the end.
+        response.remaining_bytes = digest::SHA256_OUTPUT_LEN as u64;
+        Ok((response, Some(Snapshot { pages: Some((header, pages)), ..self })))
+    }
+}
+
+pub(super) fn snapshot(at: Context, _: Messages<Empty>) -> Messages<SnapshotResponse> {
+    let sum = digest::Context::new(&digest::SHA256);
+    let next = async |left: Option<Snapshot>| match left {
+        Some(snapshot) => snapshot.next().await.map(Some),
+        None => Ok(None),
+    };
+    stream::try_unfold(Some(Snapshot { at, pages: None, sum, sent_bytes: 0 }), next).boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_is_read_whatever_bytes_its_checksum_has() {
+        for number in 0..1000 {
+            let kv = KeyValue { key: number.to_string().into(), ..KeyValue::default() };
+            let lines = [b" ", &SnapshotLine::encode(&kv)[..], b" \n\n"].concat();
+            let whole = [&lines, digest::digest(&digest::SHA256, &lines).as_ref()].concat();
+            assert_eq!(SnapshotLine::decode_all(&whole), Some(vec![kv::Put::new(kv.key, "")]));
+            for damaged in [&whole[1..], &whole[..whole.len() - 1], &whole.repeat(2)] {
+                assert_eq!(SnapshotLine::decode_all(damaged), None);
+            }
+        }
+        assert_eq!(SnapshotLine::read_all(io::BufReader::new(io::repeat(0))).unwrap(), None);
+    }
+}
