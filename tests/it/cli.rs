@@ -9,6 +9,7 @@ mod comparisons;
 mod documents;
 mod erasing;
 mod first_start;
+mod key_spaces;
 mod locks;
 mod logging;
 mod migrate;

@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -10,6 +9,7 @@ use loggos_client::kv::{DEFAULT_SPACE, KeyRange};
 use loggos_loadgen::workload::ReadLevel;
 
 use super::client::TargetArgs;
+use super::key_transfer::{ExportArgs, ImportArgs};
 use super::units::{Limit, count, seconds, size};
 
 pub(super) const KV_EXAMPLES: &str = "Examples:
@@ -176,15 +176,34 @@ pub(crate) enum KvCommand {
         #[command(flatten)]
         at: SpaceArgs,
     },
-    /// Imports a Loggos snapshot taken with `etcdctl snapshot save`, skipping keys that have a
-    /// lease
-    Import {
-        /// The snapshot file to import
-        file: PathBuf,
-        /// Where the keys are put.
+    /// Lists the key spaces with their revisions and sizes
+    Spaces {
+        /// Print JSON instead of a table
+        #[arg(long)]
+        json: bool,
+        /// Which cluster to ask.
         #[command(flatten)]
-        at: SpaceArgs,
+        target: TargetArgs,
     },
+    /// Removes a key space with its keys, leases, history and settings
+    RemoveSpace {
+        /// The name of the key space
+        name: String,
+        /// Remove it without asking, even if it has keys or leases
+        #[arg(long)]
+        force: bool,
+        /// Which cluster it is in.
+        #[command(flatten)]
+        target: TargetArgs,
+    },
+    /// Imports keys from etcd or from a file, and prints their number
+    ///
+    /// Keys from etcd or from `loggos kv export` keep their revisions and leases. They need an
+    /// empty key space, and appear all at once. A Loggos snapshot taken with `etcdctl snapshot
+    /// save` is added to the existing keys with new revisions, except for keys that have a lease.
+    Import(ImportArgs),
+    /// Exports all keys and leases as of one revision, as JSON lines or to etcd
+    Export(ExportArgs),
 }
 
 const LOCK_EXAMPLES: &str = "Examples:

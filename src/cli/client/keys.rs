@@ -1,26 +1,30 @@
 //! `loggos kv`: reads, changes and watches the keys of a key space.
 
+mod etcd;
+mod export;
+mod export_file;
+mod import;
+mod spaces;
+
 use std::io::Read;
 use std::os::unix::ffi::OsStringExt;
-use std::path::Path;
 
 use loggos_client::kv::{
     KeyRange, KeySpace, KeyValue, KvError, LeaseId, OpResult, Put, Range, Revision, Settings, Txn,
 };
-use loggos_gateway::{SnapshotLine, key_json};
-use loggos_protocol::kv::VALUE_BYTES_MAX;
+use loggos_gateway::key_json;
+use loggos_protocol::kv::LARGE_VALUE_BYTES_MAX;
 use serde_json::json;
 
 use super::confirm;
 use super::targets::with_key_space;
 use super::txn_syntax::Syntax;
-use crate::cli::args::{KvCommand, SpaceArgs};
+use crate::cli::args::{ExportArgs, ImportArgs, KvCommand};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
-/// A snapshot is imported in transactions of so many keys, and bytes, at most.
-const IMPORT_KEYS_MAX: usize = 256;
-const IMPORT_BYTES_MAX: usize = VALUE_BYTES_MAX;
+/// A lease that ends during a copy gets this time to live, so that watches see its keys go.
+const ENDED_LEASE_TTL_S: u64 = 1;
 
 impl From<KvError> for CliError {
     fn from(error: KvError) -> CliError {
@@ -28,8 +32,13 @@ impl From<KvError> for CliError {
     }
 }
 
-fn space_of(command: &KvCommand) -> &SpaceArgs {
-    match command {
+/// Runs the command that is named.
+pub(crate) fn run(command: &KvCommand) -> Result<(), CliError> {
+    let at = match command {
+        KvCommand::Spaces { json, target } => return spaces::list(target, *json),
+        KvCommand::RemoveSpace { name, force, target } => {
+            return spaces::remove(target, name, *force);
+        }
         KvCommand::Put { at, .. }
         | KvCommand::Get { at, .. }
         | KvCommand::Del { at, .. }
@@ -37,13 +46,10 @@ fn space_of(command: &KvCommand) -> &SpaceArgs {
         | KvCommand::Txn { at, .. }
         | KvCommand::Compact { at, .. }
         | KvCommand::Space { at, .. }
-        | KvCommand::Import { at, .. } => at,
-    }
-}
-
-/// Runs the command that is named.
-pub(crate) fn run(command: &KvCommand) -> Result<(), CliError> {
-    with_key_space(space_of(command), async |space| {
+        | KvCommand::Export(ExportArgs { at, .. })
+        | KvCommand::Import(ImportArgs { at, .. }) => at,
+    };
+    with_key_space(at, async |space| {
         let mut output = Output::stdout();
         run_in(command, &space, &mut output).await?;
         output.flush()
@@ -87,8 +93,10 @@ async fn run_in(
             space.compact(to).await?;
             done("the history was compacted", to.0)
         }
-        KvCommand::Import { file, .. } => {
-            done("the keys were imported", import(space, file).await?)
+        KvCommand::Import(args) => done("the keys were imported", import::run(args, space).await?),
+        KvCommand::Export(args) => export::run(args, space, output).await,
+        KvCommand::Spaces { .. } | KvCommand::RemoveSpace { .. } => {
+            unreachable!("`run` serves them")
         }
         KvCommand::Get { keys, revision, level, json, .. } => {
             let range =
@@ -137,7 +145,7 @@ async fn delete_by_empty_prefix(
 
 fn read_value() -> Result<Vec<u8>, CliError> {
     let mut value = Vec::new();
-    let read = std::io::stdin().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value);
+    let read = std::io::stdin().take(LARGE_VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value);
     if matches!(read, Ok(0)) {
         warning!("there is no VALUE and standard input is empty, so the value is empty");
     }
@@ -222,30 +230,4 @@ async fn configure(
         "quota_bytes": status.settings.quota_bytes,
         "history_revisions": status.settings.history_revisions,
     }))
-}
-
-/// Returns how many keys it has put.
-async fn import(space: &KeySpace, file: &Path) -> Result<u64, CliError> {
-    let name = file.display();
-    let bytes = std::fs::read(file).map_err(|error| CliError::usage(format!("{name}: {error}")))?;
-    let puts = SnapshotLine::decode_all(&bytes)
-        .ok_or_else(|| CliError::usage(format!("{name} is not a complete Loggos snapshot")))?;
-    let mut puts = puts.into_iter().filter(|put| put.lease == Some(LeaseId::NONE)).peekable();
-    let mut count = 0;
-    while puts.peek().is_some() {
-        let (mut txn, mut bytes) = (Txn::default(), 0);
-        while let Some(put) = puts.next_if(|put| {
-            bytes += put.key.len() + put.value.as_ref().map_or(0, |value| value.len());
-            txn.success.is_empty()
-                || (txn.success.len() < IMPORT_KEYS_MAX && bytes <= IMPORT_BYTES_MAX)
-        }) {
-            txn.success.push(put.into());
-        }
-        let after_some = |error| match count {
-            0 => CliError::from(error),
-            _ => CliError::unknown(format!("{error}, after {count} keys were put")),
-        };
-        count += space.txn(txn).await.map_err(after_some)?.value.results.len() as u64;
-    }
-    Ok(count)
 }

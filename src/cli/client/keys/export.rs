@@ -1,0 +1,123 @@
+//! `loggos kv export`: copies the keys of one revision and their leases to a file or to etcd.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
+
+use bytes::Bytes;
+use loggos_client::kv::{
+    KeyRange, KeySpace, KeyValue, KvError, LeaseId, Range, Rejection, Revision,
+};
+use loggos_gateway::RemoteEtcd;
+
+use super::export_file::{Encoder, Entry};
+use super::{ENDED_LEASE_TTL_S, etcd};
+use crate::cli::args::ExportArgs;
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+
+/// A key space that is being read.
+struct Source<'a> {
+    space: &'a KeySpace,
+    revision: Revision,
+    /// The time to live of each lease, in seconds.
+    leases: BTreeMap<LeaseId, u64>,
+    next: Option<Bytes>,
+    keys_read: usize,
+}
+
+impl Source<'_> {
+    async fn open(space: &KeySpace) -> Result<Source<'_>, KvError> {
+        let (listed, mut leases) = (space.leases().await?, BTreeMap::new());
+        for id in listed.value {
+            let ttl_s = match space.lease(id, false).await {
+                Err(KvError::Rejected(Rejection::LeaseNotFound)) => ENDED_LEASE_TTL_S,
+                found => found?.value.ttl_s,
+            };
+            leases.insert(id, ttl_s);
+        }
+        let revision = listed.header.revision;
+        Ok(Source { space, revision, leases, next: Some(Bytes::new()), keys_read: 0 })
+    }
+
+    async fn next_page(&mut self) -> Result<Option<Vec<KeyValue>>, KvError> {
+        let Some(start) = self.next.take() else { return Ok(None) };
+        let range = Range { revision: self.revision, ..Range::new(KeyRange::starting_at(start)) };
+        let (found, next) = self.space.page(range).await?.value;
+        (self.next, self.keys_read) = (next, self.keys_read + found.kvs.len());
+        Ok(Some(found.kvs))
+    }
+}
+
+pub(super) async fn run(
+    args: &ExportArgs,
+    space: &KeySpace,
+    output: &mut Output,
+) -> Result<(), CliError> {
+    let mut source = Source::open(space).await?;
+    if let Some(endpoints) = &args.to_etcd {
+        to_etcd(&mut source, etcd::connect(endpoints, &args.etcd, args.at.target.timeout).await?)
+            .await?;
+    } else if let Some(file) = args.file.as_deref().filter(|file| *file != Path::new("-")) {
+        to_file(&mut source, file).await?;
+    } else {
+        return encode(&mut source, |line| output.write(&line)).await;
+    }
+    output.set_effect("the keys were exported".to_owned());
+    output.line(&source.keys_read.to_string())
+}
+
+async fn encode(
+    source: &mut Source<'_>,
+    mut write: impl FnMut(Vec<u8>) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let mut encoder = Encoder::default();
+    write(encoder.header(source.revision))?;
+    for (id, ttl_s) in &source.leases {
+        write(encoder.entry(Entry::Lease(*id, *ttl_s)))?;
+    }
+    while let Some(page) = source.next_page().await? {
+        page.into_iter().try_for_each(|kv| write(encoder.entry(Entry::Key(kv))))?;
+    }
+    write(encoder.end())
+}
+
+/// The file appears only when it is complete, and only its owner can read it.
+async fn to_file(source: &mut Source<'_>, file: &Path) -> Result<(), CliError> {
+    let cannot = |error: io::Error| CliError::failed(format!("{}: {error}", file.display()));
+    if file.symlink_metadata().is_ok() {
+        let name = file.display();
+        return Err(CliError::usage(format!(
+            "{name} exists already: remove it or choose another name"
+        )));
+    }
+    let folder = Path::new(".").join(file.parent().unwrap_or(file));
+    let temporary = tempfile::NamedTempFile::new_in(&folder).map_err(cannot)?;
+    let mut writer = BufWriter::new(temporary.as_file());
+    encode(source, |line| writer.write_all(&line).map_err(cannot)).await?;
+    writer.into_inner().map_err(|of| cannot(of.into()))?.sync_all().map_err(cannot)?;
+    temporary.persist_noclobber(file).map_err(|of| cannot(of.error))?;
+    std::fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(cannot)
+}
+
+async fn to_etcd(source: &mut Source<'_>, mut etcd: RemoteEtcd) -> Result<(), CliError> {
+    if let (_, keys @ 1..) = etcd.status().await.map_err(etcd::failed)? {
+        return Err(CliError::failed(format!("etcd must be empty, but its key count is {keys}")));
+    }
+    let copy = async {
+        // Leases start to expire when they are granted, so their keys come last.
+        let mut leased: BTreeMap<LeaseId, Vec<KeyValue>> = BTreeMap::new();
+        while let Some(mut page) = source.next_page().await? {
+            for kv in page.extract_if(.., |kv| kv.lease != LeaseId::NONE) {
+                leased.entry(kv.lease).or_default().push(kv);
+            }
+            etcd.put_all(page).await?;
+        }
+        for (id, ttl_s) in &source.leases {
+            etcd.grant(*id, *ttl_s).await?;
+            etcd.put_all(leased.remove(id).unwrap_or_default()).await?;
+        }
+        Ok::<_, loggos_gateway::RemoteError>(())
+    };
+    copy.await.map_err(|error| CliError::unknown(format!("{error}; etcd may have some keys now")))
+}
