@@ -9,6 +9,7 @@ mod bootstrap;
 mod client;
 mod dev;
 mod invocation;
+mod key_space;
 mod key_transfer;
 mod keys;
 mod member;
@@ -30,8 +31,9 @@ pub(super) use client::{
 };
 pub(super) use dev::DevArgs;
 pub(super) use invocation::Invocation;
+pub(super) use key_space::SpaceArgs;
 pub(super) use key_transfer::{EtcdArgs, ExportArgs, ImportArgs};
-pub(super) use keys::{ElectArgs, GuardArgs, KvCommand, LockArgs, SpaceArgs};
+pub(super) use keys::{ElectArgs, GuardArgs, KvCommand, LockArgs};
 pub(super) use member::{ChangeArgs, ClusterCommand, MemberCommand, RecoverArgs};
 use member::{ClusterArgs, MemberArgs};
 pub(super) use migrate::MigrateArgs;

@@ -18,8 +18,8 @@
 //! ```
 
 mod import;
-mod large_txn;
 mod space;
+mod txn;
 mod watch;
 
 pub use import::{Import, ImportError};

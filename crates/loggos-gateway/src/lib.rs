@@ -23,6 +23,7 @@ mod console;
 mod cors;
 mod error;
 mod etcd;
+mod etcd_metrics;
 mod follow;
 mod history;
 mod https;

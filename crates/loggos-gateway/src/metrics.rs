@@ -43,7 +43,7 @@ pub(crate) async fn scrape(State(app): State<Arc<App>>) -> Result<Response, ApiE
         );
     }
     let mut text = String::new();
-    let registries = [&registry, app.requests.registry(), &crate::etcd::METRICS.registry];
+    let registries = [&registry, app.requests.registry(), &crate::etcd_metrics::METRICS.registry];
     let encoded = registries.into_iter().try_for_each(|registry| encode(&mut text, registry));
     encoded.map_err(|_| {
         let why = "the metrics cannot be written as text";

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::keys::SpaceArgs;
+use super::key_space::SpaceArgs;
 
 /// The flags of `loggos kv import`.
 #[derive(Debug, Args)]

@@ -5,10 +5,11 @@ use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use loggos_client::kv::{DEFAULT_SPACE, KeyRange};
+use loggos_client::kv::KeyRange;
 use loggos_loadgen::workload::ReadLevel;
 
 use super::client::TargetArgs;
+use super::key_space::SpaceArgs;
 use super::key_transfer::{ExportArgs, ImportArgs};
 use super::units::{Limit, count, seconds, size};
 
@@ -18,17 +19,6 @@ pub(super) const KV_EXAMPLES: &str = "Examples:
   loggos kv txn --if 'value(config/colour)=blue' --then 'put config/colour green'
   loggos kv watch config/ --prefix
   loggos kv del config/ --prefix --strict";
-
-/// Which key space of which cluster.
-#[derive(Debug, Args)]
-pub(crate) struct SpaceArgs {
-    /// Which cluster to connect to.
-    #[command(flatten)]
-    pub target: TargetArgs,
-    /// The name of the key space
-    #[arg(long, value_name = "NAME", default_value = DEFAULT_SPACE)]
-    pub space: String,
-}
 
 /// One key, or all that begin with it.
 #[derive(Debug, Args)]

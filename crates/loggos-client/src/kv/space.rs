@@ -12,7 +12,7 @@ use loggos_protocol::kv::{
 use super::{
     Alarm, Change, Delete, Header, KeyRange, KeyValue, KvError, LeaseId, LeaseStatus, Once,
     OpResult, Outcome, Put, Range, RangeResult, Rejection, Replied, Revision, Settings, SortBy,
-    SpaceStatus, Txn, TxnResult, large_txn,
+    SpaceStatus, Txn, TxnResult,
 };
 use crate::client::bad_answer;
 use crate::session::{Operation, Reply};
@@ -167,19 +167,6 @@ impl KeySpace {
         unpack!(replied, Outcome::Range(found, next) => (found, next))
     }
 
-    /// Runs a transaction. A read-only transaction uses this handle's read level.
-    ///
-    /// Results of more than 2 MB are read from the history afterwards, so the call fails if a
-    /// history compaction overtakes it. The error then says whether the transaction has written.
-    pub async fn txn(&self, txn: Txn) -> Result<Replied<TxnResult>, KvError> {
-        match (txn.reads().then(|| txn.clone()), self.txn_in_one_reply(txn).await) {
-            (Some(txn), Err(KvError::Rejected(Rejection::TooManyKeys))) => {
-                Box::pin(large_txn::run(self, &txn)).await
-            }
-            (_, replied) => replied,
-        }
-    }
-
     pub(super) async fn txn_in_one_reply(&self, txn: Txn) -> Result<Replied<TxnResult>, KvError> {
         let replied = if txn.writes() {
             self.change(Change::Txn(txn)).await?
@@ -214,7 +201,10 @@ impl KeySpace {
         id: LeaseId,
         with_keys: bool,
     ) -> Result<Replied<LeaseStatus>, KvError> {
-        let ask = async |with_keys| unpack!(self.query(Query::Lease(id, with_keys)).await?, Outcome::Lease(lease) => lease);
+        let ask = async |with_keys| {
+            let replied = self.query(Query::Lease(id, with_keys)).await?;
+            unpack!(replied, Outcome::Lease(lease) => lease)
+        };
         match ask(with_keys).await {
             Err(KvError::Rejected(Rejection::TooManyKeys)) => {}
             replied => return replied,

@@ -11,7 +11,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream;
 use futures_util::{StreamExt, TryStreamExt};
 use loggos_client::Secret;
 use loggos_client::kv::{DEFAULT_SPACE, KeySpace};
@@ -24,7 +24,7 @@ use super::context::{Context, Port};
 use super::error::{EtcdError, NO_LEADER};
 use super::format::{Format, Framed};
 use super::leader::Leader;
-use super::message::Message;
+use super::message::{Message, Messages};
 use super::metadata::Metadata;
 use crate::accounts::Admission;
 use crate::activity::MayStall;
@@ -37,9 +37,6 @@ use crate::request::{check_origin, read_body};
 
 /// Names the key space of a request.
 const SPACE_HEADER: &str = "loggos-space";
-
-/// Messages as they come, or as they are sent.
-pub(super) type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
 
 /// The largest request of a method that needs no token, in bytes.
 const OPEN_BYTES_MAX: usize = 1024;

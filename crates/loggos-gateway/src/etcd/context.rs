@@ -7,10 +7,10 @@ use loggos_client::ReadLevel;
 use loggos_client::kv::{self, KeySpace, KvError, Replied, SpaceStatus};
 use tokio::sync::Semaphore;
 
+use super::feed::Feeds;
 use super::leader::Leaders;
 use super::members::Members;
 use super::messages::Header;
-use super::watch::Feeds;
 use crate::app::App;
 use crate::caller::Caller;
 use crate::limits::{LEADER_WAIT_MAX, RENEWAL_STREAMS_MAX, WATCHES_MAX};

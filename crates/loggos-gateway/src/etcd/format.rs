@@ -9,9 +9,8 @@ use serde_json::{Value, json};
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBody, EncodeBuf, Encoder};
 
-use super::call::Messages;
 use super::error::{EtcdError, http_status};
-use super::message::Message;
+use super::message::{Message, Messages};
 use crate::accounts::Admission;
 use crate::body::Permit;
 

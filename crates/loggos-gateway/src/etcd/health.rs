@@ -18,8 +18,8 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::alarms;
-use super::call::Messages;
 use super::error::EtcdError;
+use super::message::Messages;
 use super::message::json_mapping;
 use crate::app::App;
 use crate::error::ApiError;

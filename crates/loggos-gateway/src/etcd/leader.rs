@@ -18,10 +18,10 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct Leader(watch::Receiver<Option<Instant>>);
 
 impl Leader {
-    /// Returns whether there is a leader, waiting until it has been missing for `patience`.
-    pub(super) async fn is_there(&mut self, patience: Duration) -> bool {
+    /// Returns whether there is a leader, waiting until it has been missing for `limit`.
+    pub(super) async fn is_there(&mut self, limit: Duration) -> bool {
         let Some(since) = *self.0.borrow_and_update() else { return true };
-        timeout_at(since + patience, self.0.changed()).await.is_ok()
+        timeout_at(since + limit, self.0.changed()).await.is_ok()
     }
 
     /// Ends once there has been no leader for `time`.

@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt};
 use loggos_client::kv::{KvError, LeaseId, LeaseStatus, Rejection, Replied};
 
-use super::call::Messages;
 use super::context::Context;
 use super::error::EtcdError;
+use super::message::Messages;
 use super::messages::{
     Header, HeaderOnly, Lease, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,

@@ -7,7 +7,13 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use futures_util::stream::BoxStream;
 use serde_json::Value;
+
+use super::error::EtcdError;
+
+/// Messages as they come, or as they are sent.
+pub(super) type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
 
 /// The names of an enum's values, by number; none for a field of another type.
 type Names = &'static [&'static str];

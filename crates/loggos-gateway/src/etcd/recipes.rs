@@ -7,10 +7,10 @@ use loggos_client::kv::{Delete, KeyRange, KeyValue, LeaseId, Replied, Txn};
 use loggos_client::recipes::{Election, Lock, Observer};
 use tonic::Status;
 
-use super::call::Messages;
 use super::context::Context;
 use super::error::EtcdError;
 use super::kv::revision_of;
+use super::message::Messages;
 use super::messages::{
     CampaignRequest, CampaignResponse, HeaderOnly, LeaderKey, LeaderRequest, LeaderResponse,
     LockResponse, ProclaimRequest, UnlockRequest,

@@ -15,10 +15,10 @@ use loggos_protocol::kv::LARGE_VALUE_BYTES_MAX;
 use ring::digest;
 use serde::{Deserialize, Serialize};
 
-use super::call::Messages;
 use super::context::Context;
 use super::error::EtcdError;
 use super::kv::revision_of;
+use super::message::Messages;
 use super::messages::{Empty, HashResponse, RevisionRequest, SnapshotResponse};
 
 /// All keys of one revision, a page at a time.

@@ -1,6 +1,6 @@
 //! etcd's service `Watch`: any number of watches on one stream.
 //!
-//! A watch is either attached to the [`feed`] of its key space, or behind it and in [`catch_up`].
+//! A watch is either attached to the [feed](super::feed) of its key space, or behind it and in [`catch_up`].
 //!
 //! Guarantee: each watch gets every event once and in order, or is cancelled with the revision up
 //! to which the history was compacted. Progress is reported only for revisions whose events were
@@ -8,8 +8,6 @@
 //! holds a bounded inbox and a few pages, for as long as it likes.
 
 mod catch_up;
-mod feed;
-mod range_index;
 mod watcher;
 
 use std::collections::{HashMap, VecDeque};
@@ -22,17 +20,16 @@ use loggos_client::kv::{self, KvError, Rejection, Replied, Revision, SpaceStatus
 use loggos_protocol::kv::KEY_BYTES_MAX;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
-use super::call::Messages;
 use super::context::Context;
 use super::error::EtcdError;
+use super::feed::{Delivery, Subscription, WatchId};
 use super::kv::{keys_of, revision_of};
+use super::message::Messages;
 use super::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
-use super::metrics::METRICS;
 use crate::accounts::Admission;
+use crate::etcd_metrics::METRICS;
 use crate::limits::WATCH_KEY_BYTES;
 use catch_up::{CatchUp, Fetched};
-pub(super) use feed::Feeds;
-use feed::{Delivery, Subscription, WatchId};
 use watcher::Watcher;
 
 /// The time between two progress notifications to an idle watch that has asked for them.

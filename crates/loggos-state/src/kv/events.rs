@@ -5,17 +5,13 @@
 //! swept last. They are a cache, not part of the state: a restart empties it.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use loggos_protocol::kv::{
     Event, EventPage, EventQuery, KeyValue, REPLY_BYTES_MAX, Rejection, Revision,
 };
 
-use super::history::{History, Version};
+use super::history::{History, SweptEvent};
 use super::txn::Budget;
-
-/// A change, and the version that it replaced.
-pub(super) type SweptEvent = (Arc<Version>, Option<Arc<Version>>);
 
 fn size((version, previous): &SweptEvent) -> usize {
     version.kv.size() + previous.as_ref().map_or(0, |previous| previous.kv.size())

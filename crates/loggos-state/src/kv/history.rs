@@ -12,7 +12,6 @@ use bytes::Bytes;
 use imbl::{OrdMap, Vector};
 use loggos_protocol::kv::{Encoded, KeyRange, KeyValue, LeaseId, Reader, Rejection, Revision};
 
-use super::events::SweptEvents;
 use super::{Rows, counter, pop_first, row_of};
 
 #[derive(Debug, PartialEq)]
@@ -21,6 +20,9 @@ pub(super) struct Version {
     number: u64,
     pub kv: KeyValue,
 }
+
+/// A change, and the version that it replaced.
+pub(super) type SweptEvent = (Arc<Version>, Option<Arc<Version>>);
 
 /// A list of versions, the oldest first.
 type Versions = Vector<Arc<Version>>;
@@ -241,7 +243,7 @@ impl History {
     }
 
     /// Frees what nobody can read, and counts the versions that it looks at down from `budget`.
-    pub(super) fn sweep(&mut self, budget: &mut usize, events: &mut SweptEvents) {
+    pub(super) fn sweep(&mut self, budget: &mut usize, mut keep: impl FnMut(SweptEvent)) {
         while *budget > 0 && self.has_garbage() {
             *budget -= 1;
             let swept = self.changes.pop_front().expect("it is the garbage");
@@ -258,7 +260,7 @@ impl History {
             if versions.is_empty() {
                 self.deleted.remove(key);
             }
-            events.push((swept, previous));
+            keep((swept, previous));
         }
     }
 

@@ -128,7 +128,8 @@ impl Space {
         };
         self.is_removed &= !(outcome.is_ok() && may_create(change));
         self.limit_history();
-        self.history.sweep(&mut (SWEPT_PER_CHANGE + budget.spent()), &mut self.swept);
+        self.history
+            .sweep(&mut (SWEPT_PER_CHANGE + budget.spent()), |event| self.swept.push(event));
         self.has_alarm &= self.usage().bytes == bytes;
         self.has_alarm |= outcome == Err(Rejection::NoSpace);
         outcome
@@ -247,7 +248,7 @@ impl Space {
         }
         self.limit_history();
         self.replies.sweep(clock, budget);
-        self.history.sweep(budget, &mut self.swept);
+        self.history.sweep(budget, |event| self.swept.push(event));
         self.has_alarm &= self.usage().bytes == bytes;
     }
 

@@ -7,7 +7,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use loggos_client::kv::{Event, KvError, Replied, Watch};
 
-use super::feed::{WatchId, next_page};
+use crate::etcd::feed::{WatchId, next_page};
 use crate::limits::WATCH_PAGES_MAX;
 
 /// A watch with the page that it has read.

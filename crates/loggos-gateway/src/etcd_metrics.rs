@@ -41,10 +41,10 @@ pub(crate) struct EtcdMetrics {
     pub(crate) registry: Registry,
     requests: Family<Labels<2>, Counter>,
     latency: Family<Labels<1>, Histogram, fn() -> Histogram>,
-    pub(super) watches: Gauge,
-    pub(super) events: Counter,
-    pub(super) slow_watches: Counter,
-    pub(super) compacted_watches: Counter,
+    pub(crate) watches: Gauge,
+    pub(crate) events: Counter,
+    pub(crate) slow_watches: Counter,
+    pub(crate) compacted_watches: Counter,
 }
 
 fn add<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
@@ -72,7 +72,7 @@ impl EtcdMetrics {
     }
 
     /// Counts a call, given the path of its method in gRPC.
-    pub(super) fn answered(&self, path: &'static str, code: Code, took: Duration) {
+    pub(crate) fn answered(&self, path: &'static str, code: Code, took: Duration) {
         let method = ("method", path.rsplit('.').next().unwrap_or(path));
         self.latency.get_or_create(&[method]).observe(took.as_secs_f64());
         self.requests.get_or_create(&[method, ("code", CODES[code as usize])]).inc();

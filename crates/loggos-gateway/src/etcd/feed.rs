@@ -156,7 +156,7 @@ type FeedKey = (Option<String>, String);
 
 /// The feeds of a gateway.
 #[derive(Debug, Default)]
-pub(crate) struct Feeds(Mutex<HashMap<FeedKey, Weak<Mutex<Feed>>>>);
+pub(super) struct Feeds(Mutex<HashMap<FeedKey, Weak<Mutex<Feed>>>>);
 
 impl Feeds {
     /// Joins or starts the feed of a token, which has just read `now` from the key space.

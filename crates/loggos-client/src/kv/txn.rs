@@ -1,17 +1,32 @@
-//! Transactions whose results do not fit one reply.
+//! Transactions, including those whose results do not fit one reply.
 //!
-//! The transaction is sent without its reads, which are then made in pages from the history. This
+//! A large one is sent without its reads, which are then made in pages from the history. This
 //! gives the same results, because a transaction changes each key at most once: an operation sees
 //! the keys that earlier operations changed as they are after the transaction, and all other keys
 //! as they were before it.
 
 use super::{
-    Delete, KeyRange, KeySpace, KeyValue, KvError, Op, OpResult, Put, Range, RangeResult, Replied,
-    Revision, SortBy, Txn, TxnResult,
+    Delete, KeyRange, KeySpace, KeyValue, KvError, Op, OpResult, Put, Range, RangeResult,
+    Rejection, Replied, Revision, SortBy, Txn, TxnResult,
 };
 use crate::ClientError;
 
-pub(super) async fn run(space: &KeySpace, txn: &Txn) -> Result<Replied<TxnResult>, KvError> {
+impl KeySpace {
+    /// Runs a transaction. A read-only transaction uses this handle's read level.
+    ///
+    /// Results of more than 2 MB are read from the history afterwards, so the call fails if a
+    /// history compaction overtakes it. The error then says whether the transaction has written.
+    pub async fn txn(&self, txn: Txn) -> Result<Replied<TxnResult>, KvError> {
+        match (txn.reads().then(|| txn.clone()), self.txn_in_one_reply(txn).await) {
+            (Some(txn), Err(KvError::Rejected(Rejection::TooManyKeys))) => {
+                Box::pin(run_large(self, &txn)).await
+            }
+            (_, replied) => replied,
+        }
+    }
+}
+
+async fn run_large(space: &KeySpace, txn: &Txn) -> Result<Replied<TxnResult>, KvError> {
     let mut replied = space.txn_in_one_reply(without_reads(txn)).await?;
     let mut steps = Vec::new();
     collect_steps(txn, &mut replied.value, &mut steps);
