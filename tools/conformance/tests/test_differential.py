@@ -18,7 +18,7 @@ EXTREMES = [-(2**63), -1, 2**63 - 1]
 class Requests(random.Random):
     """With `large`, values are so large that many responses exceed a native reply."""
 
-    revision, large = 1, False
+    revision, large, has_alarm = 1, False, False
 
     def odd(self, usual, *unusual):
         return self.choice(unusual) if self.random() < 0.04 else usual
@@ -71,7 +71,8 @@ class Requests(random.Random):
         kinds = [("request_range", self.inner_range), ("request_put", self.put)] * 2
         kinds += [("request_delete_range", lambda: self.keys(may_be_open=False) | self.flags("prev_kv"))]
         ops = [{name: make()} for name, make in self.choices(kinds, k=self.randint(0, 3))]
-        if depth < 2 and self.random() < 0.25:
+        # etcd also lets nested puts pass an alarm.
+        if depth < 2 and not self.has_alarm and self.random() < 0.25:
             ops.insert(self.randint(0, len(ops)), {"request_txn": self.txn(depth + 1)})
         return self.odd(ops, ops, ops, [*ops, {}])
 
@@ -160,6 +161,8 @@ def compare_runs(requests, steps):
                 watch = requests.watch()
                 same(watch, lambda _, stream, watch: stream.create(**watch), watch)
             result = same([step, method, request], lambda to, _, m, r: outcome(getattr(to, m), r), method, request)
+            if method == "Alarm" and request.action:
+                requests.has_alarm = request.action == request.ACTIVATE
             if isinstance(result, dict):
                 requests.revision = int(result["header"].get("revision", requests.revision))
             seen["answers" if isinstance(result, dict) else "errors"] += 1

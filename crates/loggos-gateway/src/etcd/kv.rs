@@ -21,7 +21,16 @@ pub(super) async fn range(at: Context, request: RangeRequest) -> Result<RangeRes
 }
 
 pub(super) async fn put(at: Context, request: PutRequest) -> Result<PutResponse, EtcdError> {
-    Ok(single(&at, put_of(request)?.into()).await?.response_put.unwrap_or_default())
+    let put = put_of(request)?;
+    // If both the lease and the key are missing, etcd reports the lease.
+    let lease = put.lease.filter(|lease| put.value.is_none() && *lease != LeaseId::NONE);
+    let done = single(&at, put.into()).await;
+    if let (Err(KvError::Rejected(Rejection::KeyNotFound)), Some(lease)) = (&done, lease)
+        && let Err(KvError::Rejected(missing)) = at.space.lease(lease, false).await
+    {
+        return Err(missing.into());
+    }
+    Ok(done?.response_put.unwrap_or_default())
 }
 
 pub(super) async fn delete_range(
@@ -61,7 +70,7 @@ fn reading(at: &Context, is_serializable: bool) -> KeySpace {
     at.space.with_level(if is_serializable { ReadLevel::Local } else { ReadLevel::ReadIndex })
 }
 
-async fn single(at: &Context, op: Op) -> Result<ResponseOp, EtcdError> {
+async fn single(at: &Context, op: Op) -> Result<ResponseOp, KvError> {
     let Replied { header, value } = at.space.txn(Txn::of(op)).await?;
     Ok(txn_response(value, at.header(header)).responses.pop().unwrap_or_default())
 }
@@ -159,6 +168,8 @@ fn op_of(op: RequestOp) -> Result<Op, EtcdError> {
         (None, Some(put), None, None) => put_of(put).map(Op::Put),
         (None, None, Some(delete), None) => delete_of(delete).map(Op::Delete),
         (None, None, None, Some(txn)) => txn_of(txn).map(Op::Txn),
+        // This is etcd's error for an empty operation.
+        (None, None, None, None) => Err(Rejection::KeyNotFound.into()),
         _ => Err(EtcdError::invalid("an operation is one range, put, deletion or transaction")),
     }
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use loggos_client::NodeStatus;
+use loggos_client::{NodeId, NodeStatus};
 use loggos_protocol::MemberStatus;
 use tokio::time::{sleep, timeout};
 
@@ -43,8 +43,15 @@ impl Members {
         self.urls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn status_of(&self, address: &str) -> Option<NodeStatus> {
-        let ask = async { self.app.observer().await.ok()?.status_of(address).await.ok() };
+    /// Asks a member, or else the gateway's own node.
+    async fn status_of(&self, member: Option<u16>) -> Option<NodeStatus> {
+        let ask = async {
+            let client = self.app.observer().await.ok()?;
+            match member {
+                Some(id) => client.status_of_member(NodeId(id)).await.ok(),
+                None => client.status_of(self.app.options.own_node.as_ref()?).await.ok(),
+            }
+        };
         let status = timeout(STATUS_TIME_MAX, Box::pin(ask)).await.ok()??;
         self.urls().insert(status.node, status.etcd_url.clone());
         Some(status)
@@ -52,17 +59,17 @@ impl Members {
 
     /// The id of the gateway's node, if it has one. It is 0 until that node has started.
     pub(super) async fn own_id(&self) -> Option<u16> {
-        let address = self.app.options.own_node.as_ref()?;
+        self.app.options.own_node.as_ref()?;
         if let Some(id) = self.own_id.get() {
             return Some(*id);
         }
-        Some(self.status_of(address).await.map_or(0, |own| *self.own_id.get_or_init(|| own.node)))
+        Some(self.status_of(None).await.map_or(0, |own| *self.own_id.get_or_init(|| own.node)))
     }
 
     /// Asks the connected members whose URLs are not known yet.
     pub(super) async fn discover(&self, members: &[MemberStatus]) {
         let is_new = |of: &&MemberStatus| of.connected && !self.urls().contains_key(&of.id);
-        join_all(members.iter().filter(is_new).map(|member| self.status_of(&member.address))).await;
+        join_all(members.iter().filter(is_new).map(|member| self.status_of(Some(member.id)))).await;
     }
 
     /// The URL of a member. `None` if it is known to have none, so that a gateway must stand in.
@@ -80,7 +87,7 @@ impl Members {
         loop {
             let listed = async { self.app.observer().await.ok()?.status().await.ok() };
             let members = listed.await.map(|status| status.members).unwrap_or_default();
-            join_all(members.iter().map(|member| self.status_of(&member.address))).await;
+            join_all(members.iter().map(|member| self.status_of(Some(member.id)))).await;
             let knows_all = !members.is_empty()
                 && members.iter().all(|member| self.urls().contains_key(&member.id));
             sleep(if knows_all { REFRESH_INTERVAL } else { DISCOVERY_INTERVAL }).await;

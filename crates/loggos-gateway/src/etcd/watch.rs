@@ -1,6 +1,6 @@
 //! etcd's service `Watch`: any number of watches on one stream.
 //!
-//! A watch is either attached to the [feed](super::feed) of its key space, or behind it and in [`catch_up`].
+//! A watch is either attached to the feed of its key space, or behind it and in [`catch_up`].
 //!
 //! Guarantee: each watch gets every event once and in order, or is cancelled with the revision up
 //! to which the history was compacted. Progress is reported only for revisions whose events were
