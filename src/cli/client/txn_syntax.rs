@@ -31,8 +31,11 @@ impl Syntax {
         if flags.iter().any(|texts| !texts.is_empty()) {
             let texts = flags.map(|texts| texts.iter().map(String::as_str).collect());
             let txn = self.txn(texts.clone())?;
-            if (Syntax { is_literal: true }).txn(texts).is_ok_and(|literal| literal != txn) {
-                note!("quotes, spaces and `==` were read as syntax; --literal makes them text");
+            if (Syntax { is_literal: true })
+                .txn(texts)
+                .is_ok_and(|literal| values(&literal).ne(values(&txn)))
+            {
+                note!("the quotes are not stored as part of the value; --literal keeps them");
             }
             return Ok(txn);
         }
@@ -145,6 +148,14 @@ impl Syntax {
             text.to_owned()
         })
     }
+}
+
+/// The values that a transaction may store.
+fn values(txn: &Txn) -> impl Iterator<Item = &[u8]> {
+    txn.success.iter().chain(&txn.failure).filter_map(|op| match op {
+        Op::Put(put) => put.value.as_deref(),
+        _ => None,
+    })
 }
 
 /// Returns a value without its quotes, or the reason to doubt that it is meant as written.
