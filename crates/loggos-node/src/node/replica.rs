@@ -208,6 +208,13 @@ impl Node {
         self.peers.on_sent(conn, parts)
     }
 
+    /// Whether a connected member runs on this host.
+    pub(crate) fn has_peer_at(&self, host: std::net::IpAddr) -> bool {
+        let members = self.identity().member_ids().into_iter();
+        let mut addresses = members.filter_map(|member| self.peers.connected_at(member));
+        addresses.any(|address| address.ip().to_canonical() == host.to_canonical())
+    }
+
     /// The address of a member that is connected and supports this feature level.
     pub(crate) fn peer_address(&self, member: NodeId, feature_level: u16) -> Option<SocketAddr> {
         self.peers

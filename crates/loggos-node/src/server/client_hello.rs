@@ -28,7 +28,7 @@ impl ClientHello {
     /// `address`, `channel` and `subject` describe the connection on which the hello has arrived.
     pub(super) fn new(
         (hello, codecs, routing): (Hello, Codecs, Routing),
-        address: SocketAddr,
+        (address, is_member_host): (SocketAddr, bool),
         channel: Channel,
         subject: Option<String>,
     ) -> ClientHello {
@@ -41,8 +41,11 @@ impl ClientHello {
         };
         let origin = match (routing.origin, channel) {
             (Some(origin), Channel::Node(_)) => origin,
-            // Without TLS, members cannot be told from clients. Only the address is believed.
-            (Some(origin), Channel::Plain) => Origin { address: origin.address, ..own },
+            // Without TLS, a member is known only by its host. Other clients could otherwise evade
+            // the quota of their address, and forge it in the audit log.
+            (Some(origin), Channel::Plain) if is_member_host => {
+                Origin { address: origin.address, ..own }
+            }
             _ => own,
         };
         ClientHello { hello, codecs, to: routing.to, origin, is_relayed }
@@ -93,7 +96,7 @@ mod tests {
     #[test]
     fn only_a_member_can_vouch_for_a_certificate() {
         let [claimed, real] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-        let checked = |channel, has_cluster_certificate| {
+        let checked_from = |is_member_host, channel, has_cluster_certificate| {
             let hello = Hello {
                 protocol_version: PROTOCOL_VERSION,
                 cluster: None,
@@ -105,9 +108,16 @@ mod tests {
             let origin =
                 Origin { address: claimed, is_encrypted: true, has_cluster_certificate, subject };
             let routing = Routing { to: Some(NodeId(1)), origin: Some(origin) };
-            let client = ClientHello::new((hello, Codecs::default(), routing), real, channel, None);
+            let client = ClientHello::new(
+                (hello, Codecs::default(), routing),
+                (real, is_member_host),
+                channel,
+                None,
+            );
             (client.origin.address, client.channel(), client.has_credentials())
         };
+        assert_eq!(checked_from(false, Channel::Plain, true), (real, Channel::Plain, false));
+        let checked = |channel, has_certificate| checked_from(true, channel, has_certificate);
         let member = Channel::Node(NodeId(2));
         assert_eq!(checked(member, true), (claimed, Channel::Client, true));
         assert_eq!(checked(member, false), (claimed, Channel::Anonymous, true));

@@ -192,6 +192,7 @@ impl Server {
         }
         let HelloRole::Peer { node, standing, feature_level_max, .. } = hello.role else {
             let (from, subject) = (self.clients.address(conn), io.client_name(conn));
+            let from = (from, routing.origin.is_some() && self.node.has_peer_at(from.ip()));
             let client =
                 ClientHello::new((hello, codecs, routing), from, io.channel(conn), subject);
             self.clients.on_hello(conn, &client);
