@@ -44,6 +44,8 @@ const SPACES_MAX: usize = 1024;
 const NAMES_MAX: usize = 4 * SPACES_MAX;
 /// The size of the compacted events that are kept for running watches, shared among the key spaces.
 const SWEPT_BYTES_MAX: usize = 8 << 20;
+/// A survivor of a lost quorum is assumed to lack at most this many revisions.
+const LOST_REVISIONS_MAX: u64 = 1_000_000_000_000;
 /// The most bytes of replies that a group remembers. One key space may use half of that.
 const REPLY_BYTES_MAX: u64 = 128 << 20;
 /// Once the changes of a slot have looked at so many keys, its others are refused, and sent again.
@@ -234,6 +236,15 @@ impl KeySpaces {
         space.limit_swept_events(self.usage.swept_bytes_per_space());
         self.has_backlog |= space.has_backlog(clock);
         encoded
+    }
+
+    /// Skips the revisions that only lost members may have held. Watches then fail instead of
+    /// resuming among different events, and no fencing token is handed out twice.
+    pub(super) fn skip_lost_revisions(&mut self) {
+        for space in self.spaces.values_mut() {
+            space.skip_revisions(LOST_REVISIONS_MAX);
+            self.has_backlog |= space.has_backlog(self.clock);
+        }
     }
 
     // ---- time -------------------------------------------------------------------------------

@@ -109,6 +109,20 @@ impl StateMachine {
         &self.tokens
     }
 
+    #[cold]
+    fn configure(&mut self, next: Configuration) {
+        // A member gives up its vote before it is removed, except in `loggos recover`.
+        let is_recovery = |current: &Configuration| {
+            current.voters().any(|voter| next.member(voter.node).is_none())
+        };
+        if self.feature_level() >= EXTENDED_FEATURE_LEVEL
+            && self.configuration.as_ref().is_some_and(is_recovery)
+        {
+            self.keys.skip_lost_revisions();
+        }
+        self.configuration = Some(next);
+    }
+
     /// The key spaces of the group.
     pub fn keys(&self) -> &KeySpaces {
         &self.keys
@@ -350,7 +364,7 @@ impl StateMachine {
                 let next = Configuration::decode(command.block).expect("parsed");
                 // A leader may propose again what an earlier epoch has left behind its end.
                 if next.epoch.0 == self.epoch().0 + 1 {
-                    self.configuration = Some(next);
+                    self.configure(next);
                 }
                 CommandOutcome::Configured(self.epoch())
             }

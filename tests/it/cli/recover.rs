@@ -159,3 +159,19 @@ fn removed_member_is_refused_as_a_survivor() {
     append(&cluster, 2..3);
     check_records(&cluster, 0, 0..3);
 }
+
+#[test]
+fn revisions_that_a_recovery_has_lost_are_not_used_again() {
+    let mut cluster = Cluster::start(3);
+    let put = |cluster: &Cluster| cluster.command("kv put a 1 --timeout 60").expect("it leads");
+    assert_eq!(put(&cluster), "2\n");
+    append(&cluster, 0..1);
+    cluster.wait_until_equal();
+    cluster.kill_node(0);
+    assert_eq!(put(&cluster), "3\n");
+    (1..3).for_each(|index| cluster.kill_node(index));
+    recover(&cluster, 0, "--abandon-members 2,3").expect("it fits");
+    cluster.start_node(0);
+    assert_eq!(put(&cluster), "1000000000003\n");
+    assert!(cluster.command("kv watch a --from 4").unwrap_err().contains("compacted"));
+}

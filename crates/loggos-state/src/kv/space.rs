@@ -52,7 +52,7 @@ pub(super) struct Space {
     has_alarm: bool,
     raised_alarms: Alarms,
     import: Option<Box<StagedImport>>,
-    /// The revision of the last import or removal. It has no events, so no watch can pass it.
+    /// The revision of the last import, removal or recovery. No watch can pass it.
     replaced_at: Revision,
     /// A removed key space is empty, and is kept so that its revision never goes back.
     is_removed: bool,
@@ -214,6 +214,11 @@ impl Space {
         self.swept = SweptEvents::before(&next.history);
         self.history = next.history;
         self.leases.replace(next.leases, clock);
+    }
+
+    pub(super) fn skip_revisions(&mut self, count: u64) {
+        self.replaced_at = Revision(self.revision().0 + count);
+        self.history.skip_to(self.replaced_at);
     }
 
     fn limit_history(&mut self) {
