@@ -297,7 +297,7 @@ fn access_tokens_open_the_restored_cluster_unless_they_are_left_out() {
 fn old_set_of_100_000_logs_is_restored_with_its_timestamps() {
     let dir = scratch_dir();
     secure::choose(Some(&Keys::make(dir.path().join("keys"), "test", 1)));
-    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    let (source, target) = (Cluster::start(1), Cluster::start_at_level_0(1));
     let set = folder(&source);
     append(&source, 0..1);
     backup(&source, &set);

@@ -89,7 +89,7 @@ fn key_spaces_come_back_with_their_revisions_and_settings() {
 
 #[test]
 fn locks_stay_held_and_fencing_tokens_keep_rising() {
-    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    let (source, target) = (Cluster::start(1), Cluster::start_at_level_0(1));
     let (set, orders) = (folder(&source), create(&source.client(), "orders"));
     let fence = (0..5).map(|_| use_lock(&source)).max().expect("five tokens");
     orders.fence(fence).expect("it leads");
