@@ -23,6 +23,9 @@ use super::store::Store;
 
 /// The revision of a key space that was never changed.
 const FIRST_REVISION: u64 = 1;
+/// The least that a restore skips by default. Recoveries can take a revision ahead of the clock,
+/// and this is as much as ten of them skip.
+const REVISION_MARGIN: u64 = 10_000_000_000;
 /// How many requests are under way at once.
 const WINDOW: usize = 1024;
 
@@ -198,15 +201,16 @@ pub(super) async fn restore_space(
     revision_min: u64,
 ) -> Result<(), BackupError> {
     let space = KeySpace::open(client, &saved.name).await?;
-    let differs = || BackupError::KeysDiffer(saved.name.clone());
-    // An import is atomic, so a key space with revisions is either complete or somebody else's.
-    match space.status().await?.header.revision.0 {
-        FIRST_REVISION => match import(&space, saved, keys, revision_min).await {
-            Err(ImportError::Request(error)) => return Err(error.into()),
-            imported => imported.map_err(|_| differs())?,
-        },
-        revision if revision >= saved.revision && has_keys(&space, keys).await? => {}
-        _ => return Err(differs()),
+    match import(&space, saved, keys, revision_min).await {
+        Ok(()) => {}
+        Err(ImportError::Request(error)) => return Err(error.into()),
+        // An import is atomic, so a key space in use is either complete or somebody else's.
+        Err(_) => {
+            let revision = space.status().await?.header.revision.0;
+            if revision < saved.revision || !has_keys(&space, keys).await? {
+                return Err(BackupError::KeysDiffer(saved.name.clone()));
+            }
+        }
     }
     let SavedSpace { quota_bytes, history_revisions, .. } = *saved;
     space.configure(Settings { quota_bytes, history_revisions }).await?;
@@ -226,7 +230,8 @@ async fn import(
     for kv in keys {
         import.add_key(kv.clone()).await?;
     }
-    import.commit(Revision(saved.revision.max(revision_min))).await.map(drop)
+    let margin = if revision_min > 0 { REVISION_MARGIN } else { 0 };
+    import.commit(Revision(revision_min.max(saved.revision + margin))).await.map(drop)
 }
 
 /// Raises the revision of `default` when the backup lacks that key space. Clients may have begun to
@@ -236,8 +241,13 @@ pub(super) async fn advance_unused_default(
     revision_min: u64,
 ) -> Result<(), BackupError> {
     if revision_min > 0 && client.status().await?.feature_level >= EXTENDED_FEATURE_LEVEL {
-        restore_space(client, &SavedSpace::unused(DEFAULT_SPACE), &[], revision_min).await?;
-        KeySpace::open(client, DEFAULT_SPACE).await?.remove().await?;
+        let space = KeySpace::open(client, DEFAULT_SPACE).await?;
+        // If a client already uses the key space, it is left alone.
+        if let Err(ImportError::Request(error)) =
+            space.import().commit(Revision(revision_min)).await
+        {
+            return Err(error.into());
+        }
     }
     Ok(())
 }

@@ -45,7 +45,7 @@ const NAMES_MAX: usize = 4 * SPACES_MAX;
 /// The size of the compacted events that are kept for running watches, shared among the key spaces.
 const SWEPT_BYTES_MAX: usize = 8 << 20;
 /// A survivor of a lost quorum is assumed to lack at most this many revisions.
-const LOST_REVISIONS_MAX: u64 = 1_000_000_000_000;
+const LOST_REVISIONS_MAX: u64 = 1_000_000_000;
 /// The most bytes of replies that a group remembers. One key space may use half of that.
 const REPLY_BYTES_MAX: u64 = 128 << 20;
 /// Once the changes of a slot have looked at so many keys, its others are refused, and sent again.

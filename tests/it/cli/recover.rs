@@ -172,6 +172,6 @@ fn revisions_that_a_recovery_has_lost_are_not_used_again() {
     (1..3).for_each(|index| cluster.kill_node(index));
     recover(&cluster, 0, "--abandon-members 2,3").expect("it fits");
     cluster.start_node(0);
-    assert_eq!(put(&cluster), "1000000000003\n");
+    assert_eq!(put(&cluster), "1000000003\n");
     assert!(cluster.command("kv watch a --from 4").unwrap_err().contains("compacted"));
 }
