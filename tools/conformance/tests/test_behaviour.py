@@ -1,4 +1,4 @@
-"""Limits, watches, health and failures. Each test also runs on etcd, which proves what it expects."""
+"""Limits, watches, health and failures. The tests also run on etcd, which proves what they expect."""
 
 import threading
 import time
@@ -65,6 +65,13 @@ def test_large_values(one):
     assert deleted.response_delete_range.prev_kvs == read.response_range.kvs
     too_large = outcome(client.Put, pb.PutRequest(key=b"a", value=bytes(1_573_000)))
     assert too_large == ("INVALID_ARGUMENT", "etcdserver: request is too large")
+
+
+def test_a_transaction_cannot_multiply_its_reads_without_limit():
+    with Loggos() as loggos:
+        client = loggos.client()
+        client.put(b"a", bytes(1_500_000))
+        assert "512 MiB" in outcome(client.Txn, pb.TxnRequest(success=[{"request_range": ALL}] * 1000))[1]
 
 
 def test_many_keys(one):

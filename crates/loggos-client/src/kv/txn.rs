@@ -5,11 +5,16 @@
 //! the keys that earlier operations changed as they are after the transaction, and all other keys
 //! as they were before it.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use super::{
     Delete, KeyRange, KeySpace, KeyValue, KvError, Op, OpResult, Put, Range, RangeResult,
     Rejection, Replied, Revision, SortBy, Txn, TxnResult,
 };
 use crate::ClientError;
+
+/// No further read starts beyond this size. Each operation could read the whole key space.
+const READ_BYTES_MAX: usize = 512 << 20;
 
 impl KeySpace {
     /// Runs a transaction. A read-only transaction uses this handle's read level.
@@ -34,7 +39,7 @@ async fn run_large(space: &KeySpace, txn: &Txn) -> Result<Replied<TxnResult>, Kv
         steps.iter().any(|(_, of)| matches!(of, OpResult::Put(_) | OpResult::Delete(1.., _)));
     let after = replied.header.revision;
     let before = Revision(after.0 - u64::from(has_written));
-    let mut view = View { space, before, after, changed: Vec::new() };
+    let mut view = View { space, before, after, changed: Vec::new(), read_bytes: 0.into() };
     for (op, result) in steps {
         view.fill(op, result).await.map_err(|error| {
             let why = format!("revision {after} was written, but its results are unread: {error}");
@@ -83,6 +88,7 @@ struct View<'a> {
     after: Revision,
     /// The keys that earlier operations changed, and whether they were put or deleted.
     changed: Vec<(KeyRange, bool)>,
+    read_bytes: AtomicUsize,
 }
 
 impl View<'_> {
@@ -136,6 +142,11 @@ impl View<'_> {
     }
 
     async fn read(&self, range: Range, revision: Revision) -> Result<RangeResult, KvError> {
-        Ok(self.space.range(Range { revision, ..range }).await?.value)
+        if self.read_bytes.load(Ordering::Relaxed) > READ_BYTES_MAX {
+            return Err(Rejection::TooManyKeys.into());
+        }
+        let found = self.space.range(Range { revision, ..range }).await?.value;
+        self.read_bytes.fetch_add(found.kvs.iter().map(KeyValue::size).sum(), Ordering::Relaxed);
+        Ok(found)
     }
 }

@@ -59,6 +59,11 @@ impl Watch {
         self
     }
 
+    /// Whether the watch holds part of a revision, and needs another page to deliver it.
+    pub fn is_within_revision(&self) -> bool {
+        !self.held.is_empty()
+    }
+
     /// Waits for the next events.
     pub async fn next(&mut self) -> Result<Vec<Event>, KvError> {
         loop {

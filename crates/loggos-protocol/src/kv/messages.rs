@@ -316,7 +316,7 @@ pub enum Rejection {
     /// lease.
     #[error(
         "a transaction or a lease is limited to 1,048,576 keys (65,536 below feature level 4), \
-         and a reply to 2 MB"
+         a reply to 2 MB, and all reads of a transaction to 512 MiB"
     )]
     TooManyKeys,
     /// A transaction would change a key twice.

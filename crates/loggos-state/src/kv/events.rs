@@ -51,6 +51,10 @@ impl SweptEvents {
             self.bytes -= size(&oldest);
             self.complete_from = self.complete_from.max(oldest.0.kv.mod_revision.next());
         }
+        // One wide deletion can sweep a million events.
+        if self.events.capacity() > 4 * self.events.len().max(64) {
+            self.events.shrink_to_fit();
+        }
     }
 
     /// Answers the query of a watch.

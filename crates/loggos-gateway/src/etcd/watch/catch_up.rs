@@ -27,7 +27,12 @@ impl CatchUp {
 
     /// Queues the watch for one page.
     pub(super) fn push(&mut self, id: WatchId, watch: Watch) {
-        self.waiting.push_back((id, watch));
+        // Otherwise all watches of a large revision would hold a copy of it at once.
+        if watch.is_within_revision() {
+            self.waiting.push_front((id, watch));
+        } else {
+            self.waiting.push_back((id, watch));
+        }
     }
 
     pub(super) fn cancel(&mut self, id: WatchId) {
