@@ -18,6 +18,9 @@ use crate::connecting::Clients;
 use crate::error::{ApiCode, ApiError};
 use crate::https::certificate_secret;
 
+/// How long a local read waits for a quorum to confirm that its log does not exist.
+const CONFIRM_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// The client of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
@@ -194,7 +197,14 @@ impl Caller {
             }
         }
         // Rare steps are boxed, because every request moves its future several times.
-        let found = Box::pin(self.find_log(name, level)).await?;
+        let found = match Box::pin(self.find_log(name, level)).await {
+            // A lagging replica may not know a new log yet.
+            Err(error) if error.code == ApiCode::NoSuchLog && level == ReadLevel::Local => {
+                let confirmed = Box::pin(self.find_log(name, ReadLevel::ReadIndex));
+                tokio::time::timeout(CONFIRM_TIME_MAX, confirmed).await.unwrap_or(Err(error))?
+            }
+            found => found?,
+        };
         operation(client.of_log(LogId(found.log))).await.map_err(Into::into)
     }
 }

@@ -50,7 +50,8 @@ pub(crate) fn certificate_secret(head: &Parts) -> Option<Secret> {
     let has_own = ["authorization", "token"].iter().any(|name| head.headers.contains_key(*name));
     // A browser presents its user's certificate whichever page makes the request.
     let site = head.headers.get("sec-fetch-site");
-    let is_foreign = site.is_some_and(|site| site != "same-origin" && site != "none");
+    let is_foreign = site.is_some_and(|site| site != "same-origin" && site != "none")
+        || crate::request::check_origin(head).is_err();
     (!has_own && !is_foreign).then(|| secret.clone())
 }
 
