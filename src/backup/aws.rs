@@ -19,7 +19,9 @@ const ENDPOINTS: [&str; 3] = ["aws_endpoint_url_s3", "aws_endpoint_url", "aws_en
 pub(super) fn complete(options: &mut Options, home: Option<&Path>) -> io::Result<()> {
     if let Some(name) = options.get("aws_profile") {
         let wrong = |why| io::Error::other(format!("AWS_PROFILE={name}: {why}"));
-        let profile = read_profile(name, options, home)?;
+        // The variable may have been passed to a container that has keys but no profiles.
+        let profile =
+            read_profile(name, options, home)?.or(has_credentials(options).then(Options::new));
         let profile =
             profile.ok_or_else(|| wrong("AWS's config and credentials files lack this profile"))?;
         if !has_keys(&profile) && !has_credentials(options) {
@@ -28,11 +30,6 @@ pub(super) fn complete(options: &mut Options, home: Option<&Path>) -> io::Result
                  variables that `aws configure export-credentials --format env` prints",
             ));
         }
-        apply(&profile, options);
-    } else if !has_credentials(options)
-        && let Ok(Some(profile)) = read_profile("default", options, home)
-        && has_keys(&profile)
-    {
         apply(&profile, options);
     }
     let endpoint = ENDPOINTS.iter().find_map(|name| options.get(*name));
@@ -114,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_profile_supplies_what_the_variables_lack() {
-        assert_eq!(completed("").unwrap(), "access_key_id=usual");
+        assert_eq!(completed("profile=default").unwrap(), "access_key_id=usual profile=default");
         assert_eq!(
             completed("profile=Shop session_token=stale").unwrap(),
             "access_key_id=shop allow_http=true endpoint_url_s3=http://s:9 profile=Shop \
@@ -124,6 +121,8 @@ mod tests {
             "access_key_id=own endpoint=https://t profile=Shop region=south",
             "access_key_id=own allow_http=false endpoint=http://t",
             "web_identity_token_file=f",
+            "access_key_id=own profile=missing",
+            "",
         ] {
             assert_eq!(completed(unchanged).unwrap(), unchanged);
         }
