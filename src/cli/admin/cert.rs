@@ -65,7 +65,8 @@ fn issue(role: Role, name: &str, args: &IssueArgs) -> Result<(), CliError> {
     let from_ms = args.valid_from.map(|time| time.to_ms(now_ms()).min(VALID_FROM_MS_MAX));
     let validity =
         Validity::days(args.days, from_ms.map(|ms| UNIX_EPOCH + Duration::from_millis(ms)));
-    let issued = authority.issue(role, &args.hosts, validity);
+    let hosts = Vec::from_iter(args.hosts.iter().filter(|host| !host.is_empty()).cloned());
+    let issued = authority.issue(role, &hosts, validity);
     write(&issued.map_err(|error| CliError::usage(format!("--host: {error}")))?, &args.dir, name)
 }
 

@@ -298,7 +298,7 @@ pub(crate) struct IssueArgs {
 /// Any text fits into a certificate, but no client would match a URL or a port.
 fn host(text: &str) -> Result<String, &'static str> {
     let host = text.trim().trim_start_matches('[').trim_end_matches(']');
-    let is_name = !host.is_empty() && !host.contains([':', '/', ' ', ';']);
+    let is_name = !host.contains([':', '/', ' ', ';']);
     let is_valid = is_name || host.parse::<IpAddr>().is_ok();
     is_valid.then(|| host.to_owned()).ok_or("expected a name or an IP address, without a port")
 }

@@ -112,11 +112,18 @@ fn founding_of(status: &NodeStatus) -> Option<Founding> {
 }
 
 /// As [`make`]. If root formats, the node belongs to the owner of the directory, or of its parent.
-fn make_for_owner(options: &FormatOptions, founding: Option<Founding>) -> Result<(), CliError> {
+pub(super) fn make_for_owner(
+    options: &FormatOptions,
+    founding: Option<Founding>,
+) -> Result<(), CliError> {
     let data = &options.data;
-    let model = if data.exists() { data.clone() } else { data.join("..") };
+    let path = std::path::Path::new(".").join(data);
+    let model = path.ancestors().find(|folder| folder.exists()).unwrap_or(&path);
     make(options, founding)?;
-    drop(OwnerGuard::to_owner_of(&model, data));
+    let new_parents = path.ancestors().take_while(|folder| *folder != model).skip(1);
+    for folder in [&*path].into_iter().chain(new_parents) {
+        drop(OwnerGuard::to_owner_of(model, folder));
+    }
     Ok(())
 }
 

@@ -1,9 +1,10 @@
 //! Keeps a data directory usable by its service user after root has run `format`, `recover` or
 //! `serve` on it.
 //!
-//! Guarantee: links inside the directory are never followed, so its owner gains no other file.
+//! Guarantee: links and unrelated files in the directory are left alone, so its owner gains no
+//! other file.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
@@ -14,6 +15,9 @@ use rustix::process::geteuid;
 
 /// A data directory contains the folders of its groups, which contain files.
 const DEPTH_MAX: usize = 2;
+
+/// The names of the node's own entries in a data directory begin with one of these.
+const OWN_NAMES: [&[u8]; 5] = [b"identity", b"founding", b"JOINED", b"LOCK", b"group-"];
 
 /// When dropped, gives root's files in a data directory to the user whose directory it is.
 pub(super) struct OwnerGuard {
@@ -26,13 +30,19 @@ pub(super) struct OwnerGuard {
 impl OwnerGuard {
     /// `None` unless this process is root, and another user owns the node.
     pub(super) fn of_formatted(data: &Path) -> Option<OwnerGuard> {
-        OwnerGuard::to_owner_of(&data.join("identity.toml"), data)
+        let folder = File::open(data).ok()?;
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let identity = File::from(openat(&folder, "identity.toml", flags, Mode::empty()).ok()?);
+        OwnerGuard::new(&identity.metadata().ok()?, data, folder)
     }
 
     /// `None` unless this process is root, and another user owns `model`.
     pub(super) fn to_owner_of(model: &Path, data: &Path) -> Option<OwnerGuard> {
-        let model = model.metadata().ok().filter(|of| of.uid() != 0 && geteuid().is_root())?;
-        let folder = File::open(data).ok()?;
+        OwnerGuard::new(&model.metadata().ok()?, data, File::open(data).ok()?)
+    }
+
+    fn new(model: &Metadata, data: &Path, folder: File) -> Option<OwnerGuard> {
+        (model.uid() != 0 && geteuid().is_root()).then_some(())?;
         Some(OwnerGuard { path: data.to_owned(), folder, user: model.uid(), group: model.gid() })
     }
 
@@ -46,7 +56,9 @@ impl OwnerGuard {
         }
         for entry in Dir::read_from(file)? {
             let entry = entry?;
-            if [c".", c"..", c"lost+found"].contains(&entry.file_name()) {
+            let name = entry.file_name().to_bytes();
+            let is_unrelated = depth == 0 && !OWN_NAMES.iter().any(|own| name.starts_with(own));
+            if is_unrelated || [c".", c"..", c"lost+found"].contains(&entry.file_name()) {
                 continue;
             }
             let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;

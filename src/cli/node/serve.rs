@@ -114,7 +114,7 @@ fn check_data(options: &ServeOptions) -> Result<(DirectStorage, DiskIdentity, u6
 /// Runs the node until a signal asks it to stop.
 pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result<(), CliError> {
     if let Some(new) = options.format.as_ref().filter(|new| bootstrap::is_unformatted(&new.data)) {
-        format::make(new, None)?;
+        format::make_for_owner(new, None)?;
         info!(data = %new.data.display(), "formatted the data directory");
     }
     // A directory that is not formatted is not even locked.

@@ -20,15 +20,15 @@ fn root_leaves_files_to_the_service_user() {
         &cluster,
         "loggos cert ca --cluster c --dir certs; loggos cert node 1 --dir certs
          mkdir empty parent; chown -R 7400:7401 node-1 certs empty parent
-         touch soft hard; ln -s ../soft node-1/soft; ln hard node-1/hard
+         touch soft hard node-1/key; ln -s ../soft node-1/group-s; ln hard node-1/group-h
          loggos cert node 1 --dir certs
          loggos format --data empty --cluster c --node 1 --members 1=a:1 --segment-bytes 4M
-         loggos format --data parent/new --cluster c --node 1 --members 1=a:1 --segment-bytes 4M
+         loggos format --data parent/a/b --cluster c --node 1 --members 1=a:1 --segment-bytes 4M
          loggos recover --data node-1 --abandon-members 2
-         rm node-1/soft node-1/hard",
+         rm node-1/group-[sh]; mv node-1/key .",
     );
-    let of_root = "find node-1 certs/*.key empty parent soft hard -uid 0 -o -gid 0";
-    assert_eq!(run(&cluster, of_root), "soft\nhard\n");
+    let of_root = "find node-1 certs/*.key empty parent soft hard key -uid 0 -o -gid 0";
+    assert_eq!(run(&cluster, of_root), "soft\nhard\nkey\n");
 
     cluster.start_node(0);
     cluster.client().append(&["one"]).unwrap();
