@@ -10,6 +10,8 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::https::Socket;
 use crate::limits::{HEADER_TIME_MAX, WRITE_STALL_MAX};
+use crate::options::Api;
+use crate::url_authority::FirstRequest;
 
 /// HTTP/2 begins with so many bytes, and no request of HTTP/1.1 that names a host is shorter.
 const FIRST_BYTES: usize = 24;
@@ -22,12 +24,20 @@ pub(crate) struct Watched {
     first_bytes_left: usize,
     /// While a client is waited for.
     deadline: Option<Pin<Box<Sleep>>>,
+    /// On the etcd port, until the first request has been read.
+    first_request: Option<FirstRequest>,
 }
 
 impl Watched {
-    pub(crate) fn new(stream: Box<dyn Socket>) -> Watched {
+    pub(crate) fn new(stream: Box<dyn Socket>, api: Api) -> Watched {
+        let first_request = (api == Api::Etcd).then(FirstRequest::default);
         let deadline = sleep_until(Instant::now() + HEADER_TIME_MAX);
-        Watched { stream, first_bytes_left: FIRST_BYTES, deadline: Some(Box::pin(deadline)) }
+        Watched {
+            stream,
+            first_bytes_left: FIRST_BYTES,
+            deadline: Some(Box::pin(deadline)),
+            first_request,
+        }
     }
 
     fn check_deadline(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
@@ -66,7 +76,12 @@ impl AsyncRead for Watched {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        let result = Pin::new(&mut self.stream).poll_read(context, buffer);
+        let Watched { stream, first_request, .. } = &mut *self;
+        first_request.take_if(|first| first.is_over());
+        let result = match first_request {
+            Some(first) => first.poll_read(stream, context, buffer),
+            None => Pin::new(stream).poll_read(context, buffer),
+        };
         if self.first_bytes_left > 0 {
             let count = buffer.filled().len() - before;
             self.first_bytes_left = self.first_bytes_left.saturating_sub(count);

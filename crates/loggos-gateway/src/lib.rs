@@ -35,12 +35,14 @@ mod options;
 mod origin;
 mod records;
 mod request;
+mod request_body;
 mod request_metrics;
 mod routes;
 mod s2;
 mod server;
 mod subscription;
 mod timeline;
+mod url_authority;
 
 pub use consensus::key_json;
 pub use etcd::{RemoteError, RemoteEtcd, SnapshotLine};

@@ -28,6 +28,7 @@ use crate::limits::{
     HEADER_TIME_MAX, WRITE_STALL_MAX,
 };
 use crate::options::{Api, ExtraOptions, GatewayOptions};
+use crate::request_body::RequestBody;
 use crate::routes::router;
 use crate::{cluster, cors, etcd, https};
 
@@ -260,9 +261,9 @@ fn serve_connection(
         let service = service_fn(move |mut request: hyper::Request<_>| {
             peer.describe(request.extensions_mut());
             let open = of_requests.begin_request();
-            router.call(request).map_ok(|response| open.respond(response))
+            router.call(RequestBody::wrap(request)).map_ok(|response| open.respond(response))
         });
-        let socket = TokioIo::new(Watched::new(socket));
+        let socket = TokioIo::new(Watched::new(socket, app.options.api));
         watcher
             .watch(protocols(app.options.api).serve_connection(socket, service).into_owned())
             .await

@@ -88,7 +88,10 @@ fn gateways_hold_a_certificate_to_its_current_token() {
     cluster.command(&format!("{CREATE} append,read")).unwrap();
     assert_eq!(writes(&[]), ["200", "200"]);
     assert_eq!(writes(&["-Hauthorization: Bearer wrong"]), ["401", "401"]);
-    assert!(writes(&["-Hsec-fetch-site: cross-site"]).iter().all(|status| status.starts_with('4')));
+    // Repeated, because these refusals race with the request's body.
+    for _ in 0..10 {
+        assert_eq!(writes(&["-Hsec-fetch-site: cross-site"]), ["401", "400"]);
+    }
     cluster.command("token revoke shop").unwrap();
     assert_eq!(writes(&[]), ["401", "403"]);
 }

@@ -150,6 +150,8 @@ def test_members_and_health_as_nodes_die(three):
     survivor = three.leader()
     client, at = three.client(survivor), three.endpoints[survivor]
     assert listed() == three.urls
+    statuses = run("etcdctl", "--endpoints", at, "endpoint", "status", "--cluster").stdout.splitlines()
+    assert [line.split(",")[0] for line in statuses if "true" in line] == [three.urls[survivor]]
     assert [get(at, path) for path in ("/livez", "/readyz", "/readyz/linearizable_read")] == [(200, "ok\n")] * 3
     assert "[+]data_corruption ok\n" in get(at, "/readyz?verbose")[1]
     strict, patient = client.watches(metadata=REQUIRE_LEADER), client.watches()

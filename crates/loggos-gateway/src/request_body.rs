@@ -1,0 +1,71 @@
+//! Finishes reading the body of an HTTP/2 request that was answered early.
+//!
+//! Dropping the body would reset the stream. That is legal, but curl 7 then reports a framing error
+//! instead of the response, which usually explains a refusal.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use hyper::body::Incoming;
+use hyper::{Request, Version};
+
+use crate::limits::DISCARDED_BYTES_MAX;
+
+const DISCARD_TIME_MAX: Duration = Duration::from_secs(2);
+
+pub(crate) struct RequestBody {
+    /// `None` only while this is being dropped.
+    body: Option<Incoming>,
+    is_http2: bool,
+}
+
+impl RequestBody {
+    pub(crate) fn wrap(request: Request<Incoming>) -> Request<RequestBody> {
+        let is_http2 = request.version() == Version::HTTP_2;
+        request.map(|body| RequestBody { body: Some(body), is_http2 })
+    }
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        self.body.as_mut().map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(context))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.as_ref().is_none_or(Body::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.as_ref().map(Body::size_hint).unwrap_or_default()
+    }
+}
+
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        // A stream of requests has no length, and is reset at once.
+        let is_short =
+            self.size_hint().exact().is_some_and(|left| left <= DISCARDED_BYTES_MAX as u64);
+        if self.is_http2
+            && is_short
+            && let Some(mut body) = self.body.take_if(|body| !body.is_end_stream())
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(tokio::time::timeout(DISCARD_TIME_MAX, async move {
+                while let Some(Ok(_)) =
+                    poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await
+                {
+                }
+            }));
+        }
+    }
+}
