@@ -8,7 +8,7 @@ import pytest
 from google.protobuf.json_format import MessageToDict
 from servers import ALL, Etcd, Loggos, outcome, pb
 
-SEEDS = [int(seed) for seed in os.environ["SEEDS"].split(",") if seed] or [1, 2, 3, random.getrandbits(32)]
+SEEDS = [int(seed) for seed in os.environ["SEEDS"].split(",") if seed] or [1, 2, 3, 18, random.getrandbits(32)]
 STEPS = 2500
 KEYS = [b"\0", b"a", b"a\0", b"a/1", b"a/2", b"a0", b"b", b"\xff", b"\xff\xff"]
 LEASES = [1, 2, -3, 2**63 - 1]

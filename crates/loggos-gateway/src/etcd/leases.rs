@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt};
 use loggos_client::kv::{KvError, LeaseId, LeaseStatus, Rejection, Replied};
+use loggos_protocol::kv::TTL_S_MAX;
 
 use super::context::Context;
 use super::error::EtcdError;
@@ -18,6 +19,11 @@ pub(super) async fn grant(
     request: LeaseGrantRequest,
 ) -> Result<LeaseResponse, EtcdError> {
     let ttl = Duration::from_secs(request.ttl.max(1) as u64);
+    // etcd checks its alarms before the time to live.
+    if ttl.as_secs() > TTL_S_MAX && at.space.raised_alarms().await.is_ok_and(|all| !all.is_empty())
+    {
+        return Err(Rejection::NoSpace.into());
+    }
     let Replied { header, value } = at.space.grant(LeaseId(request.id as u64), ttl).await?;
     Ok(LeaseResponse { header: at.header(header), id: value.id.0 as i64, ttl: value.ttl_s as i64 })
 }
