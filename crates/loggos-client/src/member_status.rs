@@ -38,19 +38,25 @@ pub(crate) async fn member_status(
     (node, address): (NodeId, &str),
     deadline: Instant,
 ) -> Result<NodeStatus, String> {
+    // A connection that was made before `init` does not know the cluster's id.
+    let is_own = |other: &Welcome| match known.standing.cluster {
+        None if !link.addresses.is_translated() => known.cluster == other.cluster,
+        _ => is_same_cluster(known, other),
+    };
     let routes = link.addresses.routes_to_member(node, address);
     let mut race = Race::new(routes, link.options.attempt_delay);
     let mut found = Err(format!("{address} does not answer"));
-    while let Some((route, opened)) = race.next(|route| link.opening(route, deadline)).await {
+    let mut deadline_of_routes = deadline;
+    while let Some((route, opened)) =
+        race.next(|route| link.opening(route, deadline_of_routes)).await
+    {
         let opened = opened.map_err(|error| error.at(route.address()).to_string());
         let outcome = match opened {
             // Its successor may run at its address.
             Ok(other) if other.welcome.node != node => {
                 Err(format!("node {} answers at its address", other.welcome.node))
             }
-            Ok(session)
-                if route.relayed_to().is_some() || is_same_cluster(known, &session.welcome) =>
-            {
+            Ok(session) if route.relayed_to().is_some() || is_own(&session.welcome) => {
                 link.addresses.learn_route(&route, node);
                 found = Ok(session);
                 break;
@@ -63,6 +69,10 @@ pub(crate) async fn member_status(
         };
         if found.is_err() && matches!(route, Route::Direct(..)) {
             found = outcome;
+            // A relay through a stopped member must not make this one look silent too.
+            if found.is_ok() && !link.addresses.is_translated() {
+                deadline_of_routes = deadline.min(Instant::now() + link.options.attempt_delay);
+            }
         }
     }
     ask_status(&found?, deadline).await.map_err(|error| error.to_string())

@@ -109,7 +109,9 @@ impl App {
             return Ok(status.clone());
         }
         let status = Arc::new(observer.cluster_status().await?);
-        *known = Some((Instant::now(), status.clone()));
+        // That of a blank cluster is out of date as soon as `init` returns.
+        let is_founded = status.first.newest().is_none_or(|node| node.cluster_id.is_some());
+        *known = is_founded.then(|| (Instant::now(), status.clone()));
         Ok(status)
     }
 

@@ -88,3 +88,24 @@ fn node_and_gateway_that_start_without_a_quorum_serve_local_reads() {
         assert!(reply.status == status && body.contains(part), "{path}: {body}");
     }
 }
+
+#[test]
+fn a_gateway_that_started_before_init_reports_only_the_stopped_member() {
+    secure::choose(None);
+    let (mut cluster, web) = (Cluster::blank(3), format!("127.0.0.1:{}", free_ports(1)[0]));
+    cluster.start_node_with(0, &["--http", &web]);
+    (1..3).for_each(|index| cluster.start_node(index));
+    let quorum = || {
+        let reply = http::try_request(&web, "GET /api/v1/cluster/status", &[], &[]).ok()?;
+        Some(reply.json()["quorum"].take())
+    };
+    wait_for("a blank cluster", || quorum().filter(|quorum| quorum["state"] == "blank"));
+    cluster.found();
+    assert_ne!(quorum().unwrap()["state"], "blank");
+    for node in &cluster.nodes[1..] {
+        node.stop();
+        let silent = serde_json::json!([node.id]);
+        wait_for("one silent member", || quorum().filter(|of| of["to_start"] == silent));
+        node.go_on();
+    }
+}

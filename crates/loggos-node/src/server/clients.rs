@@ -332,6 +332,11 @@ impl Clients {
             self.authentication_failures += u64::from(has_failed);
             self.log_refusal(io.now(), conn, &format!("{text} ({reason:?})"));
         }
+        self.reply_quietly(io, conn, reply);
+    }
+
+    /// Answers a handshake without logging a refusal.
+    pub(super) fn reply_quietly<I: Io>(&mut self, io: &mut I, conn: ConnId, reply: &HelloReply) {
         let client = self.client_mut(conn);
         client.to_migrate = Vec::new();
         let Client { encoder, queue, phase, .. } = client;

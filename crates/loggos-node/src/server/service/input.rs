@@ -253,7 +253,8 @@ impl Server {
         };
         if let (HelloReply::Welcome(_), Some(member)) = (&reply, onward) {
             match self.relays.start(io, node, (conn, client), member) {
-                Some(refused) => self.clients.reply_to_handshake(io, conn, &refused),
+                // Every `status` asks for a relay to a member that is down.
+                Some(refused) => self.clients.reply_quietly(io, conn, &refused),
                 None => _ = self.clients.remove(conn),
             }
             return;
