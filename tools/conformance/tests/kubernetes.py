@@ -5,7 +5,8 @@ import json
 import ssl
 import threading
 
-from servers import PORTS, Processes, run, wait_for
+from processes import PORTS, Processes, run
+from servers import wait_for
 
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 

@@ -1,47 +1,20 @@
 """Clusters of Loggos and of etcd behind one interface, and a gRPC client for both."""
 
-import itertools
-import os
 import queue
-import subprocess
-import tempfile
-import time
 import urllib.error
 import urllib.request
-from contextlib import ExitStack
-from pathlib import Path
 
 import grpc
+import processes
 from etcd.api.etcdserverpb import rpc_pb2 as pb
 from etcd.api.etcdserverpb import rpc_pb2_grpc as stubs
+from processes import PROGRAM, Processes, address, run
 
-PROGRAM = os.environ["PROGRAM"]
 ALL = {"key": b"\0", "range_end": b"\0"}
-# The tests have a network namespace to themselves.
-PORTS = itertools.count(10_000)
-
-
-def address():
-    return f"127.0.0.1:{next(PORTS)}"
-
-
-def run(*command, check=True, **how):
-    words = list(map(str, command))
-    done = subprocess.run(words, capture_output=True, text=True, timeout=180, check=False, **how)
-    assert not check or done.returncode == 0, done
-    return done
 
 
 def wait_for(look, seconds=120):
-    deadline = time.monotonic() + seconds
-    while True:
-        try:
-            if found := look():
-                return found
-        except (OSError, grpc.RpcError) as error:
-            found = error
-        assert time.monotonic() < deadline, found
-        time.sleep(0.05)
+    return processes.wait_for(look, seconds, (OSError, grpc.RpcError))
 
 
 def outcome(call, request, **how):
@@ -105,29 +78,6 @@ class Client(stubs.KVStub, stubs.LeaseStub, stubs.ClusterStub, stubs.Maintenance
 
     def watches(self, **how):
         return Watches(self.channel, **how)
-
-
-class Processes(ExitStack):
-    """A folder and the processes that use it. A subclass starts them in `launch`."""
-
-    def __enter__(self):
-        self.folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
-        self.push(self.show_logs)
-        with ExitStack() as on_failure:
-            on_failure.push(self)
-            self.launch()
-            on_failure.pop_all()
-        return self
-
-    def show_logs(self, failure, *_):
-        for log in sorted(self.folder.glob("*.log")) if failure else []:
-            print(log.name, log.read_text()[-1200:], sep="\n")
-
-    def spawn(self, name, *command):
-        with open(self.folder / f"{name}.log", "a") as log:
-            process = subprocess.Popen(list(map(str, command)), stdout=log, stderr=log)
-        self.callback(lambda: (process.kill(), process.wait()))
-        return process
 
 
 class Cluster(Processes):

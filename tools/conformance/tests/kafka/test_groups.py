@@ -1,0 +1,69 @@
+"""Consumer groups of confluent-kafka."""
+
+import pytest
+from brokers import deliver, unique
+from confluent_kafka import KafkaError
+from processes import wait_for
+
+
+class Member:
+    """A consumer of the topic, in the group of the same name, that remembers what happens to it."""
+
+    def __init__(self, cluster, topic, config=None):
+        self.revoked, self.messages = [], []
+        self.consumer = cluster.consumer({"group.id": topic, "heartbeat.interval.ms": 200} | (config or {}))
+        self.consumer.subscribe([topic], on_revoke=lambda _, partitions: self.revoked.extend(partitions))
+
+    def poll(self):
+        """Returns its partitions."""
+        self.messages += self.consumer.consume(100, 0.05)
+        return {assigned.partition for assigned in self.consumer.assignment()}
+
+
+def share_four_partitions(*members):
+    def is_balanced():
+        shares = [member.poll() for member in members]
+        return all(len(share) == 4 // len(members) for share in shares) and len(set().union(*shares)) == 4
+
+    wait_for(is_balanced, 40)
+
+
+@pytest.mark.parametrize("strategy, revoked", [("range", 4), ("cooperative-sticky", 2)])
+def test_members_join_and_leave(plain, strategy, revoked):
+    topic, config = plain.topic(4), {"partition.assignment.strategy": strategy}
+    first = Member(plain, topic, config)
+    share_four_partitions(first)
+    second = Member(plain, topic, config)
+    share_four_partitions(first, second)
+    assert len(first.revoked) == revoked
+    first.consumer.close()
+    share_four_partitions(second)
+    second.consumer.close()
+
+
+def test_a_static_member_returns_without_a_rebalance_and_fences_its_predecessor(plain):
+    topic, static = plain.topic(4), {"group.instance.id": unique("instance")}
+    other, first = Member(plain, topic), Member(plain, topic, static)
+    share_four_partitions(other, first)
+    other.revoked.clear()
+    first.consumer.close()
+    second = Member(plain, topic, static)
+    share_four_partitions(other, second)
+    third = Member(plain, topic, static)
+    share_four_partitions(other, third)
+    assert other.revoked == []
+    error = second.consumer.poll(30).error()
+    assert error.code() == KafkaError._FATAL and "fenced" in error.str()
+    for member in (other, second, third):
+        member.consumer.close()
+
+
+def test_a_group_resumes_at_its_committed_offset(cluster):
+    topic = cluster.topic()
+    deliver(cluster.producer(), topic, [{}] * 3)
+    for offset in range(2):
+        with cluster.consumer({"group.id": topic}) as consumer:
+            consumer.subscribe([topic])
+            message = consumer.poll(60)
+            assert message.offset() == offset, message.error()
+            consumer.commit(message, asynchronous=False)

@@ -1,0 +1,153 @@
+"""Every advertised version of every request, checked with a codec that is not ours.
+
+Round N uses version N of each request, or the nearest advertised one. Most requests are sent once to
+succeed and once to fail.
+"""
+
+import ssl
+import struct
+
+import pytest
+from brokers import unique
+from codec import SCHEMAS, Codec, Connection, batch, find, text
+from confluent_kafka import KafkaError as Error
+from processes import wait_for
+
+ROUNDS = range(13)
+NAMES = {schema["apiKey"]: name for name, schema in SCHEMAS.items()}
+RETRIED = {Error.COORDINATOR_LOAD_IN_PROGRESS, Error.COORDINATOR_NOT_AVAILABLE}
+
+
+@pytest.fixture(scope="module")
+def codec():
+    with Codec() as process:
+        yield process
+
+
+class Round:
+    def __init__(self, cluster, codec, number):
+        self.cluster, self.codec, self.versions, self.used = cluster, codec, {"ApiVersions": 0}, set()
+        self.tls = ssl.create_default_context(cafile=cluster.ca)
+        self.connection = Connection(codec, cluster.kafka[1], self.tls)
+        for api in self.call("ApiVersions")["apiKeys"]:
+            assert api["maxVersion"] in ROUNDS
+            self.versions[NAMES[api["apiKey"]]] = min(max(number, api["minVersion"]), api["maxVersion"])
+        # As in Kafka 4, older versions are advertised but refused.
+        self.versions["Produce"] = max(self.versions["Produce"], 3)
+        self.connect(cluster.kafka[1 + number % 3])
+
+    def connect(self, address):
+        self.connection = Connection(self.codec, address, self.tls)
+        self.call("ApiVersions", clientSoftwareName="test", clientSoftwareVersion="1")
+        assert self.call("SaslHandshake", mechanism="PLAIN")["mechanisms"] == ["PLAIN"]
+        secret = b"\0test\0" + self.cluster.token.read_bytes()
+        if self.versions["SaslHandshake"] == 0:
+            # The secret follows as a bare frame. SaslAuthenticate needs the next connection.
+            self.connection.write_frame(secret)
+            assert self.connection.read_frame() == b""
+            self.versions["SaslHandshake"] = 1
+        else:
+            self.call("SaslAuthenticate", authBytes=text(secret))
+
+    def call(self, api, error=0, **values):
+        def attempt():
+            self.connection.send(api, self.versions[api], **values)
+            response = self.connection.receive()
+            return RETRIED.isdisjoint(find(response, "errorCode")) and response
+
+        self.used.add(api)
+        response = wait_for(attempt, 30)
+        assert {0, *find(response, "errorCode")} == {0, error}, (api, self.versions[api], response)
+        return response
+
+
+def create_topic(call, topic):
+    for error in (0, Error.TOPIC_ALREADY_EXISTS):
+        call("CreateTopics", error, topics=[{"name": topic, "numPartitions": 1, "replicationFactor": -1,
+                                             "configs": [{"name": "retention.ms", "value": "60000"}]}])
+    for error in (0, Error.INVALID_PARTITIONS):
+        call("CreatePartitions", error, topics=[{"name": topic, "count": 2, "assignments": None}], timeoutMs=30_000)
+    metadata = call("Metadata", topics=[{"name": topic}], includeTopicAuthorizedOperations=True)
+    assert find(metadata, "partitionIndex") == [0, 1]
+    assert sorted(find(call("DescribeCluster"), "port")) == sorted(find(metadata, "port"))
+    call("Metadata", Error.TOPIC_EXCEPTION, topics=[{"name": "not a name"}])
+
+    for api, value in [("AlterConfigs", "3600000"), ("IncrementalAlterConfigs", "7200000")]:
+        resource = {"resourceType": 2, "resourceName": topic, "configurationKeys": ["retention.ms"],
+                    "configs": [{"name": "retention.ms", "value": value}]}
+        call(api, resources=[resource])
+        assert find(call("DescribeConfigs", resources=[resource], includeSynonyms=True), "value")[0] == value
+        for failing in (api, "DescribeConfigs"):
+            call(failing, Error.UNKNOWN_TOPIC_OR_PART, resources=[resource | {"resourceName": "missing"}])
+
+
+def use_records(call, topic):
+    def at(partition, **values):
+        partitions = [{"index": partition, "partition": partition, "partitionIndex": partition, **values}]
+        topics = [{"name": topic, "topic": topic, "partitions": partitions, "partitionData": partitions}]
+        return {"topics": topics, "topicData": topics, "timeoutMs": 30_000, "acks": -1, "replicaId": -1}
+
+    assert call("InitProducerId", transactionalId=None)["producerId"] >= 0
+    call("InitProducerId", Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, transactionalId="refused")
+    for offset, value in enumerate([b"a", b"b", b"c"]):
+        assert find(call("Produce", **at(1, records=batch(value))), "baseOffset") == [offset]
+    fetched = call("Fetch", maxWaitMs=10_000, minBytes=1, **at(1, fetchOffset=2, partitionMaxBytes=1000))
+    assert (find(fetched, "records"), find(fetched, "highWatermark")) == ([["c"]], [3])
+    assert find(call("DeleteRecords", **at(1, offset=1)), "lowWatermark") == [1]
+    for timestamp, offset in {-2: 1, -1: 3, 77: 1, 78: -1}.items():
+        assert find(call("ListOffsets", **at(1, timestamp=timestamp)), "offset") == [offset]
+    call("Fetch", Error.OFFSET_OUT_OF_RANGE, **at(1, fetchOffset=9))
+    for api, field in {"Produce": "baseOffset", "Fetch": "highWatermark", "ListOffsets": "offset",
+                       "DeleteRecords": "lowWatermark"}.items():
+        assert find(call(api, Error.UNKNOWN_TOPIC_OR_PART, **at(2, records=batch(b""))), field) == [-1]
+
+
+def use_group(call, name, versions):
+    member = {"groupId": name, "protocolType": "test", "protocolName": "p"}
+    join = {"sessionTimeoutMs": 60_000, "rebalanceTimeoutMs": 60_000,
+            "protocols": [{"name": "p", "metadata": text(b"wish")}]}
+    if versions["JoinGroup"] >= 4:
+        member["memberId"] = call("JoinGroup", Error.MEMBER_ID_REQUIRED, **member, **join)["memberId"]
+    joined = call("JoinGroup", **member, **join)
+    assert (joined["leader"], find(joined, "metadata")) == (joined["memberId"], [text(b"wish")])
+    member |= {"memberId": joined["memberId"], "generationId": joined["generationId"],
+               "generationIdOrMemberEpoch": joined["generationId"]}
+    share = text(b"share")
+    assert call("SyncGroup", **member, assignments=[member | {"assignment": share}])["assignment"] == share
+    call("Heartbeat", **member)
+    assert find(call("DescribeGroups", groups=[name]), "memberAssignment") == [share]
+    assert name in find(call("ListGroups", statesFilter=["Stable"]), "groupId")
+
+    def offsets(*indexes):
+        partitions = [{"partitionIndex": index, "committedOffset": 2, "committedMetadata": "m"} for index in indexes]
+        return {"topics": [{"name": name, "partitions": partitions, "partitionIndexes": indexes}]}
+
+    call("OffsetCommit", **member, **offsets(0, 1))
+    assert find(call("OffsetFetch", **member, **offsets(1)), "metadata") == ["m"]
+    call("DeleteGroups", Error.NON_EMPTY_GROUP, groupsNames=[name])
+    call("LeaveGroup", **member, members=[member])
+    for api in ("JoinGroup", "SyncGroup", "Heartbeat", "OffsetCommit", "LeaveGroup"):
+        call(api, Error.UNKNOWN_MEMBER_ID, **member, **join, **offsets(0), members=[member])
+    call("OffsetDelete", **member, **offsets(0))
+    assert find(call("OffsetFetch", **member, **offsets(0, 1)), "committedOffset") == [-1, 2]
+    call("DeleteGroups", groupsNames=[name])
+    call("OffsetDelete", Error.GROUP_ID_NOT_FOUND, **member, **offsets(0))
+
+
+@pytest.mark.parametrize("number", ROUNDS)
+def test_every_version(secure, codec, number):
+    client, name = Round(secure, codec, number), unique("versions")
+    create_topic(client.call, name)
+    use_records(client.call, name)
+    client.connect("{host}:{port}".format(**client.call("FindCoordinator", key=name)))
+    use_group(client.call, name, client.versions)
+    for error in (0, Error.UNKNOWN_TOPIC_OR_PART):
+        client.call("DeleteTopics", error, topicNames=[name], topics=[{"name": name}], timeoutMs=30_000)
+    assert client.used == set(client.versions)
+
+
+def test_a_newer_client_learns_the_versions(plain, codec):
+    connection = Connection(codec, plain.kafka[1])
+    connection.write_frame(struct.pack(">hhihb", 18, 99, 7, 0, 0))
+    response = codec.convert(key=18, version=0, id=7, response=text(connection.read_frame()))
+    assert response["errorCode"] == Error.UNSUPPORTED_VERSION and 18 in find(response, "apiKey")
