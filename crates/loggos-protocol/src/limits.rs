@@ -20,8 +20,8 @@ pub const APPEND_RECORDS_MAX: usize = 16 * KIB;
 pub const APPEND_BYTES_MAX: usize = MIB + 64 * KIB;
 
 /// The largest record block in any append, in bytes. Above [`APPEND_BYTES_MAX`], a block is not
-/// compressed, a busy leader may ask for it to be sent again, and a leader of an earlier version
-/// rejects it. Replicas of every version can store and serve it, so it needs no feature level.
+/// compressed, and a leader of an earlier version rejects it. Replicas of every version can
+/// store and serve it, so it needs no feature level.
 pub const LARGE_APPEND_BYTES_MAX: usize = PAYLOAD_SIZE_MAX - 8 * KIB;
 
 /// The longest name of a log, in bytes.

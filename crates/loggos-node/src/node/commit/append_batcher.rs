@@ -25,6 +25,13 @@ struct Proposed {
 #[derive(Debug)]
 pub(crate) struct AppendBatcher {
     builder: BatchBuilder,
+    /// Holds a command that did not fit the open batch, and becomes the next open batch.
+    next_builder: BatchBuilder,
+    /// That command's request, and when it arrived.
+    overflowed: Option<(RequestHandle, Instant)>,
+    /// Clients' commands are accepted while a block of this size fits: that of an ordinary append,
+    /// or after an overflow one that never fits, so that nothing overtakes the waiting command.
+    headroom_bytes: usize,
     append_bytes_max: usize,
     value_bytes_max: usize,
     /// When the first command entered the open batch.
@@ -46,7 +53,10 @@ impl AppendBatcher {
         AppendBatcher {
             append_bytes_max,
             value_bytes_max,
-            builder: BatchBuilder::new(pool),
+            headroom_bytes: append_bytes_max,
+            builder: BatchBuilder::new(pool.clone()),
+            next_builder: BatchBuilder::new(pool),
+            overflowed: None,
             open_since: Instant::default(),
             handles: Vec::new(),
             proposed: VecDeque::new(),
@@ -56,14 +66,14 @@ impl AppendBatcher {
 
     /// Whether the open batch takes any ordinary append.
     pub(crate) fn has_room(&self) -> bool {
-        self.fits(self.append_bytes_max)
+        self.fits(self.headroom_bytes)
     }
 
     /// As [`AppendBatcher::has_room`], for a command that may be larger than an ordinary append.
     /// Always keeping room for the largest one would leave none for batching.
     #[inline]
     pub(crate) fn has_room_for(&self, command: &Command<'_>) -> bool {
-        self.fits(self.append_bytes_max.max(command.block.len()))
+        self.fits(self.headroom_bytes.max(command.block.len()))
     }
 
     /// Whether the open batch takes a command with a block of this size.
@@ -102,6 +112,27 @@ impl AppendBatcher {
         self.handles.push(handle);
     }
 
+    /// Begins the next batch with a command that does not fit the open one. There is no room for
+    /// clients' commands until the open batch is sealed.
+    pub(crate) fn overflow(&mut self, now: Instant, handle: RequestHandle, command: &Command<'_>) {
+        assert!(!self.is_empty(), "every command fits an empty batch");
+        assert!(self.overflowed.is_none(), "there is no room after an overflow");
+        self.next_builder.push(command);
+        self.overflowed = Some((handle, now));
+        self.headroom_bytes = self.value_bytes_max;
+    }
+
+    /// The open batch was emptied: the command that has overflowed it, if any, moves in.
+    #[inline]
+    fn open_next(&mut self) {
+        if let Some((handle, arrived_at)) = self.overflowed {
+            std::mem::swap(&mut self.builder, &mut self.next_builder);
+            self.handles.push(handle);
+            (self.overflowed, self.open_since) = (None, arrived_at);
+            self.headroom_bytes = self.append_bytes_max;
+        }
+    }
+
     /// Seals the open batch, which is to be proposed for `slot`, at this log time and time of day.
     pub(crate) fn seal(&mut self, slot: Slot, log_time_ms: u64, timestamp_ms: u64) -> Batch {
         if let Some(last) = self.proposed.back() {
@@ -110,7 +141,9 @@ impl AppendBatcher {
         let empty = self.spare_lists.pop().unwrap_or_default();
         let handles = std::mem::replace(&mut self.handles, empty);
         self.proposed.push_back(Proposed { slot, handles });
-        self.builder.seal_at(log_time_ms, timestamp_ms)
+        let batch = self.builder.seal_at(log_time_ms, timestamp_ms);
+        self.open_next();
+        batch
     }
 
     /// `slot` is applied: replies to the requests in it. `of_keys`: what key spaces have replied.
@@ -153,6 +186,8 @@ impl AppendBatcher {
     /// leader.
     pub(crate) fn fail_all(&mut self, failure: CommandFailure, replies: &mut Vec<Reply>) {
         self.fail_proposed(replies);
+        self.builder.clear();
+        self.open_next();
         replies.extend(
             self.handles
                 .drain(..)
@@ -170,5 +205,50 @@ impl AppendBatcher {
                 Reply::Command { handle, result: Err(CommandFailure::OutcomeUnknown) }
             }));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::LogId;
+    use loggos_state::{BatchView, Tick};
+
+    use super::*;
+
+    /// Request 1 is in the open batch, and request 2 has overflowed it.
+    fn overflowed() -> AppendBatcher {
+        let (mut batcher, now) =
+            (AppendBatcher::new(BlockPool::new(0), 400, 1000), Instant::default());
+        let handle = |request| RequestHandle { request, ..RequestHandle::NOBODY };
+        batcher.push(now, handle(1), &Command::append(LogId(0), 100, &[0; 400]));
+        let large = Command::append(LogId(0), 200, &[0; 800]);
+        assert!(batcher.has_room() && !batcher.has_room_for(&large));
+        batcher.overflow(now, handle(2), &large);
+        batcher
+    }
+
+    #[test]
+    fn overflowed_command_is_next_and_is_not_overtaken() {
+        let mut batcher = overflowed();
+        assert!(!batcher.has_room_for(&Command::append(LogId(0), 1, &[0; 4])));
+        assert!(batcher.fits(size_of::<Tick>()), "leases still end");
+        for slot in [1, 2] {
+            let batch = batcher.seal(Slot(slot), 0, 0);
+            assert_eq!(BatchView::parse(batch.value()).unwrap().records(), 100 * slot as u32);
+            let mut replies = Vec::new();
+            batcher.on_applied(Slot(slot), (&[CommandOutcome::Founded], &[]), &mut replies);
+            assert!(
+                matches!(replies[..], [Reply::Command { handle, .. }] if handle.request == slot)
+            );
+        }
+        assert!(batcher.is_idle() && batcher.has_room());
+    }
+
+    #[test]
+    fn overflowed_command_fails_with_the_open_batch() {
+        let (mut batcher, mut replies) = (overflowed(), Vec::new());
+        batcher.fail_all(CommandFailure::NotLeader { hint: None }, &mut replies);
+        assert_eq!(replies.len(), 2);
+        assert!(batcher.is_idle() && batcher.has_room() && batcher.next_builder.is_empty());
     }
 }

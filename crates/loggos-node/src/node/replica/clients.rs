@@ -97,13 +97,34 @@ impl Node {
         if !self.log.has_room() && !may_use_reserve {
             return Err(Rejection::DiskFull);
         }
-        if !self.proposer.appends.has_room_for(command) && self.may_propose() {
-            self.propose(now);
-        }
         if !self.proposer.appends.has_room_for(command) {
-            return Err(Rejection::Overloaded);
+            return self.submit_to_next_batch(now, handle, command);
         }
         self.proposer.appends.push(now, handle, command);
+        Ok(())
+    }
+
+    /// The open batch has no room for `command`. It is accepted even so, whatever its size, if
+    /// [`Node::has_append_room`] let it in: a rejection would stall its client's whole pipeline.
+    #[cold]
+    fn submit_to_next_batch(
+        &mut self,
+        now: Instant,
+        handle: RequestHandle,
+        command: &Command<'_>,
+    ) -> Result<(), Rejection> {
+        if !self.proposer.appends.has_room() && !self.may_propose() {
+            return Err(Rejection::Overloaded);
+        }
+        // At most twice: the open batch, and the command that has overflowed it.
+        while self.may_propose() && !self.proposer.appends.is_empty() {
+            self.propose(now);
+            if self.proposer.appends.has_room_for(command) {
+                self.proposer.appends.push(now, handle, command);
+                return Ok(());
+            }
+        }
+        self.proposer.appends.overflow(now, handle, command);
         Ok(())
     }
 

@@ -69,7 +69,9 @@ impl RetentionSchedule {
         let trims_max = if is_disk_full { TRIMS_ON_FULL_DISK_MAX } else { LOGS_PER_TURN_MAX };
         let mut trims = 0;
         for (looked_at, log) in logs.limited(self.next).enumerate() {
-            if looked_at == LOGS_PER_TURN_MAX || trims == trims_max || !appends.has_room() {
+            // One large append closes a batch to clients, and must not keep the trims out as well.
+            let is_full = !appends.fits(size_of::<u64>());
+            if looked_at == LOGS_PER_TURN_MAX || trims == trims_max || is_full {
                 self.next = log;
                 return trims;
             }
