@@ -12,6 +12,7 @@ mod life;
 mod members;
 mod outages;
 mod permissions;
+mod producers;
 mod relays;
 mod security;
 mod sessions;

@@ -10,6 +10,8 @@
 //!   append and all later ones are resent in order ([`Verdict::Again`]).
 //! - If an append is dropped (it exceeds a limit, or its caller gave up), its number is consumed by
 //!   a *void*, an append with no records. The reply to the void settles that number's outcome.
+//! - The void of a producer's batch keeps the producer's header. A log that does not know the
+//!   producer yet would otherwise accept the next batch, ahead of the retry of this one.
 //! - When the session expires, appends that were sent once and rejected for that reason move to a
 //!   new session. Appends with an earlier, unanswered attempt have an unknown outcome.
 
@@ -18,8 +20,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use loggos_protocol::{
-    AppendConditions, ErrorCode, FenceToken, LogId, Position, Response, Sequence, SessionConfig,
-    SessionId,
+    AppendConditions, ErrorCode, FenceToken, LogId, Position, ProducerBatch, ProducerRejection,
+    Response, Sequence, SessionConfig, SessionId,
 };
 
 use crate::error::AppendError;
@@ -125,6 +127,7 @@ struct Entry<T> {
     /// `None`: the caller has given up.
     tag: Option<T>,
     ask: AppendRequest,
+    producer: Option<ProducerBatch>,
     /// Why it is a void now.
     void: Option<AppendError>,
     /// Tries of which no answer says that they had no effect, those in flight included.
@@ -195,6 +198,17 @@ impl<T> AppendQueue<T> {
     /// # Panics
     /// If the queue is full. Check [`AppendQueue::has_room`] first.
     pub fn push(&mut self, tag: T, ask: AppendRequest) {
+        self.push_batch(tag, ask, None);
+    }
+
+    /// As [`AppendQueue::push`], for an append that may be a producer's batch.
+    #[inline]
+    pub(crate) fn push_batch(
+        &mut self,
+        tag: T,
+        ask: AppendRequest,
+        producer: Option<ProducerBatch>,
+    ) {
         assert!(self.has_room(), "the session's window is kept");
         let sequence = self.next_sequence;
         self.next_sequence = sequence.next();
@@ -202,6 +216,7 @@ impl<T> AppendQueue<T> {
             sequence,
             tag: Some(tag),
             ask,
+            producer,
             void: None,
             open_tries: 0,
             inflight: 0,
@@ -248,6 +263,12 @@ impl<T> AppendQueue<T> {
         let conditions =
             AppendConditions { session, sequence: entry.sequence, unanswered, if_tail, fence };
         Some(ToSend::Append { log, conditions, records, block: block.clone() })
+    }
+
+    /// The producer's header to send with the append of this number.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn producer_of(&self, sequence: Sequence) -> Option<ProducerBatch> {
+        self.entries[self.position_of(sequence)?].producer
     }
 
     /// Handles the result of opening a session. After `None`, rewind and try again.
@@ -342,13 +363,19 @@ impl<T> AppendQueue<T> {
             ErrorCode::NoSuchLog | ErrorCode::Denied => {
                 self.end_refused(at, AppendError::Rejected { code, text: text.to_owned() })
             }
+            _ if entry.producer.is_some()
+                && ProducerRejection::of_failure(code, detail).is_some() =>
+            {
+                self.end_refused(at, AppendError::Rejected { code, text: text.to_owned() })
+            }
             ErrorCode::SessionExpired => self.on_expired(at, text),
             // Whoever asks in vain for what it has said to have, has lost count.
             ErrorCode::Forgotten => {
                 self.end(at, Err(AppendError::OutcomeUnknown { why: text.to_owned() }))
             }
             ErrorCode::TooLarge | ErrorCode::BadRequest | ErrorCode::Unsupported => {
-                if entry.void.is_some() {
+                // If a void is rejected for its producer's header, it is sent again without.
+                if entry.void.is_some() && entry.producer.take().is_none() {
                     // Not even a void is taken: the session cannot go on with this number.
                     let why = entry.void.take().expect("looked at above");
                     return self.end(at, Err(why));
@@ -479,8 +506,9 @@ impl<T> AppendQueue<T> {
         let at = self.entries.iter().position(|entry| entry.tag.is_some())?;
         let tag = self.entries[at].tag.take()?;
         let no_effect = self.entries[at].open_tries == 0;
-        if self.entries.range(at..).any(|entry| entry.sent) {
-            // Its number, or a later one, has been seen: it must be used up.
+        let is_first_batch = self.entries[at].producer.is_some_and(|of| of.first_sequence == 0);
+        if is_first_batch || self.entries.range(at..).any(|entry| entry.sent) {
+            // A number that has been seen must be used up, and a new producer must be announced.
             if self.entries[at].void.is_none() {
                 let why = "its caller has given up".to_owned();
                 self.make_void(at, AppendError::OutcomeUnknown { why });

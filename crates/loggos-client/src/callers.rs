@@ -1,30 +1,62 @@
 //! Merges the appends of several callers into a run, and gives each caller its own result.
 
 use std::collections::VecDeque;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use loggos_protocol::Position;
+use loggos_protocol::{Position, ProducerBatch};
 
 use crate::appends::{AppendQueue, AppendRequest};
-use crate::error::AppendError;
+use crate::error::{AppendError, ProduceError};
 use crate::runs::{AppendShape, Run, RunPlanner};
 
 /// The position of an append's first record, or why it has none.
-pub(crate) type AppendResult = Result<Position, AppendError>;
+pub(crate) type AppendResult = Result<Position, ProduceError>;
+
+/// An append that has its place in its client's order. Resolves to the position of its first
+/// record. The append proceeds whether or not this future is polled or dropped.
+#[derive(Debug)]
+#[must_use = "the append may fail"]
+pub struct QueuedAppend(pub(crate) oneshot::Receiver<AppendResult>);
+
+impl QueuedAppend {
+    pub(crate) fn failed(error: AppendError) -> QueuedAppend {
+        let (reply, answer) = oneshot::channel();
+        reply.send(Err(error.into())).expect("the receiver is alive");
+        QueuedAppend(answer)
+    }
+}
+
+impl Future for QueuedAppend {
+    type Output = Result<Position, ProduceError>;
+
+    #[inline]
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        Poll::Ready(ready!(Pin::new(&mut self.0).poll(context)).unwrap_or_else(|_| {
+            let why = "the client's event loop has exited".to_owned();
+            Err(AppendError::OutcomeUnknown { why }.into())
+        }))
+    }
+}
 
 /// An append on its way to the driver.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) ask: AppendRequest,
+    pub(crate) producer: Option<ProducerBatch>,
     pub(crate) deadline: Instant,
     pub(crate) reply: oneshot::Sender<AppendResult>,
 }
 
 impl Job {
     fn shape(&self) -> AppendShape {
-        AppendShape::new(self.ask.log, self.ask.if_tail, self.ask.fence, &self.ask.block)
+        let AppendRequest { log, if_tail, fence, records, ref block } = self.ask;
+        // A producer's batch has a condition of its own. Like an empty append, it joins no run.
+        let block = if self.producer.is_some() { &[][..] } else { block };
+        AppendShape::new(log, if_tail, fence, block).expecting(records)
     }
 }
 
@@ -61,7 +93,7 @@ impl Callers {
             request.block = block.into();
             request.records = backlog.range(..count).map(|job| job.ask.records).sum();
         }
-        let caller = |Job { ask, deadline, reply }| Caller {
+        let caller = |Job { ask, deadline, reply, .. }| Caller {
             records: ask.records,
             bytes: ask.block.len(),
             deadline,
@@ -110,7 +142,7 @@ pub(crate) fn fail_oldest(
             if is_withdrawn { (0, 0) } else { (records, bytes) };
         is_withdrawn
     };
-    let _ = caller.reply.send(Err(error(had_no_effect)));
+    let _ = caller.reply.send(Err(error(had_no_effect).into()));
 }
 
 #[cfg(test)]
@@ -137,7 +169,7 @@ mod tests {
             let (reply, answer) = oneshot::channel();
             let (records, block) = (letters.len() as u32, block(letters).into());
             let ask = AppendRequest { log: LogId(0), if_tail: None, fence: None, records, block };
-            (Job { ask, deadline: Instant::now(), reply }, answer)
+            (Job { ask, producer: None, deadline: Instant::now(), reply }, answer)
         };
         let (mut backlog, answers) = ["ab", "c", "de"].into_iter().map(job).unzip();
         let mut planner = RunPlanner::default();
@@ -162,7 +194,7 @@ mod tests {
 
     fn answer(queue: &mut AppendQueue<Callers>, reply: AppendReply<'_>) {
         match queue.on_answer(SessionId(1), Sequence(1), reply) {
-            Verdict::Done { tag, result } => tag.unwrap().finish(&result),
+            Verdict::Done { tag, result } => tag.unwrap().finish(&result.map_err(Into::into)),
             _ => queue.rewind(),
         }
     }

@@ -12,15 +12,16 @@ use tokio::time::{Instant, sleep, timeout_at};
 use loggos_protocol::{
     APPEND_RECORDS_MAX, AppendConditions, ClusterDigest, ClusterId, Compression, ErrorCode,
     FenceToken, GROUPS_MAX, GroupId, LARGE_APPEND_BYTES_MAX, LogConfig, LogId, LogStatus, NodeId,
-    NodeStatus, Position, RECORD_BYTES_MAX, ReadLevel, Retention, SessionConfig, push_record_parts,
+    NodeStatus, Position, ProducerBatch, RECORD_BYTES_MAX, ReadLevel, Retention, SessionConfig,
+    push_record_parts,
 };
 
 use crate::addresses::AddressBook;
 use crate::appends::AppendRequest;
-use crate::callers::Job;
+use crate::callers::{Job, QueuedAppend};
 use crate::connection::{ReadRequest, SubmitError, block_size};
 use crate::driver::{Driver, SESSION_CLOSE_MAX};
-use crate::error::{AppendError, ClientError};
+use crate::error::{AppendError, ClientError, ProduceError};
 use crate::find_time::find_time;
 use crate::follower::Follower;
 use crate::link::{Backoff, Link};
@@ -313,6 +314,40 @@ impl Client {
         Ok(Appended { first, count })
     }
 
+    /// Queues an append of the `records` records in `block`, which is encoded with
+    /// [`loggos_protocol::push_record_parts`] and validated by the leader. Returns as soon as the
+    /// append has its place in the client's order; await the result for its position. The queue is
+    /// limited by count, so the caller should limit its bytes. These appends always use the
+    /// client's session, whatever [`ClientOptions::exactly_once`] says.
+    ///
+    /// With a `producer`, the batch takes effect once even if another client sends it again. Call
+    /// [`Client::enable_producers`] first. A repetition of one of the producer's last five batches
+    /// gets its original position, whatever the `options`. A batch that fails its `options` does
+    /// not use up its sequences, so the batches behind it get [`ProduceError::SequenceGap`].
+    pub async fn queue_block(
+        &self,
+        block: Bytes,
+        records: u32,
+        options: AppendOptions,
+        producer: Option<ProducerBatch>,
+    ) -> QueuedAppend {
+        if let Err(error) = check_record_count(records as usize).and(check_block_size(block.len()))
+        {
+            return QueuedAppend::failed(AppendError::Invalid(error));
+        }
+        let AppendOptions { if_tail, fence } = options;
+        self.queue(AppendRequest { log: self.log, if_tail, fence, records, block }, producer).await
+    }
+
+    /// Raises the cluster's feature level to [`ProducerBatch::FEATURE_LEVEL`] if it is lower, which
+    /// cannot be undone. That needs an administrator's token, and every member must know the level.
+    ///
+    /// # Errors
+    /// When the cluster does not answer, or its level cannot be raised.
+    pub async fn enable_producers(&self) -> Result<(), ClientError> {
+        self.require_feature_level("an idempotent producer", ProducerBatch::FEATURE_LEVEL).await
+    }
+
     /// Compresses later appends of this client and of all its handles. Appends that are merged
     /// into a run are compressed together. Readers need no setting, and may be of any version.
     ///
@@ -346,6 +381,14 @@ impl Client {
 
     /// In the client's session, by its driver.
     async fn append_once(&self, ask: AppendRequest) -> Result<Position, AppendError> {
+        self.queue(ask, None).await.await.map_err(|error| match error {
+            ProduceError::Append(error) => error,
+            other => AppendError::Rejected { code: ErrorCode::BadRequest, text: other.to_string() },
+        })
+    }
+
+    /// Hands an append to the driver, which the first one starts.
+    async fn queue(&self, ask: AppendRequest, producer: Option<ProducerBatch>) -> QueuedAppend {
         let link = self.link();
         let driver = self.end().driver.get_or_init(|| {
             let (jobs, receiver) = mpsc::channel(JOBS_MAX);
@@ -357,25 +400,20 @@ impl Client {
         let jobs = &driver.jobs;
         let (reply, answer) = oneshot::channel();
         let deadline = self.deadline();
-        let unavailable = |why: &str| {
-            Err(AppendError::Unavailable(ClientError::Unavailable { why: why.to_owned() }))
-        };
-        match timeout_at(deadline, jobs.send(Job { ask, deadline, reply })).await {
-            Ok(Ok(())) => {}
-            Ok(Err(_)) => return unavailable("the client's event loop has exited"),
-            Err(_) => return unavailable("too many queued appends"),
-        }
-        answer.await.unwrap_or_else(|_| {
-            let why = "the client's event loop has exited".to_owned();
-            Err(AppendError::OutcomeUnknown { why })
-        })
+        let why =
+            match timeout_at(deadline, jobs.send(Job { ask, producer, deadline, reply })).await {
+                Ok(Ok(())) => return QueuedAppend(answer),
+                Ok(Err(_)) => "the client's event loop has exited".to_owned(),
+                Err(_) => "too many queued appends".to_owned(),
+            };
+        QueuedAppend::failed(AppendError::Unavailable(ClientError::Unavailable { why }))
     }
 
     /// Without a session: sent again only where the try before certainly had no effect.
     async fn append_without_session(&self, ask: AppendRequest) -> Result<Position, AppendError> {
         let AppendRequest { log, if_tail, fence, records, block } = ask;
         let conditions = AppendConditions { if_tail, fence, ..AppendConditions::default() };
-        let operation = Operation::Append { log, conditions, records, block };
+        let operation = Operation::Append { log, conditions, producer: None, records, block };
         match self.perform(&operation, self.deadline()).await {
             Ok((Reply::Appended { first, .. }, _)) => Ok(first),
             Ok((Reply::Invalid(error), _)) => Err(AppendError::Invalid(error)),
@@ -791,23 +829,26 @@ pub(crate) fn bad_answer(target: String, answer: &Reply) -> ClientError {
 /// The records as one block, checked against the limits that hold for every server; the connection
 /// checks those of the server it talks to.
 fn block_of<R: AsRecord>(records: &[R]) -> Result<Bytes, SubmitError> {
-    if records.is_empty() {
-        return Err(SubmitError::Empty);
-    }
-    if records.len() > APPEND_RECORDS_MAX {
-        let (what, size) = ("a number of records", records.len());
-        return Err(SubmitError::TooLarge { what, size, limit: APPEND_RECORDS_MAX });
-    }
+    check_record_count(records.len())?;
     let block_size = block_size(records, RECORD_BYTES_MAX)?;
-    if block_size > LARGE_APPEND_BYTES_MAX {
-        let what = "an append in bytes";
-        return Err(SubmitError::TooLarge {
-            what,
-            size: block_size,
-            limit: LARGE_APPEND_BYTES_MAX,
-        });
-    }
+    check_block_size(block_size)?;
     let mut block = Vec::with_capacity(block_size);
     records.iter().for_each(|record| push_record_parts(&mut block, &record.as_record()));
     Ok(block.into())
+}
+
+#[inline]
+fn check_record_count(size: usize) -> Result<(), SubmitError> {
+    let (what, limit) = ("a number of records", APPEND_RECORDS_MAX);
+    match size {
+        0 => Err(SubmitError::Empty),
+        1..=APPEND_RECORDS_MAX => Ok(()),
+        _ => Err(SubmitError::TooLarge { what, size, limit }),
+    }
+}
+
+#[inline]
+fn check_block_size(size: usize) -> Result<(), SubmitError> {
+    let (what, limit) = ("an append in bytes", LARGE_APPEND_BYTES_MAX);
+    if size > limit { Err(SubmitError::TooLarge { what, size, limit }) } else { Ok(()) }
 }

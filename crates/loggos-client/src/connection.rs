@@ -13,11 +13,11 @@ use std::fmt;
 use loggos_protocol::{
     AccessRequest, AppendConditions, AppendHead, ClusterDigest, Codecs, Compression, Epoch,
     FenceToken, Frame, FrameDecoder, FrameEncoder, GroupId, Hello, HelloReply, HelloRole, Limits,
-    LogConfig, LogId, MemberChange, NodeId, PROTOCOL_VERSION, Position, RECORD_BYTES_MAX,
-    RECORD_PREFIX_SIZE, ReadLevel, RefuseReason, Request, RequestId, Response, Retention, Routing,
-    Secret, SessionConfig, SessionId, Welcome, WireError, decode_hello_reply, decode_response,
-    decompress_records, encode_append, encode_request, encode_routed_hello, push_compressed,
-    push_record_parts,
+    LogConfig, LogId, MemberChange, NodeId, PROTOCOL_VERSION, Position, ProducerBatch,
+    RECORD_BYTES_MAX, RECORD_PREFIX_SIZE, ReadLevel, RefuseReason, Request, RequestId, Response,
+    Retention, Routing, Secret, SessionConfig, SessionId, Welcome, WireError, decode_hello_reply,
+    decode_response, decompress_records, encode_append, encode_request, encode_routed_hello,
+    push_compressed, push_record_parts,
 };
 
 use crate::inflight::{Expected, Slab};
@@ -286,7 +286,7 @@ impl<T> ClientConnection<T> {
             Ok(size) => size,
             Err(error) => return Err((tag, error)),
         };
-        self.append_with(tag, log, conditions, records.len(), block_size, |out| {
+        self.append_with(tag, log, (conditions, None), records.len(), block_size, |out| {
             records.iter().for_each(|record| push_record_parts(out, &record.as_record()));
         })
     }
@@ -304,16 +304,35 @@ impl<T> ClientConnection<T> {
         records: u32,
         block: &[u8],
     ) -> Result<RequestId, (T, SubmitError)> {
-        self.append_with(tag, log, conditions, records as usize, block.len(), |out| {
+        self.append_with(tag, log, (conditions, None), records as usize, block.len(), |out| {
             out.extend_from_slice(block);
         })
+    }
+
+    /// Like [`ClientConnection::append_block`], for a batch of an idempotent producer. Check a
+    /// failure with [`loggos_protocol::ProducerRejection::of_failure`].
+    ///
+    /// # Errors
+    /// [`SubmitError`], in which case nothing was submitted.
+    pub fn produce_block(
+        &mut self,
+        tag: T,
+        log: LogId,
+        conditions: AppendConditions,
+        producer: ProducerBatch,
+        records: u32,
+        block: &[u8],
+    ) -> Result<RequestId, (T, SubmitError)> {
+        let put_block = |out: &mut Vec<u8>| out.extend_from_slice(block);
+        let conditions = (conditions, Some(producer));
+        self.append_with(tag, log, conditions, records as usize, block.len(), put_block)
     }
 
     fn append_with(
         &mut self,
         tag: T,
         log: LogId,
-        conditions: AppendConditions,
+        (conditions, producer): (AppendConditions, Option<ProducerBatch>),
         records: usize,
         block_size: usize,
         put_block: impl FnOnce(&mut Vec<u8>),
@@ -328,6 +347,9 @@ impl<T> ClientConnection<T> {
         let request = self.slab.insert(tag, Expected::Append { records });
         let head = AppendHead { request, log, conditions, records };
         encode_append(&head, self.group, &mut self.encoder, &mut self.output, |out| {
+            if let Some(producer) = producer {
+                out.extend_from_slice(&producer.encode());
+            }
             if self.compression.is_none() {
                 return put_block(out);
             }

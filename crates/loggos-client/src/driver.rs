@@ -13,11 +13,11 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use loggos_protocol::{ErrorCode, NodeId, SessionConfig};
+use loggos_protocol::{ErrorCode, NodeId, ProducerRejection, SessionConfig};
 
 use crate::appends::{AppendQueue, AppendReply, ToSend, Verdict};
 use crate::callers::{self, Callers, Job};
-use crate::error::{AppendError, ClientError};
+use crate::error::{AppendError, ClientError, ProduceError};
 use crate::link::{Backoff, Link};
 use crate::runs::RunPlanner;
 use crate::session::{Back, NoAnswer, Operation, Reply, ReplyTo, Session, Submission};
@@ -113,6 +113,10 @@ impl Driver {
                     self.last_failure = error.to_string();
                     // A refusal for good comes at once; time that is over is seen to above.
                     if let ClientError::Refused { .. } = error {
+                        if self.queue.oldest().is_none() {
+                            // Only voids are queued. They must not dial in a hot loop.
+                            sleep_until(deadline.min(Instant::now() + self.backoff.next())).await;
+                        }
                         self.fail_oldest(AppendError::Unavailable(error));
                     }
                 }
@@ -133,9 +137,10 @@ impl Driver {
     /// Merges the backlog into runs and numbers them, as far as the window has room.
     fn fill_queue(&mut self) {
         while self.queue.has_room()
+            && let Some(&Job { producer, .. }) = self.backlog.front()
             && let Some((callers, request)) = Callers::take_run(&mut self.backlog, &self.planner)
         {
-            self.queue.push(callers, request);
+            self.queue.push_batch(callers, request, producer);
         }
     }
 
@@ -256,7 +261,8 @@ impl Driver {
             Some(ToSend::Append { log, conditions, records, block }) => {
                 let (session, sequence) = (conditions.session, conditions.sequence);
                 let reply = ReplyTo::Append { session, sequence, to: to.clone() };
-                (Operation::Append { log, conditions, records, block }, reply)
+                let producer = self.queue.producer_of(sequence);
+                (Operation::Append { log, conditions, producer, records, block }, reply)
             }
             None => return,
         };
@@ -317,7 +323,7 @@ impl Driver {
                             if result.is_ok() {
                                 self.planner.on_appended(callers.run());
                             }
-                            callers.finish(&result);
+                            callers.finish(&result.map_err(|error| produce_error(error, &answer)));
                         }
                         return None;
                     }
@@ -359,7 +365,7 @@ impl Driver {
     fn tell_doubtful(&mut self) {
         while let Some((tag, error)) = self.queue.take_doubtful() {
             if let Some(callers) = tag {
-                callers.finish(&Err(error));
+                callers.finish(&Err(error.into()));
             }
         }
     }
@@ -376,7 +382,7 @@ impl Driver {
             let why = format!("too many queued appends: {}", self.last_failure);
             let error = AppendError::Unavailable(ClientError::Unavailable { why });
             // Whoever dropped the call does not care.
-            let _ = job.reply.send(Err(error));
+            let _ = job.reply.send(Err(error.into()));
         }
     }
 
@@ -388,4 +394,10 @@ impl Driver {
             |certain| if certain { no_effect } else { unknown() },
         );
     }
+}
+
+/// The queue's `error` for `reply`, made specific if a producer's condition has failed.
+fn produce_error(error: AppendError, reply: &Reply) -> ProduceError {
+    let Reply::Failed { code, detail, .. } = *reply else { return error.into() };
+    ProducerRejection::of_failure(code, detail).map_or(error.into(), ProduceError::from)
 }

@@ -1,6 +1,6 @@
 //! The client's errors, and what each implies about the outcome of an append.
 
-use loggos_protocol::{ErrorCode, FenceToken, Position, RefuseReason};
+use loggos_protocol::{ErrorCode, FenceToken, Position, ProducerRejection, RefuseReason};
 
 use crate::connection::SubmitError;
 
@@ -114,5 +114,37 @@ impl AppendError {
     /// Whether the append definitely had no effect and never will.
     pub fn had_no_effect(&self) -> bool {
         !matches!(self, AppendError::OutcomeUnknown { .. })
+    }
+}
+
+/// Why an append that may have an idempotent producer failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ProduceError {
+    /// It failed as any append can. If it had no effect, the producer's sequence has not advanced.
+    #[error(transparent)]
+    Append(#[from] AppendError),
+    /// The log has seen a higher epoch of the producer. No effect.
+    #[error("{}", ProducerRejection::StaleEpoch)]
+    StaleEpoch,
+    /// The batch neither follows the producer's last one nor repeats an earlier one. No effect.
+    #[error("{}", ProducerRejection::SequenceGap)]
+    SequenceGap,
+    /// The records were appended before, but not as one of the producer's last five batches, so
+    /// their position is unknown. They were not appended again.
+    #[error("{}", ProducerRejection::AlreadyAppended)]
+    AlreadyAppended,
+}
+
+impl From<ProducerRejection> for ProduceError {
+    fn from(rejection: ProducerRejection) -> ProduceError {
+        let code = match rejection {
+            ProducerRejection::StaleEpoch => return ProduceError::StaleEpoch,
+            ProducerRejection::SequenceGap => return ProduceError::SequenceGap,
+            ProducerRejection::AlreadyAppended => return ProduceError::AlreadyAppended,
+            ProducerRejection::TooManyProducers => ErrorCode::LimitReached,
+            _ => ErrorCode::BadRequest,
+        };
+        AppendError::Rejected { code, text: rejection.to_string() }.into()
     }
 }

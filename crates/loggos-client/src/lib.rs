@@ -104,7 +104,7 @@ pub use appends::{AppendQueue, AppendReply, AppendRequest, ToSend, Verdict};
 pub use connection::{
     ClientConnection, ConnectionError, INFLIGHT_MAX, Incoming, ReadRequest, SubmitError,
 };
-pub use error::{AppendError, ClientError, TrimError};
+pub use error::{AppendError, ClientError, ProduceError, TrimError};
 pub use headers::Headers;
 pub use new_record::{AsRecord, NewRecord};
 // What users of the above name.
@@ -112,10 +112,12 @@ pub use loggos_protocol::{
     AccessRequest, Action, AppendConditions, ClockStatus, ClusterDigest, ClusterId, Compression,
     Epoch, ErrorCode, FenceToken, GroupId, HeaderList, KeySpaceStatus, LOST_HEADER, LimitStatus,
     Limits, LogConfig, LogId, LogStatus, Member, MemberChange, MemberRole, NodeId, NodeStatus,
-    Position, Quota, ReadLevel, RecordParts, RefuseReason, RequestId, Response, Retention, Secret,
-    Sequence, SessionConfig, SessionId, StoredToken, Token, Welcome, WireError,
+    Position, ProducerBatch, Quota, ReadLevel, RecordParts, RefuseReason, RequestId, Response,
+    Retention, Secret, Sequence, SessionConfig, SessionId, StoredToken, Token, Welcome, WireError,
 };
 
+#[cfg(feature = "tokio")]
+pub use callers::QueuedAppend;
 #[cfg(feature = "tokio")]
 pub use client::{Appended, Client};
 #[cfg(feature = "tokio")]

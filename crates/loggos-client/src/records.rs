@@ -86,8 +86,8 @@ impl RecordBatch {
         self.count as usize
     }
 
-    /// Their bytes with their prefixes.
-    pub(crate) fn block_bytes(&self) -> usize {
+    /// The uncompressed size of the records in bytes, with their length prefixes and envelopes.
+    pub fn block_bytes(&self) -> usize {
         self.block.len()
     }
 
@@ -100,6 +100,27 @@ impl RecordBatch {
     pub fn iter(&self) -> impl Iterator<Item = Record> + '_ {
         let mut walker = Walker::new(self.clone());
         std::iter::from_fn(move || walker.next())
+    }
+
+    /// The records in order, each with its [arrival time](Record::timestamp_ms). They are borrowed,
+    /// which makes this cheaper than [`RecordBatch::iter`].
+    #[inline]
+    pub fn parts(&self) -> impl Iterator<Item = (RecordParts<'_>, u64)> {
+        let (mut rest, mut runs) = (&self.block[..], Timestamps::new(&self.timestamps).runs());
+        let (mut left_in_run, mut timestamp_ms) = (0, 0);
+        std::iter::from_fn(
+            #[inline(always)]
+            move || {
+                // The block was checked, so this fails only at its end.
+                let (record, behind) = split_record(rest).ok()?;
+                rest = behind;
+                while left_in_run == 0 {
+                    (left_in_run, timestamp_ms) = runs.next().unwrap_or((u32::MAX, 0));
+                }
+                left_in_run -= 1;
+                Some((record.trusted_parts().expect(CHECKED), timestamp_ms))
+            },
+        )
     }
 }
 
@@ -128,7 +149,8 @@ impl Walker {
             return None;
         }
         let (record, rest) = split_record(&self.block).expect(CHECKED);
-        let RecordParts { headers, client_timestamp_ms, body } = record.parts().expect(CHECKED);
+        let RecordParts { headers, client_timestamp_ms, body } =
+            record.trusted_parts().expect(CHECKED);
         let bytes = self.block.slice_ref(body);
         let headers = Headers::from_encoded(self.block.slice_ref(headers.bytes()));
         self.block = self.block.slice_ref(rest);

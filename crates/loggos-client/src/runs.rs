@@ -57,6 +57,11 @@ impl AppendShape {
         shape
     }
 
+    /// Keeps the append out of runs unless its block has as many `records` as it declares.
+    pub fn expecting(self, records: u32) -> AppendShape {
+        AppendShape { can_merge: self.can_merge && self.records == records, ..self }
+    }
+
     /// Whether the append can share a run with any other.
     pub fn can_merge(&self) -> bool {
         self.can_merge

@@ -21,8 +21,9 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use loggos_protocol::kv::{self, Encoded};
 use loggos_protocol::{
     AccessRequest, AppendConditions, ClusterId, Compression, Epoch, ErrorCode, FenceToken,
-    LogConfig, LogId, LogStatus, MemberChange, NodeId, NodeStatus, Position, ReadLevel, RequestId,
-    Response, Retention, Sequence, SessionConfig, SessionId, StoredToken, Token, Welcome,
+    LogConfig, LogId, LogStatus, MemberChange, NodeId, NodeStatus, Position, ProducerBatch,
+    ReadLevel, RequestId, Response, Retention, Sequence, SessionConfig, SessionId, StoredToken,
+    Token, Welcome,
 };
 
 use crate::addresses::AddressBook;
@@ -45,6 +46,7 @@ pub(crate) enum Operation {
     Append {
         log: LogId,
         conditions: AppendConditions,
+        producer: Option<ProducerBatch>,
         records: u32,
         block: Bytes,
     },
@@ -545,9 +547,14 @@ impl Task {
         }
         let (connection, reply) = (&mut self.connection, command.reply);
         let submitted = match command.operation {
-            Operation::Append { log, conditions, records, block } => {
+            Operation::Append { log, conditions, producer, records, block } => {
                 connection.set_compression(*self.compression.borrow());
-                connection.append_block(reply, log, conditions, records, &block)
+                match producer {
+                    Some(batch) => {
+                        connection.produce_block(reply, log, conditions, batch, records, &block)
+                    }
+                    None => connection.append_block(reply, log, conditions, records, &block),
+                }
             }
             Operation::Read(ask) => connection.read(reply, &ask),
             Operation::Tail { log, level } => connection.tail(reply, log, level),

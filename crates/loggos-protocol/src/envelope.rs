@@ -55,6 +55,7 @@ impl<'a> HeaderList<'a> {
     }
 
     /// The name and the value of each header.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = Header<'a>> + use<'a> {
         let mut rest = self.bytes;
         std::iter::from_fn(move || {
@@ -66,6 +67,7 @@ impl<'a> HeaderList<'a> {
 }
 
 /// Adds a header to the end of `headers`.
+#[inline]
 pub fn push_header(headers: &mut Vec<u8>, name: &str, value: &[u8]) {
     for field in [name.as_bytes(), value] {
         // What is too long for this number is too long for every record, so it is never sent.
@@ -77,15 +79,20 @@ pub fn push_header(headers: &mut Vec<u8>, name: &str, value: &[u8]) {
 /// A name and its value.
 type Header<'a> = (&'a str, &'a [u8]);
 
+#[inline]
 fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (size, rest) = bytes.split_first_chunk()?;
     rest.split_at_checked(u32::from_le_bytes(*size) as usize)
 }
 
+#[inline]
 fn split_header(bytes: &[u8]) -> Option<(Header<'_>, &[u8])> {
     let (name, rest) = split_field(bytes)?;
     let (value, rest) = split_field(rest)?;
-    Some(((std::str::from_utf8(name).ok()?, value), rest))
+    // Comparing the usual name is far cheaper than a call to validate it.
+    let name =
+        if name == KEY_HEADER.as_bytes() { KEY_HEADER } else { str::from_utf8(name).ok()? };
+    Some(((name, value), rest))
 }
 
 /// A record's headers, client timestamp and body.
@@ -101,16 +108,19 @@ pub struct RecordParts<'a> {
 
 impl<'a> RecordParts<'a> {
     /// Creates a record with no headers or timestamp.
+    #[inline]
     pub fn plain(body: &'a [u8]) -> RecordParts<'a> {
         RecordParts { body, ..RecordParts::default() }
     }
 
     /// Whether there is anything besides the body.
+    #[inline]
     pub(crate) fn has_envelope(&self) -> bool {
         self.client_timestamp_ms.is_some() || !self.headers.bytes.is_empty()
     }
 
     /// The size that counts towards record limits: the body plus the envelope, in bytes.
+    #[inline]
     pub fn size(&self) -> usize {
         self.envelope_size() + self.body.len()
     }
@@ -123,27 +133,42 @@ impl<'a> RecordParts<'a> {
         self.size() <= RECORD_BYTES_MAX || (self.size() <= OVERSIZE_RECORD_BYTES_MAX && is_marked())
     }
 
+    #[inline]
     fn envelope_size(&self) -> usize {
         let timestamp_size = self.client_timestamp_ms.map_or(0, |_| TIMESTAMP_SIZE);
         if self.has_envelope() { FIXED_SIZE + timestamp_size + self.headers.bytes.len() } else { 0 }
     }
 
     /// Adds the envelope to the end of `out`, if there is one.
+    #[inline]
     pub(crate) fn put_envelope(&self, out: &mut Vec<u8>) {
         if !self.has_envelope() {
             return;
         }
-        out.extend_from_slice(&(self.envelope_size() as u32).to_le_bytes());
-        out.push(VERSION);
-        out.push(if self.client_timestamp_ms.is_some() { FLAG_TIMESTAMP } else { 0 });
+        let flags = if self.client_timestamp_ms.is_some() { FLAG_TIMESTAMP } else { 0 };
+        let mut fixed = [0, 0, 0, 0, VERSION, flags];
+        fixed[..4].copy_from_slice(&(self.envelope_size() as u32).to_le_bytes());
+        out.extend_from_slice(&fixed);
         if let Some(timestamp_ms) = self.client_timestamp_ms {
             out.extend_from_slice(&timestamp_ms.to_le_bytes());
         }
-        out.extend_from_slice(self.headers.bytes);
+        if !self.headers.bytes.is_empty() {
+            out.extend_from_slice(self.headers.bytes);
+        }
     }
 
-    /// Reads an envelope and the body behind it.
+    /// Reads an envelope and the body behind it. Not inlined, so that loops over plain records stay
+    /// small.
     pub(crate) fn read(bytes: &'a [u8]) -> Result<RecordParts<'a>, EnvelopeError> {
+        let parts = RecordParts::split(bytes)?;
+        check_headers(parts.headers.bytes)?;
+        // Otherwise a plain record would have a second encoding.
+        if parts.has_envelope() { Ok(parts) } else { Err(EnvelopeError("it is empty")) }
+    }
+
+    /// As [`RecordParts::read`], without checking the headers.
+    #[inline(always)]
+    pub(crate) fn split(bytes: &'a [u8]) -> Result<RecordParts<'a>, EnvelopeError> {
         let (size, _) = bytes.split_first_chunk().ok_or(EnvelopeError("it has no size"))?;
         let (envelope, body) = bytes
             .split_at_checked(u32::from_le_bytes(*size) as usize)
@@ -163,11 +188,7 @@ impl<'a> RecordParts<'a> {
             }
             _ => return Err(EnvelopeError("its flags are unknown")),
         };
-        check_headers(headers)?;
-        let parts =
-            RecordParts { headers: HeaderList { bytes: headers }, client_timestamp_ms, body };
-        // Otherwise a plain record would have a second encoding.
-        if parts.has_envelope() { Ok(parts) } else { Err(EnvelopeError("it is empty")) }
+        Ok(RecordParts { headers: HeaderList { bytes: headers }, client_timestamp_ms, body })
     }
 }
 

@@ -47,6 +47,7 @@ mod kind;
 pub mod kv;
 mod limits;
 mod messages;
+mod producer;
 mod quota;
 mod records;
 mod routing;
@@ -94,10 +95,11 @@ pub use messages::{
     AppendHead, ErrorCode, ReadLevel, RecordsHead, Request, RequestId, Response, decode_request,
     decode_response, encode_append, encode_records, encode_request, encode_response,
 };
+pub use producer::{ProducerBatch, ProducerRejection};
 pub use quota::{Meter, Quota};
 pub use records::{
-    FramedRecord, RECORD_PREFIX_SIZE, Records, RecordsError, check_record_block, push_record,
-    push_record_parts, split_record,
+    FramedRecord, RECORD_PREFIX_SIZE, Records, RecordsError, check_record_block, has_block_header,
+    push_record, push_record_parts, split_record,
 };
 pub use routing::{Origin, Routing};
 pub use status::{

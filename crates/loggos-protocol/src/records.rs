@@ -14,6 +14,8 @@ use crate::limits::{APPEND_RECORDS_MAX, LARGE_APPEND_BYTES_MAX, RECORD_BYTES_MAX
 pub const RECORD_PREFIX_SIZE: usize = 4;
 /// Set in the length of a record that has an envelope.
 const ENVELOPE_BIT: u32 = 1 << 31;
+/// Set where a header takes the place of the first record's length.
+const HEADER_BIT: u32 = 1 << 30;
 
 const _: () = assert!(RECORD_BYTES_MAX < ENVELOPE_BIT as usize);
 
@@ -75,6 +77,17 @@ impl<'a> FramedRecord<'a> {
         let bytes = &self.framed[RECORD_PREFIX_SIZE..];
         if self.has_envelope { RecordParts::read(bytes) } else { Ok(RecordParts::plain(bytes)) }
     }
+
+    /// Like [`FramedRecord::parts`], but does not walk the headers. Use it for a block that has
+    /// been validated before; otherwise the list ends at the first invalid header.
+    ///
+    /// # Errors
+    /// If the fields before the headers are malformed.
+    #[inline]
+    pub fn trusted_parts(&self) -> Result<RecordParts<'a>, EnvelopeError> {
+        let bytes = &self.framed[RECORD_PREFIX_SIZE..];
+        if self.has_envelope { RecordParts::split(bytes) } else { Ok(RecordParts::plain(bytes)) }
+    }
 }
 
 /// Adds a record without headers or timestamp to the end of a block.
@@ -89,6 +102,7 @@ pub fn push_record(block: &mut Vec<u8>, record: &[u8]) {
 ///
 /// # Panics
 /// Unless [`RecordParts::has_valid_size`].
+#[inline]
 pub fn push_record_parts(block: &mut Vec<u8>, record: &RecordParts<'_>) {
     let size = record.size();
     assert!(record.has_valid_size(), "the caller checks the record's size");
@@ -96,6 +110,13 @@ pub fn push_record_parts(block: &mut Vec<u8>, record: &RecordParts<'_>) {
     block.extend_from_slice(&(size as u32 | envelope_bit).to_le_bytes());
     record.put_envelope(block);
     block.extend_from_slice(record.body);
+}
+
+/// Whether `block` may begin with a [`crate::ProducerBatch`] or a [`crate::CompressedBlock`]
+/// instead of a record. One test thus keeps both off the path of an ordinary append.
+#[inline]
+pub fn has_block_header(block: &[u8]) -> bool {
+    block.get(3).is_some_and(|byte| byte & HEADER_BIT.to_le_bytes()[3] != 0)
 }
 
 /// Checks that `block` holds `stated` whole records within the limits of one append.

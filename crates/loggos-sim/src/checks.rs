@@ -44,7 +44,7 @@ use crate::parts::time::Time;
 use loggos_base::{Ballot, Checksum, Instant, LogId, NodeId, Position, Slot};
 use loggos_io::ConnId;
 use loggos_node::node::{AppliedSlot, Node, RecoveredState, Watermarks};
-use loggos_state::{SessionLimits, configuration_of};
+use loggos_state::configuration_of;
 
 /// A property that does not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,13 +97,12 @@ impl Checker {
     /// The checker of the group with this index.
     pub(super) fn new(plan: &Plan, group: usize) -> Checker {
         let (nodes, logs_max) = (plan.nodes, plan.environment.limits.logs_max);
-        let SessionLimits { sessions_max, results_max } = plan.session_limits;
         let in_sessions = plan.workload.session_timeout.is_some();
         Checker {
             history: History { in_sessions, ..History::default() },
             agreement: agreement::Agreement::new(nodes),
             values: values::Values::default(),
-            model: Model::new(logs_max, sessions_max, results_max),
+            model: Model::new(logs_max, plan.session_limits),
             catalog: catalog::Catalog::new(group == 0),
             backups: backups::Backups::new(group == 0),
             replies: replies::Replies::default(),

@@ -23,6 +23,7 @@ pub(super) mod batch;
 pub(crate) mod compressed;
 mod copies;
 mod keys;
+mod producers;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -35,10 +36,12 @@ use std::ops::Range;
 
 use self::batch::{Append, Command, Relocate};
 use self::copies::Copies;
+use self::producers::Producers;
 use self::snapshot::FoundLog;
 use loggos_base::rng::Rng;
 use loggos_base::{FenceToken, LogId, Position, Sequence, SessionId, Slot, SlotLayout};
 use loggos_node::wire::ErrorCode;
+use loggos_state::SessionLimits;
 
 /// The result of a command, as its client gets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,6 +162,7 @@ pub(super) struct Model {
     /// Every first position that a trim has given to a log.
     firsts: BTreeSet<(LogId, Position)>,
     keys: KeysModel,
+    producers: Producers,
 }
 
 /// A digest of some numbers.
@@ -197,8 +201,11 @@ fn digest_result(sequence: u64, result: &Decision) -> u64 {
 
 impl Model {
     /// The state before the first slot, with these limits on logs and sessions.
-    pub(super) fn new(logs_max: usize, sessions_max: usize, results_max: u64) -> Model {
-        let mut model = Model { logs_max, sessions_max, results_max, ..Model::default() };
+    pub(super) fn new(logs_max: usize, limits: SessionLimits) -> Model {
+        let SessionLimits { sessions_max, results_max, producers } = limits;
+        let producers = Producers::new(producers);
+        let mut model =
+            Model { logs_max, sessions_max, results_max, producers, ..Model::default() };
         let name = loggos_base::DEFAULT_LOG_NAME.to_owned();
         let record_bytes_max = loggos_base::limits::RECORD_BYTES_MAX as u32;
         model.put_log(LogId(0), new_log(name, record_bytes_max, [0; 3]));
@@ -218,6 +225,7 @@ impl Model {
         let expired = self.sessions.iter().filter(|(_, session)| has_expired(session));
         let expired: Vec<SessionId> = expired.map(|(id, _)| *id).collect();
         expired.into_iter().for_each(|id| self.end_session(id));
+        self.producers.expire(now);
         let steps = commands.into_iter().map(|command| self.carry_out(command));
         let steps = steps.collect::<Result<_, String>>()?;
         let counters = [
@@ -227,7 +235,7 @@ impl Model {
             self.last_log.0.into(),
             self.last_session.0,
         ];
-        self.states.push(self.parts ^ digest(&counters));
+        self.states.push(self.parts ^ self.producers.digest() ^ digest(&counters));
         Ok(steps)
     }
 
@@ -259,6 +267,7 @@ impl Model {
             Command::DeleteLog(log) if *log != LogId(0) && self.logs.contains_key(log) => {
                 let deleted = self.logs.remove(log).expect("asked in the line above");
                 self.parts ^= digest_log(*log, &deleted);
+                self.producers.delete_log(*log);
                 Decision::Done
             }
             Command::DeleteLog(_) => refused(ErrorCode::NoSuchLog, 0),
@@ -340,7 +349,23 @@ impl Model {
         self.firsts.contains(&(log, position))
     }
 
-    /// Applies an append whose number comes next.
+    /// Applies an append whose number comes next. Returns its result, and whether that is new.
+    fn append_in_turn(&mut self, append: &Append<'_>) -> (Decision, bool) {
+        let Some(batch) = append.producer.filter(|_| self.has_log(append.log)) else {
+            return (self.append_now(append), true);
+        };
+        let records = append.records.len() as u32;
+        if let Some(decided) = self.producers.decide(append.log, batch, records, self.time_ms) {
+            return (decided, false);
+        }
+        let decided = self.append_now(append);
+        if let Decision::Appended { first, records: 1.. } = decided {
+            self.producers.appended(append.log, batch.producer, first, records);
+        }
+        (decided, true)
+    }
+
+    /// Applies an append that is no repetition.
     fn append_now(&mut self, append: &Append<'_>) -> Decision {
         let Some(log) = self.logs.get(&append.log) else {
             return refused(ErrorCode::NoSuchLog, 0);
@@ -416,7 +441,7 @@ impl Model {
     /// The result of an append, and whether it is a new one.
     fn append(&mut self, append: &Append<'_>) -> (Decision, bool) {
         if append.session == SessionId::NONE {
-            return (self.append_now(append), true);
+            return self.append_in_turn(append);
         }
         let Some(mut session) = self.take_session(append.session) else {
             return (refused(ErrorCode::SessionExpired, 0), true);
@@ -437,9 +462,9 @@ impl Model {
         } else if !has_room {
             (refused(ErrorCode::LimitReached, 0), true)
         } else {
-            let decided = self.append_now(append);
+            let (decided, is_new) = self.append_in_turn(append);
             session.remember(append.sequence, decided);
-            (decided, true)
+            (decided, is_new)
         };
         self.put_session(append.session, session);
         (decided, is_new)

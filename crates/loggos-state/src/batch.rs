@@ -18,9 +18,9 @@
 //!                                      ..  block, zero-padded to 8 bytes
 //! ```
 //!
-//! The block of an append is a record block, which may be compressed from feature level 3 on. That
-//! of other commands depends on their kind. Fields that a kind does not use are zero, padding
-//! included.
+//! The block of an append is a record block, which may be compressed from feature level 3 on, and
+//! may follow a [`ProducerBatch`] from level 5 on. That of other commands depends on their kind.
+//! Fields that a kind does not use are zero, padding included.
 //!
 //! The empty value is the no-op. The checksum of a batch is in the header of the entry or frame
 //! that contains it.
@@ -32,6 +32,7 @@
 //! batch: a later format looks like that, and an honest leader proposes nothing else. Replicas
 //! still accept and store such a value, because values are opaque to the protocol.
 
+use loggos_protocol::ProducerBatch;
 use loggos_protocol::kv::{ChangeRequest, SpaceRequest};
 
 use super::kv::Tick;
@@ -161,6 +162,12 @@ impl<'a> Command<'a> {
     pub fn new(kind: CommandKind, log: LogId, block: &'a [u8]) -> Command<'a> {
         let (conditions, token) = (AppendConditions::default(), TokenId::NONE);
         Command { kind, log, conditions, token, records: 0, block }
+    }
+
+    /// The records of an append: its block without the header of an idempotent producer.
+    #[inline]
+    pub fn record_block(&self) -> &'a [u8] {
+        ProducerBatch::split(self.block).1
     }
 
     /// What it says, if it is a relocation.

@@ -3,7 +3,8 @@
 //! The node takes checkpoints this way, because encoding tens of thousands of logs and sessions at
 //! once would block a group's thread for longer than a commit takes. Before each slot, the logs and
 //! sessions that it may change are encoded out of turn and put aside. Unchanged data is never
-//! copied, and there is no cost between checkpoints. The key spaces are encoded from a clone.
+//! copied, and there is no cost between checkpoints. Key spaces and producers are encoded from
+//! clones.
 //!
 //! Guarantee: the bytes are the same however they were sliced, and whatever was applied meanwhile.
 
@@ -13,7 +14,8 @@ use loggos_base::{LogId, SessionConfig, SessionId};
 
 use super::batch::{BatchView, CommandKind};
 use super::kv::KeysEncoding;
-use super::snapshot::Encoder;
+use super::producers::ProducersEncoding;
+use super::snapshot::{Encoder, Parts};
 use super::state::StateMachine;
 
 /// What a token with a few patterns takes at most.
@@ -67,6 +69,7 @@ impl<Id: Copy + Ord> Table<Id> {
 #[derive(Debug)]
 pub struct StateEncoding {
     out: Encoder,
+    producers: Option<ProducersEncoding>,
     logs: Table<LogId>,
     sessions: Table<SessionId>,
     keys: Option<KeysEncoding>,
@@ -80,8 +83,11 @@ impl StateEncoding {
         // Memory that is not used costs nothing, and growing would copy everything at once.
         out.reserve(machine.tables_bytes_max());
         let keys = Some(machine.keys()).filter(|keys| keys.is_used());
+        let has_producers = machine.parts() == Parts::Producers;
+        let producers = has_producers.then(|| machine.producers().begin_encoding(&mut out));
         StateEncoding {
             out,
+            producers,
             logs: Table::new(|head| logs.encode_head(head)),
             sessions: Table::new(|head| sessions.encode_head(head)),
             keys: keys.map(|keys| keys.begin_encoding()),
@@ -121,7 +127,8 @@ impl StateEncoding {
     pub fn advance(&mut self, machine: &StateMachine, bytes: usize) -> Option<Vec<u8>> {
         let (logs, sessions, out) = (machine.logs(), machine.session_table(), &mut self.out);
         let until = out.bytes().len().saturating_add(bytes);
-        let is_done = self.logs.advance(out, until, |log, out| logs.encode(log, out))
+        let is_done = self.producers.as_mut().is_none_or(|rows| rows.advance(out, until))
+            && self.logs.advance(out, until, |log, out| logs.encode(log, out))
             && self.sessions.advance(out, until, |id, out| sessions.encode(id, out))
             && self.keys.as_mut().is_none_or(|keys| out.put_with(|out| keys.advance(out, until)));
         is_done.then(|| std::mem::take(out).end())
@@ -129,11 +136,14 @@ impl StateEncoding {
 }
 
 impl StateMachine {
-    /// An upper bound on the size of the encoded logs, sessions and key spaces. Takes constant
-    /// time.
+    /// An upper bound on the size of the encoded logs, sessions, producers and key spaces. Takes
+    /// constant time.
     fn tables_bytes_max(&self) -> usize {
         let keys = if self.keys().is_used() { self.keys().encoded_bytes_max() } else { 0 };
-        self.logs().encoded_bytes_max() + self.session_table().encoded_bytes() + keys
+        self.logs().encoded_bytes_max()
+            + self.session_table().encoded_bytes()
+            + keys
+            + self.producers().encoded_bytes_max()
     }
 
     /// About the most bytes that [`StateMachine::encode`] would return. Takes constant time.
@@ -187,7 +197,11 @@ mod tests {
         let (mut expired, mut evicted, mut compared) = (0, 0, 0);
         for seed in 0..300 {
             let (mut rng, mut machine) = (Rng::new(seed), StateMachine::new());
-            machine.set_session_limits(SessionLimits { sessions_max: 8, results_max: 100 });
+            machine.set_session_limits(SessionLimits {
+                sessions_max: 8,
+                results_max: 100,
+                ..Default::default()
+            });
             let (mut expected, mut encoding) = (machine.encode(), StateEncoding::begin(&machine));
             for slot in 1..60 {
                 let batch = random_batch(&mut rng, slot);

@@ -401,7 +401,7 @@ fn row_of(mut bytes: Vec<u8>) -> Rows {
 
 /// Removes the first entry. A clone is encoded this way, so that what only it still holds is freed
 /// bit by bit, and not in one long pause at the end.
-fn pop_first<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>) -> Option<(K, V)> {
+pub(super) fn pop_first<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>) -> Option<(K, V)> {
     let key = map.get_min()?.0.clone();
     map.remove_with_key(&key)
 }

@@ -11,11 +11,13 @@ impl StateMachine {
     /// The limits that ordinary use can reach.
     pub fn limits(&self) -> Vec<LimitStatus> {
         let (logs, (sessions, _)) = (self.logs(), self.sessions());
+        let producers = self.producers();
         let mut limits = vec![
             limit("logs", logs.count() as u64, logs.count_max(self.feature_level()) as u64),
             limit("log_numbers", logs.numbers_used().into(), LogId::WITHIN_GROUP_MAX.into()),
             limit("sessions", sessions as u64, self.session_table().count_max() as u64),
             limit("access_tokens", self.tokens().count() as u64, TOKENS_MAX as u64),
+            limit("producers", producers.count() as u64, producers.limits.count_max as u64),
         ];
         limits.extend(self.keys().limits());
         limits

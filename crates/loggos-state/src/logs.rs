@@ -109,8 +109,7 @@ impl LogSettings {
 /// The uncompressed size of an append's records. Retention counts this size, so a log keeps the
 /// same records however they are stored. Otherwise it would trim some after a restore, which does
 /// not compress.
-#[inline]
-fn plain_bytes(block: &[u8]) -> usize {
+pub(super) fn plain_bytes(block: &[u8]) -> usize {
     if CompressedBlock::begins(block)
         && let Ok(compressed) = CompressedBlock::parse(block)
     {
@@ -278,7 +277,7 @@ impl Logs {
         log: LogId,
         conditions: &AppendConditions,
         records: u32,
-        block: &[u8],
+        (block, plain_bytes): (&[u8], usize),
     ) -> AppendResult {
         let state = self.tails.get_mut(log).ok_or(AppendRejection::NoSuchLog(log))?;
         let mut settings = if state.has_rules || conditions.fence.is_some() {
@@ -306,7 +305,7 @@ impl Logs {
                     self.spans.push(Span { log, first, records });
                 }
             }
-            let bytes = plain_bytes(block) as u32;
+            let bytes = plain_bytes as u32;
             if state.note_from <= slot || state.bytes.checked_add(bytes).is_none() {
                 state.note_from = self.kept.add(log, (slot, timestamp_ms), first, state.bytes);
                 state.bytes = 0;

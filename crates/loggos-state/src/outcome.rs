@@ -1,6 +1,7 @@
 //! The outcome of a command, which is returned to its sender and is the same on every replica.
 
 use loggos_base::{Checksum, Epoch, FenceToken, LogId, Position, Sequence, SessionId};
+use loggos_protocol::ProducerRejection;
 
 use super::tokens::TokenOutcome;
 
@@ -50,6 +51,8 @@ pub enum AppendRejection {
     Unauthenticated,
     /// The key spaces have no room for the work or the reply of a change at the moment.
     Busy,
+    /// The batch is not its idempotent producer's next one.
+    Producer(ProducerRejection),
 }
 
 /// The result of an append.
@@ -158,5 +161,6 @@ pub(super) fn numbers_of(result: &AppendResult) -> (u32, u32, u64) {
         Err(AppendRejection::Denied) => (9, 0, 0),
         Err(AppendRejection::Unauthenticated) => (10, 0, 0),
         Err(AppendRejection::Busy) => (11, 0, 0),
+        Err(AppendRejection::Producer(rejection)) => (12, rejection as u32, 0),
     }
 }

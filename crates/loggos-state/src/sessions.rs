@@ -36,8 +36,10 @@ use loggos_base::{
     AppendConditions, FenceToken, IdMap, LogId, Position, Sequence, SessionConfig, SessionId,
     TokenId,
 };
+use loggos_protocol::ProducerRejection;
 
 use super::outcome::{AppendRejection, AppendResult, PositionRange, numbers_of};
+use super::producers::ProducerLimits;
 use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder};
 
 /// The most open sessions.
@@ -53,11 +55,17 @@ pub struct SessionLimits {
     pub sessions_max: usize,
     /// The most remembered results: [`RESULTS_MAX`] by default.
     pub results_max: u64,
+    /// The limits of the producers, which deduplicate across sessions.
+    pub producers: ProducerLimits,
 }
 
 impl Default for SessionLimits {
     fn default() -> SessionLimits {
-        SessionLimits { sessions_max: SESSIONS_MAX, results_max: RESULTS_MAX }
+        SessionLimits {
+            sessions_max: SESSIONS_MAX,
+            results_max: RESULTS_MAX,
+            producers: ProducerLimits::default(),
+        }
     }
 }
 
@@ -175,6 +183,7 @@ fn encode_result(result: &AppendResult) -> EncodedResult {
 fn decode_result(encoded: &EncodedResult) -> Result<AppendResult, DecodeError> {
     let number = u128::from_le_bytes(*encoded);
     let (kind, small, large) = (number as u32, (number >> 32) as u32, (number >> 64) as u64);
+    let unknown = DecodeError::Wrong("a remembered result has an unknown kind");
     let result = match kind {
         0 => Ok(PositionRange { first: Position(large), records: small }),
         1 => Err(AppendRejection::NoSuchLog(LogId(small))),
@@ -186,7 +195,10 @@ fn decode_result(encoded: &EncodedResult) -> Result<AppendResult, DecodeError> {
         7 => Err(AppendRejection::Forgotten),
         8 => Err(AppendRejection::WindowFull),
         9 => Err(AppendRejection::Denied),
-        _ => return Err(DecodeError::Wrong("a remembered result has an unknown kind")),
+        12 => Err(AppendRejection::Producer(
+            ProducerRejection::from_number(small.into()).ok_or(unknown)?,
+        )),
+        _ => return Err(unknown),
     };
     // A state has only one encoding: unused numbers are 0.
     if numbers_of(&result) == (kind, small, large) {
@@ -261,7 +273,7 @@ impl Sessions {
         self.limits = limits;
     }
 
-    /// Removes the expired sessions. To be called for each slot, before its commands.
+    /// Removes the expired sessions. To be called whenever log time advances.
     pub(super) fn sweep(&mut self, now_ms: u64) {
         while let Some((at, id)) = self.expiry.first().copied().filter(|(at, _)| *at < now_ms) {
             self.expiry.remove(&(at, id));
@@ -582,7 +594,7 @@ mod tests {
 
     fn limited(sessions_max: usize, results_max: u64) -> Sessions {
         let mut sessions = Sessions::default();
-        sessions.set_limits(SessionLimits { sessions_max, results_max });
+        sessions.set_limits(SessionLimits { sessions_max, results_max, ..Default::default() });
         sessions
     }
 

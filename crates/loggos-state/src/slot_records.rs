@@ -67,7 +67,7 @@ pub fn visit_records<'a>(
         };
         match command.relocation() {
             Some(relocation) => relocation.arrivals().all(visit),
-            None => visit((command.records, arrival_ms, command.block)),
+            None => visit((command.records, arrival_ms, command.record_block())),
         }
     })
 }

@@ -9,6 +9,10 @@
 //!      hash:     u64, u32 hashes, each u64 slot, u64 hash
 //!      tokens:   from version 5 on: u64 last number, u32 how many, by name: u64 number, u16
 //!                size, the hash of the secret, the token
+//!      from version 8 on: u8 whether it has keys, and the
+//!      producers: u32 how many, by log and id: u32 log, u64 id, u8 batches, the newest first, each
+//!                u64 position, u32 records; u16 epoch, u32 next sequence, u32 records seen, u64
+//!                log time of its last batch
 //!      logs:     u32 last number, u32 how many, by number:
 //!                u32 number, u32 largest record, u64 tail, u64 fence, u64 last timestamp, u32
 //!                bytes since the last point, u64 x 3 retention, u64 first, u8 points of its index,
@@ -30,7 +34,7 @@ use loggos_base::{Checksum, Configuration, RunningChecksum};
 use loggos_protocol::kv::Reader;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
-const VERSION: u16 = Parts::ExtendedKeys as u16;
+const VERSION: u16 = Parts::Producers as u16;
 /// The oldest version that is still read. No log of it was relocated; the rest is the same.
 const VERSION_OLDEST: u16 = 3;
 const CHECKSUM_SIZE: usize = 4;
@@ -52,6 +56,9 @@ pub(super) enum Parts {
     Keys = 6,
     /// Key spaces at feature level 4, which earlier versions would take for damage.
     ExtendedKeys = 7,
+    /// Any state at feature level 5: even without producers, a session may remember a rejection of
+    /// one. Key spaces are optional.
+    Producers = 8,
 }
 
 impl Parts {
@@ -195,7 +202,8 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Checksum);
         }
         match version {
-            VERSION_OLDEST..=VERSION => {
+            VERSION => head.parts = Parts::Producers,
+            VERSION_OLDEST..VERSION => {
                 head.parts =
                     Parts::of(version == Parts::Tokens as u16, version >= Parts::Keys as u16);
             }
@@ -235,6 +243,13 @@ impl<'a> Decoder<'a> {
 
     pub(crate) fn u8(&mut self) -> Result<u8, DecodeError> {
         self.array().map(|[byte]| *byte)
+    }
+
+    pub(super) fn flag(&mut self) -> Result<bool, DecodeError> {
+        match self.u8()? {
+            flag @ (0 | 1) => Ok(flag == 1),
+            _ => Err(DecodeError::Wrong("a flag is neither 0 nor 1")),
+        }
     }
 
     pub(super) fn u16(&mut self) -> Result<u16, DecodeError> {

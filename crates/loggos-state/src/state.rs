@@ -1,4 +1,4 @@
-//! The state that chosen slots build up: logs, sessions, tokens, keys, and the last applied slot.
+//! The state that chosen slots build up: logs, sessions, producers, tokens and keys.
 //!
 //! The node calls it for every chosen slot, in slot order, while it serves and when it replays its
 //! log at startup. The outcome of a command depends only on the slots before it. Conditions, fences
@@ -11,12 +11,14 @@ use loggos_base::{
     Retention, SessionConfig, SessionId, Slot, SlotLayout, TokenId,
 };
 use loggos_protocol::kv::EXTENDED_FEATURE_LEVEL;
+use loggos_protocol::{ProducerBatch, has_block_header};
 
 use super::batch::{BatchError, BatchView, Command, CommandKind, configuration_of};
 use super::hash::{SlotStateHash, StateHash};
 use super::kv::{KeySpaces, Tick};
-use super::logs::Logs;
-use super::outcome::{AppendRejection, CommandOutcome};
+use super::logs::{Logs, plain_bytes};
+use super::outcome::{AppendRejection, AppendResult, CommandOutcome};
+use super::producers::Producers;
 use super::sessions::{DuplicateCheck, SessionCounters, SessionLimits, Sessions};
 use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
 use super::tokens::{StoredToken, Tokens};
@@ -34,6 +36,7 @@ pub struct StateMachine {
     hash: StateHash,
     logs: Logs,
     sessions: Sessions,
+    producers: Producers,
     tokens: Tokens,
     keys: KeySpaces,
 }
@@ -156,6 +159,7 @@ impl StateMachine {
     /// Sets the limits of the sessions: the same on every replica, before anything is applied.
     pub fn set_session_limits(&mut self, limits: SessionLimits) {
         self.sessions.set_limits(limits);
+        self.producers.limits = limits.producers;
     }
 
     /// Sets how many logs there may be at most ([`super::LOGS_MAX`]), `default` included: as
@@ -183,12 +187,25 @@ impl StateMachine {
         &self.sessions
     }
 
+    pub(super) fn producers(&self) -> &Producers {
+        &self.producers
+    }
+
+    /// The version in which the state is encoded.
+    pub(super) fn parts(&self) -> Parts {
+        let level = self.feature_level();
+        if level >= ProducerBatch::FEATURE_LEVEL || self.producers.count() > 0 {
+            return Parts::Producers;
+        }
+        match Parts::of(self.tokens.is_used(), self.keys.is_used()) {
+            Parts::Keys if level >= EXTENDED_FEATURE_LEVEL => Parts::ExtendedKeys,
+            parts => parts,
+        }
+    }
+
     /// Encodes what stands before the logs and the sessions (`encoding.rs`).
     pub(super) fn encode_head(&self) -> Encoder {
-        let parts = match Parts::of(self.tokens.is_used(), self.keys.is_used()) {
-            Parts::Keys if self.feature_level() >= EXTENDED_FEATURE_LEVEL => Parts::ExtendedKeys,
-            parts => parts,
-        };
+        let parts = self.parts();
         let mut out = Encoder::begin(self.configuration.as_ref(), parts);
         out.put_u64(self.applied.0);
         out.put_u64(self.records);
@@ -197,6 +214,9 @@ impl StateMachine {
         self.hash.encode(&mut out);
         if parts >= Parts::Tokens {
             self.tokens.encode(&mut out);
+        }
+        if parts == Parts::Producers {
+            out.put_u8(self.keys.is_used().into());
         }
         out
     }
@@ -216,12 +236,15 @@ impl StateMachine {
         let hash = StateHash::decode(&mut from, applied)?;
         let has_tokens = from.parts() >= Parts::Tokens;
         let tokens = if has_tokens { Tokens::decode(&mut from)? } else { Tokens::default() };
-        let logs = Logs::decode(&mut from, applied)?;
-        let sessions = Sessions::decode(&mut from)?;
-        let keys = match from.parts() {
-            Parts::Keys => from.take_with(KeySpaces::decode),
-            _ => Some(KeySpaces::default()),
+        let (has_keys, mut producers) = match from.parts() {
+            Parts::Producers => (from.flag()?, Producers::decode(&mut from, time_ms)?),
+            parts => (parts == Parts::Keys, Producers::default()),
         };
+        let logs = Logs::decode(&mut from, applied)?;
+        producers.find_deleted_logs(&logs);
+        let sessions = Sessions::decode(&mut from)?;
+        let keys =
+            if has_keys { from.take_with(KeySpaces::decode) } else { Some(KeySpaces::default()) };
         let keys = keys.ok_or(DecodeError::Wrong("its key spaces are cut off, or out of order"))?;
         from.end()?;
         Ok(StateMachine {
@@ -233,6 +256,7 @@ impl StateMachine {
             hash,
             logs,
             sessions,
+            producers,
             tokens,
             keys,
         })
@@ -267,9 +291,12 @@ impl StateMachine {
             return Err(BatchError::FeatureLevel(next.feature_level));
         }
         self.applied = slot;
-        self.time_ms = self.time_ms.max(batch.log_time_ms());
+        if batch.log_time_ms() > self.time_ms {
+            self.time_ms = batch.log_time_ms();
+            self.sessions.sweep(self.time_ms);
+            self.producers.sweep(self.time_ms);
+        }
         self.timestamp_ms = self.timestamp_ms.max(batch.timestamp_ms());
-        self.sessions.sweep(self.time_ms);
         self.keys.begin_slot(self.feature_level());
         let mut layout = SlotLayout::default();
         for (index, command) in batch.commands().enumerate() {
@@ -355,6 +382,7 @@ impl StateMachine {
             }
             CommandKind::DeleteLog => {
                 if self.logs.delete(command.log) {
+                    self.producers.on_log_deleted(command.log, self.time_ms);
                     CommandOutcome::LogDeleted(command.log)
                 } else {
                     CommandOutcome::NoLogDeleted(command.log)
@@ -418,21 +446,64 @@ impl StateMachine {
         permitted: Result<(), AppendRejection>,
     ) -> (CommandOutcome, bool) {
         let Command { log, conditions, records, block, .. } = command;
-        let outcome = |result| match result {
-            Ok(placed) => CommandOutcome::Appended(placed),
-            Err(refusal) => CommandOutcome::Rejected(refusal),
-        };
-        let now = (self.applied, self.timestamp_ms);
-        let mut apply =
-            || permitted.and_then(|()| self.logs.append(now, *log, conditions, *records, block));
-        if conditions.session == SessionId::NONE {
-            return (outcome(apply()), true);
+        if has_block_header(block) {
+            return self.append_with_header(command, permitted);
         }
-        match self.sessions.apply_once(conditions, command.token, self.time_ms, apply) {
-            DuplicateCheck::New(result) => (outcome(result), true),
-            DuplicateCheck::Duplicate(result) => (outcome(result), false),
-            DuplicateCheck::Rejected(refusal) => (outcome(Err(refusal)), true),
-        }
+        let (now, block) = ((self.applied, self.timestamp_ms), (*block, block.len()));
+        in_session(&mut self.sessions, command, self.time_ms, || {
+            permitted.and_then(|()| self.logs.append(now, *log, conditions, *records, block))
+        })
+    }
+
+    /// The same for an append that is compressed, or has a producer.
+    #[inline(never)]
+    fn append_with_header(
+        &mut self,
+        command: &Command<'_>,
+        permitted: Result<(), AppendRejection>,
+    ) -> (CommandOutcome, bool) {
+        let Command { log, ref conditions, records, .. } = *command;
+        let (producer, block) = ProducerBatch::split(command.block);
+        let (now, block) = ((self.applied, self.timestamp_ms), (block, plain_bytes(block)));
+        let mut is_new = false;
+        let (outcome, _) = in_session(&mut self.sessions, command, self.time_ms, || {
+            permitted?;
+            self.logs.tail(log).ok_or(AppendRejection::NoSuchLog(log))?;
+            let mut append = || {
+                is_new = true;
+                self.logs.append(now, log, conditions, records, block)
+            };
+            match producer {
+                Some(batch) => {
+                    self.producers.apply_once((log, batch), records, self.time_ms, append)
+                }
+                None => append(),
+            }
+        });
+        (outcome, is_new)
+    }
+}
+
+/// Calls `apply` unless the append's session rejects it, or remembers its result. Returns the
+/// outcome, and whether it is new.
+#[inline(always)]
+fn in_session(
+    sessions: &mut Sessions,
+    append: &Command<'_>,
+    now_ms: u64,
+    mut apply: impl FnMut() -> AppendResult,
+) -> (CommandOutcome, bool) {
+    let outcome = |result| match result {
+        Ok(placed) => CommandOutcome::Appended(placed),
+        Err(refusal) => CommandOutcome::Rejected(refusal),
+    };
+    if append.conditions.session == SessionId::NONE {
+        return (outcome(apply()), true);
+    }
+    match sessions.apply_once(&append.conditions, append.token, now_ms, apply) {
+        DuplicateCheck::New(result) => (outcome(result), true),
+        DuplicateCheck::Duplicate(result) => (outcome(result), false),
+        DuplicateCheck::Rejected(refusal) => (outcome(Err(refusal)), true),
     }
 }
 

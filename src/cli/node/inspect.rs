@@ -238,7 +238,8 @@ fn print_records(
         }
         let relocation = command.relocation();
         let refused = layout.is_some_and(|layout| layout.is_refused(index));
-        let plain = plain_records(relocation.map_or(command.block, |copies| copies.records))?;
+        let plain =
+            plain_records(relocation.map_or(command.record_block(), |copies| copies.records))?;
         for record in Records::new(&plain) {
             let record = record.map_err(CliError::failed)?;
             let RecordParts { headers, client_timestamp_ms, body } =

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 
 use loggos_base::records::{CompressedBlock, CompressionError, RecordsError, check_record_block};
 use loggos_base::{LogId, NodeId, SessionId};
+use loggos_protocol::ProducerBatch;
 use loggos_state::{
     AppendRejection, Command, CommandOutcome, PositionRange, StateMachine, TokenOutcome,
 };
@@ -31,21 +32,42 @@ pub(super) fn check_append(append: &Command<'_>, bytes_max: usize) -> Result<(),
     check_size(append.block.len(), bytes_max)
 }
 
-/// Checks an append whose block is compressed. Replicas and readers trust its header, so it is
-/// decompressed once here.
-pub(super) fn check_compressed_append(
+/// Checks an append that may have a producer, or be compressed.
+pub(super) fn check_append_with_header(
     node: &Node,
     limits: &ServerLimits,
     append: &Command<'_>,
 ) -> Result<(), RequestError> {
-    if node.feature_level() < limits.compression_feature_level {
-        // Only the leader is sure of the level.
-        if !node.leads() {
-            return Err(node.not_leader().into());
+    let (producer, block) = ProducerBatch::split(append.block);
+    if let Some(batch) = producer {
+        check_level(node, "an idempotent producer", limits.producers_feature_level)?;
+        if batch.first_sequence > ProducerBatch::SEQUENCE_MAX {
+            return Err(invalid_argument("a producer's sequence must be below 2^31"));
         }
-        let text = "compression needs feature level 3: run `loggos cluster upgrade --finalize`";
-        return Err(RequestError::new(ErrorCode::Unsupported, text));
     }
+    let append = Command { block, ..*append };
+    if !CompressedBlock::begins(block) {
+        return check_append(&append, node.options().large_append_bytes_max());
+    }
+    check_level(node, "compression", limits.compression_feature_level)?;
+    check_compressed_append(node, &append)
+}
+
+fn check_level(node: &Node, feature: &str, level: u16) -> Result<(), RequestError> {
+    if node.feature_level() >= level {
+        return Ok(());
+    }
+    // Only the leader is sure of the level.
+    if !node.leads() {
+        return Err(node.not_leader().into());
+    }
+    let remedy = "run `loggos cluster upgrade --finalize`";
+    let text = format!("{feature} needs feature level {level}: {remedy}");
+    Err(RequestError::new(ErrorCode::Unsupported, text))
+}
+
+/// Replicas and readers trust the header of a compressed block, so it is decompressed once here.
+fn check_compressed_append(node: &Node, append: &Command<'_>) -> Result<(), RequestError> {
     let block = CompressedBlock::parse(append.block).map_err(invalid_records)?;
     if (block.records, block.framed().len()) != (append.records, append.block.len()) {
         return Err(invalid_records(CompressionError::Mismatch));
@@ -165,6 +187,9 @@ fn append_error(refusal: AppendRejection, numbers: LogNumbers) -> RequestError {
         }
         AppendRejection::Forgotten => {
             (ErrorCode::Forgotten, 0, "the client has had the result before".into())
+        }
+        AppendRejection::Producer(rejection) => {
+            (ErrorCode::BadRequest, rejection as u64, rejection.to_string().into())
         }
         AppendRejection::Busy => {
             (ErrorCode::Overloaded, 0, "the key spaces have no room for it at the moment".into())

@@ -27,6 +27,8 @@ pub struct ServerLimits {
     pub extended_keys_feature_level: u16,
     /// The same for compressed appends.
     pub compression_feature_level: u16,
+    /// The same for the batches of idempotent producers.
+    pub producers_feature_level: u16,
 }
 
 impl Default for ServerLimits {
@@ -40,6 +42,7 @@ impl Default for ServerLimits {
             keys_feature_level: loggos_protocol::kv::FEATURE_LEVEL,
             extended_keys_feature_level: loggos_protocol::kv::EXTENDED_FEATURE_LEVEL,
             compression_feature_level: loggos_protocol::Compression::FEATURE_LEVEL,
+            producers_feature_level: loggos_protocol::ProducerBatch::FEATURE_LEVEL,
         }
     }
 }

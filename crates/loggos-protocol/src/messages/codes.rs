@@ -22,6 +22,7 @@ pub enum ErrorCode {
     /// There is no such log. No effect.
     NoSuchLog,
     /// The request is invalid (for example, its record block is malformed). No effect.
+    /// A detail other than 0 is a [`crate::ProducerRejection`].
     BadRequest,
     /// The requested data is corrupted on this node, but another node may have it. Returned only
     /// for reads; for an append it would mean no effect.

@@ -8,6 +8,7 @@
 
 use loggos_base::records::{HeaderList, RecordParts};
 use loggos_base::{FenceToken, LogId, Position, Sequence, SessionId, Slot};
+use loggos_protocol::ProducerBatch;
 use loggos_protocol::kv::SpaceRequest;
 
 const MAGIC: &[u8] = b"LGB1";
@@ -89,6 +90,7 @@ pub(crate) struct Append<'a> {
     pub if_tail: Option<Position>,
     /// The token that it shows.
     pub fence: FenceToken,
+    pub producer: Option<ProducerBatch>,
     pub records: Vec<RecordParts<'a>>,
 }
 
@@ -141,6 +143,13 @@ pub(super) fn read_retention(bytes: &mut Bytes<'_>) -> Result<[u64; 3], String> 
     Ok([bytes.number(8)?, bytes.number(8)?, bytes.number(8)?])
 }
 
+/// The header before an append's records, if any: u16 epoch, u16 0x6000, u32 sequence, u64 id.
+pub(super) fn read_producer(block: &mut Bytes<'_>) -> Result<Option<ProducerBatch>, String> {
+    let [_, _, 0, 0x60, ..] = block.0 else { return Ok(None) };
+    let (epoch, first_sequence) = (block.number(4)? as u16, block.number(4)? as u32);
+    Ok(Some(ProducerBatch { producer: block.number(8)?, epoch, first_sequence }))
+}
+
 fn read_record<'a>(block: &mut Bytes<'a>) -> Result<RecordParts<'a>, String> {
     let length = block.number(4)?;
     let mut bytes = Bytes(block.take((length & 0x7fff_ffff) as usize)?);
@@ -183,9 +192,11 @@ fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
     bytes.take(size.next_multiple_of(8) - size)?;
     let command = match kind {
         1 => {
+            let producer = read_producer(&mut block)?;
             let records = (0..records).map(|_| read_record(&mut block));
             let records = records.collect::<Result<Vec<_>, String>>()?;
-            let append = Append { log, session, sequence, unanswered, if_tail, fence, records };
+            let append =
+                Append { log, session, sequence, unanswered, if_tail, fence, producer, records };
             Command::Append(append)
         }
         2 => {

@@ -46,8 +46,8 @@ pub(super) struct FoundLog {
 
 pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     let bytes = &mut Bytes(state);
-    let has_keys = match (bytes.take(4)?, bytes.number(2)?) {
-        (b"LgM1", version @ (4 | 6 | 7)) => version >= 6,
+    let version = match (bytes.take(4)?, bytes.number(2)?) {
+        (b"LgM1", version @ (4 | 6..=8)) => version,
         _ => return Err("it does not start as a state does".to_owned()),
     };
     let size = bytes.number(2)?;
@@ -58,8 +58,11 @@ pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     let hashes = bytes.number(4)? as usize;
     bytes.take(hashes * 16)?;
     // The table of tokens, which is empty.
-    bytes.take(if has_keys { 12 } else { 0 })?;
-    let mut parts = 0;
+    bytes.take(if version >= 6 { 12 } else { 0 })?;
+    let (has_keys, mut parts) = match version {
+        8 => (bytes.number(1)? == 1, super::producers::read_digest(bytes)?),
+        _ => (version >= 6, 0),
+    };
     let last_log = bytes.number(4)?;
     let mut logs = Vec::new();
     for _ in 0..bytes.number(4)? {
@@ -146,6 +149,7 @@ fn read_session(bytes: &mut Bytes<'_>) -> Result<(SessionId, Session), String> {
             2 => refused(ErrorCode::TailMoved, large),
             3 => refused(ErrorCode::Fenced, large),
             4 => refused(ErrorCode::TooLarge, small),
+            12 => refused(ErrorCode::BadRequest, small),
             other => return Err(format!("session {id} remembers a result of kind {other}")),
         };
         session.remember(sequence, result);

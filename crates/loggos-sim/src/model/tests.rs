@@ -2,15 +2,20 @@
 
 use loggos_base::records::{RecordParts, push_record_parts};
 use loggos_base::{AppendConditions, BlockPool, LogConfig, Retention, SessionConfig};
+use loggos_protocol::ProducerBatch;
 use loggos_state::{
-    AppendRejection, BatchBuilder, Command, CommandKind, CommandOutcome, SessionLimits,
-    StateMachine,
+    AppendRejection, BatchBuilder, Command, CommandKind, CommandOutcome, ProducerLimits,
+    SessionLimits, StateMachine,
 };
 
 use super::*;
 
 /// Few of everything, so that commands meet each other.
-const LIMITS: SessionLimits = SessionLimits { sessions_max: 4, results_max: 12 };
+const LIMITS: SessionLimits = SessionLimits {
+    sessions_max: 4,
+    results_max: 12,
+    producers: ProducerLimits { count_max: 4, protected_ms: 500, timeout_ms: 3000 },
+};
 
 fn decided_by(outcome: CommandOutcome) -> Decision {
     match outcome {
@@ -47,6 +52,7 @@ fn decided_by(outcome: CommandOutcome) -> Decision {
             AppendRejection::Unauthenticated => refused(ErrorCode::Unauthenticated, 0),
             AppendRejection::Forgotten => refused(ErrorCode::Forgotten, 0),
             AppendRejection::WindowFull => refused(ErrorCode::LimitReached, 0),
+            AppendRejection::Producer(why) => refused(ErrorCode::BadRequest, why as u64),
             AppendRejection::Busy => refused(ErrorCode::Overloaded, 0),
         },
     }
@@ -94,6 +100,14 @@ fn push_drawn(rng: &mut Rng, builder: &mut BatchBuilder, machine: &StateMachine)
         _ => {
             let records = rng.below(4) as u32;
             let mut block = Vec::new();
+            let mut session = session;
+            if rng.below(3) == 0 {
+                let first_sequence = (rng.below(7) as u32).wrapping_sub(2) % (1 << 31);
+                let (producer, epoch) = (rng.below(2), u16::from(rng.below(6) == 0));
+                block.extend(ProducerBatch { producer, epoch, first_sequence }.encode());
+                // Most commands of sessions are out of order, and would not reach the producer.
+                session = SessionId(session.0 * rng.below(2));
+            }
             for _ in 0..records {
                 let body = &[7; 30][..rng.below(30) as usize];
                 let client_timestamp_ms = (rng.below(3) == 0).then_some(5);
@@ -120,7 +134,7 @@ fn state_machine_matches_model() {
         let mut rng = Rng::new(seed);
         let mut machine = StateMachine::new();
         machine.set_session_limits(LIMITS);
-        let mut model = Model::new(64 * 1024, LIMITS.sessions_max, LIMITS.results_max);
+        let mut model = Model::new(64 * 1024, LIMITS);
         let mut builder = BatchBuilder::new(BlockPool::new(0));
         let mut time_ms = 0;
         for slot in (1..=300).map(Slot) {
@@ -140,6 +154,7 @@ fn state_machine_matches_model() {
             assert_eq!(check_layout(&steps, &layout), Ok(()), "seed {seed}, slot {slot}");
             assert_eq!(model.check_state(slot, &machine.encode()), Ok(()), "seed {seed}");
             kinds.extend(decided.iter().map(|decided| match decided {
+                Decision::Refused { code: ErrorCode::BadRequest, detail } => detail.to_string(),
                 Decision::Refused { code, .. } => format!("{code:?}"),
                 other => format!("{:?}", std::mem::discriminant(other)),
             }));
@@ -147,5 +162,5 @@ fn state_machine_matches_model() {
         machine.miscount();
         assert!(model.check_state(Slot(300), &machine.encode()).is_err());
     }
-    assert_eq!(kinds.len(), 5 + 8, "every outcome is met: {kinds:?}");
+    assert_eq!(kinds.len(), 5 + 8 + 4, "every outcome is met: {kinds:?}");
 }

@@ -130,6 +130,7 @@ impl Default for Environment {
                 keys_feature_level: 0,
                 extended_keys_feature_level: 0,
                 compression_feature_level: 0,
+                producers_feature_level: 0,
                 ..ServerLimits::default()
             },
             // A state of some KiB is sent in many chunks, any of which may be lost.

@@ -108,6 +108,6 @@ impl Workload {
         self.session_timeout = Some(pick(rng, &[1, 1, 2, 4].map(Duration::from_secs)));
         let sessions_max = (clients + 1 + rng.below(6)) as usize;
         let held = u64::from(self.session_window()) * (clients + 1);
-        SessionLimits { sessions_max, results_max: held * 2 }
+        SessionLimits { sessions_max, results_max: held * 2, ..SessionLimits::default() }
     }
 }

@@ -9,7 +9,7 @@
 use loggos_base::limits::{KIB, LARGE_APPEND_BYTES_MAX};
 use loggos_base::{GroupId, NodeId, Quota};
 use loggos_io::{Channel, ConnId, Io, Net, Source};
-use loggos_protocol::decode_routed_hello;
+use loggos_protocol::{ProducerBatch, decode_routed_hello};
 
 use super::Server;
 use crate::server::accounts::Principal;
@@ -23,6 +23,8 @@ use crate::wire::{
 
 /// The input that one principal has decoded in its turn, while others wait.
 const QUANTUM_BYTES: usize = 64 * KIB;
+/// The largest payload of a request, in bytes.
+const CLIENT_PAYLOAD_MAX: usize = LARGE_APPEND_BYTES_MAX + ProducerBatch::ENCODED_SIZE;
 
 /// The result of a handshake.
 enum HandshakeOutcome {
@@ -129,7 +131,7 @@ impl Server {
             };
             match served {
                 Ok(None) => {}
-                Ok(Some(HandshakeOutcome::Stays)) => decoder.limit_payload(LARGE_APPEND_BYTES_MAX),
+                Ok(Some(HandshakeOutcome::Stays)) => decoder.limit_payload(CLIENT_PAYLOAD_MAX),
                 Ok(Some(HandshakeOutcome::OtherGroup(group))) => {
                     self.clients.migrate(conn, group);
                     self.migrating.push(conn);

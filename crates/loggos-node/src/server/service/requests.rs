@@ -8,7 +8,7 @@ use loggos_base::{
     Slot, Token, TokenId,
 };
 use loggos_io::{ConnId, Io};
-use loggos_protocol::{ClockStatus, CompressedBlock};
+use loggos_protocol::{ClockStatus, has_block_header};
 use loggos_state::{Command, CommandKind, CommandOutcome, LogState};
 
 use super::Server;
@@ -18,7 +18,7 @@ use crate::server::accounts::Principal;
 use crate::server::authorizer::Caller;
 use crate::server::backups::RestoreLimits;
 use crate::server::commands::{
-    change_response, check_append, check_compressed_append, failure_error, invalid_argument,
+    change_response, check_append, check_append_with_header, failure_error, invalid_argument,
     no_room_for_log, outcome_response,
 };
 use crate::server::error::RequestError;
@@ -281,8 +281,8 @@ impl Server {
         let log = self.numbers.for_append(append.log);
         // Only the server appends to the audit log.
         append.log = if self.authorizer.is_audit_log(&self.node, log) { NO_LOG } else { log };
-        if CompressedBlock::begins(append.block) {
-            check_compressed_append(&self.node, &self.limits, &append)?;
+        if has_block_header(append.block) {
+            check_append_with_header(&self.node, &self.limits, &append)?;
         } else {
             check_append(&append, self.node.options().large_append_bytes_max())?;
         }
