@@ -22,6 +22,7 @@ mod target;
 mod time_of_day;
 mod units;
 
+pub(super) use super::kafka_port::KafkaPortArgs;
 pub(super) use backup::{BackupArgs, RestoreArgs};
 pub(super) use bench::{AgentArgs, BenchArgs, BenchRole, JanitorArgs, ListenArgs, ReportArgs};
 pub(super) use client::{
@@ -93,7 +94,7 @@ pub(super) enum Command {
     Init(InitArgs),
     /// Runs a node of a cluster
     Serve(Box<ServeArgs>),
-    /// Serves HTTP for a cluster: a JSON API, the S2 and etcd APIs, metrics and a console
+    /// Serves a cluster's JSON, Kafka, S2 and etcd APIs, metrics and a console
     Gateway(GatewayArgs),
     /// Appends each line of standard input as a record, and prints the positions
     Append(AppendArgs),

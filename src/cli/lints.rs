@@ -48,9 +48,9 @@ fn unused(line: &Invocation, arg: &Arg) -> Option<&'static str> {
         ("elect", "ttl") if !has("value") => "without a VALUE to campaign with",
         ("kv txn", "otherwise") if !has("conditions") => "without --if",
         ("serve", "gateway_compression") | ("gateway", "compression")
-            if !has("http") && line.values(id).ne(["none"]) =>
+            if !has("http") && !has("kafka") && line.values(id).ne(["none"]) =>
         {
-            "without --http"
+            "without --http or --kafka"
         }
         ("serve", "zero_copy_send") if has("tls_ca") => "with TLS",
         ("sim", "json") => return None,

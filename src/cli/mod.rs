@@ -10,6 +10,7 @@ mod admin;
 mod args;
 mod client;
 pub(crate) mod error;
+mod kafka_port;
 mod lints;
 mod logging;
 mod node;

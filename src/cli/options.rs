@@ -17,6 +17,7 @@ use loggos_protocol::Compression;
 
 use super::admin::members::{HostPort, Member, MemberList};
 use super::node::backend::{IoFlag, NetworkCardOptions};
+use crate::cli::kafka_port::KafkaPortArgs;
 
 /// The values of `--log-sync`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +73,8 @@ pub(crate) struct ServeOptions {
     pub addresses: Vec<Member>,
     /// Where to serve HTTP, and etcd's clients.
     pub gateways: GatewayAddresses,
+    /// Where to serve Kafka's clients.
+    pub kafka: KafkaPortArgs,
     /// Where clients reach the etcd API, if the node serves it.
     pub etcd_advertised: Option<HostPort>,
     /// How they compress their appends.
@@ -289,6 +292,7 @@ mod tests {
             addresses: Vec::new(),
             clock_jump_hold: Duration::ZERO,
             gateways: GatewayAddresses::default(),
+            kafka: KafkaPortArgs::default(),
             etcd_advertised: None,
             gateway_compression: Compression::None,
             allowed_origins: Vec::new(),

@@ -46,7 +46,7 @@ pub(crate) struct HostPort {
 impl HostPort {
     /// The address, if the host is one and no name.
     fn ip(&self) -> Option<IpAddr> {
-        self.host.trim_start_matches('[').trim_end_matches(']').parse().ok()
+        self.host().parse().ok()
     }
 
     /// The same for every way to write one address: case, brackets, zeros, IPv4 within IPv6.
@@ -66,8 +66,7 @@ impl HostPort {
     /// [`AddressError::Unresolved`], with the resolver's word.
     pub(crate) fn resolve_all(&self) -> Result<Vec<SocketAddr>, AddressError> {
         let unresolved = |why: String| AddressError::Unresolved(self.clone(), why);
-        let host = self.host.trim_start_matches('[').trim_end_matches(']');
-        let found = (host, self.port).to_socket_addrs();
+        let found = (self.host(), self.port).to_socket_addrs();
         let found: Vec<SocketAddr> =
             found.map_err(|error| unresolved(error.to_string()))?.collect();
         if found.is_empty() {
@@ -80,6 +79,21 @@ impl HostPort {
     /// The address, where the host is given as one and needs no look-up.
     pub(crate) fn literal(&self) -> Option<SocketAddr> {
         self.to_string().parse().ok()
+    }
+
+    /// The host, without the brackets of an IPv6 address.
+    pub(crate) fn host(&self) -> &str {
+        self.host.trim_start_matches('[').trim_end_matches(']')
+    }
+
+    /// Whether the host stands for all interfaces.
+    pub(crate) fn is_unspecified(&self) -> bool {
+        self.ip().is_some_and(|ip| ip.is_unspecified())
+    }
+
+    /// The same host with another port.
+    pub(crate) fn with_port(&self, port: u16) -> HostPort {
+        HostPort { host: self.host.clone(), port }
     }
 
     /// The port behind the colon.

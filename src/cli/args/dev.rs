@@ -10,6 +10,7 @@ const FIRST_PORT_MAX: i64 = u16::MAX as i64 - MEMBERS_MAX as i64;
 
 const DEV_EXAMPLES: &str = "Examples:
   loggos dev
+  loggos dev --kafka localhost:9092
   loggos dev --nodes 1 --data other --port 7600 --http-port 7680 --etcd-port 7700
 
 Each further node takes the next port. There is no TLS, and no access token is needed.";
@@ -33,4 +34,7 @@ pub(crate) struct DevArgs {
     /// The first node's port for the etcd API [default: the previous one, or 2379]
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..=FIRST_PORT_MAX))]
     pub etcd_port: Option<u16>,
+    /// The port for Kafka's clients.
+    #[command(flatten)]
+    pub kafka: super::KafkaPortArgs,
 }

@@ -159,7 +159,10 @@ pub(crate) struct ServeArgs {
     /// member's host in place of 0.0.0.0]
     #[arg(long, value_name = "HOST:PORT", requires = "etcd")]
     pub etcd_advertise: Option<HostPort>,
-    /// Compress the records that are appended through --http: none, lz4 or zstd.
+    /// The port for Kafka's clients.
+    #[command(flatten)]
+    pub kafka: super::KafkaPortArgs,
+    /// Compress the records that are appended through --http and --kafka: none, lz4 or zstd.
     /// The first use raises the cluster's feature level to 3
     #[arg(long, value_name = "CODEC", default_value_t)]
     pub gateway_compression: Compression,
@@ -276,6 +279,7 @@ impl ServeArgs {
             addresses: self.addresses.map(|list| list.0).unwrap_or_default(),
             etcd_advertised: self.etcd_advertise.or(self.etcd.clone()),
             gateways: GatewayAddresses::new(self.http, self.etcd),
+            kafka: self.kafka,
             gateway_compression: self.gateway_compression,
             allowed_origins: self.http_allow_origin,
             join: self

@@ -107,12 +107,15 @@ pub(crate) struct GatewayArgs {
           value_parser = TargetParser)]
     pub target: Vec<HostPort>,
     /// Where to listen for HTTP/1.1 and HTTP/2
-    #[arg(long, value_name = "HOST:PORT", required_unless_present = "etcd")]
+    #[arg(long, value_name = "HOST:PORT", required_unless_present_any = ["etcd", "kafka"])]
     pub http: Option<HostPort>,
     /// Where to listen for etcd v3 clients (gRPC and JSON)
     #[arg(long, value_name = "HOST:PORT")]
     pub etcd: Option<HostPort>,
-    /// Compress the records that are appended through --http: none, lz4 or zstd.
+    /// The port for Kafka's clients.
+    #[command(flatten)]
+    pub kafka: super::KafkaPortArgs,
+    /// Compress the records that are appended through --http and --kafka: none, lz4 or zstd.
     /// The first use raises the cluster's feature level to 3
     #[arg(long, value_name = "CODEC", default_value_t)]
     pub compression: Compression,

@@ -29,21 +29,25 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) fn run(args: &DevArgs) -> Result<(), CliError> {
     let (data, stop) = (&args.data, watch_signals()?);
     // Mistakes in the flags are reported before anything is created.
-    Layout::load(args)?.check_ports()?;
+    let planned = Layout::load(args)?;
+    let kafka = (0..planned.nodes).map(|step| args.kafka.shifted(step)).collect::<Option<Vec<_>>>();
+    let kafka = kafka.ok_or_else(|| CliError::usage("--kafka needs one port for each node"))?;
+    let brokers = Vec::from_iter(kafka.iter().flat_map(|of| &of.kafka).map(ToString::to_string));
+    planned.check_ports(&brokers)?;
     format::make_folder(data).map_err(|error| CliError::file(data, error))?;
     require_real_disk(data).map_err(CliError::usage)?;
     let _lock = lock_data_dir(data).map_err(CliError::usage)?;
     let mut layout = Layout::load(args)?;
     layout.save(data)?;
 
-    let mut nodes = Nodes::start(data, layout)?;
+    let mut nodes = Nodes::start(data, layout, &kafka)?;
     if !wait_until_ready(&layout, &mut nodes, &stop)? {
         return Ok(());
     }
     layout.is_founded = true;
     layout.save(data)?;
     let mut output = Output::stdout();
-    output.write(welcome(&layout, data).as_bytes())?;
+    output.write(welcome(&layout, &brokers, data).as_bytes())?;
     output.flush()?;
 
     while !stop.load(Ordering::Relaxed) {
@@ -93,18 +97,23 @@ fn probe(layout: &Layout) -> Result<(), ClientError> {
     Ok(())
 }
 
-fn welcome(layout: &Layout, data: &Path) -> String {
+fn welcome(layout: &Layout, brokers: &[String], data: &Path) -> String {
     let [native, http, etcd] =
         [layout.port, layout.http_port, layout.etcd_port].map(|port| layout.addresses(port));
     // The suggested commands must not reach another cluster that the environment names.
     let is_default = native[0] == TARGET_DEFAULT && std::env::var_os("LOGGOS_TARGET").is_none();
     let target = if is_default { String::new() } else { format!(" --target {}", native[0]) };
+    let kafka = if brokers.is_empty() {
+        String::new()
+    } else {
+        format!("\n  Kafka     {}", brokers.join(","))
+    };
     format!(
         "The cluster is ready. Its data and the output of its nodes are in {}.
 
   native    {}
   HTTP, S2  {}
-  etcd      {}
+  etcd      {}{kafka}
   console   http://{}/
 
 Try these in another terminal:

@@ -1,4 +1,4 @@
-//! HTTP for the cluster: `loggos gateway`, and `serve --http` or `--etcd`, which embed the same
+//! Runs `loggos gateway`, and `serve --http`, `--etcd` or `--kafka`, which embed the same
 //! gateways in the node's process.
 //!
 //! The gateway runs on its own threads and connects to the node as an ordinary client.
@@ -8,14 +8,16 @@ use std::time::Duration;
 
 use loggos_client::{ClientOptions, Compression};
 use loggos_gateway::{AllowedOrigin, Api, ExtraOptions, Gateway, GatewayOptions, HttpsOptions};
+use loggos_kafka::KafkaGateway;
 use loggos_security::{Credentials, Reloader};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tracing::info;
 
+use super::kafka::KafkaPort;
 use super::listen::ListenAddress;
 use super::security::{NodeSecurity, check_exposure};
-use crate::cli::args::GatewayArgs;
+use crate::cli::args::{GatewayArgs, KafkaPortArgs};
 use crate::cli::client::targets::look_up;
 use crate::cli::error::CliError;
 use crate::cli::options::GatewayAddresses;
@@ -24,6 +26,29 @@ use crate::cli::options::GatewayAddresses;
 const LOOK_UP_MAX: Duration = Duration::from_secs(5);
 /// Of the process's files, the gateway of a node takes one in so many for its clients, at most.
 const FILES_SHARE: u64 = 8;
+
+/// The running gateways of a process.
+pub(crate) struct Gateways {
+    http: Vec<Gateway>,
+    kafka: Option<KafkaGateway>,
+}
+
+impl Gateways {
+    /// Returns a function that asks all of them to stop.
+    pub(crate) fn stopper(&self) -> impl Fn() + Send + use<> {
+        let http = Vec::from_iter(self.http.iter().map(Gateway::stop_handle));
+        let kafka = self.kafka.as_ref().map(KafkaGateway::stopper);
+        move || {
+            http.iter().for_each(|handle| handle.stop());
+            kafka.iter().for_each(|stop| stop());
+        }
+    }
+
+    pub(crate) fn wait(self) {
+        self.http.into_iter().for_each(Gateway::wait);
+        self.kafka.into_iter().for_each(KafkaGateway::wait);
+    }
+}
 
 /// Runs a gateway by itself until a signal asks it to stop.
 pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
@@ -48,7 +73,7 @@ pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
     };
     let has = (serves_https && is_required, credentials.token.is_some());
     let addresses = GatewayAddresses::new(args.http.clone(), args.etcd.clone());
-    check_exposure(exposed(&addresses)?, has, args.require_auth)?;
+    check_exposure(exposed(&addresses, &args.kafka)?, has, args.require_auth)?;
     look_up(&args.target, LOOK_UP_MAX)?;
     let options = GatewayOptions {
         targets: args.target.iter().map(ToString::to_string).collect(),
@@ -57,7 +82,8 @@ pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
         ..GatewayOptions::default()
     };
     let extra = extra_options(args.compression, &args.http_allow_origin);
-    let gateways = start(listen(&addresses)?, &options, &extra)?;
+    let kafka = KafkaPort::bind(&args.kafka, None)?;
+    let gateways = start(listen(&addresses)?, kafka, &options, &extra)?;
     for signal in signals.forever() {
         if signal != SIGHUP {
             info!(signal, "asked to stop");
@@ -65,8 +91,8 @@ pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
         }
         reloader.iter().for_each(Reloader::reload);
     }
-    gateways.iter().for_each(|gateway| gateway.stop_handle().stop());
-    gateways.into_iter().for_each(Gateway::wait);
+    gateways.stopper()();
+    gateways.wait();
     Ok(())
 }
 
@@ -85,8 +111,11 @@ fn client_options(credentials: &Credentials) -> ClientOptions {
 ///
 /// # Errors
 /// Exit 2 when it cannot be resolved.
-pub(crate) fn exposed(gateways: &GatewayAddresses) -> Result<Option<String>, CliError> {
-    for (_, at) in &gateways.0 {
+pub(crate) fn exposed(
+    gateways: &GatewayAddresses,
+    kafka: &KafkaPortArgs,
+) -> Result<Option<String>, CliError> {
+    for at in gateways.0.iter().map(|(_, at)| at).chain(&kafka.kafka) {
         let addresses = at.resolve_all().map_err(CliError::usage)?;
         if addresses.iter().any(|address| !address.ip().is_loopback()) {
             return Ok(Some(at.to_string()));
@@ -114,12 +143,13 @@ pub(crate) fn listen(gateways: &GatewayAddresses) -> Result<Vec<(Api, TcpListene
 /// of the other members.
 pub(crate) fn start_beside_node(
     listeners: Vec<(Api, TcpListener)>,
+    kafka: Option<KafkaPort>,
     node: &ListenAddress,
     others: impl Iterator<Item = String>,
     security: &NodeSecurity,
     connections_max: usize,
     extra: &ExtraOptions,
-) -> Result<Vec<Gateway>, CliError> {
+) -> Result<Gateways, CliError> {
     let own = node.reached_at();
     let targets = std::iter::once(own.clone()).chain(others);
     let options = GatewayOptions {
@@ -131,7 +161,7 @@ pub(crate) fn start_beside_node(
         connections_max: (connections_max / listeners.len().max(1)).max(1),
         ..GatewayOptions::default()
     };
-    start(listeners, &options, extra)
+    start(listeners, kafka, &options, extra)
 }
 
 /// How many clients the gateway of a node takes, in a process that may open so many files.
@@ -142,9 +172,10 @@ pub(crate) fn connections_within(files: u64) -> usize {
 
 fn start(
     listeners: Vec<(Api, TcpListener)>,
+    kafka: Option<KafkaPort>,
     options: &GatewayOptions,
     extra: &ExtraOptions,
-) -> Result<Vec<Gateway>, CliError> {
+) -> Result<Gateways, CliError> {
     let start = |(api, listener)| {
         let options = GatewayOptions { api, ..options.clone() };
         let gateway = Gateway::start_with(listener, options, extra.clone())
@@ -155,5 +186,7 @@ fn start(
         }
         Ok(gateway)
     };
-    listeners.into_iter().map(start).collect()
+    let http = listeners.into_iter().map(start).collect::<Result<_, CliError>>()?;
+    let kafka = kafka.map(|port| port.serve(options, extra.compression)).transpose()?;
+    Ok(Gateways { http, kafka })
 }

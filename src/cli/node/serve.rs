@@ -11,7 +11,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use loggos_base::limits::MIB;
 use loggos_base::{BlockPool, ClusterId, Founding, GroupId};
-use loggos_gateway::{Gateway, StopHandle};
 use loggos_io::Clock;
 use loggos_log::{
     DataDir, Identity as DiskIdentity, IdentityError, LogError, RECYCLE_BYTES_MAX,
@@ -35,6 +34,7 @@ use signal_hook::iterator::Signals;
 use tracing::{error, info, warn};
 
 use super::backend::{self, Backend, BackendOptions};
+use super::kafka::KafkaPort;
 use super::ownership::OwnerGuard;
 use super::security::NodeSecurity;
 use super::{bootstrap, format, gateway, listen, resources};
@@ -84,7 +84,7 @@ fn exposed(
     options: &ServeOptions,
     listen: &listen::ListenAddress,
 ) -> Result<Option<String>, CliError> {
-    let http = gateway::exposed(&options.gateways)?;
+    let http = gateway::exposed(&options.gateways, &options.kafka)?;
     Ok((!listen.is_loopback()).then(|| listen.to_string()).or(http))
 }
 
@@ -131,14 +131,21 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
     let reloader = security.reloader().cloned();
     reloader.iter().for_each(|reloader| resources::watch_certificates(reloader.certificates()));
     let http = gateway::listen(&options.gateways)?;
+    let own = identity.members.iter().find(|member| member.node == identity.node);
+    let own = options.address_of(identity.node).cloned().or_else(|| own?.address.parse().ok());
+    let kafka = KafkaPort::bind(&options.kafka, Some((identity.node, own)))?;
     let io = backend::choose(options.io, |why| warn!("{why}"));
 
     let group_count = identity.group_count;
     let preallocate_bytes_default = preallocate_bytes_default(free_bytes, 1);
     let preallocate_bytes = options.preallocate_bytes.unwrap_or(preallocate_bytes_default);
     let options = options.clone();
-    let (connections_max, http_connections_max) =
-        permit_connections(usize::from(group_count), identity.members.len(), !http.is_empty())?;
+    let (connections_max, http_connections_max) = permit_connections(
+        usize::from(group_count),
+        identity.members.len(),
+        !http.is_empty(),
+        kafka.as_ref().map_or(0, |port| port.connections_max),
+    )?;
     let others =
         identity.members.iter().filter(|member| member.node != identity.node).map(|other| {
             options
@@ -147,6 +154,7 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
         });
     let gateways = gateway::start_beside_node(
         http,
+        kafka,
         &listen,
         others,
         &security,
@@ -189,11 +197,10 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
             .spawn(move || run(&shared, group, endpoint, &progress))
             .map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))?;
     }
-    let stop_gateways = gateways.iter().map(Gateway::stop_handle).collect();
-    let watch = || watch_signals(progress.clone(), stop_gateways, reloader);
+    let watch = || watch_signals(progress.clone(), gateways.stopper(), reloader);
     supervise(&reports, usize::from(group_count), STOP_MAX, watch)?;
     // They were asked to end together with the groups, and answer what they have taken.
-    gateways.into_iter().for_each(Gateway::wait);
+    gateways.wait();
     Ok(())
 }
 
@@ -208,10 +215,11 @@ fn permit_connections(
     groups: usize,
     members: usize,
     has_gateway: bool,
+    kafka_connections: u64,
 ) -> Result<(usize, usize), CliError> {
     let limit = getrlimit(Resource::Nofile);
     let of_gateway = if has_gateway { loggos_gateway::CONNECTIONS_MAX } else { 0 };
-    let wanted = files_wanted(groups) + of_gateway as u64;
+    let wanted = files_wanted(groups) + of_gateway as u64 + kafka_connections;
     let mut files = limit.current.unwrap_or(u64::MAX);
     if files < wanted {
         let raised = wanted.min(limit.maximum.unwrap_or(u64::MAX));
@@ -228,7 +236,7 @@ fn permit_connections(
         )));
     }
     let of_gateway = of_gateway.min(gateway::connections_within(files));
-    let files_left = files.saturating_sub(FILES_BESIDES + of_gateway as u64);
+    let files_left = files.saturating_sub(FILES_BESIDES + of_gateway as u64 + kafka_connections);
     let connections_max = connections_within(files_left, groups);
     if connections_max < CONNECTIONS_MAX {
         let ConnectionLimits { clients_max, .. } =
@@ -420,7 +428,7 @@ fn hung(running: &[Running]) -> CliError {
 
 fn watch_signals(
     progress: mpsc::Sender<Progress>,
-    gateways: Vec<StopHandle>,
+    stop_gateways: impl Fn() + Send + 'static,
     reloader: Option<Reloader>,
 ) -> Result<(), CliError> {
     let cannot = |error| CliError::failed(format!("cannot watch for signals: {error}"));
@@ -439,7 +447,7 @@ fn watch_signals(
                     continue;
                 }
                 info!(signal, "asked to stop");
-                gateways.iter().for_each(StopHandle::stop);
+                stop_gateways();
                 if progress.send(Progress::StopAsked).is_err() {
                     return; // the process is ending
                 }

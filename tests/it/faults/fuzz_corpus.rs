@@ -2,6 +2,8 @@
 
 #![expect(unreachable_pub, reason = "the targets are public in the crate that they belong to")]
 
+#[path = "../../../fuzz/src/kafka.rs"]
+mod kafka;
 #[path = "../../../fuzz/src/node.rs"]
 mod node;
 #[path = "../../../fuzz/src/tls.rs"]
@@ -12,9 +14,11 @@ use std::path::{Path, PathBuf};
 
 type Target = fn(&[u8]);
 
-const TARGETS: [(&str, Target); 9] = [
+const TARGETS: [(&str, Target); 11] = [
     ("certificates", tls::certificates),
     ("client_protocol", node::client_protocol),
+    ("kafka_batch", kafka::kafka_batch),
+    ("kafka_request", kafka::kafka_request),
     ("log_recovery", node::log_recovery),
     ("server_protocol", node::server_protocol),
     ("tls_hello", tls::tls_hello),

@@ -70,15 +70,16 @@ impl Layout {
         ports.map(|port| format!("127.0.0.1:{port}")).collect()
     }
 
-    /// Fails if a port is in use, or if the three ranges overlap.
-    pub(super) fn check_ports(&self) -> Result<(), CliError> {
+    /// Fails if a port is in use, or if the ranges overlap.
+    pub(super) fn check_ports(&self, kafka: &[String]) -> Result<(), CliError> {
         let mut held = Vec::new();
-        for (flag, port) in [
-            ("--port", self.port),
-            ("--http-port", self.http_port),
-            ("--etcd-port", self.etcd_port),
+        for (flag, addresses) in [
+            ("--port", self.addresses(self.port)),
+            ("--http-port", self.addresses(self.http_port)),
+            ("--etcd-port", self.addresses(self.etcd_port)),
+            ("--kafka", kafka.to_vec()),
         ] {
-            for address in self.addresses(port) {
+            for address in addresses {
                 held.push(TcpListener::bind(&address).map_err(|error| {
                     CliError::usage(format!(
                         "cannot listen on {address}: {error}; is the cluster already running? \

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use loggos_loadgen::local::{command_without_settings, stop_children};
 
 use super::layout::Layout;
+use crate::cli::args::KafkaPortArgs;
 use crate::cli::error::CliError;
 use crate::cli::process::own_executable;
 
@@ -31,7 +32,11 @@ struct Node {
 }
 
 impl Nodes {
-    pub(super) fn start(folder: &Path, layout: Layout) -> Result<Nodes, CliError> {
+    pub(super) fn start(
+        folder: &Path,
+        layout: Layout,
+        kafka: &[KafkaPortArgs],
+    ) -> Result<Nodes, CliError> {
         let members = layout.addresses(layout.port).into_iter().zip(1..);
         let members: Vec<_> = members.map(|(address, id)| format!("{id}={address}")).collect();
         let http = layout.addresses(layout.http_port).into_iter();
@@ -41,6 +46,7 @@ impl Nodes {
             let data = folder.join(format!("node{number}"));
             let mut command = command_without_settings(&own_executable()?);
             command.args(["serve", "--http", &http, "--etcd", &etcd, "--data"]).arg(&data);
+            command.args(kafka.get(number - 1).into_iter().flat_map(KafkaPortArgs::arguments));
             command.arg("--preallocate-bytes=0");
             command.arg(format!("--exit-with-parent={}", std::process::id()));
             if !layout.is_founded {

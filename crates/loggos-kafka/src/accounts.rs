@@ -1,0 +1,148 @@
+//! The access tokens of connected clients, and the resources that each token's holders share.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use loggos_client::{Client, ClientError, ClientOptions, Quota, Secret, Token};
+use loggos_protocol::Meter;
+use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::budget::Budgets;
+use crate::metrics::METRICS;
+use crate::options::KafkaOptions;
+
+/// An unknown secret is rejected after this delay, which slows guessing down.
+const REFUSAL_DELAY: Duration = Duration::from_millis(250);
+/// The most concurrent lookups of secrets, so that strangers cannot crowd out other requests.
+const LOOKUPS_MAX: usize = 16;
+/// Accounts without a connection are kept up to this number, so that reconnecting does not reset a
+/// quota.
+const ACCOUNTS_KEPT_MAX: usize = 256;
+
+/// What a quota limits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Usage {
+    Requests,
+    WriteBytes,
+    ReadBytes,
+}
+
+/// A token that was valid when it was last presented.
+#[derive(Debug)]
+pub(crate) struct Account {
+    pub(crate) token: Token,
+    /// `None` if the gateway requires no token.
+    secret: Option<Secret>,
+    client: OnceCell<Client>,
+    pub(crate) budgets: Budgets,
+    /// Has a permit for each connection that the quota allows.
+    pub(crate) connections: Arc<Semaphore>,
+    created_at: Instant,
+    /// One for each kind of [`Usage`].
+    meters: Mutex<[Meter; 3]>,
+}
+
+impl Account {
+    fn new(token: Token, secret: Option<Secret>, default: Quota, budgets: Budgets) -> Account {
+        let quota =
+            if token.name == Token::ROOT_NAME { token.quota } else { token.quota.or(default) };
+        let rates = [quota.requests_per_s, quota.write_bytes_per_s, quota.read_bytes_per_s];
+        let connections = quota.connections.unwrap_or(u64::MAX).min(u32::MAX.into());
+        Account {
+            token,
+            secret,
+            client: OnceCell::new(),
+            budgets,
+            connections: Arc::new(Semaphore::new(connections as usize)),
+            created_at: Instant::now(),
+            meters: Mutex::new(rates.map(|per_s| Meter::new(per_s, 0))),
+        }
+    }
+
+    /// Returns the client that presents this token to the nodes. Records travel over it, so that
+    /// they do not delay the gateway's own requests.
+    pub(crate) async fn client(&self, options: &KafkaOptions) -> Result<Client, ClientError> {
+        let connect = async || {
+            let secrets = self.secret.as_ref().zip(options.client.token.as_ref());
+            let token = secrets.map(|(secret, own)| secret.vouched_by(own));
+            let with_token = ClientOptions { token, ..options.client.clone() };
+            Client::connect(&options.targets, with_token).await
+        };
+        self.client.get_or_try_init(connect).await.cloned()
+    }
+
+    /// Asks the cluster whether the token has been revoked or has expired.
+    pub(crate) async fn is_valid(&self, gateway: &Client) -> Result<bool, ClientError> {
+        let Some(secret) = &self.secret else { return Ok(true) };
+        Ok(gateway.check_token(secret, true).await?.as_ref() == Some(&self.token))
+    }
+
+    /// Counts `amount` against the quota. Returns when the debt will be paid, if there is one.
+    pub(crate) fn count(&self, usage: Usage, amount: usize) -> Option<Instant> {
+        let now_ns = self.created_at.elapsed().as_nanos() as u64;
+        let mut meters = self.meters.lock().unwrap_or_else(PoisonError::into_inner);
+        let paid_at_ns = meters[usage as usize].charge(amount as u64, now_ns)?;
+        Some(self.created_at + Duration::from_nanos(paid_at_ns))
+    }
+
+    /// Counts `amount`, and waits until the quota has paid for it.
+    pub(crate) async fn charge(&self, usage: Usage, amount: usize) {
+        if let Some(paid_at) = self.count(usage, amount) {
+            METRICS.throttles.inc();
+            sleep_until(paid_at).await;
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Accounts {
+    client: Client,
+    /// The account of all clients, if the gateway requires no token.
+    open: Option<Arc<Account>>,
+    by_secret: Mutex<HashMap<Secret, Arc<Account>>>,
+    lookups: Semaphore,
+    quota: Quota,
+    budgets: Budgets,
+}
+
+impl Accounts {
+    pub(crate) fn new(client: Client, options: &KafkaOptions) -> Accounts {
+        let (quota, budgets) = (options.quota, Budgets::default());
+        let open = || Arc::new(Account::new(Token::root(), None, quota, budgets.clone()));
+        let open = options.client.token.is_none().then(open);
+        let lookups = Semaphore::new(LOOKUPS_MAX);
+        Accounts { client, open, by_secret: Mutex::default(), lookups, quota, budgets }
+    }
+
+    /// Returns the account that `secret` gives access to, if any.
+    pub(crate) async fn find(
+        &self,
+        secret: Option<Secret>,
+    ) -> Result<Option<Arc<Account>>, ClientError> {
+        let (None, Some(secret)) = (&self.open, secret) else { return Ok(self.open.clone()) };
+        let Some(token) = self.look_up(&secret).await? else {
+            sleep(REFUSAL_DELAY).await;
+            return Ok(None);
+        };
+        let mut known = self.by_secret.lock().unwrap_or_else(PoisonError::into_inner);
+        // A certificate's subject may have been bound to another token since.
+        if let Some(account) = known.get(&secret).filter(|account| account.token == token) {
+            return Ok(Some(account.clone()));
+        }
+        if known.len() >= ACCOUNTS_KEPT_MAX {
+            known.retain(|_, account| Arc::strong_count(account) > 1);
+        }
+        let account = Account::new(token, Some(secret.clone()), self.quota, self.budgets.share());
+        Ok(Some(known.entry(secret).insert_entry(Arc::new(account)).get().clone()))
+    }
+
+    async fn look_up(&self, secret: &Secret) -> Result<Option<Token>, ClientError> {
+        let _turn = self.lookups.acquire().await;
+        match secret.certificate_subject() {
+            Some(subject) => self.client.certificate_token(subject).await,
+            None => self.client.check_token(secret, true).await,
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! The supported requests and their versions, and the headers of requests and responses.
+
+mod admin;
+mod alter_configs;
+mod call;
+mod create_partitions;
+mod create_topics;
+mod delete_groups;
+mod delete_records;
+mod delete_topics;
+mod describe_cluster;
+mod describe_configs;
+mod describe_groups;
+mod fetch;
+mod find_coordinator;
+mod first_batches;
+mod group_requests;
+mod heartbeat;
+mod init_producer_id;
+mod join_group;
+mod leave_group;
+mod list_groups;
+mod list_offsets;
+mod metadata;
+mod offset_commit;
+mod offset_delete;
+mod offset_fetch;
+mod operations;
+mod produce;
+mod resource;
+mod sasl;
+mod sync_group;
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+
+use crate::caller::Caller;
+use crate::error::{Code, Failure};
+use crate::wire::{Decoded, Malformed, Reader, Writer};
+
+pub(crate) use call::Call;
+pub(crate) use fetch::Fetch;
+pub(crate) use first_batches::FirstBatches;
+pub(crate) use produce::{Produce, StartedProduce};
+pub(crate) use sasl::{SaslAuthenticate, SaslHandshake};
+
+/// The first flexible version of a request that has none.
+const NEVER: i16 = i16::MAX;
+
+/// One kind of request.
+pub(crate) struct Api {
+    pub(crate) key: Key,
+    pub(crate) name: &'static str,
+    versions: RangeInclusive<i16>,
+    flexible_from: i16,
+}
+
+/// Each row has a name, its key, the supported versions, the first flexible version, and the type
+/// that implements [`Call`]. The connection itself serves the rows without a type.
+macro_rules! apis {
+    ($($name:ident = $key:literal, $versions:expr, $flexible_from:expr $(, $call:ty)?;)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Key { $($name = $key),* }
+
+        static APIS: &[Api] = &[$(Api {
+            key: Key::$name,
+            name: stringify!($name),
+            versions: $versions,
+            flexible_from: $flexible_from,
+        }),*];
+
+        impl Request {
+            /// Serves any request but Produce and Fetch.
+            pub(crate) async fn serve(mut self, caller: &Caller, out: &mut Writer) -> Decoded<()> {
+                match self.api.key {
+                    $($(Key::$name => {
+                        Box::pin(<$call>::decode(&mut self.body)?.serve(caller, out)).await;
+                    })?)*
+                    Key::Produce | Key::Fetch => unreachable!("the connection serves these"),
+                }
+                Ok(())
+            }
+
+            fn check(mut self) -> Decoded<()> {
+                match self.api.key {
+                    $($(Key::$name => <$call>::decode(&mut self.body).map(drop),)?)*
+                    Key::Produce => Produce::decode(&mut self.body).map(drop),
+                    Key::Fetch => Fetch::decode(&mut self.body).map(drop),
+                }
+            }
+        }
+    };
+}
+
+apis! {
+    // Versions 0 to 2 are rejected, but librdkafka does not compress unless they are listed.
+    Produce = 0, 0..=9, 9;
+    Fetch = 1, 4..=12, 12;
+    ListOffsets = 2, 0..=7, 6, list_offsets::ListOffsets;
+    Metadata = 3, 0..=9, 9, metadata::Metadata;
+    OffsetCommit = 8, 1..=8, 8, offset_commit::OffsetCommit;
+    OffsetFetch = 9, 1..=7, 6, offset_fetch::OffsetFetch;
+    FindCoordinator = 10, 0..=3, 3, find_coordinator::FindCoordinator;
+    JoinGroup = 11, 0..=7, 6, join_group::JoinGroup;
+    Heartbeat = 12, 0..=4, 4, heartbeat::Heartbeat;
+    LeaveGroup = 13, 0..=5, 4, leave_group::LeaveGroup;
+    SyncGroup = 14, 0..=5, 4, sync_group::SyncGroup;
+    DescribeGroups = 15, 0..=5, 5, describe_groups::DescribeGroups;
+    ListGroups = 16, 0..=4, 3, list_groups::ListGroups;
+    SaslHandshake = 17, 0..=1, NEVER, SaslHandshake;
+    ApiVersions = 18, 0..=4, 3, ApiVersions;
+    CreateTopics = 19, 0..=6, 5, create_topics::CreateTopics;
+    DeleteTopics = 20, 0..=5, 4, delete_topics::DeleteTopics;
+    DeleteRecords = 21, 0..=2, 2, delete_records::DeleteRecords;
+    InitProducerId = 22, 0..=4, 2, init_producer_id::InitProducerId;
+    DescribeConfigs = 32, 0..=4, 4, describe_configs::DescribeConfigs;
+    AlterConfigs = 33, 0..=2, 2, alter_configs::AlterConfigs;
+    SaslAuthenticate = 36, 0..=2, 2, SaslAuthenticate;
+    CreatePartitions = 37, 0..=3, 2, create_partitions::CreatePartitions;
+    DeleteGroups = 42, 0..=2, 2, delete_groups::DeleteGroups;
+    IncrementalAlterConfigs = 44, 0..=1, 1, alter_configs::IncrementalAlterConfigs;
+    OffsetDelete = 47, 0..=0, NEVER, offset_delete::OffsetDelete;
+    DescribeCluster = 60, 0..=0, 0, describe_cluster::DescribeCluster;
+}
+
+/// A request whose header has been read.
+pub(crate) struct Request {
+    pub(crate) api: &'static Api,
+    correlation_id: i32,
+    pub(crate) client_id: String,
+    pub(crate) body: Reader,
+}
+
+impl From<Malformed> for Failure {
+    fn from(error: Malformed) -> Failure {
+        Code::InvalidRequest.because(error)
+    }
+}
+
+impl Request {
+    pub(crate) fn parse(frame: Bytes) -> Result<Request, Failure> {
+        let mut header = Reader::new(frame, 0, false);
+        let (key, version, correlation_id) = (header.i16()?, header.i16()?, header.i32()?);
+        let unsupported = |what| Code::UnsupportedVersion.because(format!("{what} is unsupported"));
+        let api = APIS.iter().find(|api| api.key as i16 == key);
+        let api = api.ok_or_else(|| unsupported(format!("API key {key}")))?;
+        if !api.versions.contains(&version) && api.key != Key::ApiVersions {
+            return Err(unsupported(format!("version {version} of {}", api.name)));
+        }
+        let client_id = header.nullable_string()?.unwrap_or_default();
+        let mut body = Reader::new(header.into_rest(), version, version >= api.flexible_from);
+        body.tags()?;
+        Ok(Request { api, correlation_id, client_id, body })
+    }
+
+    /// Starts the response, with its header.
+    pub(crate) fn response(&self) -> Writer {
+        // A client that is too new understands only version 0 of the list of versions.
+        let version = Some(self.body.version).filter(|asked| self.api.versions.contains(asked));
+        let version = version.unwrap_or(0);
+        let mut out = Writer::new(version, version >= self.api.flexible_from);
+        out.i32(self.correlation_id);
+        if self.api.key != Key::ApiVersions {
+            out.tags();
+        }
+        out
+    }
+}
+
+/// Decodes a request without serving it. The frame does not include its size.
+///
+/// # Errors
+/// If the request is malformed or unsupported.
+pub fn check_request(frame: Bytes) -> Result<(), Failure> {
+    Ok(Request::parse(frame)?.check()?)
+}
+
+/// Holds the version that the client has sent.
+struct ApiVersions(i16);
+
+impl Call for ApiVersions {
+    fn decode(input: &mut Reader) -> Decoded<ApiVersions> {
+        Ok(ApiVersions(input.version))
+    }
+
+    async fn serve(self, _: &Caller, out: &mut Writer) {
+        write_versions(self.0, out);
+    }
+}
+
+/// Answers an ApiVersions request of version `asked`.
+pub(crate) fn write_versions(asked: i16, out: &mut Writer) {
+    out.i16(if asked == out.version { Code::None } else { Code::UnsupportedVersion });
+    out.structs(APIS, |out, api| {
+        out.i16(api.key as i16);
+        out.i16(*api.versions.start());
+        out.i16(*api.versions.end());
+    });
+    out.since(1, Writer::throttle_time);
+}

@@ -1,0 +1,107 @@
+//! AlterConfigs, which replaces all settings of a topic or broker, and IncrementalAlterConfigs,
+//! which changes some of them.
+
+use super::admin::change_each;
+use super::call::Call;
+use super::operations::is_admin;
+use super::resource::{Resource, Target};
+use crate::brokers::Cluster;
+use crate::caller::Caller;
+use crate::error::{Code, Failure};
+use crate::settings::{self, Edit, Operation, Setting, Settings};
+use crate::table::{ATTEMPTS_MAX, contended};
+use crate::topics::{Changes, admin_failure};
+use crate::wire::{Decoded, Malformed, Reader, Writer};
+
+pub(super) type AlterConfigs = Alter<false>;
+pub(super) type IncrementalAlterConfigs = Alter<true>;
+
+#[derive(Debug)]
+pub(super) struct Alter<const IS_INCREMENTAL: bool> {
+    resources: Vec<(Resource, Vec<Edit>)>,
+    is_dry_run: bool,
+}
+
+/// Reads a list of names with their new values.
+pub(super) fn read_values(input: &mut Reader) -> Decoded<Vec<Edit>> {
+    input.structs(|input| {
+        let (name, value) = (input.string()?, input.nullable_string()?);
+        Ok(Edit { name, operation: Operation::Set, value })
+    })
+}
+
+fn read_edits(input: &mut Reader) -> Decoded<Vec<Edit>> {
+    input.structs(|input| {
+        let name = input.string()?;
+        let operation = match input.i8()? {
+            0 => Operation::Set,
+            1 => Operation::Delete,
+            2 => Operation::Append,
+            3 => Operation::Subtract,
+            _ => return Err(Malformed("an operation on a setting is unknown")),
+        };
+        Ok(Edit { name, operation, value: input.nullable_string()? })
+    })
+}
+
+impl<const IS_INCREMENTAL: bool> Alter<IS_INCREMENTAL> {
+    fn apply(old: &Settings, known: &[Setting], edits: &[Edit]) -> Result<Settings, Failure> {
+        let base = if IS_INCREMENTAL { old.clone() } else { Settings::default() };
+        base.edited(known, edits)
+    }
+
+    async fn alter(
+        &self,
+        caller: &Caller,
+        cluster: &Cluster,
+        resource: &Resource,
+        edits: &[Edit],
+    ) -> Result<(), Failure> {
+        match resource.target(cluster)? {
+            Target::Broker(id) => self.alter_broker(caller, id, edits).await,
+            Target::Topic(name) => {
+                let changes = Changes { caller, is_dry_run: self.is_dry_run };
+                let altered = changes.alter("alter-topic", name, |topic| {
+                    topic.settings = Self::apply(&topic.settings, settings::OF_TOPICS, edits)?;
+                    Ok(())
+                });
+                altered.await
+            }
+        }
+    }
+
+    async fn alter_broker(&self, caller: &Caller, id: &str, edits: &[Edit]) -> Result<(), Failure> {
+        if !is_admin(caller) {
+            return Err(Code::ClusterAuthorizationFailed.because("the token lacks `admin`"));
+        }
+        let table = &caller.app.brokers.settings;
+        for _ in 0..ATTEMPTS_MAX {
+            let rows = table.read().await.map_err(admin_failure)?;
+            let old = rows.get(id).map(|row| row.value.clone()).unwrap_or_default();
+            let new = Self::apply(&old, settings::OF_BROKERS, edits)?;
+            if self.is_dry_run || new == *old {
+                return table.compact_if_due().await.map_err(admin_failure);
+            }
+            caller.audit("alter-broker", id).await.map_err(admin_failure)?;
+            table.swap(id, rows.get(id), Some(new)).await.map_err(admin_failure)?;
+        }
+        Err(admin_failure(contended("the broker's settings")))
+    }
+}
+
+impl<const IS_INCREMENTAL: bool> Call for Alter<IS_INCREMENTAL> {
+    fn decode(input: &mut Reader) -> Decoded<Self> {
+        let read = if IS_INCREMENTAL { read_edits } else { read_values };
+        let resources = input.structs(|input| Ok((Resource::decode(input)?, read(input)?)))?;
+        Ok(Alter { resources, is_dry_run: input.bool()? })
+    }
+
+    async fn serve(self, caller: &Caller, out: &mut Writer) {
+        let cluster = caller.app.brokers.cluster().await;
+        let results = change_each(&self.resources, |resource, edits| {
+            self.alter(caller, &cluster, resource, edits)
+        });
+        out.throttle_time();
+        out.structs(results.await, |out, (resource, result)| resource.write_result(out, &result));
+    }
+}

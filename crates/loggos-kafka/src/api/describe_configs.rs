@@ -1,0 +1,155 @@
+//! DescribeConfigs: the settings of topics and brokers, and where each value comes from.
+
+use std::collections::HashSet;
+
+use super::call::Call;
+use super::resource::{Resource, Target};
+use crate::brokers::Cluster;
+use crate::caller::Caller;
+use crate::error::{Code, Failure};
+use crate::settings::{self, Kind, Setting, Settings};
+use crate::topics::{Topic, admin_failure, is_visible, unknown_topic};
+use crate::wire::{Decoded, Reader, Writer};
+
+#[derive(Debug)]
+pub(super) struct DescribeConfigs {
+    /// Each resource with the names of the wanted settings. No name stands for all.
+    resources: Vec<(Resource, Vec<String>)>,
+    wants_synonyms: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    Topic = 1,
+    Broker = 2,
+    AllBrokers = 3,
+    /// A flag or a fixed property of the gateway, which no request can change.
+    Static = 4,
+    Default = 5,
+}
+
+#[derive(Debug)]
+pub(super) struct Entry {
+    name: &'static str,
+    kind: Kind,
+    value: String,
+    source: Source,
+}
+
+impl Entry {
+    /// Takes the value from the first of the `layers` that sets it.
+    fn of(setting: &Setting, layers: &[(&Settings, Source)]) -> Entry {
+        let (value, source) = match layers.iter().find(|(layer, _)| layer.is_set(setting)) {
+            Some((layer, source)) => (layer.get(setting), *source),
+            None => (setting.default, Source::Default),
+        };
+        Entry { name: setting.name, kind: setting.kind, value: value.to_owned(), source }
+    }
+
+    fn fixed(name: &'static str, kind: Kind, value: impl ToString) -> Entry {
+        Entry { name, kind, value: value.to_string(), source: Source::Static }
+    }
+
+    /// Writes the fields that CreateTopics returns too.
+    pub(super) fn write_summary(&self, out: &mut Writer) {
+        let (is_read_only, is_sensitive) = (self.source == Source::Static, false);
+        out.string(self.name);
+        out.string(&self.value);
+        out.bool(is_read_only);
+        match out.version {
+            0 => out.bool(self.source == Source::Default),
+            _ => out.i8(self.source as i8),
+        }
+        out.bool(is_sensitive);
+    }
+
+    fn write(&self, out: &mut Writer, wants_synonyms: bool) {
+        self.write_summary(out);
+        out.since(1, |out| {
+            out.structs(wants_synonyms.then_some(self), |out, synonym| {
+                out.string(synonym.name);
+                out.string(&synonym.value);
+                out.i8(synonym.source as i8);
+            });
+        });
+        out.since(3, |out| {
+            out.i8(match self.kind {
+                Kind::Boolean => 1,
+                Kind::Text | Kind::Choice(_) => 2,
+                Kind::Int(_) => 3,
+                Kind::Long(_) => 5,
+                Kind::Ratio => 6,
+                Kind::List | Kind::Choices(_) => 7,
+            });
+            let documentation = None;
+            out.nullable_string(documentation);
+        });
+    }
+}
+
+pub(super) fn topic_entries(topic: &Topic) -> Vec<Entry> {
+    let layers = [(&topic.settings, Source::Topic)];
+    settings::OF_TOPICS.iter().map(|setting| Entry::of(setting, &layers)).collect()
+}
+
+fn broker_entries(caller: &Caller, cluster: &Cluster, id: &str) -> Vec<Entry> {
+    let (rows, options) = (caller.app.brokers.settings.cached(), &caller.app.options);
+    let own = (!id.is_empty()).then_some((id, Source::Broker));
+    let layers = own.into_iter().chain([("", Source::AllBrokers)]);
+    let layers = Vec::from_iter(layers.filter_map(|(key, of)| Some((&*rows.get(key)?.value, of))));
+    let stored = settings::OF_BROKERS.iter().map(|setting| Entry::of(setting, &layers));
+    if id.is_empty() {
+        return stored.filter(|entry| entry.source != Source::Default).collect();
+    }
+    let defaults = settings::TOPIC_DEFAULTS.iter();
+    let defaults = defaults.map(|of| Entry::fixed(of.name, of.kind, of.default));
+    let fixed = [
+        Entry::fixed("auto.create.topics.enable", Kind::Boolean, options.creates_topics),
+        Entry::fixed("broker.id", Kind::Int(0), id),
+        Entry::fixed("default.replication.factor", Kind::Int(1), cluster.replication_factor()),
+        Entry::fixed("delete.topic.enable", Kind::Boolean, true),
+        Entry::fixed("num.partitions", Kind::Int(1), options.partitions),
+    ];
+    fixed.into_iter().chain(defaults).chain(stored).collect()
+}
+
+fn describe(caller: &Caller, cluster: &Cluster, of: &Resource) -> Result<Vec<Entry>, Failure> {
+    match of.target(cluster)? {
+        Target::Broker(id) => Ok(broker_entries(caller, cluster, id)),
+        Target::Topic(name) if is_visible(caller, name) => {
+            caller.app.topics.cached(name).as_deref().map(topic_entries).ok_or_else(unknown_topic)
+        }
+        Target::Topic(_) => {
+            Err(Code::TopicAuthorizationFailed.because("the token does not cover this topic"))
+        }
+    }
+}
+
+impl Call for DescribeConfigs {
+    fn decode(input: &mut Reader) -> Decoded<Self> {
+        let mut resources = input.structs(|input| {
+            let resource = Resource::decode(input)?;
+            Ok((resource, input.nullable_array(Reader::string)?.unwrap_or_default()))
+        })?;
+        let mut seen = HashSet::new();
+        resources.retain(|(resource, _)| seen.insert(resource.clone()));
+        let wants_synonyms = input.since(1, Reader::bool)?.unwrap_or(false);
+        let _wants_documentation = input.since(3, Reader::bool)?;
+        Ok(DescribeConfigs { resources, wants_synonyms })
+    }
+
+    async fn serve(self, caller: &Caller, out: &mut Writer) {
+        let cluster = caller.app.brokers.cluster().await;
+        let read =
+            tokio::try_join!(caller.app.topics.refresh(), caller.app.brokers.settings.read());
+        let read = read.map(drop).map_err(admin_failure);
+        out.throttle_time();
+        out.structs(&self.resources, |out, (resource, names)| {
+            let result = read.clone().and_then(|()| describe(caller, &cluster, resource));
+            resource.write_result(out, &result);
+            let mut entries = result.unwrap_or_default();
+            entries.retain(|entry| names.is_empty() || names.iter().any(|name| name == entry.name));
+            out.structs(entries, |out, entry| entry.write(out, self.wants_synonyms));
+        });
+    }
+}

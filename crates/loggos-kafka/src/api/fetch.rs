@@ -1,0 +1,175 @@
+//! Fetch: reads several partitions, and waits if they have too few new records.
+
+mod partition;
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use loggos_client::LogId;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use crate::accounts::Usage;
+use crate::budget::Reservation;
+use crate::caller::Caller;
+use crate::error::Code;
+use crate::metrics::METRICS;
+use crate::wire::{Decoded, Reader, Writer};
+use partition::Partition;
+
+/// The most bytes of records in a response. A single record is sent whatever the limits are.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// The most concurrent reads and lookups of one fetch.
+const CONCURRENCY: usize = 32;
+/// A response is not divided among partitions in parts smaller than this.
+const READ_BYTES_MIN: usize = 64 * 1024;
+/// A fetch that has records, but fewer than its minimum, reads them again at most this often.
+const REREAD_INTERVAL: Duration = Duration::from_millis(20);
+
+pub(crate) struct Fetch {
+    wait: Duration,
+    bytes_min: usize,
+    bytes_max: usize,
+    is_incremental: bool,
+    /// The name of each topic, and how many of the partitions belong to it.
+    topics: Vec<(String, usize)>,
+    partitions: Vec<Partition>,
+}
+
+impl Fetch {
+    pub(crate) fn decode(input: &mut Reader) -> Decoded<Fetch> {
+        let _replica = input.i32()?;
+        let wait = Duration::from_millis(input.i32()?.max(0) as u64).min(WAIT_MAX);
+        let bytes_min = input.i32()?.max(0) as usize;
+        let bytes_max = (input.i32()?.max(1) as usize).min(RESPONSE_BYTES_MAX);
+        let _isolation = input.i8()?;
+        let session = input.since(7, |input| Ok((input.i32()?, input.i32()?)))?;
+        let is_incremental = session.is_some_and(|(id, epoch)| id != 0 && epoch > 0);
+        let mut partitions = Vec::new();
+        let topics = input.structs(|input| {
+            let name = input.string()?;
+            let read =
+                input.structs(|input| Partition::decode(input).map(|of| partitions.push(of)));
+            Ok((name, read?.len()))
+        })?;
+        Ok(Fetch { wait, bytes_min, bytes_max, is_incremental, topics, partitions })
+    }
+
+    /// Writes the response, and returns the memory that it holds. Reading begins with the log
+    /// `start`, which moves on so that a full response starves no partition.
+    pub(crate) async fn serve(
+        mut self,
+        caller: &Caller,
+        start: &mut Option<LogId>,
+        out: &mut Writer,
+    ) -> Reservation {
+        if self.is_incremental {
+            self.topics.clear();
+            self.write(Code::FetchSessionIdNotFound, out);
+            return Reservation::default();
+        }
+        let deadline = Instant::now() + self.wait;
+        let mut partitions = self.partitions.iter_mut();
+        for (name, count) in &self.topics {
+            for partition in partitions.by_ref().take(*count) {
+                partition.resolve(caller, name).await;
+            }
+        }
+        // An empty response keeps a throttled consumer from timing out.
+        let paid = timeout_at(deadline, caller.account.charge(Usage::ReadBytes, 0));
+        if paid.await.is_err() {
+            self.bytes_max = 0;
+        }
+        loop {
+            self.find_bounds(caller).await;
+            let (bytes, memory) = self.read(caller, start).await;
+            let is_due = bytes >= self.bytes_min || Instant::now() >= deadline;
+            if is_due || !self.partitions.iter().all(Partition::is_at_tail) {
+                caller.account.count(Usage::ReadBytes, bytes);
+                METRICS.fetched_bytes.inc_by(bytes as u64);
+                self.write(Code::None, out);
+                return memory;
+            }
+            drop(memory);
+            if bytes > 0 {
+                self.partitions.iter_mut().for_each(Partition::discard_records);
+                sleep_until(deadline.min(Instant::now() + REREAD_INTERVAL)).await;
+            }
+            let changes = self.partitions.iter().map(|partition| partition.changed(caller));
+            if let Ok(None) =
+                timeout_at(deadline, FuturesUnordered::from_iter(changes).next()).await
+            {
+                sleep_until(deadline).await;
+            }
+        }
+    }
+
+    async fn find_bounds(&mut self, caller: &Caller) {
+        let mut lookups = FuturesUnordered::new();
+        let mut is_available = true;
+        for partition in &mut self.partitions {
+            if partition.use_cached_bounds() {
+                continue;
+            }
+            if lookups.len() == CONCURRENCY {
+                is_available &= lookups.next().await == Some(true);
+            }
+            // Otherwise each further lookup would wait for its own timeout.
+            if is_available {
+                lookups.push(partition.look_up_bounds(caller));
+            } else {
+                partition.fail(Code::NotLeaderOrFollower);
+            }
+        }
+        lookups.count().await;
+    }
+
+    /// Reads the partitions that have records, until the response is mostly full.
+    async fn read(&mut self, caller: &Caller, start: &mut Option<LogId>) -> (usize, Reservation) {
+        let mut ready = Vec::from_iter(self.partitions.iter_mut().filter(|of| of.has_records()));
+        let limit = self.bytes_max.min(ready.iter().map(|partition| partition.bytes_max).sum());
+        if limit == 0 {
+            return Default::default();
+        }
+        let mut memory = caller.account.budgets.fetches.reserve(limit).await;
+        // Clients reorder their partitions, so the rotation follows the ids of the logs.
+        ready.sort_unstable_by_key(|partition| (partition.log() < *start, partition.log()));
+        let (mut rest, mut bytes) = (&mut ready[..], 0);
+        while !rest.is_empty() && bytes <= self.bytes_max * 3 / 4 {
+            let room = self.bytes_max - bytes;
+            let count = (room / READ_BYTES_MIN).clamp(1, CONCURRENCY).min(rest.len());
+            let wave = rest.split_off_mut(..count).expect("within the length");
+            let reads = Vec::from_iter(wave.iter_mut().map(|of| of.read(caller, room / count)));
+            if join_all(reads).await.contains(&false) {
+                rest = &mut [];
+            }
+            for partition in wave {
+                // The first record of a read may exceed the limit of that read.
+                if bytes > 0 && bytes + partition.size() > self.bytes_max {
+                    partition.discard_records();
+                    rest = &mut [];
+                }
+                bytes += partition.size();
+            }
+        }
+        let skipped = ready.iter().skip(1).find(|partition| partition.size() == 0);
+        *start = skipped.and_then(|partition| partition.log());
+        memory.shrink_to(bytes);
+        (bytes, memory)
+    }
+
+    fn write(self, code: Code, out: &mut Writer) {
+        out.throttle_time();
+        out.since(7, |out| {
+            out.i16(code);
+            out.i32(0); // There are no fetch sessions.
+        });
+        let mut partitions = self.partitions.into_iter();
+        out.structs(self.topics, |out, (name, count)| {
+            out.string(&name);
+            out.structs(partitions.by_ref().take(count), |out, partition| partition.write(out));
+        });
+    }
+}

@@ -1,0 +1,142 @@
+//! One partition of a fetch, from its request to its response.
+
+use std::sync::Arc;
+
+use loggos_client::{Action, ClientError, LogId, Position, ReadLevel, ReadOptions};
+
+use crate::caller::{Caller, partition_failure};
+use crate::error::Code;
+use crate::metrics::METRICS;
+use crate::records::encode_fetched;
+use crate::tails::{Bounds, Tail};
+use crate::topics::{Topic, log_name};
+use crate::wire::{Decoded, Reader, Writer};
+
+pub(super) struct Partition {
+    index: i32,
+    /// A negative offset becomes one that is beyond every tail.
+    offset: u64,
+    pub(super) bytes_max: usize,
+    source: Result<(Arc<Topic>, Tail), Code>,
+    bounds: Bounds,
+    records: Vec<u8>,
+    /// The offset that follows `records`.
+    next: u64,
+}
+
+impl Partition {
+    pub(super) fn decode(input: &mut Reader) -> Decoded<Partition> {
+        let (index, _leader_epoch) = (input.i32()?, input.since(9, Reader::i32)?);
+        let offset = input.i64()? as u64;
+        let _for_replicas = (input.since(12, Reader::i32)?, input.since(5, Reader::i64)?);
+        Ok(Partition {
+            index,
+            offset,
+            bytes_max: input.i32()?.max(1) as usize,
+            source: Err(Code::UnknownTopicOrPartition),
+            bounds: Bounds::default(),
+            records: Vec::new(),
+            next: offset,
+        })
+    }
+
+    pub(super) async fn resolve(&mut self, caller: &Caller, topic: &str) {
+        self.source = match caller.partition(Some(Action::Read), topic, self.index).await {
+            Ok((topic, log)) => Ok((topic, caller.app.tails.of(log))),
+            Err(failure) => Err(failure.code),
+        };
+    }
+
+    pub(super) fn log(&self) -> Option<LogId> {
+        self.source.as_ref().ok().map(|(_, tail)| tail.log)
+    }
+
+    pub(super) fn fail(&mut self, code: Code) {
+        self.source = Err(code);
+    }
+
+    /// Records the error, and returns whether the cluster has answered at all.
+    fn fail_with(&mut self, error: ClientError) -> bool {
+        let code = partition_failure(error).code;
+        self.fail(code);
+        code != Code::NotLeaderOrFollower
+    }
+
+    /// Returns false if the bounds must be looked up.
+    pub(super) fn use_cached_bounds(&mut self) -> bool {
+        let Ok((_, tail)) = &self.source else { return true };
+        tail.cached(self.offset).map(|bounds| self.bounds = bounds).is_some()
+    }
+
+    /// Returns false if the cluster is unavailable.
+    pub(super) async fn look_up_bounds(&mut self, caller: &Caller) -> bool {
+        let Ok((topic, tail)) = &self.source else { return true };
+        match tail.look_up(&caller.app.client, &log_name(&topic.name, self.index)).await {
+            Ok(bounds) if (bounds.first..=bounds.tail).contains(&self.offset) => {
+                self.bounds = bounds;
+            }
+            // This makes a consumer jump, so it must never rest on a stale tail.
+            Ok(_) => self.fail(Code::OffsetOutOfRange),
+            Err(error) => return self.fail_with(error),
+        }
+        true
+    }
+
+    pub(super) fn has_records(&self) -> bool {
+        self.source.is_ok() && self.offset < self.bounds.tail
+    }
+
+    /// Whether only a new record could change this part of the response.
+    pub(super) fn is_at_tail(&self) -> bool {
+        self.source.is_ok() && self.next == self.bounds.tail
+    }
+
+    pub(super) async fn changed(&self, caller: &Caller) {
+        if let Ok((_, tail)) = &self.source {
+            caller.app.tails.changed(tail, self.bounds.tail).await;
+        }
+    }
+
+    /// Reads at least one record. Returns false if the cluster is unavailable.
+    pub(super) async fn read(&mut self, caller: &Caller, bytes_max: usize) -> bool {
+        let Ok((topic, tail)) = &self.source else { return true };
+        let (client, bytes_max) = (caller.client.of_log(tail.log), bytes_max.min(self.bytes_max));
+        // A replica serves only committed records, so a quorum is needed just for the tail.
+        let mut level =
+            if self.bounds.is_current { ReadLevel::Local } else { ReadLevel::ReadIndex };
+        let batch = loop {
+            let options = ReadOptions { level, bytes_max: bytes_max as u32, ..Default::default() };
+            match (client.read(Position(self.offset), options).await, level) {
+                (Ok(batch), ReadLevel::Local) if batch.is_empty() => {}
+                (Err(ClientError::Server { .. }), ReadLevel::Local) => {}
+                (Ok(batch), _) => break batch,
+                (Err(error), _) => return self.fail_with(error),
+            }
+            level = ReadLevel::ReadIndex; // The replica may be lagging.
+        };
+        self.bounds.tail = tail.advance_to(batch.tail().0);
+        (self.records, self.next) = encode_fetched(&batch, topic.uses_append_time(), bytes_max);
+        true
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.records.len()
+    }
+
+    pub(super) fn discard_records(&mut self) {
+        (self.records, self.next) = (Vec::new(), self.offset);
+    }
+
+    pub(super) fn write(self, out: &mut Writer) {
+        let code = METRICS.count(self.source.err().unwrap_or(Code::None));
+        let offset = |position: u64| if code == Code::None { position as i64 } else { -1 };
+        out.i32(self.index);
+        out.i16(code);
+        out.i64(offset(self.bounds.tail)); // The high watermark.
+        out.i64(offset(self.bounds.tail)); // The last stable offset.
+        out.since(5, |out| out.i64(offset(self.bounds.first)));
+        out.empty_array(); // Aborted transactions.
+        out.since(11, |out| out.i32(-1)); // There is no preferred replica.
+        out.shared_bytes(self.records.into());
+    }
+}

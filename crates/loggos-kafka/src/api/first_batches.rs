@@ -1,0 +1,83 @@
+//! Keeps a producer's first batch for a partition ahead of its later ones.
+//!
+//! A log accepts any sequence from a producer that it does not know. If the first batch failed
+//! while a pipelined second one succeeded, the retry of the first would look like a repetition, and
+//! its records would be lost. So the second batch waits for the outcome of the first.
+
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+
+use loggos_client::ProducerBatch;
+use tokio::sync::watch;
+
+use crate::error::{Code, Failure};
+
+/// The most partitions and producers that a connection remembers.
+const ENTRIES_MAX: usize = 16 * 1024;
+
+/// Reports whether a first batch may be overtaken. Dropping it means no.
+pub(super) type Verdict = watch::Sender<bool>;
+
+/// The first batches on one connection. A client that reconnects starts again with its oldest
+/// unacknowledged batch.
+#[derive(Debug, Default)]
+pub(crate) struct FirstBatches {
+    /// The sequence and verdict of the first batch, until that is known to be positive. The key is
+    /// a hash, because a topic's name may be long.
+    entries: HashMap<u64, Option<(u32, watch::Receiver<bool>)>>,
+}
+
+impl FirstBatches {
+    /// Waits until the batch may be appended. Returns a [`Verdict`] if it is a first batch. After
+    /// an error, the connection must be closed.
+    pub(super) async fn admit(
+        &mut self,
+        partition: (&str, i32),
+        batch: ProducerBatch,
+    ) -> Result<Option<Verdict>, Failure> {
+        let key = self.entries.hasher().hash_one((partition, batch.producer, batch.epoch));
+        if self.entries.len() >= ENTRIES_MAX {
+            self.entries.retain(|_, first| first.as_ref().is_some_and(|first| !*first.1.borrow()));
+            if self.entries.len() >= ENTRIES_MAX / 2 {
+                return Err(Code::InvalidRequest.because("too many of its batches are unconfirmed"));
+            }
+        }
+        if let Some(entry) = self.entries.get_mut(&key) {
+            let Some((sequence, verdict)) = entry else { return Ok(None) };
+            if verdict.wait_for(|may_pass| *may_pass).await.is_ok() {
+                *entry = None;
+                return Ok(None);
+            }
+            if batch.first_sequence != *sequence {
+                let why = "a producer's first batch failed, and must be sent before the next one";
+                return Err(Code::NotLeaderOrFollower.because(why));
+            }
+        }
+        let (verdict, receiver) = watch::channel(false);
+        self.entries.insert(key, Some((batch.first_sequence, receiver)));
+        Ok(Some(verdict))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn no_batch_overtakes_a_first_one() {
+        let mut batches = FirstBatches::default();
+        let mut admit = |index, first_sequence| {
+            let batch = ProducerBatch { producer: 7, epoch: 0, first_sequence };
+            batches.admit(("orders", index), batch).now_or_never()
+        };
+        let first = admit(0, 0);
+        assert!(admit(0, 5).is_none(), "the second batch waits");
+        assert!(matches!(admit(1, 5), Some(Ok(Some(_)))), "another partition does not");
+        drop(first);
+        assert!(matches!(admit(0, 5), Some(Err(_))));
+        admit(0, 0).unwrap().unwrap().unwrap().send_replace(true);
+        assert!(matches!(admit(0, 5), Some(Ok(None))));
+    }
+}

@@ -1,0 +1,88 @@
+//! What the requests about consumer groups have in common: fields and access checks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use loggos_client::Action;
+
+use crate::caller::Caller;
+use crate::error::Code;
+use crate::groups::{Claim, Identity, Partitions, Shard, scope_name};
+use crate::topics::{Topic, log_name};
+use crate::wire::{Decoded, Reader};
+
+/// Reads a member id, and the instance id that follows it from version `instance_since` on.
+pub(super) fn read_identity(input: &mut Reader, instance_since: i16) -> Decoded<Identity> {
+    let member = input.string()?;
+    Ok(Identity {
+        member,
+        instance: input.since(instance_since, Reader::nullable_string)?.flatten(),
+    })
+}
+
+pub(super) fn read_claim(input: &mut Reader, instance_since: i16) -> Decoded<Claim> {
+    Ok(Claim { generation: input.i32()?, identity: read_identity(input, instance_since)? })
+}
+
+/// Reads names without their repetitions, which could multiply the size of the response.
+pub(super) fn read_group_names(input: &mut Reader) -> Decoded<Vec<String>> {
+    let (mut names, mut seen) = (input.array(Reader::string)?, BTreeSet::new());
+    names.retain(|name| seen.insert(name.clone()));
+    Ok(names)
+}
+
+/// Merges repeated topics and partitions.
+pub(super) fn merge(topics: Vec<(String, Vec<i32>)>) -> Partitions {
+    let mut merged = Partitions::new();
+    topics.into_iter().for_each(|(name, indexes)| merged.entry(name).or_default().extend(indexes));
+    merged
+}
+
+pub(super) fn code_of<T>(result: &Result<T, Code>) -> Code {
+    *result.as_ref().err().unwrap_or(&Code::None)
+}
+
+/// The group's shard, if the caller may use the group.
+pub(super) fn shard<'a>(caller: &'a Caller, group: &str) -> Result<&'a Shard, Code> {
+    let is_permitted = caller.permits(Action::Read, &scope_name(group));
+    is_permitted.then(|| caller.app.groups.shard(group)).ok_or(Code::GroupAuthorizationFailed)
+}
+
+/// Like [`shard`], for an action that must be in the audit log before it happens.
+pub(super) async fn audited_shard<'a>(
+    caller: &'a Caller,
+    action: &str,
+    group: &str,
+) -> Result<&'a Shard, Code> {
+    let shard = shard(caller, group)?;
+    caller.audit(action, &scope_name(group)).await.or(Err(Code::CoordinatorNotAvailable))?;
+    Ok(shard)
+}
+
+/// Offsets belong to a topic's id, so a stale cache would lose those of a topic that was just
+/// created again.
+pub(super) async fn refresh_topics(caller: &Caller) -> Result<(), Code> {
+    caller.app.topics.refresh().await.or(Err(Code::CoordinatorLoadInProgress))
+}
+
+/// The caller's view of a topic whose offsets it wants to change.
+pub(super) struct TopicAccess<'a> {
+    caller: &'a Caller,
+    name: &'a str,
+    topic: Option<Arc<Topic>>,
+}
+
+impl<'a> TopicAccess<'a> {
+    pub(super) fn new(caller: &'a Caller, name: &'a str) -> TopicAccess<'a> {
+        TopicAccess { caller, name, topic: caller.app.topics.cached(name) }
+    }
+
+    /// Returns the topic's id, if the partition exists and the caller may read it.
+    pub(super) fn check(&self, index: i32) -> Result<u128, Code> {
+        if !self.caller.permits(Action::Read, &log_name(self.name, index)) {
+            return Err(Code::TopicAuthorizationFailed);
+        }
+        let topic = self.topic.as_ref().filter(|it| it.log(index).is_some());
+        Ok(topic.ok_or(Code::UnknownTopicOrPartition)?.id)
+    }
+}

@@ -1,0 +1,68 @@
+//! JoinGroup: waits for a group's next generation.
+
+use std::time::Duration;
+
+use super::call::Call;
+use super::group_requests::{read_identity, shard};
+use crate::caller::Caller;
+use crate::error::Code;
+use crate::groups::{Header, Join, Joined, Profile};
+use crate::wire::{Decoded, Reader, Writer};
+
+pub(super) struct JoinGroup {
+    group: String,
+    join: Join,
+}
+
+fn read_timeout(input: &mut Reader) -> Decoded<Option<Duration>> {
+    Ok(input.i32()?.try_into().ok().map(Duration::from_millis))
+}
+
+impl Call for JoinGroup {
+    fn decode(input: &mut Reader) -> Decoded<Self> {
+        let (group, session_timeout) = (input.string()?, read_timeout(input)?.unwrap_or_default());
+        let rebalance_timeout = input.since(1, read_timeout)?.flatten().unwrap_or(session_timeout);
+        let (identity, protocol_type) = (read_identity(input, 5)?, input.string()?);
+        let protocols = input.structs(|input| Ok((input.string()?, input.owned_bytes()?)))?;
+        let profile = Profile {
+            identity,
+            session_timeout,
+            rebalance_timeout,
+            protocols,
+            ..Profile::default()
+        };
+        Ok(Self {
+            group,
+            join: Join { profile, protocol_type, accepts_id_first: input.version >= 4 },
+        })
+    }
+
+    async fn serve(self, caller: &Caller, out: &mut Writer) {
+        let JoinGroup { group, mut join } = self;
+        join.profile.client_id.clone_from(&caller.client_id);
+        join.profile.host = caller.host.to_string();
+        let stated_id = join.profile.identity.member.clone();
+        let joined = async { shard(caller, &group)?.join(&group, join).await }.await;
+        let none = Header { generation: -1, ..Header::default() };
+        let (code, header, member, members) = match joined {
+            Ok(Joined::Generation { header, member, members }) => {
+                (Code::None, header, member, members)
+            }
+            Ok(Joined::MemberIdRequired(id)) => (Code::MemberIdRequired, none, id, Vec::new()),
+            Err(code) => (code, none, stated_id, Vec::new()),
+        };
+        out.since(2, Writer::throttle_time);
+        out.i16(code);
+        out.i32(header.generation);
+        let is_named = code == Code::None || out.version < 7;
+        out.since(7, |out| out.nullable_string(is_named.then_some(&header.protocol_type)));
+        out.nullable_string(is_named.then_some(&header.protocol));
+        out.string(&header.leader);
+        out.string(&member);
+        out.structs(members, |out, (identity, subscription)| {
+            out.string(&identity.member);
+            out.since(5, |out| out.nullable_string(identity.instance.as_deref()));
+            out.shared_bytes(subscription);
+        });
+    }
+}

@@ -1,0 +1,36 @@
+//! ListGroups: lists the groups that this gateway coordinates and the caller may use.
+
+use std::collections::BTreeSet;
+
+use super::call::Call;
+use super::group_requests::{code_of, shard};
+use crate::caller::Caller;
+use crate::wire::{Decoded, Reader, Writer};
+
+pub(super) struct ListGroups {
+    /// The wanted states in lower case. Empty means all.
+    states: BTreeSet<String>,
+}
+
+impl Call for ListGroups {
+    fn decode(input: &mut Reader) -> Decoded<Self> {
+        let states = input.since(4, |input| input.array(Reader::string))?.unwrap_or_default();
+        Ok(Self { states: states.iter().map(|state| state.to_lowercase()).collect() })
+    }
+
+    async fn serve(self, caller: &Caller, out: &mut Writer) {
+        let result = caller.app.groups.list().await;
+        out.since(1, Writer::throttle_time);
+        out.i16(code_of(&result));
+        let mut groups = result.unwrap_or_default();
+        groups.retain(|(group, _)| shard(caller, group).is_ok());
+        if !self.states.is_empty() {
+            groups.retain(|(_, header)| self.states.contains(&header.state.name().to_lowercase()));
+        }
+        out.structs(groups, |out, (group, header)| {
+            out.string(&group);
+            out.string(&header.protocol_type);
+            out.since(4, |out| out.string(header.state.name()));
+        });
+    }
+}

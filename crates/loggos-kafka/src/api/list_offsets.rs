@@ -1,0 +1,97 @@
+//! ListOffsets: finds the start or end of a partition, or a record by its timestamp.
+
+mod search;
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use loggos_client::{Action, ReadLevel};
+use tokio::time::{Instant, timeout_at};
+
+use super::call::Call;
+use crate::caller::{Caller, partition_failure};
+use crate::error::{Code, Failure};
+use crate::topics::log_name;
+use crate::wire::{Decoded, Reader, Writer};
+use search::{Found, Search};
+
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const HIGHEST_TIMESTAMP: i64 = -3;
+
+const CONCURRENCY: usize = 32;
+/// Below the clients' default timeout, so that they keep the results so far and ask for the rest.
+const TIME_MAX: Duration = Duration::from_secs(20);
+
+pub(super) struct ListOffsets {
+    /// The index and the wanted timestamp of each partition.
+    topics: Vec<(String, Vec<(i32, i64)>)>,
+}
+
+impl Call for ListOffsets {
+    fn decode(input: &mut Reader) -> Decoded<ListOffsets> {
+        let (_replica, _isolation) = (input.i32()?, input.since(2, Reader::i8)?);
+        let partition = |input: &mut Reader| {
+            let (index, _leader_epoch) = (input.i32()?, input.since(4, Reader::i32)?);
+            let timestamp = input.i64()?;
+            if input.version == 0 {
+                let _offsets_max = input.i32()?;
+            }
+            Ok((index, timestamp))
+        };
+        let topics = input.structs(|input| Ok((input.string()?, input.structs(partition)?)))?;
+        Ok(ListOffsets { topics })
+    }
+
+    async fn serve(self, caller: &Caller, out: &mut Writer) {
+        let deadline = Instant::now() + TIME_MAX;
+        let mut results = Vec::new();
+        for (name, partitions) in &self.topics {
+            for wave in partitions.chunks(CONCURRENCY) {
+                let find = |&(index, time)| timeout_at(deadline, find(caller, name, index, time));
+                for result in join_all(Vec::from_iter(wave.iter().map(find))).await {
+                    let result = result.or(Err(Code::NotLeaderOrFollower));
+                    results.push(result.and_then(|found| found.map_err(|failure| failure.code)));
+                }
+            }
+        }
+        let mut results = results.into_iter();
+        out.since(2, Writer::throttle_time);
+        out.structs(self.topics, |out, (name, partitions)| {
+            out.string(&name);
+            out.structs(partitions.into_iter().zip(&mut results), |out, ((index, _), result)| {
+                let found = result.unwrap_or(None);
+                out.i32(index);
+                out.i16(result.err().unwrap_or(Code::None));
+                if out.version == 0 {
+                    return out.array(found, |out, found| out.i64(found.offset as i64));
+                }
+                out.i64(found.map_or(-1, |found| found.timestamp_ms));
+                out.i64(found.map_or(-1, |found| found.offset as i64));
+                out.since(4, |out| out.i32(-1)); // There are no leader epochs.
+            });
+        });
+    }
+}
+
+async fn find(
+    caller: &Caller,
+    topic: &str,
+    index: i32,
+    timestamp_ms: i64,
+) -> Result<Option<Found>, Failure> {
+    let reads = !matches!(timestamp_ms, LATEST | EARLIEST);
+    caller.partition(reads.then_some(Action::Read), topic, index).await?;
+    let status = caller.app.client.find_log(&log_name(topic, index), ReadLevel::ReadIndex).await;
+    let Some(status) = status.map_err(partition_failure)? else {
+        return Err(Code::UnknownTopicOrPartition.because("the partition's log was deleted"));
+    };
+    let found = match timestamp_ms {
+        LATEST => Ok(Some(Found { offset: status.tail, timestamp_ms: -1 })),
+        EARLIEST => Ok(Some(Found { offset: status.first, timestamp_ms: -1 })),
+        HIGHEST_TIMESTAMP => Box::pin(Search::new(caller, &status).highest()).await,
+        0.. => Box::pin(Search::new(caller, &status).first_since(timestamp_ms)).await,
+        _ => return Err(Code::UnsupportedVersion.because("this kind of offset is unknown")),
+    };
+    found.map_err(partition_failure)
+}

@@ -1,0 +1,69 @@
+//! OffsetFetch: returns a group's committed offsets.
+//!
+//! A consumer that is told of no offset starts over, so every failure is reported as an error.
+
+use super::call::Call;
+use super::group_requests::{code_of, merge, refresh_topics, shard};
+use crate::caller::Caller;
+use crate::error::Code;
+use crate::groups::{OffsetsByTopic, Partitions};
+use crate::topics::log_name;
+use crate::wire::{Decoded, Reader, Writer};
+
+pub(super) struct OffsetFetch {
+    group: String,
+    /// `None` asks for all offsets.
+    wanted: Option<Partitions>,
+}
+
+impl OffsetFetch {
+    /// Returns the offsets that the caller may see, without those of deleted topics.
+    async fn fetch(&self, caller: &Caller) -> Result<OffsetsByTopic, Code> {
+        let stored = shard(caller, &self.group)?.fetch(&self.group, self.wanted.clone()).await?;
+        refresh_topics(caller).await?;
+        let mut visible = OffsetsByTopic::new();
+        for (name, mut offsets) in stored {
+            let topic = caller.app.topics.cached(&name);
+            offsets.partitions.retain(|index, _| caller.sees(&log_name(&name, *index)));
+            if topic.is_some_and(|it| it.id == offsets.topic_id) && !offsets.partitions.is_empty() {
+                visible.insert(name, offsets);
+            }
+        }
+        Ok(visible)
+    }
+}
+
+impl Call for OffsetFetch {
+    fn decode(input: &mut Reader) -> Decoded<Self> {
+        let group = input.string()?;
+        let topics =
+            input.nullable_structs(|input| Ok((input.string()?, input.array(Reader::i32)?)))?;
+        let _require_stable = input.since(7, Reader::bool)?;
+        Ok(Self { group, wanted: topics.map(merge) })
+    }
+
+    async fn serve(self, caller: &Caller, out: &mut Writer) {
+        let result = self.fetch(caller).await;
+        let (code, found) = (code_of(&result), result.unwrap_or_default());
+        let listed = self.wanted.unwrap_or_else(|| {
+            let topics = found.iter();
+            topics
+                .map(|(name, it)| (name.clone(), it.partitions.keys().copied().collect()))
+                .collect()
+        });
+        out.since(3, Writer::throttle_time);
+        out.structs(listed, |out, (name, indexes)| {
+            out.string(&name);
+            out.structs(indexes, |out, index| {
+                let offset = found.get(&name).and_then(|topic| topic.partitions.get(&index));
+                out.i32(index);
+                out.i64(offset.map_or(-1, |offset| offset.offset));
+                out.since(5, |out| out.i32(offset.map_or(-1, |offset| offset.leader_epoch)));
+                out.string(offset.map_or("", |offset| &offset.metadata));
+                let is_hidden = code == Code::None && !caller.sees(&log_name(&name, index));
+                out.i16(if is_hidden { Code::TopicAuthorizationFailed } else { code });
+            });
+        });
+        out.since(2, |out| out.i16(code));
+    }
+}

@@ -1,0 +1,225 @@
+//! Produce: appends each batch atomically, and acknowledges it once it is durable on a quorum.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use loggos_client::{Action, AppendError, ClientError, ProduceError};
+use loggos_protocol::LARGE_APPEND_BYTES_MAX;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
+
+use super::first_batches::{FirstBatches, Verdict};
+use crate::accounts::Usage;
+use crate::caller::{Caller, partition_failure};
+use crate::error::{Code, Failure};
+use crate::metrics::METRICS;
+use crate::records::{Batch, Rules};
+use crate::wire::{Decoded, Reader, Writer};
+
+/// The most bytes that the batches of one request may inflate to, which bounds its CPU time.
+const INFLATED_BYTES_MAX: usize = 128 << 20;
+/// Kafka ignores the timeout unless it waits for replicas, so some clients send a tiny one.
+const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// A value for each partition of each topic.
+type ByPartition<T> = Vec<(String, Vec<(i32, T)>)>;
+
+pub(crate) struct Produce {
+    /// Why all of the request's batches are rejected.
+    refusal: Option<Failure>,
+    wants_response: bool,
+    timeout: Duration,
+    topics: ByPartition<Bytes>,
+}
+
+struct Appended {
+    offset: i64,
+    /// The records' timestamp, if the topic assigns it.
+    append_time_ms: Option<i64>,
+}
+
+/// A task owns each append, so that the append goes on if the client disconnects, as it may with
+/// `acks=0`.
+type Appending = JoinHandle<Result<Appended, Failure>>;
+
+impl Produce {
+    pub(crate) fn decode(input: &mut Reader) -> Decoded<Produce> {
+        let transactional_id = input.since(3, Reader::nullable_string)?;
+        let (acks, timeout_ms) = (input.i16()?, input.i32()?);
+        let partition =
+            |input: &mut Reader| Ok((input.i32()?, input.nullable_bytes()?.unwrap_or_default()));
+        let topics = input.structs(|input| Ok((input.string()?, input.structs(partition)?)))?;
+        let refusal = match transactional_id {
+            None => Some(Code::UnsupportedVersion.because("Produce needs version 3 or later")),
+            Some(Some(id)) if !id.is_empty() => Some(
+                Code::TransactionalIdAuthorizationFailed.because("transactions are not supported"),
+            ),
+            _ if (-1..=1).contains(&acks) => None,
+            _ => Some(Code::InvalidRequiredAcks.because("acks must be 0, 1 or all")),
+        };
+        let timeout = Duration::from_millis(timeout_ms.max(0) as u64).max(TIMEOUT_MIN);
+        Ok(Produce { refusal, wants_response: acks != 0, timeout, topics })
+    }
+
+    pub(crate) fn batch_count(&self) -> usize {
+        self.topics.iter().map(|(_, partitions)| partitions.len()).sum()
+    }
+
+    /// Queues the batches in order. After an error, the connection must be closed.
+    pub(crate) async fn start(
+        self,
+        caller: &Caller,
+        first_batches: &mut FirstBatches,
+    ) -> Result<StartedProduce, Failure> {
+        let mut appender = Appender { caller, inflated_bytes: 0 };
+        let mut topics = Vec::with_capacity(self.topics.len());
+        for (name, partitions) in self.topics {
+            let mut started = Vec::with_capacity(partitions.len());
+            for (index, bytes) in partitions {
+                let verdict = match Batch::producer_of(&bytes) {
+                    Some(producer) => first_batches.admit((&name, index), producer).await?,
+                    None => None,
+                };
+                let appending = match &self.refusal {
+                    Some(refusal) => Err(refusal.clone()),
+                    None => appender.queue(&name, index, &bytes, verdict).await,
+                };
+                started.push((index, appending));
+            }
+            topics.push((name, started));
+        }
+        let deadline = Instant::now() + self.timeout;
+        Ok(StartedProduce { wants_response: self.wants_response, deadline, topics })
+    }
+}
+
+/// Translates and queues the batches of one request.
+struct Appender<'a> {
+    caller: &'a Caller,
+    inflated_bytes: usize,
+}
+
+impl Appender<'_> {
+    async fn queue(
+        &mut self,
+        name: &str,
+        index: i32,
+        bytes: &[u8],
+        verdict: Option<Verdict>,
+    ) -> Result<Appending, Failure> {
+        let Caller { app, account, client, .. } = self.caller;
+        let (topic, log) = self.caller.partition(Some(Action::Append), name, index).await?;
+        let (size, limit) = (bytes.len(), topic.batch_bytes_max());
+        if size > limit {
+            let why =
+                format!("a batch of {size} bytes is over max.message.bytes, which is {limit}");
+            return Err(Code::MessageTooLarge.because(why));
+        }
+        if self.inflated_bytes >= INFLATED_BYTES_MAX {
+            let why = format!("the request inflates to more than {INFLATED_BYTES_MAX} bytes");
+            return Err(Code::MessageTooLarge.because(why));
+        }
+        let (batch, producer) = (Batch::parse(bytes)?, Batch::producer_of(bytes));
+        if producer.is_some() {
+            app.enable_producers().await.map_err(|why| Code::NotLeaderOrFollower.because(why))?;
+        }
+        account.charge(Usage::WriteBytes, 0).await;
+        let mut memory = account.budgets.appends.reserve(LARGE_APPEND_BYTES_MAX).await;
+        let now_ms = || UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+        let append_time_ms = topic.uses_append_time().then(now_ms);
+        let block = batch.translate(Rules { append_time_ms, requires_keys: topic.is_compacted() });
+        self.inflated_bytes += block.as_ref().map_or(batch.inflated_max(), |of| of.bytes.len());
+        let block = block?;
+        memory.shrink_to(block.bytes.capacity());
+        account.count(Usage::WriteBytes, block.bytes.len());
+        let (client, records) = (client.of_log(log), block.records);
+        let queued = client.queue_block(block.bytes.into(), records, block.conditions, producer);
+        let queued = queued.await;
+        Ok(tokio::spawn(async move {
+            let outcome = queued.await;
+            drop(memory);
+            // These outcomes show that the log knows the producer.
+            if let Some(verdict) = verdict {
+                verdict.send_replace(!matches!(outcome, Err(ProduceError::Append(_))));
+            }
+            let offset = outcome.map_err(failure)?.0 as i64;
+            METRICS.produced_records.inc_by(records.into());
+            Ok(Appended { offset, append_time_ms })
+        }))
+    }
+}
+
+fn failure(error: ProduceError) -> Failure {
+    let code = match error {
+        ProduceError::StaleEpoch => Code::InvalidProducerEpoch,
+        ProduceError::SequenceGap => Code::OutOfOrderSequenceNumber,
+        ProduceError::AlreadyAppended => Code::DuplicateSequenceNumber,
+        ProduceError::Append(AppendError::Invalid(_)) => Code::MessageTooLarge,
+        ProduceError::Append(AppendError::TailMoved { .. } | AppendError::Fenced { .. }) => {
+            Code::InvalidRecord
+        }
+        ProduceError::Append(AppendError::Rejected { code, text }) => {
+            return partition_failure(ClientError::Server { code, text });
+        }
+        ProduceError::Append(AppendError::Unavailable(error)) => return partition_failure(error),
+        // Only this code tells a client that the batch may have been appended.
+        _ => Code::RequestTimedOut,
+    };
+    code.because(error)
+}
+
+/// A request whose batches are queued.
+pub(crate) struct StartedProduce {
+    wants_response: bool,
+    deadline: Instant,
+    topics: ByPartition<Result<Appending, Failure>>,
+}
+
+impl StartedProduce {
+    /// Waits for all outcomes and writes them. Returns whether the client expects that response. If
+    /// it does not, closing the connection is the only way to report a failure.
+    pub(crate) async fn finish(self, out: &mut Writer) -> Result<bool, Failure> {
+        let mut topics = Vec::with_capacity(self.topics.len());
+        for (name, partitions) in self.topics {
+            let mut outcomes = Vec::with_capacity(partitions.len());
+            for (index, appending) in partitions {
+                let outcome = outcome(appending, self.deadline).await;
+                METRICS.count(Code::of(&outcome));
+                match outcome {
+                    Err(failure) if !self.wants_response => return Err(failure),
+                    outcome => outcomes.push((index, outcome)),
+                }
+            }
+            topics.push((name, outcomes));
+        }
+        out.structs(topics, |out, (name, outcomes)| {
+            out.string(&name);
+            out.structs(outcomes, write_outcome);
+        });
+        out.since(1, Writer::throttle_time);
+        Ok(self.wants_response)
+    }
+}
+
+async fn outcome(
+    appending: Result<Appending, Failure>,
+    deadline: Instant,
+) -> Result<Appended, Failure> {
+    match timeout_at(deadline, appending?).await {
+        Ok(Ok(outcome)) => outcome,
+        _ => Err(Code::RequestTimedOut.because("the batch is not yet known to be durable")),
+    }
+}
+
+fn write_outcome(out: &mut Writer, (index, outcome): (i32, Result<Appended, Failure>)) {
+    let appended = outcome.as_ref().ok();
+    out.i32(index);
+    out.i16(Code::of(&outcome));
+    out.i64(appended.map_or(-1, |appended| appended.offset));
+    out.since(2, |out| out.i64(appended.and_then(|of| of.append_time_ms).unwrap_or(-1)));
+    out.since(5, |out| out.i64(-1)); // The log's first offset is not known here.
+    out.since(8, |out| {
+        out.empty_array(); // The errors of single records.
+        out.nullable_string(Failure::message_of(&outcome));
+    });
+}

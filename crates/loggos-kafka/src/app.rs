@@ -1,0 +1,73 @@
+//! The state that all connections of a gateway share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use loggos_client::{Client, ClientError};
+use tokio::sync::{Notify, OnceCell};
+use tokio::time::sleep;
+
+use crate::accounts::Accounts;
+use crate::brokers::Brokers;
+use crate::groups::Groups;
+use crate::options::KafkaOptions;
+use crate::tails::Tails;
+use crate::topics::Topics;
+
+const COMPRESSION_RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+pub(crate) struct App {
+    pub(crate) options: KafkaOptions,
+    /// Presents the gateway's own token, which permits everything.
+    pub(crate) client: Client,
+    pub(crate) accounts: Accounts,
+    pub(crate) topics: Arc<Topics>,
+    pub(crate) brokers: Arc<Brokers>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) tails: Tails,
+    /// Notified when a client is turned away because there are too many connections.
+    pub(crate) crowded: Notify,
+    /// Becomes true once the cluster's feature level permits the configured compression.
+    pub(crate) may_compress: AtomicBool,
+    has_producers: OnceCell<()>,
+}
+
+impl App {
+    /// Connects to the cluster, and starts the background tasks.
+    pub(crate) async fn start(options: KafkaOptions) -> Result<Arc<App>, ClientError> {
+        let client = Client::connect(&options.targets, options.client.clone()).await?;
+        let tails = Tails::connect(&options).await?;
+        let brokers = Brokers::start(client.clone(), &options);
+        let app = Arc::new(App {
+            accounts: Accounts::new(client.clone(), &options),
+            topics: Topics::start(client.clone()),
+            groups: Groups::start(client.clone(), brokers.clone()),
+            crowded: Notify::new(),
+            may_compress: AtomicBool::new(false),
+            has_producers: OnceCell::new(),
+            brokers,
+            tails,
+            client,
+            options,
+        });
+        if !app.options.compression.is_none() {
+            tokio::spawn(app.clone().enable_compression());
+        }
+        Ok(app)
+    }
+
+    async fn enable_compression(self: Arc<App>) {
+        while let Err(error) = self.client.set_compression(self.options.compression).await {
+            tracing::warn!(%error, "the Kafka gateway does not compress appends yet");
+            sleep(COMPRESSION_RETRY_PAUSE).await;
+        }
+        self.may_compress.store(true, Ordering::Relaxed);
+    }
+
+    /// Raises the cluster's feature level for idempotent producers, if necessary.
+    pub(crate) async fn enable_producers(&self) -> Result<(), ClientError> {
+        let enable = || Box::pin(self.client.enable_producers());
+        self.has_producers.get_or_try_init(enable).await.copied()
+    }
+}

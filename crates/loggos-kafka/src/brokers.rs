@@ -1,0 +1,145 @@
+//! The gateways that serve Kafka's protocol, and which of them clients should use for a group.
+//!
+//! Any gateway can serve any partition, so an outdated answer costs only time. No gateway registers
+//! before the cluster's first Kafka client arrives, because `restore` needs an unused cluster.
+
+mod cluster;
+mod leaders;
+mod registry;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use loggos_client::{Client, GroupId};
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+pub(crate) use self::cluster::{Broker, Cluster};
+pub(crate) use self::leaders::GroupView;
+use self::registry::Registry;
+use crate::options::KafkaOptions;
+use crate::settings::Settings;
+use crate::table::Table;
+
+const SETTINGS_LOG: &str = "loggos/kafka/broker-settings";
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How long requests wait for a gateway that has not registered yet.
+const START_TIME_MAX: Duration = Duration::from_secs(3);
+/// How long the cluster's first client waits for the gateways of the other nodes to register.
+const GATHER_TIME_MAX: Duration = Duration::from_millis(750);
+const ROLL_CALL_PAUSE: Duration = Duration::from_secs(1);
+/// How long a gateway may take to answer a roll call. That of a running node is gone only if the
+/// node was restarted without it.
+const PATIENCE_NODE_UP: Duration = Duration::from_secs(5);
+const PATIENCE_NODE_DOWN: Duration = Duration::from_millis(500);
+const PATIENCE_STANDALONE: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(crate) struct Brokers {
+    own: Broker,
+    registry: OnceLock<Registry>,
+    groups: watch::Sender<Vec<GroupView>>,
+    is_ready: watch::Sender<bool>,
+    /// Signals that a client has asked for brokers.
+    demand: Notify,
+    /// The settings of each broker, by its id. The empty key holds those for all brokers.
+    pub settings: Table<Settings>,
+}
+
+impl Brokers {
+    pub(crate) fn start(client: Client, options: &KafkaOptions) -> Arc<Brokers> {
+        let brokers = Arc::new(Brokers {
+            own: Broker::new(options.own_node, options.advertised.clone()),
+            registry: OnceLock::new(),
+            groups: watch::Sender::default(),
+            is_ready: watch::Sender::default(),
+            demand: Notify::new(),
+            settings: Table::new(client.clone(), SETTINGS_LOG),
+        });
+        tokio::spawn(brokers.clone().run(client));
+        brokers
+    }
+
+    pub(crate) fn own_id(&self) -> i32 {
+        self.own.id
+    }
+
+    /// The broker for a group that has a leader. All gateways converge on the same answer, which is
+    /// `None` until [`Brokers::on_demand`] has been called on one of them.
+    pub(crate) fn leader_of(&self, group: GroupId) -> Option<Broker> {
+        let brokers = self.registry.get().filter(|_| *self.is_ready.borrow())?.brokers();
+        cluster::choose(&brokers, group, self.groups.borrow().get(usize::from(group.0))?).cloned()
+    }
+
+    /// Must precede each answer that names a broker. It makes the gateways register, and has dead
+    /// ones removed in the background. It waits only while this gateway is starting.
+    pub(crate) async fn on_demand(&self) {
+        self.demand.notify_one();
+        _ = timeout(START_TIME_MAX, self.is_ready.subscribe().wait_for(|is_ready| *is_ready)).await;
+    }
+
+    pub(crate) async fn cluster(&self) -> Cluster {
+        self.on_demand().await;
+        let brokers = self.registry.get().map(Registry::brokers).unwrap_or_default();
+        Cluster::new(&self.own, brokers, self.groups.borrow().clone())
+    }
+
+    async fn run(self: Arc<Self>, client: Client) {
+        let (registry, group_count) = loop {
+            match tokio::try_join!(Registry::open(&client, &self.own), client.group_count()) {
+                Ok(opened) => break opened,
+                Err(error) => tracing::debug!(%error, "cannot look for Kafka brokers"),
+            }
+            sleep(RETRY_INTERVAL).await;
+        };
+        let registry = self.registry.get_or_init(|| registry);
+        self.groups.send_replace(vec![GroupView::default(); group_count.into()]);
+        let take_part = async {
+            let mut rows = registry.table.subscribe();
+            tokio::select! {
+                () = self.demand.notified() => {}
+                _ = rows.wait_for(|rows| !rows.is_empty()) => {}
+            }
+            let tracking = leaders::track(&client, &self.groups);
+            tokio::join!(tracking, registry.stay_registered(), self.supervise(registry));
+        };
+        tokio::join!(registry.table.keep_following(), take_part);
+    }
+
+    async fn supervise(&self, registry: &Registry) {
+        self.gather(registry).await;
+        self.is_ready.send_replace(true);
+        if let Err(error) = registry.delete_stale_tables().await {
+            tracing::debug!(%error, "cannot delete the Kafka brokers of an earlier cluster");
+        }
+        loop {
+            self.demand.notified().await;
+            registry.call_roll(&|broker| self.patience(broker)).await;
+            sleep(ROLL_CALL_PAUSE).await;
+        }
+    }
+
+    /// Waits until a first answer would be complete, since clients keep it for minutes.
+    async fn gather(&self, registry: &Registry) {
+        let (mut groups, mut rows) = (self.groups.subscribe(), registry.table.subscribe());
+        _ = groups.wait_for(|groups| groups.iter().all(|view| !view.members.is_empty())).await;
+        _ = rows.wait_for(|rows| !rows.is_empty()).await;
+        let GroupView { members: mut expected, down, .. } = groups.borrow()[0].clone();
+        expected.retain(|id| !down.contains(id));
+        expected.push(self.own.id);
+        let all =
+            rows.wait_for(|rows| expected.iter().all(|id| rows.contains_key(&id.to_string())));
+        _ = timeout(GATHER_TIME_MAX, all).await;
+    }
+
+    fn patience(&self, broker: &Broker) -> Duration {
+        let GroupView { members, down, .. } = &self.groups.borrow()[0];
+        if broker.is_standalone() {
+            PATIENCE_STANDALONE
+        } else if members.contains(&broker.id) && !down.contains(&broker.id) {
+            PATIENCE_NODE_UP
+        } else {
+            PATIENCE_NODE_DOWN
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! The cluster as Kafka's clients see it at one moment: its brokers, and which one leads a group.
+
+use loggos_client::{GroupId, NodeId};
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+use super::leaders::GroupView;
+
+/// The ids of standalone gateways begin here, far above those of nodes.
+const STANDALONE_ID_MIN: i32 = 1 << 29;
+
+/// A gateway, with the address at which clients reach it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Broker {
+    pub id: i32,
+    pub host: String,
+    pub port: u16,
+}
+
+/// A hash that all versions agree on.
+fn stable_hash(text: &str) -> i32 {
+    let digest = digest(&SHA256, text.as_bytes());
+    i32::from_be_bytes(*digest.as_ref().first_chunk().expect("4 of 32 bytes"))
+}
+
+impl Broker {
+    /// A node's gateway has the node's id. Any other derives its id from its address, and stays
+    /// below 2^30: Java's client uses `i32::MAX - id` for its connection to a coordinator.
+    pub(super) fn new(node: Option<NodeId>, (host, port): (String, u16)) -> Broker {
+        let hash = stable_hash(&format!("{host}:{port}")).rem_euclid(STANDALONE_ID_MIN);
+        Broker { id: node.map_or(STANDALONE_ID_MIN + hash, |node| node.0.into()), host, port }
+    }
+
+    pub(super) fn is_standalone(&self) -> bool {
+        self.id >= STANDALONE_ID_MIN
+    }
+}
+
+/// The gateway on the group's leader, or else one chosen by rendezvous hashing. The choice ignores
+/// which nodes seem down, because gateways can disagree about that.
+pub(super) fn choose<'a>(
+    brokers: &'a [Broker],
+    group: GroupId,
+    view: &GroupView,
+) -> Option<&'a Broker> {
+    let leader = view.leader?;
+    let rank = |broker: &&Broker| stable_hash(&format!("{group} {}", broker.id));
+    brokers.iter().find(|broker| broker.id == leader).or_else(|| brokers.iter().max_by_key(rank))
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Cluster {
+    /// The brokers that seem to be running.
+    pub brokers: Vec<Broker>,
+    /// The broker to which clients should send administrative requests. Any broker serves them.
+    pub controller: i32,
+    /// Each group, with the broker that stands for its leader.
+    pub groups: Vec<GroupView>,
+}
+
+impl Cluster {
+    pub(super) fn new(own: &Broker, mut brokers: Vec<Broker>, mut groups: Vec<GroupView>) -> Self {
+        for (view, group) in groups.iter_mut().zip(0..) {
+            view.leader = choose(&brokers, GroupId(group), view).map(|broker| broker.id);
+        }
+        let leads = |id| groups.iter().any(|view| view.leader == Some(id));
+        let is_down = |id| groups.iter().any(|view| view.down.contains(&id));
+        brokers.retain(|broker| broker.id != own.id && (leads(broker.id) || !is_down(broker.id)));
+        brokers.insert(brokers.partition_point(|broker| broker.id < own.id), own.clone());
+        let controller = groups.first().and_then(|view| view.leader).unwrap_or(own.id);
+        Cluster { brokers, controller, groups }
+    }
+
+    /// How many copies of each record there are.
+    pub(crate) fn replication_factor(&self) -> usize {
+        self.groups.first().map_or(0, |view| view.replicas.len())
+    }
+
+    /// The ids of all nodes, including those that are down or have no gateway.
+    pub(crate) fn members(&self) -> &[i32] {
+        self.groups.first().map_or(&[], |view| &view.members)
+    }
+
+    /// Whether a node or a running gateway has this id.
+    pub(crate) fn knows(&self, id: i32) -> bool {
+        self.members().contains(&id) || self.brokers.iter().any(|broker| broker.id == id)
+    }
+}

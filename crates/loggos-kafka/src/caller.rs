@@ -1,0 +1,77 @@
+//! The authenticated client of a connection.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use loggos_client::{Action, Client, ClientError, ErrorCode, LogId};
+
+use crate::accounts::Account;
+use crate::app::App;
+use crate::error::{Code, Failure};
+use crate::topics::{Topic, log_name};
+
+pub(crate) struct Caller {
+    pub(crate) app: Arc<App>,
+    pub(crate) account: Arc<Account>,
+    /// Presents the caller's token to the nodes.
+    pub(crate) client: Client,
+    /// The name that the client gave in its current request.
+    pub(crate) client_id: String,
+    pub(crate) host: IpAddr,
+}
+
+impl Caller {
+    pub(crate) fn permits(&self, action: Action, log: &str) -> bool {
+        self.account.token.permits(action, log)
+    }
+
+    pub(crate) fn sees(&self, log: &str) -> bool {
+        self.account.token.sees(log)
+    }
+
+    /// Records in the audit log that the caller asks for this, if the cluster has tokens.
+    pub(crate) async fn audit(&self, action: &str, subject: &str) -> Result<(), ClientError> {
+        if self.app.options.client.token.is_none() {
+            return Ok(());
+        }
+        self.app.client.audit(&self.account.token.name, action, subject).await
+    }
+
+    /// Finds a partition that the caller may see, and may perform `action` on.
+    pub(crate) async fn partition(
+        &self,
+        action: Option<Action>,
+        topic: &str,
+        index: i32,
+    ) -> Result<(Arc<Topic>, LogId), Failure> {
+        let token = &self.account.token;
+        if !token.has(Action::Admin) {
+            let log = log_name(topic, index);
+            if !token.sees(&log) || action.is_some_and(|action| !token.has(action)) {
+                let action = action.map_or("any action", Action::name);
+                let why = format!("the token `{}` does not permit {action} on {log}", token.name);
+                return Err(Code::TopicAuthorizationFailed.because(why));
+            }
+        }
+        let found = self.app.topics.partition(topic, index).await.map_err(partition_failure)?;
+        found.ok_or_else(|| Code::UnknownTopicOrPartition.because("there is no such partition"))
+    }
+}
+
+/// Translates the error of a request for a partition, which is known to have had no effect.
+pub(crate) fn partition_failure(error: ClientError) -> Failure {
+    let code = match &error {
+        ClientError::Trimmed { .. } => Code::OffsetOutOfRange,
+        ClientError::Server { code, .. } => match code {
+            ErrorCode::NoSuchLog => Code::UnknownTopicOrPartition,
+            ErrorCode::Denied | ErrorCode::Unauthenticated => Code::TopicAuthorizationFailed,
+            ErrorCode::TooLarge => Code::MessageTooLarge,
+            ErrorCode::BadRequest => Code::InvalidRecord,
+            ErrorCode::DiskFull => Code::KafkaStorageError,
+            _ => Code::NotLeaderOrFollower,
+        },
+        // Every client retries after this code. Java's consumer throws on most others.
+        _ => Code::NotLeaderOrFollower,
+    };
+    code.because(error)
+}

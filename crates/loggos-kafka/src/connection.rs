@@ -1,0 +1,164 @@
+//! Serves one client. Requests take effect, and are answered, in the order in which they arrive.
+//!
+//! Consecutive Produce requests overlap: the next one starts before the previous one is durable.
+//! Any other request waits for the earlier responses, and runs alone.
+
+mod frames;
+mod login;
+mod responses;
+mod tls;
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use loggos_client::LogId;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::accounts::Usage;
+use crate::api::{Fetch, FirstBatches, Key, Produce, Request};
+use crate::app::App;
+use crate::budget::Reservation;
+use crate::caller::Caller;
+use crate::metrics::METRICS;
+use frames::{Closed, FrameReader};
+use responses::{Response, Responses};
+
+/// The same as Kafka's default. Java's client closes idle connections a minute earlier.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(600);
+/// After this time, a client that has not logged in gives way to new connections.
+const LOGIN_GRACE: Duration = Duration::from_secs(2);
+/// Nodes check the token of each append and read, so the gateway checks it only this often.
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const WARNING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Serves a connection until it ends, or until `stop` completes.
+pub(crate) async fn serve(
+    app: Arc<App>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    stop: impl Future<Output = ()>,
+) {
+    METRICS.connections.inc();
+    if let Err(Closed::Rejected(why)) = run(app, stream, peer, stop).await {
+        METRICS.rejected_connections.inc();
+        // The protocol cannot tell the client why, so the log has to.
+        static WARNED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+        let mut warned_at = WARNED_AT.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(%peer, "disconnected a Kafka client: {why}");
+        }
+    }
+    METRICS.connections.dec();
+}
+
+async fn run(
+    app: Arc<App>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    stop: impl Future<Output = ()>,
+) -> Result<(), Closed> {
+    let mut stop = std::pin::pin!(stop);
+    let displaced = async {
+        sleep(LOGIN_GRACE).await;
+        _ = timeout(IDLE_TIME_MAX, app.crowded.notified()).await;
+    };
+    let login::Session { reader, writer, caller, place: _place } = tokio::select! {
+        session = Box::pin(login::log_in(&app, stream, peer)) => session?,
+        () = displaced => return Ok(()),
+        () = &mut stop => return Ok(()),
+    };
+    let (first_batches, fetch_start, checked_at) = Default::default();
+    let (responses, queue) = Responses::new();
+    let connection =
+        Connection { reader, responses, caller, first_batches, fetch_start, checked_at };
+    let receive = async {
+        tokio::select! {
+            biased;
+            received = connection.serve_requests() => received,
+            () = stop => Ok(()),
+        }
+    };
+    // Batches that were accepted are still answered after the last request.
+    tokio::try_join!(biased; receive.map(Ok), responses::send_all(queue, writer))?.0
+}
+
+struct Connection {
+    reader: FrameReader,
+    responses: Responses,
+    caller: Caller,
+    first_batches: FirstBatches,
+    /// The log that the next fetch reads first.
+    fetch_start: Option<LogId>,
+    /// When the caller's token was last found valid.
+    checked_at: Option<Instant>,
+}
+
+impl Connection {
+    async fn serve_requests(mut self) -> Result<(), Closed> {
+        loop {
+            let frame = self.reader.next(&self.caller.account.budgets.requests);
+            let (frame, memory) =
+                timeout(IDLE_TIME_MAX, frame).await.or(Err(Closed::Disconnected))??;
+            let mut request = Request::parse(frame)?;
+            METRICS.requests.get_or_create(&[("api", request.api.name)]).inc();
+            self.caller.client_id = std::mem::take(&mut request.client_id);
+            self.caller.account.charge(Usage::Requests, 1).await;
+            self.check_token(request.api.key).await?;
+            if request.api.key == Key::Produce {
+                self.produce(request).await?;
+            } else {
+                self.responses.drained().await;
+                Box::pin(self.serve_alone(request, &memory)).await?;
+            }
+        }
+    }
+
+    async fn check_token(&mut self, key: Key) -> Result<(), Closed> {
+        let is_recent = self.checked_at.is_some_and(|at| at.elapsed() < TOKEN_CHECK_INTERVAL);
+        if is_recent && matches!(key, Key::Produce | Key::Fetch) {
+            return Ok(());
+        }
+        if !Box::pin(self.caller.account.is_valid(&self.caller.app.client)).await? {
+            return Err(Closed::because("its token was revoked or has expired"));
+        }
+        self.checked_at = Some(Instant::now());
+        Ok(())
+    }
+
+    async fn produce(&mut self, mut request: Request) -> Result<(), Closed> {
+        let (produce, out) = (Produce::decode(&mut request.body)?, request.response());
+        let turn = self.responses.take_turn(produce.batch_count()).await;
+        let started = produce.start(&self.caller, &mut self.first_batches).await?;
+        self.responses.push(Response::Produce(started), out, turn);
+        Ok(())
+    }
+
+    async fn serve_alone(
+        &mut self,
+        mut request: Request,
+        held: &Reservation,
+    ) -> Result<(), Closed> {
+        let (key, mut out) = (request.api.key, request.response());
+        let serve = async {
+            if key == Key::Fetch {
+                let fetch = Fetch::decode(&mut request.body)?;
+                return Ok(fetch.serve(&self.caller, &mut self.fetch_start, &mut out).await);
+            }
+            request.serve(&self.caller, &mut out).await.map(|()| Reservation::default())
+        };
+        // Other requests take effect even if the client does not wait for the response.
+        let may_wait_long = matches!(key, Key::Fetch | Key::JoinGroup | Key::SyncGroup);
+        let memory = tokio::select! {
+            biased;
+            memory = serve => memory?,
+            () = self.reader.closed(), if may_wait_long => return Err(Closed::Disconnected),
+            closed = frames::stalled(held, Duration::MAX), if may_wait_long => return Err(closed),
+        };
+        self.responses.push(Response::Ready(memory), out, self.responses.take_turn(1).await);
+        Ok(())
+    }
+}

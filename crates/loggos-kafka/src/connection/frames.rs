@@ -1,0 +1,204 @@
+//! Reads and writes messages, each of which is preceded by its size.
+
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use loggos_client::ClientError;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, ReadHalf, WriteHalf};
+use tokio::time::{Instant, sleep};
+
+use super::tls::Socket;
+use crate::budget::{Budget, Reservation, SHARE_BYTES};
+use crate::error::Failure;
+use crate::wire::{Malformed, Writer};
+
+const REQUEST_BYTES_MAX: usize = SHARE_BYTES;
+/// Requests up to this size need no budget. Larger ones are accepted only after authentication.
+const SMALL_REQUEST_BYTES_MAX: usize = 16 * 1024;
+/// How long a client may hold memory that other clients are waiting for.
+const CONTENDED_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long one message may take to transfer otherwise.
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(300);
+const SLICES_MAX: usize = 256;
+
+/// Why a connection ends.
+#[derive(Debug)]
+pub(super) enum Closed {
+    /// The client has disconnected, or has been idle.
+    Disconnected,
+    Rejected(String),
+}
+
+impl Closed {
+    pub(super) fn because(why: impl ToString) -> Closed {
+        Closed::Rejected(why.to_string())
+    }
+}
+
+impl From<io::Error> for Closed {
+    fn from(error: io::Error) -> Closed {
+        let is_tls = error.kind() == io::ErrorKind::InvalidData;
+        if is_tls { Closed::because(error) } else { Closed::Disconnected }
+    }
+}
+
+impl From<Malformed> for Closed {
+    fn from(error: Malformed) -> Closed {
+        Closed::because(error)
+    }
+}
+
+impl From<Failure> for Closed {
+    fn from(error: Failure) -> Closed {
+        Closed::because(error)
+    }
+}
+
+impl From<ClientError> for Closed {
+    fn from(error: ClientError) -> Closed {
+        Closed::because(format!("the cluster is unavailable: {error}"))
+    }
+}
+
+/// Completes after `time_max`, or earlier if others need the memory that the client holds.
+pub(super) async fn stalled(held: &Reservation, time_max: Duration) -> Closed {
+    let began = Instant::now();
+    loop {
+        sleep(CONTENDED_TIME_MAX).await;
+        if held.is_contended() || began.elapsed() >= time_max {
+            return Closed::because("its request or response has held memory for too long");
+        }
+    }
+}
+
+pub(super) fn split(socket: Box<dyn Socket>) -> (FrameReader, FrameWriter) {
+    let (input, output) = tokio::io::split(socket);
+    let reader = FrameReader { input: BufReader::new(input), returned: None, size: None };
+    (reader, FrameWriter { output, chunks: VecDeque::new() })
+}
+
+pub(super) struct FrameReader {
+    input: BufReader<ReadHalf<Box<dyn Socket>>>,
+    /// A frame that was put back.
+    returned: Option<Bytes>,
+    /// The size of the next frame, if it has been read.
+    size: Option<usize>,
+}
+
+impl FrameReader {
+    async fn next_size(&mut self) -> Result<usize, Closed> {
+        let size = match self.size {
+            Some(size) => size,
+            None => *self.size.insert(self.input.read_u32().await? as usize),
+        };
+        if size > REQUEST_BYTES_MAX {
+            return Err(Closed::because(format!(
+                "a request of {size} bytes is over the limit of {REQUEST_BYTES_MAX}; does the \
+                 client speak another protocol, or TLS?"
+            )));
+        }
+        Ok(size)
+    }
+
+    /// Reads the next frame, unless it is large enough to need a budget.
+    pub(super) async fn next_small(&mut self) -> Result<Option<Bytes>, Closed> {
+        if self.returned.is_some() || self.next_size().await? > SMALL_REQUEST_BYTES_MAX {
+            return Ok(self.returned.take());
+        }
+        self.read_body(&Reservation::default()).await.map(Some)
+    }
+
+    pub(super) async fn next(&mut self, budget: &Budget) -> Result<(Bytes, Reservation), Closed> {
+        if let Some(frame) = self.next_small().await? {
+            return Ok((frame, Reservation::default()));
+        }
+        let memory = budget.reserve(self.next_size().await?).await;
+        Ok((self.read_body(&memory).await?, memory))
+    }
+
+    async fn read_body(&mut self, held: &Reservation) -> Result<Bytes, Closed> {
+        let size = self.size.take().expect("the size is read first");
+        let mut frame = Vec::with_capacity(size).limit(size);
+        let read = async {
+            while frame.has_remaining_mut() {
+                if self.input.read_buf(&mut frame).await? == 0 {
+                    return Err(Closed::Disconnected);
+                }
+            }
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            read = read => read?,
+            closed = stalled(held, TRANSFER_TIME_MAX) => return Err(closed),
+        }
+        Ok(frame.into_inner().into())
+    }
+
+    /// Makes `frame` the next one again.
+    pub(super) fn put_back(&mut self, frame: Bytes) {
+        self.returned = Some(frame);
+    }
+
+    /// Completes if the client disconnects without sending another request.
+    pub(super) async fn closed(&mut self) {
+        if self.input.fill_buf().await.is_ok_and(|bytes| !bytes.is_empty()) {
+            std::future::pending().await
+        }
+    }
+}
+
+pub(super) struct FrameWriter {
+    output: WriteHalf<Box<dyn Socket>>,
+    chunks: VecDeque<Bytes>,
+}
+
+impl FrameWriter {
+    pub(super) fn is_empty(&self) -> bool {
+        self.chunks.is_empty()
+    }
+
+    /// Ends a message, and buffers it.
+    pub(super) fn push(&mut self, mut message: Writer) {
+        message.tags();
+        let chunks = message.into_chunks();
+        let size = chunks.iter().map(Bytes::len).sum::<usize>() as u32;
+        self.chunks.push_back(Bytes::copy_from_slice(&size.to_be_bytes()));
+        self.chunks.extend(chunks.into_iter().filter(|chunk| !chunk.is_empty()));
+    }
+
+    pub(super) async fn send(&mut self, message: Writer, held: &Reservation) -> Result<(), Closed> {
+        self.push(message);
+        self.flush(held).await
+    }
+
+    pub(super) async fn flush(&mut self, held: &Reservation) -> Result<(), Closed> {
+        tokio::select! {
+            biased;
+            written = self.write_chunks() => Ok(written?),
+            closed = stalled(held, TRANSFER_TIME_MAX) => Err(closed),
+        }
+    }
+
+    async fn write_chunks(&mut self) -> io::Result<()> {
+        while !self.chunks.is_empty() {
+            let slices = self.chunks.iter().take(SLICES_MAX).map(|chunk| IoSlice::new(chunk));
+            let slices = Vec::from_iter(slices);
+            let mut written = self.output.write_vectored(&slices).await?;
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            while let Some(chunk) = self.chunks.front_mut() {
+                if written < chunk.len() {
+                    chunk.advance(written);
+                    break;
+                }
+                written -= chunk.len();
+                self.chunks.pop_front();
+            }
+        }
+        self.output.flush().await
+    }
+}

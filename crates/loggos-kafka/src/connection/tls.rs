@@ -1,0 +1,49 @@
+//! Detects TLS from the first byte of a connection, and enforces the gateway's TLS policy.
+
+use std::io;
+
+use loggos_client::Secret;
+use loggos_tls::{Role, Session, TlsError, is_handshake};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+
+use crate::options::TlsOptions;
+
+/// A connection in plain text, or decrypted.
+pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
+
+/// Returns the connection, and the secret that the client's certificate stands for.
+pub(super) async fn open(
+    stream: TcpStream,
+    options: Option<&TlsOptions>,
+) -> io::Result<(Box<dyn Socket>, Option<Secret>)> {
+    let refusal = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
+    stream.set_nodelay(true)?;
+    let Some(options) = options else { return Ok((Box::new(stream), None)) };
+    let mut first = [0];
+    if stream.peek(&mut first).await? == 0 {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    if !is_handshake(first[0]) {
+        if options.is_required || options.verifies_clients {
+            return Err(refusal("TLS is required; set security.protocol to SSL or SASL_SSL"));
+        }
+        return Ok((Box::new(stream), None));
+    }
+    let certificates = &options.certificates;
+    let config = certificates.server_config(Vec::new());
+    let config = config.ok_or_else(|| refusal("the gateway has no certificate"))?;
+    let stream = TlsAcceptor::from(config).accept(stream).await.map_err(TlsError::explain)?;
+    let (session, cluster) = (stream.get_ref().1, certificates.subject().map(|own| own.cluster));
+    let is_known = Session::peer_of(session)
+        .is_some_and(|peer| Some(peer.cluster) == cluster && peer.role != Role::Authority);
+    if options.verifies_clients && !is_known {
+        return Err(refusal("it presented no certificate of this cluster"));
+    }
+    let cluster = cluster.or_else(|| certificates.cluster()).unwrap_or_default();
+    let name = Session::client_name_of(session, &cluster);
+    Ok((Box::new(stream), name.and_then(|name| Secret::of_certificate(&name).ok())))
+}

@@ -1,0 +1,105 @@
+//! Consumer groups and their committed offsets.
+//!
+//! A group's name assigns it to one of a fixed number of *shards*. Each shard has a log, and the
+//! gateway at that log's leader is its coordinator. The public items exist for the simulator, and
+//! are not a stable interface.
+
+mod coordinator;
+mod driver;
+mod group;
+mod members;
+mod membership;
+mod messages;
+mod offsets;
+mod record;
+mod settings;
+mod shard;
+mod step;
+mod store;
+
+pub use driver::Ownership;
+pub use messages::{
+    Claim, Description, Header, Identity, Join, Joined, Offset, OffsetsByTopic, Partitions,
+    Profile, State, Synchronize, TopicOffsets,
+};
+pub(crate) use offsets::METADATA_BYTES_MAX;
+pub use settings::Settings;
+pub use shard::Shard;
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::FutureExt;
+use futures_util::future::try_join_all;
+use loggos_client::{Client, GroupId};
+
+use crate::brokers::{Broker, Brokers};
+use crate::error::Code;
+
+/// Part of the stored format: another number would look for groups in the wrong logs.
+const SHARDS: usize = 16;
+
+/// The name under which the scopes of access tokens cover a group.
+pub fn scope_name(group: &str) -> String {
+    format!("kafka-groups/{group}")
+}
+
+fn shard_of(group: &str) -> usize {
+    crc32c::crc32c(group.as_bytes()) as usize % SHARDS
+}
+
+fn log_name(shard: usize) -> String {
+    format!("loggos/kafka/groups/{shard}")
+}
+
+/// This gateway's coordinators.
+pub(crate) struct Groups {
+    brokers: Arc<Brokers>,
+    /// Each shard, with the consensus group that holds its log.
+    shards: Vec<(GroupId, Shard)>,
+    /// No log is taken over before the first request, because a restore may still be writing it.
+    is_wanted: Arc<AtomicBool>,
+}
+
+impl Groups {
+    pub(crate) fn start(client: Client, brokers: Arc<Brokers>) -> Arc<Groups> {
+        let count = client.group_count().now_or_never().and_then(Result::ok);
+        let count = count.expect("a client learns the number of groups when it connects");
+        let is_wanted = Arc::new(AtomicBool::new(false));
+        let shards = Vec::from_iter((0..SHARDS).map(log_name).map(|name| {
+            let (home, brokers) = (GroupId::of_log_name(&name, count), brokers.clone());
+            let is_wanted = is_wanted.clone();
+            let is_owner = Arc::new(move || {
+                Some(
+                    is_wanted.load(Ordering::Relaxed)
+                        && brokers.leader_of(home)?.id == brokers.own_id(),
+                )
+            });
+            let nonce = u128::from(RandomState::new().hash_one(&name)) << 64;
+            (home, Shard::start(client.clone(), name, Settings::default(), is_owner, nonce))
+        }));
+        Arc::new(Groups { brokers, shards, is_wanted })
+    }
+
+    pub(crate) fn shard(&self, group: &str) -> &Shard {
+        self.is_wanted.store(true, Ordering::Relaxed);
+        &self.shards[shard_of(group)].1
+    }
+
+    pub(crate) fn coordinator(&self, group: &str) -> Option<Broker> {
+        self.brokers.leader_of(self.shards[shard_of(group)].0)
+    }
+
+    /// Lists the groups that this gateway coordinates. Clients ask every broker.
+    pub(crate) async fn list(&self) -> Result<Vec<(String, Header)>, Code> {
+        self.is_wanted.store(true, Ordering::Relaxed);
+        self.brokers.on_demand().await;
+        let mut lists = Vec::new();
+        for (home, shard) in &self.shards {
+            let leader = self.brokers.leader_of(*home).ok_or(Code::CoordinatorNotAvailable)?;
+            lists.extend((leader.id == self.brokers.own_id()).then(|| shard.list()));
+        }
+        Ok(try_join_all(lists).await.or(Err(Code::CoordinatorLoadInProgress))?.concat())
+    }
+}

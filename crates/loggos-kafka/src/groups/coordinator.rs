@@ -1,0 +1,141 @@
+//! The groups of one shard, as a pure state machine: requests and elapsed time in, effects out.
+//!
+//! Time is measured on the *shard's clock*, which counts how long the shard has had a coordinator
+//! and is stored with every record. No downtime, old backup or wrong date can expire an offset.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::group::Group;
+use super::messages::{Reply, Request, Ticket};
+use super::record::Record;
+use super::settings::Settings;
+use super::step::{Effects, Step};
+use crate::error::Code;
+
+/// How often offsets are checked for expiry, and the clock is stored.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// The longest name of a group. Every record repeats it.
+const NAME_BYTES_MAX: usize = 1024;
+
+/// The state that a shard's records describe.
+#[derive(Debug, Default)]
+pub(super) struct Stored {
+    pub groups: BTreeMap<String, Group>,
+    time: Duration,
+}
+
+impl Stored {
+    pub(super) fn replay(&mut self, Record { time, group, change }: Record) {
+        self.time = self.time.max(time);
+        self.groups.entry(group).or_default().replay(time, change);
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Coordinator {
+    settings: Settings,
+    groups: BTreeMap<String, Group>,
+    /// The groups that have a timeout running.
+    active: BTreeSet<String>,
+    bytes: usize,
+    now: Duration,
+    swept_at: Duration,
+    last_member_number: u128,
+    effects: Effects,
+}
+
+impl Coordinator {
+    /// Member ids are numbered from `nonce`, which must be far from that of any other coordinator.
+    pub(super) fn new(stored: Stored, settings: Settings, nonce: u128) -> Coordinator {
+        let Stored { mut groups, time: now } = stored;
+        groups.retain(|_, group| group.exists());
+        groups.values_mut().for_each(|group| group.membership.resume(now));
+        Coordinator {
+            settings,
+            active: groups.keys().cloned().collect(),
+            bytes: groups.values().map(Group::bytes).sum(),
+            groups,
+            now,
+            swept_at: now,
+            last_member_number: nonce,
+            effects: Effects::default(),
+        }
+    }
+
+    /// The approximate size of the state in memory.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn take_effects(&mut self) -> Effects {
+        std::mem::take(&mut self.effects)
+    }
+
+    /// Every ticket gets exactly one reply, though a join or a request for an assignment may wait.
+    pub(super) fn serve(&mut self, ticket: Ticket, name: &str, request: Request) {
+        if name.len() > NAME_BYTES_MAX {
+            return self.effects.replies.push((ticket, Err(Code::InvalidGroupId)));
+        }
+        self.step(name, |group, step| {
+            if let Some(reply) = group.serve(ticket, request, step).transpose() {
+                step.reply(ticket, reply);
+            }
+        });
+    }
+
+    pub(super) fn list(&mut self, ticket: Ticket) {
+        let groups = self.groups.iter();
+        let groups = groups.map(|(name, group)| (name.clone(), group.membership.header.clone()));
+        self.effects.replies.push((ticket, Ok(Reply::Listed(groups.collect()))));
+    }
+
+    /// Advances the clock, and acts on the timeouts that have passed.
+    pub(super) fn tick(&mut self, elapsed: Duration) {
+        self.now += elapsed;
+        for name in self.active.clone() {
+            self.step(&name, |group, step| group.membership.tick(step));
+        }
+        if self.now >= self.swept_at + SWEEP_INTERVAL && !self.groups.is_empty() {
+            self.swept_at = self.now;
+            self.effects.records.push(Record::clock(self.now));
+            for name in Vec::from_iter(self.groups.keys().cloned()) {
+                self.step(&name, Group::expire);
+            }
+        }
+    }
+
+    fn step(&mut self, name: &str, act: impl FnOnce(&mut Group, &mut Step)) {
+        let group = self.groups.entry(name.to_owned()).or_default();
+        let mut step = Step {
+            now: self.now,
+            group: name,
+            settings: &self.settings,
+            room_bytes: self.settings.bytes_max.saturating_sub(self.bytes),
+            last_member_number: &mut self.last_member_number,
+            effects: &mut self.effects,
+        };
+        self.bytes -= group.bytes();
+        act(group, &mut step);
+        self.bytes += group.bytes();
+        if group.membership.is_active() {
+            self.active.insert(name.to_owned());
+        } else {
+            self.active.remove(name);
+        }
+        if !group.exists() {
+            self.groups.remove(name);
+        }
+    }
+
+    /// Records that describe the whole state.
+    pub(super) fn snapshot(&self) -> Vec<Record> {
+        let mut records = vec![Record::clock(self.now)];
+        for (name, Group { membership, offsets }) in &self.groups {
+            for (time, change) in membership.snapshot().chain(offsets.snapshot()) {
+                records.push(Record { time, group: name.clone(), change });
+            }
+        }
+        records
+    }
+}

@@ -1,0 +1,129 @@
+//! The task that connects a shard's coordinator to its log, its callers and the time.
+//!
+//! Requests that arrive during one append share the next. Every reply waits until the log has
+//! confirmed this coordinator, so a deposed one never answers from its memory.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use loggos_client::{Client, ReadLevel};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::coordinator::Coordinator;
+use super::messages::{Reply, Request, Ticket};
+use super::settings::Settings;
+use super::step::Effects;
+use super::store::{Store, StoreError};
+use crate::error::Code;
+
+/// The most requests in a shard's queue. Further callers wait.
+pub(super) const JOBS_MAX: usize = 1024;
+/// The resolution of timeouts.
+const TICK: Duration = Duration::from_millis(100);
+/// The most time that one tick counts. Members cannot be heard while the log or this process
+/// stalls, so a stall must not use up their sessions.
+const TICK_MAX: Duration = Duration::from_millis(500);
+/// How often a gateway without requests checks whether it should take over.
+const STANDBY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Says whether this gateway should coordinate a shard, or `None` while that is unknown. A wrong
+/// answer costs only availability.
+pub type Ownership = Arc<dyn Fn() -> Option<bool> + Send + Sync>;
+
+/// Dropping a job tells its caller to look for the coordinator again.
+pub(super) struct Job {
+    /// The group and its request, or `None` to list the groups.
+    pub request: Option<(String, Request)>,
+    pub reply: oneshot::Sender<Result<Reply, Code>>,
+}
+
+pub(super) struct Driver {
+    pub client: Client,
+    pub log_name: String,
+    pub settings: Settings,
+    pub is_owner: Ownership,
+    pub nonce: u128,
+    pub jobs: mpsc::Receiver<Job>,
+    pub state_bytes: Arc<AtomicUsize>,
+}
+
+impl Driver {
+    /// Runs until the shard's handle is dropped.
+    pub(super) async fn run(mut self) {
+        let (mut batch, mut is_unused) = (Vec::new(), false);
+        let mut last_error = String::new();
+        while timeout(STANDBY_INTERVAL, self.jobs.recv_many(&mut batch, JOBS_MAX)).await != Ok(0) {
+            if (self.is_owner)() != Some(true) {
+                is_unused = false;
+                batch.clear();
+            } else if !is_unused || !batch.is_empty() {
+                let result = self.coordinate_if_used(&mut batch).await;
+                is_unused = result.is_ok();
+                if let Err(error) = result.map_err(|error| error.to_string()) {
+                    if error != last_error {
+                        tracing::info!(log = self.log_name, error, "not coordinating Kafka groups");
+                        last_error = error;
+                    }
+                    self.state_bytes.store(0, Ordering::Relaxed);
+                    batch.clear();
+                    sleep(TICK).await;
+                }
+            }
+        }
+    }
+
+    /// Returns `Ok` at once if the shard has no log and no request needs one.
+    async fn coordinate_if_used(&mut self, batch: &mut Vec<Job>) -> Result<(), StoreError> {
+        if batch.iter().any(|job| job.request.is_some())
+            || self.client.find_log(&self.log_name, ReadLevel::ReadIndex).await?.is_some()
+        {
+            self.coordinate(batch).await?;
+        }
+        batch.drain(..).for_each(|job| _ = job.reply.send(Ok(Reply::Listed(Vec::new()))));
+        Ok(())
+    }
+
+    async fn coordinate(&mut self, batch: &mut Vec<Job>) -> Result<Infallible, StoreError> {
+        let (mut store, stored) =
+            Store::take_over(&self.client, &self.log_name, self.settings.clone()).await?;
+        self.nonce = self.nonce.wrapping_add(1 << 48);
+        let mut coordinator = Coordinator::new(stored, self.settings.clone(), self.nonce);
+        let (mut callers, mut ticket, mut ticked_at) = (BTreeMap::new(), Ticket(0), Instant::now());
+        while (self.is_owner)() != Some(false) && !self.jobs.is_closed() {
+            // A caller that has gone may have sent a newer commit on another connection.
+            for Job { request, reply } in batch.drain(..).filter(|job| !job.reply.is_closed()) {
+                ticket.0 += 1;
+                callers.insert(ticket, reply);
+                match request {
+                    Some((group, request)) => coordinator.serve(ticket, &group, request),
+                    None => coordinator.list(ticket),
+                }
+            }
+            if ticked_at.elapsed() >= TICK {
+                coordinator.tick(ticked_at.elapsed().min(TICK_MAX));
+                ticked_at = Instant::now();
+            }
+            self.state_bytes.store(coordinator.bytes(), Ordering::Relaxed);
+
+            let Effects { records, replies } = coordinator.take_effects();
+            if !records.is_empty() {
+                store.append(&records).await?;
+            } else if !replies.is_empty() {
+                store.confirm().await?;
+            }
+            for (ticket, reply) in replies {
+                let _ = callers.remove(&ticket).map(|caller| caller.send(reply));
+            }
+
+            if store.wants_snapshot() {
+                store.rewrite(&coordinator.snapshot()).await?;
+            }
+            let _ = timeout_at(ticked_at + TICK, self.jobs.recv_many(batch, JOBS_MAX)).await;
+        }
+        Err(StoreError::Deposed)
+    }
+}

@@ -1,0 +1,106 @@
+//! One consumer group: the rules that connect its membership and its offsets.
+
+use std::time::Duration;
+
+use super::membership::Membership;
+use super::messages::{Partitions, Reply, Request, State, Ticket};
+use super::offsets::Offsets;
+use super::record::Change;
+use super::step::Step;
+use crate::error::Code;
+
+/// How long a group with neither members nor offsets stays listed.
+const LINGER: Duration = Duration::from_secs(10 * 60);
+/// What a group is assumed to take in memory, apart from its members and offsets.
+const GROUP_BYTES: usize = 2048;
+
+#[derive(Debug, Default)]
+pub(super) struct Group {
+    pub membership: Membership,
+    pub offsets: Offsets,
+}
+
+impl Group {
+    /// Applies a record of the log.
+    pub(super) fn replay(&mut self, time: Duration, change: Change) {
+        match change {
+            Change::Offsets { topic, offsets } => self.offsets.put(topic, offsets, time),
+            Change::OffsetsRemoved { topic, partitions } => {
+                self.offsets.remove(&topic, &partitions)
+            }
+            Change::GroupRemoved => *self = Group::default(),
+            change => self.membership.replay(time, change),
+        }
+    }
+
+    /// A group exists from its first join or commit until it is deleted or expires.
+    pub(super) fn exists(&self) -> bool {
+        let Group { membership, offsets } = self;
+        membership.is_active() || membership.header.generation != 0 || !offsets.is_empty()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        if self.exists() { GROUP_BYTES + self.membership.bytes() + self.offsets.bytes() } else { 0 }
+    }
+
+    /// Returns `None` if the reply is sent through the ticket instead.
+    pub(super) fn serve(
+        &mut self,
+        ticket: Ticket,
+        request: Request,
+        step: &mut Step,
+    ) -> Result<Option<Reply>, Code> {
+        let reply = match request {
+            Request::Join(join) => return self.membership.join(ticket, join, step),
+            Request::Synchronize(it) => return self.membership.synchronize(ticket, it, step),
+            Request::Heartbeat(claim) => {
+                self.membership.heartbeat(&claim, step.now)?;
+                Reply::Done
+            }
+            Request::Leave(leavers) => self.membership.leave(&leavers, step)?,
+            Request::Commit(claim, offsets) => {
+                self.membership.permit_commit(&claim, step.now)?;
+                self.offsets.commit(offsets, step)?;
+                Reply::Done
+            }
+            Request::Fetch(None) => Reply::Offsets(self.offsets.all()),
+            Request::Fetch(Some(wanted)) => Reply::Offsets(self.offsets.select(wanted)),
+            _ if !self.exists() => return Err(Code::GroupIdNotFound),
+            Request::DeleteOffsets(unwanted) => self.delete_offsets(unwanted, step)?,
+            Request::Describe => Reply::Described(self.membership.describe()),
+            Request::Delete if self.membership.header.state == State::Empty => {
+                self.delete(step);
+                Reply::Done
+            }
+            Request::Delete => return Err(Code::NonEmptyGroup),
+        };
+        Ok(Some(reply))
+    }
+
+    fn delete_offsets(&mut self, mut unwanted: Partitions, step: &mut Step) -> Result<Reply, Code> {
+        let subscribed = self.membership.subscribed_topics().ok_or(Code::NonEmptyGroup)?;
+        unwanted.retain(|topic, _| !subscribed.contains(topic));
+        self.offsets.delete(unwanted, step);
+        Ok(Reply::Subscribed(subscribed))
+    }
+
+    fn delete(&mut self, step: &mut Step) {
+        *self = Group::default();
+        step.write(Change::GroupRemoved);
+    }
+
+    /// Deletes unused offsets, and then the group if nothing is left of it.
+    pub(super) fn expire(&mut self, step: &mut Step) {
+        let unchanged_for = step.now.saturating_sub(self.membership.changed_at);
+        let is_settled = match self.membership.header.state {
+            State::Empty => unchanged_for >= step.settings.retention,
+            state => state == State::Stable,
+        };
+        if is_settled && let Some(subscribed) = self.membership.subscribed_topics() {
+            self.offsets.expire(&subscribed, step);
+        }
+        if self.offsets.is_empty() && !self.membership.is_active() && unchanged_for >= LINGER {
+            self.delete(step);
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The table of a group's members: who they are, what they wait for and which assignors they share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::messages::{Identity, Profile, Ticket};
+use super::step::Step;
+use crate::error::Code;
+use crate::wire::Reader;
+
+#[derive(Debug, Default)]
+pub(super) struct Member {
+    pub profile: Profile,
+    pub assignment: Bytes,
+    pub heard_at: Duration,
+    /// Its join while a rebalance is prepared, or its request for an assignment while one completes.
+    pub waiting: Option<Ticket>,
+}
+
+impl Member {
+    /// A member that waits for the coordinator cannot send heartbeats, so it does not expire.
+    pub(super) fn is_expired(&self, now: Duration) -> bool {
+        self.waiting.is_none() && now >= self.heard_at + self.profile.session_timeout
+    }
+
+    /// Holds a request back. It supersedes an earlier one, which the client has given up on.
+    pub(super) fn wait(&mut self, ticket: Ticket, step: &mut Step) {
+        step.reject(self.waiting.replace(ticket), Code::RebalanceInProgress);
+    }
+
+    /// Takes the waiting request in order to answer it, and restarts the session.
+    pub(super) fn wake(&mut self, now: Duration) -> Option<Ticket> {
+        self.waiting.take().inspect(|_| self.heard_at = now)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Members {
+    pub by_id: BTreeMap<String, Member>,
+}
+
+impl Members {
+    pub(super) fn profiles(&self) -> impl Iterator<Item = &Profile> {
+        self.by_id.values().map(|member| &member.profile)
+    }
+
+    pub(super) fn ids_where(&self, is_wanted: impl Fn(&Member) -> bool) -> Vec<String> {
+        self.by_id
+            .iter()
+            .filter(|(_, member)| is_wanted(member))
+            .map(|(id, _)| id.clone())
+            .collect()
+    }
+
+    /// Finds a static member by its instance id, and any other by its member id.
+    pub(super) fn find(&self, identity: &Identity) -> Option<&Profile> {
+        match self.by_id.get(&identity.member).map(|member| &member.profile) {
+            Some(profile) if profile.identity == *identity => Some(profile),
+            found if identity.instance.is_none() => found,
+            _ => self.profiles().find(|profile| profile.identity.instance == identity.instance),
+        }
+    }
+
+    /// Returns the member, unless it is unknown or a newer process has taken its instance id.
+    pub(super) fn verify(&mut self, identity: &Identity) -> Result<&mut Member, Code> {
+        if self.find(identity).ok_or(Code::UnknownMemberId)?.identity.member != identity.member {
+            return Err(Code::FencedInstanceId);
+        }
+        self.by_id.get_mut(&identity.member).ok_or(Code::UnknownMemberId)
+    }
+
+    /// The assignors of `profile` that every other member supports too.
+    pub(super) fn shared_protocols<'a>(&self, profile: &'a Profile) -> Vec<&'a str> {
+        let own = self.find(&profile.identity).map(|own| &own.identity);
+        let others = || self.profiles().filter(|other| Some(&other.identity) != own);
+        let names = profile.protocols.iter().map(|(name, _)| name.as_str());
+        names.filter(|name| others().all(|other| other.subscription(name).is_some())).collect()
+    }
+
+    /// The shared assignor that most members prefer.
+    pub(super) fn elect_protocol(&self) -> Option<&str> {
+        let shared = self.shared_protocols(self.profiles().next()?);
+        let mut votes = BTreeMap::<&str, usize>::new();
+        for profile in self.profiles() {
+            let mut names = profile.protocols.iter().map(|(name, _)| name.as_str());
+            *votes.entry(names.find(|name| shared.contains(name))?).or_default() += 1;
+        }
+        votes.into_iter().max_by_key(|(_, votes)| *votes).map(|(name, _)| name)
+    }
+
+    pub(super) fn rebalance_timeout(&self) -> Duration {
+        self.profiles().map(|profile| profile.rebalance_timeout).max().unwrap_or_default()
+    }
+
+    /// The topics that consumers subscribe to, or `None` if a subscription is unreadable. Every
+    /// version of a subscription begins with the version and the topics.
+    pub(super) fn subscribed_topics(&self) -> Option<BTreeSet<String>> {
+        let mut topics = BTreeSet::new();
+        for (_, subscription) in self.profiles().flat_map(|profile| &profile.protocols) {
+            let mut input = Reader::new(subscription.clone(), 0, false);
+            topics.extend(input.i16().and_then(|_| input.array(Reader::string)).ok()?);
+        }
+        Some(topics)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.by_id.values().map(|member| member.profile.bytes() + member.assignment.len()).sum()
+    }
+}

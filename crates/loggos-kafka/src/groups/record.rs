@@ -1,0 +1,181 @@
+//! The records of a shard's log, as `docs/formats.md` describes them.
+//!
+//! Each record sets or removes one part of the state. Writing the current state again therefore
+//! changes nothing, so a snapshot needs no markers and may be interrupted anywhere.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::messages::{Header, Identity, Offset, Profile, State, TopicOffsets};
+use crate::wire::{Decoded, Malformed, Reader, Writer};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Record {
+    /// When the change happened, on the shard's clock.
+    pub time: Duration,
+    pub group: String,
+    pub change: Change,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    /// Records only the time, and belongs to no group.
+    Clock,
+    Header(Header),
+    /// Adds or updates a member. It replaces any member with the same instance id.
+    Member(Profile),
+    Assignment {
+        member: String,
+        assignment: Bytes,
+    },
+    MemberRemoved(String),
+    Offsets {
+        topic: String,
+        offsets: TopicOffsets,
+    },
+    OffsetsRemoved {
+        topic: String,
+        partitions: Vec<i32>,
+    },
+    GroupRemoved,
+}
+
+impl Record {
+    pub(super) fn clock(time: Duration) -> Record {
+        Record { time, group: String::new(), change: Change::Clock }
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = Writer::new(0, true);
+        write_duration(&mut out, self.time);
+        out.string(&self.group);
+        match &self.change {
+            Change::Clock => out.i8(0),
+            Change::Header(header) => {
+                out.i8(1);
+                write_header(&mut out, header);
+            }
+            Change::Member(profile) => {
+                out.i8(2);
+                write_profile(&mut out, profile);
+            }
+            Change::Assignment { member, assignment } => {
+                out.i8(3);
+                out.string(member);
+                out.bytes(assignment);
+            }
+            Change::MemberRemoved(member) => {
+                out.i8(4);
+                out.string(member);
+            }
+            Change::Offsets { topic, offsets } => {
+                out.i8(5);
+                out.string(topic);
+                write_offsets(&mut out, offsets);
+            }
+            Change::OffsetsRemoved { topic, partitions } => {
+                out.i8(6);
+                out.string(topic);
+                out.array(partitions.iter().copied(), Writer::i32);
+            }
+            Change::GroupRemoved => out.i8(7),
+        }
+        out.into_bytes()
+    }
+
+    pub(super) fn decode(bytes: Bytes) -> Decoded<Record> {
+        let input = &mut Reader::new(bytes, 0, true);
+        let (time, group) = (read_duration(input)?, input.string()?);
+        let change = match input.i8()? {
+            0 => Change::Clock,
+            1 => Change::Header(read_header(input)?),
+            2 => Change::Member(read_profile(input)?),
+            3 => Change::Assignment { member: input.string()?, assignment: input.owned_bytes()? },
+            4 => Change::MemberRemoved(input.string()?),
+            5 => Change::Offsets { topic: input.string()?, offsets: read_offsets(input)? },
+            6 => {
+                let topic = input.string()?;
+                Change::OffsetsRemoved { topic, partitions: input.array(Reader::i32)? }
+            }
+            7 => Change::GroupRemoved,
+            _ => return Err(Malformed("this version does not know its kind")),
+        };
+        Ok(Record { time, group, change })
+    }
+}
+
+fn write_duration(out: &mut Writer, duration: Duration) {
+    out.i64(duration.as_millis() as i64);
+}
+
+fn read_duration(input: &mut Reader) -> Decoded<Duration> {
+    input.i64()?.try_into().map(Duration::from_millis).or(Err(Malformed("a time is negative")))
+}
+
+fn write_header(out: &mut Writer, header: &Header) {
+    out.i8(header.state as i8);
+    out.i32(header.generation);
+    out.string(&header.protocol_type);
+    out.string(&header.protocol);
+    out.string(&header.leader);
+}
+
+fn read_header(input: &mut Reader) -> Decoded<Header> {
+    Ok(Header {
+        state: match input.i8()? {
+            0 => State::Empty,
+            1 => State::PreparingRebalance,
+            2 => State::CompletingRebalance,
+            3 => State::Stable,
+            _ => return Err(Malformed("this version does not know the group's state")),
+        },
+        generation: input.i32()?,
+        protocol_type: input.string()?,
+        protocol: input.string()?,
+        leader: input.string()?,
+    })
+}
+
+fn write_profile(out: &mut Writer, profile: &Profile) {
+    out.string(&profile.identity.member);
+    out.nullable_string(profile.identity.instance.as_deref());
+    out.string(&profile.client_id);
+    out.string(&profile.host);
+    write_duration(out, profile.session_timeout);
+    write_duration(out, profile.rebalance_timeout);
+    out.array(&profile.protocols, |out, (name, subscription)| {
+        out.string(name);
+        out.bytes(subscription);
+    });
+}
+
+fn read_profile(input: &mut Reader) -> Decoded<Profile> {
+    Ok(Profile {
+        identity: Identity { member: input.string()?, instance: input.nullable_string()? },
+        client_id: input.string()?,
+        host: input.string()?,
+        session_timeout: read_duration(input)?,
+        rebalance_timeout: read_duration(input)?,
+        protocols: input.array(|input| Ok((input.string()?, input.owned_bytes()?)))?,
+    })
+}
+
+fn write_offsets(out: &mut Writer, offsets: &TopicOffsets) {
+    out.uuid(offsets.topic_id);
+    out.array(&offsets.partitions, |out, (index, offset)| {
+        out.i32(*index);
+        out.i64(offset.offset);
+        out.i32(offset.leader_epoch);
+        out.string(&offset.metadata);
+    });
+}
+
+fn read_offsets(input: &mut Reader) -> Decoded<TopicOffsets> {
+    let topic_id = input.uuid()?;
+    let partitions = input.array(|input| {
+        let (index, offset, leader_epoch) = (input.i32()?, input.i64()?, input.i32()?);
+        Ok((index, Offset { offset, leader_epoch, metadata: input.string()? }))
+    })?;
+    Ok(TopicOffsets { topic_id, partitions: partitions.into_iter().collect() })
+}

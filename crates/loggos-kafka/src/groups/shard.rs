@@ -1,0 +1,149 @@
+//! The interface of a shard's coordinator, for the request handlers and the simulator.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use loggos_client::Client;
+use tokio::sync::{mpsc, oneshot};
+
+use super::driver::{Driver, JOBS_MAX, Job, Ownership};
+use super::messages::{
+    Claim, Description, Header, Identity, Join, Joined, OffsetsByTopic, Partitions, Reply, Request,
+    Synchronize,
+};
+use super::settings::Settings;
+use crate::error::Code;
+
+/// One gateway's coordinator for the groups that share a log.
+///
+/// A call fails with [`Code::NotCoordinator`] if the gateway does not coordinate the shard, or
+/// stops doing so. In the second case the call may have taken effect.
+#[derive(Debug)]
+pub struct Shard {
+    jobs: mpsc::Sender<Job>,
+    state_bytes: Arc<AtomicUsize>,
+}
+
+impl Shard {
+    /// Spawns the shard's task. `nonce` is a random number that makes member ids unique.
+    pub fn start(
+        client: Client,
+        log_name: String,
+        settings: Settings,
+        is_owner: Ownership,
+        nonce: u128,
+    ) -> Shard {
+        let (sender, jobs) = mpsc::channel(JOBS_MAX);
+        let shard = Shard { jobs: sender, state_bytes: Arc::default() };
+        let state_bytes = shard.state_bytes.clone();
+        tokio::spawn(
+            Driver { client, log_name, settings, is_owner, nonce, jobs, state_bytes }.run(),
+        );
+        shard
+    }
+
+    /// How much of [`Settings::bytes_max`] is in use. Zero unless this gateway coordinates.
+    pub fn state_bytes(&self) -> usize {
+        self.state_bytes.load(Ordering::Relaxed)
+    }
+
+    async fn submit(&self, request: Option<(String, Request)>) -> Result<Reply, Code> {
+        let (reply, receiver) = oneshot::channel();
+        self.jobs.send(Job { request, reply }).await.or(Err(Code::NotCoordinator))?;
+        receiver.await.unwrap_or(Err(Code::NotCoordinator))
+    }
+
+    async fn ask(&self, group: &str, request: Request) -> Result<Reply, Code> {
+        self.submit(Some((group.to_owned(), request))).await
+    }
+
+    /// Joins a group, and waits for the generation to begin.
+    pub async fn join(&self, group: &str, join: Join) -> Result<Joined, Code> {
+        match self.ask(group, Request::Join(join)).await? {
+            Reply::Joined(joined) => Ok(joined),
+            _ => Err(Code::UnknownServerError),
+        }
+    }
+
+    /// Waits for the member's assignment.
+    pub async fn synchronize(
+        &self,
+        group: &str,
+        request: Synchronize,
+    ) -> Result<(Header, Bytes), Code> {
+        match self.ask(group, Request::Synchronize(request)).await? {
+            Reply::Assigned(header, assignment) => Ok((header, assignment)),
+            _ => Err(Code::UnknownServerError),
+        }
+    }
+
+    /// Keeps a member's session alive.
+    pub async fn heartbeat(&self, group: &str, claim: Claim) -> Result<(), Code> {
+        self.ask(group, Request::Heartbeat(claim)).await.map(drop)
+    }
+
+    /// Removes members, and returns the result for each.
+    pub async fn leave(&self, group: &str, leavers: Vec<Identity>) -> Result<Vec<Code>, Code> {
+        match self.ask(group, Request::Leave(leavers)).await? {
+            Reply::Left(codes) => Ok(codes),
+            _ => Err(Code::UnknownServerError),
+        }
+    }
+
+    /// Returns once the offsets are durable.
+    pub async fn commit(
+        &self,
+        group: &str,
+        claim: Claim,
+        offsets: OffsetsByTopic,
+    ) -> Result<(), Code> {
+        self.ask(group, Request::Commit(claim, offsets)).await.map(drop)
+    }
+
+    /// Returns the committed offsets of these partitions, or of all.
+    pub async fn fetch(
+        &self,
+        group: &str,
+        wanted: Option<Partitions>,
+    ) -> Result<OffsetsByTopic, Code> {
+        match self.ask(group, Request::Fetch(wanted)).await? {
+            Reply::Offsets(offsets) => Ok(offsets),
+            _ => Err(Code::UnknownServerError),
+        }
+    }
+
+    /// Deletes offsets, except in the topics that the group subscribes to, which it returns.
+    pub async fn delete_offsets(
+        &self,
+        group: &str,
+        unwanted: Partitions,
+    ) -> Result<BTreeSet<String>, Code> {
+        match self.ask(group, Request::DeleteOffsets(unwanted)).await? {
+            Reply::Subscribed(topics) => Ok(topics),
+            _ => Err(Code::UnknownServerError),
+        }
+    }
+
+    /// Returns a group's state and members.
+    pub async fn describe(&self, group: &str) -> Result<Description, Code> {
+        match self.ask(group, Request::Describe).await? {
+            Reply::Described(description) => Ok(description),
+            _ => Err(Code::UnknownServerError),
+        }
+    }
+
+    /// Deletes a group that has no members, with its offsets.
+    pub async fn delete(&self, group: &str) -> Result<(), Code> {
+        self.ask(group, Request::Delete).await.map(drop)
+    }
+
+    /// Returns the names and states of the shard's groups.
+    pub async fn list(&self) -> Result<Vec<(String, Header)>, Code> {
+        match self.submit(None).await? {
+            Reply::Listed(groups) => Ok(groups),
+            _ => Err(Code::UnknownServerError),
+        }
+    }
+}

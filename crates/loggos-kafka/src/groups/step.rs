@@ -1,0 +1,49 @@
+//! The inputs and outputs of one step of a group's state machine.
+
+use std::time::Duration;
+
+use super::messages::{Reply, Ticket};
+use super::record::{Change, Record};
+use super::settings::Settings;
+use crate::error::Code;
+
+/// The most characters of a client's name that a member id repeats.
+const ID_PREFIX_CHARS_MAX: usize = 255;
+
+/// The output of a coordinator. No reply may be sent before all of the records are durable.
+#[derive(Debug, Default)]
+pub(super) struct Effects {
+    /// Every prefix leaves a valid state, so the records may be split over several appends.
+    pub records: Vec<Record>,
+    pub replies: Vec<(Ticket, Result<Reply, Code>)>,
+}
+
+pub(super) struct Step<'a> {
+    pub now: Duration,
+    pub group: &'a str,
+    pub settings: &'a Settings,
+    /// How much the group may grow.
+    pub room_bytes: usize,
+    pub last_member_number: &'a mut u128,
+    pub effects: &'a mut Effects,
+}
+
+impl Step<'_> {
+    pub(super) fn write(&mut self, change: Change) {
+        self.effects.records.push(Record { time: self.now, group: self.group.to_owned(), change });
+    }
+
+    pub(super) fn reply(&mut self, ticket: Ticket, reply: Result<Reply, Code>) {
+        self.effects.replies.push((ticket, reply));
+    }
+
+    /// Fails a waiting request, if there is one.
+    pub(super) fn reject(&mut self, waiting: Option<Ticket>, code: Code) {
+        self.effects.replies.extend(waiting.map(|ticket| (ticket, Err(code))));
+    }
+
+    pub(super) fn new_member_id(&mut self, prefix: &str) -> String {
+        *self.last_member_number = self.last_member_number.wrapping_add(1);
+        format!("{prefix:.ID_PREFIX_CHARS_MAX$}-{:032x}", self.last_member_number)
+    }
+}

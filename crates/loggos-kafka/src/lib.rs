@@ -1,0 +1,31 @@
+//! Serves Kafka's protocol for a Loggos cluster. A partition is a log, and an offset is a position.
+//!
+//! A [`KafkaGateway`] runs on its own threads, stores nothing on disk, and reaches the cluster only
+//! through the client library. `docs/kafka.md` describes what is supported. This crate is internal,
+//! and may change in any release.
+
+#![forbid(unsafe_code)]
+
+mod accounts;
+mod api;
+mod app;
+mod brokers;
+mod budget;
+mod caller;
+mod connection;
+mod error;
+pub mod groups;
+pub mod metrics;
+mod options;
+pub mod records;
+mod server;
+mod settings;
+mod table;
+mod tails;
+mod topics;
+pub mod wire;
+
+pub use api::check_request;
+pub use error::{Code, Failure};
+pub use options::{KafkaOptions, TlsOptions};
+pub use server::KafkaGateway;

@@ -1,0 +1,65 @@
+//! The counters of the Kafka port. They belong to the process, so that its HTTP port can serve
+//! them.
+
+use std::sync::LazyLock;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::{Metric, Registry};
+
+use crate::error::Code;
+
+/// The counters of this process.
+pub static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::new);
+
+type Labelled = Family<[(&'static str, &'static str); 1], Counter>;
+
+/// What the Kafka port has served.
+#[derive(Debug)]
+pub struct Metrics {
+    /// Contains all of the counters.
+    pub registry: Registry,
+    pub(crate) requests: Labelled,
+    errors: Family<[(&'static str, String); 1], Counter>,
+    pub(crate) connections: Gauge,
+    pub(crate) rejected_connections: Counter,
+    pub(crate) produced_records: Counter,
+    pub(crate) fetched_bytes: Counter,
+    pub(crate) watched_partitions: Gauge,
+    pub(crate) memory_waits: Counter,
+    pub(crate) throttles: Counter,
+}
+
+fn add<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
+    let metric = M::default();
+    registry.register(name, help, metric.clone());
+    metric
+}
+
+impl Metrics {
+    fn new() -> Metrics {
+        let mut registry = Registry::with_prefix("loggos_kafka");
+        let to = &mut registry;
+        Metrics {
+            requests: add(to, "requests", "Requests received, by API"),
+            errors: add(to, "partition_errors", "Failed produces and fetches, by error code"),
+            connections: add(to, "connections", "Open connections"),
+            rejected_connections: add(to, "rejected_connections", "Connections closed on an error"),
+            produced_records: add(to, "produced_records", "Records acknowledged"),
+            fetched_bytes: add(to, "fetched_bytes", "Bytes of record batches sent"),
+            watched_partitions: add(to, "watched_partitions", "Partitions that fetches wait for"),
+            memory_waits: add(to, "memory_waits", "Times that a request waited for memory"),
+            throttles: add(to, "throttles", "Times that a quota delayed a request"),
+            registry,
+        }
+    }
+
+    /// Counts the outcome for one partition, and returns it.
+    pub(crate) fn count(&self, code: Code) -> Code {
+        if code != Code::None {
+            self.errors.get_or_create(&[("code", format!("{code:?}"))]).inc();
+        }
+        code
+    }
+}

@@ -1,0 +1,41 @@
+//! The options for starting a gateway.
+
+use loggos_client::{ClientOptions, Compression, NodeId, Quota};
+use loggos_tls::Certificates;
+
+/// The cluster that a gateway serves, and how clients connect to it.
+#[derive(Clone, Debug)]
+pub struct KafkaOptions {
+    /// The addresses of the cluster's nodes. One reachable node is enough.
+    pub targets: Vec<String>,
+    /// How to connect to the nodes. If a token is set, it must be an administrator's, and the
+    /// gateway requires its own clients to authenticate too.
+    pub client: ClientOptions,
+    /// The node that the gateway is embedded in, if any.
+    pub own_node: Option<NodeId>,
+    /// The host and port at which clients reach this gateway.
+    pub advertised: (String, u16),
+    /// The number of partitions of a new topic, unless the client chooses one.
+    pub partitions: u32,
+    /// Whether a client may create a topic by asking for its metadata.
+    pub creates_topics: bool,
+    /// The maximum number of concurrent client connections.
+    pub connections_max: usize,
+    /// The limits for each access token without its own.
+    pub quota: Quota,
+    /// How the gateway compresses the records that it appends.
+    pub compression: Compression,
+    /// The TLS settings. With `None`, the gateway serves only plain text.
+    pub tls: Option<TlsOptions>,
+}
+
+/// The TLS settings for a gateway's clients. TLS and plain text share one port.
+#[derive(Clone, Debug)]
+pub struct TlsOptions {
+    /// Must include the gateway's certificate, which should name its advertised host.
+    pub certificates: Certificates,
+    /// Rejects clients that do not use TLS.
+    pub is_required: bool,
+    /// Rejects clients without a certificate of the gateway's cluster.
+    pub verifies_clients: bool,
+}

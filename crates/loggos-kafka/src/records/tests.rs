@@ -1,0 +1,124 @@
+//! Batches are translated without loss, and bad ones are rejected.
+
+use std::io::Write;
+
+use loggos_protocol::{LARGE_APPEND_BYTES_MAX, RECORD_BYTES_MAX, Records, check_record_block};
+
+use super::batch::{Batch, Block, Rules};
+use super::fields::at;
+use super::mapping::KafkaRecord;
+use super::writer::BatchWriter;
+use crate::error::Code;
+
+fn encode(records: &[KafkaRecord<'_>]) -> Vec<u8> {
+    let mut batch = BatchWriter::new(Vec::new(), 0);
+    records.iter().for_each(|record| batch.push(record));
+    batch.finish()
+}
+
+fn wrap(attributes: u16, records: u16, bytes: &[u8]) -> Vec<u8> {
+    let mut batch = BatchWriter::new(Vec::new(), 0);
+    batch.set_attributes(attributes);
+    batch.push_encoded(records, bytes);
+    batch.finish()
+}
+
+fn translate(bytes: &[u8]) -> Result<Block, Code> {
+    Batch::parse(bytes).and_then(|of| of.translate(Rules::default())).map_err(|error| error.code)
+}
+
+fn load(block: &Block) -> Vec<KafkaRecord<'_>> {
+    check_record_block(&block.bytes, block.records).unwrap();
+    Vec::from_iter(Records::new(&block.bytes).map(|stored| {
+        let mut record = KafkaRecord::default();
+        assert!(record.load(&stored.unwrap().parts().unwrap(), 99));
+        record
+    }))
+}
+
+fn with_value(value: &[u8]) -> KafkaRecord<'_> {
+    KafkaRecord { timestamp_ms: -1, value: Some(value), ..KafkaRecord::default() }
+}
+
+fn compress(bytes: &[u8]) -> [(u16, Vec<u8>); 5] {
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    let mut lz4 = lz4_flex::frame::FrameEncoder::new(Vec::new());
+    gzip.write_all(bytes).and(lz4.write_all(bytes)).unwrap();
+    let snappy = |bytes| snap::raw::Encoder::new().compress_vec(bytes).unwrap();
+    let mut xerial = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01".to_vec();
+    for block in bytes.chunks(32 * 1024).map(snappy) {
+        xerial.extend((block.len() as u32).to_be_bytes().into_iter().chain(block));
+    }
+    let (gzip, lz4) = (gzip.finish().unwrap(), lz4.finish().unwrap());
+    [(1, gzip), (2, snappy(bytes)), (2, xerial), (3, lz4), (4, zstd::encode_all(bytes, 1).unwrap())]
+}
+
+#[test]
+fn nulls_reserved_names_and_odd_timestamps_survive() {
+    let values = [None, Some(&b""[..]), Some(b"\xff\0")];
+    let names = ["", "a", "key", "loggos-lost", "loggos-null", "loggos-null:a", "loggos-header:a"];
+    let headers = Vec::from_iter(names.iter().flat_map(|name| values.map(|value| (*name, value))));
+    let largest = vec![7; RECORD_BYTES_MAX];
+    let mut records = vec![with_value(&largest)];
+    for timestamp_ms in [5, 0, -1, i64::MIN, i64::MAX] {
+        for (key, value) in values.iter().flat_map(|key| values.map(|value| (*key, value))) {
+            records.push(KafkaRecord { timestamp_ms, key, value, headers: Vec::new() });
+            records.push(KafkaRecord { timestamp_ms, key, value, headers: headers.clone() });
+        }
+    }
+    assert!(load(&translate(&encode(&records)).unwrap()) == records);
+}
+
+#[test]
+fn every_codec_is_read_and_stops_at_the_limit() {
+    let records = [with_value(&[7; 70_000])];
+    for (codec, bytes) in compress(&encode(&records)[at::RECORDS..]) {
+        assert!(load(&translate(&wrap(codec, 1, &bytes)).unwrap()) == records);
+        let truncated = wrap(codec, 1, &bytes[..bytes.len() / 2]);
+        assert_eq!(translate(&truncated).err(), Some(Code::InvalidRecord), "{codec}");
+    }
+    for (codec, bomb) in compress(&vec![0; LARGE_APPEND_BYTES_MAX + 1]) {
+        assert_eq!(translate(&wrap(codec, 1, &bomb)).err(), Some(Code::MessageTooLarge), "{codec}");
+    }
+}
+
+#[test]
+fn bad_batches_are_rejected() {
+    let good = encode(&[with_value(b"a"), with_value(b"b")]);
+    let (records, large) = (&good[at::RECORDS..], vec![0; RECORD_BYTES_MAX + 20_000]);
+    assert!((0..good.len()).all(|end| translate(&good[..end]).is_err()));
+    for (bytes, code) in [
+        ([&good[..good.len() - 1], &[1]].concat(), Code::CorruptMessage),
+        (good.repeat(2), Code::InvalidRecord),
+        (wrap(0, 1, records), Code::InvalidRecord),
+        (wrap(0, 3, records), Code::InvalidRecord),
+        (wrap(0x10, 2, records), Code::InvalidRecord),
+        (wrap(0x20, 2, records), Code::InvalidRecord),
+        (wrap(5, 2, records), Code::UnsupportedCompressionType),
+        (wrap(0, 16_385, records), Code::MessageTooLarge),
+        (encode(&[with_value(&large)]), Code::MessageTooLarge),
+        (encode(&vec![with_value(&large[..700_000]); 3]), Code::MessageTooLarge),
+    ] {
+        assert_eq!(translate(&bytes).err(), Some(code));
+    }
+}
+
+#[test]
+fn conditions_refer_to_their_own_record_and_are_not_stored() {
+    let conditions = |headers: [(&str, &str); 2]| {
+        let block = translate(&encode(&headers.map(|(name, value)| KafkaRecord {
+            headers: vec![(name, Some(value.as_bytes()))],
+            ..KafkaRecord::default()
+        })));
+        let block = block.ok()?;
+        assert!(load(&block).iter().all(|record| record.headers.is_empty()));
+        Some((block.conditions.if_tail.map(|of| of.0), block.conditions.fence.map(|of| of.0)))
+    };
+    let (offset, fence) = ("loggos-if-offset", "loggos-fence");
+    assert_eq!(conditions([(offset, "7"), (offset, " 8\n")]), Some((Some(7), None)));
+    assert_eq!(conditions([(fence, "3"), (offset, "8")]), Some((Some(7), Some(3))));
+    assert_eq!(conditions([(offset, "7"), (offset, "7")]), None);
+    for second in [(fence, "4"), (offset, "0"), (offset, "-1"), (fence, "three")] {
+        assert_eq!(conditions([(fence, "3"), second]), None);
+    }
+}

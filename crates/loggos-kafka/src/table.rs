@@ -1,0 +1,193 @@
+//! A small map that all gateways share, stored in a log that trims itself.
+//!
+//! The topics and the brokers are such tables. Only a write creates the log, so a cluster stays
+//! unused, and can be restored into, until a Kafka client arrives.
+
+mod rows;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use loggos_client::{
+    AppendError, Client, ClientError, ErrorCode, LogConfig, LogId, Position, ReadLevel,
+    ReadOptions, Replica, ReplicaError,
+};
+use tokio::sync::{Mutex, watch};
+use tokio::time::sleep;
+
+use self::rows::{Contents, Swap};
+pub(crate) use self::rows::{Row, Rows, Value};
+
+/// How often a log that is missing or unreachable is looked for.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const LONG_POLL: Duration = Duration::from_secs(2);
+/// The log is replaced by a snapshot when it has this many records more than two for each row.
+const SPARE_RECORDS_MAX: u64 = 256;
+/// How often a change begins again because other gateways have changed its row.
+pub(crate) const ATTEMPTS_MAX: usize = 32;
+
+/// The error after [`ATTEMPTS_MAX`] attempts.
+pub(crate) fn contended(key: &str) -> ClientError {
+    ClientError::Unavailable { why: format!("other requests keep changing {key}") }
+}
+
+pub(crate) fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes)
+        .expect("the kernel provides random bytes");
+    bytes
+}
+
+#[derive(Debug)]
+struct Reader<V> {
+    replica: Option<Replica<Contents<V>>>,
+    /// The number of the last read that has ended, and its result.
+    last: (u64, Result<(), ClientError>),
+}
+
+#[derive(Debug)]
+pub(crate) struct Table<V> {
+    client: Client,
+    name: String,
+    log: watch::Sender<Option<LogId>>,
+    rows: watch::Sender<Rows<V>>,
+    reader: Mutex<Reader<V>>,
+    reads_begun: AtomicU64,
+    has_written: AtomicBool,
+}
+
+impl<V: Value> Table<V> {
+    pub(crate) fn new(client: Client, name: &str) -> Table<V> {
+        Table {
+            client,
+            name: name.to_owned(),
+            log: watch::Sender::default(),
+            rows: watch::Sender::default(),
+            reader: Mutex::new(Reader { replica: None, last: (0, Ok(())) }),
+            reads_begun: AtomicU64::new(0),
+            has_written: AtomicBool::new(false),
+        }
+    }
+
+    /// The rows as of the last read.
+    pub(crate) fn cached(&self) -> Rows<V> {
+        self.rows.borrow().clone()
+    }
+
+    /// Notifies the caller after each read.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Rows<V>> {
+        self.rows.subscribe()
+    }
+
+    /// The table's log, if the last read has found it.
+    pub(crate) fn log(&self) -> Option<Client> {
+        self.log.borrow().map(|log| self.client.of_log(log))
+    }
+
+    /// A linearizable read. Concurrent calls share their requests to the cluster.
+    pub(crate) async fn read(&self) -> Result<Rows<V>, ClientError> {
+        let begun_before = self.reads_begun.load(Ordering::SeqCst);
+        let mut reader = self.reader.lock().await;
+        if reader.last.0 <= begun_before {
+            let number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
+            reader.last = (number, Box::pin(self.catch_up(&mut reader.replica)).await);
+        }
+        reader.last.1.clone().map(|()| self.cached())
+    }
+
+    async fn catch_up(&self, slot: &mut Option<Replica<Contents<V>>>) -> Result<(), ClientError> {
+        if slot.is_none() {
+            let found = self.client.find_log(&self.name, ReadLevel::ReadIndex).await?;
+            self.log.send_replace(found.map(|status| LogId(status.log)));
+            *slot = self.log().map(|log| Replica::new(log, None));
+        }
+        let rows = match slot {
+            Some(replica) => replica.sync().await.map(|contents| contents.0.clone()),
+            None => Ok(Rows::new()),
+        };
+        let rows = rows.map_err(|error| self.explain(error));
+        if let Err(ClientError::Server { code: ErrorCode::NoSuchLog, .. }) = rows {
+            *slot = None;
+        }
+        self.rows.send_replace(rows?);
+        Ok(())
+    }
+
+    fn explain(&self, error: ReplicaError) -> ClientError {
+        match error {
+            ReplicaError::Client(error) => error,
+            ReplicaError::Append(AppendError::Rejected { code, text }) => {
+                ClientError::Server { code, text }
+            }
+            ReplicaError::Append(AppendError::Invalid(error)) => {
+                ClientError::Server { code: ErrorCode::TooLarge, text: error.to_string() }
+            }
+            error => ClientError::Unavailable { why: format!("{}: {error}", self.name) },
+        }
+    }
+
+    /// Writes or removes a row, unless it has changed since it was `seen`. Returns whether the row
+    /// now is as written. It may also differ because a later write has replaced this one.
+    pub(crate) async fn swap(
+        &self,
+        key: &str,
+        seen: Option<&Row<V>>,
+        value: Option<V>,
+    ) -> Result<bool, ClientError> {
+        let log = match self.log() {
+            Some(log) => log,
+            None => {
+                self.client.of_log(self.client.create_log(&LogConfig::named(&self.name)).await?)
+            }
+        };
+        let version = value.is_some().then(|| u64::from_le_bytes(random()));
+        let row = version.zip(value).map(|(version, of)| Row { version, value: Arc::new(of) });
+        let swap = Swap { key: key.to_owned(), expected: seen.map(|row| row.version), row };
+        let record = serde_json::to_vec(&swap).expect("rows are plain data");
+        self.has_written.store(true, Ordering::Relaxed);
+        log.append(&[record]).await.map_err(|error| self.explain(error.into()))?;
+        Ok(self.read().await?.get(key).map(|row| row.version) == version)
+    }
+
+    /// Trims the log if it has grown long. Only writers do so, to avoid redundant snapshots.
+    pub(crate) async fn compact_if_due(&self) -> Result<(), ClientError> {
+        if !self.has_written.swap(false, Ordering::Relaxed) {
+            return Ok(());
+        }
+        let records_max = SPARE_RECORDS_MAX + 2 * self.cached().len() as u64;
+        let status = self.client.find_log(&self.name, ReadLevel::ReadIndex).await?;
+        if status.is_some_and(|log| log.tail - log.first > records_max)
+            && let Some(replica) = &mut self.reader.lock().await.replica
+        {
+            replica.compact().await.map_err(|error| self.explain(error))?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the cache current and the log short, until the runtime ends.
+    pub(crate) async fn keep_following(&self) {
+        loop {
+            if let Err(error) = self.follow().await {
+                tracing::debug!(log = self.name, %error, "cannot follow a table");
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn follow(&self) -> Result<(), ClientError> {
+        self.read().await?;
+        let Some(log) = self.log() else { return Ok(()) };
+        let options = ReadOptions { records_max: 1, wait: LONG_POLL, ..ReadOptions::default() };
+        let mut next = Position(0);
+        loop {
+            next = match log.read(next, options).await {
+                Ok(batch) if batch.is_empty() => continue,
+                Err(ClientError::Trimmed { first }) => first,
+                batch => batch?.tail(),
+            };
+            self.read().await?;
+            self.compact_if_due().await?;
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Tracks where the fetched partitions begin and end, and wakes fetches when a partition grows.
+//!
+//! A log has at most one long poll at the nodes, however many fetches wait for it. A cached tail
+//! counts as current only while that poll is pending. Otherwise it is merely a lower bound.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use loggos_client::{
+    Client, ClientError, ClientOptions, ErrorCode, LogId, Position, ReadLevel, ReadOptions,
+};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep};
+
+use crate::metrics::METRICS;
+use crate::options::KafkaOptions;
+
+/// The most long polls. This leaves a quarter of a node's limit to other clients.
+const POLLS_MAX: usize = 12 * 1024;
+const POLL_TIME: Duration = Duration::from_secs(5);
+/// A log that cannot be polled is looked up at this interval instead.
+const LOOKUP_INTERVAL: Duration = Duration::from_millis(200);
+/// While a consumer catches up, the first position that it is told may be this old.
+const FIRST_AGE_MAX: Duration = Duration::from_secs(1);
+/// Unused entries are dropped whenever the table reaches a multiple of this size.
+const ENTRIES_KEPT_MAX: usize = 64 * 1024;
+
+/// The positions that a log holds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Bounds {
+    pub(crate) first: u64,
+    pub(crate) tail: u64,
+    /// If false, the real tail may be higher.
+    pub(crate) is_current: bool,
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    bounds: Bounds,
+    looked_up_at: Option<Instant>,
+    /// Whether a fetch has asked for the entry since the last poll began.
+    is_wanted: bool,
+}
+
+/// What the gateway knows about one log.
+#[derive(Clone, Debug)]
+pub(crate) struct Tail {
+    pub(crate) log: LogId,
+    entry: watch::Sender<Entry>,
+}
+
+impl Tail {
+    /// Changes the entry, and wakes the waiting fetches if its tail has moved or is in doubt.
+    fn update<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> T {
+        let mut result = None;
+        self.entry.send_if_modified(|entry| {
+            let before = entry.bounds;
+            result = Some(change(entry));
+            entry.bounds.tail != before.tail || (before.is_current && !entry.bounds.is_current)
+        });
+        result.expect("the closure has run")
+    }
+
+    /// Returns the cached bounds, if they suffice for a fetch from `offset`.
+    pub(crate) fn cached(&self, offset: u64) -> Option<Bounds> {
+        self.update(|entry| {
+            entry.is_wanted = true;
+            let Bounds { tail, is_current, .. } = entry.bounds;
+            let is_recent = || entry.looked_up_at.is_some_and(|at| at.elapsed() < FIRST_AGE_MAX);
+            let suffices = (offset == tail && is_current) || (offset < tail && is_recent());
+            suffices.then_some(entry.bounds)
+        })
+    }
+
+    /// Looks the bounds up linearizably.
+    pub(crate) async fn look_up(&self, client: &Client, name: &str) -> Result<Bounds, ClientError> {
+        let found = client.find_log(name, ReadLevel::ReadIndex).await?;
+        let Some(status) = found.filter(|status| status.log == self.log.0) else {
+            let text = format!("the log {name} was deleted");
+            return Err(ClientError::Server { code: ErrorCode::NoSuchLog, text });
+        };
+        let tail = self.advance_to(status.tail);
+        self.update(|entry| {
+            entry.bounds.first = entry.bounds.first.max(status.first);
+            entry.looked_up_at = Some(Instant::now());
+        });
+        Ok(Bounds { first: status.first, tail, is_current: true })
+    }
+
+    /// Records a tail that a node has reported, and returns the highest known one.
+    pub(crate) fn advance_to(&self, tail: u64) -> u64 {
+        self.update(|entry| {
+            entry.bounds.tail = entry.bounds.tail.max(tail);
+            entry.bounds.tail
+        })
+    }
+
+    /// Polls until the log has grown beyond `from`, or no fetch needs it any more.
+    async fn poll(&self, client: &Client, from: Position) -> Result<(), ClientError> {
+        let options = ReadOptions { records_max: 1, wait: POLL_TIME, ..ReadOptions::default() };
+        while self.update(|entry| std::mem::take(&mut entry.is_wanted)) || !self.entry.is_closed() {
+            if self.advance_to(client.read(from, options).await?.tail().0) > from.0 {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Tails {
+    /// Has its own connection, because its requests stay pending for a long time.
+    client: Client,
+    entries: Mutex<HashMap<LogId, watch::Sender<Entry>>>,
+    polls: Arc<Semaphore>,
+}
+
+impl Tails {
+    pub(crate) async fn connect(options: &KafkaOptions) -> Result<Tails, ClientError> {
+        let patient = ClientOptions {
+            stall_timeout: 2 * POLL_TIME,
+            operation_timeout: 2 * POLL_TIME,
+            inflight_max: POLLS_MAX,
+            ..options.client.clone()
+        };
+        let client = Client::connect(&options.targets, patient).await?;
+        Ok(Tails { client, entries: Mutex::default(), polls: Arc::new(Semaphore::new(POLLS_MAX)) })
+    }
+
+    pub(crate) fn of(&self, log: LogId) -> Tail {
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        if entries.len().is_multiple_of(ENTRIES_KEPT_MAX) && !entries.contains_key(&log) {
+            entries.retain(|_, entry| entry.sender_count() > 1);
+        }
+        Tail { log, entry: entries.entry(log).or_default().clone() }
+    }
+
+    /// Waits until the log has grown beyond `seen`, or has to be looked up again.
+    pub(crate) async fn changed(&self, tail: &Tail, seen: u64) {
+        let mut changes = tail.entry.subscribe();
+        let permit = self.polls.clone().try_acquire_owned();
+        let (before, starts) = tail.update(|Entry { bounds, is_wanted, .. }| {
+            let before = *bounds;
+            let starts = !bounds.is_current && bounds.tail == seen && permit.is_ok();
+            bounds.is_current |= starts;
+            *is_wanted = true;
+            (before, starts)
+        });
+        if let Some(permit) = permit.ok().filter(|_| starts) {
+            let (tail, client) = (tail.clone(), self.client.of_log(tail.log));
+            tokio::spawn(async move {
+                METRICS.watched_partitions.inc();
+                // Fetches find and report the error when they look the log up.
+                if tail.poll(&client, Position(seen)).await.is_err() {
+                    sleep(LOOKUP_INTERVAL).await;
+                }
+                tail.update(|entry| entry.bounds.is_current = false);
+                METRICS.watched_partitions.dec();
+                drop(permit);
+            });
+        } else if !before.is_current && before.tail == seen {
+            return Box::pin(sleep(LOOKUP_INTERVAL)).await;
+        }
+        _ = changes.wait_for(|entry| entry.bounds.tail > seen || !entry.bounds.is_current).await;
+    }
+}

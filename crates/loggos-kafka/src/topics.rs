@@ -1,0 +1,159 @@
+//! The catalog of topics, and each gateway's cache of it.
+//!
+//! A cached topic may have been deleted a moment ago. That is safe, because its logs go with it
+//! and their ids are never reused. A topic is reported missing only after a linearizable read.
+
+mod changes;
+mod names;
+mod reconciler;
+mod topic;
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use loggos_client::{Client, ClientError, LogId};
+use tokio::sync::{Notify, OnceCell};
+
+pub(crate) use self::changes::{Changes, admin_failure, unknown_topic};
+pub(crate) use self::names::{check_name, log_name};
+use self::reconciler::{Reconciler, find_logs};
+pub(crate) use self::topic::Topic;
+use crate::caller::Caller;
+use crate::table::{Row, Rows, Table};
+
+const CATALOG_LOG: &str = "loggos/kafka/topics";
+/// The most topics that one request works on at a time.
+pub(crate) const TOPICS_AT_ONCE: usize = 16;
+
+/// Reads all topics, sorted by name, without writing to the cluster.
+pub(crate) async fn read_all(client: &Client) -> Result<Vec<Arc<Topic>>, ClientError> {
+    let mut topics = live_topics(&Table::new(client.clone(), CATALOG_LOG).read().await?);
+    for topic in &mut topics {
+        if !topic.is_bound_to(client) {
+            let logs = find_logs(client, topic).await?;
+            Arc::make_mut(topic).logs = logs.into_iter().map_while(|log| log).collect();
+        }
+    }
+    Ok(topics)
+}
+
+/// Whether the caller may learn if the topic exists: its token must cover one of the partitions.
+pub(crate) fn is_visible(caller: &Caller, name: &str) -> bool {
+    let partitions = caller.app.topics.cached(name).map_or(1, |topic| topic.partitions);
+    (0..partitions).any(|index| caller.sees(&log_name(name, index)))
+}
+
+fn live_topics(rows: &Rows<Topic>) -> Vec<Arc<Topic>> {
+    rows.values().filter(|row| row.value.is_live()).map(|row| row.value.clone()).collect()
+}
+
+#[derive(Debug)]
+pub(crate) struct Topics {
+    client: Client,
+    catalog: Table<Topic>,
+    /// Set once the catalog has been read, and restored topics have found their logs.
+    loaded: OnceCell<()>,
+    first_use: Notify,
+}
+
+impl Topics {
+    /// Nothing happens before the first lookup, because a restore may still be writing the catalog.
+    pub(crate) fn start(client: Client) -> Arc<Topics> {
+        let catalog = Table::new(client.clone(), CATALOG_LOG);
+        let (loaded, first_use) = Default::default();
+        let topics = Arc::new(Topics { client, catalog, loaded, first_use });
+        let own = topics.clone();
+        tokio::spawn(async move {
+            own.first_use.notified().await;
+            tokio::join!(own.catalog.keep_following(), own.reconciler().keep_sweeping());
+        });
+        topics
+    }
+
+    fn reconciler(&self) -> Reconciler<'_> {
+        Reconciler { client: &self.client, catalog: &self.catalog }
+    }
+
+    async fn read(&self) -> Result<Rows<Topic>, ClientError> {
+        self.first_use.notify_one();
+        self.catalog.read().await?;
+        self.loaded.get_or_try_init(|| self.bind_restored()).await?;
+        Ok(self.catalog.cached())
+    }
+
+    async fn bind_restored(&self) -> Result<(), ClientError> {
+        let mut restored = self.all_cached();
+        restored.retain(|topic| !topic.is_bound_to(&self.client));
+        for topics in restored.chunks(TOPICS_AT_ONCE) {
+            try_join_all(topics.iter().map(|topic| self.reconciler().settle(&topic.name))).await?;
+        }
+        Ok(())
+    }
+
+    /// Brings every change that has ended before this call into the cache.
+    pub(crate) async fn refresh(&self) -> Result<(), ClientError> {
+        Box::pin(self.read()).await.map(drop)
+    }
+
+    /// Whether the cache has ever been complete.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.loaded.initialized()
+    }
+
+    pub(crate) fn cached(&self, name: &str) -> Option<Arc<Topic>> {
+        let Row { value: topic, .. } = self.catalog.cached().get(name)?.clone();
+        (topic.is_live() && topic.is_bound_to(&self.client)).then_some(topic)
+    }
+
+    pub(crate) fn all_cached(&self) -> Vec<Arc<Topic>> {
+        live_topics(&self.catalog.cached())
+    }
+
+    /// Begins the lookups of one request.
+    pub(crate) fn lookup(&self) -> Lookup<'_> {
+        Lookup { topics: self, refreshed: OnceCell::new() }
+    }
+
+    /// Finds one topic. Use [`Topics::lookup`] for several.
+    pub(crate) async fn find(&self, name: &str) -> Result<Option<Arc<Topic>>, ClientError> {
+        self.lookup().find(name).await
+    }
+
+    /// Finds one partition. Use [`Topics::lookup`] for several.
+    pub(crate) async fn partition(
+        &self,
+        name: &str,
+        index: i32,
+    ) -> Result<Option<(Arc<Topic>, LogId)>, ClientError> {
+        self.lookup().partition(name, index).await
+    }
+}
+
+/// The lookups of one request. One read of the catalog confirms all of their misses.
+#[derive(Debug)]
+pub(crate) struct Lookup<'a> {
+    topics: &'a Topics,
+    refreshed: OnceCell<Result<(), ClientError>>,
+}
+
+impl Lookup<'_> {
+    pub(crate) async fn find(&self, name: &str) -> Result<Option<Arc<Topic>>, ClientError> {
+        Ok(self.partition(name, 0).await?.map(|(topic, _)| topic))
+    }
+
+    pub(crate) async fn partition(
+        &self,
+        name: &str,
+        index: i32,
+    ) -> Result<Option<(Arc<Topic>, LogId)>, ClientError> {
+        let cached = || {
+            let topic = self.topics.cached(name)?;
+            topic.log(index).map(|log| (topic, log))
+        };
+        if let Some(found) = cached() {
+            return Ok(Some(found));
+        }
+        self.refreshed.get_or_init(|| self.topics.refresh()).await.clone()?;
+        Ok(cached())
+    }
+}

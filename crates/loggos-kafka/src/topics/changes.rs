@@ -1,0 +1,150 @@
+//! Creates, alters and deletes topics for a caller: permissions, limits and the audit log.
+
+use loggos_client::{Action, ClientError, ErrorCode};
+
+use super::topic::{Phase, Topic};
+use super::{check_name, log_name};
+use crate::caller::Caller;
+use crate::error::{Code, Failure};
+use crate::table::{ATTEMPTS_MAX, Row, Rows, contended};
+
+/// The most partitions of a topic. Its entry must fit into one record.
+pub(crate) const PARTITIONS_MAX: i32 = 20_000;
+/// The most partitions of all topics, which bounds the catalog and a Metadata response. Concurrent
+/// changes do not count each other's partitions.
+const CLUSTER_PARTITIONS_MAX: i64 = 200_000;
+
+/// Translates the failure of an administrative request.
+pub(crate) fn admin_failure(error: ClientError) -> Failure {
+    let code = match error {
+        ClientError::Server { code, .. } => match code {
+            ErrorCode::Denied | ErrorCode::Unauthenticated => Code::TopicAuthorizationFailed,
+            ErrorCode::LimitReached | ErrorCode::TooLarge | ErrorCode::Fenced => {
+                Code::PolicyViolation
+            }
+            ErrorCode::NoSuchLog => Code::UnknownTopicOrPartition,
+            ErrorCode::DiskFull => Code::KafkaStorageError,
+            _ => Code::RequestTimedOut,
+        },
+        _ => Code::RequestTimedOut,
+    };
+    code.because(error)
+}
+
+pub(crate) fn unknown_topic() -> Failure {
+    Code::UnknownTopicOrPartition.because("the topic does not exist")
+}
+
+/// The changes that one caller makes.
+#[derive(Clone, Copy)]
+pub(crate) struct Changes<'a> {
+    pub caller: &'a Caller,
+    /// Whether changes are only checked.
+    pub is_dry_run: bool,
+}
+
+impl Changes<'_> {
+    /// Creates a topic. Existing logs with the names of its partitions keep their records.
+    pub(crate) async fn create(self, topic: &Topic) -> Result<(), Failure> {
+        let name = &topic.name;
+        check_name(name)?;
+        for _ in 0..ATTEMPTS_MAX {
+            let rows = self.read(name).await?;
+            if let Some(Row { value: found, .. }) = rows.get(name) {
+                self.settle(name).await?;
+                if found.id == topic.id {
+                    return Ok(());
+                } else if found.phase != Phase::Deleting {
+                    let why = format!("Topic '{name}' already exists.");
+                    return Err(Code::TopicAlreadyExists.because(why));
+                }
+            } else if self.commit("create-topic", &rows, topic.clone()).await? {
+                return Ok(());
+            }
+        }
+        Err(admin_failure(contended(name)))
+    }
+
+    /// Applies `edit` to the current entry. It is called again after a concurrent change.
+    pub(crate) async fn alter(
+        self,
+        action: &str,
+        name: &str,
+        mut edit: impl FnMut(&mut Topic) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        for _ in 0..ATTEMPTS_MAX {
+            let rows = self.read(name).await?;
+            let row = rows.get(name).filter(|row| row.value.phase != Phase::Deleting);
+            let mut topic = Topic::clone(&row.ok_or_else(unknown_topic)?.value);
+            topic.phase = Phase::Changing;
+            edit(&mut topic)?;
+            if self.commit(action, &rows, topic).await? {
+                return Ok(());
+            }
+        }
+        Err(admin_failure(contended(name)))
+    }
+
+    /// Deletes a topic with its logs.
+    pub(crate) async fn delete(self, name: &str) -> Result<(), Failure> {
+        let id = self.read(name).await?.get(name).ok_or_else(unknown_topic)?.value.id;
+        let deleted = self.alter("delete-topic", name, |topic| {
+            topic.phase = Phase::Deleting;
+            if topic.id == id { Ok(()) } else { Err(unknown_topic()) }
+        });
+        match deleted.await {
+            Err(failure) if failure == unknown_topic() => self.settle(name).await,
+            outcome => outcome,
+        }
+    }
+
+    /// Reads the catalog, unless the caller may not learn whether the topic exists.
+    async fn read(self, name: &str) -> Result<Rows<Topic>, Failure> {
+        let first = log_name(name, 0);
+        if !self.caller.sees(&first) {
+            return Err(denied(&first));
+        }
+        self.caller.app.topics.read().await.map_err(admin_failure)
+    }
+
+    async fn settle(self, name: &str) -> Result<(), Failure> {
+        self.caller.app.topics.reconciler().settle(name).await.map_err(admin_failure)
+    }
+
+    /// Returns `false` if another request has changed the entry since `rows` were read.
+    async fn commit(self, action: &str, rows: &Rows<Topic>, topic: Topic) -> Result<bool, Failure> {
+        check_partitions(rows, &topic)?;
+        if let Some(log) = topic.log_names().find(|log| !self.caller.permits(Action::Manage, log)) {
+            return Err(denied(&log));
+        }
+        if self.is_dry_run {
+            return Ok(true);
+        }
+        let name = topic.name.clone();
+        self.caller.audit(action, &name).await.map_err(admin_failure)?;
+        let swap = self.caller.app.topics.catalog.swap(&name, rows.get(&name), Some(topic));
+        let is_written = swap.await.map_err(admin_failure)?;
+        if is_written {
+            self.settle(&name).await?;
+        }
+        Ok(is_written)
+    }
+}
+
+fn denied(log: &str) -> Failure {
+    Code::TopicAuthorizationFailed.because(format!("the token does not permit `manage` on {log}"))
+}
+
+fn check_partitions(rows: &Rows<Topic>, topic: &Topic) -> Result<(), Failure> {
+    if !(1..=PARTITIONS_MAX).contains(&topic.partitions) {
+        let why = format!("a topic must have 1 to {PARTITIONS_MAX} partitions");
+        return Err(Code::InvalidPartitions.because(why));
+    }
+    let count = |row: &Row<Topic>| i64::from(row.value.partitions);
+    let added = i64::from(topic.partitions) - rows.get(&topic.name).map_or(0, count);
+    if added > 0 && rows.values().map(count).sum::<i64>() + added > CLUSTER_PARTITIONS_MAX {
+        let why = format!("a cluster can have at most {CLUSTER_PARTITIONS_MAX} partitions");
+        return Err(Code::PolicyViolation.because(why));
+    }
+    Ok(())
+}

@@ -1,0 +1,149 @@
+//! Makes a topic's logs match its entry in the catalog.
+//!
+//! Every change goes to the catalog first, as a [`Phase`], and to the logs second. Each step is
+//! safe to repeat, even concurrently, so any gateway can finish what a crashed one has begun.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use loggos_client::{Client, ClientError, LogConfig, LogId, ReadLevel, Retention};
+use tokio::time::sleep;
+
+use super::topic::{Phase, Topic};
+use crate::table::{ATTEMPTS_MAX, Row, Table, contended};
+
+/// The most logs of one topic that are worked on at a time.
+const LOGS_AT_ONCE: usize = 256;
+/// A change that is unfinished for this long is taken over.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reconciler<'a> {
+    pub client: &'a Client,
+    pub catalog: &'a Table<Topic>,
+}
+
+/// Looks up the log of each partition by its name.
+pub(super) async fn find_logs(
+    client: &Client,
+    topic: &Topic,
+) -> Result<Vec<Option<LogId>>, ClientError> {
+    let mut logs = Vec::new();
+    for names in Vec::from_iter(topic.log_names()).chunks(LOGS_AT_ONCE) {
+        let found = names.iter().map(|name| client.find_log(name, ReadLevel::ReadIndex));
+        logs.extend(try_join_all(found).await?.into_iter().map(|of| Some(LogId(of?.log))));
+    }
+    Ok(logs)
+}
+
+impl Reconciler<'_> {
+    fn is_settled(self, topic: &Topic) -> bool {
+        topic.phase == Phase::Ready && topic.is_bound_to(self.client)
+    }
+
+    /// Returns once the topic is ready or gone.
+    pub(super) async fn settle(self, name: &str) -> Result<(), ClientError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let rows = self.catalog.cached();
+            let Some(row) = rows.get(name).filter(|row| !self.is_settled(&row.value)) else {
+                return Ok(());
+            };
+            let outcome = match row.value.phase {
+                Phase::Deleting => Box::pin(self.delete_logs(row)).await,
+                Phase::Changing | Phase::Ready => Box::pin(self.prepare_logs(row)).await,
+            };
+            // A concurrent deletion makes requests fail.
+            if !matches!(outcome, Err(ClientError::Server { .. })) || self.is_current(row).await? {
+                outcome?;
+            }
+        }
+        Err(contended(name))
+    }
+
+    async fn is_current(self, row: &Row<Topic>) -> Result<bool, ClientError> {
+        let rows = self.catalog.read().await?;
+        Ok(rows.get(&row.value.name).is_some_and(|now| now.version == row.version))
+    }
+
+    async fn prepare_logs(self, row: &Row<Topic>) -> Result<(), ClientError> {
+        let (topic, wanted) = (&*row.value, row.value.retention());
+        let mut logs = Vec::new();
+        for names in Vec::from_iter(topic.log_names()).chunks(LOGS_AT_ONCE) {
+            let mut opened = try_join_all(names.iter().map(|name| self.open_log(name))).await?;
+            // Otherwise the logs may belong to a later topic of the same name.
+            if !self.is_current(row).await? {
+                return Ok(());
+            }
+            logs.extend(opened.iter().map(|(log, _)| log.log()));
+            opened.retain(|(_, retention)| *retention != Some(wanted));
+            if !opened.is_empty() {
+                let set = opened.iter().map(|(log, _)| log.set_retention(wanted));
+                let set = try_join_all(set).await;
+                self.correct_late_retention(topic).await?;
+                set?;
+            }
+        }
+        let cluster = self.client.cluster_id().map(|id| id.0);
+        let ready = Topic { logs, cluster, phase: Phase::Ready, ..topic.clone() };
+        self.catalog.swap(&topic.name, Some(row), Some(ready)).await.map(drop)
+    }
+
+    /// Finds or creates a log, and returns its retention if that is known. A new log has no limits,
+    /// so a gateway that creates it late cannot impose those of a deleted topic.
+    async fn open_log(self, name: &str) -> Result<(Client, Option<Retention>), ClientError> {
+        let (log, retention) = match self.client.find_log(name, ReadLevel::ReadIndex).await? {
+            Some(status) => (LogId(status.log), Some(status.retention)),
+            None => (self.client.create_log(&LogConfig::named(name)).await?, None),
+        };
+        Ok((self.client.of_log(log), retention))
+    }
+
+    /// The retention of `applied` may have overwritten a newer one. If so, that change is redone.
+    async fn correct_late_retention(self, applied: &Topic) -> Result<(), ClientError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let rows = self.catalog.read().await?;
+            let Some(row) = rows.get(&applied.name) else { return Ok(()) };
+            if row.value.phase == Phase::Deleting
+                || row.value.retention() == applied.retention()
+                || self.reopen(row).await?
+            {
+                return Ok(());
+            }
+        }
+        Err(contended(&applied.name))
+    }
+
+    /// Records that the topic's logs need work, unless its entry has changed.
+    pub(super) async fn reopen(self, row: &Row<Topic>) -> Result<bool, ClientError> {
+        let changing = Topic { phase: Phase::Changing, ..Topic::clone(&row.value) };
+        self.catalog.swap(&row.value.name, Some(row), Some(changing)).await
+    }
+
+    async fn delete_logs(self, row: &Row<Topic>) -> Result<(), ClientError> {
+        let logs = Vec::from_iter(find_logs(self.client, &row.value).await?.into_iter().flatten());
+        // While the entry stands, no later topic owns these logs, and their ids are never reused.
+        if !self.is_current(row).await? {
+            return Ok(());
+        }
+        for logs in logs.chunks(LOGS_AT_ONCE) {
+            try_join_all(logs.iter().map(|log| self.client.delete_log(*log))).await?;
+        }
+        self.catalog.swap(&row.value.name, Some(row), None).await.map(drop)
+    }
+
+    /// Finishes abandoned changes, until the runtime ends.
+    pub(super) async fn keep_sweeping(self) {
+        loop {
+            let before = self.catalog.cached();
+            sleep(SWEEP_INTERVAL).await;
+            for (name, row) in &before {
+                if !self.is_settled(&row.value)
+                    && self.is_current(row).await == Ok(true)
+                    && let Err(error) = self.settle(name).await
+                {
+                    tracing::warn!(topic = name, %error, "cannot finish a change of a Kafka topic");
+                }
+            }
+        }
+    }
+}

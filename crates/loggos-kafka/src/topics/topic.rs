@@ -1,0 +1,111 @@
+//! A topic's entry in the catalog.
+
+use std::collections::BTreeMap;
+
+use loggos_client::{Client, LogId, Retention};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::log_name;
+use crate::settings::{self, Settings};
+use crate::table::random;
+
+/// What remains to be done to a topic's logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Phase {
+    /// Logs may be missing, or have an outdated retention.
+    Changing,
+    Ready,
+    Deleting,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Topic {
+    pub name: String,
+    /// Distinguishes the topic from earlier and later ones of the same name.
+    pub id: u128,
+    /// The log of each partition that is ready for use.
+    #[serde(serialize_with = "write_logs", deserialize_with = "read_logs")]
+    pub logs: Vec<LogId>,
+    /// The number of partitions, including those that are still being created.
+    pub partitions: i32,
+    pub settings: Settings,
+    /// The replicas that were assigned to partitions by hand. Only their order has an effect.
+    pub assignments: BTreeMap<i32, Vec<i32>>,
+    pub(super) phase: Phase,
+    /// The cluster in which `logs` are valid. A restore gives logs new ids.
+    pub(super) cluster: Option<u128>,
+}
+
+fn write_logs<S: Serializer>(logs: &[LogId], out: S) -> Result<S::Ok, S::Error> {
+    out.collect_seq(logs.iter().map(|log| log.0))
+}
+
+fn read_logs<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<LogId>, D::Error> {
+    Ok(Vec::deserialize(input)?.into_iter().map(LogId).collect())
+}
+
+impl Topic {
+    /// A topic that is yet to be created.
+    pub(crate) fn new(name: &str, partitions: i32) -> Topic {
+        Topic {
+            name: name.to_owned(),
+            id: u128::from_le_bytes(random()),
+            logs: Vec::new(),
+            partitions,
+            settings: Settings::default(),
+            assignments: BTreeMap::new(),
+            phase: Phase::Changing,
+            cluster: None,
+        }
+    }
+
+    pub(crate) fn log(&self, index: i32) -> Option<LogId> {
+        self.logs.get(usize::try_from(index).ok()?).copied()
+    }
+
+    pub(crate) fn log_names(&self) -> impl Iterator<Item = String> {
+        (0..self.partitions).map(|index| log_name(&self.name, index))
+    }
+
+    /// Whether the topic has been created, and is not being deleted.
+    pub(super) fn is_live(&self) -> bool {
+        self.phase != Phase::Deleting && !self.logs.is_empty()
+    }
+
+    /// Whether the ids of its logs are those of this client's cluster.
+    pub(super) fn is_bound_to(&self, client: &Client) -> bool {
+        client.cluster_id().is_some_and(|id| Some(id.0) == self.cluster)
+    }
+
+    pub(crate) fn batch_bytes_max(&self) -> usize {
+        self.settings.get(&settings::MAX_MESSAGE_BYTES).parse().unwrap_or(usize::MAX)
+    }
+
+    pub(crate) fn uses_append_time(&self) -> bool {
+        self.settings.get(&settings::TIMESTAMP_TYPE) == "LogAppendTime"
+    }
+
+    pub(crate) fn is_compacted(&self) -> bool {
+        self.settings.get(&settings::CLEANUP_POLICY).contains("compact")
+    }
+
+    /// Whether the cleanup policy permits dropping the oldest records.
+    pub(crate) fn drops_records(&self) -> bool {
+        self.settings.get(&settings::CLEANUP_POLICY).contains("delete")
+    }
+
+    /// The retention of each log. Limits are rounded up to what a log supports.
+    pub(super) fn retention(&self) -> Retention {
+        let limit = |setting| {
+            let limit = self.settings.get(setting).parse::<u64>().ok();
+            // Kafka's users write both -1 and the largest number for "no limit".
+            limit.filter(|limit| self.drops_records() && *limit < i64::MAX as u64)
+        };
+        Retention {
+            age_s: limit(&settings::RETENTION_MS).map(|age_ms| age_ms.div_ceil(1000).max(1)),
+            bytes: limit(&settings::RETENTION_BYTES).map(|bytes| bytes.max(1)),
+            records: None,
+        }
+    }
+}

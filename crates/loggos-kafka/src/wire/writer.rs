@@ -1,0 +1,162 @@
+//! Encodes the fields of a message.
+
+use bytes::Bytes;
+
+/// Shorter byte strings are copied, which is cheaper than sending them as separate chunks.
+const SHARED_BYTES_MIN: usize = 32 * 1024;
+
+/// Writes the fields of a message in order.
+#[derive(Debug)]
+pub struct Writer {
+    /// The part of the message that precedes `bytes`.
+    chunks: Vec<Bytes>,
+    bytes: Vec<u8>,
+    /// The version of the message.
+    pub version: i16,
+    is_flexible: bool,
+}
+
+impl Writer {
+    /// Starts an empty message. A flexible message has compact lengths and tags.
+    pub fn new(version: i16, is_flexible: bool) -> Writer {
+        Writer { chunks: Vec::new(), bytes: Vec::with_capacity(128), version, is_flexible }
+    }
+
+    /// Returns the message as consecutive chunks.
+    pub fn into_chunks(mut self) -> Vec<Bytes> {
+        self.chunks.push(self.bytes.into());
+        self.chunks
+    }
+
+    /// Returns the message in one piece.
+    pub fn into_bytes(self) -> Bytes {
+        if self.chunks.is_empty() { self.bytes.into() } else { self.into_chunks().concat().into() }
+    }
+
+    /// Writes fields that exist from `version` on.
+    pub fn since(&mut self, version: i16, write: impl FnOnce(&mut Writer)) {
+        if self.version >= version {
+            write(self);
+        }
+    }
+
+    /// Writes a throttle time of zero. Quotas delay the response instead.
+    pub fn throttle_time(&mut self) {
+        self.i32(0);
+    }
+
+    /// Writes a one-byte boolean.
+    pub fn bool(&mut self, value: bool) {
+        self.bytes.push(value.into());
+    }
+
+    /// Writes an 8-bit integer.
+    pub fn i8(&mut self, value: i8) {
+        self.bytes.extend(value.to_be_bytes());
+    }
+
+    /// Writes a 16-bit integer, such as an error code.
+    pub fn i16(&mut self, value: impl Into<i16>) {
+        self.bytes.extend(value.into().to_be_bytes());
+    }
+
+    /// Writes a 32-bit integer.
+    pub fn i32(&mut self, value: i32) {
+        self.bytes.extend(value.to_be_bytes());
+    }
+
+    /// Writes a 64-bit integer.
+    pub fn i64(&mut self, value: i64) {
+        self.bytes.extend(value.to_be_bytes());
+    }
+
+    /// Writes a 128-bit UUID.
+    pub fn uuid(&mut self, value: u128) {
+        self.bytes.extend(value.to_be_bytes());
+    }
+
+    fn length(&mut self, length: Option<usize>) {
+        if !self.is_flexible {
+            return self.i32(length.map_or(-1, |length| length as i32));
+        }
+        let mut value = length.map_or(0, |length| length + 1);
+        while value >= 0x80 {
+            self.bytes.push(value as u8 | 0x80);
+            value >>= 7;
+        }
+        self.bytes.push(value as u8);
+    }
+
+    /// Writes a string or null. A text that exceeds the protocol's limit is shortened.
+    pub fn nullable_string(&mut self, text: Option<&str>) {
+        let text = text.and_then(|text| {
+            (0..=text.len().min(i16::MAX as usize)).rev().find_map(|end| text.get(..end))
+        });
+        if self.is_flexible {
+            self.length(text.map(str::len));
+        } else {
+            self.i16(text.map_or(-1, |text| text.len() as i16));
+        }
+        self.bytes.extend_from_slice(text.unwrap_or_default().as_bytes());
+    }
+
+    /// Writes a string with its length.
+    pub fn string(&mut self, text: &str) {
+        self.nullable_string(Some(text));
+    }
+
+    /// Writes bytes with their length.
+    pub fn bytes(&mut self, bytes: &[u8]) {
+        self.length(Some(bytes.len()));
+        self.bytes.extend_from_slice(bytes);
+    }
+
+    /// Like [`Writer::bytes`], but does not copy a long byte string.
+    pub fn shared_bytes(&mut self, bytes: Bytes) {
+        if bytes.len() < SHARED_BYTES_MIN {
+            return self.bytes(&bytes);
+        }
+        self.length(Some(bytes.len()));
+        self.chunks.extend([std::mem::take(&mut self.bytes).into(), bytes]);
+    }
+
+    /// Writes an array without elements.
+    pub fn empty_array(&mut self) {
+        self.length(Some(0));
+    }
+
+    /// Writes null in place of an array.
+    pub fn null_array(&mut self) {
+        self.length(None);
+    }
+
+    /// Writes an array of integers or strings.
+    pub fn array<T>(
+        &mut self,
+        elements: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
+        mut write: impl FnMut(&mut Writer, T),
+    ) {
+        let elements = elements.into_iter();
+        self.length(Some(elements.len()));
+        elements.for_each(|element| write(self, element));
+    }
+
+    /// Writes an array of structures, and ends each with its tags.
+    pub fn structs<T>(
+        &mut self,
+        elements: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
+        mut write: impl FnMut(&mut Writer, T),
+    ) {
+        self.array(elements, |out, element| {
+            write(out, element);
+            out.tags();
+        });
+    }
+
+    /// Writes the empty list of tagged fields that ends a structure in a flexible message.
+    pub fn tags(&mut self) {
+        if self.is_flexible {
+            self.bytes.push(0);
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Starts the Kafka gateway of `serve --kafka` and `gateway --kafka`.
+
+use std::net::TcpListener;
+
+use loggos_client::{Compression, NodeId};
+use loggos_gateway::{GatewayOptions, HttpsOptions};
+use loggos_kafka::{KafkaGateway, KafkaOptions, TlsOptions};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tracing::{info, warn};
+
+use crate::cli::admin::members::HostPort;
+use crate::cli::args::KafkaPortArgs;
+use crate::cli::error::CliError;
+
+/// Each Kafka client keeps a connection or two to every broker.
+const CONNECTIONS_MAX: u64 = 8192;
+/// The clients may take one in this many of the process's files.
+const FILES_SHARE: u64 = 8;
+
+/// A bound port that is not served yet.
+pub(crate) struct KafkaPort {
+    listener: TcpListener,
+    args: KafkaPortArgs,
+    own_node: Option<NodeId>,
+    advertised: (String, u16),
+    pub(crate) connections_max: u64,
+}
+
+impl KafkaPort {
+    /// Binds the port, if the flags name one. `member` is the surrounding node and its address.
+    ///
+    /// # Errors
+    /// Exit 2 if the address cannot be used.
+    pub(crate) fn bind(
+        args: &KafkaPortArgs,
+        member: Option<(NodeId, Option<HostPort>)>,
+    ) -> Result<Option<KafkaPort>, CliError> {
+        let Some(at) = &args.kafka else { return Ok(None) };
+        let cannot = |error| {
+            CliError::usage(format!("cannot serve Kafka on {at}: {error}; choose another --kafka"))
+        };
+        let addresses = at.resolve_all().map_err(CliError::usage)?;
+        let listener = TcpListener::bind(&addresses[..]).map_err(cannot)?;
+        // After a failover, all clients connect at once. The kernel caps the backlog.
+        rustix::net::listen(&listener, i32::MAX).map_err(|error| cannot(error.into()))?;
+        let port = listener.local_addr().map_err(cannot)?.port();
+        let advertised = match (&args.kafka_advertise, &member) {
+            (Some(given), _) => (given.host().to_owned(), given.port()),
+            _ if !at.is_unspecified() => (at.host().to_owned(), port),
+            (None, Some((_, Some(member)))) => (member.host().to_owned(), port),
+            _ => (rustix::system::uname().nodename().to_string_lossy().into_owned(), port),
+        };
+        let (args, own_node) = (args.clone(), member.map(|(node, _)| node));
+        let connections_max = permit_connections();
+        Ok(Some(KafkaPort { listener, args, own_node, advertised, connections_max }))
+    }
+
+    /// Serves the same cluster as the other gateways of the process, with the same security.
+    pub(crate) fn serve(
+        self,
+        others: &GatewayOptions,
+        compression: Compression,
+    ) -> Result<KafkaGateway, CliError> {
+        let tls = |HttpsOptions { certificates, is_required, verifies_clients }| TlsOptions {
+            certificates,
+            is_required,
+            verifies_clients,
+        };
+        let (host, port) = self.advertised.clone();
+        let options = KafkaOptions {
+            targets: others.targets.clone(),
+            client: others.client.clone(),
+            own_node: self.own_node,
+            advertised: self.advertised,
+            partitions: self.args.kafka_partitions.unwrap_or(1),
+            creates_topics: !self.args.kafka_no_auto_create,
+            connections_max: self.connections_max as usize,
+            quota: others.quota,
+            compression,
+            tls: others.https.clone().map(tls),
+        };
+        let gateway = KafkaGateway::start(self.listener, options).map_err(|error| {
+            CliError::failed(format!("cannot start the Kafka gateway: {error}"))
+        })?;
+        info!(%host, port, connections_max = self.connections_max, "serving Kafka");
+        Ok(gateway)
+    }
+}
+
+/// Raises the limit of open files as far as is useful, and returns the clients' share of it.
+fn permit_connections() -> u64 {
+    let limit = getrlimit(Resource::Nofile);
+    let wanted = (CONNECTIONS_MAX * FILES_SHARE).min(limit.maximum.unwrap_or(u64::MAX));
+    let mut files = limit.current.unwrap_or(u64::MAX);
+    if files < wanted {
+        match setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit }) {
+            Ok(()) => files = wanted,
+            Err(error) => warn!(%error, "cannot raise the limit of open files"),
+        }
+    }
+    (files / FILES_SHARE).clamp(1, CONNECTIONS_MAX)
+}

@@ -1,0 +1,123 @@
+//! Producing and fetching records.
+
+use loggos_client::{
+    LOST_HEADER, LogId, NewRecord, Position, ProducerBatch, ReadLevel, ReadOptions,
+};
+use loggos_kafka::Code;
+use loggos_kafka::records::KafkaRecord;
+
+use super::client::{Kafka, batch, record, start};
+use crate::harness::wait_for;
+
+#[test]
+fn records_cross_between_kafka_and_the_native_api() {
+    let (cluster, brokers) = start(1, &[]);
+    let mut kafka = Kafka::connect(&brokers[0]);
+    kafka.create_topic("t", 1);
+    let keyed = KafkaRecord { key: Some(b"k"), headers: vec![("key", None)], ..record(b"one") };
+    let sent = batch(None, &[keyed, KafkaRecord::default()]);
+    assert_eq!(kafka.produce("t", 0, &sent), Ok(0));
+    assert_eq!(kafka.fetch("t", 0), Ok((2, sent.into())));
+
+    let log = cluster.client().find_log("kafka/t/0", ReadLevel::ReadIndex).unwrap().unwrap();
+    let log = cluster.client().of_log(LogId(log.log));
+    let first = log.read(Position(0), ReadOptions::default()).unwrap().iter().next().unwrap();
+    assert!(first.bytes == "one" && first.headers.key().is_some_and(|key| key == &b"k"[..]));
+    log.append(&["native"]).unwrap();
+    let arrived = log.read(Position(2), ReadOptions::default()).unwrap().iter().next().unwrap();
+    let native = KafkaRecord { timestamp_ms: arrived.timestamp_ms as i64, ..record(b"native") };
+    assert_eq!(kafka.fetch("t", 2).unwrap().1[8..], batch(None, &[native])[8..]);
+
+    log.append(&[NewRecord::new("").with_header(LOST_HEADER, "")]).unwrap();
+    let (end, gap) = kafka.fetch("t", 3).unwrap();
+    assert_eq!((end, gap.len(), gap[7]), (4, 61, 3), "an empty batch steps over a lost record");
+    log.trim(Position(1), None).unwrap();
+    for offset in [-1, 0, 5] {
+        assert_eq!(kafka.fetch("t", offset), Err(Code::OffsetOutOfRange.into()));
+    }
+    assert_eq!([-2, -1].map(|end| kafka.offset_at("t", end)), [Ok(1), Ok(4)]);
+}
+
+#[test]
+fn retries_and_waiting_fetches_survive_a_failover() {
+    let (mut cluster, brokers) = start(3, &[]);
+    let leader = cluster.wait_for_leader();
+    let [mut first, mut second, mut consumer] =
+        [0, 1, 2].map(|step| Kafka::connect(&brokers[(leader + step) % 3]));
+    first.create_topic("t", 1);
+    let numbered = |epoch, first_sequence| {
+        batch(Some(ProducerBatch { producer: 9, epoch, first_sequence }), &[record(b"x")])
+    };
+    (0..5).for_each(|sequence| first.send_produce(-1, "t", 0, &numbered(1, sequence)));
+    (0..5).for_each(|offset| assert_eq!(first.produced(), Ok(offset)));
+    assert_eq!(consumer.fetch("t", 5).unwrap().0, 5);
+    // The client's own timeout is shorter, so the fetch has to be woken.
+    consumer.send_fetch("t", &[5], 60_000, 1000);
+    cluster.kill_node(leader);
+    for sequence in 0..6 {
+        assert_eq!(second.produce("t", 0, &numbered(1, sequence)), Ok(sequence.into()));
+    }
+    assert_eq!(second.produce("t", 0, &numbered(1, 7)), Err(Code::OutOfOrderSequenceNumber.into()));
+    assert_eq!(second.produce("t", 0, &numbered(0, 6)), Err(Code::InvalidProducerEpoch.into()));
+    let (end, records) = consumer.fetched().remove(0).unwrap();
+    assert_eq!((end, &records[8..]), (6, &batch(None, &[record(b"x")])[8..]));
+}
+
+#[test]
+fn a_full_response_hides_no_partition() {
+    let (_cluster, brokers) = start(1, &[]);
+    let mut kafka = Kafka::connect(&brokers[0]);
+    kafka.create_topic("t", 3);
+    let records = [record(&[7; 500]), record(b"next")];
+    (0..3).for_each(|index| assert_eq!(kafka.produce("t", index, &batch(None, &records)), Ok(0)));
+    let mut served = [0; 3];
+    for _ in 0..3 {
+        kafka.send_fetch("t", &[0; 3], 0, 100);
+        for (fetched, served) in kafka.fetched().into_iter().zip(&mut served) {
+            let (end, bytes) = fetched.unwrap();
+            assert_eq!(end, 2);
+            *served += bytes.len();
+        }
+    }
+    assert_eq!(served, [batch(None, &records[..1]).len(); 3]);
+}
+
+#[test]
+fn headers_make_a_batch_conditional() {
+    let (_cluster, brokers) = start(1, &[]);
+    let mut kafka = Kafka::connect(&brokers[0]);
+    kafka.create_topic("t", 1);
+    let rejected = Err(Code::InvalidRecord.into());
+    for (name, value, outcome) in [
+        ("loggos-if-offset", b"0", Ok(0)),
+        ("loggos-if-offset", b"0", rejected),
+        ("loggos-fence", b"5", Ok(2)),
+        ("loggos-fence", b"4", rejected),
+        ("other", b"6", rejected),
+        ("loggos-fence", b"6", Ok(4)),
+    ] {
+        let first = KafkaRecord { headers: vec![(name, Some(value))], ..record(b"a") };
+        assert_eq!(kafka.produce("t", 0, &batch(None, &[first, record(b"b")])), outcome);
+    }
+}
+
+#[test]
+fn offsets_are_found_by_the_producers_timestamps() {
+    let (_cluster, brokers) = start(1, &[]);
+    let [mut kafka, mut producer] = [(); 2].map(|()| Kafka::connect(&brokers[0]));
+    kafka.create_topic("t", 1);
+    // More than one window of the search, and out of order within each five records.
+    let times = Vec::from_iter((0..25).map(|offset| offset / 5 * 100 + offset * 3 % 5 * 10));
+    let value = vec![0; 1_000_000];
+    for &timestamp_ms in &times {
+        let records = [KafkaRecord { timestamp_ms, ..record(&value) }];
+        producer.send_produce(0, "t", 0, &batch(None, &records));
+    }
+    drop(producer);
+    wait_for("acks=0 has lost nothing", || kafka.offset_at("t", -1).ok().filter(|end| *end == 25));
+    for time in [0, 15, 235, 341, 410, 440, 441] {
+        let first = times.iter().position(|at| *at >= time).map_or(-1, |offset| offset as i64);
+        assert_eq!(kafka.offset_at("t", time), Ok(first), "{time}");
+    }
+    assert_eq!(kafka.offset_at("t", -3), Ok(23));
+}
