@@ -24,8 +24,8 @@ use crate::quota::Quota;
 /// The most bytes of a text in a note for the audit log.
 const NOTE_BYTES_MAX: usize = 1024;
 
-/// The names of the logs behind the S2 API begin so.
-const S2_PREFIX: &str = "s2/";
+/// The prefixes of the logs in which gateways keep their own data.
+const SHIELDED_PREFIXES: [&str; 2] = ["s2/", "loggos/kafka/"];
 
 /// Precedes the subject of a certificate. No other secret contains a space, so none has the same
 /// hash, and older nodes reject it.
@@ -222,15 +222,15 @@ impl Token {
 
     /// Whether the token may see the named log, including its settings and tail.
     ///
-    /// The logs that back the S2 API are accessible only through patterns that name them
-    /// explicitly, or with a backup token, which only reads `*`. One invalid record in them would
-    /// break that API for all users.
+    /// The logs that back the S2 API, and the internal logs of the Kafka API, are accessible only
+    /// through patterns that name them explicitly, or with a backup token, which only reads `*`.
+    /// One invalid record in them could break that API for all users.
     pub fn sees(&self, log: &str) -> bool {
         let is_for_backups = |pattern: &str| pattern == "*" && self.actions == [Action::Read];
+        let shield = || SHIELDED_PREFIXES.into_iter().find(|prefix| log.starts_with(prefix));
         let reaches = |pattern: &String| {
             Token::matches(pattern, log)
-                && (!log.starts_with(S2_PREFIX)
-                    || pattern.starts_with(S2_PREFIX)
+                && (shield().is_none_or(|prefix| pattern.starts_with(prefix))
                     || is_for_backups(pattern))
         };
         self.has(Action::Admin)
@@ -480,6 +480,17 @@ mod tests {
         let all = Token { logs: vec!["*".to_owned(), audit.clone()], ..token() };
         assert!(all.sees("default") && !all.sees(&audit));
         assert!(Token::root().permits(Action::Read, &audit));
+    }
+
+    #[test]
+    fn only_explicit_patterns_and_backups_reach_kafkas_internal_logs() {
+        let sees = |action, pattern: &str, log| {
+            Token { actions: vec![action], logs: vec![pattern.to_owned()], ..token() }.sees(log)
+        };
+        let catalog = "loggos/kafka/topics";
+        assert!(!sees(Action::Append, "*", catalog) && !sees(Action::Read, "loggos/*", catalog));
+        assert!(sees(Action::Read, "*", catalog) && sees(Action::Trim, "loggos/kafka/*", catalog));
+        assert!(sees(Action::Append, "*", "kafka/orders/0"));
     }
 
     #[test]
