@@ -32,9 +32,10 @@ const PREFETCH_BYTES: usize = 128 << 20;
 /// The first attempt prefetches only the logs that have at most this much to copy.
 const SMALL_LOG_BYTES: u64 = 1 << 20;
 
-/// The logs behind the S2 API, and the one that says which of them exist.
-const S2_PREFIX: &str = "s2/";
 const S2_CATALOG: &str = "s2/catalog";
+/// The prefixes of the logs behind S2's streams and Kafka's partitions, each with the log that says
+/// which of them exist.
+const CATALOGS: [(&str, &str); 2] = [("s2/", S2_CATALOG), ("kafka/", "loggos/kafka/topics")];
 
 /// Why a copy has failed.
 #[derive(Debug, thiserror::Error)]
@@ -182,15 +183,20 @@ impl LogCopier {
         Ok(groups)
     }
 
-    /// Looks for a listed stream that has been deleted since. The catalog was listed later, and may
-    /// no longer know it, so a restore would bring back a log that nothing ever deletes.
+    /// Looks for a listed stream or partition that has been deleted since. A catalog listed
+    /// later may no longer know it, so a restore would bring back a log that nothing ever deletes.
     async fn find_deleted_stream(
         &self,
         groups: &[Vec<LogStatus>],
     ) -> Result<Option<String>, CopyError> {
         for (group, logs) in (0..).zip(groups) {
-            let streams = Vec::from_iter(logs.iter().filter(|log| log.name.starts_with(S2_PREFIX)));
-            if streams.is_empty() || streams.iter().any(|log| log.name == S2_CATALOG) {
+            let mut streams = Vec::new();
+            for (prefix, catalog) in CATALOGS {
+                if logs.iter().all(|log| log.name != catalog) {
+                    streams.extend(logs.iter().filter(|log| log.name.starts_with(prefix)));
+                }
+            }
+            if streams.is_empty() {
                 continue;
             }
             let now = self.client.of_group(GroupId(group)).list_logs_at_one_slot().await?;
