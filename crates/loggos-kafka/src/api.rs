@@ -30,6 +30,7 @@ mod produce;
 mod resource;
 mod sasl;
 mod sync_group;
+mod topic_changes;
 
 use std::ops::RangeInclusive;
 

@@ -30,9 +30,9 @@ const GATHER_TIME_MAX: Duration = Duration::from_millis(750);
 const ROLL_CALL_PAUSE: Duration = Duration::from_secs(1);
 /// How long a gateway may take to answer a roll call. That of a running node is gone only if the
 /// node was restarted without it.
-const PATIENCE_NODE_UP: Duration = Duration::from_secs(5);
-const PATIENCE_NODE_DOWN: Duration = Duration::from_millis(500);
-const PATIENCE_STANDALONE: Duration = Duration::from_secs(2);
+const NODE_UP_TIMEOUT: Duration = Duration::from_secs(5);
+const NODE_DOWN_TIMEOUT: Duration = Duration::from_millis(500);
+const STANDALONE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Brokers {
@@ -114,7 +114,7 @@ impl Brokers {
         }
         loop {
             self.demand.notified().await;
-            registry.call_roll(&|broker| self.patience(broker)).await;
+            registry.call_roll(&|broker| self.answer_timeout(broker)).await;
             sleep(ROLL_CALL_PAUSE).await;
         }
     }
@@ -132,14 +132,14 @@ impl Brokers {
         _ = timeout(GATHER_TIME_MAX, all).await;
     }
 
-    fn patience(&self, broker: &Broker) -> Duration {
+    fn answer_timeout(&self, broker: &Broker) -> Duration {
         let GroupView { members, down, .. } = &self.groups.borrow()[0];
         if broker.is_standalone() {
-            PATIENCE_STANDALONE
+            STANDALONE_TIMEOUT
         } else if members.contains(&broker.id) && !down.contains(&broker.id) {
-            PATIENCE_NODE_UP
+            NODE_UP_TIMEOUT
         } else {
-            PATIENCE_NODE_DOWN
+            NODE_DOWN_TIMEOUT
         }
     }
 }

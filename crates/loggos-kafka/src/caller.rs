@@ -8,7 +8,7 @@ use loggos_client::{Action, Client, ClientError, ErrorCode, LogId};
 use crate::accounts::Account;
 use crate::app::App;
 use crate::error::{Code, Failure};
-use crate::topics::{Topic, log_name};
+use crate::topics::{SharedRefresh, Topic, log_name};
 
 pub(crate) struct Caller {
     pub(crate) app: Arc<App>,
@@ -17,6 +17,8 @@ pub(crate) struct Caller {
     pub(crate) client: Client,
     /// The name that the client gave in its current request.
     pub(crate) client_id: String,
+    /// Belongs to the current request.
+    pub(crate) refresh: SharedRefresh,
     pub(crate) host: IpAddr,
 }
 
@@ -27,6 +29,12 @@ impl Caller {
 
     pub(crate) fn sees(&self, log: &str) -> bool {
         self.account.token.sees(log)
+    }
+
+    /// Whether the caller may learn if a topic exists: its token must cover one of the partitions.
+    pub(crate) fn sees_topic(&self, name: &str) -> bool {
+        let partitions = self.app.topics.cached(name).map_or(1, |topic| topic.partitions);
+        (0..partitions).any(|index| self.sees(&log_name(name, index)))
     }
 
     /// Records in the audit log that the caller asks for this, if the cluster has tokens.
@@ -53,7 +61,12 @@ impl Caller {
                 return Err(Code::TopicAuthorizationFailed.because(why));
             }
         }
-        let found = self.app.topics.partition(topic, index).await.map_err(partition_failure)?;
+        let found = self
+            .app
+            .topics
+            .partition(topic, index, &self.refresh)
+            .await
+            .map_err(partition_failure)?;
         found.ok_or_else(|| Code::UnknownTopicOrPartition.because("there is no such partition"))
     }
 }

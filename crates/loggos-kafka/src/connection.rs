@@ -106,6 +106,7 @@ impl Connection {
             let mut request = Request::parse(frame)?;
             METRICS.requests.get_or_create(&[("api", request.api.name)]).inc();
             self.caller.client_id = std::mem::take(&mut request.client_id);
+            self.caller.refresh = Default::default();
             self.caller.account.charge(Usage::Requests, 1).await;
             self.check_token(request.api.key).await?;
             if request.api.key == Key::Produce {

@@ -3,9 +3,10 @@
 //! A cached topic may have been deleted a moment ago. That is safe, because its logs go with it
 //! and their ids are never reused. A topic is reported missing only after a linearizable read.
 
-mod changes;
 mod names;
 mod reconciler;
+#[cfg(test)]
+mod tests;
 mod topic;
 
 use std::sync::Arc;
@@ -14,11 +15,9 @@ use futures_util::future::try_join_all;
 use loggos_client::{Client, ClientError, LogId};
 use tokio::sync::{Notify, OnceCell};
 
-pub(crate) use self::changes::{Changes, admin_failure, unknown_topic};
 pub(crate) use self::names::{check_name, log_name};
 use self::reconciler::{Reconciler, find_logs};
-pub(crate) use self::topic::Topic;
-use crate::caller::Caller;
+pub(crate) use self::topic::{Phase, Topic};
 use crate::table::{Row, Rows, Table};
 
 const CATALOG_LOG: &str = "loggos/kafka/topics";
@@ -35,12 +34,6 @@ pub(crate) async fn read_all(client: &Client) -> Result<Vec<Arc<Topic>>, ClientE
         }
     }
     Ok(topics)
-}
-
-/// Whether the caller may learn if the topic exists: its token must cover one of the partitions.
-pub(crate) fn is_visible(caller: &Caller, name: &str) -> bool {
-    let partitions = caller.app.topics.cached(name).map_or(1, |topic| topic.partitions);
-    (0..partitions).any(|index| caller.sees(&log_name(name, index)))
 }
 
 fn live_topics(rows: &Rows<Topic>) -> Vec<Arc<Topic>> {
@@ -74,7 +67,28 @@ impl Topics {
         Reconciler { client: &self.client, catalog: &self.catalog }
     }
 
-    async fn read(&self) -> Result<Rows<Topic>, ClientError> {
+    /// Finishes the change that a topic's entry describes.
+    pub(crate) async fn settle(&self, name: &str) -> Result<(), ClientError> {
+        self.reconciler().settle(name).await
+    }
+
+    /// Writes a topic's entry and brings its logs in line. Returns `false` if another request has
+    /// changed the entry since `rows` were read.
+    pub(crate) async fn write(
+        &self,
+        rows: &Rows<Topic>,
+        topic: Topic,
+    ) -> Result<bool, ClientError> {
+        let name = topic.name.clone();
+        let is_written = self.catalog.swap(&name, rows.get(&name), Some(topic)).await?;
+        if is_written {
+            self.settle(&name).await?;
+        }
+        Ok(is_written)
+    }
+
+    /// A linearizable read of all entries, including those of unfinished changes.
+    pub(crate) async fn read(&self) -> Result<Rows<Topic>, ClientError> {
         self.first_use.notify_one();
         self.catalog.read().await?;
         self.loaded.get_or_try_init(|| self.bind_restored()).await?;
@@ -109,51 +123,25 @@ impl Topics {
         live_topics(&self.catalog.cached())
     }
 
-    /// Begins the lookups of one request.
-    pub(crate) fn lookup(&self) -> Lookup<'_> {
-        Lookup { topics: self, refreshed: OnceCell::new() }
-    }
-
-    /// Finds one topic. Use [`Topics::lookup`] for several.
-    pub(crate) async fn find(&self, name: &str) -> Result<Option<Arc<Topic>>, ClientError> {
-        self.lookup().find(name).await
-    }
-
-    /// Finds one partition. Use [`Topics::lookup`] for several.
+    /// Finds a partition, in the cache if it is there.
     pub(crate) async fn partition(
         &self,
         name: &str,
         index: i32,
-    ) -> Result<Option<(Arc<Topic>, LogId)>, ClientError> {
-        self.lookup().partition(name, index).await
-    }
-}
-
-/// The lookups of one request. One read of the catalog confirms all of their misses.
-#[derive(Debug)]
-pub(crate) struct Lookup<'a> {
-    topics: &'a Topics,
-    refreshed: OnceCell<Result<(), ClientError>>,
-}
-
-impl Lookup<'_> {
-    pub(crate) async fn find(&self, name: &str) -> Result<Option<Arc<Topic>>, ClientError> {
-        Ok(self.partition(name, 0).await?.map(|(topic, _)| topic))
-    }
-
-    pub(crate) async fn partition(
-        &self,
-        name: &str,
-        index: i32,
+        refresh: &SharedRefresh,
     ) -> Result<Option<(Arc<Topic>, LogId)>, ClientError> {
         let cached = || {
-            let topic = self.topics.cached(name)?;
+            let topic = self.cached(name)?;
             topic.log(index).map(|log| (topic, log))
         };
         if let Some(found) = cached() {
             return Ok(Some(found));
         }
-        self.refreshed.get_or_init(|| self.topics.refresh()).await.clone()?;
+        refresh.0.get_or_init(|| self.refresh()).await.clone()?;
         Ok(cached())
     }
 }
+
+/// The one read of the catalog that confirms all misses of a request.
+#[derive(Debug, Default)]
+pub(crate) struct SharedRefresh(OnceCell<Result<(), ClientError>>);

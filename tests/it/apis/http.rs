@@ -300,7 +300,7 @@ fn stop_drains(cluster: &mut Cluster, http: &[String]) {
 }
 
 /// Our own process, ended also when the test fails.
-struct Gateway(std::process::Child);
+pub(super) struct Gateway(pub(super) std::process::Child);
 
 impl Drop for Gateway {
     fn drop(&mut self) {

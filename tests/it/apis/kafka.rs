@@ -1,5 +1,8 @@
 //! Kafka's protocol, through a minimal client. `tools/conformance` covers the real clients.
 
+mod admin;
+mod brokers;
 mod client;
 mod records;
 mod security;
+mod topics;

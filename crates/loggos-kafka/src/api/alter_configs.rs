@@ -5,12 +5,12 @@ use super::admin::change_each;
 use super::call::Call;
 use super::operations::is_admin;
 use super::resource::{Resource, Target};
+use super::topic_changes::{Changes, admin_failure};
 use crate::brokers::Cluster;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
 use crate::settings::{self, Edit, Operation, Setting, Settings};
 use crate::table::{ATTEMPTS_MAX, contended};
-use crate::topics::{Changes, admin_failure};
 use crate::wire::{Decoded, Malformed, Reader, Writer};
 
 pub(super) type AlterConfigs = Alter<false>;

@@ -3,10 +3,11 @@
 use super::admin::{change_each, write_result};
 use super::call::Call;
 use super::create_topics::check_assignment;
+use super::topic_changes::Changes;
 use crate::brokers::Cluster;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
-use crate::topics::{Changes, Topic};
+use crate::topics::Topic;
 use crate::wire::{Decoded, Reader, Writer};
 
 #[derive(Debug)]
@@ -17,7 +18,7 @@ pub(super) struct CreatePartitions {
 
 #[derive(Debug)]
 struct Growth {
-    /// The new total.
+    /// The number of old and new partitions together.
     partitions: i32,
     /// The replicas of each new partition. Empty if the client leaves them open.
     assignments: Vec<Vec<i32>>,

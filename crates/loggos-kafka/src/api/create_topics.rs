@@ -7,11 +7,12 @@ use super::admin::{change_each, write_result};
 use super::alter_configs::read_values;
 use super::call::Call;
 use super::describe_configs::topic_entries;
+use super::topic_changes::Changes;
 use crate::brokers::Cluster;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
 use crate::settings::{self, Edit};
-use crate::topics::{Changes, Topic};
+use crate::topics::Topic;
 use crate::wire::{Decoded, Reader, Writer};
 
 #[derive(Debug)]

@@ -6,9 +6,10 @@ use loggos_client::{Action, Position, TrimError};
 
 use super::admin::change_each;
 use super::call::Call;
+use super::topic_changes::{admin_failure, unknown_topic};
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
-use crate::topics::{admin_failure, log_name, unknown_topic};
+use crate::topics::log_name;
 use crate::wire::{Decoded, Reader, Writer};
 
 /// The offset that stands for a partition's end.

@@ -2,8 +2,8 @@
 
 use super::admin::{change_each, write_result};
 use super::call::Call;
+use super::topic_changes::Changes;
 use crate::caller::Caller;
-use crate::topics::Changes;
 use crate::wire::{Decoded, Reader, Writer};
 
 #[derive(Debug)]

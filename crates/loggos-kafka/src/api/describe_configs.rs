@@ -4,11 +4,12 @@ use std::collections::HashSet;
 
 use super::call::Call;
 use super::resource::{Resource, Target};
+use super::topic_changes::{admin_failure, unknown_topic};
 use crate::brokers::Cluster;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
 use crate::settings::{self, Kind, Setting, Settings};
-use crate::topics::{Topic, admin_failure, is_visible, unknown_topic};
+use crate::topics::Topic;
 use crate::wire::{Decoded, Reader, Writer};
 
 #[derive(Debug)]
@@ -116,7 +117,7 @@ fn broker_entries(caller: &Caller, cluster: &Cluster, id: &str) -> Vec<Entry> {
 fn describe(caller: &Caller, cluster: &Cluster, of: &Resource) -> Result<Vec<Entry>, Failure> {
     match of.target(cluster)? {
         Target::Broker(id) => Ok(broker_entries(caller, cluster, id)),
-        Target::Topic(name) if is_visible(caller, name) => {
+        Target::Topic(name) if caller.sees_topic(name) => {
             caller.app.topics.cached(name).as_deref().map(topic_entries).ok_or_else(unknown_topic)
         }
         Target::Topic(_) => {

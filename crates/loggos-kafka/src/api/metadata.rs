@@ -10,10 +10,11 @@ use super::admin::change_each;
 use super::call::Call;
 use super::describe_cluster::{cluster_id, write_brokers};
 use super::operations;
+use super::topic_changes::Changes;
 use crate::brokers::{Cluster, GroupView};
 use crate::caller::Caller;
 use crate::error::Code;
-use crate::topics::{Changes, Topic, check_name, is_visible};
+use crate::topics::{Topic, check_name};
 use crate::wire::{Decoded, Reader, Writer};
 
 /// After this long, the cache answers: clients need leaders most while some group has none.
@@ -90,12 +91,12 @@ async fn find(caller: &Caller, names: Option<Vec<String>>) -> Found {
     };
     let names = names.unwrap_or_else(|| {
         let all = topics.all_cached().into_iter().map(|topic| topic.name.clone());
-        all.filter(|name| is_visible(caller, name)).collect()
+        all.filter(|name| caller.sees_topic(name)).collect()
     });
     let look_up = |name: String| {
         let topic = match check_name(&name) {
             Err(failure) => Err(failure.code),
-            Ok(()) if !is_visible(caller, &name) => Err(Code::TopicAuthorizationFailed),
+            Ok(()) if !caller.sees_topic(&name) => Err(Code::TopicAuthorizationFailed),
             Ok(()) => topics.cached(&name).ok_or(missing),
         };
         (name, topic)

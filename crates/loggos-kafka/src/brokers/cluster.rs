@@ -86,3 +86,28 @@ impl Cluster {
         self.members().contains(&id) || self.brokers.iter().any(|broker| broker.id == id)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn leaders(brokers: &[Broker], leader: Option<i32>) -> Vec<Option<i32>> {
+        let groups = vec![GroupView { leader, ..GroupView::default() }; 64];
+        let cluster = Cluster::new(&brokers[0], brokers.to_vec(), groups);
+        cluster.groups.iter().map(|view| view.leader).collect()
+    }
+
+    #[test]
+    fn other_gateways_share_the_groups_of_a_leader_that_has_none() {
+        let brokers = [(Some(NodeId(2)), 1), (None, 2), (None, 3)]
+            .map(|(node, port)| Broker::new(node, ("host".to_owned(), port)));
+        assert_eq!(leaders(&brokers, None), [None; 64]);
+        assert_eq!(leaders(&brokers, Some(2)), [Some(2); 64]);
+        let shared = leaders(&brokers, Some(1));
+        assert!(brokers.iter().all(|broker| shared.contains(&Some(broker.id))));
+        // Only the groups of a lost gateway move, whichever node leads.
+        for (before, after) in shared.into_iter().zip(leaders(&brokers[..2], Some(3))) {
+            assert_eq!(before != after, before == Some(brokers[2].id));
+        }
+    }
+}

@@ -77,10 +77,10 @@ impl Registry {
         Ok(())
     }
 
-    /// Removes every other broker that does not answer within its `patience`.
-    pub(super) async fn call_roll(&self, patience: &(impl Fn(&Broker) -> Duration + Sync)) {
+    /// Removes every other broker that does not answer within its `timeout`.
+    pub(super) async fn call_roll(&self, timeout: &(impl Fn(&Broker) -> Duration + Sync)) {
         let others = self.table.cached().without(&self.own.broker.id.to_string());
-        let calls = Vec::from_iter(others.iter().map(|(key, row)| self.call(key, row, patience)));
+        let calls = Vec::from_iter(others.iter().map(|(key, row)| self.call(key, row, timeout)));
         for error in join_all(calls).await.into_iter().filter_map(Result::err) {
             tracing::debug!(%error, "cannot check whether a Kafka broker is alive");
         }
@@ -90,7 +90,7 @@ impl Registry {
         &self,
         key: &str,
         row: &Row<Entry>,
-        patience: &(impl Fn(&Broker) -> Duration + Sync),
+        timeout: &(impl Fn(&Broker) -> Duration + Sync),
     ) -> Result<(), ClientError> {
         let broker = &row.value.broker;
         if !row.value.is_called {
@@ -101,7 +101,7 @@ impl Registry {
         let Some(called) = called else { return Ok(()) };
         // Counting ticks leaves out elections, during which no broker can answer.
         let mut waited = Duration::ZERO;
-        while waited < patience(broker) {
+        while waited < timeout(broker) {
             sleep(TICK).await;
             waited += TICK;
             if self.table.read().await?.get(key).is_none_or(|row| row.version != called.version) {

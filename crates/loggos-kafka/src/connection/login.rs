@@ -48,7 +48,14 @@ pub(super) async fn log_in(
         client.set_compression(app.options.compression).await?;
     }
     let (app, host) = (app.clone(), peer.ip().to_canonical());
-    let caller = Caller { app, account, client, client_id: String::new(), host };
+    let caller = Caller {
+        app,
+        account,
+        client,
+        client_id: String::new(),
+        refresh: Default::default(),
+        host,
+    };
     Ok(Session { reader, writer, caller, place })
 }
 

@@ -5,7 +5,7 @@ use ring::digest::{SHA256, digest};
 
 use crate::error::{Code, Failure};
 
-/// Kafka's limit.
+/// The same limit as in Kafka.
 const NAME_BYTES_MAX: usize = 249;
 /// The longest name that fits into the names of all its logs.
 const PLAIN_BYTES_MAX: usize = LOG_NAME_BYTES_MAX - "kafka//99999".len();

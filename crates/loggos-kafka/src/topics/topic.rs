@@ -12,7 +12,7 @@ use crate::table::random;
 /// What remains to be done to a topic's logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     /// Logs may be missing, or have an outdated retention.
     Changing,
     Ready,
@@ -32,7 +32,7 @@ pub(crate) struct Topic {
     pub settings: Settings,
     /// The replicas that were assigned to partitions by hand. Only their order has an effect.
     pub assignments: BTreeMap<i32, Vec<i32>>,
-    pub(super) phase: Phase,
+    pub phase: Phase,
     /// The cluster in which `logs` are valid. A restore gives logs new ids.
     pub(super) cluster: Option<u128>,
 }

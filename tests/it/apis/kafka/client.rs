@@ -88,19 +88,7 @@ impl Kafka {
     }
 
     pub(super) fn create_topic(&mut self, name: &str, partitions: i32) {
-        let mut response = self.call(19, 4, |out| {
-            out.structs([name], |out, name| {
-                out.string(name);
-                out.i32(partitions);
-                out.i16(-1i16);
-                out.empty_array();
-                out.empty_array();
-            });
-            out.i32(30_000);
-            out.bool(false);
-        });
-        _ = (response.i32(), response.i32(), response.string());
-        assert_eq!(response.i16(), Ok(0), "{:?}", response.nullable_string());
+        assert_eq!(self.create_topics(&[name], partitions, &[]), [0]);
     }
 
     /// Reads the partitions of a response's only topic. `read` starts behind the error code.

@@ -2,20 +2,19 @@
 
 use loggos_client::{Action, ClientError, ErrorCode};
 
-use super::topic::{Phase, Topic};
-use super::{check_name, log_name};
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
 use crate::table::{ATTEMPTS_MAX, Row, Rows, contended};
+use crate::topics::{Phase, Topic, check_name, log_name};
 
 /// The most partitions of a topic. Its entry must fit into one record.
-pub(crate) const PARTITIONS_MAX: i32 = 20_000;
+const PARTITIONS_MAX: i32 = 20_000;
 /// The most partitions of all topics, which bounds the catalog and a Metadata response. Concurrent
 /// changes do not count each other's partitions.
 const CLUSTER_PARTITIONS_MAX: i64 = 200_000;
 
 /// Translates the failure of an administrative request.
-pub(crate) fn admin_failure(error: ClientError) -> Failure {
+pub(super) fn admin_failure(error: ClientError) -> Failure {
     let code = match error {
         ClientError::Server { code, .. } => match code {
             ErrorCode::Denied | ErrorCode::Unauthenticated => Code::TopicAuthorizationFailed,
@@ -31,13 +30,13 @@ pub(crate) fn admin_failure(error: ClientError) -> Failure {
     code.because(error)
 }
 
-pub(crate) fn unknown_topic() -> Failure {
+pub(super) fn unknown_topic() -> Failure {
     Code::UnknownTopicOrPartition.because("the topic does not exist")
 }
 
 /// The changes that one caller makes.
 #[derive(Clone, Copy)]
-pub(crate) struct Changes<'a> {
+pub(super) struct Changes<'a> {
     pub caller: &'a Caller,
     /// Whether changes are only checked.
     pub is_dry_run: bool,
@@ -45,7 +44,7 @@ pub(crate) struct Changes<'a> {
 
 impl Changes<'_> {
     /// Creates a topic. Existing logs with the names of its partitions keep their records.
-    pub(crate) async fn create(self, topic: &Topic) -> Result<(), Failure> {
+    pub(super) async fn create(self, topic: &Topic) -> Result<(), Failure> {
         let name = &topic.name;
         check_name(name)?;
         for _ in 0..ATTEMPTS_MAX {
@@ -66,7 +65,7 @@ impl Changes<'_> {
     }
 
     /// Applies `edit` to the current entry. It is called again after a concurrent change.
-    pub(crate) async fn alter(
+    pub(super) async fn alter(
         self,
         action: &str,
         name: &str,
@@ -86,7 +85,7 @@ impl Changes<'_> {
     }
 
     /// Deletes a topic with its logs.
-    pub(crate) async fn delete(self, name: &str) -> Result<(), Failure> {
+    pub(super) async fn delete(self, name: &str) -> Result<(), Failure> {
         let id = self.read(name).await?.get(name).ok_or_else(unknown_topic)?.value.id;
         let deleted = self.alter("delete-topic", name, |topic| {
             topic.phase = Phase::Deleting;
@@ -108,7 +107,7 @@ impl Changes<'_> {
     }
 
     async fn settle(self, name: &str) -> Result<(), Failure> {
-        self.caller.app.topics.reconciler().settle(name).await.map_err(admin_failure)
+        self.caller.app.topics.settle(name).await.map_err(admin_failure)
     }
 
     /// Returns `false` if another request has changed the entry since `rows` were read.
@@ -120,14 +119,8 @@ impl Changes<'_> {
         if self.is_dry_run {
             return Ok(true);
         }
-        let name = topic.name.clone();
-        self.caller.audit(action, &name).await.map_err(admin_failure)?;
-        let swap = self.caller.app.topics.catalog.swap(&name, rows.get(&name), Some(topic));
-        let is_written = swap.await.map_err(admin_failure)?;
-        if is_written {
-            self.settle(&name).await?;
-        }
-        Ok(is_written)
+        self.caller.audit(action, &topic.name).await.map_err(admin_failure)?;
+        self.caller.app.topics.write(rows, topic).await.map_err(admin_failure)
     }
 }
 

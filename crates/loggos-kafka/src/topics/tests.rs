@@ -1,0 +1,83 @@
+//! Tests of names, settings and the stored form of a topic.
+
+use loggos_client::{LogConfig, LogId};
+
+use super::{Topic, check_name, log_name};
+use crate::error::Code;
+use crate::settings::Operation::{Append, Delete, Set, Subtract};
+use crate::settings::{CLEANUP_POLICY, Edit, OF_TOPICS, Operation};
+
+fn edit(topic: &mut Topic, operation: Operation, name: &str, value: &str) -> Result<(), Code> {
+    let edits = [Edit { name: name.to_owned(), operation, value: Some(value.to_owned()) }];
+    topic.settings = topic.settings.clone().edited(OF_TOPICS, &edits).map_err(|of| of.code)?;
+    Ok(())
+}
+
+#[test]
+fn every_valid_name_has_valid_logs_of_its_own() {
+    for length in 0..249 {
+        let [one, other] = ["a", "b"].map(|last| ".".repeat(length) + last);
+        assert_eq!(check_name(&one), Ok(()));
+        assert_eq!(LogConfig::named(&log_name(&one, 19_999)).validate(), Ok(()));
+        assert_ne!(log_name(&one, 0), log_name(&other, 0));
+        assert_eq!(log_name(&one, 7) == format!("kafka/{one}/7"), one.len() <= 243);
+    }
+    for name in ["", ".", "..", "a/0", "a b", "ä", &"x".repeat(250)] {
+        assert_eq!(Code::of(&check_name(name)), Code::InvalidTopic, "{name}");
+    }
+}
+
+#[test]
+fn retention_is_rounded_up_and_needs_the_delete_policy() {
+    let mut topic = Topic::new("t", 1);
+    assert!(topic.retention().is_unlimited());
+    for (operation, name, value, expected) in [
+        (Set, "retention.ms", "0", (Some(1), None)),
+        (Set, "retention.ms", " 1001 ", (Some(2), None)),
+        (Set, "retention.bytes", "0", (Some(2), Some(1))),
+        (Append, "cleanup.policy", "compact", (Some(2), Some(1))),
+        (Subtract, "cleanup.policy", "delete", (None, None)),
+        (Delete, "cleanup.policy", "", (Some(2), Some(1))),
+        (Set, "retention.ms", "9223372036854775807", (None, Some(1))),
+        (Set, "retention.bytes", "-1", (None, None)),
+    ] {
+        edit(&mut topic, operation, name, value).unwrap();
+        assert_eq!((topic.retention().age_s, topic.retention().bytes), expected, "{name}={value}");
+    }
+}
+
+#[test]
+fn settings_are_validated() {
+    let mut topic = Topic::new("t", 1);
+    for setting in OF_TOPICS {
+        assert_eq!(edit(&mut topic, Set, setting.name, setting.default), Ok(()), "{setting:?}");
+    }
+    for (operation, name, value) in [
+        (Set, "retention", "1"),
+        (Set, "retention.ms", "1h"),
+        (Set, "retention.ms", "-2"),
+        (Subtract, "retention.ms", "1"),
+        (Set, "max.message.bytes", "2147483648"),
+        (Set, "min.cleanable.dirty.ratio", "NaN"),
+        (Set, "message.timestamp.type", "now"),
+        (Append, "cleanup.policy", "shred"),
+        (Set, "message.format.version", &"1".repeat(1025)),
+    ] {
+        assert_eq!(edit(&mut topic, operation, name, value), Err(Code::InvalidConfig), "{name}");
+    }
+    edit(&mut topic, Append, "cleanup.policy", "compact, delete").unwrap();
+    assert_eq!(topic.settings.get(&CLEANUP_POLICY), "delete,compact");
+}
+
+#[test]
+fn the_stored_form_is_stable() {
+    let stored = concat!(
+        r#"{"name":"t","id":340282366920938463463374607431768211455,"logs":[5],"partitions":2,"#,
+        r#""settings":{"max.message.bytes":"9"},"assignments":{"0":[2,1]},"phase":"changing","#,
+        r#""cluster":7}"#
+    );
+    let topic: Topic = serde_json::from_str(stored).unwrap();
+    assert_eq!([-1, 0, 1].map(|index| topic.log(index)), [None, Some(LogId(5)), None]);
+    assert_eq!((topic.id, topic.batch_bytes_max()), (u128::MAX, 9));
+    assert_eq!(serde_json::to_string(&topic).unwrap(), stored);
+}

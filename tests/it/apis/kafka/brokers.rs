@@ -1,0 +1,58 @@
+//! Which brokers Metadata names while nodes and gateways come and go.
+
+use std::process::Stdio;
+
+use super::client::{Kafka, batch, record, start};
+use crate::apis::http::Gateway;
+use crate::harness::{Cluster, free_ports, loggos, secure, wait_for};
+
+/// The address of the leader of the topic `t`, and the number of brokers.
+fn route(kafka: &mut Kafka) -> Option<(String, usize)> {
+    let metadata = kafka.metadata(&["t"], true);
+    let leader = metadata.topics[0].1.as_ref().ok()?[0];
+    Some((metadata.brokers.get(&leader)?.clone(), metadata.brokers.len()))
+}
+
+#[test]
+fn metadata_follows_the_leader_through_a_pause_and_a_crash() {
+    let (mut cluster, brokers) = start(3, &[]);
+    let wait_for_route = |cluster: &Cluster, asked: usize, count| {
+        let mut kafka = Kafka::connect(&brokers[asked]);
+        wait_for("Metadata names the leader and the running brokers", || {
+            let leader = usize::from(cluster.nodes[asked].status()?.leader?) - 1;
+            (route(&mut kafka)? == (brokers[leader].clone(), count)).then_some(leader)
+        })
+    };
+    let [.., first] = [0, 1, 2].map(|asked| wait_for_route(&cluster, asked, 3));
+    cluster.nodes[first].stop();
+    assert_ne!(wait_for_route(&cluster, (first + 1) % 3, 2), first);
+    cluster.nodes[first].go_on();
+    let [.., second] = [0, 1, 2].map(|asked| wait_for_route(&cluster, asked, 3));
+    cluster.kill_node(second);
+    let survivor = (second + 1) % 3;
+    assert_ne!(wait_for_route(&cluster, survivor, 2), second);
+
+    // Without a quorum, the cache answers.
+    cluster.kill_node((second + 2) % 3);
+    assert_eq!(Kafka::connect(&brokers[survivor]).partition_count("t", false), Ok(1));
+}
+
+#[test]
+fn standalone_gateways_agree_on_a_leader_and_replace_a_dead_one() {
+    secure::choose(None);
+    let cluster = Cluster::start(1);
+    let mut gateways = Vec::from_iter(free_ports(4).chunks(2).map(|ports| {
+        let [kafka, http] = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
+        let args = ["gateway", "--target", &cluster.targets(), "--kafka", &kafka, "--http", &http];
+        let process = Gateway(loggos().args(args).stderr(Stdio::null()).spawn().unwrap());
+        (Kafka::connect(&kafka), kafka, process)
+    }));
+    let (leader, _) = wait_for("both name the same leader", || {
+        let [one, other] = [0, 1].map(|index| route(&mut gateways[index].0));
+        one.filter(|one| one.1 == 2 && Some(one) == other.as_ref())
+    });
+    gateways.retain(|(_, address, _)| *address != leader);
+    let (kafka, address, _) = &mut gateways[0];
+    wait_for("the other takes over", || route(kafka).filter(|now| *now == (address.clone(), 1)));
+    assert_eq!(kafka.produce("t", 0, &batch(None, &[record(b"x")])), Ok(0));
+}
