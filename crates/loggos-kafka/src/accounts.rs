@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use loggos_client::{Client, ClientError, ClientOptions, Quota, Secret, Token};
+use loggos_client::{Client, ClientError, ClientOptions, Compression, Quota, Secret, Token};
 use loggos_protocol::Meter;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -36,6 +36,7 @@ pub(crate) struct Account {
     /// `None` if the gateway requires no token.
     secret: Option<Secret>,
     client: OnceCell<Client>,
+    compresses: OnceCell<()>,
     pub(crate) budgets: Budgets,
     /// Has a permit for each connection that the quota allows.
     pub(crate) connections: Arc<Semaphore>,
@@ -54,6 +55,7 @@ impl Account {
             token,
             secret,
             client: OnceCell::new(),
+            compresses: OnceCell::new(),
             budgets,
             connections: Arc::new(Semaphore::new(connections as usize)),
             created_at: Instant::now(),
@@ -71,6 +73,13 @@ impl Account {
             Client::connect(&options.targets, with_token).await
         };
         self.client.get_or_try_init(connect).await.cloned()
+    }
+
+    /// Makes the client compress its appends. If that fails, the next call tries again.
+    pub(crate) async fn compress(&self, codec: Compression) {
+        if let Some(client) = self.client.get() {
+            _ = self.compresses.get_or_try_init(|| Box::pin(client.set_compression(codec))).await;
+        }
     }
 
     /// Asks the cluster whether the token has been revoked or has expired.

@@ -43,16 +43,20 @@ pub(crate) async fn serve(
 ) {
     METRICS.connections.inc();
     if let Err(Closed::Rejected(why)) = run(app, stream, peer, stop).await {
-        METRICS.rejected_connections.inc();
-        // The protocol cannot tell the client why, so the log has to.
-        static WARNED_AT: Mutex<Option<Instant>> = Mutex::new(None);
-        let mut warned_at = WARNED_AT.lock().unwrap_or_else(PoisonError::into_inner);
-        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            *warned_at = Some(Instant::now());
-            tracing::warn!(%peer, "disconnected a Kafka client: {why}");
-        }
+        report_rejection(peer, &why);
     }
     METRICS.connections.dec();
+}
+
+/// The protocol cannot tell a client why it was disconnected, so the log has to.
+pub(crate) fn report_rejection(peer: SocketAddr, why: &str) {
+    METRICS.rejected_connections.inc();
+    static WARNED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut warned_at = WARNED_AT.lock().unwrap_or_else(PoisonError::into_inner);
+    if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+        *warned_at = Some(Instant::now());
+        tracing::warn!(%peer, "disconnected a Kafka client: {why}");
+    }
 }
 
 async fn run(
@@ -111,6 +115,9 @@ impl Connection {
             self.check_token(request.api.key).await?;
             if request.api.key == Key::Produce {
                 self.produce(request).await?;
+                drop(memory);
+                // The next request is not read, and so takes no memory, until this one is paid for.
+                self.caller.account.charge(Usage::WriteBytes, 0).await;
             } else {
                 self.responses.drained().await;
                 Box::pin(self.serve_alone(request, &memory)).await?;

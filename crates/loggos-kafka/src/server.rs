@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::app::App;
 use crate::connection;
-use crate::metrics::METRICS;
 use crate::options::KafkaOptions;
 
 /// A gateway takes a thread for every two cores, up to this many.
@@ -85,8 +84,8 @@ async fn serve(
                     let stop = stopped(stopping.clone());
                     connections.spawn(connection::serve(app.clone(), stream, peer, stop));
                 }
-                Ok(_) => {
-                    METRICS.rejected_connections.inc();
+                Ok((_, peer)) => {
+                    connection::report_rejection(peer, "there are too many connections");
                     app.crowded.notify_waiters();
                 }
                 Err(error) => {

@@ -31,6 +31,8 @@ const ENTRIES_KEPT_MAX: usize = 64 * 1024;
 pub(crate) struct Bounds {
     pub(crate) first: u64,
     pub(crate) tail: u64,
+    /// The expected size of a record.
+    pub(crate) record_bytes: usize,
     /// If false, the real tail may be higher.
     pub(crate) is_current: bool,
 }
@@ -80,12 +82,14 @@ impl Tail {
             let text = format!("the log {name} was deleted");
             return Err(ClientError::Server { code: ErrorCode::NoSuchLog, text });
         };
-        let tail = self.advance_to(status.tail);
-        self.update(|entry| {
+        self.advance_to(status.tail);
+        Ok(self.update(|entry| {
+            let records = (status.tail - status.first).max(1);
+            entry.bounds.record_bytes = (status.bytes / records) as usize;
             entry.bounds.first = entry.bounds.first.max(status.first);
             entry.looked_up_at = Some(Instant::now());
-        });
-        Ok(Bounds { first: status.first, tail, is_current: true })
+            Bounds { is_current: true, ..entry.bounds }
+        }))
     }
 
     /// Records a tail that a node has reported, and returns the highest known one.

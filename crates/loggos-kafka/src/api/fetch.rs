@@ -8,6 +8,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use loggos_client::LogId;
+use loggos_protocol::OVERSIZE_RECORD_BYTES_MAX;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::accounts::Usage;
@@ -25,7 +26,8 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const CONCURRENCY: usize = 32;
 /// A response is not divided among partitions in parts smaller than this.
 const READ_BYTES_MIN: usize = 64 * 1024;
-/// A fetch that has records, but fewer than its minimum, reads them again at most this often.
+/// A fetch that has records, but fewer than its minimum, reads them again after this pause,
+/// which doubles each time.
 const REREAD_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) struct Fetch {
@@ -49,7 +51,7 @@ impl Fetch {
         let is_incremental = session.is_some_and(|(id, epoch)| id != 0 && epoch > 0);
         let mut partitions = Vec::new();
         let topics = input.structs(|input| {
-            let name = input.string()?;
+            let name = input.topic_name()?;
             let read =
                 input.structs(|input| Partition::decode(input).map(|of| partitions.push(of)));
             Ok((name, read?.len()))
@@ -82,6 +84,7 @@ impl Fetch {
         if paid.await.is_err() {
             self.bytes_max = 0;
         }
+        let mut pause = REREAD_INTERVAL;
         loop {
             self.find_bounds(caller).await;
             let (bytes, memory) = self.read(caller, start).await;
@@ -95,7 +98,8 @@ impl Fetch {
             drop(memory);
             if bytes > 0 {
                 self.partitions.iter_mut().for_each(Partition::discard_records);
-                sleep_until(deadline.min(Instant::now() + REREAD_INTERVAL)).await;
+                sleep_until(deadline.min(Instant::now() + pause)).await;
+                pause *= 2;
             }
             let changes = self.partitions.iter().map(|partition| partition.changed(caller));
             if let Ok(None) =
@@ -129,17 +133,22 @@ impl Fetch {
     /// Reads the partitions that have records, until the response is mostly full.
     async fn read(&mut self, caller: &Caller, start: &mut Option<LogId>) -> (usize, Reservation) {
         let mut ready = Vec::from_iter(self.partitions.iter_mut().filter(|of| of.has_records()));
-        let limit = self.bytes_max.min(ready.iter().map(|partition| partition.bytes_max).sum());
+        let wanted =
+            ready.iter().map(|partition| partition.bytes_max.max(partition.record_bytes()));
+        let limit = self.bytes_max.min(wanted.sum());
         if limit == 0 {
             return Default::default();
         }
-        let mut memory = caller.account.budgets.fetches.reserve(limit).await;
+        let mut memory =
+            caller.account.budgets.fetches.reserve(limit.max(OVERSIZE_RECORD_BYTES_MAX)).await;
         // Clients reorder their partitions, so the rotation follows the ids of the logs.
         ready.sort_unstable_by_key(|partition| (partition.log() < *start, partition.log()));
         let (mut rest, mut bytes) = (&mut ready[..], 0);
-        while !rest.is_empty() && bytes <= self.bytes_max * 3 / 4 {
-            let room = self.bytes_max - bytes;
-            let count = (room / READ_BYTES_MIN).clamp(1, CONCURRENCY).min(rest.len());
+        while !rest.is_empty() && bytes <= limit * 3 / 4 {
+            let room = limit - bytes;
+            let records = rest.iter().take(CONCURRENCY).map(|partition| partition.record_bytes());
+            let share = records.fold(READ_BYTES_MIN, usize::max);
+            let count = (room / share).clamp(1, CONCURRENCY).min(rest.len());
             let wave = rest.split_off_mut(..count).expect("within the length");
             let reads = Vec::from_iter(wave.iter_mut().map(|of| of.read(caller, room / count)));
             if join_all(reads).await.contains(&false) {
@@ -147,7 +156,7 @@ impl Fetch {
             }
             for partition in wave {
                 // The first record of a read may exceed the limit of that read.
-                if bytes > 0 && bytes + partition.size() > self.bytes_max {
+                if bytes > 0 && bytes + partition.size() > limit {
                     partition.discard_records();
                     rest = &mut [];
                 }

@@ -1,8 +1,8 @@
 //! Keeps a producer's first batch for a partition ahead of its later ones.
 //!
 //! A log accepts any sequence from a producer that it does not know. If the first batch failed
-//! while a pipelined second one succeeded, the retry of the first would look like a repetition, and
-//! its records would be lost. So the second batch waits for the outcome of the first.
+//! while a pipelined second one succeeded, the retry of the first could never be appended in its
+//! place. So the second batch waits for the outcome of the first.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;

@@ -39,7 +39,7 @@ impl Call for ListOffsets {
             }
             Ok((index, timestamp))
         };
-        let topics = input.structs(|input| Ok((input.string()?, input.structs(partition)?)))?;
+        let topics = input.structs(|input| Ok((input.topic_name()?, input.structs(partition)?)))?;
         Ok(ListOffsets { topics })
     }
 

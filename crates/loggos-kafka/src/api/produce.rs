@@ -1,5 +1,6 @@
 //! Produce: appends each batch atomically, and acknowledges it once it is durable on a quorum.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -48,7 +49,7 @@ impl Produce {
         let (acks, timeout_ms) = (input.i16()?, input.i32()?);
         let partition =
             |input: &mut Reader| Ok((input.i32()?, input.nullable_bytes()?.unwrap_or_default()));
-        let topics = input.structs(|input| Ok((input.string()?, input.structs(partition)?)))?;
+        let topics = input.structs(|input| Ok((input.topic_name()?, input.structs(partition)?)))?;
         let refusal = match transactional_id {
             None => Some(Code::UnsupportedVersion.because("Produce needs version 3 or later")),
             Some(Some(id)) if !id.is_empty() => Some(
@@ -71,7 +72,7 @@ impl Produce {
         caller: &Caller,
         first_batches: &mut FirstBatches,
     ) -> Result<StartedProduce, Failure> {
-        let mut appender = Appender { caller, inflated_bytes: 0 };
+        let mut appender = Appender { caller, inflated_bytes: 0, has_producers: None };
         let mut topics = Vec::with_capacity(self.topics.len());
         for (name, partitions) in self.topics {
             let mut started = Vec::with_capacity(partitions.len());
@@ -97,6 +98,8 @@ impl Produce {
 struct Appender<'a> {
     caller: &'a Caller,
     inflated_bytes: usize,
+    /// Whether the feature level permits producers, once a batch has needed it.
+    has_producers: Option<Result<(), Failure>>,
 }
 
 impl Appender<'_> {
@@ -121,14 +124,22 @@ impl Appender<'_> {
         }
         let (batch, producer) = (Batch::parse(bytes)?, Batch::producer_of(bytes));
         if producer.is_some() {
-            app.enable_producers().await.map_err(|why| Code::NotLeaderOrFollower.because(why))?;
+            if self.has_producers.is_none() {
+                let enabled = app.enable_producers().await;
+                self.has_producers =
+                    Some(enabled.map_err(|why| Code::NotLeaderOrFollower.because(why)));
+            }
+            self.has_producers.clone().transpose()?;
+        }
+        if app.may_compress.load(Ordering::Relaxed) {
+            account.compress(app.options.compression).await;
         }
         account.charge(Usage::WriteBytes, 0).await;
         let mut memory = account.budgets.appends.reserve(LARGE_APPEND_BYTES_MAX).await;
         let now_ms = || UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
         let append_time_ms = topic.uses_append_time().then(now_ms);
         let block = batch.translate(Rules { append_time_ms, requires_keys: topic.is_compacted() });
-        self.inflated_bytes += block.as_ref().map_or(batch.inflated_max(), |of| of.bytes.len());
+        self.inflated_bytes += block.as_ref().map_or(batch.inflated_max(), |of| of.inflated_bytes);
         let block = block?;
         memory.shrink_to(block.bytes.capacity());
         account.count(Usage::WriteBytes, block.bytes.len());
@@ -178,13 +189,30 @@ pub(crate) struct StartedProduce {
 impl StartedProduce {
     /// Waits for all outcomes and writes them. Returns whether the client expects that response. If
     /// it does not, closing the connection is the only way to report a failure.
-    pub(crate) async fn finish(self, out: &mut Writer) -> Result<bool, Failure> {
+    ///
+    /// `awaits_retry` records that a batch on this connection has failed temporarily. A later gap
+    /// may be due to that, and reporting it would make the producer send batches of unknown outcome
+    /// again under a new epoch. After a disconnection, it sends them in order under the old one.
+    pub(crate) async fn finish(
+        self,
+        awaits_retry: &mut bool,
+        out: &mut Writer,
+    ) -> Result<bool, Failure> {
         let mut topics = Vec::with_capacity(self.topics.len());
         for (name, partitions) in self.topics {
             let mut outcomes = Vec::with_capacity(partitions.len());
             for (index, appending) in partitions {
                 let outcome = outcome(appending, self.deadline).await;
-                METRICS.count(Code::of(&outcome));
+                match METRICS.count(Code::of(&outcome)) {
+                    Code::NotLeaderOrFollower
+                    | Code::RequestTimedOut
+                    | Code::KafkaStorageError
+                    | Code::CorruptMessage => *awaits_retry = true,
+                    code @ Code::OutOfOrderSequenceNumber if *awaits_retry => {
+                        return Err(code.because("a producer must first retry an earlier batch"));
+                    }
+                    _ => {}
+                }
                 match outcome {
                     Err(failure) if !self.wants_response => return Err(failure),
                     outcome => outcomes.push((index, outcome)),

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
@@ -44,9 +43,6 @@ pub(super) async fn log_in(
         Closed::because(format!("the token `{}` has too many connections", account.token.name))
     })?;
     let client = account.client(&app.options).await?;
-    if app.may_compress.load(Ordering::Relaxed) {
-        client.set_compression(app.options.compression).await?;
-    }
     let (app, host) = (app.clone(), peer.ip().to_canonical());
     let caller = Caller {
         app,

@@ -56,11 +56,12 @@ pub(super) async fn send_all(
     mut queue: mpsc::UnboundedReceiver<Queued>,
     mut writer: FrameWriter,
 ) -> Result<(), Closed> {
+    let mut awaits_retry = false;
     while let Some((response, mut out, _turn)) = flush_before(&mut writer, queue.recv()).await? {
         match response {
             Response::Ready(memory) => writer.send(out, &memory).await?,
             Response::Produce(started) => {
-                if flush_before(&mut writer, started.finish(&mut out)).await?? {
+                if flush_before(&mut writer, started.finish(&mut awaits_retry, &mut out)).await?? {
                     writer.push(out);
                 }
             }

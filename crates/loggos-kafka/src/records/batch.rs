@@ -35,6 +35,8 @@ pub struct Block {
     pub records: u32,
     /// The conditions from the records' headers, which are not stored.
     pub conditions: AppendOptions,
+    /// The uncompressed size of the produced records.
+    pub(crate) inflated_bytes: usize,
 }
 
 /// A record batch with a valid header and checksum.
@@ -143,7 +145,7 @@ impl<'a> Batch<'a> {
         if !rest.is_empty() {
             return Err(invalid("the batch has more records than it declares"));
         }
-        Ok(Block { bytes, records, conditions })
+        Ok(Block { bytes, records, conditions, inflated_bytes: inflated.len() })
     }
 }
 

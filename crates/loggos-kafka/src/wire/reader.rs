@@ -117,6 +117,12 @@ impl Reader {
         self.nullable_string()?.ok_or(NULL)
     }
 
+    /// Reads a name that is used once for each of its partitions, and therefore must be short.
+    pub fn topic_name(&mut self) -> Decoded<String> {
+        let name = Some(self.string()?).filter(|name| name.len() <= usize::from(u8::MAX));
+        name.ok_or(Malformed("the name of a topic is too long"))
+    }
+
     /// Reads bytes that may be null. They keep the whole message in memory, so copy them if they
     /// outlive the request.
     pub fn nullable_bytes(&mut self) -> Decoded<Option<Bytes>> {

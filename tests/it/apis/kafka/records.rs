@@ -64,6 +64,23 @@ fn retries_and_waiting_fetches_survive_a_failover() {
 }
 
 #[test]
+fn a_gap_behind_a_temporary_failure_is_not_reported() {
+    let (_cluster, brokers) = start(1, &[]);
+    let [mut kafka, mut again] = [(); 2].map(|()| Kafka::connect(&brokers[0]));
+    kafka.create_topic("t", 1);
+    let batches = [0, 1, 2].map(|first_sequence| {
+        batch(Some(ProducerBatch { producer: 9, epoch: 0, first_sequence }), &[record(b"x")])
+    });
+    let mut damaged = batches[1].clone();
+    *damaged.last_mut().unwrap() ^= 1;
+    assert_eq!(kafka.produce("t", 0, &batches[0]), Ok(0));
+    assert_eq!(kafka.produce("t", 0, &damaged), Err(Code::CorruptMessage.into()));
+    kafka.send_produce(-1, "t", 0, &batches[2]);
+    assert!(kafka.receive().is_none(), "a producer that sees a gap changes its epoch");
+    assert_eq!(batches.map(|batch| again.produce("t", 0, &batch)), [Ok(0), Ok(1), Ok(2)]);
+}
+
+#[test]
 fn a_full_response_hides_no_partition() {
     let (_cluster, brokers) = start(1, &[]);
     let mut kafka = Kafka::connect(&brokers[0]);

@@ -82,6 +82,10 @@ impl Partition {
         true
     }
 
+    pub(super) fn record_bytes(&self) -> usize {
+        self.bounds.record_bytes
+    }
+
     pub(super) fn has_records(&self) -> bool {
         self.source.is_ok() && self.offset < self.bounds.tail
     }

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use loggos_client::{Client, ClientError, LogId, LogStatus, Position, ReadOptions};
 
-use crate::budget::Budget;
+use crate::accounts::{Account, Usage};
 use crate::caller::Caller;
 use crate::records::timestamp_of;
 
@@ -22,7 +22,7 @@ pub(super) struct Found {
 
 pub(super) struct Search<'a> {
     client: Client,
-    budget: &'a Budget,
+    account: &'a Account,
     kept: Range<u64>,
     /// How many records of average size fill the window.
     window: u64,
@@ -33,7 +33,7 @@ impl<'a> Search<'a> {
         let average_bytes = log.bytes / (log.tail - log.first).max(1);
         Search {
             client: caller.client.of_log(LogId(log.log)),
-            budget: &caller.account.budgets.fetches,
+            account: &caller.account,
             kept: log.first..log.tail,
             window: WINDOW_BYTES.div_ceil(average_bytes.max(1)),
         }
@@ -75,7 +75,8 @@ impl<'a> Search<'a> {
         while !range.is_empty() {
             let mut options = ReadOptions::default();
             options.records_max = (range.end - range.start).min(options.records_max.into()) as u32;
-            let _memory = self.budget.reserve(options.bytes_max as usize).await;
+            self.account.charge(Usage::ReadBytes, 0).await;
+            let _memory = self.account.budgets.fetches.reserve(options.bytes_max as usize).await;
             let batch = match self.client.read(Position(range.start), options).await {
                 Err(ClientError::Trimmed { first }) => {
                     range.start = first.0;
@@ -83,6 +84,7 @@ impl<'a> Search<'a> {
                 }
                 batch => batch?,
             };
+            self.account.count(Usage::ReadBytes, batch.block_bytes());
             for ((parts, arrival_ms), offset) in batch.parts().zip(range.start..) {
                 let record = Found { offset, timestamp_ms: timestamp_of(&parts, arrival_ms) };
                 if matches(record) {
