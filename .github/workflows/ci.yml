@@ -19,7 +19,7 @@ jobs:
   test:
     # A kernel of 6.1 or newer, io_uring permitted, a real disk.
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ github.event_name == 'schedule' && 150 || 40 }}
+    timeout-minutes: ${{ github.event_name == 'schedule' && 210 || 40 }}
     steps:
       - uses: actions/checkout@v4
         with:

@@ -113,9 +113,9 @@ def run_job(job, variables):
     name, began = f"{job.tests[0]} {job.subtest}".strip(": "), time.monotonic()
     log = LOGS / (re.sub(r"\W+", "-", name) + ".log")
     # The seed is in the names of topics. By default it is the time, which jobs may share.
-    variables = variables | {"TESTS": job.number, "SUBTESTS": job.subtest, "TEST_SEED": str(hash(name) % 2**31)}
-    command = ["timeout", "-sKILL", "1200", "./test-runner", "-L", "-p1", "-s", job.scenario,
-               "-V", job.rule.get("version", "4.0.0")]
+    variables = variables | {"TESTS": job.number, "SUBTESTS": job.subtest, "TEST_SEED": str(hash(name) % 2**31),
+                             "TEST_KAFKA_VERSION": job.rule.get("version", "4.0.0")}
+    command = ["timeout", "-sKILL", "1200", "./test-runner", "-L", "-p1", "-s", job.scenario]
     with log.open("w") as output:
         done = subprocess.run(command, cwd=SOURCE / "tests", env=variables, stdout=output, stderr=output, check=False)
     result = verdict(job, done.returncode, log.read_text(errors="replace"))
