@@ -99,7 +99,7 @@ apis! {
     Produce = 0, 0..=9, 9;
     Fetch = 1, 4..=12, 12;
     ListOffsets = 2, 0..=7, 6, list_offsets::ListOffsets;
-    Metadata = 3, 0..=9, 9, metadata::Metadata;
+    Metadata = 3, 0..=12, 9, metadata::Metadata;
     OffsetCommit = 8, 1..=8, 8, offset_commit::OffsetCommit;
     OffsetFetch = 9, 1..=7, 6, offset_fetch::OffsetFetch;
     FindCoordinator = 10, 0..=3, 3, find_coordinator::FindCoordinator;
@@ -111,11 +111,11 @@ apis! {
     ListGroups = 16, 0..=4, 3, list_groups::ListGroups;
     SaslHandshake = 17, 0..=1, NEVER, SaslHandshake;
     ApiVersions = 18, 0..=4, 3, ApiVersions;
-    CreateTopics = 19, 0..=6, 5, create_topics::CreateTopics;
-    DeleteTopics = 20, 0..=5, 4, delete_topics::DeleteTopics;
+    CreateTopics = 19, 2..=7, 5, create_topics::CreateTopics;
+    DeleteTopics = 20, 1..=5, 4, delete_topics::DeleteTopics;
     DeleteRecords = 21, 0..=2, 2, delete_records::DeleteRecords;
     InitProducerId = 22, 0..=4, 2, init_producer_id::InitProducerId;
-    DescribeConfigs = 32, 0..=4, 4, describe_configs::DescribeConfigs;
+    DescribeConfigs = 32, 1..=4, 4, describe_configs::DescribeConfigs;
     AlterConfigs = 33, 0..=2, 2, alter_configs::AlterConfigs;
     SaslAuthenticate = 36, 0..=2, 2, SaslAuthenticate;
     CreatePartitions = 37, 0..=3, 2, create_partitions::CreatePartitions;

@@ -57,6 +57,7 @@ pub enum Code {
     FencedInstanceId = 82,
     GroupSubscribedToTopic = 86,
     InvalidRecord = 87,
+    UnknownTopicId = 100,
 }
 
 impl From<Code> for i16 {

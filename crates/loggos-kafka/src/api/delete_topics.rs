@@ -21,7 +21,7 @@ impl Call for DeleteTopics {
     async fn serve(self, caller: &Caller, out: &mut Writer) {
         let changes = Changes { caller, is_dry_run: false };
         let results = change_each(&self.topics, |name, ()| changes.delete(name)).await;
-        out.since(1, Writer::throttle_time);
+        out.throttle_time();
         out.structs(results, |out, (name, result)| {
             out.string(name);
             write_result(out, &result, 5);

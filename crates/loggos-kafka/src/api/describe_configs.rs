@@ -57,21 +57,16 @@ impl Entry {
         out.string(self.name);
         out.string(&self.value);
         out.bool(is_read_only);
-        match out.version {
-            0 => out.bool(self.source == Source::Default),
-            _ => out.i8(self.source as i8),
-        }
+        out.i8(self.source as i8);
         out.bool(is_sensitive);
     }
 
     fn write(&self, out: &mut Writer, wants_synonyms: bool) {
         self.write_summary(out);
-        out.since(1, |out| {
-            out.structs(wants_synonyms.then_some(self), |out, synonym| {
-                out.string(synonym.name);
-                out.string(&synonym.value);
-                out.i8(synonym.source as i8);
-            });
+        out.structs(wants_synonyms.then_some(self), |out, synonym| {
+            out.string(synonym.name);
+            out.string(&synonym.value);
+            out.i8(synonym.source as i8);
         });
         out.since(3, |out| {
             out.i8(match self.kind {
@@ -134,7 +129,7 @@ impl Call for DescribeConfigs {
         })?;
         let mut seen = HashSet::new();
         resources.retain(|(resource, _)| seen.insert(resource.clone()));
-        let wants_synonyms = input.since(1, Reader::bool)?.unwrap_or(false);
+        let wants_synonyms = input.bool()?;
         let _wants_documentation = input.since(3, Reader::bool)?;
         Ok(DescribeConfigs { resources, wants_synonyms })
     }

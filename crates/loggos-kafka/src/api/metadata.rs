@@ -1,6 +1,8 @@
 //! Metadata: the brokers, and the leaders of partitions. It creates missing topics on request.
 
+use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,12 +26,31 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 /// The most topics that one request creates. Clients ask again for the others.
 const CREATIONS_MAX: usize = 1000;
 
-type Found = Vec<(String, Result<Arc<Topic>, Code>)>;
+/// The versions that report the permitted operations on the cluster.
+const WITH_CLUSTER_OPERATIONS: RangeInclusive<i16> = 8..=10;
+
+/// How a request refers to a topic.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Key {
+    Name(String),
+    Id(u128),
+}
+
+impl Key {
+    fn decode(input: &mut Reader) -> Decoded<Key> {
+        let id = input.since(10, Reader::uuid)?.unwrap_or(0);
+        let name = input.nullable_string()?.unwrap_or_default();
+        let is_id = input.version >= 12 && id != 0 && name.is_empty();
+        Ok(if is_id { Key::Id(id) } else { Key::Name(name) })
+    }
+}
+
+type Found = Vec<(Key, Result<Arc<Topic>, Code>)>;
 
 #[derive(Debug)]
 pub(super) struct Metadata {
     /// `None` asks for all topics.
-    names: Option<Vec<String>>,
+    keys: Option<Vec<Key>>,
     may_create: bool,
     wants_cluster_operations: bool,
     wants_topic_operations: bool,
@@ -37,21 +58,22 @@ pub(super) struct Metadata {
 
 impl Call for Metadata {
     fn decode(input: &mut Reader) -> Decoded<Self> {
-        let mut names = input.nullable_structs(Reader::string)?;
-        if let Some(names) = &mut names {
+        let mut keys = input.nullable_structs(Key::decode)?;
+        if let Some(keys) = &mut keys {
             let mut seen = HashSet::new();
-            names.retain(|name| seen.insert(name.clone()));
+            keys.retain(|key| seen.insert(key.clone()));
         }
         Ok(Metadata {
-            names: names.filter(|names| input.version > 0 || !names.is_empty()),
+            keys: keys.filter(|keys| input.version > 0 || !keys.is_empty()),
             may_create: input.since(4, Reader::bool)?.unwrap_or(true),
-            wants_cluster_operations: input.since(8, Reader::bool)?.unwrap_or(false),
+            wants_cluster_operations: WITH_CLUSTER_OPERATIONS.contains(&input.version)
+                && input.bool()?,
             wants_topic_operations: input.since(8, Reader::bool)?.unwrap_or(false),
         })
     }
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
-        let mut found = find(caller, self.names).await;
+        let mut found = find(caller, self.keys).await;
         if self.may_create && caller.app.options.creates_topics {
             create_missing(caller, &mut found).await;
         }
@@ -62,54 +84,63 @@ impl Call for Metadata {
         write_brokers(out, if knows_nothing { &[] } else { &cluster.brokers }, 1);
         out.since(2, |out| out.string(&cluster_id(caller)));
         out.since(1, |out| out.i32(cluster.controller));
-        out.structs(&found, |out, (name, topic)| {
-            out.i16(topic.as_ref().err().copied().unwrap_or(Code::None));
-            out.string(name);
+        out.structs(&found, |out, (key, topic)| {
+            let (code, name, id) = match (topic, key) {
+                (Ok(topic), _) => (Code::None, Some(topic.name.as_str()), topic.id),
+                (Err(code), Key::Name(name)) => (*code, Some(name.as_str()), 0),
+                (Err(code), Key::Id(id)) => (*code, None, *id),
+            };
+            out.i16(code);
+            out.nullable_string(name);
+            // librdkafka accepts that a topic has fewer partitions only if its id has changed.
+            out.since(10, |out| out.uuid(id));
             let is_internal = false;
             out.since(1, |out| out.bool(is_internal));
             match topic {
                 Ok(topic) => write_partitions(out, topic, &cluster),
                 Err(_) => out.empty_array(),
             }
-            let is_wanted = self.wants_topic_operations && topic.is_ok();
-            let permitted = is_wanted.then(|| operations::on_topic(caller, name));
+            let wanted = topic.as_ref().ok().filter(|_| self.wants_topic_operations);
+            let permitted = wanted.map(|topic| operations::on_topic(caller, &topic.name));
             out.since(8, |out| out.i32(permitted.unwrap_or(operations::OMITTED)));
         });
-        let permitted = self.wants_cluster_operations.then(|| operations::on_cluster(caller));
-        out.since(8, |out| out.i32(permitted.unwrap_or(operations::OMITTED)));
+        if WITH_CLUSTER_OPERATIONS.contains(&out.version) {
+            let permitted = self.wants_cluster_operations.then(|| operations::on_cluster(caller));
+            out.i32(permitted.unwrap_or(operations::OMITTED));
+        }
     }
 }
 
-async fn find(caller: &Caller, names: Option<Vec<String>>) -> Found {
+async fn find(caller: &Caller, keys: Option<Vec<Key>>) -> Found {
     let topics = &caller.app.topics;
-    let is_cached =
-        topics.is_loaded() && names.iter().flatten().all(|name| topics.cached(name).is_some());
+    let is_missing = |key: &Key| matches!(key, Key::Name(name) if topics.cached(name).is_none());
+    let is_cached = topics.is_loaded() && !keys.iter().flatten().any(is_missing);
     let limit = if is_cached { REFRESH_TIME_MAX } else { WAIT_MAX };
-    let missing = match timeout(limit, topics.refresh()).await {
-        Ok(Ok(())) => Code::UnknownTopicOrPartition,
-        _ => Code::LeaderNotAvailable,
-    };
-    let names = names.unwrap_or_else(|| {
-        let all = topics.all_cached().into_iter().map(|topic| topic.name.clone());
-        all.filter(|name| caller.sees_topic(name)).collect()
-    });
-    let look_up = |name: String| {
-        let topic = match check_name(&name) {
-            Err(failure) => Err(failure.code),
-            Ok(()) if !caller.sees_topic(&name) => Err(Code::TopicAuthorizationFailed),
-            Ok(()) => topics.cached(&name).ok_or(missing),
+    let is_current = matches!(timeout(limit, topics.refresh()).await, Ok(Ok(())));
+    let missing = |code| if is_current { code } else { Code::LeaderNotAvailable };
+    let visible = || topics.all_cached().into_iter().filter(|of| caller.sees_topic(&of.name));
+    let by_id = LazyCell::new(|| visible().map(|of| (of.id, of)).collect::<HashMap<_, _>>());
+    let look_up = |key: Key| {
+        let topic = match &key {
+            Key::Id(id) => by_id.get(id).cloned().ok_or(missing(Code::UnknownTopicId)),
+            Key::Name(name) if check_name(name).is_err() => Err(Code::InvalidTopic),
+            Key::Name(name) if !caller.sees_topic(name) => Err(Code::TopicAuthorizationFailed),
+            Key::Name(name) => topics.cached(name).ok_or(missing(Code::UnknownTopicOrPartition)),
         };
-        (name, topic)
+        (key, topic)
     };
-    names.into_iter().map(look_up).collect()
+    let keys = keys.unwrap_or_else(|| visible().map(|of| Key::Name(of.name.clone())).collect());
+    keys.into_iter().map(look_up).collect()
 }
 
 async fn create_missing(caller: &Caller, found: &mut Found) {
-    let mut missing = Vec::from_iter(found.iter_mut());
-    missing.retain(|(_, topic)| *topic == Err(Code::UnknownTopicOrPartition));
+    let missing = Vec::from_iter(found.iter_mut().filter_map(|entry| match entry {
+        (Key::Name(name), topic @ Err(Code::UnknownTopicOrPartition)) => Some((&*name, topic)),
+        _ => None,
+    }));
     let partitions = caller.app.options.partitions.try_into().unwrap_or(i32::MAX);
     let new = missing.iter().take(CREATIONS_MAX);
-    let new = Vec::from_iter(new.map(|(name, _)| (name.clone(), Topic::new(name, partitions))));
+    let new = Vec::from_iter(new.map(|&(name, _)| (name.clone(), Topic::new(name, partitions))));
     let changes = Changes { caller, is_dry_run: false };
     let results = timeout(WAIT_MAX, change_each(&new, |_, topic| changes.create(topic))).await;
     let results: HashMap<_, _> = results.into_iter().flatten().collect();

@@ -59,6 +59,26 @@ impl Kafka {
         })
     }
 
+    /// Looks a topic up by its name or else its id. Returns the error code, the name and the id.
+    pub(super) fn identify(&mut self, name: Option<&str>, id: u128) -> (i16, Option<String>, u128) {
+        let mut body = Writer::new(12, true);
+        body.tags();
+        body.structs([name], |out, name| {
+            out.uuid(id);
+            out.nullable_string(name);
+        });
+        body.bool(false);
+        body.bool(false);
+        body.tags();
+        let response =
+            self.call(3, 12, |out| body.into_bytes().iter().for_each(|byte| out.i8(*byte as i8)));
+        let mut input = Reader::new(response.into_rest(), 12, true);
+        _ = (input.tags(), input.i32());
+        _ = input.structs(|of| Ok((of.i32()?, of.string()?, of.i32()?, of.nullable_string()?)));
+        _ = (input.string(), input.i32(), input.i8());
+        (input.i16().unwrap(), input.nullable_string().unwrap(), input.uuid().unwrap())
+    }
+
     pub(super) fn topic_names(&mut self) -> Vec<String> {
         self.metadata(&[], false).topics.into_iter().map(|(name, _)| name).collect()
     }
@@ -69,7 +89,7 @@ impl Kafka {
         partitions: i32,
         settings: &[[&str; 2]],
     ) -> Vec<i16> {
-        let mut response = self.call(19, 0, |out| {
+        let mut response = self.call(19, 4, |out| {
             out.structs(names, |out, name| {
                 out.string(name.as_ref());
                 out.i32(partitions);
@@ -78,15 +98,20 @@ impl Kafka {
                 out.structs(settings, |out, pair| pair.iter().for_each(|text| out.string(text)));
             });
             out.i32(TIMEOUT_MS);
+            out.bool(false);
         });
-        response.structs(|input| input.string().and(input.i16())).unwrap()
+        _ = response.i32();
+        let results =
+            response.structs(|input| Ok((input.string()?, input.i16()?, input.nullable_string()?)));
+        results.unwrap().into_iter().map(|(_, code, _)| code).collect()
     }
 
     pub(super) fn delete_topics(&mut self, names: &[impl AsRef<str>]) -> Vec<i16> {
-        let mut response = self.call(20, 0, |out| {
+        let mut response = self.call(20, 3, |out| {
             out.array(names, |out, name| out.string(name.as_ref()));
             out.i32(TIMEOUT_MS);
         });
+        _ = response.i32();
         response.structs(|input| input.string().and(input.i16())).unwrap()
     }
 
@@ -127,10 +152,11 @@ impl Kafka {
     }
 
     pub(super) fn setting(&mut self, topic: &str, name: &str) -> Result<String, i16> {
-        let mut result = first_result(self.call(32, 0, |out| {
+        let mut result = first_result(self.call(32, 1, |out| {
             out.array([TOPIC], Writer::i8);
             out.string(topic);
             out.array([name], Writer::string);
+            out.bool(false);
         }));
         let code = result.i16().unwrap();
         _ = (result.nullable_string(), result.i8(), result.string(), result.i32(), result.string());

@@ -55,9 +55,13 @@ fn a_topic_is_created_changed_and_deleted_with_its_logs() {
     assert_eq!(kafka.setting("t", "retention.ms").unwrap(), "3600000");
     assert_eq!(kafka.delete_records("t", -1), Err(Code::PolicyViolation.into()));
 
+    let (.., id) = kafka.identify(Some("t"), 0);
+    assert_eq!(kafka.identify(None, id), (0, Some("t".to_owned()), id));
     assert_eq!(kafka.delete_topics(&["t", "absent"]), [0, UNKNOWN]);
     assert_eq!(logs(&client, "kafka/"), []);
     kafka.create_topic("t", -1);
+    let unknown = (Code::UnknownTopicId.into(), None, id);
+    wait_for("the old id is unknown", || (kafka.identify(None, id) == unknown).then_some(()));
     assert_eq!(produce(&mut kafka, "t", 1), Ok(0));
     assert_eq!(kafka.setting("t", "retention.ms").unwrap(), "-1");
 }
