@@ -494,7 +494,7 @@ impl Log {
             Op::Checkpoint => {
                 let snapshot = self.checkpointer.on_step(now, event, shared, reader, disk)?;
                 out.extend(snapshot.map(LogEvent::SnapshotDurable));
-                if !self.checkpointer.is_writing() {
+                if !self.has_unfinished_checkpoint() {
                     self.reclaimer.note_progress();
                 }
             }

@@ -68,6 +68,11 @@ impl Log {
         self.checkpointer.is_writing()
     }
 
+    /// Whether a checkpoint is being written, or was dropped on a full disk and must be replaced.
+    pub fn has_unfinished_checkpoint(&self) -> bool {
+        self.checkpointer.is_writing() || self.checkpointer.awaits_replacement()
+    }
+
     /// Begins a checkpoint of the last applied slot: [`Log::write_checkpoint`] follows. To be
     /// called between turns, when [`Log::checkpoint_due`].
     ///

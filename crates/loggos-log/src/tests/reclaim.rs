@@ -9,7 +9,7 @@ use loggos_base::{Ballot, Batch, Checksum, NodeId, Slot};
 use loggos_io::Storage;
 use loggos_testkit::disk::{OpFault, OpKind, Region};
 
-use super::fixture::{Fixture, Step, folder, options};
+use super::fixture::{Fixture, Step, encode_tails, folder, options};
 use super::reading::{assert_positions, read_slot};
 use crate::format::block_header::Owner;
 use crate::format::checkpoint::CheckpointHeader;
@@ -92,6 +92,36 @@ fn dead_segments_are_removed() {
     }
     assert!(segments(&mut fixture)[0] > after[0], "it goes on after a restart");
     assert!(segments(&mut fixture).len() <= after.len(), "space stays within a bound");
+}
+
+/// A clean stop waits for its checkpoint in this way.
+#[test]
+fn checkpoint_that_a_full_disk_drops_is_unfinished_until_it_is_replaced() {
+    let mut fixture = filled(1, 24);
+    fixture.log().set_state_bytes(1000);
+    fixture.play(&[Append(100), Drain, Apply(1), Idle(150)], u32::MAX);
+    let used = fixture.disk.used_bytes();
+    fixture.disk.set_capacity(used);
+    let (applied, state) = (fixture.model.applied, encode_tails(&fixture.model.tails));
+    let written = fixture.log().checkpointer.written();
+    fixture.log().begin_checkpoint(applied);
+    fixture.log().write_checkpoint(state);
+    // Now a newer checkpoint would free segments.
+    fixture.log().checkpointer.note_damaged(0);
+    fixture.trim(0);
+    let (mut was_dropped, deadline) = (false, fixture.disk.now() + Duration::from_millis(500));
+    while fixture.log().has_unfinished_checkpoint() {
+        if !fixture.log().is_writing_checkpoint() {
+            was_dropped = true;
+            assert!(fixture.log().checkpoint_overdue() && fixture.log().checkpoint_frees_space());
+        }
+        if !fixture.event() {
+            let later = fixture.disk.now() + Duration::from_millis(10);
+            assert!(later < deadline && fixture.disk.pop_until(later).is_none());
+        }
+    }
+    assert!(was_dropped);
+    assert_eq!(fixture.log().checkpointer.written(), written + 1);
 }
 
 #[test]

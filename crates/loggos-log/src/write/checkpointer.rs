@@ -151,6 +151,8 @@ pub(crate) struct Checkpointer {
     log_bytes: u64,
     /// The state was too large for the last one.
     is_too_large: bool,
+    /// The last one was dropped on a full disk, and its replacement has not begun yet.
+    awaits_replacement: bool,
     /// What is left of the memory of the last checkpoint.
     spent: Vec<u8>,
     current: Option<CheckpointWrite>,
@@ -214,6 +216,12 @@ impl Checkpointer {
         self.current.is_some()
     }
 
+    /// Whether a checkpoint was dropped by [`Checkpointer::make_room`]. The next one is overdue
+    /// then, because the log's growth is measured from a checkpoint that does not exist.
+    pub(crate) fn awaits_replacement(&self) -> bool {
+        self.awaits_replacement
+    }
+
     /// How many checkpoints were written since the log was opened.
     pub(crate) fn written(&self) -> u64 {
         self.written
@@ -273,7 +281,8 @@ impl Checkpointer {
     ) -> bool {
         let Some(bytes_min) = options.checkpoint_bytes_min else { return false };
         let growth = bytes_min.max(self.cost_bytes(options));
-        self.has_grown_by(growth.saturating_mul(times), log_bytes, applied)
+        self.awaits_replacement
+            || self.has_grown_by(growth.saturating_mul(times), log_bytes, applied)
     }
 
     fn has_grown_by(&self, growth: u64, log_bytes: u64, applied: Slot) -> bool {
@@ -294,7 +303,7 @@ impl Checkpointer {
         shared: &Shared,
     ) {
         assert!(self.current.is_none(), "one checkpoint is written at a time");
-        (self.log_bytes, self.slot) = (log_bytes, slot);
+        (self.log_bytes, self.slot, self.awaits_replacement) = (log_bytes, slot, false);
         let (is_snapshot, confirmed) = match kind {
             CheckpointKind::Snapshot(confirmed) => (true, confirmed),
             _ => (false, &ConfirmedSlots::new()),
@@ -485,7 +494,7 @@ impl Checkpointer {
             CheckpointStage::Discard if current.reserve.is_some() => current.begin_again(),
             CheckpointStage::Discard => {
                 self.spent = std::mem::take(&mut current.body);
-                self.current = None;
+                (self.current, self.awaits_replacement) = (None, true);
             }
             CheckpointStage::Open => {
                 (current.file, current.stage) = (Some(FileId(done)), CheckpointStage::WriteBody);

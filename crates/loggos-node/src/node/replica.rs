@@ -698,7 +698,7 @@ impl Node {
             && self.checkpoints.is_due(&self.log, &self.applier, is_fetching)
     }
 
-    /// The node is asked to stop. Returns whether to wait for [`Log::is_writing_checkpoint`].
+    /// The node is asked to stop. Returns whether to wait for [`Log::has_unfinished_checkpoint`].
     pub(crate) fn prepare_stop(&mut self) -> bool {
         !self.founding.is_unwritten()
             && self.checkpoints.prepare_stop(&mut self.log, &mut self.applier)

@@ -74,7 +74,7 @@ impl Shutdown {
             }
             _ => StopStage::Leaving,
         };
-        if self.stage == StopStage::Leaving && node.log().is_writing_checkpoint() {
+        if self.stage == StopStage::Leaving && node.log().has_unfinished_checkpoint() {
             info!("abandoning an unfinished checkpoint: the next start replays more of the log");
         }
     }
@@ -86,7 +86,7 @@ impl Shutdown {
             StopStage::Transferring(until) => until <= now || node.has_resigned(),
             // A member that can take over may have appeared meanwhile: it gets the leadership.
             StopStage::Checkpointing(until) => {
-                until <= now || !node.log().is_writing_checkpoint() && node.has_resigned()
+                until <= now || !node.log().has_unfinished_checkpoint() && node.has_resigned()
             }
             StopStage::Leaving => true,
         }

@@ -377,7 +377,7 @@ impl GroupServer {
 
     /// Follows a stop after a turn, before which the group had applied `applied`.
     fn observe_stop(&mut self, turn: Turn, applied: Slot) {
-        let is_writing = self.node().log().is_writing_checkpoint();
+        let is_unfinished = self.node().log().has_unfinished_checkpoint();
         self.stop = match (turn, self.stop) {
             (Turn::Continue, StopProgress::Serving | StopProgress::Transferring) => {
                 match self.server.stop_stage() {
@@ -387,7 +387,7 @@ impl GroupServer {
                 }
             }
             (Turn::Continue, stop) => stop,
-            (Turn::Stop, StopProgress::Checkpointing(_)) if is_writing => {
+            (Turn::Stop, StopProgress::Checkpointing(_)) if is_unfinished => {
                 StopProgress::LeftCutShort
             }
             (Turn::Stop, StopProgress::Checkpointing(slot)) => StopProgress::LeftCheckpointed(slot),
