@@ -325,6 +325,7 @@ impl RestoreTarget {
         on_read: impl FnMut(u64),
     ) -> Result<(), BackupError> {
         let logs = &contents.logs;
+        self.client.block_on(async |to| to.raise_to_founders_level().await)?;
         let made = match self.create_logs(logs) {
             Err(BackupError::NoRoom(_)) => {
                 self.raise_feature_level()?;

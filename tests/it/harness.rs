@@ -8,6 +8,7 @@ pub(crate) mod history;
 pub(crate) mod http;
 pub(crate) mod loop_disk;
 pub(crate) mod netns;
+mod old_directory;
 pub(crate) mod proxy;
 pub(crate) mod seccomp;
 pub(crate) mod secure;
@@ -230,9 +231,11 @@ impl Cluster {
         cluster
     }
 
-    /// As [`Cluster::start`], at feature level 0.
+    /// As [`Cluster::start`], in directories that record no feature level, like those of older
+    /// versions. The level then rises only as far as needed, and only with every member.
     pub(crate) fn start_at_level_0(count: usize) -> Cluster {
         let mut cluster = Cluster::blank(count);
+        cluster.nodes.iter().for_each(|node| old_directory::format_again(&node.data));
         (0..count).for_each(|index| cluster.start_node(index));
         wait_for("the cluster is founded", || cluster.command("init --feature-level-max 0").ok());
         wait_for("every node has learnt it", || {

@@ -105,8 +105,8 @@ impl Abandonment {
 pub struct IncarnationTag(pub u64);
 
 impl IncarnationTag {
-    /// The digest of `incarnation`, for headers in which 16 bytes would not fit. The bits are
-    /// random, so that half of them is a digest as good as any.
+    /// The digest of `incarnation`, for headers in which 16 bytes would not fit. The upper half
+    /// is random, and therefore so is the digest.
     pub fn of(incarnation: Incarnation) -> IncarnationTag {
         IncarnationTag((incarnation.0 >> 64) as u64 ^ incarnation.0 as u64)
     }

@@ -440,7 +440,15 @@ impl Client {
     pub async fn create_log(&self, config: &LogConfig) -> Result<LogId, ClientError> {
         config.validate().map_err(ClientError::Options)?;
         let client = self.of_name(&config.name).await?;
-        match client.ask(&Operation::CreateLog(config.clone())).await? {
+        let create = Operation::CreateLog(config.clone());
+        let mut asked = client.ask(&create).await;
+        // The limit is lower at feature level 0.
+        if matches!(asked, Err(ClientError::Server { code: ErrorCode::LimitReached, .. }))
+            && Box::pin(self.raise_to_founders_level()).await == Ok(true)
+        {
+            asked = client.ask(&create).await;
+        }
+        match asked? {
             (Reply::LogCreated(log), _) => Ok(log),
             (other, target) => Err(bad_answer(target, &other)),
         }

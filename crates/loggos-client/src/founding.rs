@@ -1,13 +1,13 @@
-//! Founds a cluster, and raises it to the highest feature level that its founders support.
+//! Founds a cluster, and later raises it to the feature level that its founders support.
 //!
-//! Used by `loggos init`, `serve --init-file` and `dev`. The founding record has no level, so that
-//! any versions can found a cluster together; the level is the cluster's first change. Guarantee:
-//! repeating the call never raises the level of a cluster that is in use, which could no longer be
-//! rolled back.
+//! A cluster is founded in epoch 0 and at level 0, so that any versions can found it together. The
+//! first use of a level raises it to the *founders' level*: that of the oldest version that
+//! formatted a founder's directory. Guarantee: repeating `init` never raises the level of a cluster
+//! that is in use, which could no longer be rolled back.
 
 use std::time::Duration;
 
-use loggos_protocol::{ClusterId, ErrorCode, NodeStatus};
+use loggos_protocol::{ClusterId, ErrorCode, GroupId, Incarnation, NodeStatus};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::{Client, bad_answer};
@@ -24,11 +24,10 @@ const UNAUDITED_FEATURE_LEVEL: u16 = 4;
 
 impl Client {
     /// Asks the member at `target` to found the cluster, using a separate connection. Every member
-    /// must be running, blank, and configured with the same member list. The cluster starts at the
-    /// highest feature level that all of them support.
+    /// must be running, blank, and configured with the same member list.
     ///
     /// The call is safe to repeat on any member, and returns the same cluster id. Waits up to
-    /// `operation_timeout` for the founding, and as long again for the level.
+    /// `operation_timeout` for the founding, and as long again for all members to learn of it.
     ///
     /// # Errors
     /// [`ClientError::Server`] with [`ErrorCode::NotFounded`] if founding did not start (for
@@ -36,11 +35,12 @@ impl Client {
     /// cluster), or with [`ErrorCode::OutcomeUnknown`] if it started but has not finished. After
     /// any other error, founding may or may not have started.
     pub async fn init_at(&self, target: &str) -> Result<ClusterId, ClientError> {
-        self.init_at_level(target, u16::MAX).await
+        self.init_at_level(target, 0).await
     }
 
-    /// Like [`Client::init_at`], but the cluster starts at no higher feature level than
-    /// `level_max`, so that older versions can run in it.
+    /// Like [`Client::init_at`], but then raises the feature level as far as all members support,
+    /// up to `level_max`. That starts epoch 1. From a level above 0, the use of a feature raises it
+    /// only as far as that feature needs, so older versions can still run in the cluster.
     ///
     /// # Errors
     /// See [`Client::init_at`].
@@ -62,7 +62,7 @@ impl Client {
             Err(NoAnswer { why, .. }) => return Err(unfinished(why)),
         };
         let (was_blank, deadline) = (session.welcome.standing.cluster.is_none(), self.deadline());
-        if level_max == 0 || !(was_blank || is_unused(&ask_status(&session, deadline).await?)) {
+        if !was_blank && (level_max == 0 || !is_unused(&ask_status(&session, deadline).await?)) {
             return Ok(cluster);
         }
         let options = ClientOptions { pin_to_targets: false, ..self.link().options.clone() };
@@ -74,6 +74,9 @@ impl Client {
             }
         };
         let ended = timeout_at(deadline, attempts).await;
+        if level_max == 0 {
+            return Ok(cluster);
+        }
         ended.map(|()| cluster).map_err(|_| {
             let remedy = "run `loggos cluster upgrade --finalize`";
             unfinished(format!(
@@ -81,6 +84,34 @@ impl Client {
             ))
         })
     }
+
+    /// Raises a cluster at feature level 0 to the level of the oldest version that formatted a
+    /// founder's directory. The first use of any feature level does this by itself. Returns whether
+    /// the level was raised; it is not if a member runs, or may run, an older version.
+    ///
+    /// # Errors
+    /// [`ClientError`] if the cluster is unavailable.
+    pub async fn raise_to_founders_level(&self) -> Result<bool, ClientError> {
+        let first = self.of_group(GroupId(0)).status().await?;
+        let level = founders_level(&first);
+        if level == 0 || ![0, level].contains(&first.feature_level) {
+            return Ok(false);
+        }
+        // Groups are raised in order, so the last one shows whether an earlier call was cut short.
+        let last = self.of_group(GroupId(self.group_count().await? - 1));
+        if last.status().await?.feature_level >= level {
+            return Ok(false);
+        }
+        match self.raise_exactly_to(level).await {
+            Err(ClientError::Server { .. }) => Ok(false),
+            raised => raised.map(|()| true),
+        }
+    }
+}
+
+fn founders_level(status: &NodeStatus) -> u16 {
+    let incarnation = |text: &String| Incarnation(u128::from_str_radix(text, 16).unwrap_or(0));
+    status.founders.values().map(incarnation).map(Incarnation::formatted_level).min().unwrap_or(0)
 }
 
 /// Whether a group has stored nothing, and has had no change other than its first level.
@@ -88,7 +119,8 @@ fn is_unused(status: &NodeStatus) -> bool {
     status.timestamp_ms == 0 && status.epoch == u32::from(status.feature_level > 0)
 }
 
-/// Unless this call has founded the cluster (`is_new`), it only finishes an interrupted one.
+/// Fails until every member has opened all groups, even if there is no level to set. Unless this
+/// call has founded the cluster (`is_new`), it only finishes an interrupted one.
 async fn set_first_level(
     target: &str,
     options: &ClientOptions,
@@ -99,7 +131,7 @@ async fn set_first_level(
     let cluster = client.cluster_status().await?;
     let (mut level, mut lowest) = (level_max, u16::MAX);
     for member in cluster.all_groups().iter().flat_map(|group| &group.nodes) {
-        let status = match &member.status {
+        let status = match member.status.as_ref().filter(|of| of.cluster_id.is_some()) {
             Some(status) if is_new || is_unused(status) => status,
             None if is_new => {
                 return Err(ClientError::Unavailable {
@@ -115,5 +147,5 @@ async fn set_first_level(
         level = level.min(if was_chosen { status.feature_level } else { status.feature_level_max });
         lowest = lowest.min(status.feature_level);
     }
-    if lowest < level { client.raise_feature_level(level).await } else { Ok(()) }
+    if lowest < level { client.raise_exactly_to(level).await } else { Ok(()) }
 }

@@ -78,7 +78,14 @@ impl Client {
         for group in (0..self.group_count().await?).map(GroupId) {
             let client = self.of_group(group);
             client.require_level_2("confirm the clocks").await?;
-            client.ask_done(&Operation::ConfirmClock).await?;
+            match client.ask_done(&Operation::ConfirmClock).await {
+                Err(ClientError::Server { code: ErrorCode::Unsupported, .. })
+                    if self.raise_to_founders_level().await? =>
+                {
+                    client.ask_done(&Operation::ConfirmClock).await?;
+                }
+                confirmed => confirmed?,
+            }
         }
         Ok(())
     }
@@ -512,8 +519,13 @@ impl Client {
         Ok(())
     }
 
-    /// For the first use of a feature. Every member must answer, and know the level.
+    /// For the first use of a feature. Every member must be known to support the level.
     pub(crate) async fn raise_feature_level(&self, level: u16) -> Result<(), ClientError> {
+        self.raise_to_founders_level().await?;
+        self.raise_exactly_to(level).await
+    }
+
+    pub(crate) async fn raise_exactly_to(&self, level: u16) -> Result<(), ClientError> {
         let options = ChangeOptions { if_epoch: None, wait: UPGRADE_TIME_MAX };
         self.change_members(&[MemberChange::RaiseFeatureLevel(level)], options, |_, _| {}).await
     }

@@ -14,7 +14,7 @@ pub(crate) fn run(args: &InitArgs) -> Result<(), CliError> {
     let client = connect_to_blank(&args.target)?;
     let mut result = Err(ClientError::Unavailable { why: "no target is given".to_owned() });
     for target in &args.target.target {
-        let (target, level_max) = (target.to_string(), args.feature_level_max.unwrap_or(u16::MAX));
+        let (target, level_max) = (target.to_string(), args.feature_level_max.unwrap_or(0));
         result = client.block_on(async |client| client.init_at_level(&target, level_max).await);
         if !matches!(result, Err(ClientError::Unavailable { .. })) {
             break;

@@ -469,8 +469,8 @@ pub(crate) struct InitArgs {
     /// The members; the first that answers founds the cluster.
     #[command(flatten)]
     pub target: TargetArgs,
-    /// Start a new cluster at no higher feature level than this, so that older versions can run in
-    /// it [default: the highest level that all members support]
+    /// Raise a new cluster to at most this feature level now, so that older versions can run in it
+    /// [default: 0; the first use of a level then raises it as far as the founders support]
     #[arg(long, value_name = "N")]
     pub feature_level_max: Option<u16>,
     /// Print one JSON object instead of text

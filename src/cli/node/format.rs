@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use loggos_base::memory::BUFFER_BYTES_MAX;
-use loggos_base::{ClusterId, Founding, Incarnation, NodeId};
+use loggos_base::{ClusterId, FEATURE_LEVEL_MAX, Founding, Incarnation, NodeId};
 use loggos_client::{ClientOptions, ReadLevel};
 use loggos_log::{DataDir, FormatRequest, Member};
 use loggos_node::wire::NodeStatus;
@@ -139,9 +139,10 @@ pub(super) fn make(options: &FormatOptions, founding: Option<Founding>) -> Resul
     let _lock = lock_data_dir(&options.data).map_err(CliError::usage)?;
     let mut storage = DirectStorage::new(&options.data).map_err(|error| cannot(&error))?;
     let members = options.members.0.iter();
+    let random = random_u128().map_err(|error| cannot(&error))?;
     let request = FormatRequest {
         cluster: options.cluster.clone(),
-        incarnation: Incarnation(random_u128().map_err(|error| cannot(&error))?),
+        incarnation: Incarnation::generate(random, FEATURE_LEVEL_MAX),
         node: options.node,
         members: members
             .map(|member| Member { node: member.node, address: member.address.to_string() })

@@ -203,8 +203,7 @@ fn a_directory_in_use_is_refused() {
 
 #[test]
 fn members_that_do_not_match_do_not_form_a_cluster() {
-    // Member lists are compared only in epoch 0.
-    let mut cluster = Cluster::start_at_level_0(2);
+    let mut cluster = Cluster::start(2);
     (0..2).for_each(|index| cluster.kill_node(index));
     let data = cluster.nodes[1].data.clone();
     fs::remove_dir_all(&data).expect("it can be removed");

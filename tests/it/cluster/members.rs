@@ -83,7 +83,7 @@ fn dead_member_is_replaced_in_every_group() {
 
     // Repeating it changes nothing.
     let again = command(&cluster.targets(), &replace).expect("it is done");
-    assert_eq!((&again["epoch"], &again["groups_differing"]), (&4.into(), &Value::Array(vec![])));
+    assert_eq!((&again["epoch"], &again["groups_differing"]), (&3.into(), &Value::Array(vec![])));
 
     // The old disk comes back, and is told.
     cluster.start_node(2);
@@ -207,7 +207,7 @@ fn learner_comes_and_goes_over_http() {
     let add = json!({ "node": 2, "address": cluster.nodes[1].address, "role": "learner" });
     let added = send(&http, "POST /api/v1/cluster/add-node", &add).ok();
     assert_eq!((&added["nodes"][1]["node"], &added["quorum"]["members"]), (&json!(2), &json!(1)));
-    assert_eq!(roles(&cluster, "member promote 2 --if-epoch 2"), "1v 2v");
+    assert_eq!(roles(&cluster, "member promote 2 --if-epoch 1"), "1v 2v");
     assert_eq!(roles(&cluster, "member demote 1"), "1l 2v");
     assert_eq!(send(&http, "POST /api/v1/cluster/remove-node", &json!({ "node": 2 })).status, 400);
     assert_eq!(roles(&cluster, "member promote 1"), "1v 2v");
@@ -238,7 +238,7 @@ fn refused_change_says_why_and_changes_nothing() {
     for (line, why) in [
         ("member remove 2".to_owned(), "1 of the voters would answer"),
         ("member remove 44".to_owned(), "never been a node 44"),
-        ("member remove 3 --if-epoch 7".to_owned(), "the epoch is 1"),
+        ("member remove 3 --if-epoch 7".to_owned(), "the epoch is 0"),
         ("member promote 5".to_owned(), "is no member"),
         ("cluster set --accept-quorum 4".to_owned(), "the number of voters"),
         (format!("member add 4={} --timeout 2", free_address()), "does not answer"),
@@ -251,7 +251,7 @@ fn refused_change_says_why_and_changes_nothing() {
     let listed = command(&cluster.targets(), "member list").expect("a quorum runs");
     assert_eq!(
         (&listed["epoch"], &listed["members"][2]["state"]),
-        (&1.into(), &"unreachable".into())
+        (&0.into(), &"unreachable".into())
     );
     let (_, text) = command(&other.targets(), "member remove 1").expect_err("it is the last");
     assert!(text.contains("no voter would be left"), "{text}");

@@ -1,6 +1,6 @@
 //! What works while members are down, and how scripts find out about it.
 
-use loggos_client::{LogConfig, ReadLevel};
+use loggos_client::{Compression, LogConfig, ReadLevel};
 use loggos_protocol::FEATURE_LEVEL_MAX;
 
 use crate::harness::{Cluster, free_ports, http, run, secure, wait_for};
@@ -11,16 +11,30 @@ fn new_cluster_takes_keys_with_a_member_down_and_status_checks_its_quorum() {
     let targets = cluster.targets();
     let check = |flag| run(&["status", flag, "--target", &targets]).status.code();
     wait_for("it is healthy", || cluster.command("status --check healthy").ok());
-    assert_eq!(cluster.client().status().unwrap().feature_level, FEATURE_LEVEL_MAX);
+    assert_eq!(cluster.client().status().unwrap().epoch, 0);
 
-    cluster.kill_node(2);
+    // The running processes have never seen node 3.
+    (0..3).for_each(|index| cluster.kill_node(index));
+    (0..2).for_each(|index| cluster.start_node(index));
     cluster.command("kv put colour blue").unwrap();
+    assert_eq!(cluster.client().status().unwrap().feature_level, FEATURE_LEVEL_MAX);
     wait_for("it is available", || cluster.command("status --check").ok());
     assert_eq!(check("--check=healthy"), Some(1));
 
     cluster.kill_node(1);
     assert_eq!((check("--check"), check("--json")), (Some(1), Some(0)));
     assert!(cluster.command("status --check").unwrap_err().contains("quorum lost"));
+}
+
+#[test]
+fn level_that_init_has_set_rises_only_as_far_as_needed() {
+    let mut cluster = Cluster::blank(1);
+    cluster.start_node(0);
+    wait_for("it is founded", || cluster.command("init --feature-level-max 1").ok());
+    let client = cluster.client();
+    assert_eq!(client.status().unwrap().feature_level, 1);
+    client.set_compression(Compression::Lz4).unwrap();
+    assert_eq!(client.status().unwrap().feature_level, Compression::FEATURE_LEVEL);
 }
 
 #[test]

@@ -13,7 +13,9 @@
 //! - The responsive voters must form both quorums of the new configuration, the leader among them.
 //! - A voter whose address changes does not count as responsive, because the new address may be
 //!   wrong. The caller must have tested the address only if every voter is needed.
-//! - The feature level rises only while every member responds and supports the new level.
+//! - The feature level rises only if every member supports the new level. A silent member is judged
+//!   by the version that formatted its directory, unless it was last seen with an older one. If it
+//!   was rolled back unseen, it stops at the new level until it is upgraded, and loses nothing.
 
 use loggos_base::limits::MEMBERS_MAX;
 use loggos_base::{Configuration, Epoch, Member, MemberChange, NodeId};
@@ -65,7 +67,19 @@ pub(crate) struct MemberProgress {
     pub held: Epoch,
     /// How many slots it is behind, once it has nothing to fetch.
     pub lag: Option<u64>,
+    /// According to its present connection; 0 without one.
     pub feature_level_max: u16,
+    /// According to its last connection.
+    pub announced_level: Option<u16>,
+}
+
+impl MemberProgress {
+    /// The highest feature level that the member is taken to support.
+    fn supported_level(self, member: &Member) -> u16 {
+        let formatted = member.incarnation.formatted_level();
+        let presumed = self.announced_level.map_or(formatted, |last| last.min(formatted));
+        if self.answers { self.feature_level_max.max(presumed) } else { presumed }
+    }
 }
 
 /// What a leader does about a change.
@@ -133,9 +147,7 @@ pub(crate) fn next_step(
             return Err(ChangeRefusal::NoQuorum { answering, needed });
         }
     }
-    let is_old = |member: &&Member| {
-        !answers(member) || !next.permits(progress(member.node).feature_level_max)
-    };
+    let is_old = |member: &&Member| !next.permits(progress(member.node).supported_level(member));
     if next.feature_level > current.feature_level
         && let Some(old) = next.members.iter().find(is_old)
     {
@@ -268,6 +280,7 @@ mod tests {
                 held,
                 lag,
                 feature_level_max: u16::from(state != b'o'),
+                announced_level: Some(u16::from(state != b'o')),
             }
         };
         next_step(&current, (&change, Some(EPOCH)), NodeId(1), &progress)
@@ -307,6 +320,17 @@ mod tests {
     fn leader_transfers_before_it_loses_its_vote() {
         assert_eq!(step("VVV", "..l", votes(0, 1)), Ok(ChangeStep::Transfer(NodeId(2))));
         assert_eq!(proposed_voters(step("VL", "..", votes(2, 1))), [1, 2]);
+    }
+
+    #[test]
+    fn silent_member_supports_the_level_of_its_directory_unless_it_was_rolled_back() {
+        let new = Member { incarnation: Incarnation::generate(0, 4), ..member(3, 'V') };
+        let supported = |announced_level| {
+            let (held, lag) = (EPOCH, None);
+            MemberProgress { answers: false, held, lag, feature_level_max: 0, announced_level }
+                .supported_level(&new)
+        };
+        assert_eq!([None, Some(5), Some(1)].map(supported), [4, 4, 1]);
     }
 
     fn moved(node: u16, address: &str) -> MemberChange {

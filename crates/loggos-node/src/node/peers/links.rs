@@ -34,7 +34,6 @@ use crate::wire::{
 struct Inbound {
     node: NodeId,
     standing: Standing,
-    feature_level_max: u16,
     decoder: FrameDecoder,
     received: Received,
 }
@@ -49,6 +48,8 @@ pub(crate) struct Peers {
     timing: Timing,
     outbound: Vec<Outbound>,
     inbound: IdMap<ConnId, Inbound>,
+    /// The highest feature level of each member, according to its last handshake.
+    announced_levels: IdMap<NodeId, u16>,
     /// Connections with former members, until [`Peers::tick`] closes them.
     closing: Vec<ConnId>,
     durability: PeerDurability,
@@ -76,6 +77,7 @@ impl Peers {
             timing,
             outbound,
             inbound,
+            announced_levels: IdMap::default(),
             closing: Vec::new(),
             durability,
             coverage,
@@ -111,6 +113,7 @@ impl Peers {
         }
         self.coverage.set_members(outbound.iter().map(Outbound::id));
         self.durability.retain(|node| identity.is_member(node));
+        self.announced_levels.retain(|node, _| identity.is_member(*node));
         self.clocks.retain(|node| identity.is_member(node));
         self.identity.clone_from(identity);
         gone.iter().map(Outbound::id).collect()
@@ -118,7 +121,13 @@ impl Peers {
 
     /// The highest feature level that the member knows, by its present connection; 0 without one.
     pub(crate) fn feature_level_max(&self, id: NodeId) -> u16 {
-        self.inbound.values().find(|from| from.node == id).map_or(0, |from| from.feature_level_max)
+        let is_connected = self.inbound.values().any(|from| from.node == id);
+        self.announced_level(id).filter(|_| is_connected).unwrap_or(0)
+    }
+
+    /// The same by its last connection, if it has had one since this node started.
+    pub(crate) fn announced_level(&self, id: NodeId) -> Option<u16> {
+        self.announced_levels.get(&id).copied()
     }
 
     /// Whether the member is connected, and was heard within this time.
@@ -296,7 +305,8 @@ impl Peers {
             self.durability.on_handshake(node, &standing);
         }
         let received = Received::default();
-        self.inbound.insert(conn, Inbound { node, standing, feature_level_max, decoder, received });
+        self.announced_levels.insert(node, feature_level_max);
+        self.inbound.insert(conn, Inbound { node, standing, decoder, received });
         self.peer_mut(node).on_inbound(now);
         replaced
     }

@@ -229,6 +229,7 @@ impl Node {
                 held: self.kept_slots().held_epoch(),
                 lag: Some(0),
                 feature_level_max: FEATURE_LEVEL_MAX,
+                announced_level: Some(FEATURE_LEVEL_MAX),
             };
         }
         let has_vote = self.core.status().peers.iter().any(|peer| peer.id == node && peer.votes);
@@ -237,6 +238,7 @@ impl Node {
             held: self.peers.coverage().held_by(node),
             lag: self.core.lag_of(node),
             feature_level_max: self.peers.feature_level_max(node),
+            announced_level: self.peers.announced_level(node),
         }
     }
 
