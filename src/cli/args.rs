@@ -258,7 +258,6 @@ mod tests {
             "loggos bench --duration soon",
             "loggos bench --target 7400",
             "loggos tail --timeout 0",
-            "loggos cert node 1 --host a:7400",
             "loggos append --log a --log b",
             "loggos serve",
             "loggos serve --data d --election-timeout 0",

@@ -3,6 +3,7 @@
 //! `main` prints the findings as warnings. They are not errors, because scripts often pass the same
 //! flags and variables to several commands.
 
+use std::net::IpAddr;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -84,6 +85,7 @@ fn surprising(line: &Invocation, arg: &Arg) -> Option<String> {
             let ttl: &Duration = line.matches.try_get_one(id).ok()??;
             (ttl.subsec_nanos() > 0).then(|| format!("{text} is rounded up to whole seconds"))
         }
+        ("cert node" | "cert client", "hosts") => line.values(id).map(str::trim).find_map(odd_host),
         ("append", "key") if line.values("headers").any(|header| header.starts_with("key=")) => {
             Some("and --header both set the header `key`, so each record gets it twice".to_owned())
         }
@@ -93,6 +95,15 @@ fn surprising(line: &Invocation, arg: &Arg) -> Option<String> {
         }
         _ => None,
     }
+}
+
+fn odd_host(text: &str) -> Option<String> {
+    if let Some((host, _)) = loggos_protocol::split_address(text) {
+        return Some(format!("{text} is read as {host}, because a certificate names no ports"));
+    }
+    let is_address = text.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    (!is_address && text.contains([':', '/', ' ', ';']))
+        .then(|| format!("{text} is not a name or an IP address, so no client will match it"))
 }
 
 /// Warns of a variable that is named after one of the command's flags, but is not read.
@@ -150,7 +161,10 @@ mod tests {
             ("kv put k v --ttl 500ms", "rounded up"),
             ("backup --to=~/set", "not in your home"),
             ("lock  -- true", "<NAME> is empty"),
-            ("restore --from d --check --timeout 5", "with --check"),
+            ("restore --from d --check --timeout 0", "with --check"),
+            ("migrate --from d --check --timeout 0", "with --check"),
+            ("cert node 1 --host ::1,a:7400", "a:7400 is read as a,"),
+            ("cert client c --host https://a", "no client will match"),
             #[cfg(feature = "sim")]
             ("sim --explore --threads 2", "--threads has no effect"),
             ("LOGGOS_SPACE kv get k", "use --space"),

@@ -6,7 +6,7 @@ use clap::Args;
 use loggos_base::limits::MIB;
 
 use super::target::TargetParser;
-use super::units::{bytes_in, timeout};
+use super::units::{bytes_in, seconds};
 use super::{TargetArgs, TimeOfDay};
 use crate::cli::admin::members::HostPort;
 
@@ -61,7 +61,7 @@ pub(crate) struct RestoreArgs {
           value_parser = TargetParser)]
     pub target: Vec<HostPort>,
     /// The timeout for each request in seconds, including retries
-    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = timeout)]
+    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
     pub timeout: Duration,
     /// Only verify the set, and show its points and what would be restored
     #[arg(long, conflicts_with_all = ["target", "resume"])]

@@ -7,7 +7,7 @@ use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches};
 use loggos_loadgen::http::Protocol;
 
 use super::target::{HTTP_PORT, with_default_port};
-use super::{Cli, Command, ElectArgs, LockArgs};
+use super::{Cli, Command, LockArgs};
 
 /// The innermost subcommand of a command line, with its arguments as they were typed.
 pub(crate) struct Invocation {
@@ -37,7 +37,7 @@ impl Invocation {
 
     fn apply_dependent_defaults(&self, command: &mut Command) {
         match command {
-            Command::Lock(LockArgs { lease, .. }) | Command::Elect(ElectArgs { lease, .. }) => {
+            Command::Lock(LockArgs { lease, .. }) => {
                 lease.wait = self.has("timeout").then_some(lease.at.target.timeout);
             }
             Command::Bench(args) if args.protocol != Protocol::Native => {

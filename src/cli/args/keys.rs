@@ -234,7 +234,7 @@ pub(crate) struct LeaseArgs {
     /// Let another client take over this many seconds after this process last renewed its key lease
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub ttl: Duration,
-    /// How long to wait for the present holder: `--timeout`, but only if the user has given it.
+    /// How long `lock` waits for the holder: `--timeout`, but only if the user has given it.
     #[arg(skip)]
     pub wait: Option<Duration>,
     /// Where the lease is.

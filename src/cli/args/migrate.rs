@@ -7,7 +7,7 @@ use clap::Args;
 
 use super::CredentialArgs;
 use super::target::TargetParser;
-use super::units::timeout;
+use super::units::seconds;
 use crate::cli::admin::members::HostPort;
 
 const EXAMPLES: &str = "Examples:
@@ -33,7 +33,7 @@ pub(crate) struct MigrateArgs {
           value_parser = TargetParser)]
     pub target: Vec<HostPort>,
     /// The timeout for each request in seconds, including retries
-    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = timeout)]
+    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
     pub timeout: Duration,
     /// Only verify the directories, and list the logs that would be migrated
     #[arg(long, conflicts_with = "target")]

@@ -1,7 +1,6 @@
 //! The shared flags for TLS, access tokens and quotas, and the flags of `loggos gateway`, `token`,
 //! `cert` and `audit`.
 
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -298,10 +297,8 @@ pub(crate) struct IssueArgs {
     pub valid_from: Option<TimeOfDay>,
 }
 
-/// Any text fits into a certificate, but no client would match a URL or a port.
-fn host(text: &str) -> Result<String, &'static str> {
-    let host = text.trim().trim_start_matches('[').trim_end_matches(']');
-    let is_name = !host.contains([':', '/', ' ', ';']);
-    let is_valid = is_name || host.parse::<IpAddr>().is_ok();
-    is_valid.then(|| host.to_owned()).ok_or("expected a name or an IP address, without a port")
+/// A certificate names no ports. `lints.rs` warns of one, and of other text that is not a host.
+fn host(text: &str) -> Result<String, std::convert::Infallible> {
+    let host = loggos_protocol::split_address(text.trim()).map_or(text.trim(), |(host, _)| host);
+    Ok(host.trim_start_matches('[').trim_end_matches(']').to_owned())
 }

@@ -52,7 +52,7 @@ async fn acquire(
         )),
         lock = acquiring => Ok(lock?),
         () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => Err(
-            CliError::failed("--timeout passed while waiting for the lock or leadership")
+            CliError::failed("--timeout passed while waiting for the lock")
         ),
     }
 }

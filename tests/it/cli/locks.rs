@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::bad_input::assert_refused;
-use crate::harness::{Cluster, run, secure, wait_for};
+use crate::harness::{Cluster, loggos, run, secure, wait_for};
 
 /// Prints the ids of the guard, of the command, and of an orphan in another session.
 const SCRIPT: &str = "echo $PPID $$ $(setsid sleep 100 >/dev/null 2>&1 & echo $!); read line";
@@ -65,10 +65,13 @@ fn waiters_time_out_while_a_holder_under_nohup_finishes() {
     for process in [Pid::from_child(&holder), guard, command] {
         kill_process(process, Signal::HUP).unwrap();
     }
-    for verb in ["lock", "elect"] {
-        let waiter = [verb, "job", "--timeout=2", "--target", &cluster.targets(), "--", "true"];
-        assert_refused(&run(&waiter), 3, &["--timeout passed"]);
-    }
+    let candidate = ["elect", "job", "me", "--timeout=2", "--target", &cluster.targets()];
+    let mut candidate = loggos().args(candidate).stdout(Stdio::null()).spawn().unwrap();
+    let waiter = ["lock", "job", "--timeout=3", "--target", &cluster.targets(), "--", "true"];
+    assert_refused(&run(&waiter), 3, &["--timeout passed"]);
+    assert_eq!(candidate.try_wait().unwrap(), None, "a campaign has no time limit");
+    kill_process(Pid::from_child(&candidate), Signal::TERM).unwrap();
+    exit_code(&mut candidate);
     assert_eq!(cluster.command("kv get job/ --prefix").unwrap().lines().count(), 1);
 
     holder.stdin.as_ref().unwrap().write_all(b"\n").unwrap();
