@@ -5,8 +5,6 @@
 //! the keys that earlier operations changed as they are after the transaction, and all other keys
 //! as they were before it.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use super::{
     Delete, KeyRange, KeySpace, KeyValue, KvError, Op, OpResult, Put, Range, RangeResult,
     Rejection, Replied, Revision, SortBy, Txn, TxnResult,
@@ -35,11 +33,10 @@ async fn run_large(space: &KeySpace, txn: &Txn) -> Result<Replied<TxnResult>, Kv
     let mut replied = space.txn_in_one_reply(without_reads(txn)).await?;
     let mut steps = Vec::new();
     collect_steps(txn, &mut replied.value, &mut steps);
-    let has_written =
-        steps.iter().any(|(_, of)| matches!(of, OpResult::Put(_) | OpResult::Delete(1.., _)));
+    let has_written = steps.iter().any(|(_, of)| of.has_written());
     let after = replied.header.revision;
     let before = Revision(after.0 - u64::from(has_written));
-    let mut view = View { space, before, after, changed: Vec::new(), read_bytes: 0.into() };
+    let mut view = View { space, before, after, changed: Vec::new(), read_bytes: 0 };
     for (op, result) in steps {
         view.fill(op, result).await.map_err(|error| {
             let why = format!("revision {after} was written, but its results are unread: {error}");
@@ -88,7 +85,7 @@ struct View<'a> {
     after: Revision,
     /// The keys that earlier operations changed, and whether they were put or deleted.
     changed: Vec<(KeyRange, bool)>,
-    read_bytes: AtomicUsize,
+    read_bytes: usize,
 }
 
 impl View<'_> {
@@ -113,7 +110,7 @@ impl View<'_> {
         Ok(())
     }
 
-    async fn range(&self, range: &Range) -> Result<RangeResult, KvError> {
+    async fn range(&mut self, range: &Range) -> Result<RangeResult, KvError> {
         if range.revision != Revision::NONE {
             return self.read(range.clone(), range.revision).await;
         }
@@ -129,24 +126,24 @@ impl View<'_> {
     }
 
     /// Reads a range that has no limit, order or filter.
-    async fn keys(&self, range: Range) -> Result<Vec<KeyValue>, KvError> {
+    async fn keys(&mut self, range: Range) -> Result<Vec<KeyValue>, KvError> {
         let mut kvs = self.read(range.clone(), self.before).await?.kvs;
         kvs.retain(|kv| !self.changed.iter().any(|(keys, _)| keys.contains(&kv.key)));
-        for (key, is_put) in &self.changed {
-            if *is_put && range.keys.contains(&key.start) {
-                kvs.extend(self.read(Range::new(key.clone()), self.after).await?.kvs);
+        for (key, is_put) in self.changed.clone() {
+            if is_put && range.keys.contains(&key.start) {
+                kvs.extend(self.read(Range::new(key), self.after).await?.kvs);
             }
         }
         kvs.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(kvs)
     }
 
-    async fn read(&self, range: Range, revision: Revision) -> Result<RangeResult, KvError> {
-        if self.read_bytes.load(Ordering::Relaxed) > READ_BYTES_MAX {
+    async fn read(&mut self, range: Range, revision: Revision) -> Result<RangeResult, KvError> {
+        if self.read_bytes > READ_BYTES_MAX {
             return Err(Rejection::TooManyKeys.into());
         }
         let found = self.space.range(Range { revision, ..range }).await?.value;
-        self.read_bytes.fetch_add(found.kvs.iter().map(KeyValue::size).sum(), Ordering::Relaxed);
+        self.read_bytes += found.kvs.iter().map(KeyValue::size).sum::<usize>();
         Ok(found)
     }
 }

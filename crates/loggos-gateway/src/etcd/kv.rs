@@ -200,15 +200,8 @@ fn range_response(found: RangeResult, header: Option<Header>) -> RangeResponse {
     RangeResponse { header, kvs, more: found.has_more, count: found.count as i64 }
 }
 
-fn has_written(result: &OpResult) -> bool {
-    match result {
-        OpResult::Txn(nested) => nested.results.iter().any(has_written),
-        result => matches!(result, OpResult::Put(_) | OpResult::Delete(1.., _)),
-    }
-}
-
 fn txn_response(result: TxnResult, header: Option<Header>) -> TxnResponse {
-    let mut is_before_write = result.results.iter().any(has_written);
+    let mut is_before_write = result.results.iter().any(OpResult::has_written);
     nested_response(result, header, &mut is_before_write)
 }
 
@@ -219,7 +212,7 @@ fn nested_response(
     is_before_write: &mut bool,
 ) -> TxnResponse {
     let response = |result| {
-        *is_before_write &= matches!(result, OpResult::Txn(_)) || !has_written(&result);
+        *is_before_write &= matches!(result, OpResult::Txn(_)) || !result.has_written();
         let header =
             last.map(|of| Header { revision: of.revision - i64::from(*is_before_write), ..of });
         let mut op = ResponseOp::default();

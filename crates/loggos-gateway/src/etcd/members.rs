@@ -10,14 +10,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use loggos_client::{NodeId, NodeStatus};
 use loggos_protocol::MemberStatus;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::app::App;
 
 /// How long a call waits for the status of a member.
 const STATUS_TIME_MAX: Duration = Duration::from_secs(1);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
-/// The interval while some member has never answered.
+/// How often to check whether a member that has never answered is connected.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -84,10 +84,16 @@ impl Members {
 
     /// Keeps the URLs up to date until the gateway's runtime ends.
     pub(super) async fn keep_refreshing(&self) {
+        let mut refresh_at = Instant::now();
         loop {
             let listed = async { self.app.observer().await.ok()?.status().await.ok() };
             let members = listed.await.map(|status| status.members).unwrap_or_default();
-            join_all(members.iter().map(|member| self.status_of(Some(member.id)))).await;
+            if Instant::now() < refresh_at {
+                self.discover(&members).await;
+            } else {
+                refresh_at = Instant::now() + REFRESH_INTERVAL;
+                join_all(members.iter().map(|member| self.status_of(Some(member.id)))).await;
+            }
             let knows_all = !members.is_empty()
                 && members.iter().all(|member| self.urls().contains_key(&member.id));
             sleep(if knows_all { REFRESH_INTERVAL } else { DISCOVERY_INTERVAL }).await;

@@ -378,6 +378,16 @@ pub enum OpResult {
     Txn(TxnResult),
 }
 
+impl OpResult {
+    /// Whether the operation, or one nested in it, has changed a key.
+    pub fn has_written(&self) -> bool {
+        match self {
+            OpResult::Txn(nested) => nested.results.iter().any(OpResult::has_written),
+            result => matches!(result, OpResult::Put(_) | OpResult::Delete(1.., _)),
+        }
+    }
+}
+
 /// A transaction. It runs one list of operations if all compares hold, and the other list
 /// otherwise. It applies atomically at a single revision, and may not change a key twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
