@@ -90,7 +90,7 @@ impl<'de> Deserialize<'de> for From {
         status = 200, body = String, content_type = "text/event-stream",
         description = "One event per record, with the position as its id and a Record as its \
                        data. An idle stream carries a comment every 10 s. An `error` event ends \
-                       the stream. With `Accept: text/event-stream`, each event is followed by a \
+                       the stream. For an `EventSource`, each event is followed by a \
                        cursor: an id without data that also identifies the log's timeline.",
     )),
 ))]

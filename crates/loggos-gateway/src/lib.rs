@@ -34,6 +34,8 @@ mod openapi;
 mod options;
 mod origin;
 mod records;
+mod refusals;
+mod replacement;
 mod request;
 mod request_body;
 mod request_metrics;

@@ -11,12 +11,12 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 
 use crate::app::App;
-use crate::body::{EVENT_STREAM, Permit};
+use crate::body::Permit;
 use crate::caller::Caller;
 use crate::console::{self, ConsoleRequest};
 use crate::error::{ApiCode, ApiError};
-use crate::request::{accepts, check_origin};
-use crate::subscription::keep_reconnecting;
+use crate::request::check_origin;
+use crate::subscription::{is_event_source, keep_reconnecting};
 use crate::{cluster, consensus, cors, follow, logs, metrics, openapi, records, s2};
 
 /// What watches the process must learn of an overload, and not be stopped by it.
@@ -89,7 +89,7 @@ async fn observe(State(app): State<Arc<App>>, request: Request, next: Next) -> R
     let route = path.as_ref().map_or("none", MatchedPath::as_str);
     let observed = app.requests.begin(request.method().as_str(), route);
     let from_console = ConsoleRequest::detect(route, request.headers());
-    let reconnects = EVENT_STREAMS.contains(&route) && accepts(request.headers(), EVENT_STREAM);
+    let reconnects = EVENT_STREAMS.contains(&route) && is_event_source(request.headers());
     let response = match admit(&app, route, request, next).await {
         Ok(response) => response,
         Err(error) if route.starts_with(s2::PATH_PREFIX) => s2::error_response(error),

@@ -7,6 +7,7 @@ mod append;
 mod basins;
 mod catalog;
 mod clock;
+mod cursor;
 mod error;
 mod extract;
 mod grant;

@@ -1,7 +1,8 @@
 //! Runs a gateway: its threads, its connections and its shutdown.
 
-use std::io::{self, Write};
+use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::pin::pin;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -15,19 +16,20 @@ use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use loggos_client::Compression;
 use tokio::net::TcpStream;
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::activity::Activity;
 use crate::app::{App, stopped};
 use crate::connection::Watched;
-use crate::error::ApiError;
 use crate::limits::{
     CHUNK_BYTES, H2_STREAMS_MAX, H2_WINDOW_BYTES, HEADER_BYTES_MAX, HEADER_LINES_MAX,
     HEADER_TIME_MAX, WRITE_STALL_MAX,
 };
 use crate::options::{Api, ExtraOptions, GatewayOptions};
+use crate::refusals::Refusals;
+use crate::replacement::replaced;
 use crate::request_body::RequestBody;
 use crate::routes::router;
 use crate::{cluster, cors, etcd, https};
@@ -92,22 +94,20 @@ impl Gateway {
     ) -> io::Result<Gateway> {
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let runtime = Builder::new_multi_thread()
-            .worker_threads((cores / 2).clamp(1, THREADS_MAX))
-            .thread_name("loggos-http")
-            .enable_all()
-            .build()?;
         let (stop, stopping) = watch::channel(false);
-        let listener = {
-            let _entered = runtime.enter();
-            tokio::net::TcpListener::from_std(listener)?
-        };
+        let mut next = Some(new_runtime(listener)?);
         let thread = std::thread::Builder::new().name("loggos-http-main".to_owned());
         let thread = thread.spawn(move || {
-            runtime.block_on(serve(listener, options, extra, stopping));
-            // Whatever is left has had its time.
-            runtime.shutdown_background();
+            while let Some((runtime, listener)) = next.take() {
+                let kept = runtime.block_on(serve(listener, &options, &extra, stopping.clone()));
+                let kept = kept.map(tokio::net::TcpListener::into_std);
+                // Whatever is left has had its time, or belongs to a cluster that is gone.
+                runtime.shutdown_background();
+                match kept.map(|listener| new_runtime(listener?)).transpose() {
+                    Ok(restarted) => next = restarted,
+                    Err(error) => tracing::error!(%error, "the HTTP gateway cannot restart"),
+                }
+            }
         })?;
         Ok(Gateway { address, stop, thread })
     }
@@ -131,15 +131,31 @@ impl Gateway {
     }
 }
 
-/// Takes connections until it is to stop, and then waits for those that are there.
+/// Creates the gateway's threads, and registers the listener with them.
+fn new_runtime(listener: TcpListener) -> io::Result<(Runtime, tokio::net::TcpListener)> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let runtime = Builder::new_multi_thread()
+        .worker_threads((cores / 2).clamp(1, THREADS_MAX))
+        .thread_name("loggos-http")
+        .enable_all()
+        .build()?;
+    let listener = {
+        let _entered = runtime.enter();
+        tokio::net::TcpListener::from_std(listener)?
+    };
+    Ok((runtime, listener))
+}
+
+/// Takes connections until it is to stop, and then waits for those that are there. If the cluster
+/// is replaced, it returns the listener for a fresh start instead.
 async fn serve(
     listener: tokio::net::TcpListener,
-    options: GatewayOptions,
-    extra: ExtraOptions,
+    options: &GatewayOptions,
+    extra: &ExtraOptions,
     mut stopping: watch::Receiver<bool>,
-) {
+) -> Option<tokio::net::TcpListener> {
     let mut open = OpenConnections { taken: Vec::new(), count: options.connections_max };
-    let app = Arc::new(App::new(options, extra.compression, stopping.clone()));
+    let app = Arc::new(App::new(options.clone(), extra.compression, stopping.clone()));
     let router = match app.options.api {
         Api::Http => {
             tokio::spawn(cluster::record_history(app.clone()));
@@ -148,16 +164,22 @@ async fn serve(
         Api::Etcd => etcd::router(app.clone()),
     };
     let connections = GracefulShutdown::new();
+    let refusals = Refusals::new(&extra.allowed_origins);
+    let mut replacement = pin!(replaced(app.clone()));
     loop {
         let accepted = tokio::select! {
             accepted = accept(&listener) => accepted,
             () = stopped(&mut stopping) => break,
+            cluster = &mut replacement, if options.own_node.is_none() => {
+                tracing::warn!(%cluster, "the cluster was replaced: the gateway starts afresh");
+                return Some(listener);
+            }
         };
         match accepted {
             Ok(stream) if open.make_room().await => {
                 open.taken.push(serve_connection(stream, &app, &router, &connections))
             }
-            Ok(stream) => refuse(stream),
+            Ok(stream) => refusals.refuse(stream).await,
             Err(error) => {
                 tracing::warn!(%error, "the HTTP gateway cannot take a connection");
                 sleep(ACCEPT_PAUSE).await;
@@ -169,6 +191,7 @@ async fn serve(
     if timeout(DRAIN_TIME_MAX, connections.shutdown()).await.is_err() {
         tracing::warn!(left, "the HTTP gateway ends without some of its clients");
     }
+    None
 }
 
 async fn accept(listener: &tokio::net::TcpListener) -> io::Result<TcpStream> {
@@ -203,19 +226,6 @@ impl OpenConnections {
         // Its socket is closed then, however it has ended.
         drop(task.await);
         true
-    }
-}
-
-/// Tells a client to come back, without waiting for it.
-fn refuse(stream: TcpStream) {
-    let body = ApiError::overloaded("all connections are in use").to_json().to_string();
-    let answer = format!(
-        "HTTP/1.1 429 Too Many Requests\r\nretry-after: 1\r\nconnection: close\r\n\
-         content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    if let Err(error) = stream.into_std().and_then(|mut to| to.write_all(answer.as_bytes())) {
-        tracing::debug!(%error, "a client that is refused has left");
     }
 }
 

@@ -2,12 +2,12 @@
 //!
 //! An event's id is its position or revision, and programs read it as a number. A *cursor*,
 //! `TIMELINE:NEXT`, therefore follows in a block without data. An `EventSource` dispatches no event
-//! for such a block, but sends its id when it reconnects. Clients that do not ask for
-//! `text/event-stream` may not be complete parsers, so they get no cursors.
+//! for such a block, but sends its id when it reconnects. Other clients may not be complete
+//! parsers, so they get no cursors unless they ask for them.
 
 use std::time::Duration;
 
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use loggos_client::ReadLevel;
 use tokio::time::sleep;
@@ -17,7 +17,7 @@ use crate::error::ApiError;
 use crate::request::accepts;
 use crate::timeline::{self, Timeline};
 
-const LAST_EVENT_ID: &str = "last-event-id";
+pub(crate) const LAST_EVENT_ID: &str = "last-event-id";
 /// After this long without a linearizable result, a stream may start from one replica's state.
 const QUORUM_WAIT: Duration = Duration::from_secs(2);
 const RECONNECT_MS: u64 = 1000;
@@ -39,7 +39,7 @@ impl Subscription {
         let invalid = || ApiError::bad_request("last-event-id is not a position or a cursor");
         let id = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty());
         let resumed = id.map(|id| id.to_str().ok().and_then(parse_id).ok_or_else(invalid));
-        let wants_cursors = accepts(headers, EVENT_STREAM);
+        let wants_cursors = is_event_source(headers);
         Ok(Subscription { resumed: resumed.transpose()?, if_timeline, wants_cursors })
     }
 
@@ -56,6 +56,26 @@ impl Subscription {
         }
         Ok(Start { timeline, next, wants_cursors: self.wants_cursors })
     }
+}
+
+/// Whether the client handles a stream as an `EventSource` does. It can say so with the parameter
+/// `cursors` of the media type.
+///
+/// Otherwise the headers decide. Every `EventSource` bypasses caches, but so do libraries for other
+/// languages, which pass each id and status on to their caller. Those name themselves as the user
+/// agent, whereas an `EventSource` runs in a browser, is built on `fetch`, or names no agent (npm's
+/// `eventsource` 2).
+pub(crate) fn is_event_source(headers: &HeaderMap) -> bool {
+    let has = |name: HeaderName, word: &str| {
+        let lines = headers.get_all(name).into_iter().filter_map(|line| line.to_str().ok());
+        lines.flat_map(|line| line.split([',', ';'])).any(|of| of.trim().eq_ignore_ascii_case(word))
+    };
+    if !accepts(headers, EVENT_STREAM) || has(header::ACCEPT, "cursors=false") {
+        return false;
+    }
+    let is_javascript = headers.contains_key("sec-fetch-mode")
+        || headers.get(header::USER_AGENT).is_none_or(|of| of.as_bytes().starts_with(b"Mozilla/"));
+    has(header::ACCEPT, "cursors=true") || (is_javascript && has(header::CACHE_CONTROL, "no-cache"))
 }
 
 fn parse_id(id: &str) -> Option<(u64, Option<Timeline>)> {
@@ -124,6 +144,25 @@ pub(crate) fn keep_reconnecting(response: Response) -> Response {
 mod tests {
     use super::*;
     use crate::error::ApiCode;
+
+    #[test]
+    fn event_sources_are_told_from_other_clients() {
+        for (rest, expected) in [
+            ("|cache-control: no-cache|user-agent: Mozilla/5.0 (X11)", true),
+            ("|cache-control: no-cache|user-agent: node|sec-fetch-mode: cors", true),
+            ("|cache-control: no-cache", true),
+            ("; cursors=true|user-agent: curl/8.5.0", true),
+            ("; cursors=false|cache-control: no-cache", false),
+            ("", false),
+            ("|user-agent: Mozilla/5.0 (X11)|sec-fetch-mode: cors", false),
+            ("|cache-control: no-cache|user-agent: python-requests/2.32", false),
+        ] {
+            let lines = format!("accept: text/event-stream{rest}");
+            let pairs = lines.split('|').map(|line| line.split_once(": ").unwrap());
+            let headers = pairs.map(|(name, of)| (name.parse().unwrap(), of.parse().unwrap()));
+            assert_eq!(is_event_source(&headers.collect()), expected, "{lines}");
+        }
+    }
 
     #[test]
     fn a_client_resumes_after_its_last_event_on_the_same_timeline() {

@@ -350,6 +350,12 @@ fn idle_connections_make_room_and_busy_ones_do_not() {
     assert!(followers.iter().all(|head| head.status == 200));
     let refusal = std::io::read_to_string(TcpStream::connect(&http).unwrap()).unwrap();
     assert!(refusal.starts_with("HTTP/1.1 429") && refusal.contains("overloaded"), "{refusal}");
+    let source = [("accept", "text/event-stream"), ("cache-control", "no-cache")];
+    let [plain, source] = [&source[..1], &source].map(|headers| {
+        try_request(&http, "GET /api/v1/logs/default/follow", headers, &[]).unwrap()
+    });
+    assert_eq!((plain.status, plain.header("retry-after")), (429, Some("1")));
+    assert!(source.status == 200 && source.body.starts_with(b"retry: 1000\nevent: error"));
 }
 
 #[test]

@@ -15,6 +15,8 @@ use crate::harness::{self, Cluster, free_ports, loggos, secure, wait_for};
 const FOLLOW: &str = "/api/v1/logs/orders/follow?from=tail";
 const RECORDS: &str = "/api/v1/logs/orders/records";
 const WATCH: &str = "/api/v1/consensus/watch?prefix=";
+const ACCEPT: (&str, &str) = ("accept", "text/event-stream");
+const NO_CACHE: (&str, &str) = ("cache-control", "no-cache");
 const BASIN: (&str, &str) = ("s2-basin", "of-tests");
 
 /// Tracks event ids as a browser does.
@@ -25,17 +27,21 @@ struct EventSource {
 }
 
 impl EventSource {
-    /// Connects, and reads up to the first id that is more than a number.
+    /// Connects, and reads up to the first cursor.
     fn start(http: &str, path: &'static str) -> EventSource {
         let mut source = EventSource { path, last_id: String::new(), body: None };
         source.reconnect(http).expect("the stream opens");
+        // S2's streams begin with a ping.
+        if path.starts_with("/v1/") {
+            source.next();
+        }
         source.read_cursor();
         source
     }
 
     /// Fails with the status and the body of the response.
     fn reconnect(&mut self, http: &str) -> Result<(), (u16, Value)> {
-        let headers = [("accept", "text/event-stream"), ("last-event-id", &self.last_id), BASIN];
+        let headers = [ACCEPT, NO_CACHE, ("last-event-id", &self.last_id), BASIN];
         let headers = Vec::from_iter(headers.into_iter().filter(|(_, value)| !value.is_empty()));
         let head = open(http, &format!("GET {}", self.path), &headers, &[]).expect("it answers");
         if head.status != 200 {
@@ -61,7 +67,7 @@ impl EventSource {
     }
 
     fn read_cursor(&mut self) {
-        while self.last_id.bytes().all(|byte| byte.is_ascii_digit()) {
+        while !self.last_id.contains(':') {
             assert_eq!(self.read_line(), None);
         }
     }
@@ -188,6 +194,42 @@ fn no_subscriber_resumes_after_a_restore() {
 }
 
 #[test]
+fn other_readers_of_events_get_only_numbers_as_ids() {
+    let Gateways { cluster, http, .. } = &Gateways::start(&[]);
+    cluster.client().append(&["a", "b"]).unwrap();
+    let head = open(http, "GET /api/v1/logs/default/follow?from=0", &[ACCEPT], &[]).unwrap();
+    let ids = head.body.lines().map(Result::unwrap).filter(|line| line.starts_with("id:"));
+    assert_eq!(Vec::from_iter(ids.take(2)), ["id: 0", "id: 1"]);
+}
+
+#[test]
+fn separate_gateway_moves_on_to_the_cluster_that_replaces_its_own() {
+    secure::choose(None);
+    let mut cluster = Cluster::start(1);
+    run(&cluster, &["log create orders"]);
+    let http = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let line = ["gateway", "--target", &cluster.targets(), "--http", &http];
+    let _gateway = super::http::Gateway(loggos().args(line).spawn().unwrap());
+    wait_until_ready(&http);
+    write(&http, "lost");
+    let sources = [FOLLOW, WATCH].map(|path| EventSource::start(&http, path));
+
+    cluster.kill_node(0);
+    let mut next = Cluster::formatted_at(vec![(cluster.targets(), None)]);
+    next.start_node(0);
+    // Another log gets the number that the gateway remembers for `orders`.
+    run(&next, &["log create other", "log create orders"]);
+    wait_for("the gateway serves it", || {
+        try_request(&http, &format!("GET {RECORDS}"), &[], &[]).ok().filter(|of| of.status == 200)
+    });
+    write(&http, "new");
+    assert_eq!(get(&http, "/api/v1/logs/other/records").ok()["tail"], 0);
+    for mut source in sources {
+        source.assert_gone(&http, "timeline_changed");
+    }
+}
+
+#[test]
 fn event_streams_start_without_a_quorum() {
     secure::choose(None);
     let (mut cluster, http) = start_cluster();
@@ -214,10 +256,10 @@ fn a_temporary_error_does_not_close_an_event_source() {
     cluster.start_node_with(0, &["--http", &http]);
     wait_for("it listens", || try_request(&http, "GET /healthz", &[], &[]).ok());
     for path in [FOLLOW, WATCH] {
-        assert_eq!(get(&http, path).status, 503);
-        let accept = [("accept", "text/event-stream")];
-        let reply = try_request(&http, &format!("GET {path}"), &accept, &[]).unwrap();
-        assert_eq!((reply.status, reply.header("content-type")), (200, Some(accept[0].1)));
+        let ask = |headers| try_request(&http, &format!("GET {path}"), headers, &[]).unwrap();
+        assert_eq!([ask(&[]).status, ask(&[ACCEPT]).status], [503; 2]);
+        let reply = ask(&[ACCEPT, NO_CACHE]);
+        assert_eq!((reply.status, reply.header("content-type")), (200, Some(ACCEPT.1)));
         assert!(reply.body.starts_with(b"retry: 1000\nevent: error\ndata: {\"error\""));
     }
 }
@@ -246,5 +288,7 @@ fn s2_events_resume_where_they_started_and_not_in_a_new_stream() {
     s2("PUT /v1/streams/s", "{}").ok();
     s2("POST /v1/streams/s/records", r#"{"records":[{}]}"#).ok();
     assert_eq!(source.reconnect(http).unwrap_err().0, 416);
+    s2("POST /v1/streams/s/records", r#"{"records":[{},{}]}"#).ok();
+    assert_eq!(source.reconnect(http).unwrap_err().1["code"], "stream_not_found");
     assert_eq!(s2(&read, "").json()["code"], "stream_not_found");
 }

@@ -23,6 +23,7 @@ use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
 
 use super::clock::now_ms;
+use super::cursor::Cursors;
 use super::error::{S2Error, S2Result, refuse_encryption};
 use super::extract::{StreamPath, query};
 use super::grant::Grant;
@@ -56,11 +57,13 @@ pub(super) async fn read(
     grant: Grant,
     path: StreamPath,
     uri: Uri,
+    cursors: Cursors,
     request: Result<ReadRequest, HeaderRejection>,
 ) -> S2Result<Response> {
     let key = grant.stream(Operation::Read, &path)?;
     let (request, app) = (request?, &service.store.app);
     let (timeline, reader) = begin(&service.store, &grant, &key, &uri, &request).await?;
+    let of_cursors = Some(timeline.check(cursors.resumed)?).filter(|_| cursors.are_wanted);
     let mut stop = app.stop.clone();
     let (content_type, encoding) = match request {
         ReadRequest::Unary { format, response_mime, .. } => {
@@ -75,7 +78,9 @@ pub(super) async fn read(
             };
             return Ok((timeline, response).into_response());
         }
-        ReadRequest::EventStream { format, .. } => (EVENT_STREAM, Encoding::Events(format)),
+        ReadRequest::EventStream { format, .. } => {
+            (EVENT_STREAM, Encoding::Events(format, of_cursors))
+        }
         ReadRequest::S2s { response_compression: packed, .. } => (S2S, Encoding::Frames(packed)),
     };
     let (pieces, response) = session_response(content_type, grant.caller.admit_follower()?);
@@ -145,7 +150,8 @@ async fn feed(
 
 #[derive(Clone, Copy, Debug)]
 enum Encoding {
-    Events(Format),
+    /// With the timeline of the cursors, if the client gets any.
+    Events(Format, Option<Timeline>),
     Frames(CompressionAlgorithm),
 }
 
@@ -160,15 +166,20 @@ impl Encoding {
             (Encoding::Frames(packed), ReadSessionOutput::Heartbeat(tail)) => {
                 frame(packed, ReadBatch { tail: Some(tail), ..ReadBatch::default() })
             }
-            (Encoding::Events(format), ReadSessionOutput::Batch(batch)) => {
+            (Encoding::Events(format, timeline), ReadSessionOutput::Batch(batch)) => {
                 let seq_num = batch.records.last().expect("it has records").position().seq_num;
-                event(&format!("batch\nid: {}", id(seq_num)), &serialize_read_batch(format, &batch))
+                event("batch", id(seq_num), timeline, &serialize_read_batch(format, &batch))
             }
-            (Encoding::Events(_), ReadSessionOutput::Heartbeat(tail)) => {
+            (Encoding::Events(_, timeline), ReadSessionOutput::Heartbeat(tail)) => {
                 // With this id, a client that started at the tail resumes where it started. The id
                 // wraps around if the stream is empty.
-                let head = format!("ping\nid: {}", id(tail.seq_num.wrapping_sub(1)));
-                event(&head, &PingEventData { timestamp: now_ms(), tail: tail.into() })
+                let id = id(tail.seq_num.wrapping_sub(1));
+                event(
+                    "ping",
+                    id,
+                    timeline,
+                    &PingEventData { timestamp: now_ms(), tail: tail.into() },
+                )
             }
         };
         rendered.map_err(|error| S2Error::new(ErrorCode::Other, error))
@@ -177,17 +188,25 @@ impl Encoding {
     fn render_end(self, error: Option<S2Error>) -> Bytes {
         match (self, error) {
             (Encoding::Frames(_), error) => error.map(S2Error::frame).unwrap_or_default(),
-            (Encoding::Events(_), None) => Bytes::from_static(b"data: [DONE]\n\n"),
-            (Encoding::Events(_), Some(error)) => {
+            (Encoding::Events(..), None) => Bytes::from_static(b"data: [DONE]\n\n"),
+            (Encoding::Events(..), Some(error)) => {
                 format!("event: error\ndata: {}\n\n", error.json()).into()
             }
         }
     }
 }
 
-fn event(head: &str, data: &impl serde::Serialize) -> std::io::Result<Bytes> {
-    let mut event = format!("event: {head}\ndata: ").into_bytes();
+fn event(
+    kind: &str,
+    id: LastEventId,
+    timeline: Option<Timeline>,
+    data: &impl serde::Serialize,
+) -> std::io::Result<Bytes> {
+    let mut event = format!("event: {kind}\nid: {id}\ndata: ").into_bytes();
     serde_json::to_writer(&mut event, data)?;
     event.extend_from_slice(b"\n\n");
+    if let Some(timeline) = timeline {
+        event.extend_from_slice(format!("id: {timeline}:{id}\n\n").as_bytes());
+    }
     Ok(event.into())
 }
