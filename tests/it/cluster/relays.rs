@@ -1,12 +1,18 @@
 //! Clients that reach only one member, and not at its member address.
 
 use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::sync::Arc;
 
 use loggos_client::blocking::Client;
 use loggos_client::{
     ClientError, ClientOptions, Dialing, ErrorCode, GroupId, LogConfig, NodeId, Position,
     QuorumState, ReadLevel, Transport,
+};
+use loggos_protocol::{
+    Codecs, FrameDecoder, FrameEncoder, Hello, HelloReply, HelloRole, PROTOCOL_VERSION,
+    RefuseReason, Routing, decode_hello_reply, encode_routed_hello,
 };
 use serde_json::Value;
 
@@ -131,4 +137,41 @@ fn commands_work_through_a_witness_or_a_follower() {
     cluster.kill_node(0);
     assert_eq!(through(&witness, "read --level local --to 1 --timeout 60").unwrap(), "first\n");
     assert_eq!(through(&witness, "status --check").unwrap_err().status.code(), Some(1));
+}
+
+/// Connects to node 2 through `entry`.
+fn relayed(entry: &str) -> Result<TcpStream, (RefuseReason, String)> {
+    let (protocol_version, role) = (PROTOCOL_VERSION, HelloRole::Client);
+    let hello = Hello { protocol_version, cluster: None, role, group: GroupId(0), token: None };
+    let (routing, mut bytes) = (Routing { to: Some(NodeId(2)), origin: None }, Vec::new());
+    encode_routed_hello(&hello, Codecs::default(), &routing, &mut FrameEncoder::new(), &mut bytes);
+    let mut stream = TcpStream::connect(entry).unwrap();
+    stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+    stream.write_all(&bytes).unwrap();
+    let (mut decoder, mut buffer) = (FrameDecoder::plain(), [0; 4096]);
+    loop {
+        let size = stream.read(&mut buffer).unwrap();
+        assert!(size > 0, "the node replies");
+        if let Some(frame) = decoder.next(&mut &buffer[..size], &()).unwrap() {
+            return match decode_hello_reply(&frame).unwrap() {
+                HelloReply::Welcome(_) => Ok(stream),
+                HelloReply::Refused { reason, text, .. } => Err((reason, text)),
+            };
+        }
+    }
+}
+
+#[test]
+fn node_at_its_relay_limit_refuses_only_further_relays() {
+    secure::choose(None);
+    let cluster = Cluster::start(2);
+    cluster.wait_until_equal();
+    let entry = &cluster.nodes[0];
+    let admitted = || wait_for("it relays", || relayed(&entry.address).ok());
+    let mut clients: Vec<_> = (0..512).map(|_| admitted()).collect();
+    let (reason, text) = relayed(&entry.address).unwrap_err();
+    assert!(reason == RefuseReason::TooManyConnections && text.contains("relays 512"), "{text}");
+    wait_for("it serves its own clients", || entry.status());
+    clients.pop();
+    admitted();
 }
