@@ -13,7 +13,8 @@ use loggos_client::kv::{
 };
 use loggos_client::{Client, ClientError, ErrorCode, blocking};
 use loggos_protocol::kv::{
-    EXTENDED_FEATURE_LEVEL, Encoded, FEATURE_LEVEL, Reader, VALUE_BYTES_MAX,
+    EXTENDED_FEATURE_LEVEL, Encoded, FEATURE_LEVEL, FLOOR_FEATURE_LEVEL, FLOOR_PREFIX, Reader,
+    VALUE_BYTES_MAX,
 };
 use serde::{Deserialize, Serialize};
 
@@ -247,6 +248,34 @@ pub(super) async fn advance_unused_default(
             space.import().commit(Revision(revision_min)).await
         {
             return Err(error.into());
+        }
+    }
+    Ok(())
+}
+
+/// Makes every key space that the backup lacks start above `revision_min`, for the same reason.
+pub(super) async fn set_revision_floor(
+    client: &Client,
+    revision_min: u64,
+) -> Result<(), BackupError> {
+    if revision_min == 0 || client.status().await?.feature_level < FLOOR_FEATURE_LEVEL {
+        return Ok(());
+    }
+    let groups = client.group_count().await?;
+    for group in (0..groups).map(GroupId) {
+        let mut names = (0..u32::MAX).map(|number| format!("{FLOOR_PREFIX}{number}"));
+        let name = names.find(|name| GroupId::of_log_name(name, groups) == group);
+        let floor = KeySpace::open(client, &name.expect("names spread over all groups")).await?;
+        match floor.import().commit(Revision(revision_min)).await {
+            Ok(_) => _ = floor.remove().await?,
+            // The group already has as many key spaces as it may.
+            Err(ImportError::Request(KvError::Client(ClientError::Server {
+                code: ErrorCode::LimitReached,
+                ..
+            }))) => {}
+            Err(ImportError::Request(error)) => return Err(error.into()),
+            // A client keeps keys under this name.
+            Err(_) => {}
         }
     }
     Ok(())

@@ -21,7 +21,7 @@ use loggos_state::{BATCH_HEADER_SIZE, BatchBuilder, Command, CommandKind, comman
 use serde::Serialize;
 
 use super::error::BackupError;
-use super::keys::{SavedSpace, advance_unused_default, restore_space};
+use super::keys::{SavedSpace, advance_unused_default, restore_space, set_revision_floor};
 use super::object::Object;
 use super::point::Point;
 use super::runs::{Run, RunSource, is_misdated, merge};
@@ -365,6 +365,7 @@ impl RestoreTarget {
         if !plan.key_spaces.contains_key(DEFAULT_SPACE) {
             self.client.block_on(async |to| advance_unused_default(to, plan.revision_min).await)?;
         }
+        self.client.block_on(async |to| set_revision_floor(to, plan.revision_min).await)?;
         self.restore_tokens(plan.access_tokens)?;
         for log in logs {
             let client = self.client.of_log(id_of(log.log));

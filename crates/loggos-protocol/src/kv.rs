@@ -28,6 +28,12 @@ pub const ALL_SPACES: &str = "*";
 pub const FEATURE_LEVEL: u16 = 1;
 /// The feature level required for imports, removal, raised alarms and the higher limits.
 pub const EXTENDED_FEATURE_LEVEL: u16 = 4;
+/// The feature level from which [`FLOOR_PREFIX`] has its meaning.
+pub const FLOOR_FEATURE_LEVEL: u16 = 5;
+/// If a removed key space has a name with this prefix, the new key spaces of its group start at its
+/// revision. A restore leaves one in each group, because it cannot know the names of the key spaces
+/// that were created after the backup.
+pub const FLOOR_PREFIX: &str = "loggos/revision-floor/";
 /// Access tokens treat the key space `NAME` as if it were the log `kv/NAME`.
 pub const SCOPE_PREFIX: &str = "kv/";
 

@@ -19,13 +19,14 @@ mod tests;
 mod txn;
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use bytes::Bytes;
 use imbl::OrdMap;
 use loggos_protocol::kv::{
-    ALL_SPACES, Change, EXTENDED_FEATURE_LEVEL, Encoded, GROUP_BYTES_MAX, KeyValue, Outcome, Query,
-    RangeResult, Reader, Rejection, Reply, Revision, SCOPE_PREFIX, SpaceChange, SpaceRequest,
-    TXN_KEYS_MAX, WIDE_TXN_KEYS_MAX,
+    ALL_SPACES, Change, EXTENDED_FEATURE_LEVEL, Encoded, FLOOR_FEATURE_LEVEL, FLOOR_PREFIX,
+    GROUP_BYTES_MAX, KeyValue, Outcome, Query, RangeResult, Reader, Rejection, Reply, Revision,
+    SCOPE_PREFIX, SpaceChange, SpaceRequest, TXN_KEYS_MAX, WIDE_TXN_KEYS_MAX,
 };
 
 use super::outcome::AppendRejection;
@@ -95,8 +96,8 @@ pub struct KeySpaces {
     has_backlog: bool,
     /// How many keys the changes of the present slot have looked at.
     slot_keys: usize,
-    /// The feature level of the present slot permits [`WIDE_TXN_KEYS_MAX`].
-    is_wide: bool,
+    /// The feature level of the present slot.
+    feature_level: u16,
     slot_reply_bytes: usize,
     /// The replies to the changes of the present slot, in order.
     replies: Vec<Bytes>,
@@ -141,7 +142,7 @@ impl KeySpaces {
 
     /// To be called before the commands of each slot.
     pub(super) fn begin_slot(&mut self, feature_level: u16) {
-        self.is_wide = feature_level >= EXTENDED_FEATURE_LEVEL;
+        self.feature_level = feature_level;
         (self.slot_keys, self.slot_reply_bytes) = (0, 0);
         self.replies.clear();
     }
@@ -189,16 +190,36 @@ impl KeySpaces {
                 self.forget_removed_space();
             }
             let is_ordinary = matches!(request.change, SpaceChange::Keys(_));
-            let space = if is_ordinary { Space::default() } else { Space::absent() };
+            let mut space = if is_ordinary { Space::default() } else { Space::absent() };
+            if self.feature_level >= FLOOR_FEATURE_LEVEL {
+                space = self.raised_to_floor(space);
+            }
             self.usage.replace(Usage::default(), space.usage());
             self.spaces.insert(request.space.clone(), space);
         }
         true
     }
 
+    /// The removed key space at whose revision new ones start: see [`FLOOR_PREFIX`].
+    fn floor(&self) -> Option<(&String, &Space)> {
+        let from = (Bound::Included(FLOOR_PREFIX), Bound::Unbounded);
+        let first = self.spaces.range::<str, _>(from).next();
+        first.filter(|(name, space)| name.starts_with(FLOOR_PREFIX) && space.is_removed())
+    }
+
+    fn raised_to_floor(&self, mut new: Space) -> Space {
+        if let Some((_, floor)) = self.floor().filter(|(_, of)| of.revision() > new.revision()) {
+            new.skip_revisions(floor.revision().0 - new.revision().0);
+        }
+        new
+    }
+
     /// Forgets the removed key space that was used least.
     fn forget_removed_space(&mut self) {
-        let removed = self.spaces.iter().filter(|(_, space)| space.is_removed());
+        let floor = self.floor().filter(|_| self.feature_level >= FLOOR_FEATURE_LEVEL);
+        let kept = floor.map(|(name, _)| name);
+        let removed =
+            self.spaces.iter().filter(|(name, of)| of.is_removed() && Some(*name) != kept);
         let least = removed.min_by_key(|(_, of)| (of.usage().reply_bytes > 0, of.revision()));
         let (name, space) = least.expect("there are more names than key spaces");
         self.usage.replace(space.usage(), Usage::default());
@@ -210,9 +231,9 @@ impl KeySpaces {
         let space = self.spaces.get_mut(&request.space).expect("the caller has created it");
         let (before, clock) = (space.usage(), self.clock);
         let room = Allowance { bytes: GROUP_BYTES_MAX.saturating_sub(self.usage.bytes), clock };
+        let is_wide = self.feature_level >= EXTENDED_FEATURE_LEVEL;
         let mut change = |space: &mut Space| {
-            let mut budget =
-                Budget::new(if self.is_wide { WIDE_TXN_KEYS_MAX } else { TXN_KEYS_MAX });
+            let mut budget = Budget::new(if is_wide { WIDE_TXN_KEYS_MAX } else { TXN_KEYS_MAX });
             let outcome = space.change(&request.change, room, &mut budget);
             self.slot_keys += budget.spent();
             Bytes::from(reply(slot, space.revision(), outcome).encode())
@@ -292,7 +313,7 @@ impl KeySpaces {
     fn with_space<T>(&self, name: &str, read: impl FnOnce(&Space) -> T) -> T {
         match self.spaces.get(name) {
             Some(space) => read(space),
-            None => read(&Space::default()),
+            None => read(&self.raised_to_floor(Space::default())),
         }
     }
 

@@ -88,6 +88,29 @@ fn key_spaces_come_back_with_their_revisions_and_settings() {
 }
 
 #[test]
+fn watch_does_not_resume_in_a_key_space_that_the_backup_lacks() {
+    let (source, mut target) = (Cluster::start(1), Cluster::formatted_with(1, &["--groups", "2"]));
+    target.start_node(0);
+    let set = folder(&source);
+    backup(&source, &set);
+    assert_eq!(restore(&target, &set, &[]), Some(0));
+    assert!(!target.command("kv spaces").unwrap().contains("floor"));
+    for name in ["a", "b", "c", "d", "e"] {
+        in_space(&target, name, async |space| {
+            let fresh = space.status().await?.header.revision.next();
+            assert!(fresh > Revision(2), "{name}");
+            for _ in ["before it exists", "afterwards"] {
+                let resumed = space.watch(KeyRange::key("k"), Revision(2)).next().await;
+                assert!(matches!(resumed, Err(KvError::Rejected(Rejection::Compacted(_)))));
+                space.put("k", "v").await?;
+            }
+            assert_eq!(space.get("k").await?.expect("it was put").create_revision, fresh);
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn locks_stay_held_and_fencing_tokens_keep_rising() {
     let (source, target) = (Cluster::start(1), Cluster::start_at_level_0(1));
     let (set, orders) = (folder(&source), create(&source.client(), "orders"));
