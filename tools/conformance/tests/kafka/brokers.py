@@ -85,6 +85,9 @@ class Brokers(Processes):
 class Cluster(Brokers):
     """With `secure`, it requires TLS and tokens, and `config` has the root token."""
 
+    # These leave the processor to the clients, and avoid needless elections on a busy host.
+    TUNING = ("--busy-poll=0", "--heartbeat-interval=250", "--election-timeout=2500")
+
     def __init__(self, *serve_flags, secure=False, groups=1):
         super().__init__()
         self.native, self.kafka, self.http = ({node: address() for node in NODES} for _ in range(3))
@@ -119,7 +122,7 @@ class Cluster(Brokers):
                f"--root-token-file={self.token}"]
         self.processes[node] = self.spawn(
             node, PROGRAM, "serve", f"--data={stem}", "--preallocate-bytes=0", f"--kafka={self.kafka[node]}",
-            f"--http={self.http[node]}", *self.serve_flags, *tls * self.secure)
+            f"--http={self.http[node]}", *self.TUNING, *self.serve_flags, *tls * self.secure)
 
     def assert_running(self):
         ended = {node: process.poll() for node, process in self.processes.items() if process.poll() is not None}
@@ -144,3 +147,9 @@ class Cluster(Brokers):
 
     def leader(self):
         return wait_for(lambda: json.loads(self.run("status", "--json"))["leader"])
+
+
+class DefaultCluster(Cluster):
+    """Its nodes have the default timing."""
+
+    TUNING = ()

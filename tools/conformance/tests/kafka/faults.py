@@ -12,7 +12,7 @@ import time
 from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 
-from brokers import NODES, Cluster
+from brokers import NODES, DefaultCluster
 from confluent_kafka import KafkaException, TopicPartition
 from processes import wait_for
 
@@ -198,7 +198,7 @@ def main():
     if args.seconds < FAULT_PERIOD_S:
         parser.error(f"the first fault comes after {FAULT_PERIOD_S} seconds")
     print(f"seed {args.seed}")
-    with Cluster(groups=args.groups) as cluster:
+    with DefaultCluster(groups=args.groups) as cluster:
         cluster.topic(len(PARTITIONS), TOPIC)
         history = History()
         run_clients(cluster, history, args.seconds, random.Random(args.seed))

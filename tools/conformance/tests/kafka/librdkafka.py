@@ -89,7 +89,8 @@ def certificate_variables(cluster):
 
 
 def environment(cluster, patience):
-    config = cluster.config | {"test.timeout.multiplier": patience, "log_level": 6}
+    # The suite skips its Java client unless the mechanism is empty.
+    config = {"sasl.mechanism": ""} | cluster.config | {"test.timeout.multiplier": patience, "log_level": 6}
     variables = {}
     if cluster.secure:
         variables = certificate_variables(cluster)
@@ -115,7 +116,8 @@ def run_job(job, variables):
     # The seed is in the names of topics. By default it is the time, which jobs may share.
     variables = variables | {"TESTS": job.number, "SUBTESTS": job.subtest, "TEST_SEED": str(hash(name) % 2**31),
                              "TEST_KAFKA_VERSION": job.rule.get("version", "4.0.0")}
-    command = ["timeout", "-sKILL", "1200", "./test-runner", "-L", "-p1", "-s", job.scenario]
+    command = ["timeout", "-sKILL", "1200", "./test-runner", "-L", "-p1", "-s", job.scenario,
+               *job.rule.get("flags", [])]
     with log.open("w") as output:
         done = subprocess.run(command, cwd=SOURCE / "tests", env=variables, stdout=output, stderr=output, check=False)
     result = verdict(job, done.returncode, log.read_text(errors="replace"))

@@ -13,7 +13,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 
-from brokers import TOOLS, Brokers, Cluster, flags, unique
+from brokers import TOOLS, Brokers, DefaultCluster, flags, unique
 from codec import Codec, Connection, batch, find
 from processes import PROGRAM, address, run
 
@@ -58,7 +58,7 @@ class Peer(Brokers):
 
 
 def sides(args):
-    return {"kafka": Cluster(), "mock": Mock()} | ({"peer": Peer(args.peer)} if args.peer else {})
+    return {"kafka": DefaultCluster(), "mock": Mock()} | ({"peer": Peer(args.peer)} if args.peer else {})
 
 
 def batch_records(size):
@@ -102,7 +102,7 @@ def producing(args, size):
             first, last = next(row for row in rows if row["dr"]), rows[-1]
             assert last["dr"] > first["dr"], "the run is too short to measure: raise --megabytes"
             rates[name] = 1000 * (last["dr"] - first["dr"]) / (last["elapsed"] - first["elapsed"])
-        with Cluster() as cluster:
+        with DefaultCluster() as cluster:
             report = bench(cluster, size, batch_records(size), 5, "--warmup=0.1",
                            f"--duration={min(count / rates['kafka'], 3):.1f}")
         yield rates | {"native": report["appends"]["records_per_s"]}
@@ -121,7 +121,7 @@ def consuming(args, size):
         topics = {name: side.topic(partitions) for name, side in brokers.items()}
         for name, side in brokers.items():
             produce(side, topics[name], size, count, fill)
-        native, logs, stored = stack.enter_context(Cluster()), f"--logs={partitions}", 0
+        native, logs, stored = stack.enter_context(DefaultCluster()), f"--logs={partitions}", 0
         while stored < count:
             stored += records * bench(native, size, records, 5, logs, "--warmup=0", "--duration=1")["appends"]["ok"]
         for _ in range(args.rounds):
@@ -169,7 +169,7 @@ def memory():
         assert set(find(responses, "errorCode")) == {0}, set(find(responses, "errorCode"))
         return sum(map(len, find(responses, "records")))
 
-    with Cluster() as cluster, Codec() as codec:
+    with DefaultCluster() as cluster, Codec() as codec:
         time.sleep(1)
         idle, leader = memory_mb(cluster, "VmRSS"), cluster.leader()
         topics = [cluster.topic(100) for _ in range(100)]
