@@ -366,6 +366,18 @@ mutants! {
     KeyChangeRepeated = 11 "key-change-repeated",
     /// A linearizable query is answered without its read index.
     KeysReadStale = 11 "keys-read-stale",
+    /// A producer's repeated batch is appended again.
+    ProducerBatchRepeated = 12 "producer-batch-repeated",
+    /// A producer's batch is appended behind a gap.
+    ProducerGapAccepted = 12 "producer-gap-accepted",
+    /// A repetition that is older than five batches is reported as a gap.
+    OldRepetitionTakenForGap = 12 "old-repetition-taken-for-gap",
+    /// A batch of an old epoch is judged by the sequences of the current one.
+    StaleProducerAccepted = 12 "stale-producer-accepted",
+    /// Sequences are compared without their wrap at 2^31.
+    ProducerSequenceUnwrapped = 12 "producer-sequence-unwrapped",
+    /// A replica that starts from a checkpoint or a snapshot has no producers.
+    ProducersLostAtRestart = 12 "producers-lost-at-restart",
 }
 
 impl Mutant {
@@ -441,7 +453,7 @@ mod tests {
     fn names_and_families_name_every_mutant_once() {
         for (index, mutant) in Mutant::ALL.iter().enumerate() {
             assert_eq!(Mutant::of_name(mutant.name()), Some(*mutant));
-            assert!((1..=11).contains(&mutant.family()));
+            assert!((1..=12).contains(&mutant.family()));
             assert!(!Mutant::ALL[..index].contains(mutant));
         }
         assert_eq!(Mutant::of_name("none"), None);

@@ -16,6 +16,7 @@ pub(super) mod inspected;
 mod keys;
 mod leases;
 mod linearizability;
+mod producers;
 mod promises;
 mod quorums;
 mod replies;
@@ -80,6 +81,7 @@ pub(super) struct Checker {
     history: History,
     agreement: agreement::Agreement,
     values: values::Values,
+    producers: producers::Producers,
     model: Model,
     catalog: catalog::Catalog,
     backups: backups::Backups,
@@ -102,6 +104,7 @@ impl Checker {
             history: History { in_sessions, ..History::default() },
             agreement: agreement::Agreement::new(nodes),
             values: values::Values::default(),
+            producers: producers::Producers::default(),
             model: Model::new(logs_max, plan.session_limits),
             catalog: catalog::Catalog::new(group == 0),
             backups: backups::Backups::new(group == 0),
@@ -240,6 +243,7 @@ impl Checker {
             self.catalog.chosen(now, &steps);
             self.backups.chosen(&self.model);
             self.replies.chosen(now, &steps);
+            self.producers.chosen(applied, &steps, coverage)?;
             self.values.chosen(applied, &steps, &self.history, coverage)?;
         }
         Ok(())

@@ -8,6 +8,7 @@
 mod backups;
 mod keys;
 mod network;
+mod producer;
 mod workload;
 
 use std::sync::Arc;
@@ -58,6 +59,8 @@ struct ClientSetup {
     must_follow: bool,
     uses_keys: bool,
     takes_backups: bool,
+    /// It also runs an idempotent producer, unless its log is fenced.
+    produces: bool,
     /// The runtime's time at the begin of the run.
     began: Option<Instant>,
     exactly_once: bool,
@@ -156,6 +159,10 @@ impl LibraryClients {
                 }
                 if setup.takes_backups {
                     tokio::spawn(backups::run(client.clone(), setup.clone(), reports.clone()));
+                }
+                let client = workload::open_log(&client, &setup).await;
+                if setup.produces && !setup.fenced {
+                    tokio::spawn(producer::run(client.clone(), setup.clone(), reports.clone()));
                 }
                 workload::run(client, setup, reports).await;
             });
@@ -270,6 +277,7 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
         // All clients of a run do, or none.
         uses_keys: Rng::new(Stream::Library.seed(plan.seed, 9)).below(3) > 0,
         takes_backups: follows && Rng::new(!seed).below(2) == 0,
+        produces: Rng::new(seed.rotate_left(29)).below(3) > 0,
         began: None,
         log: (!is_default).then(|| log_name(log, group, plan.groups as u16)),
         exactly_once: workload.session_timeout.is_some(),

@@ -119,7 +119,7 @@ impl Reports {
         self.wake.notify_one();
     }
 
-    fn invoke(&self, worker: u32, log: LogId, kind: Kind) -> usize {
+    pub(super) fn invoke(&self, worker: u32, log: LogId, kind: Kind) -> usize {
         let operation = {
             let list = &mut *self.list.lock().expect("one thread");
             list.0 += 1;
@@ -130,7 +130,7 @@ impl Reports {
     }
 
     /// Returns whether it has succeeded.
-    fn end(&self, operation: usize, outcome: Ended) -> bool {
+    pub(super) fn end(&self, operation: usize, outcome: Ended) -> bool {
         let succeeded = !matches!(outcome, Ended::NoEffect | Ended::Unknown | Ended::TailMoved(_));
         self.push(Report::Ended { operation, outcome });
         succeeded
@@ -247,8 +247,8 @@ pub(super) async fn connect(setup: &mut ClientSetup, reports: &Reports) -> Clien
     client
 }
 
-/// Creates the log and runs the workers.
-pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports>) {
+/// Creates the log, and returns a client for it.
+pub(super) async fn open_log(client: &Client, setup: &ClientSetup) -> Client {
     let log = loop {
         let Some(name) = &setup.log else { break LogId::of_group(setup.group, LogId(0)) };
         match client.create_log(&LogConfig::named(name)).await {
@@ -256,8 +256,13 @@ pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports
             Err(_) => sleep(RETRY_PAUSE).await,
         }
     };
-    let number = log.within_group();
-    let log = Arc::new(Log { client: client.of_log(log), number, tail_seen: AtomicU64::new(0) });
+    client.of_log(log)
+}
+
+/// Runs the workers on the log of `client`.
+pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports>) {
+    let number = client.log().within_group();
+    let log = Arc::new(Log { client, number, tail_seen: AtomicU64::new(0) });
     for worker in 0..setup.workers {
         let rng = Rng::new(setup.seed ^ u64::from(worker + 1) << 32);
         let (setup, log, reports) = (setup.clone(), log.clone(), reports.clone());
