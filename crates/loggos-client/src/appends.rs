@@ -660,6 +660,18 @@ mod tests {
     }
 
     #[test]
+    fn producer_is_announced_even_if_its_first_batch_never_left() {
+        let mut queue = AppendQueue::new(CONFIG);
+        let batch = |first_sequence| Some(ProducerBatch { producer: 9, epoch: 0, first_sequence });
+        (0..3).for_each(|tag| queue.push_batch(tag, ask(tag), batch(tag.into())));
+        (0..2).for_each(|tag| assert_eq!(queue.give_up_oldest(), Some((tag, true))));
+        queue.next_to_send();
+        queue.on_session(Some(S));
+        assert_eq!(sent(&mut queue), [(1, None), (2, Some(2))]);
+        assert_eq!(queue.entries[0].producer, batch(0));
+    }
+
+    #[test]
     fn what_never_left_is_given_up_without_a_trace() {
         let mut queue = AppendQueue::new(CONFIG);
         (1..=3).for_each(|tag| queue.push(tag, ask(tag)));

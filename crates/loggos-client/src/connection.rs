@@ -17,7 +17,7 @@ use loggos_protocol::{
     RECORD_BYTES_MAX, RECORD_PREFIX_SIZE, ReadLevel, RefuseReason, Request, RequestId, Response,
     Retention, Routing, Secret, SessionConfig, SessionId, Welcome, WireError, decode_hello_reply,
     decode_response, decompress_records, encode_append, encode_request, encode_routed_hello,
-    push_compressed, push_record_parts,
+    push_compressed, push_compressed_batch, push_record_parts,
 };
 
 use crate::inflight::{Expected, Slab};
@@ -355,7 +355,8 @@ impl<T> ClientConnection<T> {
             }
             self.plain.clear();
             put_block(&mut self.plain);
-            push_compressed(out, self.compression, &self.plain);
+            let push = if producer.is_some() { push_compressed_batch } else { push_compressed };
+            push(out, self.compression, &self.plain);
         });
         Ok(request)
     }

@@ -1,5 +1,6 @@
 //! A compressed record block. It takes the place of its records wherever they would be stored or
-//! sent: alone in an append, and among other records in a relocation or the reply to a read.
+//! sent: alone in an append (a producer's may have two), and among other records in a relocation or
+//! the reply to a read.
 //!
 //! ```text
 //!  0  u32 bit 30, and the size of the rest
@@ -87,6 +88,15 @@ impl<'a> CompressedBlock<'a> {
         Ok(CompressedBlock { codec, records, plain_bytes, largest_record_bytes, data, framed })
     }
 
+    /// The compressed blocks at the start of `bytes`, up to the first one that is invalid.
+    pub fn all(mut bytes: &'a [u8]) -> impl Iterator<Item = CompressedBlock<'a>> {
+        std::iter::from_fn(move || {
+            let block = CompressedBlock::parse(bytes).ok()?;
+            bytes = &bytes[block.framed.len()..];
+            Some(block)
+        })
+    }
+
     /// All of its bytes, as they are stored.
     pub fn framed(&self) -> &'a [u8] {
         self.framed
@@ -132,6 +142,23 @@ fn measure(plain: &[u8]) -> Option<(u32, usize)> {
 pub fn push_compressed(out: &mut Vec<u8>, codec: Compression, plain: &[u8]) {
     let start = out.len();
     if codec.is_none() || try_compress(out, codec, plain).is_none() {
+        out.truncate(start);
+        out.extend_from_slice(plain);
+    }
+}
+
+/// Like [`push_compressed`], for the records behind a [`crate::ProducerBatch`]. If they are too
+/// large for one compressed block, they become two, which no other append may have.
+pub fn push_compressed_batch(out: &mut Vec<u8>, codec: Compression, plain: &[u8]) {
+    if codec.is_none() || plain.len() <= APPEND_BYTES_MAX {
+        return push_compressed(out, codec, plain);
+    }
+    let (start, mut records) = (out.len(), Records::new(plain));
+    while records.rest().len() > plain.len() / 2 {
+        records.next();
+    }
+    let (first, second) = plain.split_at(plain.len() - records.rest().len());
+    if try_compress(out, codec, first).and_then(|()| try_compress(out, codec, second)).is_none() {
         out.truncate(start);
         out.extend_from_slice(plain);
     }

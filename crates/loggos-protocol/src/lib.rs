@@ -62,6 +62,7 @@ mod tokens;
 pub use checksum::Checksum;
 pub use compressed_block::{
     CompressedBlock, CompressionError, Piece, decompress_records, push_compressed,
+    push_compressed_batch,
 };
 pub use compression::{Codecs, Compression};
 pub use conditions::{AppendConditions, LogConfig, Retention, SessionConfig};

@@ -19,9 +19,9 @@ pub const APPEND_RECORDS_MAX: usize = 16 * KIB;
 /// that is free to split its records should stay within it.
 pub const APPEND_BYTES_MAX: usize = MIB + 64 * KIB;
 
-/// The largest record block in any append, in bytes. Above [`APPEND_BYTES_MAX`], a block is not
-/// compressed, and a leader of an earlier version rejects it. Replicas of every version can
-/// store and serve it, so it needs no feature level.
+/// The largest record block in any append, in bytes. Above [`APPEND_BYTES_MAX`], a block is
+/// compressed only if it has a producer, and a leader of an earlier version rejects it. Replicas of
+/// every version can store and serve it, so it needs no feature level.
 pub const LARGE_APPEND_BYTES_MAX: usize = PAYLOAD_SIZE_MAX - 8 * KIB;
 
 /// The longest name of a log, in bytes.

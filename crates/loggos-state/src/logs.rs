@@ -110,10 +110,8 @@ impl LogSettings {
 /// same records however they are stored. Otherwise it would trim some after a restore, which does
 /// not compress.
 pub(super) fn plain_bytes(block: &[u8]) -> usize {
-    if CompressedBlock::begins(block)
-        && let Ok(compressed) = CompressedBlock::parse(block)
-    {
-        return compressed.plain_bytes;
+    if CompressedBlock::begins(block) {
+        return CompressedBlock::all(block).map(|compressed| compressed.plain_bytes).sum();
     }
     block.len()
 }

@@ -65,9 +65,12 @@ pub fn visit_records<'a>(
             next[at].1 = first.plus(records.into());
             visit(StoredRecords { log, first, records, timestamp_ms, block })
         };
+        let block = command.record_block();
         match command.relocation() {
             Some(relocation) => relocation.arrivals().all(visit),
-            None => visit((command.records, arrival_ms, command.record_block())),
+            None if CompressedBlock::begins(block) => CompressedBlock::all(block)
+                .all(|part| visit((part.records, arrival_ms, part.framed()))),
+            None => visit((command.records, arrival_ms, block)),
         }
     })
 }

@@ -171,3 +171,16 @@ fn large_batches_are_pipelined_without_rejections() {
         assert_eq!(failures.get(ErrorCode::Overloaded.name()).unwrap_or(&0), &0);
     }
 }
+
+#[test]
+fn large_batch_is_compressed() {
+    let cluster = Cluster::start(1);
+    let (gateway, client) = (Gateway::connect(&cluster), cluster.client());
+    gateway.enable();
+    gateway.runtime.block_on(gateway.client.set_compression(Compression::Lz4)).unwrap();
+    let records = [vec![1; 600_000], vec![2; 600_000]];
+    assert_eq!(gateway.wait(gateway.queue_records(0, records.clone())), Ok(0));
+    assert!(client.status().unwrap().batching.log_bytes < 200_000);
+    assert_eq!(client.find_log("default", Default::default()).unwrap().unwrap().bytes, 1_200_008);
+    assert!(read_all(&cluster.nodes[0].address) == records);
+}

@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 
+use loggos_base::limits::APPEND_RECORDS_MAX;
 use loggos_base::records::{CompressedBlock, CompressionError, RecordsError, check_record_block};
 use loggos_base::{LogId, NodeId, SessionId};
 use loggos_protocol::ProducerBatch;
@@ -46,11 +47,12 @@ pub(super) fn check_append_with_header(
         }
     }
     let append = Command { block, ..*append };
+    let bytes_max = node.options().large_append_bytes_max();
     if !CompressedBlock::begins(block) {
-        return check_append(&append, node.options().large_append_bytes_max());
+        return check_append(&append, bytes_max);
     }
     check_level(node, "compression", limits.compression_feature_level)?;
-    check_compressed_append(node, &append)
+    check_compressed_append(&append, if producer.is_some() { 2 } else { 1 }, bytes_max)
 }
 
 fn check_level(node: &Node, feature: &str, level: u16) -> Result<(), RequestError> {
@@ -67,13 +69,23 @@ fn check_level(node: &Node, feature: &str, level: u16) -> Result<(), RequestErro
 }
 
 /// Replicas and readers trust the header of a compressed block, so it is decompressed once here.
-fn check_compressed_append(node: &Node, append: &Command<'_>) -> Result<(), RequestError> {
-    let block = CompressedBlock::parse(append.block).map_err(invalid_records)?;
-    if (block.records, block.framed().len()) != (append.records, append.block.len()) {
+fn check_compressed_append(
+    append: &Command<'_>,
+    blocks_max: usize,
+    bytes_max: usize,
+) -> Result<(), RequestError> {
+    CompressedBlock::parse(append.block).map_err(invalid_records)?;
+    let blocks = || CompressedBlock::all(append.block).take(blocks_max);
+    let records: u64 = blocks().map(|block| u64::from(block.records)).sum();
+    let bytes: usize = blocks().map(|block| block.framed().len()).sum();
+    if (records, bytes) != (append.records.into(), append.block.len()) {
         return Err(invalid_records(CompressionError::Mismatch));
     }
-    check_size(block.plain_bytes, node.options().append_bytes_max)?;
-    block.decompress(&mut Vec::new()).map_err(invalid_records)
+    if append.records as usize > APPEND_RECORDS_MAX {
+        return Err(invalid_records(RecordsError::TooMany(append.records).into()));
+    }
+    check_size(blocks().map(|block| block.plain_bytes).sum(), bytes_max)?;
+    blocks().try_for_each(|block| block.decompress(&mut Vec::new())).map_err(invalid_records)
 }
 
 #[inline]
