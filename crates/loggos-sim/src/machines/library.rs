@@ -277,7 +277,7 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
         // All clients of a run do, or none.
         uses_keys: Rng::new(Stream::Library.seed(plan.seed, 9)).below(3) > 0,
         takes_backups: follows && Rng::new(!seed).below(2) == 0,
-        produces: Rng::new(seed.rotate_left(29)).below(3) > 0,
+        produces: Rng::new(Stream::Library.seed(plan.seed, 13)).below(3) > 0,
         began: None,
         log: (!is_default).then(|| log_name(log, group, plan.groups as u16)),
         exactly_once: workload.session_timeout.is_some(),

@@ -144,6 +144,24 @@ fn scenario(seeds: std::ops::Range<u64>, change: impl Fn(&mut Plan)) -> Coverage
     coverage
 }
 
+/// Producers retry their batches through two sessions while nodes crash.
+#[test]
+fn producers_append_each_batch_once() {
+    let coverage = scenario(39..40, |plan| {
+        (plan.nodes, plan.library_clients) = (3, 2);
+        plan.faults = FaultSet::NONE.with(Fault::Kill).with(Fault::PowerCut);
+    });
+    assert!(coverage.get(Check::ProducedRecordChecked) > 20, "{coverage:?}");
+    for branch in [
+        Branch::ProducerRepeated,
+        Branch::ProducerRepeatedLate,
+        Branch::ProducerGap,
+        Branch::ProducerStale,
+    ] {
+        assert!(coverage.get(branch) > 0, "{}: {coverage:?}", branch.name());
+    }
+}
+
 /// A read with a byte limit went on from one slot of the log's files to the next, whose first
 /// record did not fit any more, and the node took that for a broken invariant.
 #[test]
