@@ -130,6 +130,8 @@ struct Entry<T> {
     producer: Option<ProducerBatch>,
     /// Why it is a void now.
     void: Option<AppendError>,
+    /// It has become a void, or lost its producer, since it was last sent.
+    has_changed: bool,
     /// Tries of which no answer says that they had no effect, those in flight included.
     open_tries: u32,
     inflight: u32,
@@ -218,6 +220,7 @@ impl<T> AppendQueue<T> {
             ask,
             producer,
             void: None,
+            has_changed: false,
             open_tries: 0,
             inflight: 0,
             sent: false,
@@ -258,6 +261,7 @@ impl<T> AppendQueue<T> {
         entry.inflight += 1;
         entry.open_tries += 1;
         entry.sent = true;
+        entry.has_changed = false;
         let unanswered = u16::try_from(entry.sequence.0 - oldest.0).expect("within the window");
         let AppendRequest { log, if_tail, fence, records, ref block } = entry.ask;
         let conditions =
@@ -374,8 +378,13 @@ impl<T> AppendQueue<T> {
                 self.end(at, Err(AppendError::OutcomeUnknown { why: text.to_owned() }))
             }
             ErrorCode::TooLarge | ErrorCode::BadRequest | ErrorCode::Unsupported => {
+                // Only the last reply to a void that was sent counts against it. Giving up on the
+                // reply to an earlier try would leave a gap that blocks the session for ever.
+                if entry.void.is_some() && entry.inflight > 0 {
+                    return Verdict::Ignored;
+                }
                 // If a void is rejected for its producer's header, it is sent again without.
-                if entry.void.is_some() && entry.producer.take().is_none() {
+                if entry.void.is_some() && !entry.has_changed && entry.producer.take().is_none() {
                     // Not even a void is taken: the session cannot go on with this number.
                     let why = entry.void.take().expect("looked at above");
                     return self.end(at, Err(why));
@@ -405,6 +414,7 @@ impl<T> AppendQueue<T> {
         let AppendRequest { if_tail, fence, records, block, .. } = &mut entry.ask;
         (*if_tail, *fence, *records, *block) = (None, None, 0, Bytes::new());
         entry.void = Some(why);
+        entry.has_changed = true;
     }
 
     /// The session is gone. Nothing more is sent in it; once all that is in flight has come back,
@@ -669,6 +679,22 @@ mod tests {
         queue.on_session(Some(S));
         assert_eq!(sent(&mut queue), [(1, None), (2, Some(2))]);
         assert_eq!(queue.entries[0].producer, batch(0));
+    }
+
+    #[test]
+    fn rejection_of_an_earlier_try_does_not_end_a_void() {
+        for is_void_sent_early in [false, true] {
+            let (mut queue, rejected) = (queue(1), failed(ErrorCode::BadRequest));
+            sent(&mut queue);
+            queue.rewind();
+            sent(&mut queue);
+            queue.on_answer(S, Sequence(1), rejected);
+            let early = if is_void_sent_early { sent(&mut queue) } else { Vec::new() };
+            queue.on_answer(S, Sequence(1), rejected);
+            assert_eq!([early, sent(&mut queue)].concat(), [(1, None)]);
+            let verdict = queue.on_answer(S, Sequence(1), appended(0, 0));
+            assert!(matches!(verdict, Verdict::Done { tag: Some(1), result: Err(_) }));
+        }
     }
 
     #[test]
