@@ -9,6 +9,7 @@ mod bootstrap;
 mod client;
 mod dev;
 mod invocation;
+mod kafka_groups;
 mod key_space;
 mod key_transfer;
 mod keys;
@@ -32,6 +33,7 @@ pub(super) use client::{
 };
 pub(super) use dev::DevArgs;
 pub(super) use invocation::Invocation;
+pub(super) use kafka_groups::{KafkaCommand, KafkaGroupsArgs};
 pub(super) use key_space::SpaceArgs;
 pub(super) use key_transfer::{EtcdArgs, ExportArgs, ImportArgs};
 pub(super) use keys::{ElectArgs, GuardArgs, KvCommand, LockArgs};
@@ -116,6 +118,9 @@ pub(super) enum Command {
     LockGuard(GuardArgs),
     /// Campaigns in an election, or shows its leader
     Elect(ElectArgs),
+    /// Shows the consumer groups of Kafka clients
+    #[command(subcommand)]
+    Kafka(KafkaCommand),
     /// Shows the members of a cluster and their health
     Status(StatusArgs),
     /// Transfers leadership to a node

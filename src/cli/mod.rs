@@ -128,6 +128,7 @@ fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
         Command::Tail(args) => client::read::tail(&args),
         Command::Log(args) => client::logs::run(&args),
         Command::Trim(args) => client::logs::trim(&args),
+        Command::Kafka(args::KafkaCommand::Groups(args)) => admin::kafka_groups::run(&args),
         Command::Status(args) => admin::status::run(&args),
         Command::TransferLeader(args) => admin::transfer_leader::run(&args),
         Command::Inspect(args) => node::inspect::run(&args),

@@ -53,7 +53,7 @@ class Cluster:
 
     def __init__(self, loggos, data, has_tokens, etcd):
         self.loggos, self.data, self.processes = loggos, data, {}
-        *addresses, site = free_addresses(12)
+        *addresses, site, self.kafka = free_addresses(13)
         self.origin = f"http://{site}"
         self.native, self.http, self.etcd = addresses[:3], addresses[3:7], addresses[7:]
         self.etcd[0], self.has_tokens = etcd or self.etcd[0], has_tokens
@@ -71,6 +71,8 @@ class Cluster:
         args = ["gateway", "--target", self.targets] if node == 0 else [
             "serve", "--data", self.data / str(node), "--preallocate-bytes", "0"]
         args += ["--http-allow-origin", self.origin]
+        if node == 0:
+            args += ["--kafka", self.kafka]
         if self.has_tokens:
             args += ["--root-token-file" if node else "--token-file", self.token_file]
         with open(WORK / f"{node}.log", "a") as log:

@@ -4,9 +4,10 @@ import { readFile } from "node:fs/promises";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
+import { Kafka, Partitioners, logLevel } from "kafkajs";
 import { chromium } from "playwright-core";
 
-const [executablePath, url, thirdNodeProcess] = process.argv.slice(2);
+const [executablePath, url, thirdNodeProcess, broker] = process.argv.slice(2);
 const ROOT_TOKEN = process.env.LOGGOS_TOKEN;
 const BIG = "1798291948906123457";
 const MARKUP = "<img src=x>";
@@ -88,6 +89,13 @@ await api("POST", "/v1/streams", { stream: STREAM });
 await api("POST", `/v1/streams/${encodeURIComponent(STREAM)}/records`, {
   records: [{ body: "first", timestamp: 1000 }, { body: MARKUP, timestamp: 5000 }],
 });
+
+const kafka = new Kafka({
+  brokers: [broker], clientId: MARKUP, logLevel: logLevel.NOTHING,
+  sasl: { mechanism: "plain", username: "token", password: ROOT_TOKEN },
+});
+const kafkaClients = [];
+after(() => Promise.all(kafkaClients.map(client => client.disconnect())));
 
 const browser = await chromium.launch({ executablePath });
 after(() => browser.close());
@@ -323,6 +331,29 @@ scenario("charts the time before the page was opened", async (_user, page) => {
   await chart.getByText(times[1]).waitFor();
 });
 
+scenario("shows consumer groups and their lag", async user => {
+  const topic = "orders";
+  const admin = kafka.admin();
+  const producer = kafka.producer({ createPartitioner: Partitioners.DefaultPartitioner });
+  const consumer = kafka.consumer({ groupId: STREAM, maxWaitTimeInMs: 200 });
+  kafkaClients.push(admin, producer, consumer);
+  await Promise.all(kafkaClients.map(client => client.connect()));
+  await admin.createTopics({ topics: [{ topic, numPartitions: 52 }] });
+  await producer.send({ topic, messages: range(0, 5).map(() => ({ partition: 51, value: "x" })) });
+  await consumer.subscribe({ topic });
+  await consumer.run({ autoCommit: false, eachMessage: async () => {} });
+  await consumer.commitOffsets([{ topic, partition: 51, offset: "2" }]);
+
+  await user.follows("Kafka groups");
+  await user.seesColumn("Lag", ["3"]);
+  await user.follows(STREAM);
+  await user.seesColumn("Client", [MARKUP]);
+  await user.clicks("Next");
+  await user.seesColumn("Committed", ["–", "2"]);
+  await user.opens("consumers&group=eu");
+  await user.sees("There is no such consumer group.");
+});
+
 scenario("fits every view into every width", async (user, page) => {
   const views = {
     overview: "overview",
@@ -333,6 +364,8 @@ scenario("fits every view into every width", async (user, page) => {
     streams: "streams&basin=shop-events",
     stream: `streams&basin=shop-events&stream=${encodeURIComponent(STREAM)}`,
     keys: "keys",
+    groups: "consumers",
+    group: `consumers&group=${encodeURIComponent(STREAM)}`,
   };
   for (const [name, hash] of Object.entries(views)) {
     await user.opens(hash);

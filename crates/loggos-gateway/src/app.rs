@@ -5,16 +5,17 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use loggos_client::{Client, ClientOptions, ClusterStatus, Compression, LogId};
+use loggos_kafka::groups::report::{self, GroupReport};
 use tokio::sync::{OnceCell, Semaphore, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::accounts::{Account, Accounts, Admission};
 use crate::connecting::{Clients, Connecting};
 use crate::error::ApiError;
 use crate::history::History;
 use crate::limits::{
-    BODIES_BYTES_MAX, FOLLOWERS_MAX, LOG_NAMES_MAX, OPERATION_TIME_MAX, REQUESTS_MAX,
-    STATUS_AGE_MAX,
+    BODIES_BYTES_MAX, FOLLOWERS_MAX, KAFKA_GROUPS_AGE_MAX, LOG_NAMES_MAX, OPERATION_TIME_MAX,
+    REQUESTS_MAX, STATUS_AGE_MAX,
 };
 use crate::options::GatewayOptions;
 use crate::request_metrics::RequestMetrics;
@@ -48,6 +49,7 @@ pub(crate) struct App {
     observer: Connecting,
     log_numbers: Mutex<HashMap<String, LogId>>,
     status: tokio::sync::Mutex<KnownStatus>,
+    kafka_groups: tokio::sync::Mutex<Option<(Instant, Arc<[GroupReport]>)>>,
     cluster_id: OnceCell<u64>,
     request_permits: Arc<Semaphore>,
     follower_permits: Arc<Semaphore>,
@@ -77,6 +79,7 @@ impl App {
             stop,
             log_numbers: Mutex::default(),
             status: tokio::sync::Mutex::default(),
+            kafka_groups: tokio::sync::Mutex::default(),
             cluster_id: OnceCell::new(),
             request_permits: Arc::new(Semaphore::new(factor * REQUESTS_MAX)),
             follower_permits: Arc::new(Semaphore::new(factor * FOLLOWERS_MAX)),
@@ -113,6 +116,19 @@ impl App {
         let is_founded = status.first.newest().is_none_or(|node| node.cluster_id.is_some());
         *known = is_founded.then(|| (Instant::now(), status.clone()));
         Ok(status)
+    }
+
+    /// All of Kafka's consumer groups as of a moment ago. Concurrent callers share one read.
+    pub(crate) async fn kafka_groups(&self) -> Result<Arc<[GroupReport]>, ApiError> {
+        let known = timeout(OPERATION_TIME_MAX, self.kafka_groups.lock()).await;
+        let mut known = known.map_err(|_| ApiError::unavailable("the groups cannot be read"))?;
+        if let Some((at, groups)) = &*known
+            && at.elapsed() < KAFKA_GROUPS_AGE_MAX
+        {
+            return Ok(groups.clone());
+        }
+        let groups = report::read_all(&self.client().await?).await?;
+        Ok(known.insert((Instant::now(), groups.into())).1.clone())
     }
 
     /// A number that tells this cluster from others, as etcd has one.

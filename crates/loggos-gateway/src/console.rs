@@ -26,6 +26,7 @@ const FILES: &[(&str, &str)] = embed![
     "api.js",
     "append.js",
     "chart.js",
+    "consumers.js",
     "dom.js",
     "format.js",
     "health.js",

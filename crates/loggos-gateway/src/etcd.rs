@@ -142,8 +142,7 @@ async fn observe_cluster(port: Arc<Port>) {
 
 async fn scrape(app: State<Arc<App>>, head: Parts) -> Result<Response, ApiError> {
     crate::request::check_origin(&head)?;
-    crate::routes::authenticate(&app, "/metrics", &head).await?;
-    crate::metrics::scrape(app).await
+    crate::metrics::scrape(crate::routes::authenticate(&app, "/metrics", &head).await?).await
 }
 
 async fn serve(port: Arc<Port>, request: Request) -> Response {

@@ -27,6 +27,7 @@ mod etcd_metrics;
 mod follow;
 mod history;
 mod https;
+mod kafka_groups;
 mod limits;
 mod logs;
 mod metrics;

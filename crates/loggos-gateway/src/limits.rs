@@ -91,6 +91,9 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) const CONNECT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The status of the cluster is asked for at most this often, whoever wants to know it.
 pub(crate) const STATUS_AGE_MAX: Duration = Duration::from_millis(500);
+
+/// How long a report of Kafka's consumer groups is reused.
+pub(crate) const KAFKA_GROUPS_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long a browser may cache the response to a CORS preflight request.
 pub(crate) const PREFLIGHT_AGE_MAX: Duration = Duration::from_secs(600);
 /// The time between two samples of the cluster's history.

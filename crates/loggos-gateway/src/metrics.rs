@@ -3,26 +3,28 @@
 //! An embedded gateway reports only its own node, so that a scrape of every node counts nothing
 //! twice; a standalone gateway reports all members.
 
+mod kafka_groups;
 mod nodes;
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use loggos_client::{GroupId, NodeStatus};
 use prometheus_client::encoding::prometheus_text::{CONTENT_TYPE, encode};
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::app::App;
+use crate::caller::Caller;
 use crate::error::{ApiCode, ApiError};
 use nodes::Nodes;
 
 /// How long the own node may take to answer a scrape.
 const OWN_NODE_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a scrape waits for Kafka's consumer groups before it omits them.
+const KAFKA_GROUPS_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Returns metrics in the Prometheus text format.
 ///
@@ -31,9 +33,19 @@ const OWN_NODE_TIME_MAX: Duration = Duration::from_secs(2);
     get, path = "/metrics", tag = "cluster",
     responses((status = 200, description = "OK", body = String)),
 ))]
-pub(crate) async fn scrape(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
+pub(crate) async fn scrape(caller: Caller) -> Result<Response, ApiError> {
+    let app = &caller.app;
     let mut registry = Registry::with_prefix("loggos");
-    registry.register_collector(Box::new(Nodes(statuses(&app).await)));
+    let nodes = statuses(app).await;
+    // Consumer groups belong to the whole cluster, so only one node reports them.
+    let leads = |status: &NodeStatus| status.group == 0 && status.leader == Some(status.node);
+    if nodes.iter().any(|(_, status)| status.as_ref().is_some_and(leads))
+        && let Ok(Ok(groups)) = timeout(KAFKA_GROUPS_TIME_MAX, app.kafka_groups()).await
+    {
+        let visible = groups.iter().filter_map(|group| group.visible_to(caller.token()));
+        kafka_groups::register(&mut registry, visible.collect());
+    }
+    registry.register_collector(Box::new(Nodes(nodes)));
     if let Some(expiry) = app.options.https.as_ref().and_then(|https| https.certificates.expiry()) {
         let help = "When the gateway's first certificate expires, since 1970";
         registry.register(
@@ -43,7 +55,12 @@ pub(crate) async fn scrape(State(app): State<Arc<App>>) -> Result<Response, ApiE
         );
     }
     let mut text = String::new();
-    let registries = [&registry, app.requests.registry(), &crate::etcd_metrics::METRICS.registry];
+    let registries = [
+        &registry,
+        app.requests.registry(),
+        &crate::etcd_metrics::METRICS.registry,
+        &loggos_kafka::metrics::METRICS.registry,
+    ];
     let encoded = registries.into_iter().try_for_each(|registry| encode(&mut text, registry));
     encoded.map_err(|_| {
         let why = "the metrics cannot be written as text";

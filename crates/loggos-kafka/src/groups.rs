@@ -1,8 +1,8 @@
 //! Consumer groups and their committed offsets.
 //!
 //! A group's name assigns it to one of a fixed number of *shards*. Each shard has a log, and the
-//! gateway at that log's leader is its coordinator. The public items exist for the simulator, and
-//! are not a stable interface.
+//! gateway at that log's leader is its coordinator. Apart from [`report`], the public items exist
+//! for the simulator.
 
 mod coordinator;
 mod driver;
@@ -10,18 +10,23 @@ mod group;
 mod members;
 mod membership;
 mod messages;
+mod names;
 mod offsets;
 mod record;
+pub mod report;
 mod settings;
 mod shard;
 mod step;
 mod store;
+#[cfg(test)]
+mod tests;
 
 pub use driver::Ownership;
 pub use messages::{
     Claim, Description, Header, Identity, Join, Joined, Offset, OffsetsByTopic, Partitions,
     Profile, State, Synchronize, TopicOffsets,
 };
+pub(crate) use names::scope_name;
 pub(crate) use offsets::METADATA_BYTES_MAX;
 pub use settings::Settings;
 pub use shard::Shard;
@@ -34,26 +39,11 @@ use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use loggos_client::{Client, GroupId};
 
+use self::names::{SHARDS, log_name, shard_of};
 use crate::brokers::{Broker, Brokers};
 use crate::error::Code;
 
-/// Part of the stored format: another number would look for groups in the wrong logs.
-const SHARDS: usize = 16;
-
-/// The name under which the scopes of access tokens cover a group.
-pub fn scope_name(group: &str) -> String {
-    format!("kafka-groups/{group}")
-}
-
-fn shard_of(group: &str) -> usize {
-    crc32c::crc32c(group.as_bytes()) as usize % SHARDS
-}
-
-fn log_name(shard: usize) -> String {
-    format!("loggos/kafka/groups/{shard}")
-}
-
-/// This gateway's coordinators.
+/// This gateway's coordinator for each shard.
 pub(crate) struct Groups {
     brokers: Arc<Brokers>,
     /// Each shard, with the consensus group that holds its log.

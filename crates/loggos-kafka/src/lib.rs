@@ -6,6 +6,12 @@
 
 #![forbid(unsafe_code)]
 
+// For the edits that `tools/hunt-mutants` plants.
+#[cfg(feature = "mutants")]
+#[allow(unused_imports, reason = "only a planted copy uses the macro")]
+#[macro_use]
+extern crate loggos_mutants;
+
 mod accounts;
 mod api;
 mod app;

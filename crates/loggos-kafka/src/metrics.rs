@@ -29,6 +29,7 @@ pub struct Metrics {
     pub(crate) watched_partitions: Gauge,
     pub(crate) memory_waits: Counter,
     pub(crate) throttles: Counter,
+    pub(crate) shard_bytes: Family<[(&'static str, String); 1], Gauge>,
 }
 
 fn add<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
@@ -51,6 +52,7 @@ impl Metrics {
             watched_partitions: add(to, "watched_partitions", "Partitions that fetches wait for"),
             memory_waits: add(to, "memory_waits", "Times that a request waited for memory"),
             throttles: add(to, "throttles", "Times that a quota delayed a request"),
+            shard_bytes: add(to, "shard_bytes", "Memory of the consumer groups in a shard"),
             registry,
         }
     }

@@ -3,6 +3,7 @@
 mod admin;
 mod brokers;
 mod client;
+mod groups;
 mod records;
 mod security;
 mod topics;

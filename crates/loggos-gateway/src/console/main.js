@@ -1,6 +1,7 @@
 // The entry point: shows the view that the address selects, and keeps the header up to date.
 
 import { request, token } from "./api.js";
+import { consumersView } from "./consumers.js";
 import { problems } from "./health.js";
 import { keysView } from "./keys.js";
 import { logsView } from "./logs.js";
@@ -12,7 +13,10 @@ import { poll } from "./tasks.js";
 
 const STATUS_INTERVAL_MS = 2000;
 /** A view takes the route and a signal that aborts when the user leaves, and returns elements. */
-const VIEWS = { overview: overviewView, logs: logsView, streams: streamsView, keys: keysView };
+const VIEWS = {
+  overview: overviewView, logs: logsView, streams: streamsView, keys: keysView,
+  consumers: consumersView,
+};
 const STATES = { good: "● healthy", warn: "▲ degraded", bad: "■ failing" };
 
 const [main, cluster, state, signOut] =

@@ -10,7 +10,7 @@ use utoipa::openapi::schema::{Object, OneOf, Schema, Type};
 use utoipa::{IntoParams, OpenApi, PartialSchema, ToSchema};
 
 use crate::error::ErrorBody;
-use crate::{cluster, consensus, follow, logs, metrics, records};
+use crate::{cluster, consensus, follow, kafka_groups, logs, metrics, records};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -22,11 +22,14 @@ use crate::{cluster, consensus, follow, logs, metrics, records};
         cluster::health, cluster::ready, cluster::version, metrics::scrape, super::document,
         consensus::propose, consensus::compare_and_set, consensus::delete,
         consensus::query, consensus::range, consensus::spaces, consensus::watch,
+        kafka_groups::list,
     ),
     components(schemas(ErrorBody)),
     servers((url = "/")),
     security(("token" = []), ()),
-    tags((name = "logs"), (name = "records"), (name = "cluster"), (name = "keys")),
+    tags(
+        (name = "logs"), (name = "records"), (name = "cluster"), (name = "keys"), (name = "kafka"),
+    ),
 )]
 struct Api;
 

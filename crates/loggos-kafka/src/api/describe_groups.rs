@@ -7,7 +7,7 @@ use crate::error::Code;
 use crate::groups::{Description, State};
 use crate::wire::{Decoded, Reader, Writer};
 
-/// Kafka's bits for reading, deleting and describing. A token that covers a group permits all three.
+/// Kafka's bits for reading, deleting and describing. Access to a group includes all three.
 const OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8;
 
 pub(super) struct DescribeGroups {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::group::Group;
-use super::messages::{Reply, Request, Ticket};
+use super::messages::{Handle, Reply, Request};
 use super::record::Record;
 use super::settings::Settings;
 use super::step::{Effects, Step};
@@ -72,22 +72,22 @@ impl Coordinator {
         std::mem::take(&mut self.effects)
     }
 
-    /// Every ticket gets exactly one reply, though a join or a request for an assignment may wait.
-    pub(super) fn serve(&mut self, ticket: Ticket, name: &str, request: Request) {
+    /// Every handle gets exactly one reply, though a join or a request for an assignment may wait.
+    pub(super) fn serve(&mut self, handle: Handle, name: &str, request: Request) {
         if name.len() > NAME_BYTES_MAX {
-            return self.effects.replies.push((ticket, Err(Code::InvalidGroupId)));
+            return self.effects.replies.push((handle, Err(Code::InvalidGroupId)));
         }
         self.step(name, |group, step| {
-            if let Some(reply) = group.serve(ticket, request, step).transpose() {
-                step.reply(ticket, reply);
+            if let Some(reply) = group.serve(handle, request, step).transpose() {
+                step.reply(handle, reply);
             }
         });
     }
 
-    pub(super) fn list(&mut self, ticket: Ticket) {
+    pub(super) fn list(&mut self, handle: Handle) {
         let groups = self.groups.iter();
         let groups = groups.map(|(name, group)| (name.clone(), group.membership.header.clone()));
-        self.effects.replies.push((ticket, Ok(Reply::Listed(groups.collect()))));
+        self.effects.replies.push((handle, Ok(Reply::Listed(groups.collect()))));
     }
 
     /// Advances the clock, and acts on the timeouts that have passed.

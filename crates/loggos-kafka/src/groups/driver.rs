@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use loggos_client::{Client, ReadLevel};
@@ -14,11 +13,12 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::coordinator::Coordinator;
-use super::messages::{Reply, Request, Ticket};
+use super::messages::{Handle, Reply, Request};
 use super::settings::Settings;
 use super::step::Effects;
 use super::store::{Store, StoreError};
 use crate::error::Code;
+use crate::metrics::METRICS;
 
 /// The most requests in a shard's queue. Further callers wait.
 pub(super) const JOBS_MAX: usize = 1024;
@@ -48,11 +48,10 @@ pub(super) struct Driver {
     pub is_owner: Ownership,
     pub nonce: u128,
     pub jobs: mpsc::Receiver<Job>,
-    pub state_bytes: Arc<AtomicUsize>,
 }
 
 impl Driver {
-    /// Runs until the shard's handle is dropped.
+    /// Runs until its `Shard` is dropped.
     pub(super) async fn run(mut self) {
         let (mut batch, mut is_unused) = (Vec::new(), false);
         let mut last_error = String::new();
@@ -68,12 +67,16 @@ impl Driver {
                         tracing::info!(log = self.log_name, error, "not coordinating Kafka groups");
                         last_error = error;
                     }
-                    self.state_bytes.store(0, Ordering::Relaxed);
+                    METRICS.shard_bytes.remove(&self.labels());
                     batch.clear();
                     sleep(TICK).await;
                 }
             }
         }
+    }
+
+    fn labels(&self) -> [(&'static str, String); 1] {
+        [("log", self.log_name.clone())]
     }
 
     /// Returns `Ok` at once if the shard has no log and no request needs one.
@@ -92,22 +95,23 @@ impl Driver {
             Store::take_over(&self.client, &self.log_name, self.settings.clone()).await?;
         self.nonce = self.nonce.wrapping_add(1 << 48);
         let mut coordinator = Coordinator::new(stored, self.settings.clone(), self.nonce);
-        let (mut callers, mut ticket, mut ticked_at) = (BTreeMap::new(), Ticket(0), Instant::now());
+        let (mut callers, mut handle, mut ticked_at) = (BTreeMap::new(), Handle(0), Instant::now());
+        let state_bytes = METRICS.shard_bytes.get_or_create(&self.labels()).clone();
         while (self.is_owner)() != Some(false) && !self.jobs.is_closed() {
             // A caller that has gone may have sent a newer commit on another connection.
             for Job { request, reply } in batch.drain(..).filter(|job| !job.reply.is_closed()) {
-                ticket.0 += 1;
-                callers.insert(ticket, reply);
+                handle.0 += 1;
+                callers.insert(handle, reply);
                 match request {
-                    Some((group, request)) => coordinator.serve(ticket, &group, request),
-                    None => coordinator.list(ticket),
+                    Some((group, request)) => coordinator.serve(handle, &group, request),
+                    None => coordinator.list(handle),
                 }
             }
             if ticked_at.elapsed() >= TICK {
                 coordinator.tick(ticked_at.elapsed().min(TICK_MAX));
                 ticked_at = Instant::now();
             }
-            self.state_bytes.store(coordinator.bytes(), Ordering::Relaxed);
+            state_bytes.set(coordinator.bytes() as i64);
 
             let Effects { records, replies } = coordinator.take_effects();
             if !records.is_empty() {
@@ -115,8 +119,10 @@ impl Driver {
             } else if !replies.is_empty() {
                 store.confirm().await?;
             }
-            for (ticket, reply) in replies {
-                let _ = callers.remove(&ticket).map(|caller| caller.send(reply));
+            for (handle, reply) in replies {
+                if let Some(caller) = callers.remove(&handle) {
+                    _ = caller.send(reply);
+                }
             }
 
             if store.wants_snapshot() {

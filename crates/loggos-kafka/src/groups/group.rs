@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::membership::Membership;
-use super::messages::{Partitions, Reply, Request, State, Ticket};
+use super::messages::{Handle, Partitions, Reply, Request, State};
 use super::offsets::Offsets;
 use super::record::Change;
 use super::step::Step;
@@ -43,16 +43,16 @@ impl Group {
         if self.exists() { GROUP_BYTES + self.membership.bytes() + self.offsets.bytes() } else { 0 }
     }
 
-    /// Returns `None` if the reply is sent through the ticket instead.
+    /// Returns `None` if the reply is sent through the handle instead.
     pub(super) fn serve(
         &mut self,
-        ticket: Ticket,
+        handle: Handle,
         request: Request,
         step: &mut Step,
     ) -> Result<Option<Reply>, Code> {
         let reply = match request {
-            Request::Join(join) => return self.membership.join(ticket, join, step),
-            Request::Synchronize(it) => return self.membership.synchronize(ticket, it, step),
+            Request::Join(join) => return self.membership.join(handle, join, step),
+            Request::Synchronize(it) => return self.membership.synchronize(handle, it, step),
             Request::Heartbeat(claim) => {
                 self.membership.heartbeat(&claim, step.now)?;
                 Reply::Done

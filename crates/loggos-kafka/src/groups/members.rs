@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::messages::{Identity, Profile, Ticket};
+use super::messages::{Handle, Identity, Profile};
 use super::step::Step;
 use crate::error::Code;
 use crate::wire::Reader;
@@ -15,8 +15,8 @@ pub(super) struct Member {
     pub profile: Profile,
     pub assignment: Bytes,
     pub heard_at: Duration,
-    /// Its join while a rebalance is prepared, or its request for an assignment while one completes.
-    pub waiting: Option<Ticket>,
+    /// Its unanswered join or request for an assignment, depending on the phase.
+    pub waiting: Option<Handle>,
 }
 
 impl Member {
@@ -26,12 +26,12 @@ impl Member {
     }
 
     /// Holds a request back. It supersedes an earlier one, which the client has given up on.
-    pub(super) fn wait(&mut self, ticket: Ticket, step: &mut Step) {
-        step.reject(self.waiting.replace(ticket), Code::RebalanceInProgress);
+    pub(super) fn wait(&mut self, handle: Handle, step: &mut Step) {
+        step.reject(self.waiting.replace(handle), Code::RebalanceInProgress);
     }
 
     /// Takes the waiting request in order to answer it, and restarts the session.
-    pub(super) fn wake(&mut self, now: Duration) -> Option<Ticket> {
+    pub(super) fn wake(&mut self, now: Duration) -> Option<Handle> {
         self.waiting.take().inspect(|_| self.heard_at = now)
     }
 }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::members::{Member, Members};
 use super::messages::{
-    Claim, Description, ENTRY_BYTES, Header, Identity, Join, Joined, Profile, Reply, State,
-    Synchronize, Ticket,
+    Claim, Description, ENTRY_BYTES, Handle, Header, Identity, Join, Joined, Profile, Reply, State,
+    Synchronize,
 };
 use super::record::Change;
 use super::step::Step;
@@ -86,10 +86,10 @@ impl Membership {
         is_known.then(|| self.members.subscribed_topics())?
     }
 
-    /// Returns `None` if the reply is sent through the ticket instead.
+    /// Returns `None` if the reply is sent through the handle instead.
     pub(super) fn join(
         &mut self,
-        ticket: Ticket,
+        handle: Handle,
         join: Join,
         step: &mut Step,
     ) -> Result<Option<Reply>, Code> {
@@ -116,7 +116,7 @@ impl Membership {
         }
         self.header.protocol_type = protocol_type;
         self.prepare_rebalance(step);
-        self.put(profile).wait(ticket, step);
+        self.put(profile).wait(handle, step);
         self.complete_join_if_due(step);
         Ok(None)
     }
@@ -250,8 +250,8 @@ impl Membership {
         self.members.profiles().for_each(|profile| step.write(Change::Member(profile.clone())));
         self.enter(if joined.is_empty() { State::Empty } else { State::CompletingRebalance }, step);
         for id in joined {
-            if let Some(ticket) = self.members.by_id.get_mut(id).and_then(|it| it.wake(step.now)) {
-                step.reply(ticket, Ok(self.joined(id)));
+            if let Some(handle) = self.members.by_id.get_mut(id).and_then(|it| it.wake(step.now)) {
+                step.reply(handle, Ok(self.joined(id)));
             }
         }
     }
@@ -266,10 +266,10 @@ impl Membership {
         Ok(member)
     }
 
-    /// Returns `None` if the reply is sent through the ticket instead.
+    /// Returns `None` if the reply is sent through the handle instead.
     pub(super) fn synchronize(
         &mut self,
-        ticket: Ticket,
+        handle: Handle,
         request: Synchronize,
         step: &mut Step,
     ) -> Result<Option<Reply>, Code> {
@@ -284,7 +284,7 @@ impl Membership {
             State::Empty | State::PreparingRebalance => Err(Code::RebalanceInProgress),
             State::Stable => Ok(Some(Reply::Assigned(header, member.assignment.clone()))),
             State::CompletingRebalance => {
-                member.wait(ticket, step);
+                member.wait(handle, step);
                 if request.claim.identity.member == header.leader {
                     self.assign(request.assignments, step);
                 }
@@ -305,8 +305,8 @@ impl Membership {
         for (id, member) in &mut self.members.by_id {
             let assignment = assignments.remove(id).unwrap_or_default();
             member.assignment = assignment.clone();
-            if let Some(ticket) = member.wake(step.now) {
-                step.reply(ticket, Ok(Reply::Assigned(self.header.clone(), assignment.clone())));
+            if let Some(handle) = member.wake(step.now) {
+                step.reply(handle, Ok(Reply::Assigned(self.header.clone(), assignment.clone())));
             }
             step.write(Change::Assignment { member: id.clone(), assignment });
         }
@@ -349,7 +349,7 @@ impl Membership {
             }
         }));
         self.complete_join_if_due(step);
-        Ok(Reply::Left(codes))
+        Ok(Reply::Removed(codes))
     }
 
     fn remove(&mut self, id: String, step: &mut Step) {

@@ -63,9 +63,9 @@ pub struct Identity {
 /// Everything that a member states when it joins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Profile {
-    /// The member's ids.
+    /// Its member id, and its instance id if it is static.
     pub identity: Identity,
-    /// Its `client.id`.
+    /// The `client.id` of the member's configuration.
     pub client_id: String,
     /// The address that it connected from.
     pub host: String,
@@ -95,7 +95,7 @@ impl Profile {
 /// A request to take part in the next generation.
 #[derive(Clone, Debug)]
 pub struct Join {
-    /// The member.
+    /// What the member states about itself.
     pub profile: Profile,
     /// The kind of group that it expects.
     pub protocol_type: String,
@@ -125,14 +125,14 @@ pub enum Joined {
 pub struct Claim {
     /// Negative for a client that commits offsets without being a member.
     pub generation: i32,
-    /// The sender's ids.
+    /// Empty for a client that is no member.
     pub identity: Identity,
 }
 
 /// A request for a member's assignment.
 #[derive(Clone, Debug, Default)]
 pub struct Synchronize {
-    /// The sender.
+    /// The sender and its generation.
     pub claim: Claim,
     /// The kind of group that the sender expects, if it says so.
     pub protocol_type: Option<String>,
@@ -142,7 +142,7 @@ pub struct Synchronize {
     pub assignments: BTreeMap<String, Bytes>,
 }
 
-/// A committed offset.
+/// A group's committed position in one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Offset {
     /// The position of the next record to consume.
@@ -171,7 +171,7 @@ pub type Partitions = BTreeMap<String, BTreeSet<i32>>;
 /// A group and its members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Description {
-    /// The group's state.
+    /// Its phase, generation, assignor and leader.
     pub header: Header,
     /// Each member with its latest assignment.
     pub members: Vec<(Profile, Bytes)>,
@@ -197,7 +197,7 @@ pub(super) enum Reply {
     Done,
     Joined(Joined),
     Assigned(Header, Bytes),
-    Left(Vec<Code>),
+    Removed(Vec<Code>),
     Offsets(OffsetsByTopic),
     /// The topics whose offsets were not deleted, because the group subscribes to them.
     Subscribed(BTreeSet<String>),
@@ -207,4 +207,4 @@ pub(super) enum Reply {
 
 /// Pairs a reply with its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Ticket(pub u64);
+pub(super) struct Handle(pub u64);

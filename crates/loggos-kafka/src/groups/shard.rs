@@ -1,8 +1,6 @@
 //! The interface of a shard's coordinator, for the request handlers and the simulator.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use loggos_client::Client;
@@ -23,7 +21,6 @@ use crate::error::Code;
 #[derive(Debug)]
 pub struct Shard {
     jobs: mpsc::Sender<Job>,
-    state_bytes: Arc<AtomicUsize>,
 }
 
 impl Shard {
@@ -36,17 +33,8 @@ impl Shard {
         nonce: u128,
     ) -> Shard {
         let (sender, jobs) = mpsc::channel(JOBS_MAX);
-        let shard = Shard { jobs: sender, state_bytes: Arc::default() };
-        let state_bytes = shard.state_bytes.clone();
-        tokio::spawn(
-            Driver { client, log_name, settings, is_owner, nonce, jobs, state_bytes }.run(),
-        );
-        shard
-    }
-
-    /// How much of [`Settings::bytes_max`] is in use. Zero unless this gateway coordinates.
-    pub fn state_bytes(&self) -> usize {
-        self.state_bytes.load(Ordering::Relaxed)
+        tokio::spawn(Driver { client, log_name, settings, is_owner, nonce, jobs }.run());
+        Shard { jobs: sender }
     }
 
     async fn submit(&self, request: Option<(String, Request)>) -> Result<Reply, Code> {
@@ -87,7 +75,7 @@ impl Shard {
     /// Removes members, and returns the result for each.
     pub async fn leave(&self, group: &str, leavers: Vec<Identity>) -> Result<Vec<Code>, Code> {
         match self.ask(group, Request::Leave(leavers)).await? {
-            Reply::Left(codes) => Ok(codes),
+            Reply::Removed(codes) => Ok(codes),
             _ => Err(Code::UnknownServerError),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::messages::{Reply, Ticket};
+use super::messages::{Handle, Reply};
 use super::record::{Change, Record};
 use super::settings::Settings;
 use crate::error::Code;
@@ -15,7 +15,7 @@ const ID_PREFIX_CHARS_MAX: usize = 255;
 pub(super) struct Effects {
     /// Every prefix leaves a valid state, so the records may be split over several appends.
     pub records: Vec<Record>,
-    pub replies: Vec<(Ticket, Result<Reply, Code>)>,
+    pub replies: Vec<(Handle, Result<Reply, Code>)>,
 }
 
 pub(super) struct Step<'a> {
@@ -33,13 +33,13 @@ impl Step<'_> {
         self.effects.records.push(Record { time: self.now, group: self.group.to_owned(), change });
     }
 
-    pub(super) fn reply(&mut self, ticket: Ticket, reply: Result<Reply, Code>) {
-        self.effects.replies.push((ticket, reply));
+    pub(super) fn reply(&mut self, handle: Handle, reply: Result<Reply, Code>) {
+        self.effects.replies.push((handle, reply));
     }
 
     /// Fails a waiting request, if there is one.
-    pub(super) fn reject(&mut self, waiting: Option<Ticket>, code: Code) {
-        self.effects.replies.extend(waiting.map(|ticket| (ticket, Err(code))));
+    pub(super) fn reject(&mut self, waiting: Option<Handle>, code: Code) {
+        self.effects.replies.extend(waiting.map(|handle| (handle, Err(code))));
     }
 
     pub(super) fn new_member_id(&mut self, prefix: &str) -> String {

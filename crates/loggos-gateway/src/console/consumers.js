@@ -1,0 +1,73 @@
+// Kafka's consumer groups: the list, and the partitions and members of one group.
+
+import { request } from "./api.js";
+import { div, element, field, figures, heading, table } from "./dom.js";
+import { MISSING, integer } from "./format.js";
+import { PAGE_ROWS, pagedList, searchInput } from "./list.js";
+import { link, remember } from "./route.js";
+
+const TITLE = "Kafka groups";
+const PATH = "api/v1/kafka/groups";
+const GROUP_COLUMNS = { Group: "text", State: "", Members: "", Partitions: "", Lag: "" };
+const PARTITION_COLUMNS =
+  { Topic: "text", Partition: "", Committed: "", End: "", Lag: "", Consumer: "text" };
+const MEMBER_COLUMNS = { Member: "text", Instance: "text", Client: "text", Host: "" };
+
+const stateOf = group => (group.state.endsWith("Rebalance") ? "Rebalancing" : group.state);
+
+function groupList(route, signal) {
+  const prefix = searchInput(route.prefix);
+  const list = pagedList({
+    filters: [field("Group prefix", prefix)],
+    columns: GROUP_COLUMNS,
+    empty: "No consumer groups match.",
+    async load(after, signal) {
+      remember("consumers", { prefix: prefix.value });
+      const query = { prefix: prefix.value, after, limit: PAGE_ROWS };
+      const page = await request(PATH, { query, signal });
+      return { items: page.groups, next: page.next_after };
+    },
+    row: group => [
+      link(group.name, "consumers", { group: group.name }), stateOf(group),
+      integer(group.members.length), integer(group.partitions.length), integer(group.lag),
+    ],
+  }, signal);
+  return [heading(TITLE), list.element];
+}
+
+function memberTable({ members }) {
+  const row = member => [member.id, member.instance_id ?? MISSING, member.client_id, member.host];
+  if (!members.length) return [];
+  return [element("h2", {}, "Members"), table(MEMBER_COLUMNS, members.map(row))];
+}
+
+function groupDetails(name, signal) {
+  const [facts, members, topic] = [div(""), div(""), searchInput()];
+  const list = pagedList({
+    filters: [field("Topic prefix", topic)],
+    columns: PARTITION_COLUMNS,
+    empty: "No partitions match.",
+    async load(start = 0, signal) {
+      // A name sorts before all others that start with it.
+      const [group] = (await request(PATH, { query: { prefix: name, limit: 1 }, signal })).groups;
+      if (group?.name !== name) throw new Error("There is no such consumer group.");
+      facts.replaceChildren(figures({
+        State: stateOf(group), Lag: integer(group.lag), Members: integer(group.members.length),
+        Generation: integer(group.generation), Assignor: group.protocol || MISSING,
+      }));
+      members.replaceChildren(...memberTable(group));
+      const partitions = group.partitions.filter(of => of.topic.startsWith(topic.value));
+      const end = start + PAGE_ROWS;
+      return { items: partitions.slice(start, end), next: end < partitions.length && end };
+    },
+    row: of => [
+      of.topic, of.partition, integer(of.offset), integer(of.end_offset), integer(of.lag),
+      of.member ?? MISSING,
+    ],
+  }, signal);
+  return [heading(link(TITLE, "consumers"), name), facts, list.element, members];
+}
+
+export function consumersView(route, signal) {
+  return route.group ? groupDetails(route.group, signal) : groupList(route, signal);
+}

@@ -1,0 +1,221 @@
+//! Reports consumer groups and their lag, for the command line, the HTTP API and the metrics.
+//!
+//! It reads the shards' logs and writes nothing, so it needs no coordinator.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use loggos_client::{Action, Client, ClientError, LogId, LogStatus, ReadLevel, Token};
+use serde::Serialize;
+
+use super::coordinator::Stored;
+use super::group::Group;
+use super::messages::{Description, State};
+use super::names::{SHARDS, log_name, scope_name};
+use super::store::replay;
+use crate::topics;
+use crate::wire::{Decoded, Reader};
+
+const LEVEL: ReadLevel = ReadLevel::ReadIndex;
+/// How often a shard is read again after a trim has overtaken the read.
+const RETRIES_MAX: usize = 8;
+const PAGE_LOGS: usize = 4096;
+const PARTITION_PREFIX: &str = "kafka/";
+
+/// A consumer group with its members and its lag.
+#[derive(Clone, Debug, Default, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = KafkaGroup))]
+pub struct GroupReport {
+    /// The `group.id` that its members are configured with.
+    pub name: String,
+    /// `Empty`, `PreparingRebalance`, `CompletingRebalance` or `Stable`.
+    pub state: &'static str,
+    /// The number of rebalances so far.
+    pub generation: i32,
+    /// The kind of group, such as `consumer` or `connect`. Empty if it never had a member.
+    pub protocol_type: String,
+    /// The assignor. Empty while the group has no members.
+    pub protocol: String,
+    /// The sum of the partitions' lags.
+    pub lag: u64,
+    /// The members, sorted by id.
+    #[cfg_attr(feature = "schema", schema(inline))]
+    pub members: Vec<MemberReport>,
+    /// The partitions that have a committed offset or are assigned, sorted by topic and number.
+    #[cfg_attr(feature = "schema", schema(inline))]
+    pub partitions: Vec<PartitionReport>,
+}
+
+/// A member of a consumer group.
+#[derive(Clone, Debug, Default, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct MemberReport {
+    /// The id that the coordinator issued.
+    pub id: String,
+    /// The `group.instance.id` of a static member.
+    #[cfg_attr(feature = "schema", schema(required))]
+    pub instance_id: Option<String>,
+    /// The `client.id` of the member's configuration.
+    pub client_id: String,
+    /// The address that it connected from.
+    pub host: String,
+}
+
+/// A group's progress in one partition.
+#[derive(Clone, Debug, Default, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct PartitionReport {
+    /// The topic that the partition belongs to.
+    pub topic: String,
+    /// The partition's number within its topic, from 0.
+    pub partition: i32,
+    /// The committed offset, if there is one.
+    #[cfg_attr(feature = "schema", schema(required))]
+    pub offset: Option<u64>,
+    /// The offset that the next record will get.
+    pub end_offset: u64,
+    /// How far the committed offset is behind the end.
+    #[cfg_attr(feature = "schema", schema(required))]
+    pub lag: Option<u64>,
+    /// The id of the member that consumes the partition, while the group is stable.
+    #[cfg_attr(feature = "schema", schema(required))]
+    pub member: Option<String>,
+}
+
+impl GroupReport {
+    /// The part of the report that a token may see. `None` stands for all rights.
+    pub fn visible_to(&self, token: Option<&Token>) -> Option<GroupReport> {
+        let Some(token) = token else { return Some(self.clone()) };
+        let mut report =
+            token.permits(Action::Read, &scope_name(&self.name)).then(|| self.clone())?;
+        report.partitions.retain(|it| token.sees(&topics::log_name(&it.topic, it.partition)));
+        report.lag = total_lag(&report.partitions);
+        Some(report)
+    }
+
+    /// Each topic with the sum of its partitions' lags.
+    pub fn lag_by_topic(&self) -> impl Iterator<Item = (&str, u64)> {
+        let topics = self.partitions.chunk_by(|a, b| a.topic == b.topic);
+        topics.map(|partitions| (partitions[0].topic.as_str(), total_lag(partitions)))
+    }
+}
+
+fn total_lag(partitions: &[PartitionReport]) -> u64 {
+    partitions.iter().filter_map(|partition| partition.lag).fold(0, u64::saturating_add)
+}
+
+/// Reads all groups, sorted by name.
+///
+/// # Errors
+/// If the cluster does not answer, or the client may not read the logs under `loggos/kafka/`.
+pub async fn read_all(client: &Client) -> Result<Vec<GroupReport>, ClientError> {
+    let shards = try_join_all((0..SHARDS).map(|shard| read_shard(client, shard))).await?;
+    let groups = shards.into_iter().flat_map(|shard| shard.groups);
+    let groups = BTreeMap::from_iter(groups.filter(|(_, group)| group.exists()));
+    if groups.is_empty() {
+        return Ok(Vec::new());
+    }
+    // The ends are read after the offsets, so that no consumer seems to be ahead.
+    let ends = read_ends(client).await?;
+    Ok(groups.into_iter().map(|(name, group)| report(name, &group, &ends)).collect())
+}
+
+async fn read_shard(client: &Client, shard: usize) -> Result<Stored, ClientError> {
+    let mut retries = 0;
+    while let Some(status) = client.find_log(&log_name(shard), LEVEL).await? {
+        match replay(client, &status).await {
+            Err(ClientError::Trimmed { .. }) if retries < RETRIES_MAX => retries += 1,
+            result => return result,
+        }
+    }
+    Ok(Stored::default())
+}
+
+/// A topic's id, and the end offsets of its partitions.
+struct TopicEnds {
+    id: u128,
+    partitions: BTreeMap<i32, u64>,
+}
+
+async fn read_ends(client: &Client) -> Result<BTreeMap<String, TopicEnds>, ClientError> {
+    let (mut tails, mut after) = (BTreeMap::new(), PARTITION_PREFIX.to_owned());
+    while after.starts_with(PARTITION_PREFIX) {
+        let page = client.list_logs_after(&after, PAGE_LOGS, LEVEL).await?;
+        after = page.last().map(|log| log.name.clone()).unwrap_or_default();
+        tails.extend(page.into_iter().map(|LogStatus { log, tail, .. }| (LogId(log), tail)));
+    }
+    let topics = topics::read_all(client).await?.into_iter().map(|topic| {
+        let ends =
+            (0..).zip(&topic.logs).filter_map(|(index, log)| Some((index, *tails.get(log)?)));
+        (topic.name.clone(), TopicEnds { id: topic.id, partitions: ends.collect() })
+    });
+    Ok(topics.collect())
+}
+
+fn report(name: String, group: &Group, ends: &BTreeMap<String, TopicEnds>) -> GroupReport {
+    let description = group.membership.describe();
+    let partitions = report_partitions(group, &description, ends);
+    let Description { header, members } = description;
+    let members = members.into_iter().map(|(profile, _)| MemberReport {
+        id: profile.identity.member,
+        instance_id: profile.identity.instance,
+        client_id: profile.client_id,
+        host: profile.host,
+    });
+    GroupReport {
+        name,
+        state: header.state.name(),
+        generation: header.generation,
+        protocol_type: header.protocol_type,
+        protocol: header.protocol,
+        lag: total_lag(&partitions),
+        members: members.collect(),
+        partitions,
+    }
+}
+
+fn report_partitions(
+    group: &Group,
+    Description { header, members }: &Description,
+    ends: &BTreeMap<String, TopicEnds>,
+) -> Vec<PartitionReport> {
+    // The committed offset and the consumer of each partition.
+    let mut rows = BTreeMap::<(&str, i32), (Option<u64>, Option<&String>)>::new();
+    for (name, offsets) in group.offsets.all() {
+        let topic = ends.get_key_value(&name).filter(|(_, topic)| topic.id == offsets.topic_id);
+        let Some((name, _)) = topic else { continue };
+        for (index, committed) in offsets.partitions {
+            rows.insert((name, index), (committed.offset.try_into().ok(), None));
+        }
+    }
+    let is_assigned = header.state == State::Stable && header.protocol_type == "consumer";
+    for (profile, assignment) in members.iter().filter(|_| is_assigned) {
+        for (name, indexes) in parse_assignment(assignment).unwrap_or_default() {
+            let Some((name, topic)) = ends.get_key_value(&name) else { continue };
+            for index in indexes.into_iter().filter(|it| topic.partitions.contains_key(it)) {
+                rows.entry((name, index)).or_default().1 = Some(&profile.identity.member);
+            }
+        }
+    }
+    let rows = rows.into_iter().filter_map(|((topic, partition), (offset, member))| {
+        let end_offset = *ends.get(topic)?.partitions.get(&partition)?;
+        let (lag, member) = (offset.map(|it| end_offset.saturating_sub(it)), member.cloned());
+        Some(PartitionReport {
+            topic: topic.to_owned(),
+            partition,
+            offset,
+            end_offset,
+            lag,
+            member,
+        })
+    });
+    rows.collect()
+}
+
+/// Every version of a consumer's assignment begins with the version and the partitions.
+fn parse_assignment(assignment: &Bytes) -> Decoded<Vec<(String, Vec<i32>)>> {
+    let mut input = Reader::new(assignment.clone(), 0, false);
+    input.i16()?;
+    input.array(|input| Ok((input.string()?, input.array(Reader::i32)?)))
+}
