@@ -378,6 +378,23 @@ mutants! {
     ProducerSequenceUnwrapped = 12 "producer-sequence-unwrapped",
     /// A replica that starts from a checkpoint or a snapshot has no producers.
     ProducersLostAtRestart = 12 "producers-lost-at-restart",
+    // ---- consumer groups ----
+    /// A coordinator replies before its records are durable.
+    GroupReplyBeforeDurable = 13 "group-reply-before-durable",
+    /// A coordinator answers from its memory without confirming that it still owns the log.
+    DeposedCoordinatorAnswers = 13 "deposed-coordinator-answers",
+    /// Coordinators append without a fence or a condition on the tail.
+    CoordinatorUnfenced = 13 "coordinator-unfenced",
+    /// A shard's log is trimmed before its snapshot is written.
+    GroupsTrimmedBeforeSnapshot = 13 "groups-trimmed-before-snapshot",
+    /// A member of an earlier generation may commit.
+    GroupGenerationUnchecked = 13 "group-generation-unchecked",
+    /// Assignments exist only in the coordinator's memory.
+    AssignmentNotStored = 13 "assignment-not-stored",
+    /// A member's session never expires.
+    SilentConsumerKept = 13 "silent-consumer-kept",
+    /// A static member is still accepted after its successor has joined.
+    StaticMemberUnfenced = 13 "static-member-unfenced",
 }
 
 impl Mutant {
@@ -453,7 +470,7 @@ mod tests {
     fn names_and_families_name_every_mutant_once() {
         for (index, mutant) in Mutant::ALL.iter().enumerate() {
             assert_eq!(Mutant::of_name(mutant.name()), Some(*mutant));
-            assert!((1..=12).contains(&mutant.family()));
+            assert!((1..=13).contains(&mutant.family()));
             assert!(!Mutant::ALL[..index].contains(mutant));
         }
         assert_eq!(Mutant::of_name("none"), None);

@@ -8,6 +8,7 @@ mod backups;
 pub(super) mod bounds;
 mod catalog;
 pub(super) mod connections;
+pub(super) mod consumer_groups;
 mod durability;
 mod elections;
 mod epochs;

@@ -113,6 +113,14 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::ChangeDoneAtOnce
         | Mutant::HeldBeforeDurable
         | Mutant::WitnessDropsEarly => Some(Focus::Members),
+        Mutant::GroupReplyBeforeDurable
+        | Mutant::DeposedCoordinatorAnswers
+        | Mutant::CoordinatorUnfenced
+        | Mutant::GroupsTrimmedBeforeSnapshot
+        | Mutant::GroupGenerationUnchecked
+        | Mutant::AssignmentNotStored
+        | Mutant::SilentConsumerKept
+        | Mutant::StaticMemberUnfenced => Some(Focus::ConsumerGroups),
         Mutant::CutForgottenEarly => Some(Focus::LostVotes),
         Mutant::StopWithoutTransfer => Some(Focus::Stops),
         Mutant::ReleaseOfLaterLeases => Some(Focus::Transfers),

@@ -16,10 +16,10 @@ use loggos_node::node::AppliedSlot;
 
 use super::Violation;
 use crate::model::batch::{Append, Command};
-use crate::model::{Step, check_layout};
+use crate::model::{Decision, Step, check_layout};
 use crate::parts::coverage::{Check, Coverage};
 use crate::parts::history::{History, Kind, Outcome};
-use crate::parts::record::{Record, ValueId};
+use crate::parts::record::{OPAQUE_LOG, Record, ValueId};
 
 const NAME: &str = "exactly what was sent";
 
@@ -32,6 +32,8 @@ pub(super) struct Values {
     /// The size asked for and the operation, by its first value; filled as the history grows.
     sent: BTreeMap<ValueId, usize>,
     operations_known: usize,
+    /// The id of [`OPAQUE_LOG`], whose contents `consumer_groups` judges by their effect.
+    opaque_log: Option<LogId>,
     positions: BTreeMap<ValueId, (LogId, Position)>,
 }
 
@@ -76,8 +78,20 @@ impl Values {
         let slot = applied.slot;
         let bad = |text: String| Violation::new(NAME, format!("slot {slot}: {text}"));
         check_layout(steps, &applied.layout).map_err(bad)?;
+        for step in steps {
+            if let (Command::CreateLog { name: OPAQUE_LOG, .. }, Decision::LogCreated { log, .. }) =
+                (&step.command, step.decided)
+            {
+                self.opaque_log = Some(log);
+            }
+        }
         for step in steps.iter().filter(|step| step.adds) {
             if let Command::Append(append) = &step.command {
+                if self.opaque_log == Some(append.log) {
+                    let records = append.records.iter().map(Record::identify);
+                    self.logs.entry(append.log).or_default().extend(records);
+                    continue;
+                }
                 let (mut rest, mut merged) = (&append.records[..], Vec::new());
                 while !rest.is_empty() {
                     merged.push(self.check_append(slot, append.log, &mut rest, history)?);
@@ -92,8 +106,7 @@ impl Values {
             if let Command::Relocate(copies) = &step.command {
                 let originals = self.log(copies.log)[copies.first.0 as usize..].iter();
                 let mut pairs = originals.zip(&copies.records);
-                if let Some((sent, _)) =
-                    pairs.find(|(sent, to)| Record::read(&to.1) != Some(**sent))
+                if let Some((sent, _)) = pairs.find(|(sent, to)| Record::identify(&to.1) != **sent)
                 {
                     return Err(bad(format!("the copy of {} is not what was sent", sent.value)));
                 }

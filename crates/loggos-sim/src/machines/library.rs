@@ -6,6 +6,7 @@
 //! so a task learns of an event up to that much later. The same seed gives the same run.
 
 mod backups;
+mod consumer_groups;
 mod keys;
 mod network;
 mod producer;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use self::consumer_groups::GroupWorld;
 use self::network::{HostNet, SimTransport};
 use self::workload::{Report, Reports};
 use super::client::checklist::Demand;
@@ -108,6 +110,8 @@ struct LibraryClient {
 #[derive(Debug)]
 pub(crate) struct LibraryClients {
     clients: Vec<LibraryClient>,
+    /// Present if the clients also run a consumer group.
+    consumers: Option<GroupWorld>,
     /// Notified when a task has reported something or uses the network.
     wake: Arc<Notify>,
 }
@@ -127,7 +131,8 @@ impl LibraryClients {
             let reports = Arc::new(Reports::new(wake.clone()));
             LibraryClient { setup, host, reports, operations: Vec::new() }
         });
-        LibraryClients { clients: clients.collect(), wake }
+        let consumers = plan.environment.has_consumer_group.then(GroupWorld::default);
+        LibraryClients { clients: clients.collect(), consumers, wake }
     }
 
     pub(crate) fn on_event(&self, index: usize, event: Event<Chunk>) {
@@ -151,9 +156,12 @@ impl LibraryClients {
     pub(crate) fn spawn(&self, began: Instant) {
         for client in &self.clients {
             let mut setup = ClientSetup { began: Some(began), ..client.setup.clone() };
-            let reports = client.reports.clone();
+            let (reports, consumers) = (client.reports.clone(), self.consumers.clone());
             tokio::spawn(async move {
                 let client = workload::connect(&mut setup, &reports).await;
+                if let Some(world) = consumers {
+                    tokio::spawn(consumer_groups::run(client.clone(), setup.clone(), world));
+                }
                 if setup.uses_keys {
                     keys::start(&client, &setup, &reports).await;
                 }
@@ -194,6 +202,7 @@ impl LibraryClients {
         history: &mut History,
         coverage: &mut Coverage,
     ) -> Result<bool, Violation> {
+        self.consumers.iter().try_for_each(|world| world.report(coverage))?;
         let client = &mut self.clients[index];
         let id = u32::from(client.setup.id);
         let reports = client.reports.take();
@@ -222,6 +231,7 @@ impl LibraryClients {
 
     /// Permits new operations, or ends them.
     pub(crate) fn set_going(&self, goes_on: bool) {
+        self.consumers.iter().for_each(|world| world.set_going(goes_on));
         for client in &self.clients {
             client.reports.goes_on.store(goes_on, Ordering::Relaxed);
         }
@@ -238,12 +248,18 @@ impl LibraryClients {
                 client.reports.begin_checklist(appends, client.setup.must_follow);
             }
         }
+        self.consumers.iter().for_each(GroupWorld::begin_checklist);
         self.set_going(true);
     }
 
     /// What is left of each checklist.
     pub(crate) fn missing(&self) -> Vec<Vec<Demand>> {
-        self.clients.iter().map(|client| client.reports.missing()).collect()
+        let mut missing =
+            Vec::from_iter(self.clients.iter().map(|client| client.reports.missing()));
+        if self.consumers.as_ref().is_some_and(GroupWorld::lacks_commits) {
+            missing[0].push(Demand::GroupCommits);
+        }
+        missing
     }
 }
 

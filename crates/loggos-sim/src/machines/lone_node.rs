@@ -150,7 +150,7 @@ fn reply_of(response: &Response<'_>) -> Reply {
             let read = records.zip(times).map(|(record, timestamp_ms)| {
                 let parts = record.parts().expect("the record is valid");
                 let is_lost = parts.headers.iter().any(|(name, _)| name == LOST_HEADER);
-                ReadRecord { timestamp_ms, is_lost, content: Record::read(&parts) }
+                ReadRecord { timestamp_ms, is_lost, content: Some(Record::identify(&parts)) }
             });
             Ok(read.collect())
         }

@@ -200,6 +200,9 @@ named! {
     /// A check that had something to check.
     Check {
         LibraryCall = "call of the client library answered in time",
+        GroupMemberChecked = "member of a consumer group accepted only while current",
+        GroupAssignmentChecked = "assignment compared with the others of its generation",
+        GroupOffsetsChecked = "fetched offsets compared with the commits",
         KeyChangeChecked = "change of keys compared with the model",
         KeyReadChecked = "range of keys compared with the model",
         KeyEventChecked = "event of a watch compared with the model",

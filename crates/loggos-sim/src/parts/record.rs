@@ -14,6 +14,8 @@ use loggos_base::records::{KEY_HEADER, RecordParts};
 use loggos_base::rng::Rng;
 use loggos_client::NewRecord;
 
+use super::trace::digest;
+
 /// The client of a record and its number there. Unique in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ValueId {
@@ -21,6 +23,9 @@ pub struct ValueId {
     /// Its number among the client's records.
     pub number: u32,
 }
+
+/// The log that a group coordinator writes. Its records do not identify themselves.
+pub(crate) const OPAQUE_LOG: &str = "consumer-groups";
 
 /// The size of a record's name, and so the least size of a record.
 pub(crate) const NAME_SIZE: usize = 6;
@@ -83,6 +88,15 @@ impl Record {
         }
         let name = body[..NAME_SIZE].to_vec();
         NewRecord::new(body).with_key(name).with_timestamp_ms(self.value.number.into())
+    }
+
+    /// Like [`Record::read`], but names any other record by its digest and by client 0, which does
+    /// not exist. Copies of the records of [`OPAQUE_LOG`] are compared in this way.
+    pub(crate) fn identify(parts: &RecordParts<'_>) -> Record {
+        Record::read(parts).unwrap_or_else(|| {
+            let value = ValueId { client: 0, number: digest(parts.body) as u32 };
+            Record { value, size: parts.size() as u32 }
+        })
     }
 
     /// Reads a record back; `None` if no client makes such a record.

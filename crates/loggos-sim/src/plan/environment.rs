@@ -85,6 +85,8 @@ const QUEUED_SLOTS: u32 = 32;
 const MEMBERS_ONE_IN: u64 = 8;
 /// Every founder is replaced in one of so many of the other plans.
 const REPLACEMENT_ONE_IN: u64 = 16;
+/// The same for a consumer group.
+const CONSUMER_GROUPS_ONE_IN: u64 = 20;
 
 const MANY_LOGS: usize = 40;
 /// With light traffic, the longest pause between two appends, as a multiple of the time after which
@@ -111,6 +113,8 @@ pub struct Environment {
     pub corruptible_min: u64,
     /// Half of the nodes found the cluster, and the operator replaces them with the others.
     pub replaces_founders: bool,
+    /// The library clients also run a consumer group and its coordinators.
+    pub has_consumer_group: bool,
 }
 
 /// The limits of each node: the defaults, or some of them tiny. Those of the core are in
@@ -147,6 +151,7 @@ impl Default for Environment {
             start_max: Duration::ZERO,
             corruptible_min: 0,
             replaces_founders: false,
+            has_consumer_group: false,
         }
     }
 }
@@ -215,7 +220,8 @@ pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
     let members = &mut Stream::Members.rng(plan.seed);
     let changes = (members.below(MEMBERS_ONE_IN) == 0).then_some(Focus::Members);
     let replaces = (members.below(REPLACEMENT_ONE_IN) == 0).then_some(Focus::Replacement);
-    let given = limits.focus.or(changes).or(replaces);
+    let consumes = (members.below(CONSUMER_GROUPS_ONE_IN) == 0).then_some(Focus::ConsumerGroups);
+    let given = limits.focus.or(changes).or(replaces).or(consumes);
     if rng.below(2) > 0 && given.is_none() {
         return add_classes(plan, draw_classes(rng), limits);
     }

@@ -24,9 +24,10 @@ const OPERATIONS_MAX: u64 = 10_000;
 named! {
     /// What a plan is about.
     Focus {
-        // The first two are drawn apart from the others, and more often.
+        // The first three are drawn apart from the others, and more often.
         Members = "members",
         Replacement = "replacement",
+        ConsumerGroups = "consumer-groups",
         WrongDisks = "wrong-disks",
         OldCopies = "old-copies",
         LostVotes = "lost-votes",
@@ -56,7 +57,7 @@ impl Focus {
         use Focus::*;
         let twice = [Transfers, ReadErrors];
         let thrice = [RuinedDisks, LyingDisks, Recoveries, Stops, WrongDisks, Scans];
-        pick(rng, &[&Focus::ALL[2..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
+        pick(rng, &[&Focus::ALL[3..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
     }
 
     /// Draws one of those whose events are the rarest, or none.
@@ -75,6 +76,7 @@ impl Focus {
             }
             Focus::Members => &[MembersChanged],
             Focus::Replacement => &[MembersChanged, LogTrimmed],
+            Focus::ConsumerGroups => &[Kill, PowerCutAll, Pause, PartitionIsolate, ConnectionReset],
             Focus::OldCopies => &[DiskOldCopy],
             Focus::LostVotes => &[PowerCutAllBitRot],
             Focus::Transfers => &[TransferStruck, TransferDelayed],
@@ -133,6 +135,7 @@ impl Focus {
                 shape_small_segments(plan);
                 (plan.strike_every, plan.environment.replaces_founders) = (timeout * 2, true);
             }
+            Focus::ConsumerGroups => shape_consumer_group(plan, limits),
             Focus::OldCopies => plan.nodes = 5,
             Focus::Recoveries => (plan.nodes, plan.groups) = (5, 1),
             Focus::StalledTargets => (plan.groups, plan.core.disk_stall_timeout) = (1, timeout),
@@ -241,6 +244,15 @@ fn shape_quick_cluster(plan: &mut Plan, rng: &mut Rng) {
         timeout: timeout * 4,
         ..plan.workload.clone()
     };
+}
+
+/// Three gateways compete for a consumer group, and have time for a rebalance between two strikes.
+fn shape_consumer_group(plan: &mut Plan, limits: &Limits) {
+    (plan.nodes, plan.clients, plan.library_clients) = (3, 1, limits.clients_max.min(3));
+    plan.strike_every = plan.core.election_timeout * 10;
+    plan.session_limits = Default::default();
+    (plan.groups, plan.safety) = (1, SAFETY * 2 / 3);
+    plan.environment.has_consumer_group = true;
 }
 
 /// The members change among so many nodes.

@@ -60,6 +60,14 @@ fn damaged_slot_holds_no_snapshot_up() {
 }
 
 #[test]
+fn consumer_groups_hold_and_replay() {
+    let limits = Limits { focus: Some(Focus::ConsumerGroups), ..Limits::default() };
+    let [first, second] = [1, 1].map(|seed| clean(run(seed, &limits)));
+    assert_eq!(first.trace_hash, second.trace_hash);
+    assert!(first.coverage.get(Check::GroupOffsetsChecked) > 20, "{:?}", first.coverage);
+}
+
+#[test]
 fn same_seed_gives_same_run() {
     for seed in [3, 11] {
         let (first, second) = (expect_clean(seed), expect_clean(seed));

@@ -27,6 +27,8 @@ pub(crate) enum Demand {
     /// A follower that gets all records up to the tail at its begin.
     Follow,
     CreateLog,
+    /// A commit in every partition of the consumer group, which its members fulfil together.
+    GroupCommits,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -138,7 +138,7 @@ impl SimClient {
             Demand::Read(level) => read(tail_seen.saturating_sub(1).max(first_seen), level),
             Demand::LongPoll => read(tail_seen.max(first_seen), ReadLevel::ReadIndex),
             Demand::Tail => Some(Kind::Tail { level: ReadLevel::ReadIndex, tail }),
-            Demand::Append | Demand::Follow | Demand::CreateLog => None,
+            Demand::Append | Demand::Follow | Demand::CreateLog | Demand::GroupCommits => None,
         }
     }
 

@@ -58,6 +58,6 @@ fn records_of(run: &Run) -> impl Iterator<Item = CopiedRecord> + '_ {
         log: LogId(run.log).within_group(),
         position: Position(position),
         timestamp_ms: run.timestamp_ms,
-        content: record.ok().and_then(|record| Record::read(&record.parts().ok()?)),
+        content: record.ok().and_then(|record| Some(Record::identify(&record.parts().ok()?))),
     })
 }

@@ -303,6 +303,7 @@ async fn work(worker: u32, setup: ClientSetup, log: Arc<Log>, reports: Arc<Repor
                 }
                 Demand::Tail => tail(worker, &log, &reports, &mut rng).await,
                 Demand::CreateLog => create_log(&setup, &log, &reports).await,
+                Demand::GroupCommits => unreachable!("no single client has this demand"),
                 Demand::Append | Demand::Follow => {
                     append(worker, &setup, &log, &reports, &mut rng).await
                 }

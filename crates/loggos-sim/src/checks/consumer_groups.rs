@@ -1,0 +1,114 @@
+//! Kafka's consumer groups, as their members see them.
+//!
+//! Properties, whichever coordinator replies:
+//!
+//! - No committed offset goes back, and none is invented. Consumers only ever advance the offsets
+//!   that they have fetched, so a decrease means a lost commit or an accepted stale one.
+//! - No generation goes back, and each has one assignment.
+//! - A member is rejected once a later generation, or its own successor, has been announced.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_kafka::groups::{Claim, Identity};
+
+use super::Violation;
+
+const NAME: &str = "consumer groups";
+pub(crate) const PARTITIONS: usize = 6;
+
+/// The offset of each partition. Zero stands for none.
+pub(crate) type Offsets = [i64; PARTITIONS];
+
+/// What replies have established. A request is judged by the facts at the time it was sent.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Facts {
+    generation: i32,
+    offsets: Offsets,
+    /// The former ids of static members.
+    replaced: BTreeSet<String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct GroupChecker {
+    facts: Facts,
+    /// The highest offsets that any commit has carried.
+    sent: Offsets,
+    /// The number of each generation's assignment.
+    assignments: BTreeMap<i32, u64>,
+    /// The latest member id of each instance id.
+    instances: BTreeMap<String, String>,
+}
+
+fn raise(highest: &mut Offsets, offsets: &Offsets) {
+    highest.iter_mut().zip(offsets).for_each(|(highest, offset)| *highest = *offset.max(highest));
+}
+
+impl GroupChecker {
+    pub(crate) fn facts(&self) -> Facts {
+        self.facts.clone()
+    }
+
+    pub(crate) fn joined(&mut self, before: &Facts, claim: &Claim) -> Result<(), Violation> {
+        self.facts.generation = self.facts.generation.max(claim.generation);
+        if let Identity { member, instance: Some(instance) } = &claim.identity {
+            let former = self.instances.insert(instance.clone(), member.clone());
+            self.facts.replaced.extend(former.filter(|former| former != member));
+        }
+        before.check_current(claim)
+    }
+
+    /// `number` identifies the assignment, and is `None` if the member received nothing.
+    pub(crate) fn assigned(
+        &mut self,
+        generation: i32,
+        number: Option<u64>,
+    ) -> Result<(), Violation> {
+        let first = number.map(|number| *self.assignments.entry(generation).or_insert(number));
+        if number.is_none() || first != number {
+            let text =
+                format!("generation {generation} has the assignments {first:?} and {number:?}");
+            return Err(Violation::new(NAME, text));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn commit_sent(&mut self, offsets: &Offsets) {
+        raise(&mut self.sent, offsets);
+    }
+
+    pub(crate) fn committed(
+        &mut self,
+        before: &Facts,
+        claim: &Claim,
+        offsets: &Offsets,
+    ) -> Result<(), Violation> {
+        raise(&mut self.facts.offsets, offsets);
+        before.check_current(claim)
+    }
+
+    pub(crate) fn fetched(&mut self, before: &Facts, offsets: &Offsets) -> Result<(), Violation> {
+        raise(&mut self.facts.offsets, offsets);
+        for (partition, offset) in offsets.iter().enumerate() {
+            let possible = before.offsets[partition]..=self.sent[partition];
+            if !possible.contains(offset) {
+                let text = format!("partition {partition} has offset {offset}, not {possible:?}");
+                return Err(Violation::new(NAME, text));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Facts {
+    /// Checks a claim that a coordinator has accepted.
+    pub(crate) fn check_current(&self, claim: &Claim) -> Result<(), Violation> {
+        let text = if claim.generation < self.generation {
+            format!("{claim:?} is accepted after generation {}", self.generation)
+        } else if self.replaced.contains(&claim.identity.member) {
+            format!("{claim:?} is accepted after it was replaced")
+        } else {
+            return Ok(());
+        };
+        Err(Violation::new(NAME, text))
+    }
+}
