@@ -43,6 +43,8 @@ pub(crate) enum BackupError {
          would lose their timestamps: restore to a new cluster that runs this version"
     )]
     TimestampsLost,
+    #[error("all logs were written, but Kafka's topics and offsets cannot be checked: {0}")]
+    Kafka(String),
     #[error(transparent)]
     Keys(#[from] KvError),
     #[error(transparent)]

@@ -17,6 +17,7 @@ use loggos_base::{
 use loggos_client::blocking::Client;
 use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel, Token};
+use loggos_kafka::groups::rewind_offsets;
 use loggos_state::{BATCH_HEADER_SIZE, BatchBuilder, Command, CommandKind, command_size_max};
 use serde::Serialize;
 
@@ -31,6 +32,7 @@ use super::tokens::SavedToken;
 
 /// The feature level at which a group holds more than 65,536 logs.
 const MANY_LOGS_FEATURE_LEVEL: u16 = 1;
+const KAFKA_CATALOG: &str = "loggos/kafka/topics";
 /// How long raising the feature level may take.
 const UPGRADE_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -179,6 +181,10 @@ impl<'a> RestorePlan<'a> {
                 "these logs may lack records of the target time, which were trimmed before a \
                  backup copied them: {names}{more}"
             ));
+        }
+        if self.until_ms.is_some() && self.logs.values().any(|log| log.name == KAFKA_CATALOG) {
+            let why = "Kafka's topics and offsets may not match their logs between two points";
+            lines.push(format!("{why}; prefer --point"));
         }
         let last = self.last_point();
         match self.base.map(|base| base.number) {
@@ -375,6 +381,10 @@ impl RestoreTarget {
             if log.retention != Retention::default() {
                 client.set_retention(log.retention)?;
             }
+        }
+        if logs.iter().any(|log| log.name == KAFKA_CATALOG) {
+            let rewound = self.client.block_on(async |to| rewind_offsets(to).await);
+            rewound.map_err(|error| BackupError::Kafka(error.to_string()))?;
         }
         self.client.close();
         Ok(())

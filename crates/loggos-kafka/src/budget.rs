@@ -19,7 +19,7 @@ pub(crate) struct Budgets {
     pub(crate) requests: Budget,
     /// Translated batches that are not yet durable.
     pub(crate) appends: Budget,
-    /// Fetched records that are not yet sent.
+    /// Fetched records and other large responses that are not yet sent.
     pub(crate) fetches: Budget,
 }
 

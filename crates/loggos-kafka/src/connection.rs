@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::accounts::Usage;
 use crate::api::{Fetch, FirstBatches, Key, Produce, Request};
 use crate::app::App;
-use crate::budget::Reservation;
+use crate::budget::{Reservation, SHARE_BYTES};
 use crate::caller::Caller;
 use crate::metrics::METRICS;
 use frames::{Closed, FrameReader};
@@ -32,6 +32,8 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(600);
 const LOGIN_GRACE: Duration = Duration::from_secs(2);
 /// Nodes check the token of each append and read, so the gateway checks it only this often.
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const SMALL_RESPONSE_BYTES_MAX: usize = 32 * 1024;
+const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves a connection until it ends, or until `stop` completes.
@@ -88,6 +90,16 @@ async fn run(
     };
     // Batches that were accepted are still answered after the last request.
     tokio::try_join!(biased; receive.map(Ok), responses::send_all(queue, writer))?.0
+}
+
+/// Counts a large response against the budget. The response already exists, so it cannot wait long.
+async fn reserve_response(caller: &Caller, size: usize) -> Result<Reservation, Closed> {
+    if size <= SMALL_RESPONSE_BYTES_MAX {
+        return Ok(Reservation::default());
+    }
+    let reserved = caller.account.budgets.fetches.reserve(size.min(SHARE_BYTES));
+    let reserved = timeout(RESPONSE_WAIT_MAX, reserved).await;
+    reserved.map_err(|_| Closed::because("too many large responses are waiting to be read"))
 }
 
 struct Connection {
@@ -156,14 +168,16 @@ impl Connection {
                 let fetch = Fetch::decode(&mut request.body)?;
                 return Ok(fetch.serve(&self.caller, &mut self.fetch_start, &mut out).await);
             }
-            request.serve(&self.caller, &mut out).await.map(|()| Reservation::default())
+            request.serve(&self.caller, &mut out).await?;
+            reserve_response(&self.caller, out.size()).await
         };
-        // Other requests take effect even if the client does not wait for the response.
         let may_wait_long = matches!(key, Key::Fetch | Key::JoinGroup | Key::SyncGroup);
+        // A client that has left may have committed a higher offset on another connection.
+        let needs_client = may_wait_long || key == Key::OffsetCommit;
         let memory = tokio::select! {
             biased;
             memory = serve => memory?,
-            () = self.reader.closed(), if may_wait_long => return Err(Closed::Disconnected),
+            () = self.reader.closed(), if needs_client => return Err(Closed::Disconnected),
             closed = frames::stalled(held, Duration::MAX), if may_wait_long => return Err(closed),
         };
         self.responses.push(Response::Ready(memory), out, self.responses.take_turn(1).await);

@@ -1,8 +1,8 @@
 //! Consumer groups and their committed offsets.
 //!
 //! A group's name assigns it to one of a fixed number of *shards*. Each shard has a log, and the
-//! gateway at that log's leader is its coordinator. Apart from [`report`], the public items exist
-//! for the simulator.
+//! gateway at that log's leader is its coordinator. Apart from [`report`] and [`rewind_offsets`],
+//! the public items exist for the simulator.
 
 mod coordinator;
 mod driver;
@@ -14,6 +14,7 @@ mod names;
 mod offsets;
 mod record;
 pub mod report;
+mod rewind;
 mod settings;
 mod shard;
 mod step;
@@ -28,6 +29,7 @@ pub use messages::{
 };
 pub(crate) use names::scope_name;
 pub(crate) use offsets::METADATA_BYTES_MAX;
+pub use rewind::rewind_offsets;
 pub use settings::Settings;
 pub use shard::Shard;
 

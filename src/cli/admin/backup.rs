@@ -149,7 +149,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
         let on_read = progress("restored", u64::MAX);
         target.restore(&plan, &contents, on_read).map_err(|error| {
             let advice = match error {
-                BackupError::NoRoom(_) | BackupError::TimestampsLost => "",
+                BackupError::NoRoom(_) | BackupError::TimestampsLost | BackupError::Kafka(_) => "",
                 _ => ": run the command again with --resume",
             };
             CliError::unknown(format!("{error}; the set may be partly restored{advice}"))

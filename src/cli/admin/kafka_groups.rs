@@ -8,6 +8,9 @@ use crate::cli::client::targets::connect;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
+/// Clients choose their own names, of almost any length. `--json` prints them in full.
+const CELL_CHARS_MAX: usize = 1024;
+
 pub(crate) fn run(args: &KafkaGroupsArgs) -> Result<(), CliError> {
     let groups = connect(&args.target)?.block_on(async |client| read_all(client).await);
     let mut groups = groups.map_err(CliError::failed)?;
@@ -59,7 +62,7 @@ fn details(group: &GroupReport) -> String {
 
 /// Clients choose the names, so control characters must not reach the terminal.
 fn cell(value: impl ToString) -> String {
-    value.to_string().escape_debug().to_string()
+    value.to_string().escape_debug().take(CELL_CHARS_MAX).collect()
 }
 
 fn optional(value: Option<impl ToString>) -> String {

@@ -44,7 +44,7 @@ async fn trim(caller: &Caller, name: &str, index: i32, offset: i64) -> Result<Po
 impl Call for DeleteRecords {
     fn decode(input: &mut Reader) -> Decoded<Self> {
         let topics = input.structs(|input| {
-            Ok((input.string()?, input.structs(|input| Ok((input.i32()?, input.i64()?)))?))
+            Ok((input.topic_name()?, input.structs(|input| Ok((input.i32()?, input.i64()?)))?))
         })?;
         let _timeout_ms = input.i32()?;
         Ok(DeleteRecords { topics })

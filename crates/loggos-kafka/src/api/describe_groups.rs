@@ -7,8 +7,9 @@ use crate::error::Code;
 use crate::groups::{Description, State};
 use crate::wire::{Decoded, Reader, Writer};
 
-/// Kafka's bits for reading, deleting and describing. Access to a group includes all three.
-const OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8;
+/// Kafka's bits for reading and describing a group, and for deleting it.
+const USE_OPERATIONS: i32 = 1 << 3 | 1 << 8;
+const DELETE_OPERATION: i32 = 1 << 6;
 
 pub(super) struct DescribeGroups {
     groups: Vec<String>,
@@ -26,6 +27,8 @@ impl Call for DescribeGroups {
         for group in &self.groups {
             results.push((group, async { shard(caller, group)?.describe(group).await }.await));
         }
+        let may_delete = caller.account.token.has(loggos_client::Action::Manage);
+        let operations = USE_OPERATIONS | if may_delete { DELETE_OPERATION } else { 0 };
         out.since(1, Writer::throttle_time);
         out.structs(results, |out, (group, result)| {
             let (code, state) = match &result {
@@ -38,7 +41,7 @@ impl Call for DescribeGroups {
             out.string(state);
             write_description(out, result.unwrap_or_default());
             let has_operations = self.wants_operations && code == Code::None;
-            out.since(3, |out| out.i32(if has_operations { OPERATIONS } else { i32::MIN }));
+            out.since(3, |out| out.i32(if has_operations { operations } else { i32::MIN }));
         });
     }
 }

@@ -9,7 +9,10 @@ use crate::caller::Caller;
 use crate::error::Code;
 use crate::groups::{Claim, Identity, Partitions, Shard, scope_name};
 use crate::topics::{Topic, log_name};
-use crate::wire::{Decoded, Reader};
+use crate::wire::{Decoded, Malformed, Reader};
+
+/// Each group of a request costs a round trip to a quorum.
+const GROUPS_MAX: usize = 10_000;
 
 /// Reads a member id, and the instance id that follows it from version `instance_since` on.
 pub(super) fn read_identity(input: &mut Reader, instance_since: i16) -> Decoded<Identity> {
@@ -28,7 +31,7 @@ pub(super) fn read_claim(input: &mut Reader, instance_since: i16) -> Decoded<Cla
 pub(super) fn read_group_names(input: &mut Reader) -> Decoded<Vec<String>> {
     let (mut names, mut seen) = (input.array(Reader::string)?, BTreeSet::new());
     names.retain(|name| seen.insert(name.clone()));
-    Ok(names)
+    if names.len() > GROUPS_MAX { Err(Malformed("it names too many groups")) } else { Ok(names) }
 }
 
 /// Merges repeated topics and partitions.
@@ -48,15 +51,17 @@ pub(super) fn shard<'a>(caller: &'a Caller, group: &str) -> Result<&'a Shard, Co
     is_permitted.then(|| caller.app.groups.shard(group)).ok_or(Code::GroupAuthorizationFailed)
 }
 
-/// Like [`shard`], for an action that must be in the audit log before it happens.
+/// Like [`shard`], for a deletion. That needs more rights, and is audited before it happens.
 pub(super) async fn audited_shard<'a>(
     caller: &'a Caller,
     action: &str,
     group: &str,
 ) -> Result<&'a Shard, Code> {
-    let shard = shard(caller, group)?;
+    if !caller.permits(Action::Manage, &scope_name(group)) {
+        return Err(Code::GroupAuthorizationFailed);
+    }
     caller.audit(action, &scope_name(group)).await.or(Err(Code::CoordinatorNotAvailable))?;
-    Ok(shard)
+    Ok(caller.app.groups.shard(group))
 }
 
 /// Offsets belong to a topic's id, so a stale cache would lose those of a topic that was just

@@ -60,7 +60,7 @@ impl Call for OffsetCommit {
             let _retention_ms = input.i64()?;
         }
         let topics =
-            input.structs(|input| Ok((input.string()?, input.structs(read_partition)?)))?;
+            input.structs(|input| Ok((input.topic_name()?, input.structs(read_partition)?)))?;
         Ok(Self { group, claim, topics })
     }
 

@@ -40,7 +40,8 @@ impl OffsetDelete {
 impl Call for OffsetDelete {
     fn decode(input: &mut Reader) -> Decoded<Self> {
         let group = input.string()?;
-        let topics = input.structs(|input| Ok((input.string()?, input.structs(Reader::i32)?)))?;
+        let topics =
+            input.structs(|input| Ok((input.topic_name()?, input.structs(Reader::i32)?)))?;
         Ok(Self { group, topics: merge(topics) })
     }
 

@@ -37,7 +37,7 @@ impl Call for OffsetFetch {
     fn decode(input: &mut Reader) -> Decoded<Self> {
         let group = input.string()?;
         let topics =
-            input.nullable_structs(|input| Ok((input.string()?, input.array(Reader::i32)?)))?;
+            input.nullable_structs(|input| Ok((input.topic_name()?, input.array(Reader::i32)?)))?;
         let _require_stable = input.since(7, Reader::bool)?;
         Ok(Self { group, wanted: topics.map(merge) })
     }

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use loggos_client::ClientError;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, sleep};
 
 use super::tls::Socket;
@@ -21,6 +21,7 @@ const SMALL_REQUEST_BYTES_MAX: usize = 16 * 1024;
 const CONTENDED_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long one message may take to transfer otherwise.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(300);
+const READ_BYTES: usize = 8 * 1024;
 const SLICES_MAX: usize = 256;
 
 /// Why a connection ends.
@@ -75,24 +76,33 @@ pub(super) async fn stalled(held: &Reservation, time_max: Duration) -> Closed {
 
 pub(super) fn split(socket: Box<dyn Socket>) -> (FrameReader, FrameWriter) {
     let (input, output) = tokio::io::split(socket);
-    let reader = FrameReader { input: BufReader::new(input), returned: None, size: None };
+    let reader = FrameReader { input, buffer: BytesMut::new(), returned: None };
     (reader, FrameWriter { output, chunks: VecDeque::new() })
 }
 
 pub(super) struct FrameReader {
-    input: BufReader<ReadHalf<Box<dyn Socket>>>,
+    input: ReadHalf<Box<dyn Socket>>,
+    /// Starts with the size of the next frame.
+    buffer: BytesMut,
     /// A frame that was put back.
     returned: Option<Bytes>,
-    /// The size of the next frame, if it has been read.
-    size: Option<usize>,
 }
 
 impl FrameReader {
+    async fn fill(&mut self) -> Result<(), Closed> {
+        self.buffer.reserve(READ_BYTES);
+        if self.input.read_buf(&mut self.buffer).await? == 0 {
+            Err(Closed::Disconnected)
+        } else {
+            Ok(())
+        }
+    }
+
     async fn next_size(&mut self) -> Result<usize, Closed> {
-        let size = match self.size {
-            Some(size) => size,
-            None => *self.size.insert(self.input.read_u32().await? as usize),
-        };
+        while self.buffer.len() < size_of::<u32>() {
+            self.fill().await?;
+        }
+        let size = (&self.buffer[..]).get_u32() as usize;
         if size > REQUEST_BYTES_MAX {
             return Err(Closed::because(format!(
                 "a request of {size} bytes is over the limit of {REQUEST_BYTES_MAX}; does the \
@@ -119,8 +129,9 @@ impl FrameReader {
     }
 
     async fn read_body(&mut self, held: &Reservation) -> Result<Bytes, Closed> {
-        let size = self.size.take().expect("the size is read first");
+        let size = self.buffer.get_u32() as usize;
         let mut frame = Vec::with_capacity(size).limit(size);
+        frame.put((&mut self.buffer).take(size));
         let read = async {
             while frame.has_remaining_mut() {
                 if self.input.read_buf(&mut frame).await? == 0 {
@@ -142,11 +153,14 @@ impl FrameReader {
         self.returned = Some(frame);
     }
 
-    /// Completes if the client disconnects without sending another request.
+    /// Completes if the client disconnects. Reads a little ahead to notice that.
     pub(super) async fn closed(&mut self) {
-        if self.input.fill_buf().await.is_ok_and(|bytes| !bytes.is_empty()) {
-            std::future::pending().await
+        while self.buffer.len() < SMALL_REQUEST_BYTES_MAX {
+            if self.fill().await.is_err() {
+                return;
+            }
         }
+        std::future::pending().await
     }
 }
 
@@ -163,8 +177,7 @@ impl FrameWriter {
     /// Ends a message, and buffers it.
     pub(super) fn push(&mut self, mut message: Writer) {
         message.tags();
-        let chunks = message.into_chunks();
-        let size = chunks.iter().map(Bytes::len).sum::<usize>() as u32;
+        let (size, chunks) = (message.size() as u32, message.into_chunks());
         self.chunks.push_back(Bytes::copy_from_slice(&size.to_be_bytes()));
         self.chunks.extend(chunks.into_iter().filter(|chunk| !chunk.is_empty()));
     }

@@ -43,6 +43,10 @@ pub(super) async fn log_in(
         Closed::because(format!("the token `{}` has too many connections", account.token.name))
     })?;
     let client = account.client(&app.options).await?;
+    // The cached ids of logs would lead to other logs in a restored cluster.
+    if client.cluster_id().zip(app.client.cluster_id()).is_some_and(|(new, old)| new != old) {
+        return Err(Closed::because("the cluster was replaced; restart this gateway"));
+    }
     let (app, host) = (app.clone(), peer.ip().to_canonical());
     let caller = Caller {
         app,

@@ -112,6 +112,7 @@ impl Coordinator {
             group: name,
             settings: &self.settings,
             room_bytes: self.settings.bytes_max.saturating_sub(self.bytes),
+            rebalance_room_bytes: (self.settings.bytes_max / 4 * 5).saturating_sub(self.bytes),
             last_member_number: &mut self.last_member_number,
             effects: &mut self.effects,
         };

@@ -139,7 +139,8 @@ impl Membership {
         let known = self.members.find(&profile.identity);
         let is_new = known.is_none() && profile.identity.member.is_empty();
         if (is_new && self.members.by_id.len() + self.issued.len() >= MEMBERS_MAX)
-            || profile.bytes() > known.map_or(0, Profile::bytes) + step.room_bytes
+            || profile.bytes()
+                > known.map_or(step.room_bytes, |known| known.bytes() + step.rebalance_room_bytes)
         {
             return Err(Code::GroupMaxSizeReached);
         }
@@ -296,7 +297,8 @@ impl Membership {
     fn assign(&mut self, mut assignments: BTreeMap<String, Bytes>, step: &mut Step) {
         let freed: usize = self.members.by_id.values().map(|it| it.assignment.len()).sum();
         if assignments.values().any(|assignment| assignment.len() > MEMBER_BYTES_MAX)
-            || assignments.values().map(Bytes::len).sum::<usize>() > freed + step.room_bytes
+            || assignments.values().map(Bytes::len).sum::<usize>()
+                > freed + step.rebalance_room_bytes
         {
             let leader = self.members.by_id.get_mut(&self.header.leader);
             step.reject(leader.and_then(|it| it.wake(step.now)), Code::MessageTooLarge);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use loggos_client::{Action, Client, ClientError, LogId, LogStatus, ReadLevel, Token};
+use loggos_client::{Client, ClientError, ErrorCode, LogId, LogStatus, ReadLevel, Token};
 use serde::Serialize;
 
 use super::coordinator::Stored;
@@ -20,6 +20,8 @@ use crate::wire::{Decoded, Reader};
 const LEVEL: ReadLevel = ReadLevel::ReadIndex;
 /// How often a shard is read again after a trim has overtaken the read.
 const RETRIES_MAX: usize = 8;
+/// A row is many times larger than the assignment that it comes from.
+const PARTITION_ROWS_BYTES_MAX: usize = 128 << 20;
 const PAGE_LOGS: usize = 4096;
 const PARTITION_PREFIX: &str = "kafka/";
 
@@ -87,8 +89,7 @@ impl GroupReport {
     /// The part of the report that a token may see. `None` stands for all rights.
     pub fn visible_to(&self, token: Option<&Token>) -> Option<GroupReport> {
         let Some(token) = token else { return Some(self.clone()) };
-        let mut report =
-            token.permits(Action::Read, &scope_name(&self.name)).then(|| self.clone())?;
+        let mut report = token.sees(&scope_name(&self.name)).then(|| self.clone())?;
         report.partitions.retain(|it| token.sees(&topics::log_name(&it.topic, it.partition)));
         report.lag = total_lag(&report.partitions);
         Some(report)
@@ -118,10 +119,23 @@ pub async fn read_all(client: &Client) -> Result<Vec<GroupReport>, ClientError> 
     }
     // The ends are read after the offsets, so that no consumer seems to be ahead.
     let ends = read_ends(client).await?;
-    Ok(groups.into_iter().map(|(name, group)| report(name, &group, &ends)).collect())
+    let mut room_bytes = PARTITION_ROWS_BYTES_MAX;
+    let reports = groups.into_iter().map(|(name, group)| {
+        let report = report(name, &group, &ends);
+        room_bytes = room_bytes.checked_sub(report.partitions.iter().map(row_bytes).sum())?;
+        Some(report)
+    });
+    reports.collect::<Option<_>>().ok_or_else(|| ClientError::Server {
+        code: ErrorCode::LimitReached,
+        text: "the groups have too many partitions for one report; use Kafka's tools".to_owned(),
+    })
 }
 
-async fn read_shard(client: &Client, shard: usize) -> Result<Stored, ClientError> {
+fn row_bytes(row: &PartitionReport) -> usize {
+    size_of::<PartitionReport>() + row.topic.len() + row.member.as_ref().map_or(0, String::len)
+}
+
+pub(super) async fn read_shard(client: &Client, shard: usize) -> Result<Stored, ClientError> {
     let mut retries = 0;
     while let Some(status) = client.find_log(&log_name(shard), LEVEL).await? {
         match replay(client, &status).await {
@@ -133,12 +147,12 @@ async fn read_shard(client: &Client, shard: usize) -> Result<Stored, ClientError
 }
 
 /// A topic's id, and the end offsets of its partitions.
-struct TopicEnds {
-    id: u128,
-    partitions: BTreeMap<i32, u64>,
+pub(super) struct TopicEnds {
+    pub id: u128,
+    pub partitions: BTreeMap<i32, u64>,
 }
 
-async fn read_ends(client: &Client) -> Result<BTreeMap<String, TopicEnds>, ClientError> {
+pub(super) async fn read_ends(client: &Client) -> Result<BTreeMap<String, TopicEnds>, ClientError> {
     let (mut tails, mut after) = (BTreeMap::new(), PARTITION_PREFIX.to_owned());
     while after.starts_with(PARTITION_PREFIX) {
         let page = client.list_logs_after(&after, PAGE_LOGS, LEVEL).await?;

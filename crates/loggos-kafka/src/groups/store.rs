@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use loggos_client::{
-    AppendError, AppendOptions, Client, ClientError, FenceToken, LogConfig, LogId, LogStatus,
-    Position, ReadLevel, ReadOptions,
+    AppendError, AppendOptions, Client, ClientError, FenceToken, LOST_HEADER, LogConfig, LogId,
+    LogStatus, Position, ReadLevel, ReadOptions,
 };
 use loggos_protocol::APPEND_RECORDS_MAX;
 
@@ -107,7 +107,10 @@ pub(super) async fn replay(client: &Client, status: &LogStatus) -> Result<Stored
     while next.0 < status.tail {
         let batch = client.read(next, ReadOptions { level: LEVEL, ..Default::default() }).await?;
         for record in batch.iter() {
-            // Skipping a record could move an offset back.
+            if record.headers.iter().any(|(name, _)| name == LOST_HEADER) {
+                continue; // An operator has abandoned it.
+            }
+            // Skipping any other record could move an offset back.
             stored.replay(Record::decode(record.bytes).map_err(|why| ClientError::BadAnswer {
                 target: format!("the log {}", status.name),
                 why: format!("record {}: {why}", record.position),

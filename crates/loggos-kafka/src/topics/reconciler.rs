@@ -75,7 +75,10 @@ impl Reconciler<'_> {
                 return Ok(());
             }
             logs.extend(opened.iter().map(|(log, _)| log.log()));
-            opened.retain(|(_, retention)| *retention != Some(wanted));
+            // A restored topic only has to find its logs, which keep their own retention.
+            let is_changing = topic.phase == Phase::Changing;
+            opened
+                .retain(|(_, retention)| retention.is_none_or(|old| is_changing && old != wanted));
             if !opened.is_empty() {
                 let set = opened.iter().map(|(log, _)| log.set_retention(wanted));
                 let set = try_join_all(set).await;

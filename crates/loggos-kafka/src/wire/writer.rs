@@ -22,6 +22,11 @@ impl Writer {
         Writer { chunks: Vec::new(), bytes: Vec::with_capacity(128), version, is_flexible }
     }
 
+    /// The number of bytes written so far.
+    pub fn size(&self) -> usize {
+        self.chunks.iter().map(Bytes::len).sum::<usize>() + self.bytes.len()
+    }
+
     /// Returns the message as consecutive chunks.
     pub fn into_chunks(mut self) -> Vec<Bytes> {
         self.chunks.push(self.bytes.into());

@@ -134,6 +134,9 @@ fn offsets_survive_trims_and_a_restore_but_not_their_topic() {
     let (mut consumer, _) = Consumer::at_coordinator(&brokers, "g");
     assert_eq!(consumer.commit("t", 5, ""), Err(Code::UnknownTopicOrPartition.into()));
     ["t", "busy"].into_iter().for_each(|topic| consumer.kafka.create_topic(topic, 1));
+    for (topic, records) in [("t", 3), ("busy", 200)] {
+        consumer.kafka.produce(topic, 0, &batch(None, &vec![record(b"x"); records])).unwrap();
+    }
     assert_eq!(consumer.commit("t", 5, "old"), Ok(()));
     let long = "x".repeat(4097);
     assert_eq!(consumer.commit("t", 6, &long), Err(Code::OffsetMetadataTooLarge.into()));
@@ -147,7 +150,7 @@ fn offsets_survive_trims_and_a_restore_but_not_their_topic() {
     restored.command(&format!("restore --from {}/set", folder.path().display())).unwrap();
     assert!(restored.command("kafka groups g").unwrap().contains("130"));
     let (mut consumer, _) = Consumer::at_coordinator(&brokers, "g");
-    assert_eq!(consumer.fetch("t"), Ok((5, "old".into())));
+    assert_eq!(consumer.fetch("t"), Ok((3, "old".into())), "the restored partition ends at 3");
     assert_eq!(consumer.fetch("busy"), Ok((130, long[1..].into())));
 
     consumer.kafka.call(20, 1, |out| {
@@ -196,6 +199,9 @@ fn a_token_uses_and_sees_only_its_groups_and_topics() {
     assert_eq!(user.commit("t", 1, ""), Ok(()));
     assert_eq!(user.commit("hidden", 1, ""), Err(Code::TopicAuthorizationFailed.into()));
     assert_eq!(user.fetch("hidden"), Err(Code::TopicAuthorizationFailed.into()));
+    let mut deleted = user.kafka.call(42, 0, |out| out.array(["own"], Writer::string));
+    _ = (deleted.i32(), deleted.array(Reader::string));
+    assert_eq!(checked(&mut deleted), Err(Code::GroupAuthorizationFailed.into()));
     let mut listed = user.kafka.call(16, 0, |_| {});
     assert_eq!((listed.i16(), listed.array(Reader::string)), (Ok(0), Ok(vec!["own".into()])));
     user.group = "hidden\x1b";
