@@ -61,6 +61,8 @@ pub struct LocalOptions {
     pub keep_data: bool,
     /// Whether each node serves HTTP.
     pub http: bool,
+    /// Whether each node serves Kafka's protocol.
+    pub kafka: bool,
     /// Whether the nodes take TLS only.
     pub tls: bool,
     /// Whether they ask for a token.
@@ -173,7 +175,7 @@ impl LocalCluster {
         let in_parent = format!("a folder in {}", options.parent.display());
         let folder = Scratch::make(&options.parent, &options.executable);
         let folder = folder.map_err(system(in_parent))?;
-        let ports = if options.http { 2 * options.nodes } else { options.nodes };
+        let ports = options.nodes * (1 + usize::from(options.http) + usize::from(options.kafka));
         let mut addresses = free_addresses(ports).map_err(system("a free port"))?;
         let mut gateways = addresses.split_off(options.nodes);
         let members: Vec<_> =
@@ -202,10 +204,14 @@ impl LocalCluster {
             let number = index + 1;
             let data = data_of(cluster.path(), number);
             let log = cluster.path().join(format!("node{number}.log"));
-            let gateway = gateways.pop();
-            let child =
-                serve(options, &data, gateway.as_deref(), &cluster.keys.node_flags(number), &log)
-                    .map_err(system(format!("starting node {number}")))?;
+            let mut flags = cluster.keys.node_flags(number);
+            let mut listen = |flag: &str| {
+                gateways.pop().inspect(|address| flags.extend([flag.into(), address.into()]))
+            };
+            let http = options.http.then(|| listen("--http"));
+            let gateway = options.kafka.then(|| listen("--kafka")).or(http).flatten();
+            let child = serve(options, &data, &flags, &log)
+                .map_err(system(format!("starting node {number}")))?;
             cluster.nodes.push(Node { number, address, gateway, log, child });
         }
         cluster.found(options, stop)?;
@@ -261,7 +267,7 @@ impl LocalCluster {
         &self.keys.credentials
     }
 
-    /// Where the nodes serve HTTP.
+    /// Where the nodes serve Kafka's protocol, or else HTTP.
     pub fn gateways(&self) -> Vec<String> {
         self.nodes.iter().filter_map(|node| node.gateway.clone()).collect()
     }
@@ -401,18 +407,11 @@ fn format(
     }
 }
 
-fn serve(
-    options: &LocalOptions,
-    data: &Path,
-    http: Option<&str>,
-    flags: &[OsString],
-    log: &Path,
-) -> io::Result<Child> {
+fn serve(options: &LocalOptions, data: &Path, flags: &[OsString], log: &Path) -> io::Result<Child> {
     let log = File::create(log)?;
     command_without_settings(&options.executable)
         .arg("serve")
         .args(flags)
-        .args(http.map(|address| format!("--http={address}")))
         .arg("--data")
         .arg(data)
         .args(["--io", options.io])
@@ -498,6 +497,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let options = LocalOptions {
             http: false,
+            kafka: false,
             tls: false,
             tokens: false,
             executable: script(folder.path(), body),

@@ -7,7 +7,7 @@ use clap::builder::TypedValueParser;
 use clap::{Args, Subcommand};
 use loggos_base::limits::{GROUPS_MAX, MEMBERS_MAX};
 use loggos_flags::{MILLISECOND, Trimmed, item, time_as};
-use loggos_loadgen::http::{Protocol, STAMP_BYTES};
+use loggos_loadgen::gateway::{Protocol, STAMP_BYTES};
 use loggos_loadgen::payload::Payload;
 use loggos_loadgen::workload::{Pacing, ReadFrom, ReadLevel, Workload};
 use loggos_protocol::Compression;
@@ -82,8 +82,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',',
           value_parser = TargetParser)]
     pub target: Vec<HostPort>,
-    /// The protocol that the load uses. All except native append over HTTP/2 and subscribe with
-    /// Server-Sent Events; --target must then list gateways or another S2 server
+    /// The protocol that the load uses. All except native only append and subscribe; --target must
+    /// then list gateways, or other S2 servers or Kafka brokers
     #[arg(long, value_enum, default_value_t = Protocol::Native)]
     pub protocol: Protocol,
     /// Enable HTTP on the embedded cluster, even if the load does not use it
@@ -101,7 +101,7 @@ pub(crate) struct BenchArgs {
           conflicts_with_all = ["follow", "history"])]
     pub agents: Vec<HostPort>,
     /// The number of connections; a comma-separated list runs a sweep (see --record-bytes)
-    /// [default: 4, or as many as the groups, agents or HTTP logs need]
+    /// [default: 4, or as many as the groups, agents or gateway logs need]
     #[arg(long, value_name = "N,…", value_delimiter = ',',
           value_parser = item::<usize>)]
     pub connections: Vec<usize>,
@@ -370,7 +370,7 @@ impl BenchArgs {
         Ok(workloads)
     }
 
-    /// A connection belongs to one agent, and reaches one group, or over HTTP one log.
+    /// A connection belongs to one agent, and reaches one group, or through a gateway one log.
     fn connections_default(&self) -> usize {
         let logs = if self.protocol == Protocol::Native { 1 } else { self.logs };
         Workload::default().connections.max(self.groups.into()).max(self.agents.len()).max(logs)
@@ -456,6 +456,7 @@ mod tests {
             ("--groups 8", 8, None),
             ("--logs 6 --target a", 4, Some("a:7400")),
             ("--logs 6 --target a --protocol s2", 6, Some("a:7480")),
+            ("--logs 6 --target a --protocol kafka", 6, Some("a:9092")),
         ] {
             let Ok(Command::Bench(args)) = parse(&format!("loggos bench {flags}")) else {
                 panic!()

@@ -4,9 +4,9 @@ use std::ffi::OsString;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches};
-use loggos_loadgen::http::Protocol;
+use loggos_loadgen::gateway::Protocol;
 
-use super::target::{HTTP_PORT, with_default_port};
+use super::target::{HTTP_PORT, KAFKA_PORT, with_default_port};
 use super::{Cli, Command, LockArgs};
 
 /// The innermost subcommand of a command line, with its arguments as they were typed.
@@ -41,7 +41,8 @@ impl Invocation {
                 lease.wait = self.has("timeout").then_some(lease.at.target.timeout);
             }
             Command::Bench(args) if args.protocol != Protocol::Native => {
-                let gateway = |text| with_default_port(text, HTTP_PORT).expect("it is valid");
+                let port = if args.protocol == Protocol::Kafka { KAFKA_PORT } else { HTTP_PORT };
+                let gateway = |text| with_default_port(text, port).expect("it is valid");
                 args.target = self.values("target").map(gateway).collect();
             }
             _ => {}

@@ -11,6 +11,7 @@ use crate::cli::admin::members::HostPort;
 
 const NATIVE_PORT: u16 = 7400;
 pub(super) const HTTP_PORT: u16 = 7480;
+pub(super) const KAFKA_PORT: u16 = 9092;
 
 /// Parses `HOST:PORT`, or a host alone.
 pub(super) fn with_default_port(text: &str, port: u16) -> Result<HostPort, &'static str> {

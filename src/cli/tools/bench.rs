@@ -28,8 +28,8 @@ use loggos_client::blocking::Client;
 use loggos_client::{ChangeOptions, ClientOptions, MemberChange};
 use loggos_loadgen::agents::{self, AgentError};
 use loggos_loadgen::bench::{self, RunError};
+use loggos_loadgen::gateway::{self, Protocol};
 use loggos_loadgen::histogram::write_interval_log;
-use loggos_loadgen::http::{self, Protocol};
 use loggos_loadgen::local::LocalCluster;
 use loggos_loadgen::logs::LogsError;
 use loggos_loadgen::null;
@@ -242,7 +242,7 @@ impl Bench<'_> {
         if self.setup.args.protocol != Protocol::Native {
             options.addresses =
                 self.target.cluster().map_or(options.addresses, LocalCluster::gateways);
-            http::run(&options, self.setup.args.protocol, watch, &self.setup.stop).map_err(
+            gateway::run(&options, self.setup.args.protocol, watch, &self.setup.stop).map_err(
                 |error| {
                     CliError::usage(format!(
                         "the gateways {}: {error}",

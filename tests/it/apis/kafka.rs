@@ -2,6 +2,7 @@
 
 mod admin;
 mod brokers;
+mod bench;
 mod client;
 mod groups;
 mod records;

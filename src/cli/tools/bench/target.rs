@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use loggos_base::GroupId;
 use loggos_client::blocking::Client;
-use loggos_loadgen::http::Protocol;
+use loggos_loadgen::gateway::Protocol;
 use loggos_loadgen::local::{LEADER_TIMEOUT, LocalCluster, LocalError, LocalOptions};
 use loggos_loadgen::null::NullProcess;
 use loggos_loadgen::report::bytes;
@@ -104,7 +104,8 @@ fn start_cluster(
         folder.display(),
         bytes(preallocate_bytes as f64)
     );
-    let (io, http) = (io.name(), args.http || args.protocol != Protocol::Native);
+    let (io, kafka) = (io.name(), args.protocol == Protocol::Kafka);
+    let http = args.http || !(kafka || args.protocol == Protocol::Native);
     let options = LocalOptions {
         executable,
         nodes,
@@ -114,6 +115,7 @@ fn start_cluster(
         parent,
         keep_data,
         http,
+        kafka,
         tls: args.local_tls,
         tokens: args.local_tokens,
     };

@@ -1,12 +1,14 @@
-//! An append workload over HTTP/2: `bench --protocol s2`, `s2-unary` or `http`.
+//! An append workload through gateways: `bench --protocol s2`, `s2-unary`, `http` or `kafka`.
 //!
 //! Called by `cli` instead of `bench`, and collects the same statistics. It uses only public APIs,
-//! so it can also measure other S2 servers. Appends are never retried: a lost response counts as an
+//! so it can also measure other servers. Appends are never retried: a lost response counts as an
 //! unknown outcome.
 
 mod api;
 mod appender;
 mod follower;
+mod http;
+mod kafka;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -16,7 +18,7 @@ use std::time::SystemTime;
 use futures_util::future::try_join_all;
 use tokio::time::timeout;
 
-pub(crate) use api::HttpError;
+pub(crate) use api::GatewayError;
 pub use api::{Protocol, STAMP_BYTES};
 
 use super::clock::Nanos;
@@ -24,9 +26,13 @@ use super::collect::{Collector, INTERVALS_QUEUED_MAX};
 use super::run::{Observer, RunOptions, RunResult};
 use super::stats::Phases;
 use super::worker::{DRAIN_TIMEOUT, worker_count};
-use api::Log;
-use appender::{Appender, Link};
+use api::Endpoint;
+use appender::Appender;
 use follower::Followers;
+
+/// A gateway learns a moment later that its cluster is founded.
+const CREATE_RETRIES_MAX: usize = 30;
+const CREATE_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// Runs the load against the gateways at `options.addresses`. Setting `stop` ends it early.
 ///
@@ -37,28 +43,54 @@ pub fn run(
     protocol: Protocol,
     observer: &mut dyn Observer,
     stop: &Arc<AtomicBool>,
-) -> Result<RunResult, HttpError> {
-    let RunOptions { workload, addresses, credentials, cpus, .. } = options;
+) -> Result<RunResult, GatewayError> {
+    let RunOptions { workload, addresses, credentials, .. } = options;
+    // The writers of an S2 stream are fastest through one gateway.
+    let places =
+        (0..workload.logs).map(|index| format!("bench-{index:04}")).zip(addresses.iter().cycle());
+    if protocol == Protocol::Kafka {
+        let topics = places.map(|(name, address)| kafka::Topic::new(address, credentials, name));
+        run_on(&Vec::from_iter(topics), options, observer, stop)
+    } else {
+        let logs =
+            places.map(|(name, address)| http::Log::new(protocol, address, credentials, name));
+        run_on(&logs.collect::<Result<Vec<_>, _>>()?, options, observer, stop)
+    }
+}
+
+async fn create(log: &impl Endpoint) -> Result<(), GatewayError> {
+    for _ in 0..CREATE_RETRIES_MAX {
+        match log.create().await {
+            Err(error) if error.is_unavailable() => tokio::time::sleep(CREATE_PAUSE).await,
+            result => return result,
+        }
+    }
+    log.create().await
+}
+
+fn run_on(
+    logs: &[impl Endpoint],
+    options: &RunOptions,
+    observer: &mut dyn Observer,
+    stop: &Arc<AtomicBool>,
+) -> Result<RunResult, GatewayError> {
+    let RunOptions { workload, cpus, .. } = options;
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(worker_count(workload.connections, *cpus));
     let runtime = runtime.enable_all().build()?;
-    // The writers of an S2 stream are fastest through one gateway.
-    let log =
-        |index: usize| Log::new(protocol, &addresses[index % addresses.len()], credentials, index);
-    let logs: Vec<Log> = (0..workload.logs).map(log).collect::<Result<_, _>>()?;
     let in_turn = |count| logs.iter().cycle().take(count);
     let (links, events) = runtime.block_on(async {
         let (mut links, mut events) = (Vec::new(), Vec::new());
-        for log in &logs {
-            timeout(DRAIN_TIMEOUT, log.create()).await??;
+        for log in logs {
+            timeout(DRAIN_TIMEOUT, create(log)).await??;
         }
         for log in in_turn(workload.connections) {
-            links.push((log, timeout(DRAIN_TIMEOUT, Link::open(log)).await??));
+            links.push((log, timeout(DRAIN_TIMEOUT, log.open(workload)).await??));
         }
         for log in in_turn(workload.follow) {
             events.push(timeout(DRAIN_TIMEOUT, log.follow()).await??);
         }
-        Ok::<_, HttpError>((links, events))
+        Ok::<_, GatewayError>((links, events))
     })?;
 
     let (phases, began) = (Phases::of(workload, Nanos::now()), SystemTime::now() + workload.warmup);

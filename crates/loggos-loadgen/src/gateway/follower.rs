@@ -1,18 +1,16 @@
-//! The subscribers of an HTTP workload, which measure how long a record takes to arrive as a
-//! Server-Sent Event.
+//! The subscribers of a gateway, which measure how long a record takes to arrive.
 //!
 //! A subscriber parses only the timestamps in the records. If its stream ends, it counts as late
 //! and does not reconnect.
 
 use std::sync::{Arc, Mutex};
 
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
+use futures_util::StreamExt;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::api::{STAMP_BYTES, STAMP_MARK};
+use super::api::{Events, STAMP_BYTES, STAMP_MARK};
 use crate::clock::Nanos;
 use crate::follow::{Tally, report};
 use crate::report::FollowReport;
@@ -30,16 +28,16 @@ impl Followers {
     /// They end with the runtime.
     pub(super) fn start(
         runtime: &Runtime,
-        streams: Vec<Incoming>,
+        streams: Vec<Events>,
         workload: &Workload,
         phases: Phases,
     ) -> Followers {
         let (tally, bytes) = (Arc::new(Mutex::new(Tally::default())), workload.record_bytes);
-        let start = |mut events: Incoming| {
+        let start = |mut events: Events| {
             let ((count, received), tally, mut text) = (watch::channel(0), tally.clone(), vec![]);
             runtime.spawn(async move {
-                while let Some(Ok(frame)) = events.frame().await {
-                    text.extend_from_slice(&frame.into_data().unwrap_or_default());
+                while let Some(data) = events.next().await {
+                    text.extend_from_slice(&data);
                     let (now, stamps) = (Nanos::now(), take_stamps(&mut text));
                     let mut tally = tally.lock().expect("no follower panics with it");
                     stamps.iter().for_each(|at| tally.add_record(Some(*at), bytes, &phases, now));

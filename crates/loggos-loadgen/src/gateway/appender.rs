@@ -1,28 +1,17 @@
-//! One connection of an HTTP workload: sends appends when they are due and counts their outcomes.
+//! One connection to a gateway: sends appends when they are due and counts their outcomes.
 //!
 //! Guarantee: every append that was sent, or was due, ends as ok, failed or unknown.
 
-use std::collections::VecDeque;
-use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use futures_util::future::BoxFuture;
-use futures_util::stream::{FuturesUnordered, poll_fn};
-use futures_util::{FutureExt, StreamExt};
-use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::{Frame, Incoming};
-use hyper::client::conn::http2::SendRequest;
-use s2_api::v1::stream::s2s::{FrameDecoder, SessionMessage};
-use tokio::sync::mpsc;
+use futures_util::FutureExt;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::codec::Decoder;
 
-use super::api::{Body, HttpError, Log, Protocol, Template, send};
+use super::api::{Endpoint, GatewayError, Link, Reply};
 use crate::clock::Nanos;
 use crate::histogram::Latencies;
 use crate::schedule::Schedule;
@@ -33,94 +22,10 @@ use crate::workload::{Pacing, Workload};
 /// How long it waits at most before it looks at the clock, or connects again.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// When an append was started, and how it has ended.
-type Reply = (Nanos, Result<(), HttpError>);
-
-/// A connection with its appends in flight.
-pub(super) enum Link {
-    Unary { sender: SendRequest<Body>, pending: FuturesUnordered<BoxFuture<'static, Reply>> },
-    Session { session: Session, pending: VecDeque<Nanos> },
-}
-
-pub(super) struct Session {
-    /// Bounded by the appends in flight.
-    frames: mpsc::UnboundedSender<Bytes>,
-    acks: Incoming,
-    buffer: BytesMut,
-}
-
-impl Session {
-    async fn next_ack(&mut self) -> Result<(), HttpError> {
-        loop {
-            match FrameDecoder.decode(&mut self.buffer)? {
-                Some(SessionMessage::Regular(_)) => return Ok(()),
-                Some(SessionMessage::Terminal(end)) => {
-                    return Err(HttpError::Refused(end.status, end.body));
-                }
-                None => {}
-            }
-            let frame = self.acks.frame().await.ok_or(io::ErrorKind::UnexpectedEof);
-            let data = frame.map_err(io::Error::from)??.into_data();
-            self.buffer.extend_from_slice(&data.unwrap_or_default());
-        }
-    }
-}
-
-impl Link {
-    pub(super) async fn open(log: &Log) -> Result<Link, HttpError> {
-        let mut sender = log.connect().await?;
-        if log.protocol != Protocol::S2 {
-            return Ok(Link::Unary { sender, pending: FuturesUnordered::new() });
-        }
-        let (frames, mut queue) = mpsc::unbounded_channel();
-        let body = poll_fn(move |context| queue.poll_recv(context)).map(Frame::data).map(Ok);
-        let acks = send(&mut sender, log.append(Body::new(StreamBody::new(body)))).await?;
-        let session = Session { frames, acks, buffer: BytesMut::new() };
-        Ok(Link::Session { session, pending: VecDeque::new() })
-    }
-
-    fn in_flight(&self) -> usize {
-        match self {
-            Link::Unary { pending, .. } => pending.len(),
-            Link::Session { pending, .. } => pending.len(),
-        }
-    }
-
-    fn send(&mut self, log: &Log, template: &Template, due: &[Nanos]) {
-        match self {
-            Link::Unary { sender, pending } => pending.extend(due.iter().map(|&started| {
-                let response = send(sender, log.append(Full::new(template.at(started)).boxed()));
-                let answer = async { Ok(response.await?.collect().await.map(drop)?) };
-                answer.map(move |answer| (started, answer)).boxed()
-            })),
-            Link::Session { .. } if due.is_empty() => {}
-            Link::Session { session, pending } => {
-                let frames: Vec<Bytes> = due.iter().map(|started| template.at(*started)).collect();
-                pending.extend(due);
-                // Where the session has ended, its acknowledgements say why.
-                _ = session.frames.send(frames.concat().into());
-            }
-        }
-    }
-
-    /// `None`: nothing is in flight. May be dropped half way.
-    async fn next(&mut self) -> Option<Reply> {
-        match self {
-            Link::Unary { pending, .. } => pending.next().await,
-            Link::Session { pending, .. } if pending.is_empty() => None,
-            Link::Session { session, pending } => {
-                let ack = session.next_ack().await;
-                Some((pending.pop_front()?, ack))
-            }
-        }
-    }
-}
-
-pub(super) struct Appender {
+pub(super) struct Appender<E> {
     workload: Workload,
     phases: Phases,
-    log: Log,
-    template: Template,
+    log: E,
     schedule: Option<Schedule>,
     tally: Tally,
     lag: Latencies,
@@ -132,8 +37,8 @@ pub(super) struct Appender {
     first_error: Option<String>,
 }
 
-impl Appender {
-    pub(super) fn new(workload: &Workload, phases: Phases, index: usize, log: Log) -> Appender {
+impl<E: Endpoint> Appender<E> {
+    pub(super) fn new(workload: &Workload, phases: Phases, index: usize, log: E) -> Self {
         let schedule = match workload.pacing {
             Pacing::Closed => None,
             Pacing::Open { rate_per_s } => {
@@ -144,7 +49,6 @@ impl Appender {
         Appender {
             workload: workload.clone(),
             phases,
-            template: Template::new(log.protocol, workload),
             log,
             schedule,
             tally: Tally::default(),
@@ -159,7 +63,7 @@ impl Appender {
     /// Also returns how many records were acknowledged, those of the warm-up included.
     pub(super) async fn run(
         mut self,
-        mut link: Link,
+        mut link: E::Link,
         intervals: SyncSender<WorkerInterval>,
         stop: Arc<AtomicBool>,
     ) -> (WorkerResult, u64) {
@@ -188,16 +92,16 @@ impl Appender {
         self.finish(link).await
     }
 
-    async fn reconnect(&mut self, link: &mut Link) {
+    async fn reconnect(&mut self, link: &mut E::Link) {
         sleep(PAUSE).await;
-        match async { timeout(DRAIN_TIMEOUT, Link::open(&self.log)).await? }.await {
+        match async { timeout(DRAIN_TIMEOUT, self.log.open(&self.workload)).await? }.await {
             Ok(new) => (*link, self.has_failed) = (new, false),
             Err(error) => tracing::debug!(%error, "no connection to the gateway yet"),
         }
     }
 
     /// Returns when the next append is due, if there is room for it.
-    fn send_due(&mut self, link: &mut Link) -> Option<Nanos> {
+    fn send_due(&mut self, link: &mut E::Link) -> Option<Nanos> {
         let now = Nanos::now().min(Nanos(self.phases.measure_end.0 - 1));
         let room = if self.has_failed { 0 } else { self.workload.inflight - link.in_flight() };
         let next = |_| self.schedule.as_mut().map_or(Some(now), |times| times.take_due(now));
@@ -206,7 +110,7 @@ impl Appender {
             self.open += 1;
             self.lag.record(now.since(*started));
         }
-        link.send(&self.log, &self.template, &due);
+        link.send(&due);
         self.schedule.as_ref().filter(|_| due.len() < room).map(Schedule::next_due)
     }
 
@@ -224,7 +128,7 @@ impl Appender {
         }
     }
 
-    async fn finish(mut self, mut link: Link) -> (WorkerResult, u64) {
+    async fn finish(mut self, mut link: E::Link) -> (WorkerResult, u64) {
         let (begin, end) = (self.phases.measure_begin, self.phases.measure_end.min(Nanos::now()));
         self.send_due(&mut link);
         let drained = timeout(DRAIN_TIMEOUT, async {
@@ -233,7 +137,7 @@ impl Appender {
             }
         });
         if let Err(late) = drained.await {
-            self.first_error.get_or_insert_with(|| HttpError::from(late).to_string());
+            self.first_error.get_or_insert_with(|| GatewayError::from(late).to_string());
             self.tally.lost(&self.phases, begin, Loss::Unknown, self.open);
         }
         let unsent = self.schedule.as_ref().map_or(0, |times| times.untaken_between(begin, end));
