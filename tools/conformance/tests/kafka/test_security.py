@@ -39,7 +39,7 @@ def test_scopes_limit_topics(secure):
                     admin.create_partitions([NewPartitions(mine, 2)]),
                     admin.delete_records([TopicPartition(mine, 0, 1)])]:
         with pytest.raises(KafkaException, match="TOPIC_AUTHORIZATION_FAILED"):
-            results.popitem()[1].result()
+            next(iter(results.values())).result(60)
     assert (len(secure.read(mine)), len(secure.read(other))) == (1, 0)
 
 

@@ -8,13 +8,16 @@ import ssl
 import struct
 
 import pytest
-from brokers import unique
+from brokers import deliver, unique
 from codec import SCHEMAS, Codec, Connection, batch, find, text
 from confluent_kafka import KafkaError as Error
+from kafka.protocol.old import commit, list_offsets, produce
 from processes import wait_for
 
 ROUNDS = range(13)
 NAMES = {schema["apiKey"]: name for name, schema in SCHEMAS.items()}
+# Advertised versions that Java's codec no longer has. Those of Produce are refused, as in Kafka 4.
+REMOVED = {"Produce": [0, 1, 2], "ListOffsets": [0], "OffsetCommit": [1]}
 RETRIED = {Error.COORDINATOR_LOAD_IN_PROGRESS, Error.COORDINATOR_NOT_AVAILABLE}
 
 
@@ -32,8 +35,8 @@ class Round:
         for api in self.call("ApiVersions")["apiKeys"]:
             assert api["maxVersion"] in ROUNDS
             self.versions[NAMES[api["apiKey"]]] = min(max(number, api["minVersion"]), api["maxVersion"])
-        # As in Kafka 4, older versions are advertised but refused.
-        self.versions["Produce"] = max(self.versions["Produce"], 3)
+        for api, version in self.versions.items():
+            self.versions[api] = version + sum(old >= version for old in REMOVED.get(api, []))
         self.connect(cluster.kafka[1 + number % 3])
 
     def connect(self, address):
@@ -144,6 +147,35 @@ def test_every_version(secure, codec, number):
     for error in (0, Error.UNKNOWN_TOPIC_OR_PART):
         client.call("DeleteTopics", error, topicNames=[name], topics=[{"name": name}], timeoutMs=30_000)
     assert client.used == set(client.versions)
+
+
+def test_removed_versions_with_the_codec_of_kafka_python(secure, codec):
+    def exchange(request, response_type):
+        request.with_header()
+        client.connection.write_frame(request.encode(header=True))
+        body = client.connection.read_frame()[4:]
+        response = response_type.decode(body)
+        assert response.encode() == body
+        [(topic, [partition])] = response.get_item(response.SCHEMA.names[0])
+        assert topic == name
+        return partition
+
+    client, name = Round(secure, codec, 1), secure.topic()
+    deliver(secure.producer(), name, [{}] * 2)
+    client.connect("{host}:{port}".format(**client.call("FindCoordinator", key=name)))
+    for timestamp, offset in {-2: 0, -1: 2}.items():
+        request = list_offsets.ListOffsetsRequest_v0(-1, [(name, [(0, timestamp, 1)])])
+        assert exchange(request, list_offsets.ListOffsetsResponse_v0) == (0, 0, [offset])
+
+    request = commit.OffsetCommitRequest_v1(name, -1, "", [(name, [(0, 2, -1, "m")])])
+    wait_for(lambda: exchange(request, commit.OffsetCommitResponse_v1) == (0, 0), 30)
+    fetched = client.call("OffsetFetch", groupId=name, topics=[{"name": name, "partitionIndexes": [0]}])
+    assert (find(fetched, "committedOffset"), find(fetched, "metadata")) == ([2], ["m"])
+
+    for version in REMOVED["Produce"]:
+        request = produce.ProduceRequest[version](1, 1000, [(name, [(0, b"")])])
+        _, code, offset, *_ = exchange(request, produce.ProduceResponse[version])
+        assert code != 0 and offset == -1
 
 
 def test_a_newer_client_learns_the_versions(plain, codec):
