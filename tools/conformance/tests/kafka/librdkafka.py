@@ -67,7 +67,7 @@ def plan(numbers):
         if "omit" in rule:
             omitted |= dict.fromkeys(tests, rule["omit"])
             continue
-        if exceptions or "split" in rule:
+        if exceptions:
             subtests = [f"{name}:" for test in tests for name in subtest_functions(test) if name not in exceptions]
         jobs += [Job(number, scenario, subtest, tests, rule) for subtest in subtests + rule.get("also", [])]
     return jobs, omitted
@@ -89,16 +89,14 @@ def certificate_variables(cluster):
 
 
 def environment(cluster, patience):
-    # The suite skips its Java client unless the mechanism is empty.
-    config = {"sasl.mechanism": ""} | cluster.config | {"test.timeout.multiplier": patience, "log_level": 6}
+    config = cluster.config | {"test.timeout.multiplier": patience, "log_level": 6}
     variables = {}
     if cluster.secure:
         variables = certificate_variables(cluster)
         config |= {"ssl.certificate.location": variables["SSL_pub_pem"], "ssl.key.password": "password",
                    "ssl.key.location": variables["SSL_priv_pem"]}
     return {**os.environ, **variables, "RDKAFKA_TEST_CONF": properties(cluster.folder / "test.conf", config),
-            "BROKERS": cluster.bootstrap, "KAFKA_PATH": HERE, "KAFKA_JARS": TOOLS / "jars",
-            "LD_LIBRARY_PATH": f"{SOURCE}/src:{SOURCE}/src-cpp"}
+            "BROKERS": cluster.bootstrap, "KAFKA_PATH": HERE, "LD_LIBRARY_PATH": f"{SOURCE}/src:{SOURCE}/src-cpp"}
 
 
 def verdict(job, code, output):
