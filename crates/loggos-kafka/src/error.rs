@@ -69,7 +69,7 @@ impl From<Code> for i16 {
 impl Code {
     /// Adds a message for the user.
     pub(crate) fn because(self, message: impl ToString) -> Failure {
-        Failure { code: self, message: message.to_string() }
+        Failure { code: self, message: message.to_string(), records: Vec::new() }
     }
 
     /// The code that reports this result.
@@ -86,6 +86,8 @@ pub struct Failure {
     pub code: Code,
     /// The reason, in human-readable form.
     pub message: String,
+    /// The indexes of the records that caused a batch to be rejected, if they are known.
+    pub records: Vec<u32>,
 }
 
 impl Failure {

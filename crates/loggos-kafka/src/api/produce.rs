@@ -247,7 +247,11 @@ fn write_outcome(out: &mut Writer, (index, outcome): (i32, Result<Appended, Fail
     out.since(2, |out| out.i64(appended.and_then(|of| of.append_time_ms).unwrap_or(-1)));
     out.since(5, |out| out.i64(-1)); // The log's first offset is not known here.
     out.since(8, |out| {
-        out.empty_array(); // The errors of single records.
+        let invalid = outcome.as_ref().err().map_or(&[][..], |failure| &failure.records);
+        out.structs(invalid, |out, record| {
+            out.i32(*record as i32);
+            out.nullable_string(None); // The batch's message applies.
+        });
         out.nullable_string(Failure::message_of(&outcome));
     });
 }

@@ -16,6 +16,8 @@ const IF_OFFSET_HEADER: &str = "loggos-if-offset";
 const FENCE_HEADER: &str = "loggos-fence";
 /// How much larger a record with a key is when stored.
 const GROWTH_BYTES: usize = 22;
+/// The most records of one batch that a response names as invalid.
+const INVALID_RECORDS_MAX: usize = 64;
 
 /// The settings of a topic that affect its records.
 #[derive(Clone, Copy, Debug, Default)]
@@ -122,12 +124,12 @@ impl<'a> Batch<'a> {
         let expected_bytes = inflated.len() + records as usize * GROWTH_BYTES;
         let mut bytes = Vec::with_capacity(expected_bytes.min(LARGE_APPEND_BYTES_MAX));
         let (mut record, mut scratch, mut conditions) = Default::default();
-        let mut rest = &inflated[..];
+        let (mut rest, mut keyless) = (&inflated[..], Vec::new());
         for index in 0..records {
             read_record(&mut rest, base_ms, &mut record)
                 .ok_or_else(|| invalid(&format!("record {index} of the batch is malformed")))?;
-            if rules.requires_keys && record.key.is_none() {
-                return Err(invalid("a compacted topic requires a key in every record"));
+            if rules.requires_keys && record.key.is_none() && keyless.len() < INVALID_RECORDS_MAX {
+                keyless.push(index);
             }
             record.timestamp_ms = rules.append_time_ms.unwrap_or(record.timestamp_ms);
             if !record.headers.is_empty() {
@@ -144,6 +146,10 @@ impl<'a> Batch<'a> {
         }
         if !rest.is_empty() {
             return Err(invalid("the batch has more records than it declares"));
+        }
+        if !keyless.is_empty() {
+            let failure = invalid("a compacted topic requires a key in every record");
+            return Err(Failure { records: keyless, ..failure });
         }
         Ok(Block { bytes, records, conditions, inflated_bytes: inflated.len() })
     }

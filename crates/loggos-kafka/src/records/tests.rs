@@ -122,3 +122,15 @@ fn conditions_refer_to_their_own_record_and_are_not_stored() {
         assert_eq!(conditions([(fence, "3"), second]), None);
     }
 }
+
+#[test]
+fn a_compacted_topic_names_the_first_records_without_a_key() {
+    let mut batch = BatchWriter::new(Vec::new(), 0);
+    for key in [Some(&b""[..]), None].repeat(100) {
+        batch.push(&KafkaRecord { key, ..KafkaRecord::default() });
+    }
+    let rules = Rules { requires_keys: true, ..Rules::default() };
+    let failure = Batch::parse(&batch.finish()).unwrap().translate(rules).unwrap_err();
+    assert_eq!(failure.code, Code::InvalidRecord);
+    assert_eq!(failure.records, Vec::from_iter((1..128).step_by(2)));
+}
