@@ -1,8 +1,8 @@
 //! Kafka's protocol, through a minimal client. `tools/conformance` covers the real clients.
 
 mod admin;
-mod brokers;
 mod bench;
+mod brokers;
 mod client;
 mod groups;
 mod records;

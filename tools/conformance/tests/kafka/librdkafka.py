@@ -30,6 +30,10 @@ class Job(NamedTuple):
     rule: dict
 
     @property
+    def is_alone(self):
+        return "alone" in self.rule and self.rule["alone"] in self.subtest
+
+    @property
     def setup(self):
         return self.scenario, self.rule.get("secure", False)
 
@@ -114,8 +118,7 @@ def run_job(job, variables):
     # The seed is in the names of topics. By default it is the time, which jobs may share.
     variables = variables | {"TESTS": job.number, "SUBTESTS": job.subtest, "TEST_SEED": str(hash(name) % 2**31),
                              "TEST_KAFKA_VERSION": job.rule.get("version", "4.0.0")}
-    command = ["timeout", "-sKILL", "1200", "./test-runner", "-L", "-p1", "-s", job.scenario,
-               *job.rule.get("flags", [])]
+    command = ["timeout", "-sKILL", "1200", "./test-runner", "-L", "-p1", "-s", job.scenario]
     with log.open("w") as output:
         done = subprocess.run(command, cwd=SOURCE / "tests", env=variables, stdout=output, stderr=output, check=False)
     result = verdict(job, done.returncode, log.read_text(errors="replace"))
@@ -138,13 +141,17 @@ def main():
             flags = ["--kafka-no-auto-create"] * (scenario == "noautocreate")
             cluster = stack.enter_context(Cluster("--kafka-partitions=4", *flags, secure=secure))
             stack.callback(cluster.assert_running)
+            # Test 0097 gets a wrong error code from librdkafka if the server has answered before its first
+            # SSL_connect returns. Under this policy, a node that wakes up does not preempt the client.
+            for process in cluster.processes.values() if secure else []:
+                run("chrt", "--all-tasks", "--batch", "--pid", 0, process.pid)
             # The suite stretches its timeouts by this factor when it runs tests in parallel itself.
             setups[scenario, secure] = environment(cluster, 1 + args.jobs / 3)
         results = Counter()
         for is_alone, width in [(False, args.jobs), (True, 1)]:
             with ThreadPoolExecutor(width) as pool:
                 # The longest tests have high numbers.
-                due = [job for job in reversed(jobs) if job.rule.get("alone", False) == is_alone]
+                due = [job for job in reversed(jobs) if job.is_alone == is_alone]
                 results.update(pool.map(lambda job: run_job(job, setups[job.setup]), due))
     for name, reason in omitted.items():
         print(f"omitted {name}: {reason}")
