@@ -13,7 +13,7 @@ from contextlib import ExitStack
 from typing import NamedTuple
 
 from brokers import HERE, LOGS, TOOLS, Cluster, properties
-from processes import run
+from processes import address, run
 
 SOURCE = TOOLS / "librdkafka"
 RULES = {number: rule for numbers, rule in tomllib.loads((HERE / "librdkafka.toml").read_text()).items()
@@ -96,6 +96,11 @@ def environment(cluster, patience):
     config = cluster.config | {"test.timeout.multiplier": patience, "log_level": 6}
     variables = {}
     if cluster.secure:
+        # Test 0097 gets a wrong error code from librdkafka if the server has answered before its first
+        # SSL_connect returns, which happens on loopback.
+        config["bootstrap.servers"] = proxy = address()
+        cluster.spawn("proxy", sys.executable, HERE / "slow_proxy.py", proxy, cluster.kafka[1])
+        cluster.producer({"bootstrap.servers": proxy}).list_topics(timeout=60)
         variables = certificate_variables(cluster)
         config |= {"ssl.certificate.location": variables["SSL_pub_pem"], "ssl.key.password": "password",
                    "ssl.key.location": variables["SSL_priv_pem"]}
@@ -141,10 +146,6 @@ def main():
             flags = ["--kafka-no-auto-create"] * (scenario == "noautocreate")
             cluster = stack.enter_context(Cluster("--kafka-partitions=4", *flags, secure=secure))
             stack.callback(cluster.assert_running)
-            # Test 0097 gets a wrong error code from librdkafka if the server has answered before its first
-            # SSL_connect returns. Under this policy, a node that wakes up does not preempt the client.
-            for process in cluster.processes.values() if secure else []:
-                run("chrt", "--all-tasks", "--batch", "--pid", 0, process.pid)
             # The suite stretches its timeouts by this factor when it runs tests in parallel itself.
             setups[scenario, secure] = environment(cluster, 1 + args.jobs / 3)
         results = Counter()

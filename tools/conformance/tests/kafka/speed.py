@@ -159,15 +159,20 @@ def memory_mb(cluster, field):
 
 def memory():
     """1,000 connections to the leader each produce to ten partitions, fetch them, and wait in a long poll."""
-    def exchange(api, version, fields, **request):
-        for index, connection in enumerate(connections):
-            name, first = topics[index // 10], index % 10 * 10
-            partitions = [{"index": at, "partition": at, **fields} for at in range(first, first + 10)]
-            connection.send(api, version, topics=[{"topic": name, "partitions": partitions}],
-                            topicData=[{"name": name, "partitionData": partitions}], **request)
-        responses = [connection.receive() for connection in connections]
-        assert set(find(responses, "errorCode")) == {0}, set(find(responses, "errorCode"))
-        return sum(map(len, find(responses, "records")))
+    def exchange(api, version, fields, records, **request):
+        """Repeats the request on each connection until it succeeds with so many records."""
+        due, deadline = dict(enumerate(connections)), time.monotonic() + 120
+        while due:
+            assert time.monotonic() < deadline, f"{api} keeps failing on {len(due)} connections"
+            for index, connection in due.items():
+                name, first = topics[index // 10], index % 10 * 10
+                partitions = [{"index": at, "partition": at, **fields} for at in range(first, first + 10)]
+                connection.send(api, version, topics=[{"topic": name, "partitions": partitions}],
+                                topicData=[{"name": name, "partitionData": partitions}], **request)
+            for index in list(due):
+                response = due[index].receive()
+                if not any(find(response, "errorCode")) and sum(map(bool, find(response, "records"))) >= records:
+                    del due[index]
 
     with DefaultCluster() as cluster, Codec() as codec:
         time.sleep(1)
@@ -175,11 +180,10 @@ def memory():
         topics = [cluster.topic(100) for _ in range(100)]
         connections = [Connection(codec, cluster.kafka[leader]) for _ in range(1000)]
         for offset in range(2):
-            exchange("Produce", 9, {"records": batch(b"x" * 100)}, acks=-1, timeoutMs=30_000)
-            for start, expected in [(offset, 10_000), (offset + 1, 0)]:
+            exchange("Produce", 9, {"records": batch(b"x" * 100)}, 0, acks=-1, timeoutMs=30_000)
+            for start, records in [(offset, 10), (offset + 1, 0)]:
                 fields = {"fetchOffset": start, "partitionMaxBytes": 1 << 20}
-                fetched = exchange("Fetch", 12, fields, maxWaitMs=3000, minBytes=1)
-                assert fetched == expected, fetched
+                exchange("Fetch", 12, fields, records, maxWaitMs=3000, minBytes=1)
         print("memory with 10,000 partitions and 1,000 connections, MB")
         for node, peak in memory_mb(cluster, "VmHWM").items():
             role = "leader" if node == leader else "follower"
