@@ -95,7 +95,8 @@ fn serve_founds_once_and_not_again_after_losing_every_disk() {
             }
         }
         for index in 0..3 {
-            if wipe {
+            // A node may have been killed before it created its directory.
+            if wipe && cluster.nodes[index].data.exists() {
                 fs::remove_dir_all(&cluster.nodes[index].data).unwrap();
             }
             let node = format!("--format-node={}", index + 1);
