@@ -68,8 +68,9 @@ def batch_records(size):
 
 def performance(brokers, topic, config, *arguments):
     """Runs rdkafka_performance, and returns the rows of its table."""
+    # A producer's exit code counts pending statistics as lost records, so `produce` counts the deliveries.
     output = run(TOOLS / "librdkafka/examples/rdkafka_performance", "-u", "-i50", "-t", topic,
-                 *flags(brokers.config | config), *arguments).stdout
+                 *flags(brokers.config | config), *arguments, check="-P" not in arguments).stdout
     header, *rows = (line.replace("|", " ").split() for line in output.splitlines() if line.startswith("|"))
     return [dict(zip(header, map(float, row))) for row in rows]
 
