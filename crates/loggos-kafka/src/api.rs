@@ -41,7 +41,7 @@ use crate::error::{Code, Failure};
 use crate::wire::{Decoded, Malformed, Reader, Writer};
 
 pub(crate) use call::Call;
-pub(crate) use fetch::Fetch;
+pub(crate) use fetch::{Fetch, Rotation};
 pub(crate) use first_batches::FirstBatches;
 pub(crate) use produce::{Produce, StartedProduce};
 pub(crate) use sasl::{SaslAuthenticate, SaslHandshake};

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::unconstrained;
 
 use crate::metrics::METRICS;
 
@@ -53,6 +55,13 @@ impl Budget {
         self.share.iter().chain([&self.whole])
     }
 
+    /// Reserves bytes for optional work, provided that half of a share stays free.
+    pub(crate) fn reserve_spare(&self, bytes: usize) -> Option<Reservation> {
+        let is_plenty =
+            self.pools().all(|pool| pool.available_permits() >= bytes + SHARE_BYTES / 2);
+        is_plenty.then(|| unconstrained(self.reserve(bytes)).now_or_never()).flatten()
+    }
+
     /// Waits until this many bytes are free.
     pub(crate) async fn reserve(&self, bytes: usize) -> Reservation {
         assert!(bytes <= SHARE_BYTES, "a larger reservation would wait for ever");
@@ -88,8 +97,6 @@ impl Reservation {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
-
     use super::*;
 
     #[test]

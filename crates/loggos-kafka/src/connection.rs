@@ -13,12 +13,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use loggos_client::LogId;
 use tokio::net::TcpStream;
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::accounts::Usage;
-use crate::api::{Fetch, FirstBatches, Key, Produce, Request};
+use crate::api::{Fetch, FirstBatches, Key, Produce, Request, Rotation};
 use crate::app::App;
 use crate::budget::{Reservation, SHARE_BYTES};
 use crate::caller::Caller;
@@ -32,6 +32,7 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(600);
 const LOGIN_GRACE: Duration = Duration::from_secs(2);
 /// Nodes check the token of each append and read, so the gateway checks it only this often.
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const LARGE_REQUEST_BYTES_MIN: usize = 128 * 1024;
 const SMALL_RESPONSE_BYTES_MAX: usize = 32 * 1024;
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
@@ -77,10 +78,9 @@ async fn run(
         () = displaced => return Ok(()),
         () = &mut stop => return Ok(()),
     };
-    let (first_batches, fetch_start, checked_at) = Default::default();
+    let (first_batches, rotation, checked_at) = Default::default();
     let (responses, queue) = Responses::new();
-    let connection =
-        Connection { reader, responses, caller, first_batches, fetch_start, checked_at };
+    let connection = Connection { reader, responses, caller, first_batches, rotation, checked_at };
     let receive = async {
         tokio::select! {
             biased;
@@ -107,8 +107,7 @@ struct Connection {
     responses: Responses,
     caller: Caller,
     first_batches: FirstBatches,
-    /// The log that the next fetch reads first.
-    fetch_start: Option<LogId>,
+    rotation: Rotation,
     /// When the caller's token was last found valid.
     checked_at: Option<Instant>,
 }
@@ -119,6 +118,7 @@ impl Connection {
             let frame = self.reader.next(&self.caller.account.budgets.requests);
             let (frame, memory) =
                 timeout(IDLE_TIME_MAX, frame).await.or(Err(Closed::Disconnected))??;
+            let is_large = frame.len() >= LARGE_REQUEST_BYTES_MIN;
             let mut request = Request::parse(frame)?;
             METRICS.requests.get_or_create(&[("api", request.api.name)]).inc();
             self.caller.client_id = std::mem::take(&mut request.client_id);
@@ -128,6 +128,10 @@ impl Connection {
             if request.api.key == Key::Produce {
                 self.produce(request).await?;
                 drop(memory);
+                if is_large {
+                    // The client's tasks send this batch to the leader before the next one is read.
+                    yield_now().await;
+                }
                 // The next request is not read, and so takes no memory, until this one is paid for.
                 self.caller.account.charge(Usage::WriteBytes, 0).await;
             } else {
@@ -166,7 +170,7 @@ impl Connection {
         let serve = async {
             if key == Key::Fetch {
                 let fetch = Fetch::decode(&mut request.body)?;
-                return Ok(fetch.serve(&self.caller, &mut self.fetch_start, &mut out).await);
+                return Ok(fetch.serve(&self.caller, &mut self.rotation, &mut out).await);
             }
             request.serve(&self.caller, &mut out).await?;
             reserve_response(&self.caller, out.size()).await

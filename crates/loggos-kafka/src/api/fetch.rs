@@ -1,14 +1,13 @@
 //! Fetch: reads several partitions, and waits if they have too few new records.
 
 mod partition;
+mod read_ahead;
+mod rotation;
 
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use loggos_client::LogId;
-use loggos_protocol::OVERSIZE_RECORD_BYTES_MAX;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::accounts::Usage;
@@ -18,14 +17,12 @@ use crate::error::Code;
 use crate::metrics::METRICS;
 use crate::wire::{Decoded, Reader, Writer};
 use partition::Partition;
+use rotation::CONCURRENCY;
+pub(crate) use rotation::Rotation;
 
 /// The most bytes of records in a response. A single record is sent whatever the limits are.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// The most concurrent reads and lookups of one fetch.
-const CONCURRENCY: usize = 32;
-/// A response is not divided among partitions in parts smaller than this.
-const READ_BYTES_MIN: usize = 64 * 1024;
 /// A fetch that has records, but fewer than its minimum, reads them again after this pause,
 /// which doubles each time.
 const REREAD_INTERVAL: Duration = Duration::from_millis(20);
@@ -59,12 +56,11 @@ impl Fetch {
         Ok(Fetch { wait, bytes_min, bytes_max, is_incremental, topics, partitions })
     }
 
-    /// Writes the response, and returns the memory that it holds. Reading begins with the log
-    /// `start`, which moves on so that a full response starves no partition.
+    /// Writes the response, and returns the memory that it holds.
     pub(crate) async fn serve(
         mut self,
         caller: &Caller,
-        start: &mut Option<LogId>,
+        rotation: &mut Rotation,
         out: &mut Writer,
     ) -> Reservation {
         if self.is_incremental {
@@ -87,10 +83,12 @@ impl Fetch {
         let mut pause = REREAD_INTERVAL;
         loop {
             self.find_bounds(caller).await;
-            let (bytes, memory) = self.read(caller, start).await;
+            let (bytes, memory) = rotation.read(caller, &mut self.partitions, self.bytes_max).await;
             let is_due = bytes >= self.bytes_min || Instant::now() >= deadline;
             if is_due || !self.partitions.iter().all(Partition::is_at_tail) {
-                caller.account.count(Usage::ReadBytes, bytes);
+                if caller.account.count(Usage::ReadBytes, bytes).is_none() {
+                    rotation.read_ahead(caller, &mut self.partitions, self.bytes_max);
+                }
                 METRICS.fetched_bytes.inc_by(bytes as u64);
                 self.write(Code::None, out);
                 return memory;
@@ -128,45 +126,6 @@ impl Fetch {
             }
         }
         lookups.count().await;
-    }
-
-    /// Reads the partitions that have records, until the response is mostly full.
-    async fn read(&mut self, caller: &Caller, start: &mut Option<LogId>) -> (usize, Reservation) {
-        let mut ready = Vec::from_iter(self.partitions.iter_mut().filter(|of| of.has_records()));
-        let wanted =
-            ready.iter().map(|partition| partition.bytes_max.max(partition.record_bytes()));
-        let limit = self.bytes_max.min(wanted.sum());
-        if limit == 0 {
-            return Default::default();
-        }
-        let mut memory =
-            caller.account.budgets.fetches.reserve(limit.max(OVERSIZE_RECORD_BYTES_MAX)).await;
-        // Clients reorder their partitions, so the rotation follows the ids of the logs.
-        ready.sort_unstable_by_key(|partition| (partition.log() < *start, partition.log()));
-        let (mut rest, mut bytes) = (&mut ready[..], 0);
-        while !rest.is_empty() && bytes <= limit * 3 / 4 {
-            let room = limit - bytes;
-            let records = rest.iter().take(CONCURRENCY).map(|partition| partition.record_bytes());
-            let share = records.fold(READ_BYTES_MIN, usize::max);
-            let count = (room / share).clamp(1, CONCURRENCY).min(rest.len());
-            let wave = rest.split_off_mut(..count).expect("within the length");
-            let reads = Vec::from_iter(wave.iter_mut().map(|of| of.read(caller, room / count)));
-            if join_all(reads).await.contains(&false) {
-                rest = &mut [];
-            }
-            for partition in wave {
-                // The first record of a read may exceed the limit of that read.
-                if bytes > 0 && bytes + partition.size() > limit {
-                    partition.discard_records();
-                    rest = &mut [];
-                }
-                bytes += partition.size();
-            }
-        }
-        let skipped = ready.iter().skip(1).find(|partition| partition.size() == 0);
-        *start = skipped.and_then(|partition| partition.log());
-        memory.shrink_to(bytes);
-        (bytes, memory)
     }
 
     fn write(self, code: Code, out: &mut Writer) {

@@ -24,14 +24,25 @@ pub(super) const CODEC_MASK: u16 = 0x07;
 pub(super) const APPEND_TIME_FLAG: u16 = 0x08;
 pub(super) const TRANSACTION_FLAGS: u16 = 0x30;
 
-#[inline]
+/// Most fields of a record have one or two bytes.
+#[inline(always)]
 pub(super) fn take_varint(rest: &mut &[u8]) -> Option<i64> {
+    let zigzag;
+    (zigzag, *rest) = match **rest {
+        [low @ ..0x80, ref rest @ ..] => (low.into(), rest),
+        [low, high @ ..0x80, ref rest @ ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, rest),
+        _ => split_long_varint(rest)?,
+    };
+    Some((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
+}
+
+fn split_long_varint(mut rest: &[u8]) -> Option<(u64, &[u8])> {
     let (mut zigzag, mut shift) = (0, 0);
     while shift < u64::BITS {
         let byte = *rest.split_off_first()?;
         zigzag |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
-            return Some((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64));
+            return Some((zigzag, rest));
         }
         shift += 7;
     }
@@ -39,7 +50,7 @@ pub(super) fn take_varint(rest: &mut &[u8]) -> Option<i64> {
 }
 
 /// The outer `None` means malformed, and the inner one null.
-#[inline]
+#[inline(always)]
 pub(super) fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     match usize::try_from(take_varint(rest)?) {
         Ok(size) => rest.split_off(..size).map(Some),
@@ -59,7 +70,7 @@ pub(super) fn bytes_size(bytes: Option<&[u8]>) -> usize {
     bytes.map_or(1, |bytes| varint_size(bytes.len() as i64) + bytes.len())
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn put_varint(out: &mut Vec<u8>, value: i64) {
     let mut rest = zigzag(value);
     while rest >= 0x80 {

@@ -100,6 +100,22 @@ fn a_full_response_hides_no_partition() {
 }
 
 #[test]
+fn reading_ahead_serves_the_asked_offset_and_a_current_end() {
+    let (_cluster, brokers) = start(1, &[]);
+    let mut kafka = Kafka::connect(&brokers[0]);
+    kafka.create_topic("t", 1);
+    let batches = [0, 1, 2, 3].map(|byte| batch(None, &[record(&vec![byte; 600_000])]));
+    batches[..3].iter().for_each(|batch| _ = kafka.produce("t", 0, batch).unwrap());
+    let check = |kafka: &mut Kafka, offset: usize, end| {
+        let fetched = kafka.fetch("t", offset as i64).unwrap();
+        assert!(fetched.0 == end && fetched.1[8..] == batches[offset][8..], "{offset}");
+    };
+    [0, 0, 2, 0, 1].into_iter().for_each(|offset| check(&mut kafka, offset, 3));
+    kafka.produce("t", 0, &batches[3]).unwrap();
+    [2, 3].into_iter().for_each(|offset| check(&mut kafka, offset, 4));
+}
+
+#[test]
 fn headers_make_a_batch_conditional() {
     let (_cluster, brokers) = start(1, &[]);
     let mut kafka = Kafka::connect(&brokers[0]);

@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
-use loggos_client::{Action, ClientError, LogId, Position, ReadLevel, ReadOptions};
+use loggos_client::{Action, ClientError, LogId, ReadLevel};
 
+use super::read_ahead::{Chunk, Read, ReadAhead};
 use crate::caller::{Caller, partition_failure};
 use crate::error::Code;
 use crate::metrics::METRICS;
-use crate::records::encode_fetched;
 use crate::tails::{Bounds, Tail};
 use crate::topics::{Topic, log_name};
 use crate::wire::{Decoded, Reader, Writer};
+
+/// A node returns no more than this at a time.
+const READ_BYTES_MAX: i32 = 1 << 20;
 
 pub(super) struct Partition {
     index: i32,
@@ -32,7 +35,7 @@ impl Partition {
         Ok(Partition {
             index,
             offset,
-            bytes_max: input.i32()?.max(1) as usize,
+            bytes_max: input.i32()?.clamp(1, READ_BYTES_MAX) as usize,
             source: Err(Code::UnknownTopicOrPartition),
             bounds: Bounds::default(),
             records: Vec::new(),
@@ -82,12 +85,15 @@ impl Partition {
         true
     }
 
-    pub(super) fn record_bytes(&self) -> usize {
-        self.bounds.record_bytes
+    /// About how many bytes the next read would return.
+    pub(super) fn expected_bytes(&self) -> usize {
+        let Bounds { tail, record_bytes, .. } = self.bounds;
+        let backlog = (tail.saturating_sub(self.next) as usize).saturating_mul(record_bytes);
+        backlog.min(self.bytes_max).max(record_bytes)
     }
 
     pub(super) fn has_records(&self) -> bool {
-        self.source.is_ok() && self.offset < self.bounds.tail
+        self.source.is_ok() && self.next < self.bounds.tail
     }
 
     /// Whether only a new record could change this part of the response.
@@ -101,26 +107,53 @@ impl Partition {
         }
     }
 
+    /// Describes the read that continues behind the records so far.
+    pub(super) fn next_read(&self, caller: &Caller, bytes_max: usize) -> Option<Read> {
+        let (topic, tail) = self.source.as_ref().ok()?;
+        Some(Read {
+            client: caller.client.of_log(tail.log),
+            offset: self.next,
+            bytes_max: bytes_max.min(self.bytes_max),
+            uses_append_time: topic.uses_append_time(),
+        })
+    }
+
+    pub(super) fn continues_with(&self, ahead: &ReadAhead) -> bool {
+        self.log().is_some_and(|log| ahead.from == (log, self.next))
+    }
+
     /// Reads at least one record. Returns false if the cluster is unavailable.
-    pub(super) async fn read(&mut self, caller: &Caller, bytes_max: usize) -> bool {
-        let Ok((topic, tail)) = &self.source else { return true };
-        let (client, bytes_max) = (caller.client.of_log(tail.log), bytes_max.min(self.bytes_max));
+    pub(super) async fn read(
+        &mut self,
+        caller: &Caller,
+        bytes_max: usize,
+        ahead: Option<ReadAhead>,
+    ) -> bool {
+        let Some(read) = self.next_read(caller, bytes_max) else { return true };
+        if let Some(ahead) = ahead
+            && let Some(chunk) = ahead.finish().await
+            && chunk.records.len() <= self.bytes_max
+        {
+            // An old tail would tell the consumer that it has reached the end.
+            let is_tail_needed = chunk.next >= self.bounds.tail && !self.bounds.is_current;
+            let is_available = !is_tail_needed || self.look_up_bounds(caller).await;
+            self.accept(chunk);
+            return is_available;
+        }
         // A replica serves only committed records, so a quorum is needed just for the tail.
-        let mut level =
-            if self.bounds.is_current { ReadLevel::Local } else { ReadLevel::ReadIndex };
-        let batch = loop {
-            let options = ReadOptions { level, bytes_max: bytes_max as u32, ..Default::default() };
-            match (client.read(Position(self.offset), options).await, level) {
-                (Ok(batch), ReadLevel::Local) if batch.is_empty() => {}
-                (Err(ClientError::Server { .. }), ReadLevel::Local) => {}
-                (Ok(batch), _) => break batch,
-                (Err(error), _) => return self.fail_with(error),
-            }
-            level = ReadLevel::ReadIndex; // The replica may be lagging.
-        };
-        self.bounds.tail = tail.advance_to(batch.tail().0);
-        (self.records, self.next) = encode_fetched(&batch, topic.uses_append_time(), bytes_max);
+        let level = if self.bounds.is_current { ReadLevel::Local } else { ReadLevel::ReadIndex };
+        match read.run(level).await {
+            Ok(chunk) => self.accept(chunk),
+            Err(error) => return self.fail_with(error),
+        }
         true
+    }
+
+    fn accept(&mut self, chunk: Chunk) {
+        if let Ok((_, tail)) = &self.source {
+            self.bounds.tail = tail.advance_to(chunk.tail);
+            (self.records, self.next) = (chunk.records, chunk.next);
+        }
     }
 
     pub(super) fn size(&self) -> usize {

@@ -1,0 +1,110 @@
+//! Divides the room in a connection's responses among the partitions that have records.
+//!
+//! A node reads whole batches from its disk, so a few large reads cost much less than many small
+//! ones. The partitions that do not fit into one response come first in the next.
+
+use futures_util::future::join_all;
+use loggos_client::LogId;
+use loggos_protocol::OVERSIZE_RECORD_BYTES_MAX;
+
+use super::partition::Partition;
+use super::read_ahead::ReadAhead;
+use crate::budget::Reservation;
+use crate::caller::Caller;
+
+/// The most concurrent reads or lookups of one fetch.
+pub(super) const CONCURRENCY: usize = 32;
+/// Each read gets at least this much room. A smaller backlog is not read ahead.
+const READ_BYTES_MIN: usize = 64 * 1024;
+
+/// What one fetch leaves for the next one on its connection.
+#[derive(Default)]
+pub(crate) struct Rotation {
+    /// The first log that was left out.
+    start: Option<LogId>,
+    ahead: Vec<ReadAhead>,
+}
+
+impl Rotation {
+    /// Clients reorder their partitions, so the rotation follows the ids of the logs.
+    fn ready<'a>(&self, partitions: &'a mut [Partition]) -> Vec<&'a mut Partition> {
+        let mut ready = Vec::from_iter(partitions.iter_mut().filter(|of| of.has_records()));
+        ready.sort_unstable_by_key(|partition| (partition.log() < self.start, partition.log()));
+        ready
+    }
+
+    /// Reads until the response is at least half full. Returns its size and its memory.
+    pub(super) async fn read(
+        &mut self,
+        caller: &Caller,
+        partitions: &mut [Partition],
+        bytes_max: usize,
+    ) -> (usize, Reservation) {
+        let (mut ready, mut ahead) = (self.ready(partitions), std::mem::take(&mut self.ahead));
+        let wanted = ready.iter().map(|of| of.bytes_max.max(of.expected_bytes()));
+        let limit = bytes_max.min(wanted.sum());
+        if limit == 0 {
+            return Default::default();
+        }
+        let budget = &caller.account.budgets.fetches;
+        let mut memory = budget.reserve(limit.max(OVERSIZE_RECORD_BYTES_MAX)).await;
+        let (mut rest, mut bytes) = (&mut ready[..], 0);
+        while !rest.is_empty() && bytes <= bytes_max / 2 && bytes < limit {
+            let shares = divide(rest, limit - bytes);
+            let wave = rest.split_off_mut(..shares.len()).expect("one share for each at most");
+            let reads = Vec::from_iter(wave.iter_mut().zip(shares).map(|(partition, share)| {
+                let started = ahead.extract_if(.., |ahead| partition.continues_with(ahead)).next();
+                partition.read(caller, share, started)
+            }));
+            if join_all(reads).await.contains(&false) {
+                rest = &mut [];
+            }
+            for partition in wave {
+                // The first record of a read may exceed the limit of that read.
+                if bytes > 0 && bytes + partition.size() > limit {
+                    partition.discard_records();
+                    rest = &mut [];
+                }
+                bytes += partition.size();
+            }
+        }
+        let skipped = ready.iter().skip(1).find(|partition| partition.size() == 0);
+        self.start = skipped.and_then(|partition| partition.log());
+        memory.shrink_to(bytes);
+        (bytes, memory)
+    }
+
+    /// Starts the reads of the next fetch, as far as memory is plentiful.
+    pub(super) fn read_ahead(
+        &mut self,
+        caller: &Caller,
+        partitions: &mut [Partition],
+        bytes_max: usize,
+    ) {
+        let (ready, budget) = (self.ready(partitions), &caller.account.budgets.fetches);
+        for (partition, share) in ready.iter().zip(divide(&ready, bytes_max)) {
+            if (READ_BYTES_MIN..=share.min(partition.bytes_max))
+                .contains(&partition.expected_bytes())
+                && let Some(read) = partition.next_read(caller, share)
+                && let Some(memory) = budget.reserve_spare(OVERSIZE_RECORD_BYTES_MAX)
+            {
+                self.ahead.push(ReadAhead::start(read, memory));
+            }
+        }
+    }
+}
+
+/// Returns the limits for as many of the first partitions as fit into `room`, but at least one.
+fn divide(partitions: &[&mut Partition], mut room: usize) -> Vec<usize> {
+    let mut shares = Vec::new();
+    for partition in partitions.iter().take(CONCURRENCY) {
+        let wanted = partition.expected_bytes().max(READ_BYTES_MIN.min(partition.bytes_max));
+        if wanted > room && !shares.is_empty() {
+            break;
+        }
+        shares.push(wanted.min(room));
+        room = room.saturating_sub(wanted);
+    }
+    let spare = room / shares.len().max(1);
+    shares.into_iter().map(|share| share + spare).collect()
+}
