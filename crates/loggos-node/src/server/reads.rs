@@ -220,7 +220,7 @@ impl ReadService {
                 return self.fail(at, &read, RequestError::new(code, error.to_string()));
             }
         };
-        let before = read.next();
+        let (before, bytes_before) = (read.next(), read.bytes());
         let layout = entry.layout.expect("found by position, so it is applied");
         let can_continue = read.collect(&layout, entry.batch.value());
         // The next record may be over the byte limit of the read. But the first one is always
@@ -228,7 +228,11 @@ impl ReadService {
         let has_progressed = read.next() > before;
         assert!(has_progressed || !read.is_empty(), "the slot that was found has the position");
         let is_late = read.deadline.is_some_and(|deadline| deadline <= at.io.now());
-        if can_continue && !is_at_tail(at, &read) && !is_late {
+        // If as many records follow again, they will hardly fit into any reply. The next read would
+        // then have to load and verify their slot a second time.
+        let is_large = read.bytes() - bytes_before > self.limits.read_bytes_max / 2
+            && at.tail(read.log) >= Some(read.next().plus(read.next().0 - before.0));
+        if can_continue && !is_at_tail(at, &read) && !is_late && !is_large {
             self.advance(at, read);
         } else {
             self.finish(at, read);
