@@ -19,6 +19,7 @@ from processes import PROGRAM, address, run
 
 # The mock broker keeps 5 MiB of each partition, so a consumer needs many of them.
 PARTITION_MB = 4
+LOCKSTEP = "native in lockstep"
 
 
 class Mock(Brokers):
@@ -92,21 +93,28 @@ def bench(cluster, size, records, inflight, *arguments, protocol="native"):
 
 
 def producing(args, size):
-    """One partition, with five full batches in flight. Each run has a new cluster."""
+    """Full batches. Each run has a new cluster.
+
+    With idempotence, librdkafka keeps only one batch of a partition in flight, and spins while it waits.
+    The native ceiling has five in flight, so native batches are also measured in lockstep.
+    """
     count = args.megabytes * batch_records(size)
     for _ in range(args.rounds):
         rates = {}
         for name, brokers in sides(args).items():
             with brokers:
-                rows = produce(brokers, brokers.topic(), size, count, {"linger.ms": 20}, "-p0")
+                rows = produce(brokers, brokers.topic(args.partitions), size, count, {"linger.ms": 20},
+                               *["-p0"] * (args.partitions == 1))
             # Connecting and waiting for a producer id take up to a second, which does not count.
             first, last = next(row for row in rows if row["dr"]), rows[-1]
             assert last["dr"] > first["dr"], "the run is too short to measure: raise --megabytes"
             rates[name] = 1000 * (last["dr"] - first["dr"]) / (last["elapsed"] - first["elapsed"])
-        with DefaultCluster() as cluster:
-            report = bench(cluster, size, batch_records(size), 5, "--warmup=0.1",
-                           f"--duration={min(count / rates['kafka'], 3):.1f}")
-        yield rates | {"native": report["appends"]["records_per_s"]}
+        for name, depth in {"native": 5, LOCKSTEP: 1}.items():
+            with DefaultCluster() as cluster:
+                report = bench(cluster, size, batch_records(size), depth * args.partitions, "--warmup=0.1",
+                               f"--duration={min(count / rates['kafka'], 3):.1f}")
+            rates[name] = report["appends"]["records_per_s"]
+        yield rates
 
 
 def consuming(args, size):
@@ -202,6 +210,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--cases", nargs="+", choices=[*comparisons, "memory"], default=[*comparisons, "memory"])
     parser.add_argument("--sizes", nargs="+", type=int, default=[100, 1024], help="bytes of a record")
+    parser.add_argument("--partitions", type=int, default=1, help="that a producer writes to (default: 1)")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--megabytes", type=int, default=400, help="data of each run (default: 400)")
     parser.add_argument("--peer", metavar="COMMAND", help="also measure the broker that this starts at {address}")
@@ -213,6 +222,8 @@ def main():
             for name in rounds[0]:
                 show(name, [figures[name] for figures in rounds])
             show("ratio", [figures["kafka"] / min(map(figures.get, ceilings)) for figures in rounds], 2)
+            if LOCKSTEP in rounds[0]:
+                show("ratio in lockstep", [of["kafka"] / min(of["mock"], of[LOCKSTEP]) for of in rounds], 2)
     if "memory" in args.cases:
         memory()
 
