@@ -32,6 +32,7 @@ use super::tokens::SavedToken;
 
 /// The feature level at which a group holds more than 65,536 logs.
 const MANY_LOGS_FEATURE_LEVEL: u16 = 1;
+const REWIND_ATTEMPTS: usize = 5;
 const KAFKA_CATALOG: &str = "loggos/kafka/topics";
 /// How long raising the feature level may take.
 const UPGRADE_TIME_MAX: Duration = Duration::from_secs(30);
@@ -383,7 +384,9 @@ impl RestoreTarget {
             }
         }
         if logs.iter().any(|log| log.name == KAFKA_CATALOG) {
-            let rewound = self.client.block_on(async |to| rewind_offsets(to).await);
+            // This appends to the restored logs, so `--resume` could not repeat it.
+            let rewind = || self.client.block_on(async |to| rewind_offsets(to).await);
+            let rewound = (1..REWIND_ATTEMPTS).fold(rewind(), |last, _| last.or_else(|_| rewind()));
             rewound.map_err(|error| BackupError::Kafka(error.to_string()))?;
         }
         self.client.close();

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::net::TcpStream;
-use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::accounts::Usage;
@@ -32,9 +31,9 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(600);
 const LOGIN_GRACE: Duration = Duration::from_secs(2);
 /// Nodes check the token of each append and read, so the gateway checks it only this often.
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const LARGE_REQUEST_BYTES_MIN: usize = 128 * 1024;
 const SMALL_RESPONSE_BYTES_MAX: usize = 32 * 1024;
-const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Long enough for a client that has stopped reading to be disconnected first.
+const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(6);
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves a connection until it ends, or until `stop` completes.
@@ -118,7 +117,6 @@ impl Connection {
             let frame = self.reader.next(&self.caller.account.budgets.requests);
             let (frame, memory) =
                 timeout(IDLE_TIME_MAX, frame).await.or(Err(Closed::Disconnected))??;
-            let is_large = frame.len() >= LARGE_REQUEST_BYTES_MIN;
             let mut request = Request::parse(frame)?;
             METRICS.requests.get_or_create(&[("api", request.api.name)]).inc();
             self.caller.client_id = std::mem::take(&mut request.client_id);
@@ -128,10 +126,6 @@ impl Connection {
             if request.api.key == Key::Produce {
                 self.produce(request).await?;
                 drop(memory);
-                if is_large {
-                    // The client's tasks send this batch to the leader before the next one is read.
-                    yield_now().await;
-                }
                 // The next request is not read, and so takes no memory, until this one is paid for.
                 self.caller.account.charge(Usage::WriteBytes, 0).await;
             } else {

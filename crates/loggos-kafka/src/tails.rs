@@ -68,9 +68,10 @@ impl Tail {
     pub(crate) fn cached(&self, offset: u64) -> Option<Bounds> {
         self.update(|entry| {
             entry.is_wanted = true;
-            let Bounds { tail, is_current, .. } = entry.bounds;
+            let Bounds { first, tail, is_current, .. } = entry.bounds;
             let is_recent = || entry.looked_up_at.is_some_and(|at| at.elapsed() < FIRST_AGE_MAX);
-            let suffices = (offset == tail && is_current) || (offset < tail && is_recent());
+            let suffices =
+                (offset == tail && is_current) || ((first..tail).contains(&offset) && is_recent());
             suffices.then_some(entry.bounds)
         })
     }

@@ -16,7 +16,7 @@ use loggos_client::{Client, ClientError, LogId};
 use tokio::sync::{Notify, OnceCell};
 
 pub(crate) use self::names::{check_name, log_name};
-use self::reconciler::{Reconciler, find_logs};
+use self::reconciler::Reconciler;
 pub(crate) use self::topic::{Phase, Topic};
 use crate::table::{Row, Rows, Table};
 
@@ -24,16 +24,10 @@ const CATALOG_LOG: &str = "loggos/kafka/topics";
 /// The most topics that one request works on at a time.
 pub(crate) const TOPICS_AT_ONCE: usize = 16;
 
-/// Reads all topics, sorted by name, without writing to the cluster.
+/// Reads all topics, sorted by name, without writing to the cluster. After a restore, only the
+/// names of their logs are valid.
 pub(crate) async fn read_all(client: &Client) -> Result<Vec<Arc<Topic>>, ClientError> {
-    let mut topics = live_topics(&Table::new(client.clone(), CATALOG_LOG).read().await?);
-    for topic in &mut topics {
-        if !topic.is_bound_to(client) {
-            let logs = find_logs(client, topic).await?;
-            Arc::make_mut(topic).logs = logs.into_iter().map_while(|log| log).collect();
-        }
-    }
-    Ok(topics)
+    Ok(live_topics(&Table::new(client.clone(), CATALOG_LOG).read().await?))
 }
 
 fn live_topics(rows: &Rows<Topic>) -> Vec<Arc<Topic>> {

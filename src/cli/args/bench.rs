@@ -124,7 +124,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "random|json|FILE", default_value = "random", value_parser = payload)]
     pub payload: Payload,
     /// Compress each append or run: none, lz4 or zstd.
-    /// The first use raises the cluster's feature level to 3
+    /// The first use raises the cluster's feature level to at least 3
     #[arg(long, value_name = "CODEC", default_value_t)]
     pub compression: Compression,
     /// The length of the measured phase in seconds [default: 10; 3 per step with --ramp]

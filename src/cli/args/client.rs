@@ -111,7 +111,7 @@ pub(crate) struct AppendArgs {
     #[arg(long, value_name = "MS")]
     pub timestamp: Option<u64>,
     /// Compress the records on the network and on disk: none, lz4 or zstd.
-    /// The first use raises the cluster's feature level to 3
+    /// The first use raises the cluster's feature level to at least 3
     #[arg(long, value_name = "CODEC", default_value_t)]
     pub compression: Compression,
     /// Print one line of JSON per append: {"log":0,"name":"default","first":7,"count":2} [default:

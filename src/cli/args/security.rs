@@ -115,7 +115,7 @@ pub(crate) struct GatewayArgs {
     #[command(flatten)]
     pub kafka: super::KafkaPortArgs,
     /// Compress the records that are appended through --http and --kafka: none, lz4 or zstd.
-    /// The first use raises the cluster's feature level to 3
+    /// The first use raises the cluster's feature level to at least 3
     #[arg(long, value_name = "CODEC", default_value_t)]
     pub compression: Compression,
     /// Let web pages from these origins use --http (CORS): for example `https://app.example.com`,

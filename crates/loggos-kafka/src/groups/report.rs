@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use loggos_client::{Client, ClientError, ErrorCode, LogId, LogStatus, ReadLevel, Token};
+use loggos_client::{Client, ClientError, ErrorCode, LogStatus, ReadLevel, Token};
 use serde::Serialize;
 
 use super::coordinator::Stored;
@@ -157,11 +157,12 @@ pub(super) async fn read_ends(client: &Client) -> Result<BTreeMap<String, TopicE
     while after.starts_with(PARTITION_PREFIX) {
         let page = client.list_logs_after(&after, PAGE_LOGS, LEVEL).await?;
         after = page.last().map(|log| log.name.clone()).unwrap_or_default();
-        tails.extend(page.into_iter().map(|LogStatus { log, tail, .. }| (LogId(log), tail)));
+        tails.extend(page.into_iter().map(|LogStatus { name, tail, .. }| (name, tail)));
     }
     let topics = topics::read_all(client).await?.into_iter().map(|topic| {
-        let ends =
-            (0..).zip(&topic.logs).filter_map(|(index, log)| Some((index, *tails.get(log)?)));
+        let ends = (0..)
+            .zip(topic.log_names())
+            .filter_map(|(index, log)| Some((index, *tails.get(&log)?)));
         (topic.name.clone(), TopicEnds { id: topic.id, partitions: ends.collect() })
     });
     Ok(topics.collect())

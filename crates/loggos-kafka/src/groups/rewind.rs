@@ -28,7 +28,8 @@ pub async fn rewind_offsets(client: &Client) -> Result<(), Box<dyn Error>> {
                     continue;
                 };
                 offsets.partitions.retain(|index, committed| {
-                    let end = ends.partitions.get(index).map_or(i64::MAX, |end| *end as i64);
+                    // A partition whose log is missing will get an empty one.
+                    let end = ends.partitions.get(index).map_or(0, |end| *end as i64);
                     std::mem::replace(&mut committed.offset, end) > end
                 });
                 if !offsets.partitions.is_empty() {

@@ -24,10 +24,7 @@ pub(super) struct Reconciler<'a> {
 }
 
 /// Looks up the log of each partition by its name.
-pub(super) async fn find_logs(
-    client: &Client,
-    topic: &Topic,
-) -> Result<Vec<Option<LogId>>, ClientError> {
+async fn find_logs(client: &Client, topic: &Topic) -> Result<Vec<Option<LogId>>, ClientError> {
     let mut logs = Vec::new();
     for names in Vec::from_iter(topic.log_names()).chunks(LOGS_AT_ONCE) {
         let found = names.iter().map(|name| client.find_log(name, ReadLevel::ReadIndex));

@@ -68,8 +68,8 @@ impl Rotation {
                 bytes += partition.size();
             }
         }
-        let skipped = ready.iter().skip(1).find(|partition| partition.size() == 0);
-        self.start = skipped.and_then(|partition| partition.log());
+        let mut skipped = ready.iter().skip(1).filter(|partition| partition.size() == 0);
+        self.start = skipped.find_map(|partition| partition.log());
         memory.shrink_to(bytes);
         (bytes, memory)
     }
