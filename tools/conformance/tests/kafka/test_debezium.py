@@ -35,6 +35,8 @@ class Worker:
         self.url = f"http://{address()}"
         config = {"bootstrap.servers": cluster.bootstrap, "group.id": "connect", "listeners": self.url,
                   "plugin.discovery": "service_load", "offset.flush.interval.ms": 1000}
+        # Connect turns this off by default, and then repeats a batch whose acknowledgement was lost.
+        config["producer.enable.idempotence"] = "true"
         config |= {f"{kind}.storage.topic": f"connect-{kind}" for kind in ("config", "offset", "status")}
         for part in ("key", "value"):
             config |= {f"{part}.converter": "org.apache.kafka.connect.json.JsonConverter",
