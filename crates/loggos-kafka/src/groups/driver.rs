@@ -50,6 +50,11 @@ pub(super) struct Driver {
     pub jobs: mpsc::Receiver<Job>,
 }
 
+fn tick(coordinator: &mut Coordinator, ticked_at: &mut Instant) {
+    let before = std::mem::replace(ticked_at, Instant::now());
+    coordinator.tick((*ticked_at - before).min(TICK_MAX));
+}
+
 impl Driver {
     /// Runs until its `Shard` is dropped.
     pub(super) async fn run(mut self) {
@@ -100,6 +105,10 @@ impl Driver {
         while (self.is_owner)() != Some(false) && !self.jobs.is_closed() {
             // A caller that has gone may have sent a newer commit on another connection.
             for Job { request, reply } in batch.drain(..).filter(|job| !job.reply.is_closed()) {
+                // A member whose session has ended since the last tick must not prevent a deletion.
+                if matches!(request, Some((_, Request::Delete | Request::DeleteOffsets(_)))) {
+                    tick(&mut coordinator, &mut ticked_at);
+                }
                 handle.0 += 1;
                 callers.insert(handle, reply);
                 match request {
@@ -108,8 +117,7 @@ impl Driver {
                 }
             }
             if ticked_at.elapsed() >= TICK {
-                coordinator.tick(ticked_at.elapsed().min(TICK_MAX));
-                ticked_at = Instant::now();
+                tick(&mut coordinator, &mut ticked_at);
             }
             state_bytes.set(coordinator.bytes() as i64);
 
