@@ -450,9 +450,16 @@ impl StateMachine {
             return self.append_with_header(command, permitted);
         }
         let (now, block) = ((self.applied, self.timestamp_ms), (*block, block.len()));
-        in_session(&mut self.sessions, command, self.time_ms, || {
-            permitted.and_then(|()| self.logs.append(now, *log, conditions, *records, block))
-        })
+        in_session(
+            &mut self.sessions,
+            command,
+            self.time_ms,
+            #[inline(always)]
+            || {
+                permitted?;
+                self.logs.append(now, *log, conditions, *records, block)
+            },
+        )
     }
 
     /// The same for an append that is compressed, or has a producer.
