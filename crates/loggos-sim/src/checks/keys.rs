@@ -13,10 +13,12 @@
 
 use loggos_base::Slot;
 use loggos_client::kv::{Change, Event, KeyRange, KvError, Outcome, Rejection, Replied, Revision};
+use loggos_client::{ClientError, RefuseReason};
 
 use super::Violation;
 use crate::model::KeysModel;
 use crate::parts::coverage::{Check, Coverage};
+use crate::parts::fault_class::Fault;
 use crate::parts::history::{KeyCall, KeyExchange};
 use crate::parts::time::Time;
 
@@ -57,7 +59,7 @@ impl KeyHistory<'_> {
         let model = self.model;
         match &call.exchange {
             KeyExchange::Change(change, told) => {
-                self.check_change(change, told)?;
+                self.check_change(change, told, coverage.get(Fault::ForeignDisk) > 0)?;
                 coverage.hit(Check::KeyChangeChecked);
                 if let Ok(Replied { header, value: Outcome::Lease(lease) }) = told {
                     let ends = model
@@ -101,6 +103,7 @@ impl KeyHistory<'_> {
         &self,
         change: &Change,
         told: &Result<Replied<Outcome>, KvError>,
+        had_foreign_disk: bool,
     ) -> Result<(), String> {
         let made: Vec<_> =
             self.model.made.iter().filter(|(of, _)| of == change).map(|of| &of.1).collect();
@@ -114,6 +117,11 @@ impl KeyHistory<'_> {
             Err(KvError::Rejected(why)) => {
                 made.iter().any(|of| of.outcome == Outcome::Rejected(*why))
             }
+            // Every node that the client knows runs on another cluster's disk.
+            Err(KvError::Client(ClientError::Refused {
+                reason: RefuseReason::OtherCluster,
+                ..
+            })) => had_foreign_disk && (made.is_empty() || !is_unique),
             Err(error) => {
                 error.is_transient() && !(is_unique && error.had_no_effect() && !made.is_empty())
             }
