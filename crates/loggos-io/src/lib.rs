@@ -19,6 +19,7 @@
 mod delegate;
 mod disk;
 mod net;
+pub mod tier;
 
 use std::time::Duration;
 

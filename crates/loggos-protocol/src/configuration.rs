@@ -23,8 +23,8 @@ use crate::status::MemberRole;
 /// cluster is founded at level 0. Level 1 adds access tokens, keys and a higher limit on logs.
 /// Level 2 allows a group's time to be set back. Level 3 adds compressed records. Level 4 adds
 /// tokens for certificates, and [extends key spaces](crate::kv::EXTENDED_FEATURE_LEVEL).
-/// Level 5 adds [idempotent producers](crate::ProducerBatch).
-pub const FEATURE_LEVEL_MAX: u16 = 5;
+/// Level 5 adds [idempotent producers](crate::ProducerBatch), and level 6 [tiering](crate::tier).
+pub const FEATURE_LEVEL_MAX: u16 = 6;
 
 /// So many removed nodes are listed. Then every free id below the list counts as removed too.
 const REMOVED_MAX: usize = 256;

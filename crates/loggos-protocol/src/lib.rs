@@ -56,6 +56,7 @@ mod status;
 pub mod steady_clock;
 #[cfg(test)]
 mod tests;
+pub mod tier;
 mod timestamps;
 mod tokens;
 

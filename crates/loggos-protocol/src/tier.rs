@@ -1,0 +1,282 @@
+//! Tiering: the settings that move old records to an object store, and the requests that manage it.
+//!
+//! A [`TierRequest`] travels in a [`Request::Access`](crate::Request::Access), as the byte
+//! [`TierRequest::KIND`] followed by JSON. A [`TierReply`] travels in a
+//! [`Response::StatusReply`](crate::Response::StatusReply), as the JSON of a [`TierEnvelope`].
+//! Tiered records themselves are read with ordinary reads.
+
+use serde::{Deserialize, Serialize};
+
+/// The feature level required for tiering.
+pub const FEATURE_LEVEL: u16 = 6;
+/// The longest URL of a tier, in bytes.
+pub const URL_BYTES_MAX: usize = 1024;
+/// The longest flush interval or grace period, in milliseconds: one year.
+const PERIOD_MS_MAX: u64 = 366 * 24 * 3600 * 1000;
+
+/// The `detail` of a [`Response::Failed`](crate::Response::Failed) that the store has caused.
+pub const ERROR_DETAIL: u64 = 1;
+/// Why a new URL is refused.
+#[doc(hidden)]
+pub const URL_IN_USE: &str = "the tier's URL cannot change while the tier holds records";
+
+/// Whether the log holds metadata that a gateway needs in order to start. The cluster's local
+/// retention does not apply to such a log, so gateways work while the store is down.
+pub fn is_catalog(log_name: &str) -> bool {
+    log_name == "s2/catalog" || log_name.starts_with("loggos/kafka/")
+}
+
+/// Which records stay on the nodes' disks. A record moves to the tier when it is beyond either
+/// limit. Without limits, everything stays.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalRetention {
+    /// The age in seconds.
+    pub age_s: Option<u64>,
+    /// For a cluster, the size of each node's segments. For a log, the size of its records.
+    pub bytes: Option<u64>,
+}
+
+/// The tier of a cluster. Every group has a copy of these settings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TierSettings {
+    /// The bucket and prefix, or the shared directory.
+    pub url: String,
+    /// Applies to every log that has no local retention of its own.
+    pub local: LocalRetention,
+    /// How long records may wait for others to share their upload.
+    pub flush_ms: u64,
+    /// How long an object is kept after nothing refers to it.
+    pub grace_ms: u64,
+}
+
+impl TierSettings {
+    /// The default settings: records stay local for a day.
+    pub fn new(url: impl Into<String>) -> TierSettings {
+        let local = LocalRetention { age_s: Some(24 * 3600), bytes: None };
+        TierSettings { url: url.into(), local, flush_ms: 30_000, grace_ms: 3_600_000 }
+    }
+
+    /// Checks the URL and the periods.
+    ///
+    /// # Errors
+    /// A description of the rule that the settings violate.
+    pub fn validate(&self) -> Result<(), &'static str> {
+        check_url(&self.url)?;
+        if [self.flush_ms, self.grace_ms].iter().any(|ms| !(1..=PERIOD_MS_MAX).contains(ms)) {
+            return Err("the flush interval and the grace period must be between 1 ms and a year");
+        }
+        Ok(())
+    }
+}
+
+/// Checks that `url` can name a tier.
+///
+/// # Errors
+/// A description of the rule that the URL violates.
+pub fn check_url(url: &str) -> Result<(), &'static str> {
+    match url.split_once("://") {
+        _ if url.len() > URL_BYTES_MAX || url.contains(char::is_control) => {
+            Err("a tier's URL must have at most 1,024 bytes and no control characters")
+        }
+        Some(("file", path)) if path.starts_with('/') => Ok(()),
+        Some(("file", _)) => Err("a directory needs an absolute path, as in file:///mnt/tier"),
+        Some(("s3" | "gs" | "az", rest)) if rest.contains(['@', '?', '#']) => Err(
+            "a tier's URL is replicated, so it must not contain credentials or options: set them \
+             in each node's environment",
+        ),
+        Some(("s3" | "gs" | "az", rest)) if rest.starts_with(char::is_alphanumeric) => Ok(()),
+        _ => Err("expected s3://BUCKET/PREFIX, gs://…, az://… or file:///DIRECTORY"),
+    }
+}
+
+/// A request about the tier of one group. Logs have the numbers that clients know them by.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum TierRequest {
+    /// Returns the node's [`TierStatus`].
+    Status {
+        /// Whether the reply must reflect every acknowledged change.
+        is_linearizable: bool,
+    },
+    /// Returns a [`TieredLog`] for each of these logs that exists.
+    Logs(Vec<u32>),
+    /// Marks a store as this cluster's, unless it belongs to another one.
+    Claim {
+        /// The store.
+        url: String,
+        /// Replaces another cluster's mark. Only for the tier that this cluster already has.
+        takes_over: bool,
+    },
+    /// Checks that the node finds this cluster's mark in the store at this URL.
+    Check(String),
+    /// Replaces the settings.
+    Configure(TierSettings),
+    /// Sets the local retention of one log.
+    SetLocalRetention {
+        /// The log's number.
+        log: u32,
+        /// With `None`, the cluster's applies again.
+        local: Option<LocalRetention>,
+    },
+    /// Reads some tiered records of a log from the store, and returns [`Verified`].
+    Verify {
+        /// The log's number.
+        log: u32,
+        /// The first position to verify. Trimmed records are skipped.
+        from: u64,
+        /// Empties the node's cache first, so that the manifest is read from the store too.
+        clears_cache: bool,
+    },
+}
+
+impl TierRequest {
+    /// The first byte of its encoding. No [`AccessRequest`](crate::AccessRequest) begins with it.
+    pub const KIND: u8 = 7;
+    /// The most logs in one [`TierRequest::Logs`].
+    pub const LOGS_MAX: usize = 512;
+}
+
+/// The reply to a [`TierRequest`] that returns something. The others get
+/// [`Response::Done`](crate::Response::Done).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum TierReply {
+    /// For [`TierRequest::Status`].
+    Status(Box<TierStatus>),
+    /// For [`TierRequest::Logs`].
+    Logs(Vec<TieredLog>),
+    /// For [`TierRequest::Verify`].
+    Verified(Verified),
+}
+
+/// Distinguishes a [`TierReply`] from the status of a node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TierEnvelope {
+    /// The reply.
+    pub tier: TierReply,
+}
+
+impl TierEnvelope {
+    /// The bytes with which its JSON begins.
+    pub const PREFIX: &[u8] = b"{\"tier\":";
+}
+
+/// What one replica reports about its group's tier.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TierStatus {
+    /// The node that replied.
+    pub node: u16,
+    /// The replica's group.
+    pub group: u16,
+    /// `None` if the cluster has no tier.
+    pub settings: Option<TierSettings>,
+    /// Whether the manifest refers to any object. The URL cannot change while it does.
+    pub has_objects: bool,
+    /// Only the leader reports this.
+    pub progress: Option<TierProgress>,
+    /// Counted since the node started.
+    pub counters: TierCounters,
+}
+
+/// How far a group's leader is with uploads and deletions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TierProgress {
+    /// The uncompressed size of the retained records on disk.
+    pub local_bytes: u64,
+    /// The uncompressed size of the retained records in the tier.
+    pub tiered_bytes: u64,
+    /// The time since the leader last had nothing left to upload.
+    pub lag_ms: u64,
+    /// Objects that wait for the end of their grace period.
+    pub garbage_objects: u64,
+    /// Why the last upload or deletion failed, until one succeeds.
+    pub error: Option<String>,
+}
+
+/// A replica's use of the store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TierCounters {
+    /// Requests that wrote an object.
+    pub puts: u64,
+    /// Requests that read an object, or a part of one.
+    pub gets: u64,
+    /// Listings of the group's objects.
+    pub lists: u64,
+    /// Requests that deleted an object.
+    pub deletes: u64,
+    /// Uploads, reads and garbage collections that failed.
+    pub errors: u64,
+    /// Bytes written to the store.
+    pub uploaded_bytes: u64,
+    /// Bytes read from the store.
+    pub downloaded_bytes: u64,
+    /// Blocks of records that a read found in the cache.
+    pub cache_hits: u64,
+    /// Blocks of records that a read had to request.
+    pub cache_misses: u64,
+    /// The present size of the cache.
+    pub cache_bytes: u64,
+}
+
+/// How one log is divided between the disks and the tier.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TieredLog {
+    /// The log's number.
+    pub log: u32,
+    /// The retained records below this position are in the tier.
+    pub first_local: u64,
+    /// About the uncompressed size of the records on disk.
+    pub local_bytes: u64,
+    /// About the uncompressed size of the records in the tier.
+    pub tiered_bytes: u64,
+    /// Its own local retention, if it has one.
+    pub local: Option<LocalRetention>,
+}
+
+/// The result of one [`TierRequest::Verify`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Verified {
+    /// The position at which to continue, unless the log is done.
+    pub next: Option<u64>,
+    /// How many records are intact.
+    pub records: u64,
+    /// The stored size of their blocks.
+    pub bytes: u64,
+    /// Each names a missing or damaged object, and the positions that it affects.
+    pub problems: Vec<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_name_a_store_and_carry_no_secrets() {
+        for url in ["s3://b", "s3://b/p/q", "gs://b/p", "az://c/p", "file:///mnt/my tier"] {
+            assert_eq!(check_url(url), Ok(()), "{url}");
+        }
+        for url in ["", "b/p", "s3://", "s3://k:s@b", "az://c?sig=x", "file://tier", "http://h"] {
+            assert!(check_url(url).is_err(), "{url}");
+        }
+    }
+
+    #[test]
+    fn messages_cannot_be_taken_for_their_carriers() {
+        let json = serde_json::to_vec(&TierEnvelope { tier: TierReply::Logs(Vec::new()) }).unwrap();
+        assert!(json.starts_with(TierEnvelope::PREFIX));
+        assert!(crate::AccessRequest::decode(&[TierRequest::KIND, 0, 0]).is_err());
+    }
+}

@@ -1,0 +1,142 @@
+//! The layout of an object: chunks, a footer that is a page with an entry for each, and a trailer.
+//!
+//! ```text
+//! chunk    content, u32 its size before LZ4 (0: not compressed), u32 checksum
+//! trailer  u32 size of the footer's chunk, magic "LgT1"
+//! ```
+//!
+//! A chunk's checksum also covers its object's id and its offset. So a store that answers with
+//! another object, or with another range, fails the check like one that returns damaged bytes.
+
+use bytes::Bytes;
+use loggos_base::RunningChecksum;
+use loggos_io::tier::{ObjectId, RecordBlock};
+
+use super::Flaw;
+use super::block::encode_block;
+use super::entry::{Entry, Location, decode_page, encode_page};
+
+const MAGIC: &[u8; 4] = b"LgT1";
+const TRAILER_SIZE: usize = 8;
+/// LZ4 cannot shrink anything by more than this factor.
+const LZ4_RATIO_MAX: usize = 256;
+pub(crate) const TRUNCATED: Flaw = "it is truncated";
+
+fn checksum(object: ObjectId, offset: u32, bytes: &[u8]) -> [u8; 4] {
+    let mut checksum = RunningChecksum::default();
+    for number in [object.version, object.nonce, object.part.into(), offset.into()] {
+        checksum.update(&number.to_le_bytes());
+    }
+    checksum.update(bytes);
+    checksum.finish().0.to_le_bytes()
+}
+
+/// An object that is ready to be stored.
+pub(crate) struct SealedObject {
+    pub bytes: Bytes,
+    /// One for each chunk.
+    pub entries: Vec<Entry>,
+    /// Refers to the page with those entries.
+    pub footer: Entry,
+}
+
+/// Builds an object from chunks that are pushed in the order of their records.
+pub(crate) struct ObjectWriter {
+    object: ObjectId,
+    bytes: Vec<u8>,
+    entries: Vec<Entry>,
+    /// Memory for reuse.
+    compressed: Vec<u8>,
+}
+
+impl ObjectWriter {
+    pub(crate) fn new(object: ObjectId, capacity: usize) -> ObjectWriter {
+        let bytes = Vec::with_capacity(capacity);
+        ObjectWriter { object, bytes, entries: Vec::new(), compressed: Vec::new() }
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(crate) fn push_block(&mut self, block: &RecordBlock) {
+        let decoded_size = block.data.len() + size_of_val(&block.arrivals[..]);
+        let at = self.write_chunk(decoded_size, |out| encode_block(block, out));
+        self.entries.push(Entry {
+            start: (block.log, block.first),
+            end: (block.log, block.end()),
+            at,
+        });
+    }
+
+    pub(crate) fn push_page(&mut self, entries: &[Entry]) {
+        let entry = self.write_page(entries);
+        self.entries.push(entry);
+    }
+
+    fn write_page(&mut self, entries: &[Entry]) -> Entry {
+        let at = self.write_chunk(size_of_val(entries), |out| out.extend(encode_page(entries)));
+        Entry::covering(entries, at)
+    }
+
+    fn write_chunk(&mut self, decoded_size: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Location {
+        let narrow = |size: usize| u32::try_from(size).expect("an object is far below 4 GiB");
+        let start = self.bytes.len();
+        encode(&mut self.bytes);
+        let plain_size = self.compress_from(start).unwrap_or(0);
+        self.bytes.extend(narrow(plain_size).to_le_bytes());
+        let (object, offset) = (self.object, narrow(start));
+        self.bytes.extend(checksum(object, offset, &self.bytes[start..]));
+        let size = narrow(self.bytes.len() - start);
+        Location { object, offset, size, decoded_size: narrow(decoded_size) }
+    }
+
+    /// Compresses the bytes from `start` on if that saves an eighth, and returns their old size.
+    fn compress_from(&mut self, start: usize) -> Option<usize> {
+        let plain_size = self.bytes.len() - start;
+        let room = lz4_flex::block::get_maximum_output_size(plain_size);
+        self.compressed.resize(room.max(self.compressed.len()), 0);
+        let size = lz4_flex::block::compress_into(&self.bytes[start..], &mut self.compressed);
+        let size = size.ok().filter(|size| *size < plain_size - plain_size / 8)?;
+        self.bytes.truncate(start);
+        self.bytes.extend_from_slice(&self.compressed[..size]);
+        Some(plain_size)
+    }
+
+    /// # Panics
+    /// When nothing was pushed.
+    pub(crate) fn seal(mut self) -> SealedObject {
+        let entries = std::mem::take(&mut self.entries);
+        let footer = self.write_page(&entries);
+        self.bytes.extend(footer.at.size.to_le_bytes());
+        self.bytes.extend(MAGIC);
+        SealedObject { bytes: self.bytes.into(), entries, footer }
+    }
+}
+
+/// Verifies the chunk `at` and returns its content. `bytes` are those of the object from `base` on.
+pub(crate) fn open_chunk(at: Location, base: u32, bytes: &Bytes) -> Result<Bytes, Flaw> {
+    let start = (at.offset - base) as usize;
+    let chunk = bytes.get(start..start + at.size as usize).ok_or(TRUNCATED)?;
+    let (covered, stated) = chunk.split_last_chunk().ok_or(TRUNCATED)?;
+    if checksum(at.object, at.offset, covered) != *stated {
+        return Err("a checksum does not match");
+    }
+    let (content, plain_size) = covered.split_last_chunk().ok_or(TRUNCATED)?;
+    match u32::from_le_bytes(*plain_size) as usize {
+        0 => Ok(bytes.slice_ref(content)),
+        size => (size <= content.len() * LZ4_RATIO_MAX)
+            .then(|| lz4_flex::block::decompress(content, size).ok())
+            .flatten()
+            .map(Bytes::from)
+            .ok_or("a chunk cannot be decompressed"),
+    }
+}
+
+/// The entries for the chunks of a whole object.
+pub(crate) fn read_footer(object: ObjectId, bytes: &Bytes) -> Result<Vec<Entry>, Flaw> {
+    let size = bytes.strip_suffix(MAGIC).and_then(<[u8]>::last_chunk).ok_or(TRUNCATED)?;
+    let size = u32::from_le_bytes(*size);
+    let offset = bytes.len().checked_sub(TRAILER_SIZE + size as usize).ok_or(TRUNCATED)? as u32;
+    decode_page(&open_chunk(Location { object, offset, size, decoded_size: 0 }, 0, bytes)?)
+}

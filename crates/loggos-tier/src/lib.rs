@@ -1,0 +1,37 @@
+//! Records in object storage: the formats of objects and of the manifest, uploads, cached reads and
+//! garbage collection.
+//!
+//! A [`Worker`] runs the jobs of [`loggos_io::tier`] as futures on one thread. It has no runtime,
+//! clock or randomness, and reaches the store only through [`Store`], so the simulator runs the
+//! same code. `docs/formats.md` describes the objects.
+//!
+//! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
+
+#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
+#![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
+
+// For the edits that `tools/hunt-mutants` plants.
+#[cfg(feature = "mutants")]
+#[allow(unused_imports, reason = "only a planted copy uses the macro")]
+#[macro_use]
+extern crate loggos_mutants;
+
+mod cache;
+mod format;
+mod garbage;
+mod limits;
+mod loader;
+mod manifest;
+mod objects;
+mod owner;
+mod reader;
+mod store;
+#[cfg(test)]
+mod tests;
+mod upload;
+mod worker;
+
+pub use limits::TierLimits;
+pub use objects::{object_name, parse_object_name};
+pub use store::{Environment, Pending, PutMode, Store};
+pub use worker::Worker;

@@ -1,0 +1,38 @@
+//! The sizes that a worker keeps to. None is part of the format, so nodes may differ in them.
+
+use std::time::Duration;
+
+use loggos_base::limits::{KIB, MIB};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TierLimits {
+    /// An upload is cut into objects of about this size, which are written concurrently.
+    pub object_bytes: usize,
+    /// The entries in one page of the manifest.
+    pub page_entries: usize,
+    /// This many indexes of one level are merged into one of the next. At least 2.
+    pub merge_width: usize,
+    /// A merge with more entries refers to its inputs instead of copying them.
+    pub merged_entries_max: usize,
+    /// The decoded blocks and pages in memory, including those that are being fetched.
+    pub cache_bytes: usize,
+    /// How far a scan reads ahead.
+    pub read_ahead_bytes: usize,
+    /// How long a client's request waits for the store. Clients close a connection that is silent
+    /// for 4 s. The download goes on, so a retry benefits from it.
+    pub request_timeout: Duration,
+}
+
+impl Default for TierLimits {
+    fn default() -> TierLimits {
+        TierLimits {
+            object_bytes: 16 * MIB,
+            page_entries: 256,
+            merge_width: 8,
+            merged_entries_max: 128 * KIB,
+            cache_bytes: 128 * MIB,
+            read_ahead_bytes: 24 * MIB,
+            request_timeout: Duration::from_secs(3),
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Fetches and verifies pages and blocks, through their caches.
+//!
+//! A download runs for as long as it is cached or awaited, so it outlives a read that has timed
+//! out, and the cache's limit also bounds the downloads that nobody waits for.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::{RemoteHandle, Shared};
+use loggos_base::limits::MIB;
+use loggos_io::tier::{RecordBlock, TierError};
+
+use crate::cache::Cache;
+use crate::format::block::decode_block;
+use crate::format::entry::{Entry, Location, decode_page};
+use crate::format::object::open_chunk;
+use crate::objects::Objects;
+use crate::store::Pending;
+
+/// Adjacent blocks are fetched together, up to this size.
+const REQUEST_BYTES_MAX: u64 = 8 * MIB as u64;
+
+pub(crate) type Download<T> = Shared<RemoteHandle<Result<T, TierError>>>;
+/// Tasks for the worker to start.
+pub(crate) type Spawned = Rc<RefCell<Vec<Pending<'static, ()>>>>;
+
+pub(crate) struct Loader {
+    pub objects: Rc<Objects>,
+    pub spawned: Spawned,
+    /// Apart from the blocks, so that a scan does not evict the manifest.
+    pages: RefCell<Cache<Download<Rc<[Entry]>>>>,
+    blocks: RefCell<Cache<Download<Arc<RecordBlock>>>>,
+}
+
+/// The cached download, unless it has failed.
+fn usable<T: Clone + 'static>(
+    cache: &RefCell<Cache<Download<T>>>,
+    at: &Location,
+) -> Option<Download<T>> {
+    let download = cache.borrow_mut().get(at)?;
+    (!matches!(download.clone().now_or_never(), Some(Err(_)))).then_some(download)
+}
+
+impl Loader {
+    pub(crate) fn new(objects: Objects, spawned: Spawned, cache_bytes: usize) -> Loader {
+        let pages = RefCell::new(Cache::new(cache_bytes / 4));
+        let blocks = RefCell::new(Cache::new(cache_bytes - cache_bytes / 4));
+        Loader { objects: Rc::new(objects), spawned, pages, blocks }
+    }
+
+    pub(crate) fn cached_bytes(&self) -> usize {
+        self.pages.borrow().bytes() + self.blocks.borrow().bytes()
+    }
+
+    pub(crate) fn forget_pages(&self) {
+        self.pages.borrow_mut().clear();
+    }
+
+    fn spawn<T: Clone + 'static>(
+        &self,
+        download: impl Future<Output = Result<T, TierError>> + 'static,
+    ) -> Download<T> {
+        let (task, handle) = download.remote_handle();
+        self.spawned.borrow_mut().push(task.boxed_local());
+        handle.shared()
+    }
+
+    pub(crate) fn page(&self, at: Location) -> Download<Rc<[Entry]>> {
+        usable(&self.pages, &at).unwrap_or_else(|| {
+            let objects = self.objects.clone();
+            let download = self.spawn(async move {
+                let bytes = objects.get(&objects.name(at.object), Some(at.bytes())).await?;
+                let page = open_chunk(at, at.offset, &bytes).and_then(|page| decode_page(&page));
+                page.map(Rc::from).map_err(|flaw| objects.damaged(at.object, flaw))
+            });
+            self.pages.borrow_mut().insert(at, download.clone(), false);
+            download
+        })
+    }
+
+    pub(crate) fn block(&self, entry: &Entry) -> Download<Arc<RecordBlock>> {
+        if let Some(download) = usable(&self.blocks, &entry.at) {
+            self.objects.counters.borrow_mut().cache_hits += 1;
+            return download;
+        }
+        self.objects.counters.borrow_mut().cache_misses += 1;
+        let download = self.fetch(&[*entry]).remove(0);
+        self.blocks.borrow_mut().insert(entry.at, download.clone(), false);
+        download
+    }
+
+    pub(crate) fn has_block(&self, entry: &Entry) -> bool {
+        self.blocks.borrow().contains(&entry.at)
+    }
+
+    /// Starts to fetch the blocks that the cache lacks, as far as it has room.
+    pub(crate) fn prefetch(&self, entries: &[Entry]) {
+        let mut room = self.blocks.borrow().read_ahead_room() as i64;
+        let lacking = entries.iter().copied().filter(|entry| !self.has_block(entry));
+        let wanted = Vec::from_iter(lacking.take_while(|entry| {
+            room -= i64::from(entry.at.decoded_size);
+            room >= 0
+        }));
+        for (entry, download) in wanted.iter().zip(self.fetch(&wanted)) {
+            self.blocks.borrow_mut().insert(entry.at, download, true);
+        }
+    }
+
+    /// Starts a download for each block, bypassing the cache.
+    pub(crate) fn fetch(&self, entries: &[Entry]) -> Vec<Download<Arc<RecordBlock>>> {
+        let shares_request = |one: &Entry, next: &Entry| {
+            let (before, after) = (one.at.bytes(), next.at.bytes());
+            (one.at.object, before.end) == (next.at.object, after.start)
+                && before.start / REQUEST_BYTES_MAX == after.start / REQUEST_BYTES_MAX
+        };
+        let mut downloads = Vec::new();
+        for adjacent in entries.chunk_by(shares_request) {
+            let (first, last) = (adjacent[0].at, adjacent[adjacent.len() - 1].at);
+            let (objects, range) = (self.objects.clone(), first.bytes().start..last.bytes().end);
+            let request = self
+                .spawn(async move { objects.get(&objects.name(first.object), Some(range)).await });
+            downloads.extend(adjacent.iter().copied().map(|entry| {
+                let (objects, request) = (self.objects.clone(), request.clone());
+                self.spawn(async move {
+                    open_chunk(entry.at, first.offset, &request.await?)
+                        .and_then(|bytes| decode_block(&entry, &bytes))
+                        .map(Arc::new)
+                        .map_err(|flaw| objects.damaged(entry.at.object, flaw))
+                })
+            }));
+        }
+        downloads
+    }
+}

@@ -1,0 +1,139 @@
+//! The manifest, which finds the block of any tiered record.
+//!
+//! It consists of immutable *indexes*: objects of sorted pages. Each upload writes one. The *root*,
+//! in the replicated state, lists the indexes at the top. They merge as the digits of a counter
+//! carry: eight of one level become one of the next, so the root grows with the logarithm of the
+//! number of uploads. A single tree would not do, because an upload appends to thousands of logs,
+//! and would rewrite a page for each.
+//!
+//! A small merge copies its inputs' entries, which keeps lookups shallow. A large one has one entry
+//! for each log and input page instead, so its size follows the number of logs and not the data.
+//!
+//! Trims rewrite nothing. An entry whose records are trimmed is never followed, and the next merge
+//! drops it. Its object may be gone before that.
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use loggos_io::tier::{ObjectId, TierError, TierErrorKind, TierView};
+use loggos_protocol::kv::{Encoded, Reader};
+
+use crate::format::Flaw;
+use crate::format::entry::{Entry, Location, decode_page};
+use crate::format::object::{ObjectWriter, open_chunk, read_footer};
+use crate::limits::TierLimits;
+use crate::objects::Objects;
+
+/// An index that the root lists.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TopIndex {
+    level: u64,
+    pub footer: Entry,
+}
+
+/// The oldest index comes first, and levels never rise towards the end.
+#[derive(Debug)]
+pub(crate) struct Root(pub Vec<TopIndex>);
+
+impl Root {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Root, TierError> {
+        let (from, mut indexes) = (&mut Reader::new(bytes), Vec::new());
+        while !from.rest().is_empty() {
+            let (level, footer) = u64::take(from).zip(Entry::take(from)).ok_or_else(|| {
+                let text = "the root of the tier's manifest is invalid".to_owned();
+                TierError { kind: TierErrorKind::Damaged, text }
+            })?;
+            indexes.push(TopIndex { level, footer });
+        }
+        Ok(Root(indexes))
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        for TopIndex { level, footer } in &self.0 {
+            level.put(&mut out);
+            footer.put(&mut out);
+        }
+        out.into()
+    }
+
+    /// Removes the indexes that the next one absorbs, and returns them with its level.
+    fn carry(&mut self, merge_width: usize) -> (Vec<TopIndex>, u64) {
+        let (mut start, mut level) = (self.0.len(), 0);
+        loop {
+            let same = self.0[..start].iter().rev().take_while(|of| of.level == level).count();
+            if same + 1 < merge_width {
+                return (self.0.split_off(start), level);
+            }
+            (start, level) = (start - same, level + 1);
+        }
+    }
+}
+
+/// A whole index, as it is stored.
+pub(crate) struct Index<'a> {
+    objects: &'a Objects,
+    object: ObjectId,
+    bytes: Bytes,
+}
+
+impl<'a> Index<'a> {
+    pub(crate) async fn load(
+        objects: &'a Objects,
+        object: ObjectId,
+    ) -> Result<Index<'a>, TierError> {
+        Ok(Index { objects, object, bytes: objects.get(&objects.name(object), None).await? })
+    }
+
+    /// Calls `visit` for each page, with the entries that have retained records.
+    pub(crate) fn visit_retained(
+        &self,
+        view: &TierView,
+        mut visit: impl FnMut(Location, &[Entry]),
+    ) -> Result<(), TierError> {
+        let mut visit_page = |page: &Entry| -> Result<(), Flaw> {
+            let mut entries = decode_page(&open_chunk(page.at, 0, &self.bytes)?)?;
+            entries.retain(|entry| view.retains(entry.end.0, entry.end.1));
+            visit(page.at, &entries);
+            Ok(())
+        };
+        read_footer(self.object, &self.bytes)
+            .and_then(|pages| pages.iter().try_for_each(&mut visit_page))
+            .map_err(|flaw| self.objects.damaged(self.object, flaw))
+    }
+}
+
+/// Adds `entries` to the manifest of `view`. Returns the bytes of the new index, which must be
+/// stored as `object`, and the root that lists it.
+pub(crate) async fn extend(
+    objects: &Objects,
+    limits: &TierLimits,
+    view: &TierView,
+    (object, mut entries): (ObjectId, Vec<Entry>),
+) -> Result<(Bytes, Root), TierError> {
+    let mut root = Root::decode(&view.root)?;
+    let (inputs, level) = root.carry(limits.merge_width);
+    let inputs = inputs.iter().map(|input| Index::load(objects, input.footer.at.object));
+    let inputs = try_join_all(inputs).await?;
+    let mut count = entries.len();
+    for input in &inputs {
+        input.visit_retained(view, |_, page| count += page.len())?;
+    }
+    for input in &inputs {
+        input.visit_retained(view, |at, page| {
+            for of_log in page.chunk_by(|one, next| one.start.0 == next.start.0) {
+                if count <= limits.merged_entries_max || of_log.len() == 1 {
+                    entries.extend_from_slice(of_log);
+                } else {
+                    entries.push(Entry::covering(of_log, at));
+                }
+            }
+        })?;
+    }
+    entries.sort_by_key(|entry| entry.start);
+    assert!(entries.is_sorted_by(|one, next| one.end <= next.start), "a record is tiered once");
+    let mut writer = ObjectWriter::new(object, 0);
+    entries.chunks(limits.page_entries).for_each(|page| writer.push_page(page));
+    let index = writer.seal();
+    root.0.push(TopIndex { level, footer: index.footer });
+    Ok((index.bytes, root))
+}

@@ -1,0 +1,45 @@
+//! What a worker needs from an object store and from its thread.
+
+use std::io;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+
+pub type Pending<'a, T> = LocalBoxFuture<'a, T>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PutMode {
+    /// Nobody else writes this name, and nobody reads it before the write has succeeded.
+    Unique,
+    /// Atomic. Fails with [`io::ErrorKind::AlreadyExists`] instead of replacing an object.
+    Create,
+    /// Atomic.
+    Replace,
+}
+
+/// The objects under one prefix. Every request ends eventually. One that fails may still take
+/// effect, even much later.
+pub trait Store {
+    /// The object is durable when this succeeds.
+    fn put(&self, name: &str, bytes: Bytes, mode: PutMode) -> Pending<'_, io::Result<()>>;
+
+    /// Reads an object, or as much of `range` as it has. A missing one gives
+    /// [`io::ErrorKind::NotFound`].
+    fn get(&self, name: &str, range: Option<Range<u64>>) -> Pending<'_, io::Result<Bytes>>;
+
+    /// The last components of the names in `folder`. The list may lack recent objects.
+    fn list(&self, folder: &str) -> Pending<'_, io::Result<Vec<String>>>;
+
+    /// A missing object may give [`io::ErrorKind::NotFound`].
+    fn delete(&self, name: &str) -> Pending<'_, io::Result<()>>;
+}
+
+pub trait Environment {
+    /// Prepares a client for the store at `url`, without a request.
+    fn open(&self, url: &str) -> io::Result<Rc<dyn Store>>;
+
+    fn sleep(&self, duration: Duration) -> Pending<'static, ()>;
+}

@@ -1,0 +1,146 @@
+//! Tests of the worker's jobs.
+
+mod fixture;
+
+use bytes::Bytes;
+use loggos_base::ClusterId;
+use loggos_base::rng::Rng;
+use loggos_io::tier::{TierErrorKind, TierOutput, TierTask};
+
+use crate::TierLimits;
+use crate::format::object::read_footer;
+use crate::manifest::Root;
+use fixture::Fixture;
+
+fn tiny() -> TierLimits {
+    TierLimits {
+        object_bytes: 100,
+        page_entries: 4,
+        merge_width: 3,
+        merged_entries_max: 20,
+        cache_bytes: 20_000,
+        ..TierLimits::default()
+    }
+}
+
+#[test]
+fn retained_records_survive_merges_trims_and_stale_collections() {
+    for seed in 0..10 {
+        let (rng, tier) = (&mut Rng::new(seed), &mut Fixture::new(tiny()));
+        let mut views = Vec::new();
+        for step in 0..60 {
+            let mut logs = Vec::from_iter((0..=rng.below(6)).map(|_| rng.below(4) as u32));
+            logs.sort_unstable();
+            tier.upload(&logs, rng.below(5) > 0).unwrap();
+            if let Some(kept) = tier.logs.get_mut(&(rng.below(12) as u32)) {
+                kept.start = kept.end.min(kept.start + rng.below(40));
+            }
+            views.push(tier.view());
+            if let Err(error) =
+                tier.collect(views[step - rng.below(4).min(step as u64) as usize].clone())
+            {
+                assert_eq!(error.kind, TierErrorKind::Missing, "an old view's index may be gone");
+            }
+            if step % 6 == 5 {
+                tier.restart();
+                assert_eq!(tier.read_all(), Ok(()), "seed {seed}, step {step}");
+                assert!(tier.worker.counters().cache_bytes <= 20_000);
+            }
+        }
+        tier.logs.clear();
+        (0..2).for_each(|_| tier.collect(tier.view()).unwrap());
+        assert_eq!((tier.names(), tier.root.len()), (vec![], 0), "seed {seed}");
+    }
+}
+
+#[test]
+fn the_root_and_the_indexes_stay_small() {
+    let tier = &mut Fixture::new(TierLimits { page_entries: 64, ..tiny() });
+    let mut largest = Vec::new();
+    for upload in 1..=729 {
+        tier.upload(&[0, 2, 4], true).unwrap();
+        assert!(Root::decode(&tier.root).unwrap().0.len() <= 12);
+        if upload == 81 || upload == 729 {
+            largest.extend(tier.store.objects.borrow().values().map(Bytes::len).max());
+        }
+    }
+    assert!(largest[1] < 2 * largest[0], "{largest:?}");
+}
+
+#[test]
+fn a_scan_reads_ahead_in_few_requests() {
+    let tier = &mut Fixture::new(TierLimits::default());
+    tier.upload(&[0; 500], true).unwrap();
+    tier.restart();
+    tier.read_all().unwrap();
+    let counters = tier.worker.counters();
+    assert!(counters.gets < 30 && counters.cache_misses <= 4, "{counters:?}");
+}
+
+#[test]
+fn a_bad_object_is_named_and_never_served() {
+    let tier = &mut Fixture::new(tiny());
+    (0..2).for_each(|_| tier.upload(&[0, 1], true).unwrap());
+    let intact = tier.store.objects.borrow().clone();
+    for name in tier.names() {
+        let (bytes, object) = (&intact[&name], crate::parse_object_name(&name[11..]).unwrap());
+        let used = read_footer(object, bytes).unwrap().last().unwrap().at.bytes().end as usize;
+        let flipped = (0..used).map(|at| {
+            let mut flipped = bytes.to_vec();
+            flipped[at] ^= 1;
+            Bytes::from(flipped)
+        });
+        let truncated = (0..used).map(|size| bytes.slice(..size));
+        let others = intact.values().filter(|other| *other != bytes).cloned();
+        for bad in flipped.chain(truncated).chain(others).map(Some).chain([None]) {
+            tier.restart();
+            tier.store.objects.borrow_mut().remove(&name);
+            tier.store.objects.borrow_mut().extend(bad.map(|bad| (name.clone(), bad)));
+            let error = tier.read_all().unwrap_err();
+            assert!(error.text.starts_with(&format!("s3://bucket/{name} is ")), "{error}");
+            assert_eq!(tier.collect(tier.view()).is_err(), object.part == 0);
+            tier.store.objects.borrow_mut().insert(name.clone(), bytes.clone());
+            assert_eq!(tier.read_all(), Ok(()), "a failure is not cached, and nothing was deleted");
+        }
+    }
+}
+
+#[test]
+fn verification_bypasses_the_cache() {
+    let tier = &mut Fixture::new(tiny());
+    tier.upload(&[0], true).unwrap();
+    tier.read_all().unwrap();
+    for name in tier.names().iter().rev() {
+        tier.store.objects.borrow_mut().remove(name);
+        let verify = TierTask::Verify { range: tier.range(0, 1), clears_cache: true };
+        let Ok(TierOutput::Verified(verified)) = tier.run(verify) else { panic!() };
+        assert!(verified.problems[0].ends_with(&format!("1 to 2: s3://bucket/{name} is missing")));
+    }
+}
+
+#[test]
+fn a_silent_store_and_a_bad_write_are_errors() {
+    let tier = &mut Fixture::new(tiny());
+    tier.upload(&[0], true).unwrap();
+    tier.store.truncates_writes.set(true);
+    assert_eq!(tier.upload(&[0], true).unwrap_err().kind, TierErrorKind::Damaged);
+    tier.store.hangs.set(true);
+    let error = tier.read_all().unwrap_err();
+    assert!(error.text.contains(".index cannot be read: the store has not answered"), "{error}");
+}
+
+#[test]
+fn another_cluster_can_only_read_until_it_takes_over() {
+    let tier = &mut Fixture::new(tiny());
+    tier.upload(&[0], true).unwrap();
+    tier.cluster = ClusterId(2);
+    let errors = [
+        tier.run(TierTask::Claim { takes_over: false }).map(drop),
+        tier.run(TierTask::Delete(Vec::new())).map(drop),
+        tier.upload(&[0], true),
+    ];
+    assert_eq!(errors.map(|error| error.unwrap_err().kind), [TierErrorKind::NotOwned; 3]);
+    tier.read_all().unwrap();
+    tier.run(TierTask::Claim { takes_over: true }).unwrap();
+    tier.upload(&[0], true).unwrap();
+}

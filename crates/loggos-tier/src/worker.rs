@@ -1,0 +1,143 @@
+//! Runs the jobs of one group concurrently on one thread. Its owner submits jobs and polls it.
+
+use std::cell::RefCell;
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use futures_util::future::{Either, select};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use loggos_io::tier::{JobId, TierError, TierErrorKind, TierJob, TierOutput, TierResult, TierTask};
+use loggos_protocol::tier::TierCounters;
+
+use crate::limits::TierLimits;
+use crate::loader::{Loader, Spawned};
+use crate::objects::Objects;
+use crate::reader::{Reader, TIMED_OUT};
+use crate::store::{Environment, Pending};
+use crate::{garbage, owner, upload};
+
+pub struct Worker {
+    environment: Rc<dyn Environment>,
+    limits: TierLimits,
+    /// For the store of the latest job.
+    loader: Option<Rc<Loader>>,
+    counters: Rc<RefCell<TierCounters>>,
+    jobs: FuturesUnordered<Pending<'static, (JobId, TierResult)>>,
+    /// Downloads and read-aheads.
+    background: FuturesUnordered<Pending<'static, ()>>,
+    spawned: Spawned,
+}
+
+impl Worker {
+    pub fn new(environment: Rc<dyn Environment>, limits: TierLimits) -> Worker {
+        assert!(limits.merge_width >= 2 && limits.page_entries >= 2, "merges shrink the manifest");
+        Worker {
+            environment,
+            limits,
+            loader: None,
+            counters: Rc::default(),
+            jobs: FuturesUnordered::new(),
+            background: FuturesUnordered::new(),
+            spawned: Spawned::default(),
+        }
+    }
+
+    pub fn counters(&self) -> TierCounters {
+        let mut counters = *self.counters.borrow();
+        counters.cache_bytes = self.loader.as_ref().map_or(0, |of| of.cached_bytes() as u64);
+        counters
+    }
+
+    /// The job starts in the next [`Worker::poll`].
+    pub fn submit(&mut self, job: TierJob) {
+        let (id, loader) = (job.id, self.loader_for(&job));
+        let (environment, limits) = (self.environment.clone(), self.limits);
+        let running = async move { run(loader?, &*environment, &limits, job).await };
+        self.jobs.push(running.map(move |result| (id, result)).boxed_local());
+    }
+
+    /// Advances all work, and returns the next job that has completed. Once it is pending, it has
+    /// nothing to do until a job is submitted or the waker is called.
+    pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<(JobId, TierResult)> {
+        loop {
+            self.background.extend(self.spawned.take());
+            let has_ended = self.background.poll_next_unpin(context) == Poll::Ready(Some(()));
+            if let Poll::Ready(Some((id, result))) = self.jobs.poll_next_unpin(context) {
+                self.counters.borrow_mut().errors += u64::from(result.is_err());
+                return Poll::Ready((id, result));
+            }
+            if !has_ended && self.spawned.borrow().is_empty() {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    fn loader_for(
+        &mut self,
+        TierJob { url, group, .. }: &TierJob,
+    ) -> Result<Rc<Loader>, TierError> {
+        let is_same = |of: &Rc<Loader>| (&of.objects.url, &of.objects.group) == (url, group);
+        if let Some(loader) = self.loader.clone().filter(is_same) {
+            return Ok(loader);
+        }
+        let store = self.environment.open(url).map_err(|error| TierError {
+            kind: TierErrorKind::Unavailable,
+            text: format!("{url} cannot be used: {error}"),
+        })?;
+        let objects =
+            Objects { store, url: url.clone(), group: *group, counters: self.counters.clone() };
+        let loader = Loader::new(objects, self.spawned.clone(), self.limits.cache_bytes);
+        Ok(self.loader.insert(Rc::new(loader)).clone())
+    }
+}
+
+async fn run(
+    loader: Rc<Loader>,
+    environment: &dyn Environment,
+    limits: &TierLimits,
+    TierJob { cluster, task, .. }: TierJob,
+) -> TierResult {
+    let objects = &*loader.objects.clone();
+    let deadline = || environment.sleep(limits.request_timeout);
+    if task.is_upkeep() {
+        owner::check(objects, cluster).await?;
+    }
+    match task {
+        TierTask::Claim { takes_over } => {
+            in_time(objects, deadline(), owner::claim(objects, cluster, takes_over)).await
+        }
+        TierTask::Check => in_time(objects, deadline(), owner::check(objects, cluster)).await,
+        TierTask::Upload { view, nonce, blocks } => {
+            upload::upload(objects, limits, (&view, nonce), blocks).await.map(TierOutput::Uploaded)
+        }
+        TierTask::Read { range, records_max, bytes_max } => {
+            let reader = Reader::new(loader, range, deadline())?;
+            let blocks = reader.read((records_max, bytes_max), limits.read_ahead_bytes).await;
+            blocks.map(TierOutput::Records)
+        }
+        TierTask::Verify { range, clears_cache } => {
+            if clears_cache {
+                loader.forget_pages();
+            }
+            Reader::new(loader, range, deadline())?.verify().await.map(TierOutput::Verified)
+        }
+        TierTask::FindGarbage(view) => garbage::find(objects, &view).await,
+        TierTask::Delete(unused) => {
+            garbage::delete(objects, unused).await.map(|()| TierOutput::Done)
+        }
+    }
+}
+
+/// Limits an operator's request about the store's owner.
+async fn in_time(
+    objects: &Objects,
+    deadline: Pending<'static, ()>,
+    request: impl Future<Output = Result<(), TierError>>,
+) -> TierResult {
+    match select(pin!(request), deadline).await {
+        Either::Left((result, _)) => result.map(|()| TierOutput::Done),
+        Either::Right(_) => Err(objects.error(TierErrorKind::Unavailable, owner::NAME, TIMED_OUT)),
+    }
+}
