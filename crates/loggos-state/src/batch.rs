@@ -37,6 +37,7 @@ use loggos_protocol::kv::{ChangeRequest, SpaceRequest};
 
 use super::kv::Tick;
 use super::relocation::Relocation;
+use super::tier::TierChange;
 use super::tokens::StoredToken;
 use loggos_base::limits::{
     APPEND_BYTES_MAX, ENTRY_HEADER_SIZE, LOGS_PER_BATCH_MAX, VALUE_BYTES_MAX,
@@ -90,6 +91,7 @@ pub enum CommandKind {
     /// Drops the records of its log below a position, which the block holds (u64).
     Trim = 7,
     /// Changes how much of its log is kept; the block holds a [`loggos_base::Retention`].
+    /// From feature level 6 on, a longer block holds a change to the tier (`tier/change.rs`).
     SetRetention = 8,
     /// Holds copies of kept records of its log (`relocation.rs`). A batch with such commands has no
     /// others, and their logs rise.
@@ -212,7 +214,9 @@ impl<'a> Command<'a> {
             CommandKind::Found => Founding::decode(self.block).is_some(),
             CommandKind::Configure => Configuration::decode(self.block).is_some(),
             CommandKind::Trim | CommandKind::StartAt => self.block.len() == size_of::<Position>(),
-            CommandKind::SetRetention => self.block.len() == Retention::ENCODED_SIZE,
+            CommandKind::SetRetention => {
+                self.block.len() == Retention::ENCODED_SIZE || TierChange::of(self).is_some()
+            }
             CommandKind::Relocate => self.relocation().is_some(),
             CommandKind::CreateToken => StoredToken::decode(self.block).is_some(),
             CommandKind::RevokeToken => str::from_utf8(self.block).is_ok(),

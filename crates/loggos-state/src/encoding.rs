@@ -17,6 +17,7 @@ use super::kv::KeysEncoding;
 use super::producers::ProducersEncoding;
 use super::snapshot::{Encoder, Parts};
 use super::state::StateMachine;
+use super::tier::{Tier, TierChange};
 
 /// What a token with a few patterns takes at most.
 const TOKEN_BYTES_ESTIMATE: usize = 1024;
@@ -83,7 +84,7 @@ impl StateEncoding {
         // Memory that is not used costs nothing, and growing would copy everything at once.
         out.reserve(machine.tables_bytes_max());
         let keys = Some(machine.keys()).filter(|keys| keys.is_used());
-        let has_producers = machine.parts() == Parts::Producers;
+        let has_producers = machine.parts() >= Parts::Producers;
         let producers = has_producers.then(|| machine.producers().begin_encoding(&mut out));
         StateEncoding {
             out,
@@ -108,6 +109,11 @@ impl StateEncoding {
             if command.kind == CommandKind::ResetTime {
                 for log in logs.ids() {
                     self.logs.preserve(log, |log, out| logs.encode(log, out));
+                }
+            }
+            if let Some(TierChange::Commit(commit)) = TierChange::of(&command) {
+                for eviction in commit.evictions {
+                    self.logs.preserve(eviction.log, |log, out| logs.encode(log, out));
                 }
             }
             if command.kind == CommandKind::OpenSession {
@@ -148,7 +154,9 @@ impl StateMachine {
 
     /// About the most bytes that [`StateMachine::encode`] would return. Takes constant time.
     pub fn encoded_bytes_estimate(&self) -> usize {
-        self.tables_bytes_max() + self.tokens().count() * TOKEN_BYTES_ESTIMATE
+        self.tables_bytes_max()
+            + self.tokens().count() * TOKEN_BYTES_ESTIMATE
+            + self.tier().map_or(0, Tier::encoded_bytes_max)
     }
 
     /// The encoded state, for [`StateMachine::decode`]. Every replica that has applied the same

@@ -10,23 +10,32 @@
 //! a quarter of the slots that it could free, and the next trim frees those.
 //!
 //! The index shows where records were originally appended. For records that have moved since, see
-//! [`super::relocation`].
+//! [`super::relocation`] and [`boundary`].
+
+mod boundary;
 
 use std::collections::BTreeSet;
 
 use loggos_base::{IdMap, LogId, Position, Slot};
 
 use super::relocation::{self, KeptRun, Relocated, Relocation};
-use super::snapshot::{DecodeError, Decoder, Encoder};
+use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
+use super::tier::Eviction;
+
+use boundary::Boundary;
+pub use boundary::Placement;
 
 /// The most slots that are remembered for a log.
 const POINTS_MAX: usize = 8;
 /// The size of a point in a snapshot.
 const POINT_SIZE: usize = 32;
 /// The most bytes that the kept records of a log take in a snapshot.
-pub(super) const ENCODED_SIZE_MAX: usize = 9 + POINTS_MAX * POINT_SIZE + relocation::ENCODED_SIZE;
+pub(super) const ENCODED_SIZE_MAX: usize =
+    9 + POINTS_MAX * POINT_SIZE + relocation::ENCODED_SIZE + boundary::ENCODED_SIZE;
 /// Set in the number of a log's points, in a snapshot, if records of it were relocated.
 const RELOCATED_BIT: u8 = 0x80;
+/// The same if it has a [`Boundary`].
+const TIERED_BIT: u8 = 0x40;
 
 /// A slot with records of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +49,14 @@ pub(super) struct IndexPoint {
     pub(super) bytes: u64,
 }
 
+/// The end of a log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LogEnd {
+    pub(super) tail: Position,
+    /// The bytes of the records from the last point on.
+    pub(super) bytes: u32,
+}
+
 /// The kept records of one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct KeptLog {
@@ -47,13 +64,29 @@ struct KeptLog {
     first: Position,
     /// By slot. The first one is at or before `first`. Empty when no record is kept.
     points: Vec<IndexPoint>,
-    /// Since its first relocation, while any record is kept.
+    /// Since its first relocation or eviction, while any record is kept.
     relocated: Option<Box<Relocated>>,
+    /// The first local record, from an eviction until a trim passes it.
+    local: Option<Box<Boundary>>,
 }
 
 impl KeptLog {
+    fn first_local(&self) -> Position {
+        self.local.as_ref().map_or(self.first, |local| local.position)
+    }
+
+    /// Its first record, its first local one and its end. `None` if it keeps no records.
+    fn boundaries(&self, LogEnd { tail, bytes }: LogEnd) -> Option<[Boundary; 3]> {
+        let last = self.points.last()?;
+        let bytes = last.bytes + u64::from(bytes);
+        let end = Boundary { position: tail, bytes, timestamp_ms: last.timestamp_ms };
+        let first = Boundary::estimate(self.first, &self.points, end);
+        let local = self.local.as_ref().map_or(first, |local| local.within(&self.points, end));
+        Some([first, local, end])
+    }
+
     fn first_slot(&self) -> Option<Slot> {
-        Some(self.runs()?.first_slot(self.first).max(self.points[0].slot))
+        Some(self.runs()?.first_slot(self.first_local())?.max(self.points[0].slot))
     }
 
     /// Where its records are; `None` if it keeps none.
@@ -118,8 +151,9 @@ impl KeptRecords {
         bytes: u32,
     ) -> Slot {
         let kept = self.logs.get_mut(&log).expect("the log exists");
-        if kept.points.is_empty() {
+        if kept.first_local() == first {
             self.first_slots.insert((slot, log));
+            kept.local.iter_mut().for_each(|local| local.timestamp_ms = timestamp_ms);
         }
         if let Some(relocated) = &mut kept.relocated {
             relocated.note_append(slot);
@@ -145,6 +179,7 @@ impl KeptRecords {
         let first_slot = kept.first_slot();
         kept.first = kept.first.max(before);
         kept.relocated.take_if(|_| kept.first == tail);
+        kept.local.take_if(|local| kept.first == tail || kept.first > local.position);
         if let Some(relocated) = &mut kept.relocated {
             relocated.trim(kept.first);
         }
@@ -171,7 +206,7 @@ impl KeptRecords {
     ) -> Option<Slot> {
         let kept = self.logs.get_mut(&log)?;
         let (mut runs, before) = (kept.runs()?, kept.first_slot());
-        if !runs.apply(slot, relocation, (kept.first, tail)) {
+        if before.is_none() || !runs.apply(slot, relocation, (kept.first_local(), tail)) {
             return None;
         }
         kept.relocated = Some(Box::new(runs));
@@ -180,19 +215,60 @@ impl KeptRecords {
         Some(due)
     }
 
+    /// Records have moved to the tier. Unless a trim has overtaken them, returns the slot from
+    /// which on [`KeptRecords::add`] is due.
+    pub(super) fn evict(&mut self, eviction: &Eviction, log_end: LogEnd) -> Option<Slot> {
+        let Eviction { log, end: position, bytes, rest_from, rest_ms: timestamp_ms } = *eviction;
+        let kept = self.logs.get_mut(&log)?;
+        let [_, local, end] = kept.boundaries(log_end)?;
+        if !(local.position..=end.position).contains(&position) {
+            return None;
+        }
+        let (mut runs, before) = (kept.runs()?, kept.first_slot());
+        runs.evict((position, end.position), rest_from);
+        kept.relocated = Some(Box::new(runs));
+        let local = Boundary { position, bytes: local.bytes.saturating_add(bytes), timestamp_ms };
+        kept.local = Some(Box::new(local.within(&kept.points, end)));
+        let (now, due) = (kept.first_slot(), kept.next_point());
+        self.replace_first_slot(log, before, now);
+        Some(due)
+    }
+
+    pub(super) fn first_local(&self, log: LogId) -> Option<Position> {
+        self.logs.get(&log).map(KeptLog::first_local)
+    }
+
+    pub(super) fn placement(&self, log: LogId, end: LogEnd) -> Option<Placement> {
+        let Some([first, local, end]) = self.logs.get(&log)?.boundaries(end) else {
+            return Some(Placement {
+                first: end.tail,
+                first_local: end.tail,
+                ..Placement::default()
+            });
+        };
+        let is_tiered = first.position < local.position;
+        Some(Placement {
+            first: first.position,
+            first_local: local.position,
+            first_local_ms: local.timestamp_ms,
+            tiered_bytes: if is_tiered { local.bytes.saturating_sub(first.bytes) } else { 0 },
+            local_bytes: end.bytes - local.bytes,
+        })
+    }
+
     /// The logs whose lowest slot this is.
     pub(super) fn beginning_in(&self, slot: Slot) -> impl Iterator<Item = LogId> + '_ {
         self.first_slots.range((slot, LogId(0))..(slot.next(), LogId(0))).map(|(_, log)| *log)
     }
 
-    /// The run of `log` that `pick` takes, which is also given the log's first position.
+    /// The run of `log` that `pick` takes, which is also given the log's first local position.
     pub(super) fn run(
         &self,
         log: LogId,
         pick: impl FnOnce(Relocated, Position) -> Option<KeptRun>,
     ) -> Option<KeptRun> {
         let kept = self.logs.get(&log)?;
-        let run = pick(kept.runs()?, kept.first)?;
+        let run = pick(kept.runs()?, kept.first_local())?;
         Some(KeptRun { slot: run.slot.max(kept.points[0].slot), ..run })
     }
 
@@ -205,6 +281,9 @@ impl KeptRecords {
     pub(super) fn limit_timestamps(&mut self, limit_ms: u64) {
         for point in self.logs.values_mut().flat_map(|kept| &mut kept.points) {
             point.timestamp_ms = point.timestamp_ms.min(limit_ms);
+        }
+        for local in self.logs.values_mut().flat_map(|kept| &mut kept.local) {
+            local.timestamp_ms = local.timestamp_ms.min(limit_ms);
         }
     }
 
@@ -229,12 +308,16 @@ impl KeptRecords {
         let kept = &self.logs[&log];
         out.put_u64(kept.first.0);
         let relocated_bit = if kept.relocated.is_some() { RELOCATED_BIT } else { 0 };
-        out.put_u8(kept.points.len() as u8 | relocated_bit);
+        let tiered_bit = if kept.local.is_some() { TIERED_BIT } else { 0 };
+        out.put_u8(kept.points.len() as u8 | relocated_bit | tiered_bit);
         for point in &kept.points {
             out.put_u64(point.slot.0);
             out.put_u64(point.first.0);
             out.put_u64(point.timestamp_ms);
             out.put_u64(point.bytes);
+        }
+        if let Some(local) = &kept.local {
+            local.encode(out);
         }
         if let Some(relocated) = &kept.relocated {
             relocated.encode(out);
@@ -252,11 +335,11 @@ impl KeptRecords {
         let wrong = |what| Err(DecodeError::Wrong(what));
         let first = Position(from.u64()?);
         let stated = from.u8()?;
-        let count = usize::from(stated & !RELOCATED_BIT);
+        let count = usize::from(stated & !(RELOCATED_BIT | TIERED_BIT));
         if first > tail || count > POINTS_MAX || (count == 0) != (first == tail) {
             return wrong("a log's first position does not fit its tail or its index");
         }
-        let mut kept = KeptLog { first, points: Vec::with_capacity(count), relocated: None };
+        let mut kept = KeptLog { first, points: Vec::with_capacity(count), ..KeptLog::default() };
         for _ in 0..count {
             let point = IndexPoint {
                 slot: Slot(from.u64()?),
@@ -281,8 +364,18 @@ impl KeptRecords {
         if kept.points.get(1).is_some_and(|second| second.first <= first) {
             return wrong("the index of a log's records begins too early");
         }
-        if stated & RELOCATED_BIT != 0 {
-            kept.relocated = Some(Box::new(Relocated::decode(from, (first, tail), applied)?));
+        let (is_tiered, is_relocated) = (stated & TIERED_BIT != 0, stated & RELOCATED_BIT != 0);
+        if (is_relocated && first == tail)
+            || (is_tiered && !(is_relocated && from.parts() == Parts::Tier))
+        {
+            return wrong("a log's moved records do not fit the rest of the state");
+        }
+        if is_tiered {
+            kept.local = Some(Box::new(Boundary::decode(from, (first, tail))?));
+        }
+        if is_relocated {
+            let local = (kept.first_local(), tail);
+            kept.relocated = Some(Box::new(Relocated::decode(from, local, applied)?));
         }
         let next = kept.next_point();
         if let Some(slot) = kept.first_slot() {

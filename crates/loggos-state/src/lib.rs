@@ -31,6 +31,7 @@ mod snapshot;
 mod state;
 #[cfg(test)]
 mod tests;
+mod tier;
 mod tokens;
 
 pub use batch::{BATCH_HEADER_SIZE, BatchBuilder, BatchView, Command, CommandKind};
@@ -39,6 +40,7 @@ pub use batch::{
 };
 pub use encoding::StateEncoding;
 pub use hash::{STATE_HASH_INTERVAL, STATE_HASHES_MAX, SlotStateHash};
+pub use kept_records::Placement;
 pub use kv::RepliesFull;
 pub use kv::{ENCODED_BYTES_MAX as KEYS_BYTES_MAX, KeySpaces, Tick, permits, permits_change};
 pub use logs::{LOGS_MAX, LogState, Logs};
@@ -49,4 +51,5 @@ pub use sessions::SessionLimits;
 pub use slot_records::{StoredRecords, visit_records};
 pub use snapshot::DecodeError;
 pub use state::StateMachine;
+pub use tier::{Eviction, Tier, TierChange, TierCommit, TierOutcome};
 pub use tokens::{SecretHash, StoredToken, TokenOutcome, Tokens};

@@ -14,10 +14,11 @@ use loggos_base::{
     Retention, Slot, SlotLayout, Span,
 };
 
-use super::kept_records::{self, KeptRecords};
+use super::kept_records::{self, KeptRecords, LogEnd, Placement};
 use super::outcome::{AppendRejection, AppendResult, PositionRange};
 use super::relocation::{KeptRun, Relocation};
 use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder};
+use super::tier::Eviction;
 
 /// The most logs of a group.
 pub const LOGS_MAX: usize = 1024 * 1024;
@@ -371,7 +372,7 @@ impl Logs {
         self.kept.run(log, |runs, _| runs.rest_of_lap(tail))
     }
 
-    /// All kept records of a log, as up to three runs in the order of their positions.
+    /// All local records of a log, as up to three runs in the order of their positions.
     pub fn runs(&self, log: LogId) -> impl Iterator<Item = KeptRun> + '_ {
         let tail = self.tail(log).unwrap_or_default();
         (0..3).filter_map(move |at| self.kept.run(log, |runs, first| runs.all(first, tail)[at]))
@@ -397,18 +398,32 @@ impl Logs {
         self.tails.sorted().map(|(log, _)| log).collect()
     }
 
-    /// About how many bytes the kept records of a log take as copies, with a timestamp for each.
+    /// About how many bytes the local records of a log take as copies, with a timestamp for each.
     pub fn live_bytes(&self, log: LogId) -> u64 {
-        let (Some(state), [point, later @ ..]) = (self.get(log), self.kept.points(log)) else {
-            return 0;
-        };
-        // The first kept record is between two points. Records there count as equally large.
-        let to_next = later.first().map(|next| (next.first, next.bytes - point.bytes));
-        let (end, bytes) = to_next.unwrap_or((state.tail, state.bytes));
-        let trimmed = u128::from(bytes) * u128::from(state.first.0 - point.first.0)
-            / u128::from(end.0 - point.first.0);
-        let times = (state.tail.0 - state.first.0).saturating_mul(Timestamps::RUN_SIZE as u64);
-        (state.bytes - trimmed as u64).saturating_add(times)
+        let Some((placed, tail)) = self.placement(log).zip(self.tail(log)) else { return 0 };
+        let times = (tail.0 - placed.first_local.0).saturating_mul(Timestamps::RUN_SIZE as u64);
+        placed.local_bytes.saturating_add(times)
+    }
+
+    /// The kept records of a log below this position are in the tier, and need no slot.
+    pub fn first_local(&self, log: LogId) -> Option<Position> {
+        self.kept.first_local(log)
+    }
+
+    /// How a log is divided between the tier and the disk.
+    pub fn placement(&self, log: LogId) -> Option<Placement> {
+        let LogTail { tail, bytes, .. } = *self.tails.get(log)?;
+        self.kept.placement(log, LogEnd { tail, bytes })
+    }
+
+    /// A command in `slot` has moved records to the tier. Their log may be gone by now.
+    pub(super) fn evict(&mut self, slot: Slot, eviction: &Eviction) {
+        if let Some(state) = self.tails.get_mut(eviction.log).filter(|_| eviction.rest_from <= slot)
+            && let Some(due) =
+                self.kept.evict(eviction, LogEnd { tail: state.tail, bytes: state.bytes })
+        {
+            state.note_from = due;
+        }
     }
 
     /// Changes how much of a log is kept.

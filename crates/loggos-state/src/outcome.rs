@@ -3,6 +3,7 @@
 use loggos_base::{Checksum, Epoch, FenceToken, LogId, Position, Sequence, SessionId};
 use loggos_protocol::ProducerRejection;
 
+use super::tier::TierOutcome;
 use super::tokens::TokenOutcome;
 
 /// The positions of an append's records.
@@ -100,6 +101,8 @@ pub enum CommandOutcome {
     Ticked(bool),
     /// The group's time is that of the command's batch now.
     TimeReset,
+    /// The tier was to be changed.
+    Tier(TierOutcome),
     /// Copies of kept records were proposed.
     Relocated {
         /// Whether they take the place of the older ones.
@@ -140,6 +143,7 @@ impl CommandOutcome {
             CommandOutcome::Token(outcome) => other(13, outcome as u64),
             CommandOutcome::KeysChanged(reply) => other(14, u64::from(reply.0)),
             CommandOutcome::Ticked(counts) => other(15, u64::from(counts)),
+            CommandOutcome::Tier(outcome) => other(17, outcome as u64),
             CommandOutcome::TimeReset => other(16, 0),
             CommandOutcome::Relocated { is_taken } => other(10, u64::from(is_taken)),
         }

@@ -106,7 +106,7 @@ pub struct KeptRun {
     pub is_original: bool,
 }
 
-/// Where the kept records of a log are. Each method takes the log's `first` kept position.
+/// Where the kept records of a log are. Each method takes the log's `first` local position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Relocated {
     /// This lap has copied the kept records below it.
@@ -127,12 +127,12 @@ impl Relocated {
         Relocated { next: first, originals: first, lap_slot, last_lap_slot, originals_slot }
     }
 
-    /// The lowest slot of any run.
-    pub(super) fn first_slot(&self, first: Position) -> Slot {
+    /// The lowest slot of any run. `None`: all records are tiered.
+    pub(super) fn first_slot(&self, first: Position) -> Option<Slot> {
         let lap = (first < self.next).then_some(self.lap_slot);
         let last_lap = (self.next < self.originals).then_some(self.last_lap_slot);
         let slots = [lap, last_lap, self.originals_slot].into_iter().flatten();
-        slots.min().expect("a kept record is in one of the runs")
+        slots.min()
     }
 
     /// This lap's copies, the last lap's copies and the originals, each unless it is empty.
@@ -180,6 +180,20 @@ impl Relocated {
     /// The log is trimmed, and keeps some records.
     pub(super) fn trim(&mut self, first: Position) {
         (self.next, self.originals) = (self.next.max(first), self.originals.max(first));
+    }
+
+    /// The records below `first` have moved to the tier. The one there has its newest copy in
+    /// `rest_from` or later, and so has the rest of its run.
+    pub(super) fn evict(&mut self, (first, tail): (Position, Position), rest_from: Slot) {
+        self.trim(first);
+        if first < self.next {
+            self.lap_slot = self.lap_slot.max(rest_from);
+        } else if first < self.originals {
+            self.last_lap_slot = self.last_lap_slot.max(rest_from);
+        } else {
+            let rest = self.originals_slot.filter(|_| first < tail);
+            self.originals_slot = rest.map(|known| known.max(rest_from));
+        }
     }
 
     /// Takes the copies in `slot`, if they continue the lap or begin the next one. Returns whether
@@ -234,8 +248,7 @@ impl Relocated {
         let slots = [from.u64()?, from.u64()?, from.u64()?].map(Slot);
         let [lap_slot, last_lap_slot, originals_slot] = slots;
         let originals_slot = (originals_slot > Slot::NONE).then_some(originals_slot);
-        let is_possible = first < tail
-            && [first, next, originals, tail].is_sorted()
+        let is_possible = [first, next, originals, tail].is_sorted()
             && originals_slot.is_some() == (originals < tail)
             && slots.iter().all(|slot| *slot <= applied);
         if !is_possible {
@@ -265,11 +278,11 @@ mod tests {
     fn copies_behind_a_gap_have_no_effect() {
         let mut relocated = Relocated::new(Position(0), Slot(1));
         assert!(!apply(&mut relocated, 8, [10, 20, 0], [0, 20]));
-        assert_eq!(relocated.first_slot(Position(0)), Slot(1));
+        assert_eq!(relocated.first_slot(Position(0)).unwrap(), Slot(1));
         assert!(apply(&mut relocated, 9, [0, 10, 4], [0, 20]));
-        assert_eq!(relocated.first_slot(Position(0)), Slot(4));
+        assert_eq!(relocated.first_slot(Position(0)).unwrap(), Slot(4));
         assert!(apply(&mut relocated, 10, [10, 20, 0], [0, 20]));
-        assert_eq!(relocated.first_slot(Position(0)), Slot(9));
+        assert_eq!(relocated.first_slot(Position(0)).unwrap(), Slot(9));
         assert_eq!(relocated.rest_of_lap(Position(20)), None);
     }
 
@@ -305,7 +318,7 @@ mod tests {
                     newest[command[0] as usize..command[1] as usize].fill(slot);
                     laps += u64::from(command[0] == first);
                 }
-                let now = relocated.first_slot(Position(first));
+                let now = relocated.first_slot(Position(first)).unwrap();
                 assert!(newest[first as usize..].iter().all(|at| now.0 <= *at), "seed {seed}");
                 assert!(lowest <= now, "seed {seed}: it never goes back");
                 lowest = now;

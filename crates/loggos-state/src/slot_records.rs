@@ -5,8 +5,9 @@
 //! records of each log come in the order of their positions.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
-use loggos_base::records::CompressedBlock;
+use loggos_base::records::{CompressedBlock, Compression, Records, push_compressed};
 use loggos_base::{LogId, Position, SlotLayout};
 
 use super::batch::BatchView;
@@ -40,6 +41,28 @@ impl<'a> StoredRecords<'a> {
         let mut plain = Vec::new();
         compressed.decompress(&mut plain).expect(VALIDATED);
         Cow::Owned(plain)
+    }
+
+    /// Appends the records at `positions`, which must be among these, to `out`. Compressed records
+    /// stay compressed. Returns their uncompressed size.
+    pub fn copy_to(&self, positions: Range<Position>, out: &mut Vec<u8>) -> usize {
+        if positions == (self.first..self.first.plus(self.records.into())) {
+            out.extend_from_slice(self.block);
+            return self.compressed().map_or(self.block.len(), |block| block.plain_bytes);
+        }
+        let plain = self.plain();
+        let offset_of = |position: Position| -> usize {
+            let records = Records::new(&plain).map_while(Result::ok);
+            let before = records.take((position.0 - self.first.0) as usize);
+            before.map(|record| record.framed().len()).sum()
+        };
+        let part = &plain[offset_of(positions.start)..offset_of(positions.end)];
+        push_compressed(
+            out,
+            self.compressed().map_or(Compression::None, |block| block.codec),
+            part,
+        );
+        part.len()
     }
 }
 

@@ -9,6 +9,7 @@
 //!      hash:     u64, u32 hashes, each u64 slot, u64 hash
 //!      tokens:   from version 5 on: u64 last number, u32 how many, by name: u64 number, u16
 //!                size, the hash of the secret, the token
+//!      tier:     from version 9 on: its settings and the root of its manifest (`tier.rs`)
 //!      from version 8 on: u8 whether it has keys, and the
 //!      producers: u32 how many, by log and id: u32 log, u64 id, u8 batches, the newest first, each
 //!                u64 position, u32 records; u16 epoch, u32 next sequence, u32 records seen, u64
@@ -16,8 +17,9 @@
 //!      logs:     u32 last number, u32 how many, by number:
 //!                u32 number, u32 largest record, u64 tail, u64 fence, u64 last timestamp, u32
 //!                bytes since the last point, u64 x 3 retention, u64 first, u8 points of its index,
-//!                each u64 slot, u64 position, u64 timestamp, u64 bytes before; if bit 7 of their
-//!                count is set, u64 x 5 for relocated records; u16 name size, name
+//!                each u64 slot, u64 position, u64 timestamp, u64 bytes before; if bit 6 of their
+//!                count is set, u64 x 3 for the first local record; if bit 7 is set,
+//!                u64 x 5 for relocated records; u16 name size, name
 //!      sessions: u64 last number, u32 how many, by number:
 //!                u64 number, u32 timeout in ms, u32 window, u64 owner if bit 31 of that is set,
 //!                u128 nonce, u64 log time of its last command, u64 its last sequence, u32
@@ -34,7 +36,7 @@ use loggos_base::{Checksum, Configuration, RunningChecksum};
 use loggos_protocol::kv::Reader;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
-const VERSION: u16 = Parts::Producers as u16;
+const VERSION: u16 = Parts::Tier as u16;
 /// The oldest version that is still read. No log of it was relocated; the rest is the same.
 const VERSION_OLDEST: u16 = 3;
 const CHECKSUM_SIZE: usize = 4;
@@ -59,6 +61,8 @@ pub(super) enum Parts {
     /// Any state at feature level 5: even without producers, a session may remember a rejection of
     /// one. Key spaces are optional.
     Producers = 8,
+    /// Any state with a tier.
+    Tier = 9,
 }
 
 impl Parts {
@@ -202,7 +206,8 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Checksum);
         }
         match version {
-            VERSION => head.parts = Parts::Producers,
+            VERSION => head.parts = Parts::Tier,
+            version if version == Parts::Producers as u16 => head.parts = Parts::Producers,
             VERSION_OLDEST..VERSION => {
                 head.parts =
                     Parts::of(version == Parts::Tokens as u16, version >= Parts::Keys as u16);

@@ -1,4 +1,4 @@
-//! The state that chosen slots build up: logs, sessions, producers, tokens and keys.
+//! The state that chosen slots build up: logs, sessions, producers, tokens, keys and the tier.
 //!
 //! The node calls it for every chosen slot, in slot order, while it serves and when it replays its
 //! log at startup. The outcome of a command depends only on the slots before it. Conditions, fences
@@ -21,6 +21,7 @@ use super::outcome::{AppendRejection, AppendResult, CommandOutcome};
 use super::producers::Producers;
 use super::sessions::{DuplicateCheck, SessionCounters, SessionLimits, Sessions};
 use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
+use super::tier::{Tier, TierChange};
 use super::tokens::{StoredToken, Tokens};
 
 /// The state machine of one group.
@@ -39,6 +40,7 @@ pub struct StateMachine {
     producers: Producers,
     tokens: Tokens,
     keys: KeySpaces,
+    tier: Option<Tier>,
 }
 
 impl StateMachine {
@@ -74,7 +76,7 @@ impl StateMachine {
         self.logs.tail(LogId(0)).expect("the log `default` always exists")
     }
 
-    /// Below this slot, no slot has a record of any log that is kept: none of them is ever read
+    /// Below this slot, no slot has a kept record that is not tiered: none of them is ever read
     /// again. It never goes back. Slots above it may be without such records, too.
     ///
     /// The same on every replica that has applied the same slots, and kept in checkpoints. Costs
@@ -105,6 +107,11 @@ impl StateMachine {
     /// The logs of the group.
     pub fn logs(&self) -> &Logs {
         &self.logs
+    }
+
+    /// The tier, once the cluster has one.
+    pub fn tier(&self) -> Option<&Tier> {
+        self.tier.as_ref()
     }
 
     /// The tokens of the cluster, as this group has them.
@@ -193,6 +200,9 @@ impl StateMachine {
 
     /// The version in which the state is encoded.
     pub(super) fn parts(&self) -> Parts {
+        if self.tier.is_some() {
+            return Parts::Tier;
+        }
         let level = self.feature_level();
         if level >= ProducerBatch::FEATURE_LEVEL || self.producers.count() > 0 {
             return Parts::Producers;
@@ -215,7 +225,10 @@ impl StateMachine {
         if parts >= Parts::Tokens {
             self.tokens.encode(&mut out);
         }
-        if parts == Parts::Producers {
+        if let Some(tier) = &self.tier {
+            out.put_with(|out| tier.encode(out));
+        }
+        if parts >= Parts::Producers {
             out.put_u8(self.keys.is_used().into());
         }
         out
@@ -236,8 +249,13 @@ impl StateMachine {
         let hash = StateHash::decode(&mut from, applied)?;
         let has_tokens = from.parts() >= Parts::Tokens;
         let tokens = if has_tokens { Tokens::decode(&mut from)? } else { Tokens::default() };
+        let tier = (from.parts() == Parts::Tier)
+            .then(|| from.take_with(Tier::decode).ok_or(DecodeError::Wrong("its tier is cut off")))
+            .transpose()?;
         let (has_keys, mut producers) = match from.parts() {
-            Parts::Producers => (from.flag()?, Producers::decode(&mut from, time_ms)?),
+            Parts::Producers | Parts::Tier => {
+                (from.flag()?, Producers::decode(&mut from, time_ms)?)
+            }
             parts => (parts == Parts::Keys, Producers::default()),
         };
         let logs = Logs::decode(&mut from, applied)?;
@@ -259,6 +277,7 @@ impl StateMachine {
             producers,
             tokens,
             keys,
+            tier,
         })
     }
 
@@ -333,6 +352,9 @@ impl StateMachine {
             CommandKind::Append => on_log(Action::Append),
             CommandKind::OpenSession | CommandKind::CloseSession => token.has(Action::Append),
             CommandKind::Trim => on_log(Action::Trim),
+            CommandKind::SetRetention if TierChange::affects_all_logs(command) => {
+                token.has(Action::Admin)
+            }
             CommandKind::DeleteLog | CommandKind::SetRetention => on_log(Action::Manage),
             CommandKind::CreateLog => LogConfig::decode(command.block)
                 .is_some_and(|config| token.permits(Action::Manage, &config.name)),
@@ -383,6 +405,7 @@ impl StateMachine {
             CommandKind::DeleteLog => {
                 if self.logs.delete(command.log) {
                     self.producers.on_log_deleted(command.log, self.time_ms);
+                    self.tier.iter_mut().for_each(|tier| tier.set_own_retention(command.log, None));
                     CommandOutcome::LogDeleted(command.log)
                 } else {
                     CommandOutcome::NoLogDeleted(command.log)
@@ -422,6 +445,10 @@ impl StateMachine {
                 CommandOutcome::Relocated { is_taken }
             }
             CommandKind::SetRetention => {
+                if let Some(change) = TierChange::of(command) {
+                    let place = (self.applied, command.log);
+                    return Tier::apply(&mut self.tier, &mut self.logs, place, change);
+                }
                 let retention = Retention::decode(command.block.try_into().expect("parsed"));
                 match self.logs.set_retention(command.log, retention) {
                     Ok(()) => CommandOutcome::RetentionSet,

@@ -20,6 +20,7 @@ mod replica;
 mod requests;
 mod seam;
 mod startup;
+mod tiering;
 mod upkeep;
 
 pub use apply::audit::{Audit, RecoveredState};
@@ -41,3 +42,5 @@ pub(crate) use requests::{CommandFailure, InitFailure};
 pub use requests::{Rejection, Reply, RequestHandle};
 #[cfg(feature = "mutants")]
 pub use seam::{Decorators, decorate};
+pub(crate) use tiering::JobOwner;
+pub use tiering::TieringOptions;

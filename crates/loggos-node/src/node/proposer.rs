@@ -1,5 +1,5 @@
 //! The source of a leader's values: the open batch of the clients' commands, and the leader's own
-//! ticks, retention trims and compaction.
+//! ticks, retention trims, compaction and tiering.
 //!
 //! Owned by the node, which asks the core whether it may propose, and steps the core with each
 //! value. The proposer decides what a value contains and when it is due.
@@ -9,10 +9,11 @@ use std::time::Duration;
 use loggos_base::{Batch, Instant, LogId, Slot};
 use loggos_log::Log;
 use loggos_paxos::Core;
-use loggos_state::{Command, CommandKind, StateMachine, Tick};
+use loggos_state::{Command, CommandKind, StateMachine, Tick, TierChange};
 
 use super::commit::append_batcher::AppendBatcher;
 use super::peers::member_clocks::MemberClocks;
+use super::tiering::{Tiering, commit_bytes_max};
 use super::upkeep::compaction::Compaction;
 use super::upkeep::log_time::LogTime;
 use super::upkeep::retention::RetentionSchedule;
@@ -33,6 +34,7 @@ pub(super) struct Proposer {
     /// The open batch, and the commands that wait for their slots to be applied.
     pub(super) appends: AppendBatcher,
     pub(super) compaction: Compaction,
+    pub(super) tiering: Tiering,
     /// Advances while this replica leads.
     log_time: LogTime,
     ticker: Ticker,
@@ -54,6 +56,7 @@ impl Proposer {
         Proposer {
             appends: AppendBatcher::new(pool, options.append_bytes_max, options.value_bytes_max()),
             compaction: Compaction::new(options),
+            tiering: Tiering::new(options),
             log_time: LogTime::begin(now, 0, options.paxos.election_timeout),
             ticker: Ticker::default(),
             retention: RetentionSchedule::default(),
@@ -87,12 +90,13 @@ impl Proposer {
 
     // ---- only while the node may propose ----------------------------------------------------
 
-    /// Adds the retention trims and the tick that are due to the open batch.
+    /// Adds the retention trims, the tick and the commit of an upload that are due to the open batch.
     pub(super) fn add_due_commands(&mut self, now: Instant, context: &BatchContext<'_>) {
         if self.retention.is_due(now) && context.log.has_reserve() {
             self.trim_expired(now, context);
         }
         self.tick(now, context);
+        self.commit_upload(now, context.log);
     }
 
     /// Whether to seal the open batch: the log can start a write, or is far behind the quorum.
@@ -111,6 +115,7 @@ impl Proposer {
         self.log_time.step(now);
         // Under full load no turn may end with room for a proposal, and leases must end even so.
         self.tick(now, context);
+        self.commit_upload(now, context.log);
         let opened_at = self.appends.open_since();
         let clocks = (context.clocks, context.identity.clock_quorum());
         let timestamp_ms =
@@ -157,6 +162,16 @@ impl Proposer {
         let (logs, is_disk_full) = (context.machine.logs(), !context.log.has_room());
         let trims = self.retention.trim_expired(now, now_ms, is_disk_full, logs, &mut self.appends);
         self.retention_trims += trims as u64;
+    }
+
+    #[inline]
+    fn commit_upload(&mut self, now: Instant, log: &Log) {
+        let fits =
+            |bytes| self.appends.fits(bytes) && log.has_reserve() && bytes <= commit_bytes_max(log);
+        if let Some(block) = self.tiering.take_commit(fits) {
+            let commit = Command::new(TierChange::KIND, LogId(0), &block);
+            self.appends.push(now, RequestHandle::NOBODY, &commit);
+        }
     }
 
     /// Not on a full disk: no lease can be renewed then, so none ends.

@@ -18,6 +18,7 @@ mod cluster;
 mod kept_slots;
 mod probe;
 mod report;
+mod tier;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -37,6 +38,7 @@ use super::peers::links::Peers;
 use super::peers::peer_events::PeerEvent;
 use super::proposer::{BatchContext, Proposer};
 use super::startup::{Opened, configure, core_state, find_gaps, identify, open_log};
+use super::tiering::TierLink;
 use super::upkeep::checkpoints::CheckpointSchedule;
 use super::{CommandFailure, NodeCounters, NodeFailure, NodeOptions, Reply, seam};
 use crate::wire::{FrameDecoder, Standing};
@@ -73,6 +75,7 @@ pub struct Node {
     read_index: ReadIndexQueue,
     log_reader: LogReader,
     snapshots: Snapshots,
+    tier: Option<TierLink>,
     transfers: Transfers,
     writes: PendingWrites,
     latencies: StageLatencies,
@@ -134,6 +137,7 @@ impl Node {
                 election_timeout * 2,
                 gaps,
             ),
+            tier: None,
             transfers: Transfers::default(),
             writes: PendingWrites::default(),
             latencies: StageLatencies::new(),
@@ -471,6 +475,7 @@ impl Node {
     }
 
     fn apply(&mut self, slot: Slot, ballot: Ballot, value: Batch) {
+        self.proposer.tiering.note_applied(value.value_size());
         let founds = slot == FOUNDING_SLOT && self.is_founding_group();
         let (founding, epoch) = (founds.then(|| value.clone()), self.machine().epoch());
         let Some((layout, hash)) = self.applier.apply(slot, ballot, value) else { return };
@@ -507,6 +512,7 @@ impl Node {
         if led && !leads {
             self.latencies.on_leadership_lost();
             self.proposer.compaction.stop();
+            self.proposer.tiering.stop(&mut self.log_reader);
         }
         if leads && !led {
             let step_max = self.options.paxos.election_timeout;
@@ -646,6 +652,9 @@ impl Node {
             }
         }
         self.log_reader.poll(io, &mut self.log, &mut self.replies);
+        if self.has_tier_work() {
+            self.advance_tier(io);
+        }
         if self.may_propose() {
             self.compact(io);
         }
@@ -669,6 +678,7 @@ impl Node {
         let deadlines = [
             self.may_propose().then(proposal).flatten(),
             self.leads().then(|| self.proposer.log_time_deadline()),
+            self.runs_tiering().then(|| self.proposer.tiering.next_deadline()).flatten(),
             self.core.next_deadline(),
             self.log.next_deadline(),
             self.peers.next_deadline(),

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use loggos_base::{ClusterId, NodeId};
 use loggos_io::ConnId;
+use loggos_io::tier::TierResult;
 use loggos_log::{ReadEntry, ReadError};
 use loggos_state::CommandOutcome;
 
@@ -50,6 +51,10 @@ pub enum Reply {
         /// The id of the cluster.
         result: Result<ClusterId, InitFailure>,
     },
+    /// The read of tiered records with this number has completed.
+    TierRead { number: u64, result: Box<TierResult> },
+    /// The store has answered a client's request about the tier.
+    TierRequest { handle: RequestHandle, result: Box<TierResult> },
     /// A read of the log's files has completed.
     Read {
         handle: RequestHandle,

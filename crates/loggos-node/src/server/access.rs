@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use loggos_base::{Action, LogId, Quota, Secret, Token};
 use loggos_io::Channel;
+use loggos_protocol::tier::TierRequest;
 use loggos_state::{Logs, SecretHash, Tokens};
 use ring::digest::{SHA256, digest};
 
@@ -80,7 +81,7 @@ impl AccessOptions {
     }
 }
 
-fn denied(token: &Token, what: &str) -> RequestError {
+pub(super) fn denied(token: &Token, what: &str) -> RequestError {
     RequestError::new(ErrorCode::Denied, format!("the token `{}` may not {what}", token.name))
 }
 
@@ -127,6 +128,8 @@ pub(super) fn check_request(
         }
         // `keys.rs` checks them, where it has the name of the key space.
         Request::ChangeKeys { .. } | Request::QueryKeys { .. } => return Ok(()),
+        // `service/tier.rs` checks them, once they are decoded.
+        Request::Access { asked: [TierRequest::KIND, ..], .. } => return Ok(()),
         Request::Tail { .. }
         | Request::ListLogs { .. }
         | Request::Status { .. }

@@ -171,7 +171,7 @@ impl Authorizer {
         Ok(())
     }
 
-    fn write(
+    pub(super) fn write(
         &mut self,
         node: &mut Node,
         from: SocketAddr,

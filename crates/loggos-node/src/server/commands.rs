@@ -10,8 +10,10 @@ use loggos_base::limits::APPEND_RECORDS_MAX;
 use loggos_base::records::{CompressedBlock, CompressionError, RecordsError, check_record_block};
 use loggos_base::{LogId, NodeId, SessionId};
 use loggos_protocol::ProducerBatch;
+use loggos_protocol::tier::URL_IN_USE;
 use loggos_state::{
-    AppendRejection, Command, CommandOutcome, PositionRange, StateMachine, TokenOutcome,
+    AppendRejection, Command, CommandOutcome, PositionRange, StateMachine, TierOutcome,
+    TokenOutcome,
 };
 
 use super::ServerLimits;
@@ -55,7 +57,7 @@ pub(super) fn check_append_with_header(
     check_compressed_append(&append, if producer.is_some() { 2 } else { 1 }, bytes_max)
 }
 
-fn check_level(node: &Node, feature: &str, level: u16) -> Result<(), RequestError> {
+pub(super) fn check_level(node: &Node, feature: &str, level: u16) -> Result<(), RequestError> {
     if node.feature_level() >= level {
         return Ok(());
     }
@@ -152,6 +154,7 @@ pub(super) fn outcome_response(
         | CommandOutcome::Started(_)
         | CommandOutcome::Ticked(_)
         | CommandOutcome::TimeReset
+        | CommandOutcome::Tier(TierOutcome::Done | TierOutcome::Stale)
         | CommandOutcome::Token(TokenOutcome::Done)
         | CommandOutcome::Founded => Ok(Response::Done { request }),
         CommandOutcome::Rejected(refusal) => Err(append_error(refusal, numbers)),
@@ -167,6 +170,10 @@ pub(super) fn outcome_response(
         CommandOutcome::Token(TokenOutcome::Exists) => {
             let text = "another token has this name or certificate subject";
             Err(RequestError::new(ErrorCode::TokenExists, text))
+        }
+        CommandOutcome::Tier(TierOutcome::InUse) => Err(invalid_argument(URL_IN_USE)),
+        CommandOutcome::Tier(TierOutcome::NoTier) => {
+            Err(invalid_argument("the cluster has no tier: run `loggos cluster set --tier URL`"))
         }
         CommandOutcome::NoLogDeleted(log) => Err(numbers.no_such_log(log)),
     }

@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 
 use loggos_base::{LogId, NodeId, Position};
+use loggos_io::tier::{TierError, TierErrorKind};
+use loggos_protocol::tier::ERROR_DETAIL;
 
 use crate::node::{InitFailure, Rejection};
 use crate::wire::{ErrorCode, HelloReply, PROTOCOL_VERSION, RefuseReason, RequestId, Response};
@@ -87,6 +89,17 @@ impl From<Rejection> for RequestError {
             Rejection::Change(why) => RequestError::new(ErrorCode::BadRequest, why.to_string()),
             Rejection::NotStored(text) => RequestError::new(ErrorCode::Unavailable, text),
         }
+    }
+}
+
+impl From<TierError> for RequestError {
+    fn from(TierError { kind, text }: TierError) -> RequestError {
+        let code = match kind {
+            TierErrorKind::Unavailable => ErrorCode::Unavailable,
+            TierErrorKind::Missing | TierErrorKind::Damaged => ErrorCode::Corrupted,
+            TierErrorKind::NotOwned => return RequestError::new(ErrorCode::BadRequest, text),
+        };
+        RequestError::new(code, text).with_detail(ERROR_DETAIL)
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use loggos_base::{AccessRequest, Epoch, LogId, MemberChange};
 use loggos_io::ConnId;
 use loggos_protocol::kv::QueryRequest;
+use loggos_protocol::tier::TierRequest;
 
 use super::record_read::RecordRead;
 use super::side_effects::HeldRequest;
@@ -26,6 +27,8 @@ pub(super) enum AwaitingReadIndex {
     ListLogs { conn: ConnId, request: RequestId, after: String, logs_max: u32 },
     /// A list of tokens, or the check of a secret.
     Tokens { conn: ConnId, request: RequestId, asked: AccessRequest },
+    /// A request about the tier.
+    Tier { conn: ConnId, request: RequestId, asked: Box<TierRequest> },
     /// A query of a key space.
     Keys { conn: ConnId, request: RequestId, query: Box<QueryRequest> },
     /// A change of the members, which must start from the newest ones.
@@ -44,6 +47,7 @@ impl AwaitingReadIndex {
             | AwaitingReadIndex::Held { conn, request, .. }
             | AwaitingReadIndex::FindLog { conn, request, .. }
             | AwaitingReadIndex::Tokens { conn, request, .. }
+            | AwaitingReadIndex::Tier { conn, request, .. }
             | AwaitingReadIndex::Keys { conn, request, .. }
             | AwaitingReadIndex::ListLogs { conn, request, .. } => (*conn, *request),
         }

@@ -1,4 +1,4 @@
-//! Serves reads of records: from the node's cache, from the log's files, or once new records
+//! Serves reads of records: from the node's cache, the log's files or the tier, or once new records
 //! arrive. Reads are started by requests and by subscribers.
 //!
 //! Owned by the [`super::Server`]; the records that a read has collected are in
@@ -6,6 +6,7 @@
 //! in its subscription, and the numbers of in-flight and waiting reads stay within their limits.
 
 mod followers;
+mod tiered;
 
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use loggos_io::{ConnId, Io};
 use loggos_log::{ReadEntry, ReadError};
 
 use followers::Followers;
+use tiered::TieredReads;
 
 /// The longest that a read may wait for new records.
 const READ_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -73,6 +75,7 @@ pub(super) struct ReadService {
     disk_reads_started: u64,
     /// Reads that wait for room among those.
     queued: FairQueue<ConnId, RecordRead>,
+    tiered: TieredReads,
     long_polls: LongPolls,
     followers: Followers,
     /// Empty between turns: kept for its memory.
@@ -105,6 +108,7 @@ impl ReadService {
     pub(super) fn drop_conn(&mut self, conn: ConnId) {
         self.long_polls.drop_conn(conn);
         self.queued.remove(conn);
+        self.tiered.queued.remove(conn);
         self.followers.drop_conn(conn);
     }
 
@@ -151,18 +155,24 @@ impl ReadService {
     /// a full limit refused reads instead, one client could lose each time.
     pub(super) fn read_disk<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
         let has_begun = read.deadline.is_some();
-        let room = match read.purpose {
-            ReadPurpose::Request => self.limits.disk_reads_max,
-            ReadPurpose::Follower => self.limits.disk_reads_max + self.limits.followers_max,
-        };
-        if has_begun || (self.has_disk_room() && self.queued.is_empty()) {
+        if is_tiered(at, &read) {
+            self.read_tier(at, read);
+        } else if has_begun || (self.has_disk_room() && self.queued.is_empty()) {
             self.start_disk_read(at, read);
-        } else if self.queued.count_of(read.conn) < room {
+        } else if self.queued.count_of(read.conn) < self.queued_max(&read) {
             self.queued.push(read.conn, read);
         } else {
             self.counters.disk_reads_refused += 1;
             let text = "too many reads of old records wait on this connection";
             self.fail(at, &read, RequestError::new(ErrorCode::Overloaded, text));
+        }
+    }
+
+    /// How many reads like this one may wait on one connection.
+    fn queued_max(&self, read: &RecordRead) -> usize {
+        match read.purpose {
+            ReadPurpose::Request => self.limits.disk_reads_max,
+            ReadPurpose::Follower => self.limits.disk_reads_max + self.limits.followers_max,
         }
     }
 
@@ -198,6 +208,8 @@ impl ReadService {
             // Its log may have been trimmed or deleted while it waited.
             if is_at_tail(at, &read) || at.check_trimmed(read.log, read.from).is_some() {
                 self.finish(at, read);
+            } else if is_tiered(at, &read) {
+                self.read_tier(at, read);
             } else if !self.pause_follower_if_full(at, &read) {
                 self.start_disk_read(at, read);
             }
@@ -212,6 +224,8 @@ impl ReadService {
     ) {
         let entry = match result {
             Ok(entry) => entry,
+            // Its segment may have been reclaimed since the read began.
+            Err(_) if is_tiered(at, &read) => return self.read_tier(at, read),
             Err(error) => {
                 warn!(position = %read.next(), %error, "cannot read a stored record");
                 // After a snapshot only an index footer may show that a record is still to come.
@@ -292,6 +306,10 @@ impl ReadService {
         logs.clear();
         self.changed_logs = logs;
     }
+}
+
+fn is_tiered<I>(at: &Backend<'_, I>, read: &RecordRead) -> bool {
+    at.node.tiered_range(read.log, read.next()).is_some()
 }
 
 fn is_at_tail<I>(at: &Backend<'_, I>, read: &RecordRead) -> bool {

@@ -3,9 +3,12 @@
 //! Driven by [`super::reads`]. A read collects records until it reaches one of its limits or the
 //! tail. It may take the first slots from the log's files and the rest from the cache.
 
+use std::sync::Arc;
+
 use loggos_base::records::{Codecs, Records};
 use loggos_base::{Instant, LogId, Position, SlotLayout};
 use loggos_io::ConnId;
+use loggos_io::tier::{Arrival, RecordBlock};
 use loggos_state::{StoredRecords, visit_records};
 
 use super::reply_buffers::ReplyBuffers;
@@ -100,6 +103,11 @@ impl RecordRead {
         self.from.plus(u64::from(self.records))
     }
 
+    /// The most records, and about the most bytes, that it collects.
+    pub(super) fn limits(&self) -> (u32, usize) {
+        (self.records_max, self.bytes_max)
+    }
+
     /// Whether nothing has been collected.
     pub(super) fn is_empty(&self) -> bool {
         self.records == 0
@@ -130,6 +138,18 @@ impl RecordRead {
         let Some(span) = layout.span(self.log) else { return true };
         let wanted = &mut [(self.log, span.first)];
         visit_records(value, layout, wanted, |stored| self.collect_stored(stored))
+    }
+
+    /// Collects the wanted records of consecutive blocks from the tier.
+    pub(super) fn collect_blocks(&mut self, blocks: &[Arc<RecordBlock>]) {
+        let log = self.log;
+        for (first, Arrival { records, timestamp_ms, .. }, block) in
+            blocks.iter().flat_map(|block| block.iter())
+        {
+            if !self.collect_stored(StoredRecords { log, first, records, timestamp_ms, block }) {
+                break;
+            }
+        }
     }
 
     /// Collects the wanted ones of these records. Returns whether there is room for more.

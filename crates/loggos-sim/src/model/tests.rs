@@ -33,6 +33,7 @@ fn decided_by(outcome: CommandOutcome) -> Decision {
         | CommandOutcome::Started(_)
         | CommandOutcome::Token(_)
         | CommandOutcome::TimeReset
+        | CommandOutcome::Tier(_)
         | CommandOutcome::Founded => Decision::Done,
         CommandOutcome::SessionRefused | CommandOutcome::LogRefused => {
             refused(ErrorCode::LimitReached, 0)

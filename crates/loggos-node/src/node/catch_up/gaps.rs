@@ -81,12 +81,12 @@ impl Gaps {
         gaps.iter().find(|gap| (gap.first..gap.end).contains(&position)).map(|gap| gap.end)
     }
 
-    /// The missing positions that `logs` still keeps, by log and position.
+    /// The missing positions that `logs` still keeps on disk, by log and position.
     pub fn kept<'a>(&'a self, logs: &'a Logs) -> impl Iterator<Item = (LogId, Range<u64>)> + 'a {
         let gaps =
             self.by_log.iter().flat_map(|(log, gaps)| gaps.iter().map(move |gap| (log, gap)));
         gaps.filter_map(|(log, gap)| {
-            let first = logs.first(*log)?.max(gap.first);
+            let first = logs.first_local(*log)?.max(gap.first);
             (first < gap.end).then_some((*log, first.0..gap.end.0))
         })
     }

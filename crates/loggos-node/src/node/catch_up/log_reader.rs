@@ -29,6 +29,8 @@ enum Reader {
     Peer(StreamKey),
     /// The node itself, for its compaction.
     Own,
+    /// The node itself, for a round of tiering.
+    Scan,
 }
 
 /// What a stream is for: a peer may catch up, and fetch what its snapshot covers beside that.
@@ -161,6 +163,8 @@ pub(crate) struct LogReader {
     last_handle: u64,
     /// The node's own latest read, and its result once it has completed.
     own: Option<(ReadHandle, Option<Result<ReadEntry, ReadError>>)>,
+    /// The reads of a round of tiering, in order, each with its result once it has completed.
+    scan: VecDeque<(ReadHandle, Slot, Option<Result<ReadEntry, ReadError>>)>,
     /// Ordered, because the order in which peers are served is visible outside: one seed must give
     /// one run.
     streams: BTreeMap<StreamKey, Stream>,
@@ -213,6 +217,34 @@ impl LogReader {
         self.own.as_mut()?.1.take()
     }
 
+    /// Reads a slot for a round of tiering: [`LogReader::take_scanned`] has the results in order.
+    pub(crate) fn read_for_scan<I: Io>(
+        &mut self,
+        io: &mut I,
+        log: &mut Log,
+        slot: Slot,
+    ) -> Result<(), NotStored> {
+        let handle = self.begin(Reader::Scan);
+        log.read_slot(io, handle, slot).inspect_err(|_| self.abort(handle))?;
+        self.scan.push_back((handle, slot, None));
+        Ok(())
+    }
+
+    pub(crate) fn take_scanned(&mut self) -> Option<(Slot, Result<ReadEntry, ReadError>)> {
+        let result = self.scan.front_mut()?.2.take()?;
+        self.scan.pop_front().map(|(_, slot, _)| (slot, result))
+    }
+
+    /// How many results of the scan are still to be taken.
+    pub(crate) fn scan_reads(&self) -> usize {
+        self.scan.len()
+    }
+
+    /// Drops those results.
+    pub(crate) fn end_scan(&mut self) {
+        self.scan.clear();
+    }
+
     /// The log has rejected the read: it will not complete.
     pub(crate) fn abort(&mut self, handle: ReadHandle) {
         self.end(handle);
@@ -246,6 +278,11 @@ impl LogReader {
         match self.end(handle) {
             Reader::Client(request) => replies.push(Reply::Read { handle: request, result }),
             Reader::Peer(to) => self.on_peer_read(to, handle, result),
+            Reader::Scan => {
+                if let Some((.., read)) = self.scan.iter_mut().find(|(of, ..)| *of == handle) {
+                    *read = Some(result);
+                }
+            }
             Reader::Own => {
                 if let Some((_, own)) = self.own.as_mut().filter(|(latest, _)| *latest == handle) {
                     *own = Some(result);

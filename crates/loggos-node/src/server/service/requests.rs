@@ -8,6 +8,7 @@ use loggos_base::{
     Slot, Token, TokenId,
 };
 use loggos_io::{ConnId, Io};
+use loggos_protocol::tier::TierRequest;
 use loggos_protocol::{ClockStatus, has_block_header};
 use loggos_state::{Command, CommandKind, CommandOutcome, LogState};
 
@@ -121,6 +122,9 @@ impl Server {
             Request::Unfollow { request } => {
                 let (reads, mut at) = self.reads(io);
                 reads.unfollow(&mut at, (conn, request));
+            }
+            Request::Access { asked: [TierRequest::KIND, json @ ..], .. } => {
+                self.on_tier_request(io, caller.handle, json)
             }
             Request::Access { asked, .. } => {
                 self.on_access(io, caller, AccessRequest::decode(asked)?)
@@ -381,7 +385,7 @@ impl Server {
     // ---- reads ------------------------------------------------------------------------------
 
     /// Serves the request once its level permits it.
-    fn await_read_index<I: Io>(
+    pub(super) fn await_read_index<I: Io>(
         &mut self,
         io: &mut I,
         level: ReadLevel,
@@ -432,6 +436,13 @@ impl Server {
                     _ => Response::Tokens { request, tokens },
                 };
                 self.clients.respond(conn, &response);
+            }
+            AwaitingReadIndex::Tier { asked, .. } => {
+                let handle = RequestHandle { conn, request: request.0 };
+                let caller = Caller { handle, principal, now: io.now() };
+                if let Err(error) = self.serve_tier_request(caller, *asked) {
+                    self.clients.fail(conn, request, error);
+                }
             }
             AwaitingReadIndex::Keys { query, .. } => {
                 let (keys, mut at) = self.keys();
@@ -541,7 +552,7 @@ impl Server {
         self.respond_json(conn, request, json, |json| Response::LogsReply { request, json });
     }
 
-    fn respond_json(
+    pub(super) fn respond_json(
         &mut self,
         conn: ConnId,
         request: RequestId,
@@ -606,6 +617,11 @@ impl Server {
                 let (reads, mut at) = self.reads(io);
                 return reads.on_disk_read(&mut at, handle, result);
             }
+            Reply::TierRead { number, result } => {
+                let (reads, mut at) = self.reads(io);
+                return reads.on_tier_read(&mut at, number, *result);
+            }
+            Reply::TierRequest { handle, result } => return self.on_tier_result(handle, *result),
             Reply::ReadIndex { handle, confirmed } => {
                 return self.on_read_index(io, handle, confirmed);
             }

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use loggos_base::limits::KIB;
 use loggos_base::records::{
-    Compression, HeaderList, LOST_HEADER, Piece, RecordParts, Records, Timestamps, push_compressed,
-    push_header, push_record_parts, push_timestamp,
+    HeaderList, LOST_HEADER, Piece, RecordParts, Timestamps, push_header, push_record_parts,
+    push_timestamp,
 };
 use loggos_base::{LogId, Position, Slot, SlotLayout, Span};
 use loggos_log::{LayoutLookup, Log};
@@ -90,20 +90,7 @@ impl Copies {
             return 0;
         }
         let (before, count) = (self.block.len(), (end.0 - self.next.0) as u32);
-        if count == stored.records {
-            self.block.extend_from_slice(stored.block);
-        } else {
-            let plain = stored.plain();
-            let offset_of = |position: Position| -> usize {
-                let records = Records::new(&plain).map_while(Result::ok);
-                records
-                    .take((position.0 - stored.first.0) as usize)
-                    .map(|record| record.framed().len())
-                    .sum()
-            };
-            let codec = stored.compressed().map_or(Compression::None, |block| block.codec);
-            push_compressed(&mut self.block, codec, &plain[offset_of(self.next)..offset_of(end)]);
-        }
+        stored.copy_to(self.next..end, &mut self.block);
         (self.next, self.last_ms) = (end, Some(stored.timestamp_ms));
         match self.arrivals.back_mut() {
             Some((records, at)) if *at == stored.timestamp_ms => *records += count,
@@ -157,10 +144,10 @@ pub(super) struct Horizons {
     pub(super) copy_trimmed: Slot,
 }
 
-/// Whether `run` has never moved, and is of a log that has been trimmed. Its next trims will
-/// probably free the slots, and a copy would be trimmed as soon as it is written.
+/// Whether `run` has never moved, and is of a log that has been trimmed or tiered. More of that
+/// will probably free the slots, and a copy would be dropped as soon as it is written.
 fn is_trimmed(logs: &Logs, log: LogId, run: KeptRun) -> bool {
-    run.is_original && logs.first(log) > Some(Position(0))
+    run.is_original && logs.first_local(log) > Some(Position(0))
 }
 
 fn begins_trimmed_log(logs: &Logs, slot: Slot) -> bool {

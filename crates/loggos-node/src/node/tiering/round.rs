@@ -1,0 +1,231 @@
+//! One round of tiering: collects the due records of many logs from slots that come in order. Pure;
+//! driven by [`super::scan`].
+//!
+//! Guarantee: each log's blocks begin at its first local position and have no gap, and its eviction
+//! describes the rest correctly. The round sees every slot with records of an open log from that
+//! log's run on, so a record that it has not found has its newest copy at or after the cursor.
+
+use loggos_base::records::CompressedBlock;
+use loggos_base::{IdMap, LogId, Position, Slot, SlotLayout};
+use loggos_io::tier::{Arrival, RecordBlock};
+use loggos_state::{BatchView, Eviction, StateMachine, StoredRecords, visit_records};
+
+use super::TieringOptions;
+use super::survey::DueLog;
+
+/// The records of one log in a round.
+struct Collected {
+    due: DueLog,
+    /// Its end is the record that is wanted next.
+    eviction: Eviction,
+    /// It wants more records.
+    is_open: bool,
+    blocks: Vec<RecordBlock>,
+    // The block that is being filled.
+    first: Position,
+    arrivals: Vec<Arrival>,
+    data: Vec<u8>,
+    ends_compressed: bool,
+}
+
+impl Collected {
+    fn new(due: DueLog) -> Collected {
+        let DueLog { log, run, first_ms, .. } = due;
+        Collected {
+            due,
+            eviction: Eviction {
+                log,
+                end: run.first,
+                bytes: 0,
+                rest_from: run.slot,
+                rest_ms: first_ms,
+            },
+            is_open: true,
+            blocks: Vec::new(),
+            first: run.first,
+            arrivals: Vec::new(),
+            data: Vec::new(),
+            ends_compressed: false,
+        }
+    }
+
+    /// Whether only its own records can show that it is done, and not the slot or time of others.
+    fn ends_by_itself(&self) -> bool {
+        self.due.excess_bytes > 0 || !self.due.run.is_original
+    }
+
+    /// Adds these records from the wanted one on. Returns how much memory that takes.
+    fn push(&mut self, stored: &StoredRecords<'_>) -> usize {
+        let (start, timestamp_ms) = (self.data.len(), stored.timestamp_ms);
+        let end = stored.first.plus(stored.records.into()).min(self.due.run.end);
+        self.eviction.bytes += stored.copy_to(self.eviction.end..end, &mut self.data) as u64;
+        let (records, bytes) = ((end.0 - self.eviction.end.0) as u32, self.data.len() - start);
+        self.eviction.end = end;
+        let is_compressed = CompressedBlock::begins(&self.data[start..]);
+        let was_compressed = std::mem::replace(&mut self.ends_compressed, is_compressed);
+        match self.arrivals.last_mut() {
+            Some(last)
+                if last.timestamp_ms == timestamp_ms && !is_compressed && !was_compressed =>
+            {
+                last.records += records;
+                last.bytes += bytes as u32;
+                bytes
+            }
+            _ => {
+                self.arrivals.push(Arrival { records, bytes: bytes as u32, timestamp_ms });
+                bytes + size_of::<Arrival>()
+            }
+        }
+    }
+
+    fn end_block(&mut self) {
+        if !self.arrivals.is_empty() {
+            self.blocks.push(RecordBlock {
+                log: self.due.log,
+                first: std::mem::replace(&mut self.first, self.eviction.end),
+                arrivals: std::mem::take(&mut self.arrivals),
+                data: std::mem::take(&mut self.data).into(),
+            });
+        }
+    }
+}
+
+pub(super) struct Round {
+    options: TieringOptions,
+    logs: IdMap<LogId, Collected>,
+    /// Where the runs begin, the lowest slot last. The last one is of an open log.
+    starts: Vec<(Slot, LogId)>,
+    /// How many open logs end by themselves. The others are done beyond both of the next limits.
+    ending_by_themselves: usize,
+    through_slot: Slot,
+    before_ms: u64,
+    /// The last applied slot when the round began, and the group's time then.
+    last_slot: Slot,
+    newest_ms: u64,
+    /// The slots below it have been seen, or have nothing that is wanted.
+    cursor: Slot,
+    /// No record that was appended at the cursor or later arrived before this time.
+    cursor_ms: u64,
+    bytes: usize,
+}
+
+impl Round {
+    pub(super) fn new(due: Vec<DueLog>, options: TieringOptions, machine: &StateMachine) -> Round {
+        let mut starts = Vec::from_iter(due.iter().map(|due| (due.run.slot, due.log)));
+        starts.sort_unstable_by(|one, other| other.cmp(one));
+        let logs: IdMap<_, _> = due.into_iter().map(|due| (due.log, Collected::new(due))).collect();
+        let others = || logs.values().filter(|of| !of.ends_by_itself()).map(|of| &of.due);
+        Round {
+            options,
+            starts,
+            ending_by_themselves: logs.len() - others().count(),
+            through_slot: others().map(|due| due.through_slot).max().unwrap_or_default(),
+            before_ms: others().map(|due| due.before_ms).max().unwrap_or_default(),
+            logs,
+            last_slot: machine.applied(),
+            newest_ms: machine.timestamp_ms(),
+            cursor: Slot::NONE,
+            cursor_ms: 0,
+            bytes: 0,
+        }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes >= self.options.round_bytes
+    }
+
+    /// The first slot from `slot` on that may have due records, if the round wants any more.
+    pub(super) fn next_slot(&self, slot: Slot) -> Option<Slot> {
+        let next = slot.max(self.starts.last()?.0);
+        let may_be_due = self.ending_by_themselves > 0
+            || next <= self.through_slot
+            || self.cursor_ms < self.before_ms;
+        (may_be_due && next <= self.last_slot && !self.is_full()).then_some(next)
+    }
+
+    /// Whether a slot with this layout must be read.
+    pub(super) fn needs(&self, layout: &SlotLayout) -> bool {
+        let is_wanted = |of: &Collected, end| of.is_open && of.eviction.end < end;
+        layout
+            .spans
+            .iter()
+            .any(|span| self.logs.get(&span.log).is_some_and(|of| is_wanted(of, span.end())))
+    }
+
+    /// The round needs none of the slots from its cursor to just before `slot`.
+    pub(super) fn skip_to(&mut self, slot: Slot) {
+        self.cursor = slot;
+    }
+
+    /// Takes the next slot that the round needs.
+    pub(super) fn collect(&mut self, slot: Slot, layout: &SlotLayout, value: &[u8]) {
+        self.cursor = slot;
+        let mut logs = Vec::from_iter(layout.spans.iter().map(|span| (span.log, span.first)));
+        visit_records(value, layout, &mut logs, |stored| {
+            self.add(&stored);
+            true
+        });
+        if self.before_ms > 0
+            && let Ok(batch) = BatchView::parse(value)
+            && batch.timestamp_ms() <= self.newest_ms
+        {
+            self.cursor_ms = self.cursor_ms.max(batch.timestamp_ms());
+        }
+        self.cursor = slot.next();
+        while self.starts.pop_if(|(_, log)| !self.logs[log].is_open).is_some() {}
+    }
+
+    fn add(&mut self, stored: &StoredRecords<'_>) {
+        let Some(log) = self.logs.get_mut(&stored.log).filter(|log| log.is_open) else { return };
+        let DueLog { run, through_slot, before_ms, excess_bytes, .. } = log.due;
+        let positions = stored.first..stored.first.plus(stored.records.into());
+        if self.cursor < run.slot || !positions.contains(&log.eviction.end) {
+            return;
+        }
+        // A record is ahead of the group's time only if that was set back. It must not hold up
+        // the records behind it until its date comes.
+        let timestamp_ms =
+            if stored.timestamp_ms > self.newest_ms { 0 } else { stored.timestamp_ms };
+        let is_due = self.cursor <= through_slot
+            || timestamp_ms < before_ms
+            || log.eviction.bytes < excess_bytes;
+        (log.eviction.rest_from, log.eviction.rest_ms) = (self.cursor, timestamp_ms);
+        if is_due {
+            self.bytes += log.push(stored);
+            if log.data.len() >= self.options.block_bytes {
+                log.end_block();
+            }
+        }
+        if log.eviction.end == run.end && !run.is_original {
+            // Behind copies comes another run, which may begin in an earlier slot.
+            log.eviction.rest_from = Slot::NONE;
+        }
+        if !is_due || log.eviction.end == run.end {
+            log.is_open = false;
+            self.ending_by_themselves -= usize::from(log.ends_by_itself());
+        }
+    }
+
+    /// The blocks by log and position, and an eviction for each log about which something is new.
+    pub(super) fn finish(self) -> (Vec<RecordBlock>, Vec<Eviction>) {
+        let (mut blocks, mut evictions) = (Vec::new(), Vec::new());
+        let mut logs = Vec::from_iter(self.logs.into_values());
+        logs.sort_unstable_by_key(|log| log.due.log);
+        for mut log in logs {
+            log.end_block();
+            let Collected { due, mut eviction, is_open, .. } = log;
+            if is_open && self.cursor > due.run.slot {
+                eviction.rest_from = self.cursor;
+                if due.run.is_original {
+                    eviction.rest_ms = eviction.rest_ms.max(self.cursor_ms);
+                }
+            }
+            let is_new = eviction.end > due.run.first
+                || eviction.rest_from > due.run.slot
+                || eviction.rest_ms > due.first_ms;
+            evictions.extend(is_new.then_some(eviction));
+            blocks.extend(log.blocks);
+        }
+        (blocks, evictions)
+    }
+}

@@ -1,0 +1,110 @@
+//! Feeds a [`Round`] with the slots that it needs, in order: from the cache, or from the log's
+//! files with several reads in flight. It does little in each turn, so commits keep their latency.
+
+use std::time::Duration;
+
+use loggos_base::limits::KIB;
+use loggos_base::{Instant, Slot};
+use loggos_io::Io;
+use loggos_log::{LayoutLookup, NotStored, ReadEntry};
+
+use super::TieringContext;
+use super::round::Round;
+
+/// A turn collects no further slot once it has seen this many bytes.
+const BYTES_PER_TURN_MAX: usize = 128 * KIB;
+/// The most slots and spans whose layout is looked at in one turn.
+const LOOKS_PER_TURN_MAX: usize = 1024;
+/// The most reads in flight.
+const READS_MAX: usize = 8;
+/// The pause before a read is tried again for which the log had no room.
+const BUSY_PAUSE: Duration = Duration::from_millis(10);
+
+pub(super) enum ScanStep {
+    /// At this time, or else when a read completes.
+    Continue(Option<Instant>),
+    /// With the reason, if a needed slot cannot be read.
+    Done(Option<String>),
+}
+
+fn unreadable(slot: Slot, why: &str) -> ScanStep {
+    ScanStep::Done(Some(format!("the leader cannot read slot {slot}: {why}")))
+}
+
+pub(super) struct Scan {
+    pub round: Round,
+    /// The needed slots below it have been collected, or are being read.
+    next: Slot,
+}
+
+impl Scan {
+    pub(super) fn new(round: Round) -> Scan {
+        Scan { round, next: Slot::NONE }
+    }
+
+    pub(super) fn advance<I: Io>(&mut self, io: &mut I, at: &mut TieringContext<'_>) -> ScanStep {
+        let mut bytes = 0;
+        while bytes < BYTES_PER_TURN_MAX
+            && let Some((slot, result)) = at.reader.take_scanned()
+        {
+            self.round.skip_to(slot);
+            match result {
+                _ if self.round.is_full() => return ScanStep::Done(None),
+                Ok(ReadEntry { layout: Some(layout), batch, .. }) => {
+                    self.round.collect(slot, &layout, batch.value());
+                    bytes += batch.entry_size();
+                }
+                Ok(_) => return unreadable(slot, "its layout is not known"),
+                Err(error) => return unreadable(slot, &error.to_string()),
+            }
+        }
+        let step = self.start_reads(io, at, bytes);
+        if at.reader.scan_reads() == 0 {
+            self.round.skip_to(self.next);
+            return step;
+        }
+        // An end or an obstacle comes up again once the reads before it are collected.
+        ScanStep::Continue((bytes >= BYTES_PER_TURN_MAX).then(|| io.now()))
+    }
+
+    fn start_reads<I: Io>(
+        &mut self,
+        io: &mut I,
+        at: &mut TieringContext<'_>,
+        mut bytes: usize,
+    ) -> ScanStep {
+        let reads_max = (at.options.log.reads.reads_max / 4).clamp(1, READS_MAX);
+        let mut looks = 0;
+        while looks < LOOKS_PER_TURN_MAX && at.reader.scan_reads() < reads_max {
+            let Some(slot) = self.round.next_slot(self.next) else { return ScanStep::Done(None) };
+            if let Some(cached) = at.cache.slot(slot) {
+                if at.reader.scan_reads() > 0 || bytes >= BYTES_PER_TURN_MAX {
+                    break;
+                }
+                self.round.collect(slot, &cached.layout, cached.batch.value());
+                bytes += cached.batch.entry_size();
+            } else {
+                // A damaged slot is no obstacle if its layout shows nothing that is wanted.
+                let layout = match at.log.layout_of(slot) {
+                    LayoutLookup::Unknown => at.log.layout_of_damaged(slot),
+                    layout => layout,
+                };
+                match layout {
+                    LayoutLookup::Known(_, layout) if !self.round.needs(&layout) => {
+                        looks += layout.spans.len();
+                    }
+                    LayoutLookup::Unknown => return unreadable(slot, "its log lacks it"),
+                    _ => match at.reader.read_for_scan(io, at.log, slot) {
+                        Ok(()) => {}
+                        Err(NotStored::Missing) => return unreadable(slot, "its log lacks it"),
+                        Err(NotStored::Busy | NotStored::NotDurable) => {
+                            return ScanStep::Continue(Some(io.now() + BUSY_PAUSE));
+                        }
+                    },
+                }
+            }
+            (self.next, looks) = (slot.next(), looks + 1);
+        }
+        ScanStep::Continue(Some(io.now()))
+    }
+}

@@ -1,0 +1,85 @@
+//! The boundary between a log's tiered and local records.
+//!
+//! ```text
+//!   first            first local            tail
+//!     |   in the tier   |      in slots      |
+//! ```
+//!
+//! The sparse index covers both parts, so retention does not depend on where records are. The runs
+//! of [`crate::relocation`] cover only the local part.
+
+use loggos_base::Position;
+
+use super::IndexPoint;
+use crate::snapshot::{DecodeError, Decoder, Encoder};
+
+/// The size of a [`Boundary`] in a snapshot.
+pub(super) const ENCODED_SIZE: usize = 24;
+
+/// A place in a log: its first local record, or its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Boundary {
+    pub position: Position,
+    /// The bytes before it, on the scale of [`IndexPoint::bytes`].
+    pub bytes: u64,
+    /// The record there did not arrive before this time.
+    pub timestamp_ms: u64,
+}
+
+impl Boundary {
+    fn of(point: &IndexPoint) -> Boundary {
+        Boundary { position: point.first, bytes: point.bytes, timestamp_ms: point.timestamp_ms }
+    }
+
+    /// The nearest known places around `position`. Both are the same if it is one itself.
+    fn around(position: Position, points: &[IndexPoint], end: Boundary) -> [Boundary; 2] {
+        let known = || points.iter().map(Boundary::of).chain([end]);
+        let before = known().rfind(|place| place.position <= position).unwrap_or(end);
+        [before, known().find(|place| place.position >= position).unwrap_or(end)]
+    }
+
+    /// Estimates the place at `position`. The records between two points count as equally large.
+    pub(super) fn estimate(position: Position, points: &[IndexPoint], end: Boundary) -> Boundary {
+        let [before, after] = Boundary::around(position, points, end);
+        let share = u128::from(after.bytes - before.bytes)
+            * u128::from(position.0 - before.position.0)
+            / u128::from(after.position.0 - before.position.0).max(1);
+        Boundary { position, bytes: before.bytes + share as u64, ..before }
+    }
+
+    /// Corrects the bytes by the index, so that the error of an estimate does not last.
+    pub(super) fn within(self, points: &[IndexPoint], end: Boundary) -> Boundary {
+        let [before, after] = Boundary::around(self.position, points, end);
+        Boundary { bytes: self.bytes.clamp(before.bytes, after.bytes), ..self }
+    }
+
+    pub(super) fn encode(&self, out: &mut Encoder) {
+        out.put_u64(self.position.0);
+        out.put_u64(self.bytes);
+        out.put_u64(self.timestamp_ms);
+    }
+
+    pub(super) fn decode(
+        from: &mut Decoder<'_>,
+        (first, tail): (Position, Position),
+    ) -> Result<Boundary, DecodeError> {
+        let position = Position(from.u64()?);
+        if first == tail || !(first..=tail).contains(&position) {
+            return Err(DecodeError::Wrong("a log's first local position is outside the log"));
+        }
+        Ok(Boundary { position, bytes: from.u64()?, timestamp_ms: from.u64()? })
+    }
+}
+
+/// How a log's retained records are divided between the tier and the disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Placement {
+    pub first: Position,
+    /// Equals `first` if no record is tiered, and the tail if all are.
+    pub first_local: Position,
+    /// The first local record did not arrive before this time.
+    pub first_local_ms: u64,
+    /// Uncompressed, and an estimate after a trim.
+    pub tiered_bytes: u64,
+    pub local_bytes: u64,
+}

@@ -1,0 +1,148 @@
+//! The replicated state of a group's tier: its settings, and the root of its manifest.
+//!
+//! The manifest lives in the store, and its root is opaque here, so this state does not grow with
+//! the tiered data. Each log's first local position is in [`super::kept_records`].
+//!
+//! Guarantee: a commit takes effect only on the version that it was built from. Example: a deposed
+//! leader uploads on version 7, and its command is chosen after its successor has committed version
+//! 8. Its root lacks the objects of version 8, whose records have left the disks, so it is ignored.
+
+mod change;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use loggos_base::{LogId, Slot};
+use loggos_protocol::kv::{Encoded, Reader};
+use loggos_protocol::tier::{LocalRetention, TierSettings, URL_BYTES_MAX};
+
+use super::logs::Logs;
+use super::outcome::{AppendRejection, CommandOutcome};
+use super::snapshot::COUNTER_MAX;
+
+pub use change::{Eviction, TierChange, TierCommit};
+use change::{put_retention, put_settings, take_log, take_retention, take_settings};
+
+/// The largest size of a log's own local retention in a snapshot.
+const OWN_RETENTION_BYTES_MAX: usize = 27;
+
+/// The outcome of a [`TierChange`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TierOutcome {
+    Done,
+    /// The cluster has no tier.
+    NoTier,
+    /// The URL cannot change, because the manifest refers to objects.
+    InUse,
+    /// The commit was built from another version.
+    Stale,
+}
+
+/// The tier of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tier {
+    settings: TierSettings,
+    version: u64,
+    root: Bytes,
+    own_retentions: BTreeMap<LogId, LocalRetention>,
+}
+
+impl Tier {
+    pub fn settings(&self) -> &TierSettings {
+        &self.settings
+    }
+
+    /// Rises with each commit, and when the URL changes.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// The root of the manifest. It is empty while there are no objects.
+    pub fn root(&self) -> &Bytes {
+        &self.root
+    }
+
+    /// The local retention of a log that does not follow the cluster's.
+    pub fn own_retention(&self, log: LogId) -> Option<LocalRetention> {
+        self.own_retentions.get(&log).copied()
+    }
+
+    /// Applies a command of `slot` that names `log`. The first settings create the tier.
+    pub(super) fn apply(
+        tier: &mut Option<Tier>,
+        logs: &mut Logs,
+        (slot, log): (Slot, LogId),
+        change: TierChange,
+    ) -> CommandOutcome {
+        CommandOutcome::Tier(match (tier, change) {
+            (none @ None, TierChange::Configure(settings)) => {
+                let (root, own_retentions) = (Bytes::new(), BTreeMap::new());
+                *none = Some(Tier { settings, version: 0, root, own_retentions });
+                TierOutcome::Done
+            }
+            (None, _) => TierOutcome::NoTier,
+            (Some(tier), TierChange::Configure(settings)) => tier.configure(settings),
+            (Some(tier), TierChange::Commit(commit)) => tier.commit(slot, commit, logs),
+            (Some(_), TierChange::SetLocalRetention(_)) if logs.tail(log).is_none() => {
+                return CommandOutcome::Rejected(AppendRejection::NoSuchLog(log));
+            }
+            (Some(tier), TierChange::SetLocalRetention(local)) => {
+                tier.set_own_retention(log, local);
+                TierOutcome::Done
+            }
+        })
+    }
+
+    fn configure(&mut self, settings: TierSettings) -> TierOutcome {
+        if settings.url != self.settings.url {
+            if !self.root.is_empty() {
+                return TierOutcome::InUse;
+            }
+            // An upload to the old store may be under way.
+            self.version += 1;
+        }
+        self.settings = settings;
+        TierOutcome::Done
+    }
+
+    fn commit(&mut self, slot: Slot, commit: TierCommit, logs: &mut Logs) -> TierOutcome {
+        if commit.base_version != self.version {
+            return TierOutcome::Stale;
+        }
+        (self.version, self.root) = (self.version + 1, commit.root);
+        commit.evictions.iter().for_each(|eviction| logs.evict(slot, eviction));
+        TierOutcome::Done
+    }
+
+    pub(super) fn set_own_retention(&mut self, log: LogId, local: Option<LocalRetention>) {
+        match local {
+            Some(local) => self.own_retentions.insert(log, local),
+            None => self.own_retentions.remove(&log),
+        };
+    }
+
+    pub(super) fn encoded_bytes_max(&self) -> usize {
+        2 * URL_BYTES_MAX + self.root.len() + self.own_retentions.len() * OWN_RETENTION_BYTES_MAX
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_settings(&self.settings, out);
+        self.version.put(out);
+        self.root.put(out);
+        (self.own_retentions.len() as u64).put(out);
+        for (log, local) in &self.own_retentions {
+            u64::from(log.0).put(out);
+            put_retention(local, out);
+        }
+    }
+
+    pub(super) fn decode(from: &mut Reader<'_>) -> Option<Tier> {
+        let settings = take_settings(from)?;
+        let version = u64::take(from).filter(|version| *version <= COUNTER_MAX)?;
+        let root = Bytes::take(from)?;
+        let rows = (0..u64::take(from)?).map(|_| Some((take_log(from)?, take_retention(from)?)));
+        Some(Tier { settings, version, root, own_retentions: rows.collect::<Option<_>>()? })
+    }
+}

@@ -1,0 +1,150 @@
+//! The commands that change a group's tier, and their encoding.
+//!
+//! They have the kind [`CommandKind::SetRetention`], with a longer block than a retention has:
+//! [`MARKER`], a variant number, and the fields in the encoding of key spaces. A version without
+//! tiering does not understand such a command, and stops before its slot.
+
+use bytes::Bytes;
+use loggos_base::{LogId, Position, Retention, Slot};
+use loggos_protocol::kv::{Encoded, Reader};
+use loggos_protocol::tier::{LocalRetention, TierSettings};
+
+use crate::batch::{Command, CommandKind};
+
+const MARKER: [u8; Retention::ENCODED_SIZE] = [0xff; Retention::ENCODED_SIZE];
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TierChange {
+    Configure(TierSettings),
+    /// For the log of its command.
+    SetLocalRetention(Option<LocalRetention>),
+    Commit(TierCommit),
+}
+
+/// Makes an upload count: replaces the root of the manifest, and drops the local records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TierCommit {
+    pub base_version: u64,
+    pub root: Bytes,
+    pub evictions: Vec<Eviction>,
+}
+
+impl TierCommit {
+    /// The most bytes of its block, besides the root and the evictions.
+    pub const OVERHEAD_BYTES_MAX: usize = MARKER.len() + 20;
+}
+
+/// Advances the first local position of a log. It may also leave the position as it is, and only
+/// record where and when that record arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Eviction {
+    pub log: LogId,
+    /// The retained records below this position are in the manifest.
+    pub end: Position,
+    /// The uncompressed size of the records that this upload has added.
+    pub bytes: u64,
+    /// The record at `end` has its newest copy in this slot or a later one.
+    pub rest_from: Slot,
+    /// The record at `end` did not arrive before this time.
+    pub rest_ms: u64,
+}
+
+impl Eviction {
+    pub const ENCODED_BYTES_MAX: usize = 45;
+}
+
+impl Encoded for Eviction {
+    fn put(&self, out: &mut Vec<u8>) {
+        let Eviction { log, end, bytes, rest_from, rest_ms } = *self;
+        [log.0.into(), end.0, bytes, rest_from.0, rest_ms].iter().for_each(|field| field.put(out));
+    }
+
+    fn take(from: &mut Reader<'_>) -> Option<Eviction> {
+        Some(Eviction {
+            log: take_log(from)?,
+            end: Position(u64::take(from)?),
+            bytes: u64::take(from)?,
+            rest_from: Slot(u64::take(from)?),
+            rest_ms: u64::take(from)?,
+        })
+    }
+}
+
+impl TierChange {
+    pub const KIND: CommandKind = CommandKind::SetRetention;
+
+    /// The block of its command.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut block = MARKER.to_vec();
+        let out = &mut block;
+        match self {
+            TierChange::Configure(settings) => {
+                out.push(0);
+                put_settings(settings, out);
+            }
+            TierChange::SetLocalRetention(None) => out.push(1),
+            TierChange::SetLocalRetention(Some(local)) => {
+                out.push(2);
+                put_retention(local, out);
+            }
+            TierChange::Commit(TierCommit { base_version, root, evictions }) => {
+                out.push(3);
+                base_version.put(out);
+                root.put(out);
+                evictions.put(out);
+            }
+        }
+        block
+    }
+
+    /// Whether `command` changes the tier for more than the log that it names.
+    #[cold]
+    pub(crate) fn affects_all_logs(command: &Command<'_>) -> bool {
+        matches!(TierChange::of(command), Some(TierChange::Configure(_) | TierChange::Commit(_)))
+    }
+
+    /// The change that `command` makes to the tier, if any.
+    pub fn of(command: &Command<'_>) -> Option<TierChange> {
+        let block = (command.kind == TierChange::KIND).then_some(command.block)?;
+        let from = &mut Reader::new(block.strip_prefix(&MARKER)?);
+        let change = match u64::take(from)? {
+            0 => TierChange::Configure(take_settings(from)?),
+            1 => TierChange::SetLocalRetention(None),
+            2 => TierChange::SetLocalRetention(Some(take_retention(from)?)),
+            3 => TierChange::Commit(TierCommit {
+                base_version: Encoded::take(from)?,
+                root: Encoded::take(from)?,
+                evictions: Encoded::take(from)?,
+            }),
+            _ => return None,
+        };
+        from.rest().is_empty().then_some(change)
+    }
+}
+
+pub(super) fn take_log(from: &mut Reader<'_>) -> Option<LogId> {
+    u64::take(from)?.try_into().ok().map(LogId)
+}
+
+pub(super) fn put_retention(local: &LocalRetention, out: &mut Vec<u8>) {
+    local.age_s.put(out);
+    local.bytes.put(out);
+}
+
+pub(super) fn take_retention(from: &mut Reader<'_>) -> Option<LocalRetention> {
+    Some(LocalRetention { age_s: Encoded::take(from)?, bytes: Encoded::take(from)? })
+}
+
+pub(super) fn put_settings(settings: &TierSettings, out: &mut Vec<u8>) {
+    settings.url.put(out);
+    put_retention(&settings.local, out);
+    settings.flush_ms.put(out);
+    settings.grace_ms.put(out);
+}
+
+pub(super) fn take_settings(from: &mut Reader<'_>) -> Option<TierSettings> {
+    let mut settings = TierSettings::new(String::take(from)?);
+    settings.local = take_retention(from)?;
+    (settings.flush_ms, settings.grace_ms) = (u64::take(from)?, u64::take(from)?);
+    Some(settings)
+}
