@@ -765,7 +765,21 @@ impl Client {
         let mut redirects = 0u32;
         loop {
             let session = link.session(deadline).await.map_err(Failure::NoEffect)?;
+            let called_at = Instant::now();
             match session.call(operation.clone(), deadline).await {
+                // The store has failed, and not the leader. Leaving it would disturb appends.
+                Ok(failed) if is_store_failure(&failed, session.welcome.node) => {
+                    let retry_at = Instant::now() + backoff.next();
+                    let may_pass = matches!(
+                        (operation, &failed),
+                        (Operation::Read(_), Reply::Failed { code: ErrorCode::Unavailable, .. })
+                    );
+                    // A timeout in the next attempt would hide the cause.
+                    if !may_pass || retry_at + 2 * called_at.elapsed() >= deadline {
+                        return Ok((failed, session.target.clone()));
+                    }
+                    tokio::time::sleep_until(retry_at).await;
+                }
                 Ok(Reply::Failed { code, leader, detail, text }) if may_retry(operation, code) => {
                     if code == ErrorCode::OutcomeUnknown && operation.has_effect() {
                         *doubt = Some(text.clone());
@@ -818,6 +832,14 @@ impl Client {
             _ => Ok(()),
         }
     }
+}
+
+/// Whether `node` reports that its tier has failed, and knows no other leader to ask instead.
+fn is_store_failure(reply: &Reply, node: NodeId) -> bool {
+    let Reply::Failed { code, leader, detail, .. } = *reply else { return false };
+    matches!(code, ErrorCode::Unavailable | ErrorCode::Corrupted)
+        && detail == loggos_protocol::tier::ERROR_DETAIL
+        && leader.is_none_or(|leader| leader == node)
 }
 
 /// Whether sending `operation` again after this answer is safe and of use.

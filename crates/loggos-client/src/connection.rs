@@ -10,6 +10,8 @@
 
 use std::fmt;
 
+#[cfg(feature = "tokio")]
+use loggos_protocol::tier::TierRequest;
 use loggos_protocol::{
     AccessRequest, AppendConditions, AppendHead, ClusterDigest, Codecs, Compression, Epoch,
     FenceToken, Frame, FrameDecoder, FrameEncoder, GroupId, Hello, HelloReply, HelloRole, Limits,
@@ -619,6 +621,18 @@ impl<T> ClientConnection<T> {
         self.submit(tag, expected, |request| Request::Access { request, asked })
     }
 
+    /// Submits a request about the tier. [`loggos_protocol::tier`] describes the replies.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn tier(
+        &mut self,
+        tag: T,
+        asked: &TierRequest,
+    ) -> Result<RequestId, (T, SubmitError)> {
+        let mut encoded = vec![TierRequest::KIND];
+        serde_json::to_writer(&mut encoded, asked).expect("it has only numbers and strings");
+        self.submit(tag, Expected::Tier, |request| Request::Access { request, asked: &encoded })
+    }
+
     /// Submits an encoded key space query if `level` is given, and an encoded change otherwise. The
     /// reply is [`Response::Keys`].
     ///
@@ -813,6 +827,8 @@ fn answer<T>(
         | (Response::Done { .. }, Expected::Done | Expected::Follow)
         | (Response::LeadershipTransferred { .. }, Expected::Lead)
         | (Response::Founded { .. }, Expected::Init) => {}
+        #[cfg(feature = "tokio")]
+        (Response::StatusReply { .. } | Response::Done { .. }, Expected::Tier) => {}
         (Response::Appended { records, .. }, Expected::Append { records: asked }) => {
             // A void that comes after its append gets the append's own answer.
             if *records != asked && asked > 0 {

@@ -18,6 +18,8 @@ pub(crate) enum Expected {
     Logs,
     Tokens,
     Keys,
+    #[cfg(feature = "tokio")]
+    Tier,
     Done,
     /// Any number of records, then the end.
     Follow,

@@ -95,6 +95,8 @@ mod sequences;
 mod session;
 #[cfg(all(test, feature = "tokio"))]
 mod tests;
+#[cfg(feature = "tokio")]
+pub mod tier;
 #[cfg(feature = "tls")]
 mod tls;
 #[cfg(feature = "tokio")]

@@ -38,6 +38,17 @@ pub(crate) async fn member_status(
     (node, address): (NodeId, &str),
     deadline: Instant,
 ) -> Result<NodeStatus, String> {
+    let session = member_session(link, known, (node, address), deadline).await?;
+    ask_status(&session, deadline).await.map_err(|error| error.to_string())
+}
+
+/// The connection over which [`member_status`] asks.
+pub(crate) async fn member_session(
+    link: &Link,
+    known: &Welcome,
+    (node, address): (NodeId, &str),
+    deadline: Instant,
+) -> Result<Session, String> {
     // A connection that was made before `init` does not know the cluster's id.
     let is_own = |other: &Welcome| match known.standing.cluster {
         None if !link.addresses.is_translated() => known.cluster == other.cluster,
@@ -75,7 +86,7 @@ pub(crate) async fn member_status(
             }
         }
     }
-    ask_status(&found?, deadline).await.map_err(|error| error.to_string())
+    found
 }
 
 fn is_same_cluster(one: &Welcome, other: &Welcome) -> bool {

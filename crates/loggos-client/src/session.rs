@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use loggos_protocol::kv::{self, Encoded};
+use loggos_protocol::tier::{TierEnvelope, TierReply, TierRequest};
 use loggos_protocol::{
     AccessRequest, AppendConditions, ClusterId, Compression, Epoch, ErrorCode, FenceToken,
     LogConfig, LogId, LogStatus, MemberChange, NodeId, NodeStatus, Position, ProducerBatch,
@@ -63,6 +64,7 @@ pub(crate) enum Operation {
     Abandon(u64),
     ConfirmClock,
     Access(AccessRequest),
+    Tier(Box<TierRequest>),
     Restore(Bytes),
     /// A query at this level, or a change.
     Keys(Option<ReadLevel>, Bytes),
@@ -114,6 +116,12 @@ impl Operation {
 
     /// Whether it is no append, and changes something.
     pub(crate) fn has_effect(&self) -> bool {
+        if let Operation::Tier(asked) = self {
+            return matches!(
+                **asked,
+                TierRequest::Configure(_) | TierRequest::SetLocalRetention { .. }
+            );
+        }
         matches!(
             self,
             Operation::CreateLog(_)
@@ -144,6 +152,7 @@ pub(crate) enum Reply {
     Records(RecordBatch),
     Tail(Position),
     Status(Box<NodeStatus>),
+    Tier(TierReply),
     SessionOpened(SessionId),
     LogCreated(LogId),
     Trimmed(Position),
@@ -597,6 +606,7 @@ impl Task {
             }
             Operation::Restore(values) => connection.restore(reply, &values),
             Operation::Keys(level, block) => connection.keys(reply, level, &block),
+            Operation::Tier(asked) => connection.tier(reply, &asked),
             Operation::Access(asked) => connection.access(reply, &asked),
             Operation::Abandon(slot) => connection.abandon(reply, slot),
             Operation::ConfirmClock => connection.confirm_clock(reply),
@@ -654,6 +664,12 @@ fn answer_of(response: &Response<'_>) -> Reply {
             }
         }
         Response::TailReply { tail, .. } => Reply::Tail(tail),
+        Response::StatusReply { json, .. } if json.starts_with(TierEnvelope::PREFIX) => {
+            match serde_json::from_slice(json) {
+                Ok(TierEnvelope { tier }) => Reply::Tier(tier),
+                Err(error) => Reply::Bad(format!("the reply about the tier: {error}")),
+            }
+        }
         Response::StatusReply { json, .. } => match serde_json::from_slice(json) {
             Ok(status) => Reply::Status(Box::new(status)),
             Err(error) => Reply::Bad(format!("the status: {error}")),
