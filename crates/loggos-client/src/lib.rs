@@ -73,6 +73,9 @@ pub mod kv;
 mod link;
 #[cfg(feature = "tokio")]
 mod member_status;
+#[doc(hidden)]
+#[cfg(feature = "tokio")]
+pub mod meters;
 #[cfg(feature = "tokio")]
 mod operator;
 #[cfg(feature = "tokio")]

@@ -8,8 +8,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use loggos_client::meters::Meters;
+pub(crate) use loggos_client::meters::Usage;
 use loggos_client::{Client, ClientOptions, Compression, Quota, Secret, Token};
-use loggos_protocol::Meter;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -19,14 +20,6 @@ use crate::limits::{ACCOUNTS_MAX, NEW_SECRETS_MAX};
 
 /// A secret that is not known is refused after so long. That slows guessing down.
 const REFUSAL_DELAY: Duration = Duration::from_millis(250);
-
-/// What a quota limits.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Usage {
-    Requests,
-    WriteBytes,
-    ReadBytes,
-}
 
 /// When a question was sent, and its answer.
 type Checked = Option<(Instant, Result<(), ApiError>)>;
@@ -40,9 +33,7 @@ pub(crate) struct Account {
     clients: OnceLock<Clients>,
     /// The last question that may be answered stale, and the last linearizable one.
     checks: [tokio::sync::Mutex<Checked>; 2],
-    since: Instant,
-    /// One for each kind of [`Usage`].
-    meters: Mutex<[Meter; 3]>,
+    meters: Meters,
     /// Each of its requests, and each of its sessions, holds a clone.
     pub(crate) requests: Arc<()>,
     pub(crate) followers: Arc<()>,
@@ -57,16 +48,13 @@ fn invalid_token(secret: &Secret) -> ApiError {
 
 impl Account {
     fn new(token: Token, secret: Secret, default: Quota) -> Account {
-        let quota =
-            if token.name == Token::ROOT_NAME { token.quota } else { token.quota.or(default) };
-        let rates = [quota.requests_per_s, quota.write_bytes_per_s, quota.read_bytes_per_s];
+        let meters = Meters::new(&token, default);
         Account {
             token,
             secret,
             clients: OnceLock::new(),
             checks: Default::default(),
-            since: Instant::now(),
-            meters: Mutex::new(rates.map(|per_s| Meter::new(per_s, 0))),
+            meters,
             requests: Arc::default(),
             followers: Arc::default(),
         }
@@ -111,11 +99,8 @@ impl Account {
 
     /// Waits until the quota has paid for `amount`. Returns whether it had to.
     pub(crate) async fn charge(&self, usage: Usage, amount: usize) -> bool {
-        let now_ns = self.since.elapsed().as_nanos() as u64;
-        let paid_at_ns = self.meters.lock().unwrap_or_else(PoisonError::into_inner)[usage as usize]
-            .charge(amount as u64, now_ns);
-        let Some(paid_at_ns) = paid_at_ns else { return false };
-        sleep_until(self.since + Duration::from_nanos(paid_at_ns)).await;
+        let Some(paid_at) = self.meters.count(usage, amount) else { return false };
+        sleep_until(paid_at).await;
         true
     }
 }

@@ -3,11 +3,12 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use loggos_kafka::metrics::add;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
-use prometheus_client::registry::{Metric, Registry};
+use prometheus_client::registry::Registry;
 use tonic::Code;
 
 use crate::request_metrics::latency_histogram;
@@ -45,12 +46,6 @@ pub(crate) struct EtcdMetrics {
     pub(crate) events: Counter,
     pub(crate) slow_watches: Counter,
     pub(crate) compacted_watches: Counter,
-}
-
-fn add<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
-    let metric = M::default();
-    registry.register(name, help, metric.clone());
-    metric
 }
 
 impl EtcdMetrics {

@@ -6,7 +6,7 @@ use std::io;
 use axum::http::request::Parts;
 use axum::http::{Extensions, StatusCode};
 use loggos_client::Secret;
-use loggos_tls::{Role, Session, TlsError, is_handshake};
+use loggos_tls::{ClientIdentity, TlsError, is_handshake};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -76,15 +76,11 @@ pub(crate) async fn open(
     let config = certificates.server_config(vec![b"h2".to_vec(), b"http/1.1".to_vec()]);
     let config = config.ok_or_else(|| io::Error::other("the gateway has no certificate"))?;
     let stream = TlsAcceptor::from(config).accept(stream).await.map_err(TlsError::explain)?;
-    let subjects = Session::peer_of(stream.get_ref().1).zip(certificates.subject());
-    let is_known = subjects
-        .is_some_and(|(peer, own)| peer.cluster == own.cluster && peer.role != Role::Authority);
+    let client = ClientIdentity::of(stream.get_ref().1, certificates);
     let why = "present a certificate of this cluster";
     let error = || ApiError::new(StatusCode::FORBIDDEN, ApiCode::CertificateRequired, why);
-    let error = (*verifies_clients && !is_known).then(error);
-    let cluster = certificates.subject().map(|own| own.cluster).or_else(|| certificates.cluster());
-    let name = Session::client_name_of(stream.get_ref().1, &cluster.unwrap_or_default());
+    let error = (*verifies_clients && !client.is_of_cluster).then(error);
     let certificate =
-        name.and_then(|name| Secret::of_certificate(&name).ok()).map(ClientCertificate);
+        client.name.and_then(|name| Secret::of_certificate(&name).ok()).map(ClientCertificate);
     Ok((Box::new(stream), Peer { error, certificate }))
 }

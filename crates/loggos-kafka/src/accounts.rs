@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use loggos_client::meters::Meters;
+pub(crate) use loggos_client::meters::Usage;
 use loggos_client::{Client, ClientError, ClientOptions, Compression, Quota, Secret, Token};
-use loggos_protocol::Meter;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -21,14 +22,6 @@ const LOOKUPS_MAX: usize = 16;
 /// quota.
 const ACCOUNTS_KEPT_MAX: usize = 256;
 
-/// What a quota limits.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Usage {
-    Requests,
-    WriteBytes,
-    ReadBytes,
-}
-
 /// A token that was valid when it was last presented.
 #[derive(Debug)]
 pub(crate) struct Account {
@@ -40,17 +33,13 @@ pub(crate) struct Account {
     pub(crate) budgets: Budgets,
     /// Has a permit for each connection that the quota allows.
     pub(crate) connections: Arc<Semaphore>,
-    created_at: Instant,
-    /// One for each kind of [`Usage`].
-    meters: Mutex<[Meter; 3]>,
+    meters: Meters,
 }
 
 impl Account {
     fn new(token: Token, secret: Option<Secret>, default: Quota, budgets: Budgets) -> Account {
-        let quota =
-            if token.name == Token::ROOT_NAME { token.quota } else { token.quota.or(default) };
-        let rates = [quota.requests_per_s, quota.write_bytes_per_s, quota.read_bytes_per_s];
-        let connections = quota.connections.unwrap_or(u64::MAX).min(u32::MAX.into());
+        let meters = Meters::new(&token, default);
+        let connections = meters.quota.connections.unwrap_or(u64::MAX).min(u32::MAX.into());
         Account {
             token,
             secret,
@@ -58,8 +47,7 @@ impl Account {
             compresses: OnceCell::new(),
             budgets,
             connections: Arc::new(Semaphore::new(connections as usize)),
-            created_at: Instant::now(),
-            meters: Mutex::new(rates.map(|per_s| Meter::new(per_s, 0))),
+            meters,
         }
     }
 
@@ -90,10 +78,7 @@ impl Account {
 
     /// Counts `amount` against the quota. Returns when the debt will be paid, if there is one.
     pub(crate) fn count(&self, usage: Usage, amount: usize) -> Option<Instant> {
-        let now_ns = self.created_at.elapsed().as_nanos() as u64;
-        let mut meters = self.meters.lock().unwrap_or_else(PoisonError::into_inner);
-        let paid_at_ns = meters[usage as usize].charge(amount as u64, now_ns)?;
-        Some(self.created_at + Duration::from_nanos(paid_at_ns))
+        self.meters.count(usage, amount)
     }
 
     /// Counts `amount`, and waits until the quota has paid for it.

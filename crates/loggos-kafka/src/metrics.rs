@@ -32,7 +32,8 @@ pub struct Metrics {
     pub(crate) shard_bytes: Family<[(&'static str, String); 1], Gauge>,
 }
 
-fn add<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
+/// Registers a new metric, and returns it.
+pub fn add<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
     let metric = M::default();
     registry.register(name, help, metric.clone());
     metric

@@ -13,6 +13,7 @@
 #![warn(unreachable_pub)]
 
 mod certificates;
+mod client_identity;
 mod client_name;
 mod error;
 mod session;
@@ -20,6 +21,7 @@ mod subject;
 mod verifier;
 
 pub use certificates::{Certificates, Expiry, Pem, TlsFiles};
+pub use client_identity::ClientIdentity;
 pub use error::TlsError;
 pub use session::{ClientHello, ClientHelloReader, Session, group_of_protocol, is_handshake};
 pub use subject::{Role, Subject};

@@ -3,7 +3,7 @@
 use std::io;
 
 use loggos_client::Secret;
-use loggos_tls::{Role, Session, TlsError, is_handshake};
+use loggos_tls::{ClientIdentity, TlsError, is_handshake};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -37,13 +37,9 @@ pub(super) async fn open(
     let config = certificates.server_config(Vec::new());
     let config = config.ok_or_else(|| refusal("the gateway has no certificate"))?;
     let stream = TlsAcceptor::from(config).accept(stream).await.map_err(TlsError::explain)?;
-    let (session, cluster) = (stream.get_ref().1, certificates.subject().map(|own| own.cluster));
-    let is_known = Session::peer_of(session)
-        .is_some_and(|peer| Some(peer.cluster) == cluster && peer.role != Role::Authority);
-    if options.verifies_clients && !is_known {
+    let client = ClientIdentity::of(stream.get_ref().1, certificates);
+    if options.verifies_clients && !client.is_of_cluster {
         return Err(refusal("it presented no certificate of this cluster"));
     }
-    let cluster = cluster.or_else(|| certificates.cluster()).unwrap_or_default();
-    let name = Session::client_name_of(session, &cluster);
-    Ok((Box::new(stream), name.and_then(|name| Secret::of_certificate(&name).ok())))
+    Ok((Box::new(stream), client.name.and_then(|name| Secret::of_certificate(&name).ok())))
 }
