@@ -21,7 +21,7 @@ use crate::appends::AppendRequest;
 use crate::callers::{Job, QueuedAppend};
 use crate::connection::{ReadRequest, SubmitError, block_size};
 use crate::driver::{Driver, SESSION_CLOSE_MAX};
-use crate::error::{AppendError, ClientError, ProduceError};
+use crate::error::{AppendError, ClientError, ProduceError, ReadError};
 use crate::find_time::find_time;
 use crate::follower::Follower;
 use crate::link::{Backoff, Link};
@@ -589,19 +589,62 @@ impl Client {
         from: Position,
         options: ReadOptions,
     ) -> Result<RecordBatch, ClientError> {
+        let (deadline, mut backoff) = (self.deadline(), None);
+        loop {
+            let called_at = Instant::now();
+            let error = match self.read_by(from, options, deadline).await {
+                Err(ReadError::Store(
+                    error @ ClientError::Server { code: ErrorCode::Unavailable, .. },
+                )) => error,
+                result => return Ok(result?),
+            };
+            let pause = backoff.get_or_insert_with(|| Backoff::new(self.inner.seed())).next();
+            // A timeout in the next attempt would hide the cause.
+            if Instant::now() + pause + 2 * called_at.elapsed() >= deadline {
+                return Err(error);
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// Like [`Client::read`], but returns a failure of the [tier](crate::tier)'s store without
+    /// retrying. Use it where a waiting read holds resources that other requests need.
+    ///
+    /// # Errors
+    /// [`ReadError`], which tells the store's errors from all others.
+    pub async fn try_read(
+        &self,
+        from: Position,
+        options: ReadOptions,
+    ) -> Result<RecordBatch, ReadError> {
+        self.read_by(from, options, self.deadline()).await
+    }
+
+    async fn read_by(
+        &self,
+        from: Position,
+        options: ReadOptions,
+        deadline: Instant,
+    ) -> Result<RecordBatch, ReadError> {
         let ClientOptions { stall_timeout, operation_timeout, .. } = self.inner.options;
         let wait_max = stall_timeout.min(operation_timeout) / 2;
         let wait_ms = options.wait.min(wait_max).as_millis().min(u128::from(u32::MAX)) as u32;
         let ReadOptions { level, records_max, bytes_max, wait: _ } = options;
         let ask = ReadRequest { log: self.log, from, records_max, bytes_max, level, wait_ms };
-        let (answer, target) = self.ask(&Operation::Read(ask)).await?;
+        let outcome = self.perform(&Operation::Read(ask), deadline).await;
+        let is_of_store = matches!(&outcome, Ok((reply, _)) if is_store_error(reply));
+        let (answer, target) = reply_of(outcome).map_err(if is_of_store {
+            ReadError::Store
+        } else {
+            ReadError::Other
+        })?;
         match answer {
             Reply::Records(batch) if batch.is_empty() || batch.first() == from => Ok(batch),
             Reply::Records(batch) => {
                 let why = format!("records from {} where {from} was asked for", batch.first());
-                Err(ClientError::BadAnswer { target, why })
+                Err(ReadError::Other(ClientError::BadAnswer { target, why }))
             }
-            other => Err(bad_answer(target, &other)),
+            other => Err(ReadError::Other(bad_answer(target, &other))),
         }
     }
 
@@ -715,16 +758,7 @@ impl Client {
     /// Anything but an append, retried until it is answered or its time is over: it reads, or
     /// repeating it does no harm.
     pub(crate) async fn ask(&self, operation: &Operation) -> Result<(Reply, String), ClientError> {
-        match self.perform(operation, self.deadline()).await {
-            Ok((Reply::Failed { code: ErrorCode::Trimmed, detail, .. }, _)) => {
-                Err(ClientError::Trimmed { first: Position(detail) })
-            }
-            Ok((Reply::Failed { code, text, .. }, _)) => Err(ClientError::Server { code, text }),
-            Ok((Reply::Bad(why), target)) => Err(ClientError::BadAnswer { target, why }),
-            Ok(answered) => Ok(answered),
-            Err(Failure::NoEffect(error)) => Err(error),
-            Err(Failure::Unknown(why)) => Err(ClientError::OutcomeUnknown { why }),
-        }
+        reply_of(self.perform(operation, self.deadline()).await)
     }
 
     /// Finds a node, sends, and decides what a failure permits. Returns the answer and who gave
@@ -765,20 +799,10 @@ impl Client {
         let mut redirects = 0u32;
         loop {
             let session = link.session(deadline).await.map_err(Failure::NoEffect)?;
-            let called_at = Instant::now();
             match session.call(operation.clone(), deadline).await {
                 // The store has failed, and not the leader. Leaving it would disturb appends.
                 Ok(failed) if is_store_failure(&failed, session.welcome.node) => {
-                    let retry_at = Instant::now() + backoff.next();
-                    let may_pass = matches!(
-                        (operation, &failed),
-                        (Operation::Read(_), Reply::Failed { code: ErrorCode::Unavailable, .. })
-                    );
-                    // A timeout in the next attempt would hide the cause.
-                    if !may_pass || retry_at + 2 * called_at.elapsed() >= deadline {
-                        return Ok((failed, session.target.clone()));
-                    }
-                    tokio::time::sleep_until(retry_at).await;
+                    return Ok((failed, session.target.clone()));
                 }
                 Ok(Reply::Failed { code, leader, detail, text }) if may_retry(operation, code) => {
                     if code == ErrorCode::OutcomeUnknown && operation.has_effect() {
@@ -834,12 +858,30 @@ impl Client {
     }
 }
 
-/// Whether `node` reports that its tier has failed, and knows no other leader to ask instead.
-fn is_store_failure(reply: &Reply, node: NodeId) -> bool {
-    let Reply::Failed { code, leader, detail, .. } = *reply else { return false };
+/// Turns a failed call, and a reply that reports an error, into a [`ClientError`].
+fn reply_of(outcome: Result<(Reply, String), Failure>) -> Result<(Reply, String), ClientError> {
+    match outcome {
+        Ok((Reply::Failed { code: ErrorCode::Trimmed, detail, .. }, _)) => {
+            Err(ClientError::Trimmed { first: Position(detail) })
+        }
+        Ok((Reply::Failed { code, text, .. }, _)) => Err(ClientError::Server { code, text }),
+        Ok((Reply::Bad(why), target)) => Err(ClientError::BadAnswer { target, why }),
+        Ok(answered) => Ok(answered),
+        Err(Failure::NoEffect(error)) => Err(error),
+        Err(Failure::Unknown(why)) => Err(ClientError::OutcomeUnknown { why }),
+    }
+}
+
+fn is_store_error(reply: &Reply) -> bool {
+    let Reply::Failed { code, detail, .. } = *reply else { return false };
     matches!(code, ErrorCode::Unavailable | ErrorCode::Corrupted)
         && detail == loggos_protocol::tier::ERROR_DETAIL
-        && leader.is_none_or(|leader| leader == node)
+}
+
+/// Whether `node` reports that its tier has failed, and knows no other leader to ask instead.
+pub(crate) fn is_store_failure(reply: &Reply, node: NodeId) -> bool {
+    let Reply::Failed { leader, .. } = *reply else { return false };
+    is_store_error(reply) && leader.is_none_or(|leader| leader == node)
 }
 
 /// Whether sending `operation` again after this answer is safe and of use.

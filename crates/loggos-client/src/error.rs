@@ -56,6 +56,26 @@ pub enum ClientError {
     },
 }
 
+/// Why a read failed, for callers that treat an outage of the tier's store separately.
+#[cfg(feature = "tokio")]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// The record is tiered, and its object is unavailable, missing or damaged. The text names the
+    /// object. Appends and reads of local records are unaffected.
+    #[error(transparent)]
+    Store(ClientError),
+    /// Any other failure.
+    #[error(transparent)]
+    Other(ClientError),
+}
+
+#[cfg(feature = "tokio")]
+impl From<ReadError> for ClientError {
+    fn from((ReadError::Store(error) | ReadError::Other(error)): ReadError) -> ClientError {
+        error
+    }
+}
+
 /// Why a strict trim, which refuses a position beyond the tail, failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TrimError {

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use loggos_protocol::{ErrorCode, LogId, Position, ReadLevel};
 
+use crate::client::is_store_failure;
 use crate::error::ClientError;
 use crate::link::{Backoff, Link};
 use crate::records::{Record, RecordBatch, Walker};
@@ -18,6 +19,11 @@ use crate::session::{Flow, Operation, Reply, ReplyTo, Session};
 const CREDIT_BYTES: u32 = 1024 * 1024;
 /// After this long without a record the node is asked whether it is still in touch with a quorum.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// A node is left once it has had unsent records at this many silences in a row.
+const WITHHELD_LIMIT_MIN: u32 = 2;
+/// That limit doubles up to this whenever a node is left for that reason. Otherwise neither the
+/// records nor the error of a slow object store would ever arrive.
+const WITHHELD_LIMIT_MAX: u32 = 8;
 
 /// A subscriber that returns every record from a given position onwards, once and in order.
 ///
@@ -45,6 +51,8 @@ pub struct Follower {
     stream: Option<Stream>,
     backoff: Backoff,
     skips_trimmed: bool,
+    /// The current limit on `Stream::withheld`. It is reset when the subscriber has caught up.
+    withheld_limit: u32,
 }
 
 /// A node that pushes.
@@ -55,8 +63,8 @@ struct Stream {
     pushes: mpsc::UnboundedReceiver<Reply>,
     /// Taken, and not yet given back as credit.
     owed_bytes: u32,
-    /// At the last silence the node had records that it had not sent.
-    withholds: bool,
+    /// The silences in a row at which the node had records that it had not sent.
+    withheld: u32,
 }
 
 impl Stream {
@@ -81,8 +89,18 @@ impl Drop for Stream {
 impl Follower {
     pub(crate) fn new(link: Arc<Link>, log: LogId, from: Position, seed: u64) -> Follower {
         let backoff = Backoff::new(seed);
-        let (fetched, stream, skips_trimmed) = (None, None, false);
-        Follower { link, log, fetch_from: from, fetched, stream, backoff, skips_trimmed }
+        let (fetched, stream, skips_trimmed, withheld_limit) =
+            (None, None, false, WITHHELD_LIMIT_MIN);
+        Follower {
+            link,
+            log,
+            fetch_from: from,
+            fetched,
+            stream,
+            backoff,
+            skips_trimmed,
+            withheld_limit,
+        }
     }
 
     /// If the next record was trimmed, resumes at the oldest retained record instead of failing
@@ -104,6 +122,9 @@ impl Follower {
     /// [`ClientError`] if no node has replied within the client's `operation_timeout`, the log does
     /// not exist, or the next record was trimmed ([`ClientError::Trimmed`], unless the subscriber
     /// [skips](Follower::skip_trimmed) trimmed records). Another call resumes at the same position.
+    ///
+    /// [`ClientError::Server`] names the object of a tiered record that is missing or damaged, or
+    /// has been unavailable for `operation_timeout`.
     pub async fn next(&mut self) -> Result<Record, ClientError> {
         loop {
             if let Some(record) = self.fetched.as_mut().and_then(Walker::next) {
@@ -129,6 +150,7 @@ impl Follower {
     async fn fetch(&mut self) -> Result<RecordBatch, ClientError> {
         // As long as some node is in touch with the cluster, silence is no failure.
         let mut deadline = self.deadline();
+        let mut store_deadline = None;
         loop {
             let Some(stream) = &mut self.stream else {
                 self.stream = Some(self.open(deadline).await?);
@@ -138,7 +160,10 @@ impl Follower {
             match timeout(SILENCE_MAX, stream.pushes.recv()).await {
                 Ok(Some(Reply::Records(batch))) if batch.first() == self.fetch_from => {
                     stream.owed_bytes += batch.block_bytes() as u32;
-                    stream.withholds = false;
+                    stream.withheld = 0;
+                    if batch.next() >= batch.tail() {
+                        self.withheld_limit = WITHHELD_LIMIT_MIN;
+                    }
                     self.fetch_from = batch.next();
                     self.backoff.reset();
                     return Ok(batch);
@@ -171,6 +196,19 @@ impl Follower {
                     }
                     self.fetch_from = first;
                 }
+                // The node is sound, and other calls share its connection.
+                Ok(Some(ref failed @ Reply::Failed { code, ref text, .. }))
+                    if is_store_failure(failed, stream.session.welcome.node) =>
+                {
+                    self.stream = None;
+                    let retry_at = Instant::now() + self.backoff.next();
+                    if code == ErrorCode::Corrupted
+                        || retry_at >= *store_deadline.get_or_insert(deadline)
+                    {
+                        return Err(ClientError::Server { code, text: text.clone() });
+                    }
+                    sleep_until(retry_at).await;
+                }
                 Ok(Some(other)) => {
                     let why = format!("{} sends {other:?}", stream.session.target);
                     self.leave(why, deadline).await?;
@@ -200,7 +238,7 @@ impl Follower {
             let why = format!("{} accepts no requests", session.target);
             return Err(ClientError::Unavailable { why });
         }
-        Ok(Stream { session, flow, pushes, owed_bytes: 0, withholds: false })
+        Ok(Stream { session, flow, pushes, owed_bytes: 0, withheld: 0 })
     }
 
     /// Nothing has come for a while: is the node one that would know, and does it send what it has?
@@ -221,10 +259,11 @@ impl Follower {
         };
         match answer {
             Ok(Reply::Tail(tail)) => {
-                let withheld = std::mem::replace(&mut stream.withholds, tail > self.fetch_from);
-                if !(withheld && stream.withholds) {
+                stream.withheld = if tail > self.fetch_from { stream.withheld + 1 } else { 0 };
+                if stream.withheld < self.withheld_limit {
                     return Ok(());
                 }
+                self.withheld_limit = WITHHELD_LIMIT_MAX.min(2 * self.withheld_limit);
                 let target = &stream.session.target;
                 Err(format!("{target} does not send the records from {} on", self.fetch_from))
             }

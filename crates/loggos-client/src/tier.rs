@@ -11,6 +11,8 @@
 //! # Ok(()) }
 //! ```
 
+mod reports;
+
 pub use loggos_protocol::tier::{
     LocalRetention, TierCounters, TierProgress, TierSettings, TierStatus, TieredLog, Verified,
 };
@@ -20,6 +22,7 @@ use loggos_protocol::{ErrorCode, GroupId, LogId, MemberRole, NodeId, NodeStatus,
 
 use crate::client::{Client, bad_answer};
 use crate::error::ClientError;
+pub use crate::error::ReadError;
 use crate::member_status::{ask_status, member_session};
 use crate::session::{NoAnswer, Operation, Reply};
 

@@ -11,6 +11,7 @@ mod once;
 mod records;
 mod served;
 mod silence;
+mod tier;
 
 use loggos_protocol::{
     FrameDecoder, FrameEncoder, FrameKind, HelloReply, HelloRole, PROTOCOL_VERSION,
