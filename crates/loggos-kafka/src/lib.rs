@@ -26,6 +26,7 @@ mod options;
 pub mod records;
 mod server;
 mod settings;
+mod store_errors;
 mod table;
 mod tails;
 mod topics;

@@ -1,6 +1,7 @@
 //! Fetch: reads several partitions, and waits if they have too few new records.
 
 mod partition;
+mod pauses;
 mod read_ahead;
 mod rotation;
 
@@ -68,11 +69,13 @@ impl Fetch {
             self.write(Code::FetchSessionIdNotFound, out);
             return Reservation::default();
         }
-        let deadline = Instant::now() + self.wait;
+        let now = Instant::now();
+        let deadline = now + self.wait;
         let mut partitions = self.partitions.iter_mut();
         for (name, count) in &self.topics {
             for partition in partitions.by_ref().take(*count) {
                 partition.resolve(caller, name).await;
+                partition.apply_pause(&rotation.pauses, now);
             }
         }
         // An empty response keeps a throttled consumer from timing out.
@@ -85,7 +88,7 @@ impl Fetch {
             self.find_bounds(caller).await;
             let (bytes, memory) = rotation.read(caller, &mut self.partitions, self.bytes_max).await;
             let is_due = bytes >= self.bytes_min || Instant::now() >= deadline;
-            if is_due || !self.partitions.iter().all(Partition::is_at_tail) {
+            if is_due || !self.partitions.iter().all(Partition::may_wait) {
                 if caller.account.count(Usage::ReadBytes, bytes).is_none() {
                     rotation.read_ahead(caller, &mut self.partitions, self.bytes_max);
                 }

@@ -1,13 +1,18 @@
 //! One partition of a fetch, from its request to its response.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use loggos_client::tier::ReadError;
 use loggos_client::{Action, ClientError, LogId, ReadLevel};
+use tokio::time::Instant;
 
+use super::pauses::Pauses;
 use super::read_ahead::{Chunk, Read, ReadAhead};
 use crate::caller::{Caller, partition_failure};
 use crate::error::Code;
 use crate::metrics::METRICS;
+use crate::store_errors;
 use crate::tails::{Bounds, Tail};
 use crate::topics::{Topic, log_name};
 use crate::wire::{Decoded, Reader, Writer};
@@ -25,6 +30,10 @@ pub(super) struct Partition {
     records: Vec<u8>,
     /// The offset that follows `records`.
     next: u64,
+    /// A paused partition returns its bounds, but no records.
+    is_paused: bool,
+    /// The log that the tier's store has failed to read, and how long that took.
+    store_failure: Option<(LogId, Duration)>,
 }
 
 impl Partition {
@@ -40,6 +49,8 @@ impl Partition {
             bounds: Bounds::default(),
             records: Vec::new(),
             next: offset,
+            is_paused: false,
+            store_failure: None,
         })
     }
 
@@ -52,6 +63,16 @@ impl Partition {
 
     pub(super) fn log(&self) -> Option<LogId> {
         self.source.as_ref().ok().map(|(_, tail)| tail.log)
+    }
+
+    pub(super) fn apply_pause(&mut self, pauses: &Pauses, now: Instant) {
+        self.is_paused = self.log().is_some_and(|log| pauses.covers(log, self.offset, now));
+    }
+
+    pub(super) fn pause_after_failure(&self, pauses: &mut Pauses) {
+        if let Some((log, took)) = self.store_failure {
+            pauses.begin(log, self.offset, took, Instant::now());
+        }
     }
 
     pub(super) fn fail(&mut self, code: Code) {
@@ -93,16 +114,18 @@ impl Partition {
     }
 
     pub(super) fn has_records(&self) -> bool {
-        self.source.is_ok() && self.next < self.bounds.tail
+        self.source.is_ok() && !self.is_paused && self.next < self.bounds.tail
     }
 
-    /// Whether only a new record could change this part of the response.
-    pub(super) fn is_at_tail(&self) -> bool {
-        self.source.is_ok() && self.next == self.bounds.tail
+    /// Whether the partition has nothing more to return for now.
+    pub(super) fn may_wait(&self) -> bool {
+        self.source.is_ok() && (self.is_paused || self.next == self.bounds.tail)
     }
 
     pub(super) async fn changed(&self, caller: &Caller) {
-        if let Ok((_, tail)) = &self.source {
+        if self.is_paused {
+            std::future::pending::<()>().await;
+        } else if let Ok((_, tail)) = &self.source {
             caller.app.tails.changed(tail, self.bounds.tail).await;
         }
     }
@@ -122,7 +145,7 @@ impl Partition {
         self.log().is_some_and(|log| ahead.from == (log, self.next))
     }
 
-    /// Reads at least one record. Returns false if the cluster is unavailable.
+    /// Reads at least one record. Returns false if the cluster or its store is unavailable.
     pub(super) async fn read(
         &mut self,
         caller: &Caller,
@@ -142,9 +165,15 @@ impl Partition {
         }
         // A replica serves only committed records, so a quorum is needed just for the tail.
         let level = if self.bounds.is_current { ReadLevel::Local } else { ReadLevel::ReadIndex };
+        let began = Instant::now();
         match read.run(level).await {
             Ok(chunk) => self.accept(chunk),
-            Err(error) => return self.fail_with(error),
+            Err(error) => {
+                if let ReadError::Store(_) = error {
+                    self.store_failure = self.log().map(|log| (log, began.elapsed()));
+                }
+                return self.fail_with(store_errors::report(error));
+            }
         }
         true
     }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use loggos_client::tier::ReadError;
 use loggos_client::{Client, ClientError, LogId, Position, ReadLevel, ReadOptions};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -31,13 +32,13 @@ pub(super) struct Read {
 }
 
 impl Read {
-    pub(super) async fn run(self, mut level: ReadLevel) -> Result<Chunk, ClientError> {
+    pub(super) async fn run(self, mut level: ReadLevel) -> Result<Chunk, ReadError> {
         let batch = loop {
             let options =
                 ReadOptions { level, bytes_max: self.bytes_max as u32, ..Default::default() };
-            match (self.client.read(Position(self.offset), options).await, level) {
+            match (self.client.try_read(Position(self.offset), options).await, level) {
                 (Ok(batch), ReadLevel::Local) if batch.is_empty() => {}
-                (Err(ClientError::Server { .. }), ReadLevel::Local) => {}
+                (Err(ReadError::Other(ClientError::Server { .. })), ReadLevel::Local) => {}
                 (batch, _) => break batch?,
             }
             level = ReadLevel::ReadIndex; // The replica may be lagging.

@@ -8,6 +8,7 @@ use loggos_client::LogId;
 use loggos_protocol::OVERSIZE_RECORD_BYTES_MAX;
 
 use super::partition::Partition;
+use super::pauses::Pauses;
 use super::read_ahead::ReadAhead;
 use crate::budget::Reservation;
 use crate::caller::Caller;
@@ -23,6 +24,7 @@ pub(crate) struct Rotation {
     /// The first log that was left out.
     start: Option<LogId>,
     ahead: Vec<ReadAhead>,
+    pub(super) pauses: Pauses,
 }
 
 impl Rotation {
@@ -60,6 +62,7 @@ impl Rotation {
                 rest = &mut [];
             }
             for partition in wave {
+                partition.pause_after_failure(&mut self.pauses);
                 // The first record of a read may exceed the limit of that read.
                 if bytes > 0 && bytes + partition.size() > limit {
                     partition.discard_records();

@@ -11,6 +11,7 @@ use loggos_client::{Client, ClientError, LogId, LogStatus, Position, ReadOptions
 use crate::accounts::{Account, Usage};
 use crate::caller::Caller;
 use crate::records::timestamp_of;
+use crate::store_errors;
 
 const WINDOW_BYTES: u64 = 16 << 20;
 
@@ -77,7 +78,8 @@ impl<'a> Search<'a> {
             options.records_max = (range.end - range.start).min(options.records_max.into()) as u32;
             self.account.charge(Usage::ReadBytes, 0).await;
             let _memory = self.account.budgets.fetches.reserve(options.bytes_max as usize).await;
-            let batch = match self.client.read(Position(range.start), options).await {
+            let read = self.client.try_read(Position(range.start), options).await;
+            let batch = match read.map_err(store_errors::report) {
                 Err(ClientError::Trimmed { first }) => {
                     range.start = first.0;
                     continue;
