@@ -6,6 +6,7 @@
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use loggos_client::kv::{KvError, Rejection, Revision};
+use loggos_client::tier::ReadError;
 use loggos_client::{AppendError, ClientError, ErrorCode, RefuseReason, SubmitError, TrimError};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -237,6 +238,12 @@ impl From<ClientError> for ApiError {
                 ApiError::outcome_unknown(why)
             }
         }
+    }
+}
+
+impl From<ReadError> for ApiError {
+    fn from(error: ReadError) -> ApiError {
+        ClientError::from(error).into()
     }
 }
 

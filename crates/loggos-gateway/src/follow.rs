@@ -169,7 +169,7 @@ impl Feed {
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a follower waits for the cluster");
-                    room.send(Bytes::from_static(b": no node answers, trying again\n\n"));
+                    room.send(retry_comment(&error).into());
                     sleep(RETRY_PAUSE).await;
                 }
             }
@@ -219,16 +219,43 @@ fn at_once(follower: &mut Follower) -> Option<Record> {
     }
 }
 
+/// Tells the client why the stream has paused. The error of a store may have several lines.
+fn retry_comment(error: &ClientError) -> String {
+    let why = match error {
+        ClientError::Server { text, .. } => text.replace(char::is_control, " "),
+        _ => "no node answers".to_owned(),
+    };
+    format!(": {why}, trying again\n\n")
+}
+
 /// Whether trying again is of no use.
 fn is_final(error: &ClientError) -> bool {
     match error {
         ClientError::Trimmed { .. } => true,
         ClientError::Server { code, .. } => {
-            matches!(code, ErrorCode::NoSuchLog | ErrorCode::Denied | ErrorCode::Unauthenticated)
+            matches!(
+                code,
+                ErrorCode::NoSuchLog
+                    | ErrorCode::Denied
+                    | ErrorCode::Unauthenticated
+                    | ErrorCode::Corrupted
+            )
         }
         ClientError::Refused { reason, .. } => {
             matches!(reason, RefuseReason::Unauthenticated | RefuseReason::OtherCluster)
         }
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_of_a_store_cannot_become_an_event() {
+        let text = "s3://b/o:\r\ndata: x".to_owned();
+        let comment = retry_comment(&ClientError::Server { code: ErrorCode::Unavailable, text });
+        assert_eq!(comment, ": s3://b/o:  data: x, trying again\n\n");
     }
 }

@@ -417,11 +417,12 @@ async fn read_until(
         };
         let mut stop = app.stop.clone();
         let read = tokio::select! {
-            read = log.read(next, ReadOptions { wait, ..options }) => read,
+            // Reads that waited for the tier's store would take the permits that appends need.
+            read = log.try_read(next, ReadOptions { wait, ..options }) => read,
             // What has come by now is answered yet.
             () = stopped(&mut stop), if !wait.is_zero() => continue,
         };
-        match read {
+        match read.map_err(ClientError::from) {
             Err(ClientError::Trimmed { first }) if skips_trimmed && first > next => next = first,
             Ok(batch) if batch.is_empty() && !wait.is_zero() => {}
             result => return result,
@@ -494,7 +495,7 @@ pub(crate) async fn show(
     let options = ReadOptions { records_max: 1, ..ReadOptions::default() };
     let position = Position(position);
     let batch =
-        caller.with_log(&name, |log| async move { log.read(position, options).await }).await?;
+        caller.with_log(&name, |log| async move { log.try_read(position, options).await }).await?;
     let record = batch.iter().next().ok_or_else(|| {
         let why = format!("there is no record at position {position} yet");
         ApiError::new(StatusCode::NOT_FOUND, ApiCode::NoSuchRecord, why)

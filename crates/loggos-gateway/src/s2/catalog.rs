@@ -69,8 +69,19 @@ pub(super) struct Stream {
     /// An earlier end of the stream, which outlives the records. It has the newest fencing token,
     /// unless the last record says otherwise.
     pub saved: StreamEnd,
+    /// The position up to which the record before `saved.tail` may still have to trim the log.
+    /// Older gateways drop this field, and the record must then be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub saved_trim: Option<u64>,
     /// For delete-on-empty: it was found without records at this tail, and at this time.
     pub empty_since: Option<(u64, u64)>,
+}
+
+impl Stream {
+    /// Whether the entry says all that the record before `tail` would tell a sequencer.
+    pub(super) fn knows_end(&self, tail: u64) -> bool {
+        self.saved.tail == tail && self.saved_trim.is_some()
+    }
 }
 
 /// What is still to be done to a stream's log. Any gateway may do it. A nonce tells one visit of a

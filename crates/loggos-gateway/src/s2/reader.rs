@@ -24,9 +24,13 @@ pub(super) async fn open(
 ) -> S2Result<(StreamLog, StreamPosition)> {
     let log = store.open_log(&stream).await?;
     let seq_num = log.status.tail;
-    let timestamp = match log.record_before(seq_num).await? {
-        Some(last) => timestamp_of(&last),
-        None => store.live_entry(&stream).await?.saved.timestamp,
+    let timestamp = match store.peek(&stream, |entry| (entry.saved.tail, entry.saved.timestamp)) {
+        // The last record of an idle stream may be in the tier.
+        Some((tail @ 1.., timestamp)) if tail == seq_num => timestamp,
+        _ => match log.record_before(seq_num).await? {
+            Some(last) => timestamp_of(&last),
+            None => store.live_entry(&stream).await?.saved.timestamp,
+        },
     };
     // The catalog may know of a first record by now.
     Ok((
@@ -146,7 +150,7 @@ impl Reader {
             let level = if is_known { ReadLevel::ReadIndex } else { ReadLevel::Lease };
             let records_max = allowance.count as u32;
             let options = ReadOptions { level, records_max, bytes_max: READ_BYTES_MAX, wait };
-            match self.log.read(Position(self.next), options).await {
+            match self.log.try_read(Position(self.next), options).await.map_err(ClientError::from) {
                 Err(ClientError::Trimmed { first }) => {
                     (self.next, self.is_at_tail) = (first.0, false)
                 }

@@ -220,8 +220,10 @@ impl Sequencer {
         let Sequencer { store, stream, .. } = self;
         let log = store.open_log(stream).await?;
         let Some((fence, tail)) = log.raise_fence().await? else { return Ok(None) };
+        // The last record of an idle stream may be in the tier, which appends must not wait for.
+        let is_saved = store.peek(stream, |entry| entry.knows_end(tail)) == Some(true);
         // The record before the catalog: a trim takes it only after the catalog has its effects.
-        let last = log.record_before(tail).await?;
+        let last = if is_saved { None } else { log.record_before(tail).await? };
         let entry = store.live_entry(stream).await?;
         if let Phase::Expiring { .. } = entry.phase {
             store.advance(stream, entry.phase, Phase::Active).await?;
@@ -237,8 +239,16 @@ impl Sequencer {
             }
             return Ok(None);
         }
+        if is_saved && !entry.knows_end(tail) {
+            return Ok(None);
+        }
         store.sync_retention(stream, &log, &entry).await?;
-        let effects = last.as_ref().and_then(|last| Effects::of(&last.headers));
+        let effects = match entry.saved_trim {
+            Some(trim_before @ 1..) if is_saved => {
+                Some(Effects { token: entry.saved.token.clone(), trim_before })
+            }
+            _ => last.as_ref().and_then(|last| Effects::of(&last.headers)),
+        };
         let end = StreamEnd {
             tail,
             timestamp: last.as_ref().map_or(entry.saved.timestamp, timestamp_of),
@@ -252,26 +262,26 @@ impl Sequencer {
     /// Saves the fencing token, and then trims. Nothing is appended behind `end` before that.
     async fn carry_out(&self, end: &StreamEnd, effects: Option<Effects>) -> S2Result<()> {
         let Some(Effects { trim_before, .. }) = effects else { return Ok(()) };
-        self.save(end).await?;
+        self.save(end, trim_before).await?;
         self.store.trim(&self.stream, trim_before).await
     }
 
-    async fn save(&self, end: &StreamEnd) -> S2Result<()> {
+    async fn save(&self, end: &StreamEnd, trim_before: u64) -> S2Result<()> {
         let saved = self.store.edit(&self.stream, |entry| {
             if entry.saved.tail < end.tail {
-                entry.saved = end.clone();
+                (entry.saved, entry.saved_trim) = (end.clone(), Some(trim_before));
             }
         });
         saved.await.map(drop)
     }
 
-    /// Saves the end of the stream for the time when its records have expired.
+    /// Saves the end of the stream for the time when its records have expired or are tiered.
     async fn retire(self) {
         // Without a tenure the last round may have left something undone.
         let finished = match self.tenure {
-            Some(ref tenure) => self.save(&tenure.end).await,
+            Some(ref tenure) => self.save(&tenure.end, 0).await,
             None => match self.take_stream().await {
-                Ok(Some(tenure)) => self.save(&tenure.end).await,
+                Ok(Some(tenure)) => self.save(&tenure.end, 0).await,
                 other => other.map(drop),
             },
         };

@@ -98,7 +98,7 @@ impl StreamLog {
     pub(super) async fn record_before(&self, end: u64) -> S2Result<Option<Record>> {
         let Some(position) = end.checked_sub(1) else { return Ok(None) };
         let options = ReadOptions { records_max: 1, ..ReadOptions::default() };
-        match self.client.read(Position(position), options).await {
+        match self.client.try_read(Position(position), options).await.map_err(ClientError::from) {
             Err(ClientError::Trimmed { .. }) => Ok(None),
             batch => Ok(batch?.iter().next()),
         }
@@ -176,6 +176,11 @@ impl Store {
             Ok(entry.clone())
         });
         entry.await
+    }
+
+    /// Looks at the stream's entry as this gateway last saw it.
+    pub(super) fn peek<T>(&self, stream: &StreamRef, look: impl FnOnce(&Stream) -> T) -> Option<T> {
+        stream.find_in(&self.catalog.cached()).ok().map(look)
     }
 
     /// Changes the stream's entry, and returns it.
