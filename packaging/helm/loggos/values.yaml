@@ -28,6 +28,19 @@ tlsSecret: ""
 # A Secret with a single root token under the key "token". It turns on access tokens.
 rootTokenSecret: ""
 
+# These give the pods access to a store. `loggos cluster set --tier URL` then turns tiering on.
+tier:
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID.
+  credentialsSecret: ""
+  # A ReadWriteMany PersistentVolumeClaim, which every pod mounts for file:///tier.
+  existingClaim: ""
+# An existing ServiceAccount for the pods, such as one that is bound to a role with access to the store.
+serviceAccountName: ""
+
+kafka:
+  # Serves Kafka's protocol on port 9092, to clients inside the Kubernetes cluster.
+  enabled: false
+
 serviceMonitor:
   enabled: false
   labels: {}

@@ -8,7 +8,12 @@ spec:
   # The members must find each other before any of them is ready.
   publishNotReadyAddresses: true
   selector: {{ include "loggos.labels" . }}
-  ports: [{ name: native, port: 7400 }, { name: metrics, port: 7480 }]
+  ports:
+    - { name: native, port: 7400 }
+    - { name: metrics, port: 7480 }
+    {{- if (.Values.kafka).enabled }}
+    - { name: kafka, port: 9092 }
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service

@@ -16,6 +16,9 @@ spec:
       # Service links would add variables that begin with LOGGOS_.
       enableServiceLinks: false
       automountServiceAccountToken: false
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
@@ -46,12 +49,19 @@ spec:
               exec loggos serve --format-node "$node" "$@"
             - loggos
           args: {{ toJson .Values.extraArgs }}
+          {{- with (.Values.tier).credentialsSecret }}
+          envFrom: [{ secretRef: { name: {{ quote . }} } }]
+          {{- end }}
           env:
             - { name: LOGGOS_FORMAT_CLUSTER, value: {{ quote .Release.Name }} }
             - { name: LOGGOS_FORMAT_MEMBERS, value: {{ include "loggos.members" . | quote }} }
             - { name: LOGGOS_FORMAT_GROUPS, value: {{ quote .Values.groups }} }
             - { name: LOGGOS_HTTP, value: "0.0.0.0:7480" }
             - { name: LOGGOS_ETCD, value: "0.0.0.0:2379" }
+            {{- if (.Values.kafka).enabled }}
+            # Each broker advertises its member's host name.
+            - { name: LOGGOS_KAFKA, value: "0.0.0.0:9092" }
+            {{- end }}
             {{- if .Values.tlsSecret }}
             - { name: LOGGOS_TLS_CA, value: /tls/ca.pem }
             {{- end }}
@@ -64,6 +74,9 @@ spec:
             - { name: native, containerPort: 7400 }
             - { name: http, containerPort: 7480 }
             - { name: etcd, containerPort: 2379 }
+            {{- if (.Values.kafka).enabled }}
+            - { name: kafka, containerPort: 9092 }
+            {{- end }}
           # The health checks need neither TLS nor a token.
           startupProbe: { httpGet: { path: /healthz, port: http }, failureThreshold: 30 }
           livenessProbe: { httpGet: { path: /healthz, port: http }, timeoutSeconds: 5 }
@@ -75,6 +88,9 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
+            {{- if (.Values.tier).existingClaim }}
+            - { name: tier, mountPath: /tier }
+            {{- end }}
             {{- if .Values.tlsSecret }}
             - { name: tls, mountPath: /tls, readOnly: true }
             {{- end }}
@@ -82,6 +98,9 @@ spec:
             - { name: auth, mountPath: /auth, readOnly: true }
             {{- end }}
       volumes:
+        {{- with (.Values.tier).existingClaim }}
+        - { name: tier, persistentVolumeClaim: { claimName: {{ quote . }} } }
+        {{- end }}
         {{- with .Values.tlsSecret }}
         - { name: tls, secret: { secretName: {{ quote . }}, defaultMode: 0440 } }
         {{- end }}
