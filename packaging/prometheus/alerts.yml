@@ -105,3 +105,27 @@ groups:
         annotations:
           summary: "A certificate of node {{ $labels.node }} expires in {{ $value | humanizeDuration }}"
           description: "`loggos status` names the file. Replace it: the node needs no restart."
+
+      - alert: LoggosTierFailing
+        expr: max by (group) (loggos_tier_failing) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Group {{ $labels.group }} cannot upload or delete objects in the tier"
+          description: "`loggos tier status` shows the error. Records stay on the disks until they are uploaded."
+
+      - alert: LoggosTierBehind
+        expr: max by (group) (loggos_tier_upload_lag_seconds - loggos_tier_flush_interval_seconds) > 600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The uploads of group {{ $labels.group }} are {{ $value | humanizeDuration }} late"
+          description: Check the free disk space. The store is slower than the appends, or a backlog is being uploaded.
+
+      - alert: LoggosTierErrors
+        expr: sum by (node) (rate(loggos_tier_errors_total[5m]) unless loggos_tier_failing == 1) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Requests of node {{ $labels.node }} to the tier keep failing"
+          description: Check the node's credentials, and run `loggos tier verify` to find missing or damaged objects.

@@ -31,3 +31,26 @@ tests:
       - expr: count(count by (alertname) (ALERTS{alertstate="firing"}) == 1)
         eval_time: 390m
         exp_samples: [{ value: 12 }]
+
+  - interval: 1m
+    input_series:
+      # Uploads fail, also after a change of the leader.
+      - { series: 'loggos_tier_failing{node="4",group="0"}', values: 1x17 stale }
+      - { series: 'loggos_tier_failing{node="1",group="0"}', values: _x18 1x2 }
+      - { series: 'loggos_tier_errors_total{node="1",group="0"}', values: 0+5x20 }
+      # Uploads are slow, and reads fail.
+      - { series: 'loggos_tier_upload_lag_seconds{node="2",group="1"}', values: 0+60x20 }
+      - { series: 'loggos_tier_flush_interval_seconds{node="2",group="1"}', values: 30x20 }
+      - { series: 'loggos_tier_errors_total{node="2",group="1"}', values: 0+1x20 }
+      # Sound: a long flush interval, and a single error.
+      - { series: 'loggos_tier_upload_lag_seconds{node="3",group="2"}', values: 0+60x20 }
+      - { series: 'loggos_tier_flush_interval_seconds{node="3",group="2"}', values: 3600x20 }
+      - { series: 'loggos_tier_failing{node="3",group="2"}', values: 0x20 }
+      - { series: 'loggos_tier_errors_total{node="3",group="2"}', values: 0x17 1x2 }
+    promql_expr_test:
+      - expr: count by (alertname, node, group) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="LoggosTierFailing",group="0"}', value: 1 }
+          - { labels: '{alertname="LoggosTierBehind",group="1"}', value: 1 }
+          - { labels: '{alertname="LoggosTierErrors",node="2"}', value: 1 }

@@ -15,3 +15,4 @@ mod parameters;
 mod public_paths;
 mod s2;
 mod subscribers;
+mod tier;

@@ -96,6 +96,16 @@ class Cluster:
         request = urllib.request.Request(f"http://{self.http[0]}{path}", body, headers)
         return urllib.request.urlopen(request, timeout=60).read().decode()
 
+    def set_tier(self):
+        """Records stay local for a day, so the tier remains empty."""
+        (self.data / "tier").mkdir()
+        self.run("cluster", "set", "--target", self.targets, "--tier", f"file://{self.data}/tier")
+        for _ in range(600):
+            if "loggos_tier_local_bytes" in self.request("/metrics"):
+                return
+            time.sleep(0.1)
+        sys.exit("the gateway does not report the tier")
+
     def issue_token(self):
         """The SDKs get one that S2's API has issued, with every permission."""
         scope = {kind: {"prefix": ""} for kind in ("basins", "streams", "access_tokens")}

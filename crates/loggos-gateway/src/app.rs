@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use loggos_client::tier::TierStatus;
 use loggos_client::{Client, ClientOptions, ClusterStatus, Compression, LogId};
 use loggos_kafka::groups::report::{self, GroupReport};
 use tokio::sync::{OnceCell, Semaphore, watch};
@@ -50,6 +51,7 @@ pub(crate) struct App {
     log_numbers: Mutex<HashMap<String, LogId>>,
     status: tokio::sync::Mutex<KnownStatus>,
     kafka_groups: tokio::sync::Mutex<Option<(Instant, Arc<[GroupReport]>)>>,
+    tier_reports: tokio::sync::Mutex<Option<(Instant, Arc<[TierStatus]>)>>,
     cluster_id: OnceCell<u64>,
     request_permits: Arc<Semaphore>,
     follower_permits: Arc<Semaphore>,
@@ -80,6 +82,7 @@ impl App {
             log_numbers: Mutex::default(),
             status: tokio::sync::Mutex::default(),
             kafka_groups: tokio::sync::Mutex::default(),
+            tier_reports: tokio::sync::Mutex::default(),
             cluster_id: OnceCell::new(),
             request_permits: Arc::new(Semaphore::new(factor * REQUESTS_MAX)),
             follower_permits: Arc::new(Semaphore::new(factor * FOLLOWERS_MAX)),
@@ -116,6 +119,22 @@ impl App {
         let is_founded = status.first.newest().is_none_or(|node| node.cluster_id.is_some());
         *known = is_founded.then(|| (Instant::now(), status.clone()));
         Ok(status)
+    }
+
+    /// What the replicas reported about the tier a moment ago. Concurrent callers share one round.
+    pub(crate) async fn tier_reports(
+        &self,
+        cluster: &ClusterStatus,
+    ) -> Result<Arc<[TierStatus]>, ApiError> {
+        let tier = self.observer().await?.tier();
+        let mut known = self.tier_reports.lock().await;
+        if let Some((at, reports)) = &*known
+            && at.elapsed() < STATUS_AGE_MAX
+        {
+            return Ok(reports.clone());
+        }
+        let reports = tier.reports(cluster).await;
+        Ok(known.insert((Instant::now(), reports.into())).1.clone())
     }
 
     /// All of Kafka's consumer groups as of a moment ago. Concurrent callers share one read.

@@ -44,6 +44,7 @@ mod routes;
 mod s2;
 mod server;
 mod subscription;
+mod tier;
 mod timeline;
 mod url_authority;
 

@@ -1,6 +1,7 @@
 //! The logs of the cluster: list, create, show, change, delete, trim, fence.
 
 mod search;
+mod tier_sizes;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, Uri};
@@ -18,6 +19,7 @@ use crate::request::{
 };
 use crate::timeline::Timeline;
 use search::Search;
+use tier_sizes::TierSizes;
 
 /// A log, as `loggos log list --json` prints it.
 #[derive(Serialize)]
@@ -39,6 +41,10 @@ pub(crate) struct Log {
     bytes: u64,
     #[cfg_attr(test, schema(value_type = RetentionChange))]
     retention: Retention,
+    /// Present only if the request has `tier=true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    tier: Option<TierSizes>,
 }
 
 impl From<LogStatus> for Log {
@@ -46,7 +52,7 @@ impl From<LogStatus> for Log {
         let LogStatus { log, name, first, tail, fence, record_bytes_max, bytes, retention, .. } =
             status;
         let fence = (fence > 0).then_some(fence);
-        Log { log, name, first, tail, fence, record_bytes_max, bytes, retention }
+        Log { log, name, first, tail, fence, record_bytes_max, bytes, retention, tier: None }
     }
 }
 
@@ -71,6 +77,10 @@ pub(crate) struct ListQuery {
     /// names, so a page may be short or empty: continue until `next_after` is null.
     #[serde(default)]
     contains: String,
+    /// Also return the local and the tiered size, as `tier`.
+    #[serde(default)]
+    #[cfg_attr(test, param(default = false))]
+    tier: bool,
 }
 
 #[derive(Serialize)]
@@ -98,7 +108,11 @@ pub(crate) async fn list(caller: Caller, InQuery(query): InQuery<ListQuery>) -> 
         |after: String, count| async move { client.list_logs_after(&after, count, level).await };
     let ListQuery { after, prefix, contains, .. } = &query;
     let (logs, next_after) = Search { after, prefix, contains, limit }.run(list).await?;
-    Ok(SortedJson(LogPage { logs: logs.into_iter().map(Log::from).collect(), next_after }))
+    let mut logs = Vec::from_iter(logs.into_iter().map(Log::from));
+    if query.tier {
+        tier_sizes::add(client, &mut logs).await?;
+    }
+    Ok(SortedJson(LogPage { logs, next_after }))
 }
 
 #[derive(Deserialize)]
@@ -161,20 +175,37 @@ pub(crate) struct LevelQuery {
     level: Level,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+pub(crate) struct ShowQuery {
+    /// The read level: `read-index` and `lease` are linearizable, and `local` may be stale.
+    #[serde(default)]
+    #[cfg_attr(test, param(inline))]
+    level: Level,
+    /// Also return the local and the tiered size, as `tier`.
+    #[serde(default)]
+    #[cfg_attr(test, param(default = false))]
+    tier: bool,
+}
+
 /// Returns the state and the settings of a log.
 #[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/logs/{name}", tag = "logs",
-    params(crate::openapi::LogName, LevelQuery),
+    params(crate::openapi::LogName, ShowQuery),
     responses((status = 200, description = "OK", body = Log)),
 ))]
 pub(crate) async fn show(
     caller: Caller,
     InPath(name): InPath<String>,
-    InQuery(query): InQuery<LevelQuery>,
+    InQuery(query): InQuery<ShowQuery>,
 ) -> Result<(Timeline, SortedJson<Log>), ApiError> {
-    let found = caller.find_log(&name, query.level.into()).await?;
+    let mut found = Log::from(caller.find_log(&name, query.level.into()).await?);
     let log = caller.client().await?.of_log(LogId(found.log));
-    Ok((Timeline::of_log(&log)?, SortedJson(found.into())))
+    if query.tier {
+        tier_sizes::add(&log, std::slice::from_mut(&mut found)).await?;
+    }
+    Ok((Timeline::of_log(&log)?, SortedJson(found)))
 }
 
 /// A limit that a request names, be it to lift it with `null`.

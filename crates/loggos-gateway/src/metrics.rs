@@ -5,11 +5,15 @@
 
 mod kafka_groups;
 mod nodes;
+mod samples;
+mod tier;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use loggos_client::tier::TierStatus;
 use loggos_client::{GroupId, NodeStatus};
 use prometheus_client::encoding::prometheus_text::{CONTENT_TYPE, encode};
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -20,6 +24,7 @@ use crate::app::App;
 use crate::caller::Caller;
 use crate::error::{ApiCode, ApiError};
 use nodes::Nodes;
+use tier::TierReports;
 
 /// How long the own node may take to answer a scrape.
 const OWN_NODE_TIME_MAX: Duration = Duration::from_secs(2);
@@ -37,6 +42,7 @@ pub(crate) async fn scrape(caller: Caller) -> Result<Response, ApiError> {
     let app = &caller.app;
     let mut registry = Registry::with_prefix("loggos");
     let nodes = statuses(app).await;
+    let tier = tier_reports(app, &nodes).await.unwrap_or_default();
     // Consumer groups belong to the whole cluster, so only one node reports them.
     let leads = |status: &NodeStatus| status.group == 0 && status.leader == Some(status.node);
     if nodes.iter().any(|(_, status)| status.as_ref().is_some_and(leads))
@@ -46,6 +52,7 @@ pub(crate) async fn scrape(caller: Caller) -> Result<Response, ApiError> {
         kafka_groups::register(&mut registry, visible.collect());
     }
     registry.register_collector(Box::new(Nodes(nodes)));
+    registry.register_collector(Box::new(TierReports(tier)));
     if let Some(expiry) = app.options.https.as_ref().and_then(|https| https.certificates.expiry()) {
         let help = "When the gateway's first certificate expires, since 1970";
         registry.register(
@@ -68,6 +75,19 @@ pub(crate) async fn scrape(caller: Caller) -> Result<Response, ApiError> {
     })?;
     let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE))];
     Ok((headers, text).into_response())
+}
+
+/// What the nodes that have just answered report about the tier.
+async fn tier_reports(
+    app: &App,
+    nodes: &[(String, Option<NodeStatus>)],
+) -> Result<Arc<[TierStatus]>, ApiError> {
+    let answered = Vec::from_iter(nodes.iter().filter_map(|(_, status)| status.as_ref()));
+    match &app.options.own_node {
+        _ if answered.is_empty() => Ok(Arc::default()),
+        Some(own) => Ok(app.observer().await?.tier().reports_of(own, &answered).await.into()),
+        None => app.tier_reports(&*app.cluster_status().await?).await,
+    }
 }
 
 /// What each node says of each of its groups; `None` for a node that does not answer.

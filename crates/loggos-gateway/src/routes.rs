@@ -17,7 +17,9 @@ use crate::console::{self, ConsoleRequest};
 use crate::error::{ApiCode, ApiError};
 use crate::request::check_origin;
 use crate::subscription::{is_event_source, keep_reconnecting};
-use crate::{cluster, consensus, cors, follow, kafka_groups, logs, metrics, openapi, records, s2};
+use crate::{
+    cluster, consensus, cors, follow, kafka_groups, logs, metrics, openapi, records, s2, tier,
+};
 
 /// What watches the process must learn of an overload, and not be stopped by it.
 const ALWAYS_ADMITTED: &str = "/metrics";
@@ -42,6 +44,7 @@ pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Arc<App>>)> {
         ("/api/v1/cluster/status", get(cluster::status)),
         ("/api/v1/cluster/events", get(cluster::events)),
         ("/api/v1/cluster/history", get(cluster::history)),
+        ("/api/v1/cluster/tier", get(tier::show)),
         ("/api/v1/cluster/add-node", post(cluster::add_node)),
         ("/api/v1/cluster/remove-node", post(cluster::remove_node)),
         ("/api/v1/consensus/propose", post(consensus::propose)),

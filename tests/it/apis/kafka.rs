@@ -3,7 +3,7 @@
 mod admin;
 mod bench;
 mod brokers;
-mod client;
+pub(super) mod client;
 mod groups;
 mod records;
 mod security;

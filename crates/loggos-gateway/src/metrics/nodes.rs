@@ -9,15 +9,11 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
+use super::samples::{Labels, Sample, with, write};
+
 /// Each node's address, with its status for one group, if it answered.
 #[derive(Debug)]
 pub(super) struct Nodes(pub(super) Vec<(String, Option<NodeStatus>)>);
-
-/// Label names with their values.
-type Labels = Vec<(&'static str, String)>;
-
-/// A value and what it is the value of.
-type Sample = (Labels, f64);
 
 /// How a metric is made of the status of one group of a node.
 type OfGroup = fn(&NodeStatus) -> Option<f64>;
@@ -154,35 +150,6 @@ fn of_node(status: &NodeStatus) -> Labels {
 
 fn of_group(status: &NodeStatus) -> Labels {
     vec![("node", status.node.to_string()), ("group", status.group.to_string())]
-}
-
-fn with(mut labels: Labels, name: &'static str, value: impl ToString) -> Labels {
-    labels.push((name, value.to_string()));
-    labels
-}
-
-/// Writes one metric with all of its samples; nothing, when there are none.
-fn write(
-    encoder: &mut DescriptorEncoder<'_>,
-    (name, help): (&str, &str),
-    kind: MetricType,
-    samples: impl IntoIterator<Item = Sample>,
-) -> fmt::Result {
-    let mut samples = samples.into_iter().peekable();
-    if samples.peek().is_none() {
-        return Ok(());
-    }
-    let is_counter = matches!(kind, MetricType::Counter);
-    let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
-    for (labels, value) in samples {
-        let mut sample = metric.encode_family(&labels)?;
-        if is_counter {
-            sample.encode_counter::<NoLabelSet, _, u64>(&value, None)?;
-        } else {
-            sample.encode_gauge(&value)?;
-        }
-    }
-    Ok(())
 }
 
 impl Nodes {

@@ -22,11 +22,11 @@ pub(super) fn start(nodes: usize, flags: &[&str]) -> (Cluster, Vec<String>) {
     (cluster, brokers)
 }
 
-pub(super) fn record(value: &[u8]) -> KafkaRecord<'_> {
+pub(crate) fn record(value: &[u8]) -> KafkaRecord<'_> {
     KafkaRecord { timestamp_ms: 1, value: Some(value), ..KafkaRecord::default() }
 }
 
-pub(super) fn batch(producer: Option<ProducerBatch>, records: &[KafkaRecord<'_>]) -> Vec<u8> {
+pub(crate) fn batch(producer: Option<ProducerBatch>, records: &[KafkaRecord<'_>]) -> Vec<u8> {
     let mut batch = BatchWriter::new(Vec::new(), 0);
     producer.into_iter().for_each(|producer| batch.set_producer(producer));
     records.iter().for_each(|record| batch.push(record));
@@ -34,12 +34,12 @@ pub(super) fn batch(producer: Option<ProducerBatch>, records: &[KafkaRecord<'_>]
 }
 
 /// The high watermark and the batches of a partition, or its error code.
-pub(super) type Fetched = Result<(i64, Bytes), i16>;
+pub(crate) type Fetched = Result<(i64, Bytes), i16>;
 
-pub(super) struct Kafka(pub(super) TcpStream);
+pub(crate) struct Kafka(pub(super) TcpStream);
 
 impl Kafka {
-    pub(super) fn connect(address: &str) -> Kafka {
+    pub(crate) fn connect(address: &str) -> Kafka {
         let stream = wait_for("the Kafka port is open", || TcpStream::connect(address).ok());
         stream.set_read_timeout(Some(Duration::from_secs(45))).unwrap();
         stream.set_nodelay(true).unwrap();
@@ -87,7 +87,7 @@ impl Kafka {
         self.call(36, 1, |out| out.bytes(format!("\0user\0{secret}").as_bytes())).i16().unwrap()
     }
 
-    pub(super) fn create_topic(&mut self, name: &str, partitions: i32) {
+    pub(crate) fn create_topic(&mut self, name: &str, partitions: i32) {
         assert_eq!(self.create_topics(&[name], partitions, &[]), [0]);
     }
 
@@ -121,13 +121,13 @@ impl Kafka {
     }
 
     /// Returns the batch's first offset, or the error code.
-    pub(super) fn produce(&mut self, topic: &str, index: i32, batch: &[u8]) -> Result<i64, i16> {
+    pub(crate) fn produce(&mut self, topic: &str, index: i32, batch: &[u8]) -> Result<i64, i16> {
         self.send_produce(-1, topic, index, batch);
         self.produced()
     }
 
     /// Asks for partition 0 from the first offset, for partition 1 from the second, and so on.
-    pub(super) fn send_fetch(
+    pub(crate) fn send_fetch(
         &mut self,
         topic: &str,
         offsets: &[i64],
@@ -147,7 +147,7 @@ impl Kafka {
         });
     }
 
-    pub(super) fn fetched(&mut self) -> Vec<Fetched> {
+    pub(crate) fn fetched(&mut self) -> Vec<Fetched> {
         let mut response = self.receive().unwrap();
         response.i32().unwrap();
         Kafka::partitions(response, |input| {
@@ -157,13 +157,13 @@ impl Kafka {
     }
 
     /// Reads partition 0 without waiting.
-    pub(super) fn fetch(&mut self, topic: &str, offset: i64) -> Fetched {
+    pub(crate) fn fetch(&mut self, topic: &str, offset: i64) -> Fetched {
         self.send_fetch(topic, &[offset], 0, i32::MAX);
         self.fetched().remove(0)
     }
 
     /// Finds a timestamp in partition 0. -1 stands for its end, and -2 for its start.
-    pub(super) fn offset_at(&mut self, topic: &str, timestamp_ms: i64) -> Result<i64, i16> {
+    pub(crate) fn offset_at(&mut self, topic: &str, timestamp_ms: i64) -> Result<i64, i16> {
         let response = self.call(2, 1, |out| {
             out.i32(-1);
             out.array([topic], Writer::string);
