@@ -382,6 +382,27 @@ scenario("fits every view into every width", async (user, page) => {
   }
 });
 
+scenario("shows the tier, and warns when it lags or fails", async (user, page) => {
+  await user.sees("healthy");
+  assert.equal(await page.getByText("Tiered").count(), 0);
+  const group = { group: 0, node: 1, local_bytes: 2048, tiered_bytes: 3 * 2 ** 40, lag_ms: 9e5 };
+  const tier = { url: `file:///${MARKUP}/${LONG_NAME}`, flush_ms: 30_000, groups: [group] };
+  await page.route("**/api/v1/cluster/tier*", route => route.fulfill({ json: { tier } }));
+  await page.reload();
+  await Promise.all([tier.url, "3 TiB", "Tiering is 15 min behind", "degraded"].map(user.sees));
+
+  group.error = `${tier.url}/object cannot be written`;
+  await page.setViewportSize({ width: 320, height: 900 });
+  await page.reload();
+  await user.sees(`Tiering fails on node 1: ${group.error}`);
+  assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 320);
+
+  await user.opens("logs&search=a/eu");
+  await user.seesColumn("Tiered", ["0\u00a0B"]);
+  await user.follows("a/eu");
+  await page.locator("dt", { hasText: "Tiered" }).waitFor();
+});
+
 scenario("reports a node that stops responding", async user => {
   process.kill(thirdNodeProcess, "SIGSTOP");
   try {

@@ -42,6 +42,7 @@ const FILES: &[(&str, &str)] = embed![
     "sign-in.js",
     "streams.js",
     "tasks.js",
+    "tier.js",
     "value.js",
     "style.css",
 ];

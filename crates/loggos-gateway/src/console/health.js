@@ -1,6 +1,9 @@
 // Finds the problems in a cluster's status.
 
-import { bytes, integer } from "./format.js";
+import { bytes, duration, integer } from "./format.js";
+
+/** Uploads that are this much later than the flush interval allows are a problem. */
+const TIER_LAG_MS_WARNING = 600_000;
 
 export const groupsOf = status => status.groups ?? [{ ...status, group: 0 }];
 
@@ -29,6 +32,15 @@ function* nodeProblems(status, where) {
   }
 }
 
+/** Describes only one group, because a failing store affects all of them. */
+function tierProblem({ groups, flush_ms }) {
+  const failed = groups.find(group => group.error);
+  if (failed) return `Tiering fails on node ${failed.node}: ${failed.error}`;
+  const lagMs = Math.max(0, ...groups.map(group => group.lag_ms));
+  return lagMs > flush_ms + TIER_LAG_MS_WARNING
+    && `Tiering is ${duration(lagMs / 1000)} behind. Records stay on disk until they are uploaded`;
+}
+
 /** Returns `{level, text}` for each problem, with the level "bad" before "warn". */
 export function problems(cluster) {
   const groups = groupsOf(cluster);
@@ -48,6 +60,8 @@ export function problems(cluster) {
       for (const [level, text] of ofNode) found.set(`Node ${node} ${text}`, level);
     }
   }
+  const ofTier = cluster.tier && tierProblem(cluster.tier);
+  if (ofTier) found.set(ofTier, "warn");
   const all = [...found].map(([text, level]) => ({ level, text }));
   return all.sort((a, b) => a.level.localeCompare(b.level));
 }

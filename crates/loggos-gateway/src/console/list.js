@@ -11,7 +11,8 @@ export const searchInput = (value = "") => element("input", { type: "search", va
 /**
  * `load(cursor, signal, report)` returns the `items` of a page and the cursor of the `next` one, if
  * any. It may `report` its progress as text. `row` returns an item's cells. A change to any of the
- * `filters` returns to the first page, whose cursor is undefined.
+ * `filters` returns to the first page, whose cursor is undefined. A page may have its own
+ * `columns`.
  */
 export function pagedList({ filters, columns, load, row, empty }, viewSignal) {
   const [alert, content, progress] = [alertBox(), div(""), hint()];
@@ -35,6 +36,7 @@ export function pagedList({ filters, columns, load, row, empty }, viewSignal) {
     const page = await load(cursors.at(-1), signal, report)
       .finally(() => signal.aborted || report(""));
     items = page.items;
+    columns = page.columns ?? columns;
     redraw();
     if (cursors.length || page.next) report(`Page ${cursors.length + 1}`);
     previous.disabled = !cursors.length;

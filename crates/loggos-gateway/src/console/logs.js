@@ -2,19 +2,27 @@
 
 import { request } from "./api.js";
 import { field, heading, hint, select } from "./dom.js";
-import { bytes, duration, integer } from "./format.js";
+import { MISSING, bytes, duration, integer } from "./format.js";
 import { PAGE_ROWS, pagedList, searchInput } from "./list.js";
 import { recordBrowser } from "./records.js";
 import { link, remember } from "./route.js";
+import { currentTier } from "./tier.js";
 import { bytesOf, toBase64 } from "./value.js";
 
 /** The logs that store S2's streams have this prefix, and all sort before `S2_END`. */
 const S2_PREFIX = "s2/";
 const S2_END = "s2/~";
-const COLUMNS = {
-  Log: "text", Records: "", First: "", Next: "", Size: "", Fence: "", Retention: "text",
-};
 
+const columnsOf = hasTier => ({
+  Log: "text", Records: "", First: "", Next: "", Size: "",
+  ...(hasTier && { Local: "", Tiered: "" }), Fence: "", Retention: "text",
+});
+const tierSizes = ({ tier }) => ({
+  Local: tier ? bytes(tier.local_bytes) : MISSING,
+  Tiered: tier ? bytes(tier.tiered_bytes) : MISSING,
+});
+/** The value of the parameter `tier`, which is left out if the cluster has none. */
+const tierParameter = async signal => (await currentTier(signal)) && true;
 const recordCount = log => integer(BigInt(log.tail) - BigInt(log.first));
 
 function retention({ retention: { age_s, bytes: size, records } }) {
@@ -25,12 +33,12 @@ function retention({ retention: { age_s, bytes: size, records } }) {
 }
 
 /** Fills a page, which can take many requests: each one examines a bounded number of names. */
-async function findLogs({ search, match }, after, signal, report) {
+async function findLogs({ search, match, tier }, after, signal, report) {
   const isHidden = name => name.startsWith(S2_PREFIX) && !search.startsWith(S2_PREFIX);
   const found = [];
   do {
     // The additional log shows whether there is a next page.
-    const query = { [match]: search, after, limit: PAGE_ROWS + 1, level: "local" };
+    const query = { [match]: search, after, limit: PAGE_ROWS + 1, level: "local", tier };
     const page = await request("api/v1/logs", { query, signal });
     found.push(...page.logs.filter(log => !isHidden(log.name)));
     after = page.next_after && isHidden(page.next_after) ? S2_END : page.next_after;
@@ -43,19 +51,21 @@ async function findLogs({ search, match }, after, signal, report) {
 function logList(route, signal) {
   const search = searchInput(route.search);
   const match = select({ prefix: "Starts with", contains: "Contains" }, route.match);
+  let tier;
   const list = pagedList({
     filters: [field("Log name", search), field("Match", match)],
-    columns: COLUMNS,
     empty: "No logs match.",
-    load(after, signal, report) {
+    async load(after, signal, report) {
       const filter = { search: search.value.trim(), match: match.value };
       remember("logs", filter.search ? filter : {});
-      return findLogs(filter, after, signal, report);
+      tier = await tierParameter(signal);
+      const page = await findLogs({ ...filter, tier }, after, signal, report);
+      return { ...page, columns: columnsOf(tier) };
     },
     row: log => [
       link(log.name, "logs", { log: log.name }),
       recordCount(log), integer(log.first), integer(log.tail), bytes(log.bytes),
-      log.fence, retention(log),
+      ...(tier ? Object.values(tierSizes(log)) : []), log.fence, retention(log),
     ],
   }, signal);
   return [heading("Logs"), list.element];
@@ -68,10 +78,11 @@ function logSource(name) {
     isReadOnly: name.startsWith(S2_PREFIX),
 
     async describe(signal) {
-      const log = await request(path, { signal });
+      const log = await request(path, { query: { tier: await tierParameter(signal) }, signal });
       const facts = {
         Records: recordCount(log), "First position": integer(log.first),
-        "Next position": integer(log.tail), Size: bytes(log.bytes), Retention: retention(log),
+        "Next position": integer(log.tail), Size: bytes(log.bytes),
+        ...(log.tier && tierSizes(log)), Retention: retention(log),
       };
       return { first: BigInt(log.first), tail: BigInt(log.tail), timeline: log.timeline, facts };
     },

@@ -10,6 +10,7 @@ import { currentRoute } from "./route.js";
 import { signInForm } from "./sign-in.js";
 import { streamsView } from "./streams.js";
 import { poll } from "./tasks.js";
+import { currentTier } from "./tier.js";
 
 const STATUS_INTERVAL_MS = 2000;
 /** A view takes the route and a signal that aborts when the user leaves, and returns elements. */
@@ -33,6 +34,7 @@ function watchStatus(signal) {
   const publish = detail => dispatchEvent(new CustomEvent("status", { detail }));
   poll(STATUS_INTERVAL_MS, signal, async () => {
     const status = await request("api/v1/cluster/status", { signal });
+    status.tier = await currentTier(signal);
     const level = problems(status)[0]?.level ?? "good";
     cluster.textContent = status.cluster;
     document.title = [status.cluster, "Loggos"].filter(Boolean).join(" · ");

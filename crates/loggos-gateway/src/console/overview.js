@@ -74,6 +74,19 @@ function currentFigures(before, groups) {
   });
 }
 
+function tierSection({ url, groups }, groupCount) {
+  // A total that lacks a group would look like a loss of records.
+  const overAll = (name, describe) =>
+    (groups.length === groupCount ? describe(groups.map(group => group[name])) : MISSING);
+  const size = values => bytes(sum(values));
+  const lag = values => (sum(values) ? duration(Math.max(...values) / 1000) : "none");
+  return div("", element("h2", {}, "Tier"), hint(url), figures({
+    Local: overAll("local_bytes", size),
+    Tiered: overAll("tiered_bytes", size),
+    "Upload lag": overAll("lag_ms", lag),
+  }));
+}
+
 function identity(groups) {
   const distinct = name => [...new Set(groups.flatMap(statusesOf).flatMap(of => of[name] ?? []))];
   const parts = [
@@ -95,6 +108,7 @@ export function overviewView(_route, signal) {
     }
     const groups = groupsOf(status);
     summary.replaceChildren(...problems(status).map(note), currentFigures(before, groups));
+    if (status.tier) summary.append(tierSection(status.tier, groups.length));
     members.replaceChildren(...groups.flatMap(group => [
       element("h2", {}, groups.length > 1 ? `Members of group ${group.group}` : "Members"),
       table(COLUMNS, group.nodes.map(node => memberRow(group, node))),

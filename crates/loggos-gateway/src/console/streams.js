@@ -50,12 +50,17 @@ function streamSource(basin, stream) {
 
     async describe(signal) {
       const { tail, timeline } = await request(`${path}/tail`, { headers, signal });
-      // S2 reveals the trim point only by starting a read there.
-      const [oldest] = await this.read({ from: 0, limit: 1 }, signal);
+      // S2 reveals the trim point only by starting a read there. That record may be tiered, and the
+      // newer ones stay readable while the store is down.
+      const [oldest] = await this.read({ from: 0, limit: 1 }, signal).catch(error => {
+        if (!["unavailable", "storage"].includes(error.details?.code)) throw error;
+        return [{ position: 0n, isUnknown: true }];
+      });
       const next = BigInt(tail.seq_num);
       const first = oldest && oldest.position < next ? oldest.position : next;
+      const known = value => (oldest?.isUnknown ? MISSING : integer(value));
       const facts = {
-        Records: integer(next - first), "First position": integer(first),
+        Records: known(next - first), "First position": known(first),
         "Next position": integer(next), "Last record": next ? dateTime(tail.timestamp) : MISSING,
       };
       return { first, tail: next, timeline, facts };
