@@ -632,7 +632,7 @@ impl Client {
         let ReadOptions { level, records_max, bytes_max, wait: _ } = options;
         let ask = ReadRequest { log: self.log, from, records_max, bytes_max, level, wait_ms };
         let outcome = self.perform(&Operation::Read(ask), deadline).await;
-        let is_of_store = matches!(&outcome, Ok((reply, _)) if is_store_error(reply));
+        let is_of_store = matches!(&outcome, Ok((reply, _)) if reply.is_store_error());
         let (answer, target) = reply_of(outcome).map_err(if is_of_store {
             ReadError::Store
         } else {
@@ -801,7 +801,7 @@ impl Client {
             let session = link.session(deadline).await.map_err(Failure::NoEffect)?;
             match session.call(operation.clone(), deadline).await {
                 // The store has failed, and not the leader. Leaving it would disturb appends.
-                Ok(failed) if is_store_failure(&failed, session.welcome.node) => {
+                Ok(failed) if failed.is_store_failure(session.welcome.node) => {
                     return Ok((failed, session.target.clone()));
                 }
                 Ok(Reply::Failed { code, leader, detail, text }) if may_retry(operation, code) => {
@@ -870,18 +870,6 @@ fn reply_of(outcome: Result<(Reply, String), Failure>) -> Result<(Reply, String)
         Err(Failure::NoEffect(error)) => Err(error),
         Err(Failure::Unknown(why)) => Err(ClientError::OutcomeUnknown { why }),
     }
-}
-
-fn is_store_error(reply: &Reply) -> bool {
-    let Reply::Failed { code, detail, .. } = *reply else { return false };
-    matches!(code, ErrorCode::Unavailable | ErrorCode::Corrupted)
-        && detail == loggos_protocol::tier::ERROR_DETAIL
-}
-
-/// Whether `node` reports that its tier has failed, and knows no other leader to ask instead.
-pub(crate) fn is_store_failure(reply: &Reply, node: NodeId) -> bool {
-    let Reply::Failed { leader, .. } = *reply else { return false };
-    is_store_error(reply) && leader.is_none_or(|leader| leader == node)
 }
 
 /// Whether sending `operation` again after this answer is safe and of use.

@@ -64,7 +64,7 @@ pub enum ReadError {
     /// object. Appends and reads of local records are unaffected.
     #[error(transparent)]
     Store(ClientError),
-    /// Any other failure.
+    /// The cluster did not answer, or refused the read.
     #[error(transparent)]
     Other(ClientError),
 }

@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use loggos_protocol::{ErrorCode, LogId, Position, ReadLevel};
 
-use crate::client::is_store_failure;
 use crate::error::ClientError;
 use crate::link::{Backoff, Link};
 use crate::records::{Record, RecordBatch, Walker};
@@ -198,7 +197,7 @@ impl Follower {
                 }
                 // The node is sound, and other calls share its connection.
                 Ok(Some(ref failed @ Reply::Failed { code, ref text, .. }))
-                    if is_store_failure(failed, stream.session.welcome.node) =>
+                    if failed.is_store_failure(stream.session.welcome.node) =>
                 {
                     self.stream = None;
                     let retry_at = Instant::now() + self.backoff.next();

@@ -183,6 +183,20 @@ pub(crate) enum Reply {
     Bad(String),
 }
 
+impl Reply {
+    pub(crate) fn is_store_error(&self) -> bool {
+        let Reply::Failed { code, detail, .. } = *self else { return false };
+        matches!(code, ErrorCode::Unavailable | ErrorCode::Corrupted)
+            && detail == loggos_protocol::tier::ERROR_DETAIL
+    }
+
+    /// Whether `node` reports that its tier has failed, and knows no other leader to ask instead.
+    pub(crate) fn is_store_failure(&self, node: NodeId) -> bool {
+        let Reply::Failed { leader, .. } = *self else { return false };
+        self.is_store_error() && leader.is_none_or(|leader| leader == node)
+    }
+}
+
 /// Why a call got nothing.
 #[derive(Debug)]
 pub(crate) struct NoAnswer {
