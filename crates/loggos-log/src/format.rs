@@ -10,3 +10,4 @@ pub(crate) mod footer;
 pub(crate) mod headers;
 pub(crate) mod old_sectors;
 pub(crate) mod slot_layouts;
+pub(crate) mod summary_file;

@@ -1,5 +1,6 @@
 //! The log's in-memory index: which entry holds each slot, and which slots are missing.
 
+pub(crate) mod cache_limit;
 pub(crate) mod entry;
 pub(crate) mod missing;
 pub(crate) mod segment;

@@ -16,7 +16,8 @@
 //! there is one, and segments of fixed size (`segment-<16 hex digits>.log`). A segment has one
 //! header block, entries (header, value, zeros up to the block), zeros, and at the end an index
 //! footer, once everything in the segment is applied. The oldest segments are removed or recycled
-//! once they are no longer needed ([`reclaim`]). `docs/formats.md` has the formats.
+//! once they are no longer needed ([`reclaim`]). Summary files (`summary-*`) index the full
+//! segments ([`summary`]). `docs/formats.md` has the formats.
 //!
 //! [`Log`] only coordinates. Each part has a file of its own and does not know the others: they
 //! share the index, the options and the durable watermark ([`shared`]).
@@ -43,6 +44,7 @@ mod recovery;
 mod repair;
 mod shared;
 mod space;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -63,8 +65,9 @@ pub(crate) use index::unrecorded::LateSlots;
 pub use loggos_io::LogSync;
 pub use options::LogOptions;
 pub use options::{
-    FILL_WRITE_BYTES_MAX, PREALLOCATE_BYTES_DEFAULT, RECYCLE_BYTES_MAX, ReadLimits,
-    SCAN_BYTES_PER_S_DEFAULT, SCRUB_BYTES_PER_S, SECOND_WRITE_BYTES_MIN, segment_bytes_min,
+    FILL_WRITE_BYTES_MAX, INDEX_CACHE_BYTES_DEFAULT, PREALLOCATE_BYTES_DEFAULT, RECYCLE_BYTES_MAX,
+    ReadLimits, SCAN_BYTES_PER_S_DEFAULT, SCRUB_BYTES_PER_S, SECOND_WRITE_BYTES_MIN,
+    segment_bytes_min,
 };
 pub use read::reads::NotStored;
 pub(crate) use recovery::opening::RestoreState;
@@ -79,6 +82,7 @@ use loggos_base::limits::{BLOCK_SIZE, KIB};
 use loggos_base::{Ballot, Extent, Instant, LogId, Position, Slot, SlotLayout};
 use loggos_io::{Disk, DiskEvent, FileId, Storage, Token};
 
+use index::cache_limit::CacheLimit;
 use index::missing::MissingSlots;
 use index::table::UnlocatedEntry;
 use read::reads::{ReadTarget, Reader};
@@ -91,6 +95,7 @@ use shared::{Op, Shared};
 use space::preallocate::{LogActivity, SegmentAllocator};
 use space::reclaim::{Reclaimer, SegmentUsers};
 use space::reserve::SpaceReserve;
+use summary::writer::SummaryWriter;
 use write::checkpointer::Checkpointer;
 use write::promise::PromiseWriter;
 use write::writer::{Writer, finish_footer, start_footers};
@@ -106,6 +111,7 @@ pub struct Log {
     allocator: SegmentAllocator,
     reader: Reader,
     checkpointer: Checkpointer,
+    summary_writer: SummaryWriter,
     scrubber: Scrubber,
     copy_scrubber: CopyScrubber,
     corruption_flag: CorruptionFlagWriter,
@@ -178,6 +184,7 @@ impl Log {
             promises: opened.promises,
             allocator: opened.allocator,
             checkpointer: opened.checkpointer,
+            summary_writer: SummaryWriter::default(),
             scrubber: opened.scrubber,
             copy_scrubber: CopyScrubber::default(),
             corruption_flag: CorruptionFlagWriter::default(),
@@ -259,6 +266,25 @@ impl Log {
     /// The record may still exist: fatal for the process, and the next start finds out.
     pub fn clear_truncation<S: Storage>(&mut self, storage: &mut S) -> Result<(), LogError> {
         recovery::truncation::remove(storage, &self.shared.folder)
+    }
+
+    // ---- settings ---------------------------------------------------------------------------
+
+    /// Reports the feature level that is in force, which decides what the log may write.
+    pub fn set_feature_level(&mut self, level: u16) {
+        if level >= options::SUMMARY_FEATURE_LEVEL {
+            self.summary_writer.enable(&mut self.shared);
+        }
+    }
+
+    /// Limits the memory for cached index footers and summaries. One footer, and the pages that
+    /// reads in flight hold, stay cached even above the limit.
+    pub fn set_index_cache_bytes(&mut self, bytes: usize) {
+        let limit = CacheLimit::new(bytes, &self.shared.options.reads);
+        self.shared.cache_limit = limit;
+        self.shared.index.page_out(limit.range_bytes());
+        self.shared.index.summaries.pages.shrink_to(limit.page_bytes());
+        self.reader.footers_mut().set_bytes_max(limit.footer_bytes());
     }
 
     // ---- appends and promises ---------------------------------------------------------------
@@ -363,11 +389,13 @@ impl Log {
         if !self.checkpointer.uses_reserve() {
             self.reserve.advance(now, activity.appended_bytes, &mut self.shared, disk);
         }
-        self.reclaimer.set_disk_full(self.allocator.is_full() || self.reserve.is_short());
+        let is_disk_full = self.allocator.is_full() || self.reserve.is_short();
+        self.reclaimer.set_disk_full(is_disk_full);
         self.allocator.advance(now, activity, self.reclaimer.dead_mut(), &mut self.shared, disk);
         let keep_from = self.reclaimer.keep_from();
         start_footers(&self.missing, keep_from, &mut self.shared, disk);
         self.checkpointer.advance(now, &mut self.shared, disk);
+        self.summary_writer.advance(now, is_disk_full, &mut self.scrubber, &mut self.shared, disk);
         if self.may_scrub() {
             self.scrubber.advance(now, &mut self.shared, disk);
         }
@@ -421,6 +449,7 @@ impl Log {
             self.reader.deadline(),
             self.sync_entry_deadline(),
             self.checkpointer.deadline(),
+            self.summary_writer.deadline(),
             self.scrubber.deadline().filter(|_| self.may_scrub()),
             self.copy_scrubber.deadline(),
             self.reclaimer.deadline(),
@@ -466,6 +495,9 @@ impl Log {
         out: &mut Vec<LogEvent>,
     ) -> Result<(), LogFailure> {
         let (shared, reader) = (&mut self.shared, &mut self.reader);
+        if !matches!(op, Op::Write(_) | Op::ReadEntry(_) | Op::ReadChunk(_)) {
+            self.summary_writer.wake();
+        }
         match op {
             Op::Write(number) => {
                 let durable = self.writer.on_completion(now, number, event, shared, disk)?;
@@ -498,6 +530,8 @@ impl Log {
                     self.reclaimer.note_progress();
                 }
             }
+            Op::Summary => self.summary_writer.on_step(now, event, shared, disk)?,
+            Op::LoadPage(load) => reader.on_page_step(now, load, event, shared, disk, out),
             Op::Reserve => self.reserve.on_step(now, event, shared, disk)?,
             Op::Reclaim => self.reclaimer.on_step(now, event, shared)?,
             Op::CorruptionFlag => self.corruption_flag.on_step(event, shared, disk)?,
@@ -600,6 +634,16 @@ impl Log {
         self.writer.counters().slot_max
     }
 
+    /// About how much memory the index of the full segments takes, with its caches. It looks at
+    /// every segment.
+    pub fn index_bytes(&self) -> usize {
+        let index = &self.shared.index;
+        let segments = index.segments().iter().map(|segment| {
+            size_of_val(segment) + size_of_val(&*segment.applied) + segment.positions.bytes()
+        });
+        segments.sum::<usize>() + index.summaries.pages.bytes() + self.reader.footers().bytes()
+    }
+
     /// Counters since the log was opened, and gauges. It looks at every segment.
     pub fn stats(&self) -> LogStats {
         let (index, last_segment) = (&self.shared.index, self.allocator.last_segment());
@@ -607,6 +651,7 @@ impl Log {
         let others = [
             self.reader.retry(),
             self.checkpointer.retry(),
+            self.summary_writer.retry(),
             self.scrubber.retry(),
             self.reclaimer.retry(),
         ];

@@ -58,6 +58,13 @@ pub(super) const FREE_SEGMENTS_MIN: u64 = 16;
 /// once.
 pub const RECYCLE_BYTES_MAX: u64 = 768 * MIB as u64;
 
+/// The default of [`super::Log::set_index_cache_bytes`].
+pub const INDEX_CACHE_BYTES_DEFAULT: usize = 64 * MIB;
+
+/// From this feature level on, the log writes summary files. An older release would not keep them
+/// consistent with the segments.
+pub(crate) const SUMMARY_FEATURE_LEVEL: u16 = 6;
+
 /// The rate from which scans start to adapt, unless [`ReadLimits::scan_bytes_per_s`] fixes one.
 pub const SCAN_BYTES_PER_S_DEFAULT: u64 = 128 * MIB as u64;
 
@@ -87,7 +94,8 @@ pub const fn segment_bytes_min(entry_bytes_max: usize) -> u64 {
 pub struct ReadLimits {
     /// The most reads in flight; more are rejected with [`super::NotStored::Busy`].
     pub reads_max: usize,
-    /// How many index footers of sealed segments are cached.
+    /// How many index footers of sealed segments are cached. A number below the default also makes
+    /// the other caches of the index tiny.
     pub footers_cached_max: usize,
     /// How many files of indexed segments stay open for reading, beside those in use.
     pub files_cached_max: usize,

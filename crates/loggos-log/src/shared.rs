@@ -9,6 +9,7 @@ use loggos_io::{LogSync, Sync, Token};
 use super::options::LogOptions;
 use super::types::ReadHandle;
 use crate::format::headers::{BlockLocation, join, segment_name};
+use crate::index::cache_limit::CacheLimit;
 use crate::index::table::Index;
 
 /// The top byte of every token of a log; the two bytes below it are the group.
@@ -39,6 +40,10 @@ pub(super) enum Op {
     OpenFile(u64),
     /// Reading the footer of this segment.
     LoadFooter(u64),
+    /// A step of the page load with this index.
+    LoadPage(usize),
+    /// A step of writing or removing a summary file.
+    Summary,
     /// Reading the entry that this read asks for.
     ReadEntry(ReadHandle),
     /// Reading this chunk ahead.
@@ -62,6 +67,7 @@ pub(super) struct Shared {
     pub folder: String,
     pub options: LogOptions,
     pub index: Index,
+    pub cache_limit: CacheLimit,
     /// Every entry up to this sequence is durable and acknowledged.
     pub durable: u64,
     token_base: u64,
@@ -77,7 +83,18 @@ impl Shared {
         let token_base = TOKEN_TAG << 56 | u64::from(options.group.0) << TOKEN_COUNTER_BITS;
         let (next_token, in_flight) = (0, IdMap::default());
         let (folder, silent_since) = (folder.to_owned(), None);
-        Shared { folder, options, index, durable, token_base, next_token, in_flight, silent_since }
+        let cache_limit = CacheLimit::default_for(&options.reads);
+        Shared {
+            folder,
+            options,
+            index,
+            cache_limit,
+            durable,
+            token_base,
+            next_token,
+            in_flight,
+            silent_since,
+        }
     }
 
     /// The path of a file in the log's folder, relative to the data directory.

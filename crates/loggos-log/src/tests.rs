@@ -19,4 +19,5 @@ mod recycling;
 mod repair;
 mod segments;
 mod snapshots;
+mod summaries;
 mod toy_machine;

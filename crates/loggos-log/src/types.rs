@@ -119,7 +119,7 @@ pub enum PositionLookup {
         /// The position of its first record in the log.
         first: Position,
     },
-    /// In a sealed segment whose index is not in memory: [`super::Log::read_position`] finds it.
+    /// The index that would list it is not in memory: [`super::Log::read_position`] searches it.
     OnDisk,
     /// Not applied yet, or never written.
     Unknown,

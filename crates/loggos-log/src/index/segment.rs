@@ -4,12 +4,14 @@
 //! Guarantee: a summary never rules out a slot or a position that the segment holds.
 
 use std::cell::Cell;
+use std::rc::Rc;
 
 use loggos_base::limits::BLOCK_SIZE;
 use loggos_base::{Ballot, Checksum, LogId, LogMap, Position, Slot};
 use loggos_io::FileId;
 
 use super::entry::{IndexEntry, applied};
+use crate::format::footer::Trailer;
 
 /// Whether a segment's footer is on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,15 +32,22 @@ struct PositionBounds {
     end: Position,
 }
 
+/// The positions of a log from `low` up to, but not including, `end`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PositionRange {
+    pub log: LogId,
+    pub low: Position,
+    pub end: Position,
+}
+
 /// Which positions a segment may contain, by log.
 #[derive(Debug, Default)]
 pub(crate) struct PositionSummary {
     /// While entries are applied: of appended records, and of relocated ones. These are far apart
     /// in a log, so common bounds would rule out nothing.
     growing: [LogMap<PositionBounds>; 2],
-    /// By log, once the footer is written. It takes a few bytes for each log, whatever the logs'
-    /// numbers are.
-    settled: Box<[(LogId, PositionBounds)]>,
+    /// By log and position, from when the footer is written until they are paged out.
+    settled: Option<Rc<[PositionRange]>>,
 }
 
 impl PositionSummary {
@@ -53,10 +62,16 @@ impl PositionSummary {
     }
 
     pub(crate) fn settle(&mut self) {
-        let growing = std::mem::take(&mut self.growing);
-        let bounds = growing.iter().flat_map(LogMap::sorted);
-        self.settled = bounds.map(|(log, bounds)| (log, *bounds)).collect();
-        self.settled.sort_by_key(|(log, _)| *log);
+        *self = PositionSummary::joined(&[self]);
+    }
+
+    fn joined(parts: &[&PositionSummary]) -> PositionSummary {
+        let bounds = parts.iter().flat_map(|part| &part.growing).flat_map(LogMap::sorted);
+        let ranges =
+            bounds.map(|(log, &PositionBounds { low, end })| PositionRange { log, low, end });
+        let mut ranges: Vec<PositionRange> = ranges.collect();
+        ranges.sort_by_key(|range| (range.log, range.low));
+        PositionSummary { settled: Some(ranges.into()), ..PositionSummary::default() }
     }
 
     /// The settled summary of these entries. The slots below the `gap` get bounds of their own.
@@ -66,18 +81,34 @@ impl PositionSummary {
             let is_below = gap.is_some_and(|gap| entry.slot <= gap.after);
             if is_below { below.add(entry) } else { above.add(entry) }
         }
-        below.settle();
-        above.settle();
-        let mut settled = [below.settled, above.settled].concat();
-        settled.sort_by_key(|(log, _)| *log);
-        PositionSummary { settled: settled.into(), ..PositionSummary::default() }
+        PositionSummary::joined(&[&below, &above])
     }
 
-    /// Only once it is settled.
-    pub(crate) fn may_contain(&self, log: LogId, position: Position) -> bool {
-        let from = self.settled.partition_point(|(of, _)| *of < log);
-        let mut of_log = self.settled[from..].iter().take_while(|(of, _)| *of == log);
-        of_log.any(|(_, bounds)| bounds.low <= position && position < bounds.end)
+    /// The settled ranges, if they are in memory.
+    pub(crate) fn ranges(&self) -> Option<&Rc<[PositionRange]>> {
+        self.settled.as_ref()
+    }
+
+    /// The memory that the settled ranges take.
+    pub(crate) fn bytes(&self) -> usize {
+        self.settled.as_deref().map_or(0, size_of_val)
+    }
+
+    /// Charges the ranges to `budget_bytes`, or drops them if they do not fit. A summary file must
+    /// list them.
+    pub(crate) fn keep_within(&mut self, budget_bytes: &mut usize) {
+        if self.bytes() > *budget_bytes {
+            self.settled = None;
+        }
+        *budget_bytes -= self.bytes();
+    }
+
+    /// Returns `None` unless the settled ranges are in memory.
+    pub(crate) fn may_contain(&self, log: LogId, position: Position) -> Option<bool> {
+        let ranges = self.ranges()?;
+        let from = ranges.partition_point(|range| range.log < log);
+        let mut of_log = ranges[from..].iter().take_while(|range| range.log == log);
+        Some(of_log.any(|range| range.low <= position && position < range.end))
     }
 }
 
@@ -93,14 +124,13 @@ pub(crate) struct SlotGap {
 }
 
 impl SlotGap {
-    /// The gap among these entries. There is none if their slots are about contiguous.
-    pub(crate) fn of(entries: &[IndexEntry]) -> Option<SlotGap> {
-        let slots = || applied(entries).map(|entry| entry.slot.0);
-        let count = entries.len() as u64;
-        if slots().max()? - slots().min()? <= count {
+    /// The gap among the applied `ranges` of `count` entries. There is none if the slots are about
+    /// contiguous.
+    pub(crate) fn of(ranges: &[(Slot, Slot)], count: u32) -> Option<SlotGap> {
+        let (low, high) = (ranges.first()?.0, ranges.last()?.1);
+        if high.0 - low.0 <= u64::from(count) {
             return None;
         }
-        let ranges = applied_ranges(entries);
         let gaps = ranges.windows(2).map(|pair| SlotGap { after: pair[0].1, before: pair[1].0 });
         gaps.max_by_key(|gap| gap.before.0 - gap.after.0)
     }
@@ -128,6 +158,10 @@ pub(crate) struct Segment {
     pub slots: Option<(Slot, Slot)>,
     /// Known once the footer is written.
     pub slot_gap: Option<SlotGap>,
+    /// Once the footer is written: the slots that it lists as applied, in ranges.
+    pub applied: Box<[(Slot, Slot)]>,
+    /// Once the footer is written: the highest ballot of any entry.
+    pub ballot_max: Ballot,
     /// The highest slot of any entry.
     pub slot_max: Slot,
     pub positions: PositionSummary,
@@ -149,36 +183,41 @@ pub(crate) struct Segment {
     pub chosen_max: Slot,
 }
 
-/// What stays in memory of a segment whose footer is on disk.
-#[derive(Debug)]
-pub(crate) struct SegmentSummary {
-    count: u32,
-    slots: Option<(Slot, Slot)>,
-    slot_gap: Option<SlotGap>,
-    positions: PositionSummary,
-    slot_max: Slot,
-    /// The highest ballot of its entries.
+/// What startup needs to know of a segment whose footer is on disk. The fields are those of
+/// [`Segment`].
+///
+/// Equal outlines imply equal positions: `last` binds the entries, and the layout of an applied
+/// slot never changes.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct SegmentOutline {
+    pub number: u64,
+    pub generation: u32,
+    pub first_sequence: u64,
+    pub count: u32,
+    pub applied: Box<[(Slot, Slot)]>,
+    pub slot_max: Slot,
+    pub chosen_max: Slot,
     pub ballot_max: Ballot,
-    /// Where its entries end.
     pub tail: u64,
-    footer_bytes: u32,
+    pub footer_bytes: u32,
+    pub last: Checksum,
 }
 
-impl SegmentSummary {
-    /// Summarises a footer of `footer_bytes` with these rows, in a segment whose entries end at
-    /// `tail`.
-    pub(crate) fn of(entries: &[IndexEntry], tail: u64, footer_bytes: u32) -> SegmentSummary {
-        let (mut slots, slot_gap) = (None, SlotGap::of(entries));
-        applied(entries).for_each(|entry| include_slot(&mut slots, entry.slot));
-        SegmentSummary {
-            count: entries.len() as u32,
-            slots,
-            slot_gap,
-            positions: PositionSummary::of(entries, slot_gap),
+impl SegmentOutline {
+    /// Outlines a footer with these rows, in a segment whose entries end at `tail`.
+    pub(crate) fn of(trailer: &Trailer, entries: &[IndexEntry], tail: u64) -> SegmentOutline {
+        SegmentOutline {
+            number: trailer.location.segment,
+            generation: trailer.location.generation,
+            first_sequence: trailer.first_sequence,
+            count: trailer.count,
+            applied: applied_ranges(entries).into(),
             slot_max: entries.iter().map(|entry| entry.slot).max().unwrap_or_default(),
+            chosen_max: trailer.chosen_max,
             ballot_max: entries.iter().map(|entry| entry.ballot).max().unwrap_or_default(),
             tail,
-            footer_bytes,
+            footer_bytes: trailer.size() as u32,
+            last: trailer.last,
         }
     }
 }
@@ -216,6 +255,8 @@ impl Segment {
             sealed: false,
             slots: None,
             slot_gap: None,
+            applied: Box::default(),
+            ballot_max: Ballot::NONE,
             slot_max: Slot::NONE,
             positions: PositionSummary::default(),
             pending: 0,
@@ -229,18 +270,41 @@ impl Segment {
         }
     }
 
-    /// Fills the segment, which is empty, from its footer on disk.
-    pub(crate) fn fill(&mut self, summary: SegmentSummary) {
+    /// Fills the segment, which is empty, and whose footer is on disk.
+    pub(crate) fn fill(&mut self, outline: &SegmentOutline, positions: PositionSummary) {
         assert_eq!(self.count, 0, "a segment is filled once");
-        self.count = summary.count;
-        self.tail = summary.tail;
+        let applied = &outline.applied;
+        self.count = outline.count;
+        self.tail = outline.tail;
         self.sealed = true;
         self.footer = FooterState::Written;
-        self.footer_bytes = summary.footer_bytes;
-        self.slots = summary.slots;
-        self.slot_gap = summary.slot_gap;
-        self.slot_max = summary.slot_max;
-        self.positions = summary.positions;
+        self.footer_bytes = outline.footer_bytes;
+        self.slots = applied.first().zip(applied.last()).map(|(low, high)| (low.0, high.1));
+        self.slot_gap = SlotGap::of(applied, outline.count);
+        self.applied = applied.clone();
+        self.slot_max = outline.slot_max;
+        self.chosen_max = outline.chosen_max;
+        self.ballot_max = outline.ballot_max;
+        self.positions = positions;
+    }
+
+    /// # Panics
+    /// When the footer is not on disk.
+    pub(crate) fn outline(&self) -> SegmentOutline {
+        assert_eq!(self.footer, FooterState::Written, "an outline describes a durable footer");
+        SegmentOutline {
+            number: self.number,
+            generation: self.generation,
+            first_sequence: self.first_sequence,
+            count: self.count,
+            applied: self.applied.clone(),
+            slot_max: self.slot_max,
+            chosen_max: self.chosen_max,
+            ballot_max: self.ballot_max,
+            tail: self.tail,
+            footer_bytes: self.footer_bytes,
+            last: self.last,
+        }
     }
 
     /// Whether the slot is within its bounds.
@@ -288,10 +352,12 @@ mod tests {
             layout_bytes_max: 0,
             more: None,
         };
-        assert_eq!(SlotGap::of(&[7, 8, 9].map(entry)), None);
-        let summary = SegmentSummary::of(&[900, 7, 901, 8].map(entry), 0, 0);
-        assert_eq!(summary.slot_gap, Some(SlotGap { after: Slot(8), before: Slot(900) }));
-        let may_contain = |position| summary.positions.may_contain(LogId(0), Position(position));
+        assert_eq!(SlotGap::of(&applied_ranges(&[7, 8, 9].map(entry)), 3), None);
+        let entries = [900, 7, 901, 8].map(entry);
+        let gap = SlotGap::of(&applied_ranges(&entries), 4);
+        assert_eq!(gap, Some(SlotGap { after: Slot(8), before: Slot(900) }));
+        let positions = PositionSummary::of(&entries, gap);
+        let may_contain = |at| positions.may_contain(LogId(0), Position(at)).unwrap();
         assert_eq!([70, 89, 90, 8999, 9019].map(may_contain), [true, true, false, false, true]);
     }
 }

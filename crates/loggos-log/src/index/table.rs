@@ -16,12 +16,14 @@ use loggos_base::{Ballot, Checksum, LogId, Position, PositionIndex, Slot, SlotLa
 use super::entry::{EntryState, IndexEntry};
 use super::missing::MissingSlots;
 use super::segment::{
-    FooterState, PositionSummary, Segment, SegmentSummary, SlotGap, include_slot,
+    FooterState, PositionSummary, Segment, SegmentOutline, SlotGap, applied_ranges, include_slot,
 };
 use crate::format::footer::has_room;
 use crate::format::headers::GENERATION_FIRST;
 use crate::format::slot_layouts::{ConfirmedSlots, fits};
 use crate::read::footer_cache::{FooterCache, LoadedFooter};
+use crate::summary::search::{MissingPage, newest_candidate};
+use crate::summary::tree::SummaryTree;
 use crate::types::PositionLookup;
 
 /// An entry in memory: its segment, and its index there.
@@ -55,6 +57,8 @@ pub(crate) enum Lookup {
     Found(LocatedEntry),
     /// The footer of this segment must be loaded first; then ask again.
     NeedsFooter(u64),
+    /// So must this page of a summary file. Only lookups by position need one.
+    NeedsPage(MissingPage),
     /// In the log, but not durable yet.
     NotDurable,
     Missing,
@@ -66,6 +70,7 @@ pub(crate) struct Index {
     segment_bytes: u64,
     /// By number, without gaps. The last one is the active segment.
     segments: VecDeque<Segment>,
+    pub summaries: SummaryTree,
     /// At least this many of the first segments have their footer. Every turn looks for a footer
     /// to write, and must not scan the whole log for it.
     leading_footers: Cell<usize>,
@@ -96,6 +101,7 @@ impl Index {
         Index {
             segment_bytes,
             segments: VecDeque::from([first]),
+            summaries: SummaryTree::default(),
             before,
             leading_footers: Cell::new(0),
             latest: BTreeMap::new(),
@@ -454,7 +460,7 @@ impl Index {
         &self,
         log: LogId,
         position: Position,
-        upto: u64,
+        mut upto: u64,
         durable: u64,
         footers: &FooterCache,
     ) -> Lookup {
@@ -464,23 +470,18 @@ impl Index {
         if let Some(found) = self.dense_at(log, position) {
             return self.if_durable(found, durable);
         }
-        let candidates = self.segments.iter().rev().filter(|segment| {
-            segment.number <= upto
-                && segment.is_found_by_footer()
-                && segment.positions.may_contain(log, position)
-        });
-        for segment in candidates {
-            match footers.peek(segment.number) {
-                None => return Lookup::NeedsFooter(segment.number),
-                Some(footer) => {
-                    if let Some(entry) = footer.by_position(log, position) {
-                        let entry = entry.clone();
-                        return Lookup::Found(LocatedEntry { segment: segment.number, entry });
-                    }
-                }
+        loop {
+            let segment = match newest_candidate(self, log, position, upto) {
+                Ok(Some(segment)) => segment,
+                Ok(None) => return Lookup::Missing,
+                Err(page) => return Lookup::NeedsPage(page),
+            };
+            let Some(footer) = footers.peek(segment) else { return Lookup::NeedsFooter(segment) };
+            if let Some(entry) = footer.by_position(log, position) {
+                return Lookup::Found(LocatedEntry { segment, entry: entry.clone() });
             }
+            upto = segment - 1;
         }
-        Lookup::Missing
     }
 
     /// The newest relocated copy of a record in the segments in memory. While it is not durable, an
@@ -513,7 +514,7 @@ impl Index {
                 let span = found.entry.span(log).expect("the position was found in it");
                 PositionLookup::Slot { slot: found.entry.slot, first: span.first }
             }
-            Lookup::NeedsFooter(_) => PositionLookup::OnDisk,
+            Lookup::NeedsFooter(_) | Lookup::NeedsPage(_) => PositionLookup::OnDisk,
             Lookup::NotDurable | Lookup::Missing => PositionLookup::Unknown,
         }
     }
@@ -563,7 +564,9 @@ impl Index {
         let segment = self.segment_mut(number).expect("the index names it");
         segment.footer = FooterState::Written;
         let entries = std::mem::take(&mut segment.entries);
-        segment.slot_gap = SlotGap::of(&entries);
+        segment.applied = applied_ranges(&entries).into();
+        segment.ballot_max = entries.iter().map(|entry| entry.ballot).max().unwrap_or_default();
+        segment.slot_gap = SlotGap::of(&segment.applied, segment.count);
         match segment.slot_gap {
             None => segment.positions.settle(),
             gap => segment.positions = PositionSummary::of(&entries, gap),
@@ -581,7 +584,32 @@ impl Index {
         let first = self.latest.range(self.snapshot.next()..).next();
         let left = first.map_or(self.applied, |(slot, _)| Slot(slot.0 - 1));
         self.positions.forget_through(left.min(self.applied));
+        self.summaries.note_changed(number);
         LoadedFooter::new(entries)
+    }
+
+    /// Drops the position ranges that summary files list, except for the newest `kept_bytes`.
+    pub(crate) fn page_out(&mut self, mut kept_bytes: usize) {
+        for segment in self.segments.iter_mut().rev() {
+            if segment.positions.ranges().is_some() && self.summaries.covers(segment.number) {
+                segment.positions.keep_within(&mut kept_bytes);
+            }
+        }
+    }
+
+    /// The scrub has read the footer of a segment, which has these `rows` unless it is damaged.
+    /// Restores the segment's ranges if their summary file is lost.
+    pub(crate) fn footer_scrubbed(&mut self, number: u64, rows: Option<&[IndexEntry]>) {
+        let is_covered = self.summaries.covers(number);
+        let segment = self.segment_mut(number).expect("the index names it");
+        match rows.filter(|rows| *applied_ranges(rows) == *segment.applied) {
+            None => self.summaries.has_damaged_footer = true,
+            Some(_) if is_covered || segment.positions.ranges().is_some() => {}
+            Some(rows) => {
+                segment.positions = PositionSummary::of(rows, segment.slot_gap);
+                self.summaries.note_changed(number);
+            }
+        }
     }
 
     /// Newer entries hold what is needed of this segment, whose footer is damaged: lookups pass it
@@ -592,17 +620,16 @@ impl Index {
         }
     }
 
-    /// Fills the active segment, which is empty, from its footer on disk (recovery). `applied`: the
-    /// ranges of slots that the footer lists as applied.
-    pub(crate) fn add_summary(&mut self, summary: SegmentSummary, applied: &[(Slot, Slot)]) {
-        self.ballot_max = self.ballot_max.max(summary.ballot_max);
-        self.active_mut().fill(summary);
+    /// Fills the active segment, which is empty, and whose footer is on disk (recovery).
+    pub(crate) fn add_indexed(&mut self, outline: &SegmentOutline, positions: PositionSummary) {
+        self.ballot_max = self.ballot_max.max(outline.ballot_max);
+        self.active_mut().fill(outline, positions);
         self.slot_max = self.slot_max.max(self.active().slot_max);
         self.next_sequence += u64::from(self.active().count);
         // Earlier segments may have no footer (it was damaged, or its write was incomplete). An
         // entry there must not be taken for the slot's value again. (One that a checkpoint covers
         // is settled already, and has the same value.)
-        for (first, last) in applied {
+        for (first, last) in &outline.applied {
             let held = self.latest.range(*first..=*last).map(|(slot, entry)| (*slot, *entry));
             let mut older: Vec<(Slot, EntryRef)> = held.collect();
             older.retain(|(_, entry)| self.is_pending(*entry));
@@ -668,6 +695,7 @@ impl Index {
         self.leading_footers.update(|count| count.saturating_sub(1));
         assert_eq!(first.footer, FooterState::Written, "its entries have left memory");
         self.before = first.last;
+        self.summaries.note_changed(first.number);
         first
     }
 }

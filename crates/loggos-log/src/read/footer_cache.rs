@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::rc::Rc;
 
-use loggos_base::{LogId, Position, Slot};
+use loggos_base::{LogId, Position, Slot, SlotLayout};
 
 use crate::index::entry::{EntryState, IndexEntry};
 
@@ -18,6 +18,8 @@ pub(crate) struct LoadedFooter {
     /// The first position of each other entry in each log, by log and position, with the entry's
     /// index in `applied`. Made by the first search.
     firsts: OnceCell<Vec<(LogId, Position, u32)>>,
+    /// The memory that it takes once it has been searched.
+    bytes: usize,
 }
 
 impl LoadedFooter {
@@ -28,7 +30,9 @@ impl LoadedFooter {
         applied.sort_unstable_by_key(|entry| (entry.slot, Reverse(entry.offset)));
         applied.dedup_by_key(|entry| entry.slot);
         let relocated = (0..applied.len()).filter(|at| applied[*at].is_relocated()).collect();
-        LoadedFooter { applied, relocated, firsts: OnceCell::new() }
+        let bytes = applied.capacity() * size_of::<IndexEntry>()
+            + applied.iter().map(layout_memory).sum::<usize>();
+        LoadedFooter { applied, relocated, firsts: OnceCell::new(), bytes }
     }
 
     fn firsts(&self) -> &[(LogId, Position, u32)] {
@@ -65,18 +69,37 @@ impl LoadedFooter {
     }
 }
 
-/// The least recently used footer is evicted first.
+/// The bytes that an entry's layout takes in a loaded footer, with its part of the search index.
+fn layout_memory(entry: &IndexEntry) -> usize {
+    let first = size_of::<(LogId, Position, u32)>();
+    entry.more.as_deref().map_or(first, |SlotLayout { spans, refused, .. }| {
+        size_of::<SlotLayout>() + size_of_val(&spans[..]) + spans.len() * first + refused.len()
+    })
+}
+
+/// The least recently used footer is evicted first. The newest one stays whatever its size, because
+/// a read needs it.
 #[derive(Debug)]
 pub(crate) struct FooterCache {
     footers_max: usize,
+    bytes_max: usize,
     evicted_count: u64,
     /// By segment, the most recently used last.
     footers: Vec<(u64, Rc<LoadedFooter>)>,
 }
 
 impl FooterCache {
-    pub(crate) fn new(footers_max: usize) -> FooterCache {
-        FooterCache { footers_max, evicted_count: 0, footers: Vec::new() }
+    pub(crate) fn new(footers_max: usize, bytes_max: usize) -> FooterCache {
+        FooterCache { footers_max, bytes_max, evicted_count: 0, footers: Vec::new() }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.footers.iter().map(|(_, footer)| footer.bytes).sum()
+    }
+
+    pub(crate) fn set_bytes_max(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
+        self.evict();
     }
 
     pub(crate) fn evicted_count(&self) -> u64 {
@@ -102,10 +125,16 @@ impl FooterCache {
 
     pub(crate) fn insert(&mut self, segment: u64, footer: Rc<LoadedFooter>) {
         self.remove(segment);
-        if self.footers.len() == self.footers_max {
+        self.footers.push((segment, footer));
+        self.evict();
+    }
+
+    fn evict(&mut self) {
+        while self.footers.len() > self.footers_max
+            || (self.footers.len() > 1 && self.bytes() > self.bytes_max)
+        {
             self.footers.remove(0);
             self.evicted_count += 1;
         }
-        self.footers.push((segment, footer));
     }
 }

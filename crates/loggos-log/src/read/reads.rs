@@ -1,5 +1,5 @@
-//! Reads by slot and by position while the log runs. A read finds its segment by the summary in
-//! memory, then its entry by the footer (cached, or read from the disk), and verifies the entry
+//! Reads by slot and by position while the log runs. A read finds its segment by the summaries,
+//! then its entry by the footer (both are cached, or read from the disk), and verifies the entry
 //! against its header, its location and its checksums.
 
 use std::collections::HashMap;
@@ -16,6 +16,7 @@ use super::read_ahead::ReadAhead;
 use crate::error::{Damage, ReadError};
 use crate::format::footer;
 use crate::format::headers::{BlockLocation, EntryHeader, EntryKind};
+use crate::index::cache_limit::CacheLimit;
 use crate::index::entry::IndexEntry;
 use crate::index::segment::FooterState;
 use crate::index::table::{LocatedEntry, Lookup};
@@ -23,6 +24,9 @@ use crate::options::ReadLimits;
 use crate::repair::damage::REPAIR_HANDLE;
 use crate::shared::{Op, Shared};
 use crate::space::resource_retry::ResourceRetry;
+use crate::summary::page_cache::Page;
+use crate::summary::page_loader::{FinishedLoad, PageLoader};
+use crate::summary::search::MissingPage;
 use crate::types::{LogEvent, ReadEntry, ReadHandle};
 
 /// A slot whose entry, or the index footer that lists it, could not be read.
@@ -35,6 +39,8 @@ pub(crate) struct FailedRead {
 /// The most lookups of one read in one segment. It needs three: to open the file, to read the
 /// footer, and to read the entry. More mean that reads evict each other's files and footers.
 const LOOKUPS_MAX: u32 = 64;
+/// A read that holds this many pages releases them as soon as it has ruled out another segment.
+const PAGES_HELD_MAX: usize = 16;
 /// A read fails when its segment could not be opened so many times because too many files are open.
 pub(crate) const OPEN_ATTEMPTS_MAX: u32 = 6;
 
@@ -71,6 +77,8 @@ struct PendingRead {
     lookups: u32,
     /// The entry that is being read.
     entry: Option<LocatedEntry>,
+    /// The pages that were loaded for it. The cache does not evict them.
+    pages: Vec<Page>,
 }
 
 /// The reads in flight, and the footers and files that are kept for the next ones.
@@ -79,6 +87,7 @@ pub(crate) struct Reader {
     reads: HashMap<ReadHandle, PendingRead>,
     footers: FooterCache,
     ahead: ReadAhead,
+    pages: PageLoader,
     /// By segment: the reads that wait for its file to be opened, or its footer to be read.
     waiting: HashMap<u64, Vec<ReadHandle>>,
     /// The indexed segments whose file is open, the most recently used last.
@@ -97,10 +106,12 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn new(limits: ReadLimits) -> Reader {
+        let footer_bytes = CacheLimit::default_for(&limits).footer_bytes();
         Reader {
             limits,
             reads: HashMap::new(),
-            footers: FooterCache::new(limits.footers_cached_max),
+            footers: FooterCache::new(limits.footers_cached_max, footer_bytes),
+            pages: PageLoader::default(),
             ahead: ReadAhead::default(),
             waiting: HashMap::new(),
             files: Vec::new(),
@@ -194,6 +205,8 @@ impl Reader {
         if self.is_in_use(number) {
             return false;
         }
+        // A lookup that is on its way to this segment must find the relocated copy instead.
+        self.reads.values_mut().for_each(|read| read.upto = u64::MAX);
         self.footers.remove(number);
         self.files.retain(|open| *open != number);
         if let Some(file) = shared.index.segment_mut(number).and_then(|s| s.file.take()) {
@@ -223,7 +236,11 @@ impl Reader {
 
     /// When there is something to do although nothing completes.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.reopen_deadline().into_iter().chain(self.ahead.deadline()).min()
+        self.reopen_deadline()
+            .into_iter()
+            .chain(self.ahead.deadline())
+            .chain(self.pages.pause_until)
+            .min()
     }
 
     /// When segments that could not be opened are tried again.
@@ -233,6 +250,9 @@ impl Reader {
 
     /// Opens again what could not be opened, if it is time.
     pub(crate) fn reopen<D: Disk>(&mut self, now: Instant, shared: &mut Shared, disk: &mut D) {
+        if self.pages.pause_until.take_if(|until| *until <= now).is_some() {
+            self.pages.start(shared, disk);
+        }
         if self.reopen_deadline().is_none_or(|at| at > now) {
             return;
         }
@@ -270,9 +290,10 @@ impl Reader {
                 self.rejected_count += 1;
                 return Err(NotStored::Busy);
             }
-            Lookup::Found(_) | Lookup::NeedsFooter(_) => {}
+            Lookup::Found(_) | Lookup::NeedsFooter(_) | Lookup::NeedsPage(_) => {}
         }
-        let read = PendingRead { target, upto: u64::MAX, lookups: 0, entry: None };
+        let read =
+            PendingRead { target, upto: u64::MAX, lookups: 0, entry: None, pages: Vec::new() };
         let older = self.reads.insert(handle, read);
         assert!(older.is_none(), "a read handle is in flight at most once");
         let ended = self.advance(handle, shared, disk);
@@ -296,6 +317,10 @@ impl Reader {
         let (number, entry) = match self.lookup(target, upto, shared) {
             Lookup::Found(entry) => (entry.segment, Some(entry)),
             Lookup::NeedsFooter(number) => (number, None),
+            Lookup::NeedsPage(page) => {
+                self.await_page(handle, page, shared, disk);
+                return None;
+            }
             Lookup::Missing | Lookup::NotDurable => return Some(ReadError::Missing),
         };
         let read = self.reads.get_mut(&handle).expect("the read is in flight");
@@ -336,6 +361,57 @@ impl Reader {
             disk.read(shared.start(op), file, offset, shared.buffer(size), size);
         }
         None
+    }
+
+    fn await_page<D: Disk>(
+        &mut self,
+        handle: ReadHandle,
+        MissingPage { key, upto }: MissingPage,
+        shared: &mut Shared,
+        disk: &mut D,
+    ) {
+        let read = self.reads.get_mut(&handle).expect("the read is in flight");
+        // Its pages cannot be evicted, so this lookup does not count as a repetition.
+        read.lookups -= 1;
+        if read.pages.len() >= PAGES_HELD_MAX && upto < read.upto {
+            read.pages.clear();
+        }
+        read.upto = upto;
+        self.pages.request(key, handle);
+        self.pages.start(shared, disk);
+    }
+
+    /// Takes a completion of the page load with this index, and adds the reads that have ended to
+    /// `out`.
+    pub(crate) fn on_page_step<D: Disk>(
+        &mut self,
+        now: Instant,
+        load: usize,
+        event: DiskEvent,
+        shared: &mut Shared,
+        disk: &mut D,
+        out: &mut Vec<LogEvent>,
+    ) {
+        match &event.result {
+            Err(error) if error.is_out_of_files() => {
+                let later = self.retry.failed(now, &"reading old records", error);
+                self.pages.pause_until = Some(self.release_file(now, later, shared, disk));
+            }
+            _ => _ = self.retry.succeeded(&"reading old records"),
+        }
+        let finished = self.pages.on_step(load, event, shared, disk);
+        self.pages.start(shared, disk);
+        let Some(FinishedLoad { reads, result }) = finished else { return };
+        for handle in reads {
+            let ended = result.clone().map_or_else(Some, |page| {
+                self.reads.get_mut(&handle).expect("the read is in flight").pages.extend(page);
+                self.advance(handle, shared, disk)
+            });
+            if let Some(error) = ended {
+                self.reads.remove(&handle);
+                out.push(LogEvent::Read { handle, result: Err(error) });
+            }
+        }
     }
 
     pub(crate) fn note_commit_latency(&mut self, now: Instant, took: Duration) {

@@ -9,6 +9,8 @@
 //! entries; otherwise it may list more of them, and unreadable data is never treated as a torn
 //! tail.
 //!
+//! The oldest segments are not even opened, if summary files outline them (`by_outline.rs`).
+//!
 //! Where the chain ends (`scan.rs` classifies that) the log may have to be truncated:
 //!
 //! - A torn tail was never acknowledged: the node keeps its vote.
@@ -37,8 +39,10 @@
 //! block for the next truncation record is reserved.
 
 mod by_footer;
+mod by_outline;
 mod checkpoints;
 mod segments;
+mod summaries;
 
 use std::collections::VecDeque;
 
@@ -64,6 +68,8 @@ use crate::format::headers::{
     join, segment_name, segment_numbers, segment_temporary,
 };
 use crate::format::old_sectors::OldSectors;
+use crate::format::summary_file::SUMMARY_TEMPORARY;
+use crate::index::cache_limit::CacheLimit;
 use crate::index::entry::IndexEntry;
 use crate::index::missing::MissingSlots;
 use crate::index::segment::Segment;
@@ -86,6 +92,7 @@ use crate::write::writer::Writer;
 pub(crate) use checkpoints::RestoreState;
 use checkpoints::{Checkpoints, IndexBuilder, RestoredCheckpoint};
 use segments::{FoundEntry, FoundSegment};
+use summaries::FoundSummaries;
 
 /// How many of the last segments stay open after their flush. Others are opened again if they are
 /// needed, since a large log has more segments than a process may have files open.
@@ -127,6 +134,9 @@ struct Recovery<'a> {
     /// The segments' files, from the first segment on, as far as they are open.
     files: Vec<Option<FileId>>,
     found: Vec<FoundSegment>,
+    summaries: FoundSummaries,
+    /// How many more bytes of position ranges stay in memory although a summary file lists them.
+    range_bytes_left: usize,
     chain: Chain,
     ballot_max: Ballot,
     /// The highest slot that a footer lists as applied.
@@ -144,8 +154,20 @@ struct Recovery<'a> {
 pub(crate) fn open(
     storage: &mut dyn Storage,
     folder: &str,
-    mut options: LogOptions,
+    options: LogOptions,
     restore: Option<&mut RestoreState<'_>>,
+) -> Result<(Opened, LogRecovered), LogError> {
+    let may_skip = restore.is_some();
+    open_skipping(storage, folder, options, restore, may_skip)
+}
+
+/// With `may_skip`, segments that the newest checkpoint covers are loaded from their outlines.
+fn open_skipping(
+    storage: &mut dyn Storage,
+    folder: &str,
+    mut options: LogOptions,
+    mut restore: Option<&mut RestoreState<'_>>,
+    may_skip: bool,
 ) -> Result<(Opened, LogRecovered), LogError> {
     options.validate()?;
     let names = storage.list(folder).map_err(LogError::io(format!("listing {folder}")))?;
@@ -165,6 +187,7 @@ pub(crate) fn open(
     let mut checkpoints = Checkpoints::read(storage, folder, &options, &names)?;
     let found_promise = promise::read(storage, folder, &options)?;
     let (promise_file, start) = (found_promise.file, found_promise.record.start);
+    let summaries = FoundSummaries::read(storage, folder, &options, &names, start.segment)?;
     let mut recovery = Recovery {
         storage,
         folder,
@@ -172,6 +195,8 @@ pub(crate) fn open(
         start,
         files: Vec::new(),
         found: Vec::new(),
+        summaries,
+        range_bytes_left: CacheLimit::default_for(&options.reads).range_bytes(),
         chain: Chain::start_of(&start),
         ballot_max: Ballot::NONE,
         applied: Slot::NONE,
@@ -181,7 +206,10 @@ pub(crate) fn open(
         repairable: if options.has_peers { checkpoints.reach() } else { (0, Slot::NONE) },
         repairs: Repairs::default(),
     };
-    recovery.open_segments(&names)?;
+    recovery.list_segments(&names)?;
+    let skipped =
+        if may_skip { recovery.take_by_outlines(checkpoints.reach().1)? } else { Slot::NONE };
+    recovery.open_segments()?;
     let end = recovery.scan()?;
     let verdict = recovery.classify_end(&end, &checkpoints)?;
     // Before anything is truncated: peers who remember a longer log must learn why this one is
@@ -194,11 +222,12 @@ pub(crate) fn open(
         recovery.create_first(promise.sequence)?;
     }
     recovery.remove_leftovers(&names)?;
+    recovery.summaries.remove_stale(recovery.storage, folder, &recovery.found)?;
     truncation::reserve(recovery.storage, folder, &options)?;
     let reserve = SpaceReserve::find(recovery.storage, folder, &names)?;
     checkpoints.keep_own(&recovery.found)?;
     let newest = checkpoints.newest().copied();
-    let restored = match restore {
+    let restored = match &mut restore {
         Some(restore) => {
             let (storage, found) = (&mut *recovery.storage, &recovery.found);
             let restored = checkpoints.restore(storage, found, &start, restore)?;
@@ -210,6 +239,16 @@ pub(crate) fn open(
     let last_checkpoint = restored.as_ref().map(|restored| restored.header).or(newest);
     let is_restored = restored.is_some();
     let checkpoint = restored.as_ref().map_or(Slot::NONE, |restored| restored.header.slot);
+    if checkpoint < skipped {
+        // The replay needs skipped segments after all, so their footers must be verified.
+        recovery.files.iter().flatten().for_each(|file| recovery.storage.close(*file));
+        recovery.storage.close(promise_file);
+        let torn_bytes = recovery.torn_bytes;
+        let (opened, mut recovered) = open_skipping(storage, folder, options, restore, false)?;
+        recovered.torn_bytes += torn_bytes;
+        recovered.promise_repaired |= promise_repaired;
+        return Ok((opened, recovered));
+    }
     // What a checkpoint covers was chosen, and is in the log that continues from it.
     let covered = checkpoints.covered(checkpoint);
     let chosen = recovery.chain.chosen.max(recovery.applied).max(covered);
@@ -303,10 +342,13 @@ impl Recovery<'_> {
         Ok(reader)
     }
 
-    /// Opens every segment and flushes it before its content is trusted. After a mere crash of the
-    /// process its last writes may be in the device's cache. To act on them (send an Accepted to a
-    /// peer) and then lose them at a power loss would break a promise.
-    fn open_segments(&mut self, names: &[String]) -> Result<(), LogError> {
+    /// The first segment that is not in the chain yet.
+    fn next_segment(&self) -> u64 {
+        self.start.segment + self.found.len() as u64
+    }
+
+    /// Checks that no segment is missing among the `names`.
+    fn list_segments(&mut self, names: &[String]) -> Result<(), LogError> {
         let mut numbers = segment_numbers(names);
         numbers.retain(|number| *number >= self.start.segment);
         check_numbers(self.folder, self.start.segment, &numbers).map_err(LogError::Corrupt)?;
@@ -319,11 +361,17 @@ impl Recovery<'_> {
                 why,
             )));
         }
-        let last = numbers.last().copied().unwrap_or_default();
-        let kept_from = last.saturating_sub(FILES_KEPT_OPEN as u64);
-        for number in numbers {
+        self.files = vec![None; numbers.len()];
+        Ok(())
+    }
+
+    /// Opens every remaining segment and flushes it before its content is trusted. After a mere
+    /// crash of the process its last writes may be in the device's cache. To act on them (send an
+    /// Accepted to a peer) and then lose them at a power loss would break a promise.
+    fn open_segments(&mut self) -> Result<(), LogError> {
+        let kept_from = self.last_segment().saturating_sub(FILES_KEPT_OPEN as u64);
+        for number in self.next_segment()..=self.last_segment() {
             let name = self.name(number);
-            self.files.push(None);
             let file = self.file(number)?;
             let syncing = LogError::io(format!("flushing {name}"));
             self.storage.sync(file).map_err(syncing)?;
@@ -347,7 +395,8 @@ impl Recovery<'_> {
     /// Follows the chain through the segments. Returns where it ends: segment and place.
     fn scan(&mut self) -> Result<(u64, ChainEnd), LogError> {
         let mut end = None;
-        for number in self.start.segment..=self.last_segment() {
+        let first = self.next_segment();
+        for number in first..=self.last_segment() {
             let mut reader = self.reader(number)?;
             reader.read_ahead = BLOCK_SIZE;
             let length = reader.length;
@@ -426,7 +475,7 @@ impl Recovery<'_> {
         }
         let (why, kind) = ("there is no entry".into(), EndKind::Empty);
         let nothing = ChainEnd { offset: 0, slot: None, why, kind };
-        Ok(end.unwrap_or((self.start.segment, nothing)))
+        Ok(end.unwrap_or((first, nothing)))
     }
 
     /// The segments whose entries have not been read.
@@ -498,7 +547,7 @@ impl Recovery<'_> {
                 if self.is_footer_of(&trailer, &rows, &entries, &start, reader) {
                     // The chain ends where the footer begins: nothing is torn.
                     end.kind = EndKind::Empty;
-                    self.add_by_footer(location, &trailer, &rows, false, start);
+                    self.add_by_footer(&trailer, &rows, false, start);
                     return Ok(end);
                 }
                 Some("it lists other entries than the segment has".to_owned())
@@ -673,6 +722,7 @@ impl Recovery<'_> {
         let is_leftover = |name: &&String| {
             is_segment_temporary(name)
                 || *name == CHECKPOINT_TEMPORARY
+                || *name == SUMMARY_TEMPORARY
                 || *name == TRUNCATION_TEMPORARY
         };
         for name in names.iter().filter(is_leftover) {
@@ -709,7 +759,7 @@ impl Recovery<'_> {
             }
             match found.footer {
                 Some(footer) => {
-                    index.add_summary(footer.summary, &footer.applied);
+                    index.add_indexed(&footer.outline, footer.positions);
                     self.close(found.number);
                 }
                 None => {
@@ -723,6 +773,7 @@ impl Recovery<'_> {
             }
             index.active_mut().last = found.last;
         }
+        self.summaries.files.iter().for_each(|file| index.summaries.add(*file));
         let unlocated = builder.finish(&mut index);
         if index.active().count == 0 && index.active().file.is_none() && !self.files.is_empty() {
             index.active_mut().file = Some(self.file(self.start.segment)?);

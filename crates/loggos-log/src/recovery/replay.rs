@@ -10,6 +10,7 @@ use loggos_io::{FileOptions, Storage};
 use super::scan::{FoundFooter, SegmentReader, read_footer};
 use crate::error::{Damage, LogError};
 use crate::format::slot_layouts::{describe, fits};
+use crate::format::summary_file::FOOTER_FLAG_FILE;
 use crate::index::entry::IndexEntry;
 use crate::index::table::{LocatedEntry, Lookup};
 use crate::read::footer_cache::{FooterCache, LoadedFooter};
@@ -56,6 +57,11 @@ pub(crate) fn visit_layouts(
         .into_iter()
         .try_for_each(|number| replay.read_footer(number).map(|entries| visit_all(&entries)));
     replay.close();
+    if result.is_err() && !shared.index.summaries.is_empty() {
+        // This start may have skipped the footer. The next one must read it, to rebuild it.
+        let flag = storage.open(&shared.path(FOOTER_FLAG_FILE), FileOptions::CreateNew);
+        flag.into_iter().for_each(|file| storage.close(file));
+    }
     result
 }
 
@@ -162,6 +168,7 @@ impl Replay<'_> {
                     upto = number;
                     self.load_footer(number)?;
                 }
+                Lookup::NeedsPage(_) => unreachable!("slots are found without summary files"),
                 Lookup::NotDurable | Lookup::Missing => {
                     let chosen = self.through;
                     let why =

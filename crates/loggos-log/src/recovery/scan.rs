@@ -35,6 +35,7 @@ use crate::format::headers::{
 };
 use crate::format::old_sectors::OldSectors;
 use crate::index::entry::IndexEntry;
+use crate::index::segment::SegmentOutline;
 use crate::options::{WRITE_BYTES_MAX, WRITES_UNACKNOWLEDGED_MAX};
 use crate::write::promise::LogStart;
 
@@ -162,6 +163,12 @@ impl Chain {
     /// The place before the first entry of a log.
     pub(crate) fn start_of(log: &LogStart) -> Chain {
         Chain { sequence: log.sequence, previous: log.previous, chosen: log.trimmed }
+    }
+
+    /// The place behind the next segment, which has this outline.
+    pub(crate) fn behind(&self, outline: &SegmentOutline) -> Chain {
+        let sequence = self.sequence + u64::from(outline.count);
+        Chain { sequence, previous: outline.last, chosen: self.chosen.max(outline.chosen_max) }
     }
 
     /// Whether the segment with this header comes next.

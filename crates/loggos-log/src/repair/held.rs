@@ -74,7 +74,7 @@ impl Log {
     pub(crate) fn indexed_layout(&self, slot: Slot) -> LayoutLookup {
         let footers = self.reader.footers();
         match self.shared.index.find_slot(slot, u64::MAX, u64::MAX, footers) {
-            Lookup::NeedsFooter(_) => LayoutLookup::OnDisk,
+            Lookup::NeedsFooter(_) | Lookup::NeedsPage(_) => LayoutLookup::OnDisk,
             Lookup::Found(found) => match found.entry.layout() {
                 Some(layout) => LayoutLookup::Known(found.entry.ballot, layout),
                 None => LayoutLookup::Unknown,
@@ -271,6 +271,7 @@ impl Log {
     /// A read has tried to load this footer. If it has failed, the scrub finds out why.
     pub(crate) fn on_footer_read(&mut self, number: u64) {
         let has_failed = self.reader.footers().peek(number).is_none();
+        self.shared.index.summaries.has_damaged_footer |= has_failed;
         if has_failed && self.shared.options.has_peers && !self.repairs.is_copying(number) {
             self.scrubber.verify_soon(number);
         }

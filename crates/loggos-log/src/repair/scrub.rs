@@ -327,6 +327,7 @@ impl Scrubber {
             }
             _ => {
                 current.check_footer(bytes, shared);
+                shared.index.footer_scrubbed(current.number, current.rows.as_deref());
                 Progress::More
             }
         };

@@ -110,6 +110,7 @@ pub(super) enum Step {
 pub(super) struct Fixture {
     pub disk: TestDisk,
     pub options: LogOptions,
+    pub feature_level: u16,
     pub log: Option<Log>,
     pub model: Model,
     pub failure: Option<LogFailure>,
@@ -176,6 +177,7 @@ impl Fixture {
         Fixture {
             disk,
             options,
+            feature_level: 0,
             log: None,
             model: Model { peers_cover: Slot::MAX, ..Model::default() },
             failure: None,
@@ -401,6 +403,7 @@ impl Fixture {
         let Model { keep_from, peers_cover, .. } = self.model;
         self.log().set_needs(keep_from, peers_cover);
         let (log, mut out) = (self.log.as_mut().expect("the log is open"), Vec::new());
+        log.set_feature_level(self.feature_level);
         log.poll_reads(now, &mut self.disk, &mut out);
         log.submit(now, &mut self.disk);
         self.report(out);

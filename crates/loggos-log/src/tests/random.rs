@@ -181,7 +181,7 @@ fn damage_derived_data(fixture: &mut Fixture, rng: &mut Rng) -> bool {
     flagged
 }
 
-fn drawn_step(rng: &mut Rng) -> Step {
+pub(super) fn drawn_step(rng: &mut Rng) -> Step {
     let size = match rng.below(3) {
         0 => rng.below(200),
         1 => 3900 + rng.below(200),

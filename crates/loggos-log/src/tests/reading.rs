@@ -29,7 +29,7 @@ fn filled(seed: u64, count: u64) -> Fixture {
     fixture
 }
 
-fn finish(fixture: &mut Fixture, handle: u64) -> Result<ReadEntry, ReadError> {
+pub(super) fn finish(fixture: &mut Fixture, handle: u64) -> Result<ReadEntry, ReadError> {
     let mut has_waited = false;
     loop {
         if let Some(at) = fixture.reads.iter().position(|(found, _)| *found == ReadHandle(handle)) {
@@ -49,7 +49,11 @@ pub(super) fn read_slot(fixture: &mut Fixture, slot: Slot) -> Result<ReadEntry, 
     finish(fixture, slot.0)
 }
 
-fn read_position(fixture: &mut Fixture, id: LogId, at: Position) -> Result<ReadEntry, ReadError> {
+pub(super) fn read_position(
+    fixture: &mut Fixture,
+    id: LogId,
+    at: Position,
+) -> Result<ReadEntry, ReadError> {
     let log = fixture.log.as_mut().unwrap();
     let started = log.read_position(&mut fixture.disk, ReadHandle(at.0), id, at);
     started.unwrap_or_else(|error| panic!("position {at} of log {id}: {error}"));

@@ -12,6 +12,8 @@ use crate::layout_bytes_max;
 /// A value that starts with this byte or a higher one has records in many logs, more than random
 /// values ever have: its layout takes about a block.
 pub(super) const MANY_LOGS: u8 = 0x80;
+/// A value that starts with this byte has records in about 450 of 10,000 logs.
+pub(super) const TEN_THOUSAND_LOGS: u8 = 0xf0;
 /// A value with this second byte has records in log 0 only, and reserves no more space than it
 /// needs.
 pub(super) const PLAIN: u8 = 0;
@@ -37,6 +39,7 @@ impl ToyLayout {
         let mut rng = Rng::new(u64::from_le_bytes(head));
         let kind = head[1] % 8;
         let (others, ids) = match kind {
+            _ if head[0] == TEN_THOUSAND_LOGS => (450, 10_000),
             _ if head[0] >= MANY_LOGS => (250, 400),
             4 | 5 => (1 + rng.below(5), 9),
             7 => (1 + rng.below(60), 400),

@@ -12,8 +12,9 @@ use super::segments::{FoundIndex, FoundSegment};
 use crate::error::LogError;
 use crate::format::footer::{self, Trailer};
 use crate::format::headers::{BlockLocation, EntryHeader, GENERATION_FIRST, SegmentHeader};
+use crate::format::summary_file::SummaryId;
 use crate::index::entry::IndexEntry;
-use crate::index::segment::{SegmentSummary, applied_ranges};
+use crate::index::segment::{PositionSummary, SegmentOutline, SlotGap};
 use crate::recovery::scan::{
     Chain, ChainEnd, EndKind, FoundFooter, SegmentReader, generation_of, header_at, read_footer,
 };
@@ -64,7 +65,7 @@ impl Recovery<'_> {
         if !linked {
             return Ok(None);
         }
-        self.add_by_footer(location, &trailer, &entries, true, self.chain);
+        self.add_by_footer(&trailer, &entries, true, self.chain);
         self.chain = next;
         let why = "the segment ends with its index footer".to_owned();
         Ok(Some(ChainEnd { offset: tail, slot: None, why, kind: EndKind::Empty }))
@@ -126,7 +127,6 @@ impl Recovery<'_> {
     /// Adds a segment with a footer. `start`: the chain before it.
     pub(super) fn add_by_footer(
         &mut self,
-        location: &BlockLocation,
         trailer: &Trailer,
         entries: &[IndexEntry],
         unread: bool,
@@ -134,18 +134,29 @@ impl Recovery<'_> {
     ) {
         let tail = footer::tail_of(trailer, entries, self.options.segment_bytes);
         let tail = tail.expect("checked against the segment before");
-        let summary = SegmentSummary::of(entries, tail, trailer.size() as u32);
+        let outline = SegmentOutline::of(trailer, entries, tail);
+        let gap = SlotGap::of(&outline.applied, outline.count);
+        let mut positions = PositionSummary::of(entries, gap);
+        if self.summaries.files.contains(&SummaryId::of(outline.number, 1)) {
+            positions.keep_within(&mut self.range_bytes_left);
+        }
         self.applied = self.applied.max(trailer.applied);
-        self.ballot_max = self.ballot_max.max(summary.ballot_max);
+        self.add_indexed(FoundIndex { outline, positions, unread }, start);
+    }
+
+    /// Adds a segment whose entries stay on disk. `start`: the chain before it.
+    pub(super) fn add_indexed(&mut self, index: FoundIndex, start: Chain) {
+        let SegmentOutline { number, generation, ballot_max, tail, last, .. } = index.outline;
+        self.ballot_max = self.ballot_max.max(ballot_max);
         self.found.push(FoundSegment {
-            number: location.segment,
-            generation: location.generation,
+            number,
+            generation,
             first_sequence: start.sequence,
             previous: start.previous,
             entries: Vec::new(),
-            footer: Some(FoundIndex { summary, applied: applied_ranges(entries), unread }),
+            footer: Some(index),
             tail,
-            last: trailer.last,
+            last,
         });
     }
 }

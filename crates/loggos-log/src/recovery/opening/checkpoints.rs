@@ -288,7 +288,7 @@ fn check_log(header: &CheckpointHeader, found: &[FoundSegment]) -> Option<Result
 fn held_slots(body: &CheckpointBody, found: &[FoundSegment]) -> Vec<(Slot, Slot)> {
     let footers = found.iter().filter_map(|found| found.footer.as_ref());
     let mut held: Vec<(Slot, Slot)> =
-        footers.flat_map(|footer| footer.applied.iter().copied()).collect();
+        footers.flat_map(|footer| footer.outline.applied.iter().copied()).collect();
     let in_memory =
         |number: u64| found.iter().any(|found| found.number == number && found.footer.is_none());
     for covered in body.index.iter().filter(|covered| in_memory(covered.number)) {

@@ -2,7 +2,7 @@
 
 use loggos_base::{Ballot, Checksum, Slot};
 
-use crate::index::segment::SegmentSummary;
+use crate::index::segment::{PositionSummary, SegmentOutline};
 
 /// A segment of the chain.
 pub(crate) struct FoundSegment {
@@ -22,9 +22,8 @@ pub(crate) struct FoundSegment {
 
 /// The index footer of a segment.
 pub(crate) struct FoundIndex {
-    pub summary: SegmentSummary,
-    /// The slots that it lists as applied, in ranges.
-    pub applied: Vec<(Slot, Slot)>,
+    pub outline: SegmentOutline,
+    pub positions: PositionSummary,
     /// The entries have not been read.
     pub unread: bool,
 }

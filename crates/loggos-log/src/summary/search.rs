@@ -1,0 +1,86 @@
+//! Finds the segments that may hold a position, by the ranges in memory or in summary files. Pure;
+//! used by the index.
+//!
+//! Guarantee: a segment is ruled out only by its own ranges or by verified pages. Without either,
+//! its footer decides.
+
+use loggos_base::{LogId, Position};
+
+use super::page_cache::{PageCache, PageKey};
+use crate::format::summary_file::{Directory, SummaryId, rows_from};
+use crate::index::table::Index;
+
+/// The search cannot get past the segment `upto` without this page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MissingPage {
+    pub key: PageKey,
+    pub upto: u64,
+}
+
+/// The newest segment, up to `upto`, whose footer may list the record.
+pub(crate) fn newest_candidate(
+    index: &Index,
+    log: LogId,
+    position: Position,
+    upto: u64,
+) -> Result<Option<u64>, MissingPage> {
+    let mut upto = upto.min(index.active().number);
+    while let Some(segment) = index.segment(upto) {
+        let next = match segment.positions.may_contain(log, position) {
+            _ if !segment.is_found_by_footer() => upto - 1,
+            Some(true) => upto,
+            Some(false) => upto - 1,
+            None => descend(index, log, position, upto).map_err(|key| MissingPage { key, upto })?,
+        };
+        if next == upto {
+            return Ok(Some(upto));
+        }
+        upto = next;
+    }
+    Ok(None)
+}
+
+/// Searches the files above `segment`, from the top. Returns the segment if none rules it out, and
+/// otherwise the earlier one at which the search continues.
+fn descend(index: &Index, log: LogId, position: Position, segment: u64) -> Result<u64, PageKey> {
+    let tree = &index.summaries;
+    for directory in SummaryId::above(segment).rev().filter_map(|file| tree.directory_of(file)) {
+        let child = newest_child(&tree.pages, directory, log, position, segment)?;
+        let next = child.map_or(directory.file.first() - 1, |child| child.last);
+        if next < segment {
+            return Ok(next);
+        }
+    }
+    Ok(segment)
+}
+
+/// The last child of a file that may hold the record, and that does not begin after `segment`.
+fn newest_child(
+    cache: &PageCache,
+    key: PageKey,
+    log: LogId,
+    position: Position,
+    segment: u64,
+) -> Result<Option<SummaryId>, PageKey> {
+    let directory = Directory(cache.get(key)?);
+    let rows = |page| cache.get(PageKey { page, ..key }).map(|payload| rows_from(payload, log));
+    let mut pages = directory.group_of(log);
+    while pages.len() > 1 {
+        let middle = pages.start.midpoint(pages.end);
+        match rows(middle - 1)?.next() {
+            Some(_) => pages.end = middle,
+            None => pages.start = middle,
+        }
+    }
+    let mut newest = None;
+    for page in pages.start..directory.row_pages().end {
+        for row in rows(page)? {
+            if (row.range.log, row.range.low) > (log, position) {
+                return Ok(newest);
+            }
+            let child = (position < row.range.end).then(|| key.file.child(row.child));
+            newest = newest.max(child.filter(|child| child.first() <= segment));
+        }
+    }
+    Ok(newest)
+}
