@@ -272,6 +272,7 @@ impl Log {
 
     /// Reports the feature level that is in force, which decides what the log may write.
     pub fn set_feature_level(&mut self, level: u16) {
+        self.checkpointer.permits_large_footers |= level >= options::LARGE_FOOTER_FEATURE_LEVEL;
         if level >= options::SUMMARY_FEATURE_LEVEL {
             self.summary_writer.enable(&mut self.shared);
         }
@@ -541,7 +542,9 @@ impl Log {
                 let failed = reader.on_completion(now, op, event, shared, disk, out);
                 failed.into_iter().for_each(|failed| self.on_failed_read(failed, disk));
                 self.end_reading_damaged(out);
-                if let Op::LoadFooter(segment) = op {
+                if let Op::LoadFooter(segment) = op
+                    && !self.reader.is_loading_footer(segment)
+                {
                     self.on_footer_read(segment);
                 }
             }

@@ -11,7 +11,7 @@ use loggos_base::{BlockPool, GroupId, Incarnation, IncarnationTag, NodeId};
 use loggos_io::LogSync;
 
 use super::error::LogError;
-use crate::format::footer::{FOOTER_BYTES_MAX, footer_size};
+use crate::format::footer::{SMALL_FOOTER_BYTES_MAX, footer_size};
 use crate::format::headers::BlockLocation;
 use crate::format::slot_layouts::{LAYOUT_BYTES_MAX, layout_bytes_worst};
 
@@ -64,6 +64,8 @@ pub const INDEX_CACHE_BYTES_DEFAULT: usize = 64 * MIB;
 /// From this feature level on, the log writes summary files. An older release would not keep them
 /// consistent with the segments.
 pub(crate) const SUMMARY_FEATURE_LEVEL: u16 = 6;
+/// From this feature level on, footers may exceed [`SMALL_FOOTER_BYTES_MAX`].
+pub(crate) const LARGE_FOOTER_FEATURE_LEVEL: u16 = 6;
 
 /// The rate from which scans start to adapt, unless [`ReadLimits::scan_bytes_per_s`] fixes one.
 pub const SCAN_BYTES_PER_S_DEFAULT: u64 = 128 * MIB as u64;
@@ -80,7 +82,7 @@ pub(crate) const CHECKPOINT_FACTOR: u64 = 20;
 const _: () = {
     // The largest entry with the largest layout fits an empty segment, and its footer a buffer.
     assert!(segment_bytes_min(BUFFER_BYTES_MAX) <= SEGMENT_BYTES_DEFAULT);
-    assert!(footer_size(1, LAYOUT_BYTES_MAX as usize) <= FOOTER_BYTES_MAX);
+    assert!(footer_size(1, LAYOUT_BYTES_MAX as usize) <= SMALL_FOOTER_BYTES_MAX);
 };
 
 /// The smallest segment that holds any entry of up to `entry_bytes_max`, with its footer.

@@ -1,6 +1,7 @@
 //! Reads of entries while the log runs, with their caches and limits.
 
 pub(crate) mod footer_cache;
+pub(crate) mod footer_parts;
 pub(crate) mod read_ahead;
 pub(crate) mod reads;
 mod scan_rate;

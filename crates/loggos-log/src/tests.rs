@@ -9,6 +9,7 @@ mod fast_start;
 mod fixture;
 mod identity;
 mod inspect;
+mod large_footers;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod promises;

@@ -51,6 +51,9 @@ impl fmt::Display for Owner {
 /// The version of checkpoints in a log that has received a snapshot. An older version of Loggos
 /// would take the log's missing slots for damage, and must not open it.
 pub(crate) const SNAPSHOT_VERSION: u16 = FORMAT_VERSION + 1;
+/// The version of checkpoints in a log that may have large index footers. An older version of
+/// Loggos would take their segments for full too early, and truncate acknowledged entries.
+pub(crate) const LARGE_FOOTER_VERSION: u16 = FORMAT_VERSION + 2;
 
 /// One kind of such a block.
 pub(crate) struct BlockHeader {
@@ -63,7 +66,7 @@ pub(crate) struct BlockHeader {
 
 pub(crate) const PROMISE_BLOCK: BlockHeader = BlockHeader::new(*b"LgV1", "promise");
 pub(crate) const CHECKPOINT_BLOCK: BlockHeader = BlockHeader {
-    version_max: SNAPSHOT_VERSION,
+    version_max: LARGE_FOOTER_VERSION,
     ..BlockHeader::new(*b"LgC1", "checkpoint's header")
 };
 pub(crate) const TRUNCATION_BLOCK: BlockHeader =

@@ -26,9 +26,9 @@ use loggos_base::limits::{BLOCK_SIZE, MIB, block_align};
 use loggos_base::{BlockPool, Checksum, Slot};
 use loggos_io::{FileId, FileOptions, Storage};
 
-use super::block_header::{CHECKPOINT_BLOCK, Owner, SNAPSHOT_VERSION};
+use super::block_header::{CHECKPOINT_BLOCK, LARGE_FOOTER_VERSION, Owner, SNAPSHOT_VERSION};
 use super::checkpoint_index::{self, CheckpointIndexSegment};
-use super::headers::{get_slot, get_u32, get_u64, join, put_u16, put_u32, put_u64};
+use super::headers::{get_slot, get_u16, get_u32, get_u64, join, put_u16, put_u32, put_u64};
 use crate::error::RestoreError;
 
 /// The names of the two files within the group's folder, by the parity of the checkpoint's number.
@@ -63,6 +63,8 @@ pub(crate) struct CheckpointHeader {
     /// The last slot of the last snapshot that this log has received; 0: none. Of the slots up to
     /// there some may be missing in the log, or stand behind later ones.
     pub snapshot: Slot,
+    /// It has [`LARGE_FOOTER_VERSION`].
+    pub permits_large_footers: bool,
     /// The checksum of everything behind the header.
     pub body: Checksum,
 }
@@ -82,6 +84,9 @@ impl CheckpointHeader {
             if self.snapshot > Slot::NONE {
                 put_u16(out, 4, SNAPSHOT_VERSION);
                 put_u64(out, 88, self.snapshot.0);
+            }
+            if self.permits_large_footers {
+                put_u16(out, 4, LARGE_FOOTER_VERSION);
             }
         });
     }
@@ -109,6 +114,7 @@ impl CheckpointHeader {
             state_bytes: get_u64(bytes, 72),
             index_bytes: get_u64(bytes, 80),
             snapshot: get_slot(bytes, 88)?,
+            permits_large_footers: get_u16(bytes, 4) >= LARGE_FOOTER_VERSION,
         };
         if header.state_bytes > CHECKPOINT_STATE_BYTES_MAX as u64
             || header.index_bytes > INDEX_BYTES_MAX as u64
@@ -315,6 +321,7 @@ mod tests {
             previous: Checksum(77),
             state_bytes: 5000,
             index_bytes: 100,
+            permits_large_footers: false,
             snapshot: Slot::NONE,
             body: Checksum(5),
         }

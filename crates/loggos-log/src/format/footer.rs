@@ -23,7 +23,7 @@
 
 use std::rc::Rc;
 
-use loggos_base::limits::{BLOCK_SIZE, VALUE_BYTES_MAX, block_align};
+use loggos_base::limits::{BLOCK_SIZE, MIB, VALUE_BYTES_MAX, block_align};
 use loggos_base::memory::BUFFER_BYTES_MAX;
 use loggos_base::sectors::entry_size;
 use loggos_base::{
@@ -45,11 +45,14 @@ const TRAILER_SIZE: usize = 128;
 const STATE_REPLACED: u16 = 0;
 const STATE_APPLIED: u16 = 1;
 
-/// The most entries of one segment: their footer fits one pooled buffer.
-const SEGMENT_ENTRIES_MAX: usize = (BUFFER_BYTES_MAX - TRAILER_SIZE) / ROW_SIZE;
+/// The most entries of one segment.
+const SEGMENT_ENTRIES_MAX: usize = (FOOTER_BYTES_MAX - TRAILER_SIZE) / ROW_SIZE;
 
-/// The largest footer in bytes: one pooled buffer.
-pub(crate) const FOOTER_BYTES_MAX: usize = BUFFER_BYTES_MAX;
+/// The largest footer in bytes. A span is half as large as the smallest command, so a segment of
+/// the default size fills up first.
+pub(crate) const FOOTER_BYTES_MAX: usize = 32 * MIB;
+/// The largest footer that releases below feature level 6 can read: one pooled buffer.
+pub(crate) const SMALL_FOOTER_BYTES_MAX: usize = BUFFER_BYTES_MAX;
 
 /// The size of a footer, in whole blocks, with `count` rows and `section` bytes of layouts.
 pub(crate) const fn footer_size(count: usize, section: usize) -> usize {
@@ -68,9 +71,10 @@ pub(crate) fn has_room(
     room: u64,
     (size, layout_bytes_max): (usize, u32),
     segment_bytes: u64,
+    footer_bytes_max: usize,
 ) -> bool {
     let footer = footer_size(count + 1, (room + u64::from(layout_bytes_max)) as usize);
-    footer <= FOOTER_BYTES_MAX && tail + size as u64 + footer as u64 <= segment_bytes
+    footer <= footer_bytes_max && tail + size as u64 + footer as u64 <= segment_bytes
 }
 
 /// The fixed part of a footer: its last bytes.

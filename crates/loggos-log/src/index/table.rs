@@ -18,7 +18,7 @@ use super::missing::MissingSlots;
 use super::segment::{
     FooterState, PositionSummary, Segment, SegmentOutline, SlotGap, applied_ranges, include_slot,
 };
-use crate::format::footer::has_room;
+use crate::format::footer::{FOOTER_BYTES_MAX, SMALL_FOOTER_BYTES_MAX, has_room};
 use crate::format::headers::GENERATION_FIRST;
 use crate::format::slot_layouts::{ConfirmedSlots, fits};
 use crate::read::footer_cache::{FooterCache, LoadedFooter};
@@ -68,6 +68,7 @@ pub(crate) enum Lookup {
 #[derive(Debug)]
 pub(crate) struct Index {
     segment_bytes: u64,
+    footer_bytes_max: usize,
     /// By number, without gaps. The last one is the active segment.
     segments: VecDeque<Segment>,
     pub summaries: SummaryTree,
@@ -100,6 +101,7 @@ impl Index {
         let next_sequence = first.first_sequence;
         Index {
             segment_bytes,
+            footer_bytes_max: SMALL_FOOTER_BYTES_MAX,
             segments: VecDeque::from([first]),
             summaries: SummaryTree::default(),
             before,
@@ -175,7 +177,20 @@ impl Index {
     pub(crate) fn active_fits(&self, size: usize, layout_bytes_max: u32) -> bool {
         let active = self.active();
         let (count, more) = (active.count as usize, (size, layout_bytes_max));
-        !active.sealed && has_room(active.tail, count, active.room, more, self.segment_bytes)
+        !active.sealed
+            && has_room(
+                active.tail,
+                count,
+                active.room,
+                more,
+                self.segment_bytes,
+                self.footer_bytes_max,
+            )
+    }
+
+    /// To be called once a durable checkpoint keeps older releases from opening the log.
+    pub(crate) fn permit_large_footers(&mut self) {
+        self.footer_bytes_max = FOOTER_BYTES_MAX;
     }
 
     /// Seals the active segment and makes the next one active. Returns its number.

@@ -12,6 +12,7 @@ use loggos_base::{Batch, BlockBuf, Instant, LogId, Position, Slot};
 use loggos_io::{Disk, DiskError, DiskEvent, FileId, FileOptions};
 
 use super::footer_cache::{FooterCache, LoadedFooter};
+use super::footer_parts::FooterParts;
 use super::read_ahead::ReadAhead;
 use crate::error::{Damage, ReadError};
 use crate::format::footer;
@@ -86,6 +87,8 @@ pub(crate) struct Reader {
     limits: ReadLimits,
     reads: HashMap<ReadHandle, PendingRead>,
     footers: FooterCache,
+    /// By segment: the footers of which a further part is being read.
+    partial_footers: HashMap<u64, FooterParts>,
     ahead: ReadAhead,
     pages: PageLoader,
     /// By segment: the reads that wait for its file to be opened, or its footer to be read.
@@ -111,6 +114,7 @@ impl Reader {
             limits,
             reads: HashMap::new(),
             footers: FooterCache::new(limits.footers_cached_max, footer_bytes),
+            partial_footers: HashMap::new(),
             pages: PageLoader::default(),
             ahead: ReadAhead::default(),
             waiting: HashMap::new(),
@@ -130,6 +134,11 @@ impl Reader {
 
     pub(crate) fn footers_mut(&mut self) -> &mut FooterCache {
         &mut self.footers
+    }
+
+    /// Whether more parts of this segment's footer are to come.
+    pub(crate) fn is_loading_footer(&self, segment: u64) -> bool {
+        self.partial_footers.contains_key(&segment)
     }
 
     /// Reads rejected because too many were in flight.
@@ -348,8 +357,9 @@ impl Reader {
             }
             None => {
                 self.waiting.insert(number, vec![handle]);
-                let offset = segment.footer_offset(shared.options.segment_bytes);
-                (Op::LoadFooter(number), offset, segment.footer_bytes as usize)
+                let (offset, size) =
+                    FooterParts::default().next_read(segment, shared.options.segment_bytes);
+                (Op::LoadFooter(number), offset, size)
             }
         };
         self.mark_used(number);
@@ -482,7 +492,10 @@ impl Reader {
                 return failed;
             }
             Op::OpenFile(number) => (number, self.finish_open(number, event, shared, disk)),
-            Op::LoadFooter(number) => (number, self.finish_footer(number, event, shared)),
+            Op::LoadFooter(number) => match self.add_footer_part(number, event, shared, disk) {
+                Ok(()) if self.is_loading_footer(number) => return failed,
+                loaded => (number, loaded),
+            },
             _ => unreachable!("the operation is not one of a read"),
         };
         let waiting = self.waiting.remove(&number).expect("a read waits for it");
@@ -542,18 +555,28 @@ impl Reader {
         Ok(())
     }
 
-    fn finish_footer(
+    /// Takes a part of a footer. Reads the next part, or verifies and caches the whole footer.
+    fn add_footer_part<D: Disk>(
         &mut self,
         number: u64,
         event: DiskEvent,
-        shared: &Shared,
+        shared: &mut Shared,
+        disk: &mut D,
     ) -> Result<(), ReadError> {
+        let mut parts = self.partial_footers.remove(&number).unwrap_or_default();
         let done = event.result.map_err(|error| ReadError::Io(error.to_string()))?;
         let buffer = event.buffer.expect("a read returns its buffer");
         let segment = shared.index.segment(number).expect("the index names it");
-        let size = segment.footer_bytes as usize;
-        let decoded = if done as usize == size {
-            footer::decode(&buffer[..size], &shared.location(number))
+        let Some(bytes) = parts.add(&buffer[..done as usize], segment) else {
+            let (offset, size) = parts.next_read(segment, shared.options.segment_bytes);
+            let file = segment.file.expect("reads wait for it");
+            disk.read(shared.start(Op::LoadFooter(number)), file, offset, buffer, size);
+            self.partial_footers.insert(number, parts);
+            return Ok(());
+        };
+        let (done, size) = (bytes.len(), segment.footer_bytes as usize);
+        let decoded = if done == size {
+            footer::decode(&bytes, &shared.location(number))
         } else {
             Err(format!("only {done} of {size} bytes could be read"))
         };

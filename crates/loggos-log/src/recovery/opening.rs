@@ -262,7 +262,10 @@ fn open_skipping(
         checkpoints_passed_over: passed_over,
         ..LogStats::default()
     };
-    let (index, mut unlocated) = recovery.build_index(restored)?;
+    let (mut index, mut unlocated) = recovery.build_index(restored)?;
+    if is_restored && last_checkpoint.is_some_and(|header| header.permits_large_footers) {
+        index.permit_large_footers();
+    }
     unlocated.retain(|entry| missing.has(entry.slot));
     let accepted = recovery.read_accepted(&index, chosen)?;
     let active = index.active().number;

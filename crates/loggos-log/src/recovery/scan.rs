@@ -28,7 +28,7 @@ use loggos_base::{BlockBuf, BlockPool, Checksum, Slot};
 use loggos_io::{FileId, Storage};
 
 use crate::error::LogError;
-use crate::format::footer::{self, Trailer};
+use crate::format::footer::{self, FOOTER_BYTES_MAX, Trailer};
 use crate::format::headers::{
     BlockLocation, EntryHeader, EntryKind, GENERATION_FIRST, SegmentHeader, check_location,
     is_zero, value_digest,
@@ -228,8 +228,15 @@ pub(crate) fn scan_entries(
     let is_whole = from == BLOCK_SIZE as u64;
     loop {
         let end = |slot, why: String, kind| Ok(ChainEnd { offset, slot, why, kind });
-        let is_full =
-            is_whole && !footer::has_room(offset, count, room, (BLOCK_SIZE, 0), reader.length);
+        let is_full = is_whole
+            && !footer::has_room(
+                offset,
+                count,
+                room,
+                (BLOCK_SIZE, 0),
+                reader.length,
+                FOOTER_BYTES_MAX,
+            );
         if chain.sequence >= until {
             return end(None, "the next segment continues the chain".into(), Empty);
         }
@@ -359,8 +366,12 @@ fn find_footer(
     let Some(offset) = reader.length.checked_sub(size as u64) else {
         return Ok(FoundFooter::Damaged("the index footer is larger than its segment".into()));
     };
-    let bytes = reader.at(storage, offset, size)?;
-    Ok(match footer::decode(bytes, location) {
+    let mut bytes = Vec::with_capacity(size);
+    for at in (0..size).step_by(BUFFER_BYTES_MAX) {
+        let length = (size - at).min(BUFFER_BYTES_MAX);
+        bytes.extend_from_slice(reader.at(storage, offset + at as u64, length)?);
+    }
+    Ok(match footer::decode(&bytes, location) {
         Ok((trailer, entries)) => FoundFooter::Valid(trailer, entries),
         Err(why) => FoundFooter::Damaged(why),
     })

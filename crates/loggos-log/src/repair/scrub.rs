@@ -31,6 +31,7 @@ use crate::error::{Damage, LogFailure};
 use crate::format::footer;
 use crate::format::headers::{BlockLocation, EntryHeader, EntryKind, SegmentHeader, segment_name};
 use crate::index::entry::{EntryState, IndexEntry};
+use crate::read::footer_parts::FooterParts;
 use crate::read::reads::Reader;
 use crate::recovery::scan::{Chain, SegmentStart, UNREADABLE_RETRIES, check_start};
 use crate::shared::{Op, Shared};
@@ -58,6 +59,7 @@ struct SegmentScrub {
     is_unread: bool,
     stage: ScrubStage,
     file: Option<FileId>,
+    footer: FooterParts,
     /// The footer's rows. `None` when the footer was damaged since the start.
     rows: Option<Vec<IndexEntry>>,
     /// Then: the slots of the entries so far.
@@ -90,6 +92,7 @@ impl SegmentScrub {
             is_unread,
             stage: ScrubStage::Open,
             file: None,
+            footer: FooterParts::default(),
             rows: None,
             slots: Vec::new(),
             footer_retries: 0,
@@ -240,10 +243,7 @@ impl Scrubber {
                 let path = shared.segment_path(current.number);
                 return disk.open_async(token, &path, FileOptions::ReadWrite);
             }
-            ScrubStage::Footer => {
-                let offset = segment.footer_offset(shared.options.segment_bytes);
-                (offset, segment.footer_bytes as usize)
-            }
+            ScrubStage::Footer => current.footer.next_read(segment, shared.options.segment_bytes),
             ScrubStage::RewriteHeader => {
                 let parts = vec![current.header(shared)];
                 return disk.write(token, file, 0, parts, Sync::Durable);
@@ -326,8 +326,11 @@ impl Scrubber {
                 Progress::More
             }
             _ => {
-                current.check_footer(bytes, shared);
-                shared.index.footer_scrubbed(current.number, current.rows.as_deref());
+                let segment = shared.index.segment(current.number).expect("the index names it");
+                if let Some(footer) = current.footer.add(bytes, segment) {
+                    current.check_footer(&footer, shared);
+                    shared.index.footer_scrubbed(current.number, current.rows.as_deref());
+                }
                 Progress::More
             }
         };

@@ -6,7 +6,7 @@
 
 use loggos_base::Slot;
 
-use crate::format::footer::FOOTER_BYTES_MAX;
+use crate::format::footer::SMALL_FOOTER_BYTES_MAX;
 use crate::write::checkpointer::CheckpointKind;
 use crate::{ConfirmedSlots, Log, LogOptions};
 
@@ -145,10 +145,10 @@ impl Log {
     /// The highest slot that must go for the entries to take no more than so many `bytes`; 0 if
     /// they do. It looks at every segment.
     pub fn last_slot_beyond(&self, bytes: u64) -> Slot {
-        // A segment also ends when its footer is full, early if its slots have many logs.
-        // The rest of it takes space all the same.
+        // If its slots have many logs, the entries of a segment end early, because the footer is
+        // large or full. The rest of it takes space all the same.
         let LogOptions { segment_bytes, entry_bytes_max, .. } = self.shared.options;
-        let unused_max = (entry_bytes_max + FOOTER_BYTES_MAX) as u64;
+        let unused_max = (entry_bytes_max + SMALL_FOOTER_BYTES_MAX) as u64;
         let mut taken = 0;
         let beyond = self.shared.index.segments().iter().rev().skip_while(|segment| {
             let has_ended_early = segment.sealed && segment.tail + unused_max < segment_bytes;

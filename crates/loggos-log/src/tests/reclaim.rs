@@ -255,6 +255,7 @@ pub(super) fn one_intact_checkpoint() {
         previous: Checksum(77),
         state_bytes: 5000,
         index_bytes: 100,
+        permits_large_footers: false,
         snapshot: Slot::NONE,
         body: Checksum(5),
     };

@@ -143,6 +143,8 @@ pub(crate) struct Checkpointer {
     damaged: [bool; 2],
     /// The slots that arrived after a checkpoint had covered them.
     pub unrecorded: UnrecordedSlots,
+    /// New checkpoints permit large index footers.
+    pub permits_large_footers: bool,
     /// The slot of the last one that exists or was begun.
     slot: Slot,
     /// The size of the last one's file.
@@ -172,7 +174,15 @@ impl Checkpointer {
         let mut intact = [None, None];
         intact[(number % 2) as usize] =
             last.filter(|_| is_restored).map(CheckpointHeader::coverage);
-        Checkpointer { number, intact, slot, bytes, ..Checkpointer::default() }
+        let permits_large_footers = last.is_some_and(|header| header.permits_large_footers);
+        Checkpointer {
+            number,
+            intact,
+            permits_large_footers,
+            slot,
+            bytes,
+            ..Checkpointer::default()
+        }
     }
 
     /// What neither of the two checkpoints needs; `None` until both are known to be intact.
@@ -324,6 +334,7 @@ impl Checkpointer {
             state_bytes: 0,
             index_bytes: body.len() as u64,
             snapshot: if is_snapshot { slot } else { shared.index.snapshot() },
+            permits_large_footers: self.permits_large_footers,
             // Known when the body is written.
             body: Checksum(0),
         };
@@ -527,6 +538,9 @@ impl Checkpointer {
                 self.intact[(number % 2) as usize] = Some(current.header.coverage());
                 self.damaged[(number % 2) as usize] = false;
                 self.unrecorded.on_checkpoint_durable((number % 2) as usize);
+                if current.header.permits_large_footers {
+                    shared.index.permit_large_footers();
+                }
                 self.written += 1;
                 self.retry.succeeded(&doing);
                 info!(number, %slot, bytes = self.bytes, "checkpoint");

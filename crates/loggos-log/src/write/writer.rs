@@ -11,7 +11,8 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use loggos_base::limits::BLOCK_SIZE;
-use loggos_base::{Ballot, Batch, Checksum, Instant, Slot};
+use loggos_base::memory::BUFFER_BYTES_MAX;
+use loggos_base::{Ballot, Batch, BlockPool, Checksum, Instant, Slot};
 use loggos_io::{Disk, DiskEvent, FileId, Sync, WritePart};
 
 use super::promise::LogStart;
@@ -20,6 +21,7 @@ use crate::format::footer;
 use crate::format::headers::{
     BlockLocation, EntryHeader, EntryKind, SegmentHeader, segment_name, value_digest,
 };
+use crate::index::entry::IndexEntry;
 use crate::index::missing::MissingSlots;
 use crate::index::segment::FooterState;
 use crate::options::{
@@ -440,13 +442,33 @@ pub(crate) fn start_footers<D: Disk>(
         let size = trailer.size();
         assert!(segment.tail + size as u64 <= segment_bytes, "the segment has room for its footer");
         segment.footer_bytes = size as u32;
-        let mut buffer = shared.options.pool.take(size);
-        footer::encode(&trailer, &segment.entries, &mut buffer);
+        let parts = encode_footer(&trailer, &segment.entries, &shared.options.pool);
         let offset = segment.footer_offset(segment_bytes);
         let file = segment.file.expect("a segment whose index is in memory is open");
-        let parts = vec![WritePart::Buffer(Rc::new(buffer), size)];
         disk.write(shared.start(Op::Footer(number)), file, offset, parts, Sync::Durable);
     }
+}
+
+/// A footer in as many buffers as it needs. Most fit one, and are encoded in place.
+fn encode_footer(
+    trailer: &footer::Trailer,
+    entries: &[IndexEntry],
+    pool: &BlockPool,
+) -> Vec<WritePart> {
+    let size = trailer.size();
+    if size <= BUFFER_BYTES_MAX {
+        let mut buffer = pool.take(size);
+        footer::encode(trailer, entries, &mut buffer);
+        return vec![WritePart::Buffer(Rc::new(buffer), size)];
+    }
+    let mut bytes = vec![0; size];
+    footer::encode(trailer, entries, &mut bytes);
+    let part = |bytes: &[u8]| {
+        let mut buffer = pool.take(bytes.len());
+        buffer[..bytes.len()].copy_from_slice(bytes);
+        WritePart::Buffer(Rc::new(buffer), bytes.len())
+    };
+    bytes.chunks(BUFFER_BYTES_MAX).map(part).collect()
 }
 
 /// The write of a footer has completed: the segment's entries leave the index.
