@@ -1,6 +1,6 @@
 //! The index footers that were read or written most recently, for reads in sealed segments.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::cmp::Reverse;
 use std::rc::Rc;
 
@@ -16,8 +16,13 @@ pub(crate) struct LoadedFooter {
     /// The indexes of those with relocated records, which other entries may hold too.
     relocated: Vec<usize>,
     /// The first position of each other entry in each log, by log and position, with the entry's
-    /// index in `applied`. Made by the first search.
+    /// index in `applied`. Made once linear searches have used up their budget.
     firsts: OnceCell<Vec<(LogId, Position, u32)>>,
+    /// How many more entries linear searches may visit. Sorting the spans of thousands of logs
+    /// costs far more than the few searches that the reader of one of them makes.
+    visits_left: Cell<usize>,
+    /// Where the last linear search ended. A reader's next record is most likely just behind it.
+    cursor: Cell<usize>,
     /// The memory that it takes once it has been searched.
     bytes: usize,
 }
@@ -32,7 +37,9 @@ impl LoadedFooter {
         let relocated = (0..applied.len()).filter(|at| applied[*at].is_relocated()).collect();
         let bytes = applied.capacity() * size_of::<IndexEntry>()
             + applied.iter().map(layout_memory).sum::<usize>();
-        LoadedFooter { applied, relocated, firsts: OnceCell::new(), bytes }
+        let spans = |entry: &IndexEntry| entry.more.as_ref().map_or(1, |more| more.spans.len());
+        let (visits_left, cursor) = (Cell::new(applied.iter().map(spans).sum()), Cell::new(0));
+        LoadedFooter { applied, relocated, firsts: OnceCell::new(), visits_left, cursor, bytes }
     }
 
     fn firsts(&self) -> &[(LogId, Position, u32)] {
@@ -48,6 +55,16 @@ impl LoadedFooter {
         })
     }
 
+    fn search_linearly(&self, log: LogId, position: Position) -> Option<&IndexEntry> {
+        let cursor = self.cursor.get();
+        let at = (cursor..self.applied.len()).chain(0..cursor).find(|at| {
+            self.visits_left.update(|left| left.saturating_sub(1));
+            self.applied[*at].holds(log, position)
+        })?;
+        self.cursor.set(at);
+        Some(&self.applied[at])
+    }
+
     pub(crate) fn by_slot(&self, slot: Slot) -> Option<&IndexEntry> {
         let at = self.applied.binary_search_by_key(&slot, |entry| entry.slot).ok()?;
         Some(&self.applied[at])
@@ -58,6 +75,9 @@ impl LoadedFooter {
         let mut relocated = self.relocated.iter().rev().map(|at| &self.applied[*at]);
         if let Some(entry) = relocated.find(|entry| entry.holds(log, position)) {
             return Some(entry);
+        }
+        if self.visits_left.get() > 0 {
+            return self.search_linearly(log, position);
         }
         // Spans of a log do not overlap: only the last one that starts at or before it can contain
         // it.
@@ -136,5 +156,40 @@ impl FooterCache {
             self.footers.remove(0);
             self.evicted_count += 1;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::{Ballot, Span};
+
+    use super::*;
+
+    #[test]
+    fn spans_are_sorted_only_when_many_logs_are_read() {
+        let entry = |slot: u64| {
+            let span = |log| Span { log: LogId(log), first: Position(slot), records: 1 };
+            let layout = SlotLayout { spans: (1..100).map(span).collect(), ..Default::default() };
+            IndexEntry {
+                slot: Slot(slot),
+                ballot: Ballot::NONE,
+                offset: 0,
+                value_size: 0,
+                first: Position(0),
+                records: 0,
+                state: EntryState::Applied,
+                layout_bytes_max: 0,
+                more: Some(Rc::new(layout)),
+            }
+        };
+        let footer = LoadedFooter::new((1..50).map(entry).collect());
+        let read = |log| {
+            let found = (0..=50).filter_map(|at| footer.by_position(LogId(log), Position(at)));
+            assert!(found.map(|entry| entry.slot.0).eq(1..50), "log {log}");
+        };
+        read(7);
+        assert!(footer.firsts.get().is_none());
+        (1..100).for_each(read);
+        assert!(footer.firsts.get().is_some());
     }
 }
