@@ -63,7 +63,7 @@ pub(crate) struct CheckpointHeader {
     /// The last slot of the last snapshot that this log has received; 0: none. Of the slots up to
     /// there some may be missing in the log, or stand behind later ones.
     pub snapshot: Slot,
-    /// It has [`LARGE_FOOTER_VERSION`].
+    /// Its version is [`LARGE_FOOTER_VERSION`], which older releases reject.
     pub permits_large_footers: bool,
     /// The checksum of everything behind the header.
     pub body: Checksum,

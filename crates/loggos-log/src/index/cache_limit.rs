@@ -33,7 +33,7 @@ impl CacheLimit {
         self.0 / 8
     }
 
-    /// For index footers.
+    /// Index footers get all the rest.
     pub(crate) fn footer_bytes(self) -> usize {
         self.0 - self.range_bytes() - self.page_bytes()
     }

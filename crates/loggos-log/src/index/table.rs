@@ -486,11 +486,12 @@ impl Index {
             return self.if_durable(found, durable);
         }
         loop {
-            let segment = match newest_candidate(self, log, position, upto) {
-                Ok(Some(segment)) => segment,
-                Ok(None) => return Lookup::Missing,
-                Err(page) => return Lookup::NeedsPage(page),
-            };
+            let segment =
+                match newest_candidate(&self.segments, &self.summaries, log, position, upto) {
+                    Ok(Some(segment)) => segment,
+                    Ok(None) => return Lookup::Missing,
+                    Err(page) => return Lookup::NeedsPage(page),
+                };
             let Some(footer) = footers.peek(segment) else { return Lookup::NeedsFooter(segment) };
             if let Some(entry) = footer.by_position(log, position) {
                 return Lookup::Found(LocatedEntry { segment, entry: entry.clone() });

@@ -24,7 +24,7 @@ use crate::index::table::{LocatedEntry, Lookup};
 use crate::options::ReadLimits;
 use crate::repair::damage::REPAIR_HANDLE;
 use crate::shared::{Op, Shared};
-use crate::space::resource_retry::ResourceRetry;
+use crate::space::resource_retry::{OPEN_ATTEMPTS_MAX, ResourceRetry};
 use crate::summary::page_cache::Page;
 use crate::summary::page_loader::{FinishedLoad, PageLoader};
 use crate::summary::search::MissingPage;
@@ -42,8 +42,6 @@ pub(crate) struct FailedRead {
 const LOOKUPS_MAX: u32 = 64;
 /// A read that holds this many pages releases them as soon as it has ruled out another segment.
 const PAGES_HELD_MAX: usize = 16;
-/// A read fails when its segment could not be opened so many times because too many files are open.
-pub(crate) const OPEN_ATTEMPTS_MAX: u32 = 6;
 
 /// No further entry that was read ahead is verified in a turn after so many bytes: appends wait
 /// meanwhile.

@@ -15,6 +15,8 @@ use tracing::{info, warn};
 /// Background work that lacks disk space or open files is repeated after this time. So is a read
 /// that cannot open a segment.
 pub const RESOURCE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// A read fails when a file could not be opened so many times because too many files are open.
+pub(crate) const OPEN_ATTEMPTS_MAX: u32 = 6;
 
 /// Whether work waits for a resource, and how often it had to.
 #[derive(Debug, Default)]

@@ -12,8 +12,8 @@ use loggos_io::{Disk, DiskEvent, FileId, FileOptions};
 use super::page_cache::{Page, PageKey};
 use crate::error::ReadError;
 use crate::format::summary_file::{decode_pages, page_offset};
-use crate::read::reads::OPEN_ATTEMPTS_MAX;
 use crate::shared::{Op, Shared};
+use crate::space::resource_retry::OPEN_ATTEMPTS_MAX;
 use crate::types::ReadHandle;
 
 /// The most pages that are read at a time.

@@ -4,11 +4,14 @@
 //! Guarantee: a segment is ruled out only by its own ranges or by verified pages. Without either,
 //! its footer decides.
 
+use std::collections::VecDeque;
+
 use loggos_base::{LogId, Position};
 
 use super::page_cache::{PageCache, PageKey};
+use super::tree::SummaryTree;
 use crate::format::summary_file::{Directory, SummaryId, rows_from};
-use crate::index::table::Index;
+use crate::index::segment::Segment;
 
 /// The search cannot get past the segment `upto` without this page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,18 +22,21 @@ pub(crate) struct MissingPage {
 
 /// The newest segment, up to `upto`, whose footer may list the record.
 pub(crate) fn newest_candidate(
-    index: &Index,
+    segments: &VecDeque<Segment>,
+    tree: &SummaryTree,
     log: LogId,
     position: Position,
     upto: u64,
 ) -> Result<Option<u64>, MissingPage> {
-    let mut upto = upto.min(index.active().number);
-    while let Some(segment) = index.segment(upto) {
+    let start = segments[0].number;
+    let mut upto = upto.min(start + segments.len() as u64 - 1);
+    while upto >= start {
+        let segment = &segments[(upto - start) as usize];
         let next = match segment.positions.may_contain(log, position) {
             _ if !segment.is_found_by_footer() => upto - 1,
             Some(true) => upto,
             Some(false) => upto - 1,
-            None => descend(index, log, position, upto).map_err(|key| MissingPage { key, upto })?,
+            None => descend(tree, log, position, upto).map_err(|key| MissingPage { key, upto })?,
         };
         if next == upto {
             return Ok(Some(upto));
@@ -42,8 +48,12 @@ pub(crate) fn newest_candidate(
 
 /// Searches the files above `segment`, from the top. Returns the segment if none rules it out, and
 /// otherwise the earlier one at which the search continues.
-fn descend(index: &Index, log: LogId, position: Position, segment: u64) -> Result<u64, PageKey> {
-    let tree = &index.summaries;
+fn descend(
+    tree: &SummaryTree,
+    log: LogId,
+    position: Position,
+    segment: u64,
+) -> Result<u64, PageKey> {
     for directory in SummaryId::above(segment).rev().filter_map(|file| tree.directory_of(file)) {
         let child = newest_child(&tree.pages, directory, log, position, segment)?;
         let next = child.map_or(directory.file.first() - 1, |child| child.last);

@@ -42,7 +42,7 @@ pub(crate) struct SummaryWriter {
     /// Something has happened that may have created work.
     must_look: bool,
     merge: Option<Merge>,
-    /// The temporary file.
+    /// The temporary file, while it is open.
     output: Option<FileId>,
     /// The name of a file that must be removed before any other work.
     garbage: Option<String>,
@@ -53,7 +53,7 @@ pub(crate) struct SummaryWriter {
 }
 
 impl SummaryWriter {
-    /// Permits new files.
+    /// Permits new files, including those for the existing segments.
     pub(crate) fn enable(&mut self, shared: &mut Shared) {
         if !std::mem::replace(&mut self.is_enabled, true) {
             let index = &mut shared.index;

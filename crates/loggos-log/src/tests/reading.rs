@@ -10,7 +10,7 @@ use loggos_testkit::disk::{OpFault, OpKind, counts};
 
 use super::fixture::{Fixture, options};
 use super::toy_machine::{MANY_LOGS, PLAIN};
-use crate::read::reads::OPEN_ATTEMPTS_MAX;
+use crate::space::resource_retry::OPEN_ATTEMPTS_MAX;
 use crate::{
     LogOptions, NotStored, PositionLookup, RESOURCE_RETRY_INTERVAL, ReadEntry, ReadError,
     ReadHandle, ReadLimits,
