@@ -395,6 +395,23 @@ mutants! {
     SilentConsumerKept = 13 "silent-consumer-kept",
     /// A static member is still accepted after its successor has joined.
     StaticMemberUnfenced = 13 "static-member-unfenced",
+    // ---- tiering ----
+    /// A leader frees the slots of an upload before its commit is chosen.
+    DroppedBeforeCommit = 14 "dropped-before-commit",
+    /// The search for garbage does not follow references to older indexes.
+    ReferencedObjectDeleted = 14 "referenced-object-deleted",
+    /// The objects of an upload that may still be committed count as garbage.
+    UndecidedUploadDeleted = 14 "undecided-upload-deleted",
+    /// A deposed leader's upload is committed on top of its successor's version.
+    DeposedUploadCounted = 14 "deposed-upload-counted",
+    /// The cache finds a block by its offset, whatever its object.
+    WrongObjectServed = 14 "wrong-object-served",
+    /// An upload is committed without being read back.
+    UploadNotReadBack = 14 "upload-not-read-back",
+    /// The objects of a failed upload are taken for those of the upload that got their version.
+    FailedUploadKept = 14 "failed-upload-kept",
+    /// A leader holds appends back while it cannot upload.
+    AppendsWaitForStore = 14 "appends-wait-for-store",
 }
 
 impl Mutant {
@@ -470,7 +487,7 @@ mod tests {
     fn names_and_families_name_every_mutant_once() {
         for (index, mutant) in Mutant::ALL.iter().enumerate() {
             assert_eq!(Mutant::of_name(mutant.name()), Some(*mutant));
-            assert!((1..=13).contains(&mutant.family()));
+            assert!((1..=14).contains(&mutant.family()));
             assert!(!Mutant::ALL[..index].contains(mutant));
         }
         assert_eq!(Mutant::of_name("none"), None);

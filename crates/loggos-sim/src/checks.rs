@@ -17,12 +17,14 @@ pub(super) mod inspected;
 mod keys;
 mod leases;
 mod linearizability;
+mod local_retention;
 mod producers;
 mod promises;
 mod quorums;
 mod replies;
 mod rounds;
-mod stored;
+pub(super) mod stored;
+mod tier;
 mod transfers;
 mod trims;
 mod values;
@@ -35,15 +37,17 @@ pub(super) use replies::is_decided_by_slots;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use super::model::{Model, check_configuration};
 use super::plan::Plan;
 use crate::model::compressed::decompress;
+use crate::parts::bucket::{Bucket, StoreRequest};
 use crate::parts::coverage::{Branch, Check, Coverage};
 use crate::parts::history::{History, ObservedReply, ReadTimestamps};
 use crate::parts::record::Record;
 use crate::parts::time::Time;
-use loggos_base::{Ballot, Checksum, Instant, LogId, NodeId, Position, Slot};
+use loggos_base::{Ballot, Checksum, GroupId, Instant, LogId, NodeId, Position, Slot};
 use loggos_io::ConnId;
 use loggos_node::node::{AppliedSlot, Node, RecoveredState, Watermarks};
 use loggos_state::configuration_of;
@@ -90,6 +94,7 @@ pub(super) struct Checker {
     promises: promises::Promises,
     watermarks: watermarks::Watermarks,
     durability: durability::Durability,
+    tier: tier::TierObjects,
     /// When each slot was first applied.
     applied_at: Vec<Time>,
     /// The value of a newer version, which no replica may apply.
@@ -113,6 +118,7 @@ impl Checker {
             promises: promises::Promises::new(nodes, plan.founders()),
             watermarks: watermarks::Watermarks::new(nodes),
             durability: durability::Durability::default(),
+            tier: tier::TierObjects::new(GroupId(group as u16)),
             applied_at: Vec::new(),
             unknown_value: None,
         }
@@ -206,6 +212,7 @@ impl Checker {
         now: Time,
         node: NodeId,
         applied: &AppliedSlot,
+        bucket: &Bucket,
         coverage: &mut Coverage,
     ) -> Result<(), Violation> {
         let slot = applied.slot;
@@ -246,6 +253,8 @@ impl Checker {
             self.replies.chosen(now, &steps);
             self.producers.chosen(applied, &steps, coverage)?;
             self.values.chosen(applied, &steps, &self.history, coverage)?;
+            let truth = tier::Truth { model: &self.model, values: &self.values, bucket };
+            self.tier.chosen(now, &steps, &truth, coverage)?;
         }
         Ok(())
     }
@@ -312,6 +321,42 @@ impl Checker {
     /// sent and lost.
     pub(super) fn vote_regained(&mut self, node: NodeId) -> Option<BTreeMap<Slot, Ballot>> {
         self.promises.vote_regained(node)
+    }
+
+    // ---- the tier ---------------------------------------------------------------------------
+
+    /// Checks a change that is about to take effect. `archive` has every object so far.
+    ///
+    /// # Errors
+    /// When it replaces an object, or deletes one too early.
+    pub(super) fn check_store_change(
+        &self,
+        change: &StoreRequest,
+        archive: &Bucket,
+        (now, grace): (Time, Duration),
+        coverage: &mut Coverage,
+    ) -> Result<(), Violation> {
+        self.tier.check_change(change, (&self.model, archive), (now, grace), coverage)
+    }
+
+    /// Checks that the leader, whose time of day is `now_ms`, has no work left for the tier.
+    ///
+    /// # Errors
+    /// Records that are due, or an orphan.
+    pub(super) fn check_tier_at_rest(
+        &self,
+        plan: &Plan,
+        bucket: &Bucket,
+        now_ms: u64,
+    ) -> Result<(), String> {
+        local_retention::check((&self.model, &self.values, &self.agreement), plan, now_ms)?;
+        let orphan = self.tier.find_orphan(&self.model, bucket);
+        orphan.map_or(Ok(()), |name| Err(format!("{name} is an orphan")))
+    }
+
+    /// How many retained records are not in the tier.
+    pub(super) fn local_records(&self) -> u64 {
+        self.model.local_records()
     }
 
     // ---- clients ----------------------------------------------------------------------------
@@ -393,11 +438,11 @@ impl Checker {
         stored::check(node, self.values.logs(), coverage)
     }
 
-    /// The bytes of the slots that a node needs, and those of the records that it keeps, each with
-    /// its length and a command of its own.
+    /// The bytes of the slots that a node needs, and those of its local records, each with its
+    /// length and a command of its own.
     pub(super) fn needed_and_live_bytes(&self, node: &Node) -> (u64, u64) {
         let kept = self.values.logs().filter_map(|log| {
-            self.values.log(log).get(node.machine().logs().first(log)?.0 as usize..)
+            self.values.log(log).get(node.machine().logs().first_local(log)?.0 as usize..)
         });
         let live = kept.flatten().map(|record| u64::from(record.size) + 4 + 32).sum();
         (self.agreement.entry_bytes_from(node.machine().first_needed_slot()), live)

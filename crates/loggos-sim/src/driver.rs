@@ -7,3 +7,4 @@ pub(crate) mod phases;
 pub(crate) mod recovery_drill;
 pub(crate) mod scenarios;
 pub(crate) mod simulator;
+pub(crate) mod tier_operator;

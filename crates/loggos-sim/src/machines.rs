@@ -9,3 +9,5 @@ pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod sim_io;
 pub(crate) mod single_node;
+pub(crate) mod store;
+pub(crate) mod tier_worker;

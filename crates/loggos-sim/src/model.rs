@@ -18,15 +18,18 @@
 //! - An append takes effect if its log exists, has seen no higher fencing token, has the expected
 //!   tail, and permits records of that size. The first condition that does not hold decides the
 //!   error.
+//! - A commit of the tier, like a trim, only ever raises a log's first local position.
 
 pub(super) mod batch;
 pub(crate) mod compressed;
 mod copies;
 mod keys;
+pub(crate) mod objects;
 mod producers;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod tier;
 
 pub(super) use keys::KeysModel;
 pub(super) use snapshot::check_configuration;
@@ -34,10 +37,11 @@ pub(super) use snapshot::check_configuration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use self::batch::{Append, Command, Relocate};
+use self::batch::{Append, Command, Eviction, Relocate, TierCommand};
 use self::copies::Copies;
 use self::producers::Producers;
 use self::snapshot::FoundLog;
+use self::tier::Tier;
 use loggos_base::rng::Rng;
 use loggos_base::{FenceToken, LogId, Position, Sequence, SessionId, Slot, SlotLayout};
 use loggos_node::wire::ErrorCode;
@@ -85,7 +89,8 @@ fn refused(code: ErrorCode, detail: u64) -> Decision {
 pub(super) struct Step<'a> {
     pub command: Command<'a>,
     pub decided: Decision,
-    /// It appends its records now, and does not repeat an earlier result; or its copies count.
+    /// It appends its records now, and does not repeat an earlier result; or its copies or its
+    /// upload count.
     pub adds: bool,
 }
 
@@ -95,6 +100,8 @@ struct Log {
     record_bytes_max: u32,
     retention: [u64; 3],
     first: Position,
+    /// The retained records below it are in the tier.
+    first_local: Position,
     tail: Position,
     fence: FenceToken,
 }
@@ -163,6 +170,7 @@ pub(super) struct Model {
     firsts: BTreeSet<(LogId, Position)>,
     keys: KeysModel,
     producers: Producers,
+    tier: Option<Tier>,
 }
 
 /// A digest of some numbers.
@@ -175,12 +183,12 @@ fn digest_log(id: LogId, log: &Log) -> u64 {
     let name = log.name.bytes().fold(0, add);
     let Log { record_bytes_max, retention, first, tail, fence, .. } = log;
     let numbers = [u64::from(id.0), u64::from(*record_bytes_max), first.0, tail.0, fence.0, name];
-    digest(&[1, digest(&numbers), digest(retention)])
+    digest(&[1, digest(&numbers), digest(retention), log.first_local.0])
 }
 
 fn new_log(name: String, record_bytes_max: u32, retention: [u64; 3]) -> Log {
     let (first, tail, fence) = (Position(0), Position(0), FenceToken(0));
-    Log { name, record_bytes_max, retention, first, tail, fence }
+    Log { name, record_bytes_max, retention, first, first_local: first, tail, fence }
 }
 
 fn digest_session(id: SessionId, session: &Session) -> u64 {
@@ -235,7 +243,8 @@ impl Model {
             self.last_log.0.into(),
             self.last_session.0,
         ];
-        self.states.push(self.parts ^ self.producers.digest() ^ digest(&counters));
+        let tier = self.tier.as_ref().map_or(0, Tier::digest);
+        self.states.push(self.parts ^ tier ^ self.producers.digest() ^ digest(&counters));
         Ok(steps)
     }
 
@@ -268,6 +277,9 @@ impl Model {
                 let deleted = self.logs.remove(log).expect("asked in the line above");
                 self.parts ^= digest_log(*log, &deleted);
                 self.producers.delete_log(*log);
+                if let Some(tier) = &mut self.tier {
+                    tier.own_retentions.remove(log);
+                }
                 Decision::Done
             }
             Command::DeleteLog(_) => refused(ErrorCode::NoSuchLog, 0),
@@ -277,6 +289,10 @@ impl Model {
             }
             Command::Tick(after, elapsed_ms) => {
                 self.keys.tick(slot, *after, *elapsed_ms);
+                Decision::Done
+            }
+            Command::Tier(change) => {
+                adds = self.change_tier(change)?;
                 Decision::Done
             }
             Command::Members => Decision::Done,
@@ -323,7 +339,7 @@ impl Model {
         }
         let first = log.first.max(before).min(log.tail);
         self.firsts.insert((id, first));
-        self.put_log(id, Log { first, fence, ..log });
+        self.put_log(id, Log { first, first_local: log.first_local.max(first), fence, ..log });
         Decision::Trimmed { first }
     }
 
@@ -336,7 +352,7 @@ impl Model {
         }
         let Some(log) = self.logs.get(&copies.log) else { return Ok(false) };
         let slot = Slot(self.states.len() as u64 + 1);
-        self.copies.entry(copies.log).or_default().relocate(slot, copies, log.first..log.tail)
+        self.copies.entry(copies.log).or_default().relocate(slot, copies, log.first_local..log.tail)
     }
 
     /// When a record arrived, in milliseconds since 1970.
@@ -392,6 +408,73 @@ impl Model {
         }
         self.records += u64::from(records);
         Decision::Appended { first, records }
+    }
+
+    // ---- the tier ---------------------------------------------------------------------------
+
+    /// Returns whether the command is a commit that counts.
+    fn change_tier(&mut self, command: &TierCommand<'_>) -> Result<bool, String> {
+        match (&mut self.tier, command) {
+            (None, TierCommand::Configure(settings)) => {
+                self.tier = Some(Tier::new(settings.clone()))
+            }
+            (Some(tier), TierCommand::Configure(settings)) => tier.settings = settings.clone(),
+            (Some(tier), TierCommand::SetLocalRetention(log, local)) => {
+                match local.filter(|_| self.logs.contains_key(log)) {
+                    Some(local) => tier.own_retentions.insert(*log, local),
+                    None => tier.own_retentions.remove(log),
+                };
+            }
+            (Some(tier), TierCommand::Commit { base_version, root, evictions })
+                if *base_version == tier.version =>
+            {
+                (tier.version, tier.root) = (tier.version + 1, root.to_vec());
+                for eviction in evictions {
+                    self.evict(*eviction).map_err(|why| format!("{eviction:?}: {why}"))?;
+                }
+                return Ok(true);
+            }
+            _ => {}
+        }
+        Ok(false)
+    }
+
+    fn evict(&mut self, eviction: Eviction) -> Result<(), String> {
+        let Eviction { log: id, end, rest_from, rest_ms } = eviction;
+        let Some(log) = self.logs.get(&id).filter(|log| log.first_local <= end).cloned() else {
+            return Ok(());
+        };
+        if end > log.tail {
+            return Err(format!("the log ends at {}", log.tail));
+        }
+        if let Some(arrived_ms) = self.timestamp(id, end).filter(|at| *at < rest_ms) {
+            return Err(format!("the next record arrived at {arrived_ms}"));
+        }
+        self.copies.entry(id).or_default().check(end..end.plus(1), rest_from)?;
+        self.put_log(id, Log { first_local: end, ..log });
+        Ok(())
+    }
+
+    pub(super) fn tier(&self) -> Option<&Tier> {
+        self.tier.as_ref()
+    }
+
+    /// The positions from a log's first one to its first local one.
+    pub(super) fn tiered(&self, log: LogId) -> Option<Range<Position>> {
+        self.logs.get(&log).map(|log| log.first..log.first_local)
+    }
+
+    pub(super) fn local_records(&self) -> u64 {
+        self.logs.values().map(|log| log.tail.0 - log.first_local.0).sum()
+    }
+
+    pub(super) fn was_relocated(&self, log: LogId, position: Position) -> bool {
+        self.copies.get(&log).is_some_and(|copies| copies.was_relocated(position))
+    }
+
+    /// The lowest slot that the records of a log need, from the existing one at `first` on.
+    pub(super) fn lowest_slot(&self, log: LogId, first: Position) -> Slot {
+        self.copies[&log].lowest_slot(first).expect("the record exists")
     }
 
     // ---- sessions ---------------------------------------------------------------------------

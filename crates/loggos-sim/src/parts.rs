@@ -1,5 +1,6 @@
 //! The building blocks of a run: time, hosts, records, histories and counters.
 
+pub(crate) mod bucket;
 pub mod coverage;
 pub mod fault_class;
 pub mod history;

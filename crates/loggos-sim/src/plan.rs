@@ -8,6 +8,7 @@ mod focus;
 mod replica;
 pub(super) mod scenario;
 mod stream;
+mod tier;
 mod workload;
 
 pub(super) use environment::CONSTANT_FAULTS;
@@ -15,6 +16,7 @@ pub use environment::Environment;
 pub use focus::Focus;
 pub(super) use replica::LogPlan;
 pub(super) use stream::Stream;
+pub(super) use tier::TierPlan;
 pub(super) use workload::Workload;
 
 use std::time::Duration;
@@ -105,6 +107,8 @@ pub struct Plan {
     /// The most operations of each client.
     pub operations_max: u64,
     pub environment: Environment,
+    /// Applies if the plan has [`Fault::Tiered`].
+    pub tier: TierPlan,
 }
 
 fn pick<T: Copy>(rng: &mut Rng, values: &[T]) -> T {
@@ -179,17 +183,30 @@ impl Plan {
             strikes_max: limits.strikes_max,
             operations_max: limits.operations_max.min(operations),
             environment: Environment::default(),
+            tier: TierPlan::draw(seed),
         };
         plan.widen_network();
         match scenario::class_of(seed).filter(|_| limits.focus.is_none()) {
             _ if limits.repeated != FaultSet::NONE => {
                 (plan.drawn, plan.faults) = (limits.repeated, limits.repeated);
                 plan.strike_every = REPEATED_EVERY;
+                if tier::CLASSES.iter().any(|class| limits.repeated.has(*class)) {
+                    plan.faults = plan.faults.with(Fault::Tiered);
+                }
             }
             Some(class) => scenario::shape(&mut plan, class, limits),
-            None => environment::shape(&mut plan, limits),
+            None => {
+                environment::shape(&mut plan, limits);
+                let of_tier = tier::draw_classes(seed, limits.focus == Some(Focus::Tiering));
+                plan.drawn = plan.drawn.union(of_tier);
+                plan.faults = plan.faults.union(of_tier.intersection(limits.faults));
+            }
         }
         plan
+    }
+
+    pub(crate) fn has_tier(&self) -> bool {
+        self.faults.has(Fault::Tiered)
     }
 
     /// The most bytes that the clients have in flight.
@@ -323,7 +340,7 @@ fn draw_faults(rng: &mut Rng) -> FaultSet {
         Fault::AllDisksFull,
         Fault::MembersChanged,
     ];
-    let own_streams = own_streams.into_iter().chain(environment::classes());
+    let own_streams = own_streams.into_iter().chain(environment::classes()).chain(tier::CLASSES);
     for fault in own_streams.fold(FaultSet::all(), FaultSet::without).iter() {
         let coin = rng.below(100);
         let chance = match mode {

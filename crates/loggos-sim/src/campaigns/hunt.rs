@@ -124,6 +124,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         Mutant::CutForgottenEarly => Some(Focus::LostVotes),
         Mutant::StopWithoutTransfer => Some(Focus::Stops),
         Mutant::ReleaseOfLaterLeases => Some(Focus::Transfers),
+        _ if mutant.family() == 14 => Some(Focus::Tiering),
         _ => None,
     }
 }

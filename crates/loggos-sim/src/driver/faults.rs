@@ -12,6 +12,7 @@ mod newer_version;
 mod silent_failures;
 pub(crate) mod stops;
 mod targeted;
+mod tiering;
 pub(crate) mod wrong_disks;
 
 use std::time::Duration;
@@ -27,6 +28,7 @@ use newer_version::NewerVersion;
 use silent_failures::SilentFailures;
 use stops::CleanStops;
 use targeted::TargetedFaults;
+use tiering::TieringFaults;
 
 pub(crate) use targeted::start_waits_until;
 
@@ -52,6 +54,7 @@ pub(crate) struct Faults {
     moves: Moves,
     pub silent_failures: SilentFailures,
     pub targeted: TargetedFaults,
+    pub tiering: TieringFaults,
     pub newer_version: NewerVersion,
 }
 
@@ -63,6 +66,7 @@ impl Faults {
             moves: Moves::new(plan),
             silent_failures: SilentFailures::new(plan),
             targeted: TargetedFaults::new(plan),
+            tiering: TieringFaults::new(plan),
             newer_version: NewerVersion::default(),
         }
     }

@@ -14,6 +14,8 @@
 //! - Once these are abandoned it holds every record, so members can be added again.
 //! - The kept positions can be read. Exactly the missing records are marked as lost, and the others
 //!   that it had applied have their content and their timestamp.
+//! - It reads tiered records, and changes nothing in the old cluster's store. Its copy of the store
+//!   keeps deleted objects, as if the recovery took place within the grace period.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -88,8 +90,13 @@ impl RecoveryDrill {
         let Some(mut survivor) = Survivor::recover(node, cluster.plan()).map_err(violation)? else {
             return Ok(());
         };
+        survivor.lone.connect_tier(&cluster.plan().tier);
+        survivor.lone.bucket = cluster.store().archive().clone();
         let had_gaps = !survivor.missing().is_empty();
         survivor.check(&cluster.checkers()[0]).map_err(violation)?;
+        if survivor.lone.bucket != *cluster.store().archive() {
+            return Err(violation("it has changed the old cluster's store".to_owned()));
+        }
         cluster.hit(Check::RecoveryDrilled);
         cluster.count(Check::RecoveryHadGaps, had_gaps.into());
         Ok(())

@@ -15,6 +15,7 @@ use super::operator::{self, Operator};
 use super::phases::{Phases, Standstill};
 use super::recovery_drill::RecoveryDrill;
 use super::scenarios::Scenario;
+use super::tier_operator::TierOperator;
 use crate::checks::Violation;
 use crate::machines::cluster::{Cluster, Phase, SimEvent};
 use crate::machines::node::DownReason;
@@ -31,6 +32,7 @@ pub(crate) struct Simulator {
     cluster: Cluster,
     founding: Founding,
     operator: Operator,
+    tier_operator: TierOperator,
     faults: Faults,
     drill: RecoveryDrill,
     scenario: Scenario,
@@ -46,6 +48,7 @@ impl Simulator {
         Founding::schedule(&mut cluster);
         Simulator {
             operator: Operator::new(cluster.plan()),
+            tier_operator: TierOperator::new(cluster.plan()),
             drill: RecoveryDrill::new(cluster.plan()),
             cluster,
             founding,
@@ -153,6 +156,12 @@ impl Simulator {
             SimEvent::StartNode(node) => self.start_node(node)?,
             SimEvent::ClientTurn { client, number } => cluster.client_turn(client, number)?,
             SimEvent::ChangeMembers => self.operator.act(cluster)?,
+            SimEvent::ChangeTier => self.tier_operator.act(cluster),
+            SimEvent::Store(event) => {
+                if let Some(node) = cluster.on_store_event(*event)? {
+                    self.run_tier_workers(node);
+                }
+            }
             SimEvent::InitCluster => self.founding.request(cluster)?,
             SimEvent::Strike(injector) => {
                 self.faults.strike(cluster, injector, self.founding.is_complete())?;
@@ -170,6 +179,7 @@ impl Simulator {
     fn begin(&mut self) {
         let cluster = &mut self.cluster;
         self.operator.begin(cluster);
+        self.tier_operator.begin(cluster);
         cluster.start_clients();
         self.faults.begin(cluster);
         self.scenario = Scenario::new(cluster);
@@ -258,8 +268,15 @@ impl Simulator {
             Some(process) if process.has_stopped() => stops::on_stopped(cluster, node),
             Some(_) => {
                 cluster.schedule_next_turn(node);
+                self.run_tier_workers(node);
                 Ok(())
             }
+        }
+    }
+
+    fn run_tier_workers(&mut self, node: usize) {
+        for step in self.cluster.run_tier_workers(node) {
+            self.faults.tiering.after_step(&mut self.cluster, node, step);
         }
     }
 

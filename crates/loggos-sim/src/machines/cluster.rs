@@ -3,7 +3,7 @@
 //!
 //! The simulator owns it, takes the events from its queue and decides what happens. Faults,
 //! scenarios and phases reach the machines only through the methods here. `nodes` has the methods
-//! for nodes, and `clients` those for clients and deliveries.
+//! for nodes, `clients` those for clients and deliveries, and `tier` those for the object store.
 
 mod active_faults;
 mod clients;
@@ -11,10 +11,12 @@ pub(crate) mod event;
 mod holdings;
 mod nodes;
 mod refusals;
+mod tier;
 mod votes;
 
 pub(crate) use event::{FaultStep, FaultTarget, Injector, SimEvent};
 pub(crate) use nodes::RESTART_MAX;
+pub(crate) use tier::TierStep;
 
 use std::time::Duration;
 
@@ -25,6 +27,7 @@ use super::clock::RATE_TRUE;
 use super::library::LibraryClients;
 use super::network::{Blackhole, NetEvent, Network};
 use super::node::{CLUSTER, SimNode};
+use super::store::SimStore;
 use crate::checks::bounds::Bounds;
 use crate::checks::{Checker, Epochs, Violation};
 use crate::parts::coverage::{Counter, Coverage};
@@ -55,6 +58,7 @@ pub(crate) struct Cluster {
     plan: Plan,
     schedule: Schedule<SimEvent>,
     network: Network,
+    store: SimStore,
     nodes: Vec<SimNode>,
     /// The nodes whose disks may lie and be corrupted: a minority.
     corruptible: Vec<bool>,
@@ -94,6 +98,7 @@ impl Cluster {
         Cluster {
             schedule,
             network,
+            store: SimStore::new(&plan),
             nodes,
             corruptible,
             clients: make_clients(&plan),

@@ -13,8 +13,11 @@ use loggos_protocol::{LOST_HEADER, Records};
 use super::network::{Chunk, NetCommand};
 use super::sim_io::SimIo;
 use super::single_node::address;
+use super::tier_worker::{Call, TierWorker};
+use crate::parts::bucket::Bucket;
 use crate::parts::record::Record;
 use crate::parts::time::Time;
+use crate::plan::TierPlan;
 
 /// Between two turns at least.
 const STEP_NS_MIN: u64 = 1000;
@@ -39,11 +42,14 @@ type Submitted = Result<RequestId, ((), SubmitError)>;
 pub(crate) struct LoneNode {
     pub io: SimIo,
     pub server: Server,
+    /// The content of the tier's store.
+    pub bucket: Bucket,
     now: u64,
     events: Vec<Event<Chunk>>,
     conn: ConnId,
     client: ClientConnection<()>,
     reply: Option<Reply>,
+    tier_worker: Option<TierWorker>,
 }
 
 impl LoneNode {
@@ -52,7 +58,22 @@ impl LoneNode {
         let conn = io.port.next_conn();
         io.inbox.push(Event::Accepted { conn, from: address() });
         let client = ClientConnection::of_group(None, server.node().options().group, 8);
-        LoneNode { io, server, now: 1, events: Vec::new(), conn, client, reply: None }
+        LoneNode {
+            io,
+            server,
+            now: 1,
+            events: Vec::new(),
+            conn,
+            client,
+            reply: None,
+            tier_worker: None,
+            bucket: Bucket::default(),
+        }
+    }
+
+    /// Connects the node to a store that answers at once.
+    pub(crate) fn connect_tier(&mut self, plan: &TierPlan) {
+        self.tier_worker = Some(TierWorker::connect(self.server.node_mut(), plan));
     }
 
     pub(crate) fn node(&self) -> &Node {
@@ -80,15 +101,29 @@ impl LoneNode {
                 self.io.inbox.push(Event::Received { conn: self.conn, chunk });
             }
             self.turn();
+            let is_idle = !self.run_tier_worker() && self.io.inbox.is_empty();
             let disk = self.io.disk.next_completion_at().map_or(end, |at| at.0);
             let own = match self.server.wait(self.now()) {
                 Wait::No => self.now,
                 Wait::AtMost(span) => self.now + span.as_nanos() as u64,
             };
-            let next = if self.io.inbox.is_empty() { disk.min(own) } else { self.now };
+            let next = if is_idle { disk.min(own) } else { self.now };
             self.now = next.max(self.now + STEP_NS_MIN).min(end);
         }
         is_reached(self)
+    }
+
+    /// Returns whether the worker or the node has more to do.
+    fn run_tier_worker(&mut self) -> bool {
+        let Some(worker) = &mut self.tier_worker else { return false };
+        let output = worker.run();
+        let is_busy = output.has_results || !output.calls.is_empty();
+        for (call, responder) in output.calls {
+            if let Call::Request(request) = call {
+                responder.respond(self.bucket.execute(&request));
+            }
+        }
+        is_busy
     }
 
     fn turn(&mut self) {
@@ -132,7 +167,7 @@ impl LoneNode {
         self.reply.take().expect("every request is answered")
     }
 
-    /// Reads some records of a log, from the node's own disk.
+    /// Reads some records of a log, from the node's own disk or its tier.
     pub(crate) fn read(&mut self, log: LogId, from: Position) -> Reply {
         let log = LogId::of_group(self.node().options().group, log);
         let (records_max, bytes_max, level) = (64, 1 << 20, ReadLevel::Local);

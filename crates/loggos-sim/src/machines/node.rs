@@ -254,8 +254,7 @@ impl SimNode {
             Ok(nodes) => {
                 let listening = Net::listen(&mut io, address_of(self.host));
                 listening.expect("the simulated network listens on every address");
-                let limits = plan.environment.limits.server;
-                let serve = |(node, pool)| process::serve(node, pool, limits, now, &self.clock);
+                let serve = |(node, pool)| process::serve(node, pool, plan, now, &self.clock);
                 let groups = nodes.into_iter().map(serve).collect();
                 self.disk_health.end_start(&io.disk);
                 self.process = Some(Process::new(groups, io));

@@ -10,8 +10,11 @@ use loggos_base::records::{HeaderList, RecordParts};
 use loggos_base::{FenceToken, LogId, Position, Sequence, SessionId, Slot};
 use loggos_protocol::ProducerBatch;
 use loggos_protocol::kv::SpaceRequest;
+use loggos_protocol::tier::{LocalRetention, TierSettings};
 
 const MAGIC: &[u8] = b"LGB1";
+/// Takes the place of a retention in a command that changes the tier.
+const TIER_MARKER: &[u8] = &[0xff; 24];
 
 /// A command of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +57,25 @@ pub(crate) enum Command<'a> {
     ChangeKeys(Box<SpaceRequest>),
     /// How many ticks it follows, and how many milliseconds have passed.
     Tick(u64, u64),
+    Tier(TierCommand<'a>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum TierCommand<'a> {
+    Configure(TierSettings),
+    SetLocalRetention(LogId, Option<LocalRetention>),
+    Commit { base_version: u64, root: &'a [u8], evictions: Vec<Eviction> },
+}
+
+/// The records of a log below `end` have moved to the tier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Eviction {
+    pub log: LogId,
+    pub end: Position,
+    /// The record at `end` is said to be in this slot or a later one.
+    pub rest_from: Slot,
+    /// It is said to have arrived at this time or later.
+    pub rest_ms: u64,
 }
 
 /// Copies of kept records.
@@ -109,6 +131,19 @@ impl<'a> Bytes<'a> {
     pub(super) fn number(&mut self, size: usize) -> Result<u64, String> {
         Ok(self.take(size)?.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
+
+    /// A number with seven bits in each byte, the lowest first.
+    pub(super) fn varint(&mut self) -> Result<u64, String> {
+        let size = self.0.iter().take_while(|byte| **byte >= 0x80).count() + 1;
+        let bytes = self.take(size)?.iter().rev();
+        Ok(bytes.fold(0, |number, byte| number << 7 | u64::from(byte & 0x7f)))
+    }
+
+    /// Bytes that follow their size, which is a varint.
+    pub(super) fn sized(&mut self) -> Result<&'a [u8], String> {
+        let size = self.varint()?;
+        self.take(size as usize)
+    }
 }
 
 /// The log's time, the time of day and the commands of a value; nothing for the empty one, which is
@@ -150,7 +185,7 @@ pub(super) fn read_producer(block: &mut Bytes<'_>) -> Result<Option<ProducerBatc
     Ok(Some(ProducerBatch { producer: block.number(8)?, epoch, first_sequence }))
 }
 
-fn read_record<'a>(block: &mut Bytes<'a>) -> Result<RecordParts<'a>, String> {
+pub(super) fn read_record<'a>(block: &mut Bytes<'a>) -> Result<RecordParts<'a>, String> {
     let length = block.number(4)?;
     let mut bytes = Bytes(block.take((length & 0x7fff_ffff) as usize)?);
     if length >> 31 == 0 {
@@ -179,6 +214,40 @@ fn read_relocate<'a>(log: LogId, block: &mut Bytes<'a>) -> Result<Relocate<'a>, 
         }
     }
     Ok(Relocate { log, first, rest_from, records })
+}
+
+/// The age and the size, each as a flag and then, if that is set, a varint.
+pub(super) fn read_local_retention(bytes: &mut Bytes<'_>) -> Result<LocalRetention, String> {
+    let mut limit = || (bytes.varint()? == 1).then(|| bytes.varint()).transpose();
+    Ok(LocalRetention { age_s: limit()?, bytes: limit()? })
+}
+
+pub(super) fn read_settings(bytes: &mut Bytes<'_>) -> Result<TierSettings, String> {
+    let mut settings = TierSettings::new(String::from_utf8_lossy(bytes.sized()?));
+    settings.local = read_local_retention(bytes)?;
+    (settings.flush_ms, settings.grace_ms) = (bytes.varint()?, bytes.varint()?);
+    Ok(settings)
+}
+
+fn read_eviction(block: &mut Bytes<'_>) -> Result<Eviction, String> {
+    let (log, end) = (LogId(block.varint()? as u32), Position(block.varint()?));
+    let _bytes = block.varint()?;
+    Ok(Eviction { log, end, rest_from: Slot(block.varint()?), rest_ms: block.varint()? })
+}
+
+fn read_tier_command<'a>(log: LogId, block: &mut Bytes<'a>) -> Result<TierCommand<'a>, String> {
+    block.take(TIER_MARKER.len())?;
+    Ok(match block.varint()? {
+        0 => TierCommand::Configure(read_settings(block)?),
+        1 => TierCommand::SetLocalRetention(log, None),
+        2 => TierCommand::SetLocalRetention(log, Some(read_local_retention(block)?)),
+        3 => {
+            let (base_version, root, count) = (block.varint()?, block.sized()?, block.varint()?);
+            let evictions = (0..count).map(|_| read_eviction(block)).collect::<Result<_, _>>()?;
+            TierCommand::Commit { base_version, root, evictions }
+        }
+        other => return Err(format!("change {other} of the tier")),
+    })
 }
 
 fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
@@ -217,6 +286,9 @@ fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
         6 | 10 => {
             block.0 = &[];
             Command::Members
+        }
+        8 if size > TIER_MARKER.len() && block.0.starts_with(TIER_MARKER) => {
+            Command::Tier(read_tier_command(log, &mut block)?)
         }
         8 => Command::SetRetention { log, retention: read_retention(&mut block)? },
         7 => Command::Trim { log, fence, before: Position(block.number(8)?) },

@@ -25,22 +25,32 @@ pub(crate) fn decompress(value: &[u8]) -> Result<Option<Vec<u8>>, String> {
             _ => size,
         };
         plain.extend_from_slice(block.take(records_at)?);
-        while !block.0.is_empty() {
-            let length = Bytes(block.0).number(4)?;
-            let piece = block.take(4 + (length & 0x3fff_ffff) as usize)?;
-            if length >> 30 == 1 {
-                let result = CompressedBlock::parse(piece).and_then(|of| of.decompress(&mut plain));
-                result.map_err(|error| error.to_string())?;
-                has_changed = true;
-            } else {
-                plain.extend_from_slice(piece);
-            }
-        }
+        has_changed |= decompress_records(block, &mut plain)?;
         set_size(&mut plain, size_at, block_at);
         plain.resize(plain.len().next_multiple_of(8), 0);
     }
     set_size(&mut plain, 16, 0);
     Ok(has_changed.then_some(plain))
+}
+
+/// Appends the records of `block` to `plain`. Returns whether any were compressed.
+pub(super) fn decompress_records(
+    mut block: Bytes<'_>,
+    plain: &mut Vec<u8>,
+) -> Result<bool, String> {
+    let mut has_compressed = false;
+    while !block.0.is_empty() {
+        let length = Bytes(block.0).number(4)?;
+        let piece = block.take(4 + (length & 0x3fff_ffff) as usize)?;
+        if length >> 30 == 1 {
+            let result = CompressedBlock::parse(piece).and_then(|of| of.decompress(plain));
+            result.map_err(|error| error.to_string())?;
+            has_compressed = true;
+        } else {
+            plain.extend_from_slice(piece);
+        }
+    }
+    Ok(has_compressed)
 }
 
 /// Writes the number of bytes from `start` on into the field at `field_at`.

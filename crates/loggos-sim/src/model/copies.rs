@@ -1,7 +1,7 @@
 //! The model's view of compaction: the slot with the newest copy of every single record.
 //!
 //! Owned by [`super::Model`]. Copies count if they continue where the last ones of their log ended,
-//! or begin at the log's first record while no older copies are left after that end.
+//! or begin at the log's first local record while no older copies are left after that end.
 //!
 //! Property: neither a command nor a state ever says that a kept record is in a later slot than its
 //! newest copy. Nodes drop slots based on these claims.
@@ -52,6 +52,15 @@ impl Copies {
             (self.last_end, self.end_max) = (end, end_max.max(end));
         }
         Ok(counts)
+    }
+
+    pub(super) fn was_relocated(&self, position: Position) -> bool {
+        position < self.end_max
+    }
+
+    /// The lowest slot that the records from `first` on need.
+    pub(super) fn lowest_slot(&self, first: Position) -> Option<Slot> {
+        self.newest[first.0 as usize..].iter().min().copied()
     }
 
     /// Checks that none of these records, as far as they exist, is only in slots below `from`.

@@ -7,7 +7,7 @@
 //! retention, u64 first, u8 slots with its records, each u64 slot, u64 position, 16 bytes more, u16
 //! size of the name, name; u64 last session, u32 sessions, each u64 number, u32 time-out, u32
 //! window, u128 nonce, u64 last use, u64 last sequence, u32 results, each u32 kind, u32, u64; u32
-//! checksum.
+//! checksum. Version 9 adds the tier after the tokens, and a first local record to some logs.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,6 +16,7 @@ use loggos_base::{Configuration, FenceToken, LogId, Position, Sequence, SessionI
 use loggos_node::wire::ErrorCode;
 
 use super::batch::{Bytes, read_retention};
+use super::tier::Tier;
 use super::{Decision, Log, Session, digest, digest_log, digest_session, refused};
 
 /// A state, as far as the model knows it.
@@ -28,6 +29,7 @@ pub(super) struct Found {
     // For people:
     _records: u64,
     _time_ms: u64,
+    _tier: Option<Tier>,
     pub logs: Vec<FoundLog>,
     _sessions: Vec<(SessionId, Session)>,
 }
@@ -47,7 +49,7 @@ pub(super) struct FoundLog {
 pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     let bytes = &mut Bytes(state);
     let version = match (bytes.take(4)?, bytes.number(2)?) {
-        (b"LgM1", version @ (4 | 6..=8)) => version,
+        (b"LgM1", version @ (4 | 6..=9)) => version,
         _ => return Err("it does not start as a state does".to_owned()),
     };
     let size = bytes.number(2)?;
@@ -59,10 +61,12 @@ pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     bytes.take(hashes * 16)?;
     // The table of tokens, which is empty.
     bytes.take(if version >= 6 { 12 } else { 0 })?;
+    let tier = (version >= 9).then(|| Tier::read(bytes)).transpose()?;
     let (has_keys, mut parts) = match version {
-        8 => (bytes.number(1)? == 1, super::producers::read_digest(bytes)?),
+        8.. => (bytes.number(1)? == 1, super::producers::read_digest(bytes)?),
         _ => (version >= 6, 0),
     };
+    parts ^= tier.as_ref().map_or(0, Tier::digest);
     let last_log = bytes.number(4)?;
     let mut logs = Vec::new();
     for _ in 0..bytes.number(4)? {
@@ -83,7 +87,15 @@ pub(super) fn read(state: &[u8]) -> Result<Found, String> {
         return Err(format!("{} bytes stand behind it", bytes.0.len()));
     }
     let digest = parts ^ digest(&[records, time_ms, timestamp_ms, last_log, last_session]);
-    Ok(Found { applied, digest, _records: records, _time_ms: time_ms, logs, _sessions: sessions })
+    Ok(Found {
+        applied,
+        digest,
+        _records: records,
+        _time_ms: time_ms,
+        _tier: tier,
+        logs,
+        _sessions: sessions,
+    })
 }
 
 /// Checks that a state has this configuration.
@@ -109,14 +121,19 @@ fn read_log(bytes: &mut Bytes<'_>) -> Result<FoundLog, String> {
     let first = Position(bytes.number(8)?);
     let mut slots = Vec::new();
     let count = bytes.number(1)?;
-    for _ in 0..count % 128 {
+    for _ in 0..count % 64 {
         slots.push((Slot(bytes.number(8)?), Position(bytes.number(8)?)));
+        bytes.take(16)?;
+    }
+    let mut first_local = first;
+    if count & 64 != 0 {
+        first_local = Position(bytes.number(8)?);
         bytes.take(16)?;
     }
     let mut runs = Vec::new();
     if count >= 128 {
         // Relocated records: two positions divide the log, and a slot follows for each part.
-        let ends = [first, Position(bytes.number(8)?), Position(bytes.number(8)?), tail];
+        let ends = [first_local, Position(bytes.number(8)?), Position(bytes.number(8)?), tail];
         for part in ends.windows(2) {
             runs.push((part[0]..part[1], Slot(bytes.number(8)?)));
         }
@@ -125,7 +142,7 @@ fn read_log(bytes: &mut Bytes<'_>) -> Result<FoundLog, String> {
     let name = String::from_utf8_lossy(bytes.take(size)?).into_owned();
     Ok(FoundLog {
         id,
-        log: Log { name, record_bytes_max, retention, first, tail, fence },
+        log: Log { name, record_bytes_max, retention, first, first_local, tail, fence },
         slots,
         runs,
     })

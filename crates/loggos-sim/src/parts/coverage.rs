@@ -193,6 +193,18 @@ named! {
         EndedReceiving = "process ended while it received a snapshot",
         EndedInstalling = "process ended while it installed a snapshot",
         EndedBackfilling = "process ended while it fetched what a snapshot covers",
+        TierCommitStale = "commit of a deposed leader's upload ignored",
+        RelocatedTiered = "relocated records moved to the tier",
+        MergeCopied = "entry copied into a merged index",
+        MergeReferred = "older page referred to by a merged index",
+        TierCacheHit = "tiered block found in the cache",
+        TierCacheMissed = "tiered block fetched for a read",
+        TierJobFailed = "upload, read or collection in the tier failed",
+        StruckInUpload = "node struck during an upload",
+        StruckInCommit = "node struck between an upload and its commit",
+        StruckInReclaim = "node struck between a commit and the reclaiming of segments",
+        StruckInSearch = "node struck while it searches for garbage",
+        StruckInDeletion = "node struck while it deletes objects",
     }
 }
 
@@ -262,6 +274,11 @@ named! {
         RestReached = "whole cluster at rest",
         RestWithoutRestart = "whole cluster at rest though no node was started again",
         PreferredLeads = "preferred leaders found in their places",
+        ManifestChecked = "chosen manifest found to reach every tiered record",
+        TieredRecordChecked = "record in the store found to be the chosen one",
+        DeletionChecked = "deleted object found to be unused",
+        AppendedWithoutStore = "appends found to succeed while the store is down",
+        TierAtRest = "tier found caught up and without orphans",
     }
 }
 

@@ -131,6 +131,20 @@ named! {
         SnapshotStruck = "node struck while it gets a snapshot",
         TargetStalled = "transfer to a node whose disk stands still",
         MembersChanged = "change of the members proposed",
+        Tiered = "records move to a tier",
+        TieringStruck = "node struck between two steps of tiering",
+        StoreSlow = "store slow for a while",
+        StoreDown = "store down for a while",
+        StoreDenies = "store denies access for a while",
+        StoreLeftDown = "store left down until appends have succeeded",
+        StoreFailsWithEffect = "store fails a request that takes effect later",
+        StoreRepeats = "store repeats a request later",
+        StoreListsStale = "store returns a stale listing",
+        StoreFlipsBit = "store returns a flipped bit",
+        StoreTruncates = "store returns too few bytes",
+        StoreHidesObject = "store reports an object as missing",
+        StoreMixesObjects = "store returns another object",
+        StoreDamagesWrite = "store acknowledges a truncated object",
     }
 }
 

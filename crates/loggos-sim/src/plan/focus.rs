@@ -28,6 +28,8 @@ named! {
         Members = "members",
         Replacement = "replacement",
         ConsumerGroups = "consumer-groups",
+        // Never drawn, because a plan with any focus may have a tier.
+        Tiering = "tiering",
         WrongDisks = "wrong-disks",
         OldCopies = "old-copies",
         LostVotes = "lost-votes",
@@ -57,7 +59,7 @@ impl Focus {
         use Focus::*;
         let twice = [Transfers, ReadErrors];
         let thrice = [RuinedDisks, LyingDisks, Recoveries, Stops, WrongDisks, Scans];
-        pick(rng, &[&Focus::ALL[3..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
+        pick(rng, &[&Focus::ALL[4..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
     }
 
     /// Draws one of those whose events are the rarest, or none.
@@ -77,6 +79,7 @@ impl Focus {
             Focus::Members => &[MembersChanged],
             Focus::Replacement => &[MembersChanged, LogTrimmed],
             Focus::ConsumerGroups => &[Kill, PowerCutAll, Pause, PartitionIsolate, ConnectionReset],
+            Focus::Tiering => &[TieringStruck, LogTrimmed, LogsManaged, Kill, PartitionIsolate],
             Focus::OldCopies => &[DiskOldCopy],
             Focus::LostVotes => &[PowerCutAllBitRot],
             Focus::Transfers => &[TransferStruck, TransferDelayed],
@@ -136,6 +139,7 @@ impl Focus {
                 (plan.strike_every, plan.environment.replaces_founders) = (timeout * 2, true);
             }
             Focus::ConsumerGroups => shape_consumer_group(plan, limits),
+            Focus::Tiering => shape_tiering(plan, rng),
             Focus::OldCopies => plan.nodes = 5,
             Focus::Recoveries => (plan.nodes, plan.groups) = (5, 1),
             Focus::StalledTargets => (plan.groups, plan.core.disk_stall_timeout) = (1, timeout),
@@ -253,6 +257,18 @@ fn shape_consumer_group(plan: &mut Plan, limits: &Limits) {
     plan.session_limits = Default::default();
     (plan.groups, plan.safety) = (1, SAFETY * 2 / 3);
     plan.environment.has_consumer_group = true;
+}
+
+/// Segments are reclaimed soon after a commit, and compaction competes for the same records.
+fn shape_tiering(plan: &mut Plan, rng: &mut Rng) {
+    shape_compaction(plan);
+    (plan.nodes, plan.groups) = (pick(rng, &[1, 3, 3, 3, 5]), pick(rng, &[1, 1, 2]));
+    (plan.safety, plan.strike_every) = (SAFETY * 2 / 3, plan.core.election_timeout * 12);
+    plan.cache_bytes_max = plan.cache_bytes_max.min(64 * KIB);
+    plan.tier.raises_level = true;
+    // It would end the run before the tier must catch up.
+    plan.faults = plan.faults.without(Fault::NewerCommand);
+    plan.drawn = plan.drawn.without(Fault::NewerCommand);
 }
 
 /// The members change among so many nodes.

@@ -45,6 +45,8 @@ pub(crate) enum Stream {
     Members = 9 << 40,
     /// Whether and when `loggos recover` is tried on a copy of a disk.
     Drill = 10 << 40,
+    /// The tier's sizes. Its fault classes, its store, its operator and its strikes follow.
+    Tier = 20 << 40,
     /// The first client's workload; the others follow.
     Client = 0x100,
     /// The first node's disk; the others follow.

@@ -4,11 +4,17 @@ use std::time::Duration;
 
 use loggos_base::limits::KIB;
 use loggos_base::rng::Rng;
-use loggos_base::{AppendConditions, LogId, Retention};
+use loggos_base::{AppendConditions, ClusterId, LogId, Position, Retention};
+use loggos_node::node::TieringOptions;
 use loggos_node::wire::ErrorCode;
+use loggos_protocol::tier::TierSettings;
+use loggos_state::{Command, TierChange};
 
+use crate::driver::tier_operator::NOBODY;
 use crate::machines::lone_node::LoneNode;
 use crate::machines::single_node::{restart, start};
+use crate::parts::bucket::StoreRequest;
+use crate::plan::TierPlan;
 
 /// Twelve segments, and what checkpoints need.
 const DISK_BYTES_MORE: u64 = (12 * 64 + 80) * KIB as u64;
@@ -49,6 +55,39 @@ fn retention_heals_a_full_disk() {
             assert_eq!(lone.append(&RECORD), Ok(()), "{retention:?}, after {count} appends");
             lone.run_until(Duration::from_millis(200), |_| false);
         }
+    }
+}
+
+#[test]
+fn tiering_heals_a_disk_that_filled_while_uploads_failed() {
+    for round_bytes in [32 * KIB, TieringOptions::default().round_bytes] {
+        let (servers, mut io) = start(1);
+        let capacity = io.disk.used_bytes() + DISK_BYTES_MORE;
+        io.disk.set_capacity(capacity);
+        let mut lone = LoneNode::leading((servers, io));
+        let mut plan = TierPlan::draw(0);
+        plan.options.round_bytes = round_bytes;
+        lone.connect_tier(&plan);
+        let mut settings = TierSettings::new("file:///tier");
+        (settings.local.bytes, settings.flush_ms) = (Some(128 * KIB as u64), 1000);
+        let (now, block) = (lone.now(), TierChange::Configure(settings).encode());
+        let command = Command::new(TierChange::KIND, LogId(0), &block);
+        lone.server.node_mut().submit(now, NOBODY, &command).unwrap();
+        // Uploads fail until the store has the cluster's mark.
+        fill(&mut lone);
+
+        let mark = StoreRequest::Put("owner".to_owned(), ClusterId(1).to_string().into());
+        lone.bucket.execute(&mark).unwrap();
+        lone.run(30);
+        for count in 0..20 {
+            assert_eq!(
+                lone.append(&RECORD),
+                Ok(()),
+                "rounds of {round_bytes}, after {count} appends"
+            );
+            lone.run_until(Duration::from_millis(200), |_| false);
+        }
+        assert!(lone.read(LogId(0), Position(0)).is_ok_and(|records| !records.is_empty()));
     }
 }
 

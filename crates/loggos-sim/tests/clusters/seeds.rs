@@ -12,6 +12,14 @@ fn expect_clean(seed: u64) -> Report {
     clean(run(seed, &Limits::default()))
 }
 
+/// Replays a seed that found its bug without a tier.
+fn expect_fixed(seed: u64) -> Report {
+    clean(run(
+        seed,
+        &Limits { faults: FaultSet::all().without(Fault::Tiered), ..Limits::default() },
+    ))
+}
+
 fn clean(report: Report) -> Report {
     let seed = report.seed;
     if let Some(finding) = &report.violation {
@@ -32,7 +40,7 @@ fn first_seeds_hold() {
 /// the same, though the gap could not be filled.
 #[test]
 fn no_progress_required_without_room() {
-    let coverage = expect_clean(788).coverage;
+    let coverage = expect_fixed(788).coverage;
     assert!(coverage.get(Fault::SecondFailure) > 0, "{coverage:?}");
 }
 
@@ -40,7 +48,7 @@ fn no_progress_required_without_room() {
 /// and led for ever.
 #[test]
 fn blank_leader_without_room_transfers_its_leadership() {
-    let coverage = expect_clean(1853).coverage;
+    let coverage = expect_fixed(1853).coverage;
     assert!(coverage.get(Branch::FullWhileFounding) > 0, "{coverage:?}");
     assert!(coverage.get(Branch::TransferredDiskFull) > 0, "{coverage:?}");
 }
@@ -48,14 +56,14 @@ fn blank_leader_without_room_transfers_its_leadership() {
 /// An idle node kept eight dead segments for a member to which no checkpoint seemed worth its cost.
 #[test]
 fn idle_members_cover_their_dead_slots() {
-    expect_clean(1014);
+    expect_fixed(1014);
 }
 
 /// Only one node knew a slot as chosen, and its entry was damaged. The others had accepted the
 /// value, and never applied anything again.
 #[test]
 fn damaged_slot_holds_no_snapshot_up() {
-    let coverage = expect_clean(585).coverage;
+    let coverage = expect_fixed(585).coverage;
     assert!(coverage.get(Branch::SnapshotSent) > 0, "{coverage:?}");
 }
 
@@ -65,6 +73,22 @@ fn consumer_groups_hold_and_replay() {
     let [first, second] = [1, 1].map(|seed| clean(run(seed, &limits)));
     assert_eq!(first.trace_hash, second.trace_hash);
     assert!(first.coverage.get(Check::GroupOffsetsChecked) > 20, "{:?}", first.coverage);
+}
+
+/// Records move to a faulty store while nodes crash between the steps.
+#[test]
+fn tiering_holds_and_replays() {
+    let limits = Limits { focus: Some(Focus::Tiering), ..Limits::default() };
+    let reports = [1, 1, 2, 3].map(|seed| clean(run(seed, &limits)));
+    assert_eq!(reports[0].trace_hash, reports[1].trace_hash);
+    let mut coverage = Coverage::default();
+    reports.iter().for_each(|report| coverage.merge(&report.coverage));
+    for check in [Check::TieredRecordChecked, Check::DeletionChecked, Check::TierAtRest] {
+        assert!(coverage.get(check) > 0, "{}: {coverage:?}", check.name());
+    }
+    for branch in [Branch::MergeReferred, Branch::TierCacheHit, Branch::TierJobFailed] {
+        assert!(coverage.get(branch) > 0, "{}: {coverage:?}", branch.name());
+    }
 }
 
 #[test]
@@ -220,33 +244,33 @@ fn clean_stop_leaves_a_checkpoint() {
 /// client gave credit for all of it: what was on the way to that client grew with each such record.
 #[test]
 fn pushes_stay_within_credit() {
-    expect_clean(710_005);
+    expect_fixed(710_005);
 }
 
 /// On slow links, a simulated client left each node before its first log was created.
 #[test]
 fn client_waits_for_its_first_log() {
-    expect_clean(2_001_358);
+    expect_fixed(2_001_358);
 }
 
 /// Only a member without a vote knew the last slots as chosen, and had lost them. The two voters
 /// waited for its snapshot for ever, although one of them had accepted those slots.
 #[test]
 fn voters_do_not_wait_for_the_snapshot_of_a_damaged_member() {
-    expect_clean(1_000_145);
+    expect_fixed(1_000_145);
 }
 
 /// A survivor had accepted copies of records that it lacked. After it had applied them, its status
 /// still named those records as missing.
 #[test]
 fn relocated_records_are_not_reported_as_missing() {
-    expect_clean(5_002_738);
+    expect_fixed(5_002_738);
 }
 
 /// A survivor had accepted its own removal. After the recovery it chose that slot and stopped.
 #[test]
 fn member_that_has_accepted_its_removal_is_no_survivor() {
-    expect_clean(7_000_873);
+    expect_fixed(7_000_873);
 }
 
 #[test]

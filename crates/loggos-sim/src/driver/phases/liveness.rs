@@ -7,6 +7,9 @@
 //! that startup did not read. That takes time proportional to the log's length, so the bound
 //! applies to each segment. Nodes without a vote are healed too, though the quorum does not need
 //! them, and each that runs regains its vote.
+//!
+//! With [`Fault::StoreLeftDown`], the simulated clients must first complete their appends within
+//! that bound while the object store is down. Only then is the store healed.
 
 use std::time::Duration;
 
@@ -46,6 +49,7 @@ pub(super) struct Liveness {
     target: Option<Vec<Slot>>,
     /// The power cut was made.
     has_restarted: bool,
+    is_store_down: bool,
     /// The fewest segments that the quorum has had left to verify, and since when.
     unverified: (u64, Time),
     progress_after: Option<Duration>,
@@ -70,6 +74,12 @@ impl Liveness {
             is_of_client || (is_healed(from) && is_healed(to))
         });
         cluster.calm_network();
+        cluster.store_mut().heal();
+        let is_store_down =
+            cluster.plan().has_tier() && cluster.plan().faults.has(Fault::StoreLeftDown);
+        if is_store_down {
+            cluster.store_mut().shut_down();
+        }
         healed.iter().for_each(|node| cluster.heal_node(*node));
         for node in (0..nodes).filter(|node| !healed.contains(node)) {
             leave_broken(cluster, node, &quorum);
@@ -77,7 +87,16 @@ impl Liveness {
         begin_checklists(cluster, &healed)?;
         let (since, target) = (cluster.now(), None);
         let (has_restarted, unverified, progress_after) = (false, (u64::MAX, since), None);
-        Ok(Liveness { quorum, voteless, since, target, has_restarted, unverified, progress_after })
+        Ok(Liveness {
+            quorum,
+            voteless,
+            since,
+            target,
+            has_restarted,
+            is_store_down,
+            unverified,
+            progress_after,
+        })
     }
 
     /// How long it took until all checklists were done.
@@ -90,6 +109,12 @@ impl Liveness {
     /// # Errors
     /// When the progress takes too long.
     pub(super) fn check(&mut self, cluster: &mut Cluster) -> Result<bool, Violation> {
+        let mut clients = cluster.clients().iter();
+        if self.is_store_down && !clients.any(|client| client.missing().contains(&Demand::Append)) {
+            cluster.store_mut().heal();
+            cluster.hit(Check::AppendedWithoutStore);
+            (self.is_store_down, self.since) = (false, cluster.now());
+        }
         let took = cluster.now().since(self.since);
         if self.target.is_none() && cluster.missing().iter().all(Vec::is_empty) {
             self.progress_after = self.progress_after.max(Some(took));
@@ -153,10 +178,10 @@ impl Liveness {
     }
 
     fn no_progress(&self, cluster: &Cluster) -> Violation {
-        let Liveness { quorum, voteless, target, has_restarted, .. } = self;
+        let Liveness { quorum, voteless, target, has_restarted, is_store_down, .. } = self;
         let mut text = format!(
             "within {:?} of healing {quorum:?} and {voteless:?} without a vote: target {target:?}, \
-             restarted {has_restarted}; ",
+             restarted {has_restarted}, store down {is_store_down}; ",
             liveness_bound(cluster.plan()),
         );
         let missing: Vec<Vec<Demand>> = cluster.missing();

@@ -8,6 +8,7 @@
 //! - none keeps more segments than its records need, apart from a few;
 //! - the slots that are needed take at most twice the retained records, plus the compaction's
 //!   slack;
+//! - the records beyond their local retention are in the tier, and the store has no orphans;
 //! - each group has one leader, which all of them follow, for [`STABLE_TIMEOUTS`] election
 //!   timeouts;
 //! - with several groups that leader is the preferred one, unless its disk was damaged.
@@ -21,10 +22,11 @@ use std::time::Duration;
 
 use loggos_base::limits::BLOCK_SIZE;
 use loggos_base::{MemberChange, NodeId, Slot};
+use loggos_io::Clock;
 use loggos_paxos::Role;
 
 use super::{liveness_bound, unverified_segments};
-use crate::checks::Violation;
+use crate::checks::{Checker, Violation};
 use crate::machines::clock::RATE_TRUE;
 use crate::machines::cluster::{Cluster, FaultTarget, Phase};
 use crate::machines::node::{DownReason, Process, SimNode};
@@ -49,6 +51,8 @@ pub(super) struct Settling {
     behind_min: u64,
     /// Of each group: the last slot when this phase began, and how far a compaction has read.
     compacted: Vec<(Slot, Slot)>,
+    /// The fewest records that have been on the disks so far, in a plan with a tier.
+    local_records_min: u64,
     /// The leader of each group, and since when these lead.
     leaders: Option<(Vec<NodeId>, Time)>,
     /// What was missing at the last check.
@@ -100,7 +104,14 @@ impl Settling {
             .map(|checker| (Slot(checker.slots() as u64), Slot::NONE))
             .collect();
         let (since, behind_min) = (cluster.now(), u64::MAX);
-        Settling { since, behind_min, compacted, leaders: None, missing: String::new() }
+        Settling {
+            since,
+            behind_min,
+            compacted,
+            local_records_min: u64::MAX,
+            leaders: None,
+            missing: String::new(),
+        }
     }
 
     /// Returns whether the cluster is at rest. `pending`: what the operator still waits for.
@@ -131,13 +142,14 @@ impl Settling {
         }
         let stable = cluster.plan().core.election_timeout * STABLE_TIMEOUTS;
         if self.leaders.as_ref().is_some_and(|(_, since)| now.since(*since) >= stable) {
-            match [check_equal, check_segments, check_space]
+            match [check_equal, check_segments, check_space, check_tier]
                 .iter()
                 .try_for_each(|check| check(cluster))
             {
                 Ok(()) => {
                     cluster.check_stored(&Vec::from_iter(0..cluster.plan().nodes))?;
                     cluster.hit(Check::RestReached);
+                    cluster.count(Check::TierAtRest, cluster.plan().has_tier().into());
                     let is_unaided = !restarts(cluster.plan());
                     cluster.count(Check::RestWithoutRestart, u64::from(is_unaided));
                     let has_preferred = cluster.plan().groups > 1;
@@ -147,6 +159,7 @@ impl Settling {
                 Err(missing) => self.missing = missing,
             }
             self.note_compaction(cluster);
+            self.note_tiering(cluster);
         }
         let bound = settling_bound(cluster.plan());
         if now.since(self.since) > bound {
@@ -154,6 +167,14 @@ impl Settling {
             return Err(Violation::new("rest", text + &cluster.describe_nodes()));
         }
         Ok(false)
+    }
+
+    /// Tiering has its time as long as the number of local records falls.
+    fn note_tiering(&mut self, cluster: &Cluster) {
+        let local = cluster.checkers().iter().map(Checker::local_records).sum();
+        if cluster.plan().has_tier() && local < self.local_records_min {
+            (self.local_records_min, self.since) = (local, cluster.now());
+        }
     }
 
     /// A compaction reads slot by slot too, and with a tiny cache each may cost dozens of footers.
@@ -262,6 +283,21 @@ fn check_space(cluster: &Cluster) -> Result<(), String> {
             if needed > 2 * live + padding + log.compaction_slack_segments * log.segment_bytes {
                 return Err(format!("node {} needs {needed} bytes of log for {live}", node.id()));
             }
+        }
+    }
+    Ok(())
+}
+
+/// Whether the leaders have moved the due records to the tier, and deleted its garbage.
+fn check_tier(cluster: &Cluster) -> Result<(), String> {
+    if cluster.store().has_pending_changes() {
+        return Err("a change to the store is under way".to_owned());
+    }
+    for (_, process) in undamaged_running(cluster) {
+        let groups = process.groups().iter().zip(cluster.checkers());
+        for (_, checker) in groups.filter(|(group, _)| group.node().leads()) {
+            let now_ms = process.io().time_of_day_ms();
+            checker.check_tier_at_rest(cluster.plan(), cluster.store().bucket(), now_ms)?;
         }
     }
     Ok(())

@@ -262,7 +262,9 @@ impl Cluster {
                 }
                 _ => (false, false),
             };
-            let context = RefusalContext { group, has_log, was_first, followers_max };
+            let is_of_tier = detail == loggos_protocol::tier::ERROR_DETAIL;
+            let misread_at = self.store.misread_at(reply.node).filter(|_| is_of_tier);
+            let context = RefusalContext { group, has_log, was_first, followers_max, misread_at };
             let has_cause = refusals::check(&reply, code, &self.nodes[reply.node], &context)?;
             self.coverage.add(Check::RefusalJustified, u64::from(has_cause));
         }
@@ -282,7 +284,9 @@ impl Cluster {
             && self.is_connected(sender.host(), self.client_host(client))
             && sender.process().is_some_and(|process| {
                 let logs = process.group(group).node().machine().logs();
+                let is_tiered = logs.first_local(log).is_some_and(|first| next < first);
                 logs.tail(log).is_some_and(|tail| tail > next)
+                    && !(is_tiered && self.store.was_slow_within(PUSH_MAX, now))
             });
         let id = sender.id();
         let waits = self.clients[client].note_push_due(is_due.then_some(now));

@@ -5,6 +5,8 @@ use std::time::Duration;
 use loggos_testkit::disk::DiskCopy;
 
 use crate::machines::network::NetEvent;
+use crate::machines::tier_worker::Responder;
+use crate::parts::bucket::{StoreRequest, StoreResponse};
 use crate::parts::host::HostId;
 
 /// An event of the queue. Nodes and clients go by their index.
@@ -31,6 +33,9 @@ pub(crate) enum SimEvent {
     InitCluster,
     /// An operator goes on to change the members.
     ChangeMembers,
+    /// An operator sets the tier, or changes a local retention.
+    ChangeTier,
+    Store(Box<StoreEvent>),
     /// An injector strikes next.
     Strike(Injector),
     FaultStep(FaultStep),
@@ -47,6 +52,17 @@ impl From<NetEvent> for SimEvent {
     fn from(event: NetEvent) -> SimEvent {
         SimEvent::Network(event)
     }
+}
+
+/// A stage of a request to the object store.
+#[derive(Debug)]
+pub(crate) enum StoreEvent {
+    /// The request arrives at the store.
+    Request { node: usize, group: usize, responder: Responder, request: StoreRequest },
+    /// A write or a deletion takes effect.
+    Change { group: usize, change: StoreRequest },
+    /// The response arrives at the node, or a worker's timer expires.
+    Response { node: usize, responder: Responder, response: StoreResponse },
 }
 
 /// What injects faults, each with random times of its own.

@@ -9,7 +9,7 @@ use loggos_paxos::Role;
 
 use super::event::{FaultStep, FaultTarget, SimEvent};
 use super::{Cluster, holdings, votes};
-use crate::checks::{Checker, SentMessages, Violation, connections, inspected};
+use crate::checks::{Checker, SentMessages, Violation, connections, inspected, stored};
 use crate::machines::network::NetCommand;
 use crate::machines::node::{DownReason, GroupServer, SimNode, corruption_flags};
 use crate::parts::coverage::{Branch, Check};
@@ -367,7 +367,7 @@ impl Cluster {
             let records = u64::from(applied.layout.records());
             let numbers = [applied.slot.0, applied.ballot.round, records];
             self.trace.add(now, host, "applied", numbers);
-            checker.applied(now, id, &applied, coverage)?;
+            checker.applied(now, id, &applied, self.store.bucket(), coverage)?;
         }
         installed.try_for_each(|(slot, state)| checker.installed(id, slot, &state, coverage))?;
         let watermarks = served.node().watermarks();
@@ -377,6 +377,7 @@ impl Cluster {
         }
         checker.check_watermarks(id, watermarks)?;
         connections::check(id, served.node())?;
+        stored::check_log_start(served.node(), Slot(checker.slots() as u64))?;
         let gauges = served.server().gauges();
         self.bounds.check(id, &gauges)?;
         let progress = served.observe_progress(now, &gauges, coverage);

@@ -3,8 +3,8 @@
 //!
 //! - A node refuses as *not the leader* only if it did not lead during the whole connection; an
 //!   outcome is unknown only if the node has lost its leadership since; *disk full*, *corrupted*
-//!   and *not founded* need a matching disk or startup condition; *trimmed* needs a trim to that
-//!   position.
+//!   and *not founded* need a matching disk, store or startup condition; *trimmed* needs a trim to
+//!   that position.
 //! - A linearizable read does not miss a log that exists.
 //! - Unless something delays it, a subscriber with credit is sent the next record within
 //!   [`PUSH_MAX`] of its application.
@@ -42,6 +42,8 @@ pub(super) struct RefusalContext {
     pub was_first: bool,
     /// The followers that nodes accept.
     pub followers_max: usize,
+    /// For an error that blames the store: when the store last gave the node a bad response.
+    pub misread_at: Option<Time>,
 }
 
 /// Checks the error code of a reply from this node. Returns whether there was something to check.
@@ -76,7 +78,11 @@ pub(super) fn check(
         ErrorCode::NotLeader => tenure.leads_since.is_none_or(|since| since >= reply.since),
         ErrorCode::OutcomeUnknown => tenure.lost_at.is_some_and(|at| at >= reply.since),
         ErrorCode::DiskFull => had_no_room,
-        ErrorCode::Corrupted => node.disk_health().is_damaged() || error_count(disk) > 0,
+        ErrorCode::Corrupted => {
+            node.disk_health().is_damaged()
+                || error_count(disk) > 0
+                || context.misread_at >= Some(tenure.started)
+        }
         ErrorCode::NotFounded => tenure.was_blank,
         ErrorCode::NoSuchLog => match reply.request {
             // Only the first group has a log 0.
@@ -115,15 +121,16 @@ pub(super) fn has_fast_hosts(plan: &Plan) -> bool {
     plan.net.loss_ppm == 0 && !slow.iter().any(|fault| plan.faults.has(*fault))
 }
 
-/// Whether the node has run and read its clients since `sent_at`, and neither reads its disk for
-/// them nor has replies for them. Then it has answered what arrived before, but for reads that
-/// wait.
+/// Whether the node has run and read its clients since `sent_at`, and neither reads its disk or
+/// the tier for them nor has replies for them. Then it has answered what arrived before, but for
+/// reads that wait.
 pub(super) fn has_no_replies(node: &SimNode, group: usize, sent_at: Time, now: Time) -> bool {
     let Some(process) = node.process() else { return false };
     let served = process.group(group);
     let gauges = served.server().gauges();
     let is_doubted = |(since, until): (Time, Time)| since <= now && until > sent_at;
     gauges.disk_reads == 0
+        && !served.tier_worker().is_reading()
         && gauges.client_bytes_max == 0
         && served.has_read_clients_since(sent_at)
         && node.turns().was_running_since(sent_at)

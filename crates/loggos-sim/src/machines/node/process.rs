@@ -17,9 +17,11 @@ use loggos_paxos::Role;
 use crate::machines::clock::NodeClock;
 use crate::machines::network::Chunk;
 use crate::machines::sim_io::SimIo;
+use crate::machines::tier_worker::TierWorker;
 use crate::mutants;
 use crate::parts::coverage::{Branch, Coverage};
 use crate::parts::time::Time;
+use crate::plan::Plan;
 
 /// A process that was asked to stop.
 #[derive(Clone, Copy, Debug)]
@@ -222,6 +224,7 @@ const COMPARE_INTERVAL_SLOTS: u64 = 32;
 /// The server of one group.
 pub(crate) struct GroupServer {
     server: Server,
+    tier_worker: TierWorker,
     tenure: LeaderTenure,
     /// When it last did not read a client.
     backpressured_at: Option<Time>,
@@ -238,10 +241,11 @@ pub(crate) struct GroupServer {
     report: (Holdings, bool),
     /// On a witness: the first slot that it kept when it was last observed.
     keep_from: Option<Slot>,
+    tier_version: u64,
 }
 
 impl GroupServer {
-    pub(super) fn new(server: Server, now: Time) -> GroupServer {
+    pub(super) fn new(server: Server, tier_worker: TierWorker, now: Time) -> GroupServer {
         let node = server.node();
         let was_blank = node.identity().is_blank();
         GroupServer {
@@ -256,6 +260,8 @@ impl GroupServer {
             sessions: SessionsStatus::default(),
             report: (node.kept_slots().holdings(), node.kept_slots().holds_all_records()),
             keep_from: None,
+            tier_version: tier_version(node),
+            tier_worker,
             server,
         }
     }
@@ -270,6 +276,14 @@ impl GroupServer {
 
     pub(crate) fn node_mut(&mut self) -> &mut Node {
         self.server.node_mut()
+    }
+
+    pub(crate) fn tier_worker(&self) -> &TierWorker {
+        &self.tier_worker
+    }
+
+    pub(crate) fn tier_worker_mut(&mut self) -> &mut TierWorker {
+        &mut self.tier_worker
     }
 
     pub(crate) fn tenure(&self) -> LeaderTenure {
@@ -324,6 +338,12 @@ impl GroupServer {
         let node = self.node();
         let keep_from = node.identity().is_witness().then(|| node.kept_slots().keep_from());
         std::mem::replace(&mut self.keep_from, keep_from) != keep_from && keep_from.is_some()
+    }
+
+    /// Whether it has applied a commit of the tier since the last call.
+    pub(crate) fn observe_tier_version(&mut self) -> bool {
+        let version = tier_version(self.node());
+        std::mem::replace(&mut self.tier_version, version) != version
     }
 
     /// The roles before and after a change since the last call.
@@ -401,7 +421,7 @@ impl GroupServer {
         let (core, own, log) =
             (node.core().counters(), node.report().counters(), node.log().stats());
         let has_come = node.probe().snapshot_progress().map(|(_, received, size)| received == size);
-        let snapshots = own.snapshots;
+        let (snapshots, tier) = (own.snapshots, self.tier_worker.counters());
         for (branch, count) in [
             (Branch::GaveUpQuorumLost, core.stepped_down_quorum_lost),
             (Branch::GaveUpStalled, core.stepped_down_disk_stalled),
@@ -459,6 +479,9 @@ impl GroupServer {
             (Branch::CompactionInterrupted, own.compaction.interrupted),
             (Branch::CompactionInterrupted, u64::from(node.report().compaction_status().running)),
             (Branch::CompactionWaited, own.compaction.waits),
+            (Branch::TierCacheHit, tier.cache_hits),
+            (Branch::TierCacheMissed, tier.cache_misses),
+            (Branch::TierJobFailed, tier.errors),
             (Branch::EndedReceiving, u64::from(has_come == Some(false))),
             (Branch::EndedInstalling, u64::from(has_come == Some(true))),
             (Branch::EndedBackfilling, u64::from(node.kept_slots().missing_slots() > 0)),
@@ -468,14 +491,20 @@ impl GroupServer {
     }
 }
 
+fn tier_version(node: &Node) -> u64 {
+    node.machine().tier().map_or(0, |tier| tier.version())
+}
+
 /// Makes the server of a group that was opened.
 pub(super) fn serve(
-    node: Node,
+    mut node: Node,
     pool: BlockPool,
-    limits: loggos_node::server::ServerLimits,
+    plan: &Plan,
     now: Time,
     clock: &NodeClock,
 ) -> GroupServer {
+    let tier_worker = TierWorker::connect(&mut node, &plan.tier);
+    let limits = mutants::options::server(plan.environment.limits.server);
     let server = Server::new(node, pool, clock.read(now), ResourceStatus::default);
-    GroupServer::new(server.with_limits(mutants::options::server(limits)), now)
+    GroupServer::new(server.with_limits(limits), tier_worker, now)
 }

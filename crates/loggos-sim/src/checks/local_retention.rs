@@ -1,0 +1,48 @@
+//! Tiering catches up.
+//!
+//! Property: once the cluster is at rest, no local record is beyond its local retention.
+
+use loggos_base::Position;
+
+use super::agreement::Agreement;
+use super::values::Values;
+use crate::model::Model;
+use crate::plan::Plan;
+
+/// Checks one group, whose leader's time of day is `now_ms`.
+///
+/// # Errors
+/// Which log has records that are due.
+pub(super) fn check(
+    (model, values, agreement): (&Model, &Values, &Agreement),
+    plan: &Plan,
+    now_ms: u64,
+) -> Result<(), String> {
+    let Some(tier) = model.tier() else { return Ok(()) };
+    for log in values.logs() {
+        let Some(tiered) = model.tiered(log) else { continue };
+        let Some(oldest_ms) = model.timestamp(log, tiered.end) else { continue };
+        let own = tier.own_retentions.get(&log);
+        let local = own.unwrap_or(&tier.settings.local);
+        let bytes = match own {
+            // After a trim, nodes have only an estimate of a log's size.
+            Some(_) if tiered.start > Position(0) => 0,
+            Some(_) => {
+                values.log(log)[tiered.end.0 as usize..].iter().map(|of| u64::from(of.size)).sum()
+            }
+            // The groups share the cluster's size, which is kept to within a segment.
+            None => {
+                let needed = agreement.entry_bytes_from(model.lowest_slot(log, tiered.end));
+                needed.saturating_sub(plan.log.segment_bytes) * plan.groups as u64
+            }
+        };
+        let age_ms = now_ms.saturating_sub(oldest_ms);
+        if local.bytes.is_some_and(|limit| bytes > limit)
+            || local.age_s.is_some_and(|limit| age_ms > limit * 1000)
+        {
+            let text = format!("log {log} keeps {bytes} bytes and {age_ms} ms from {}", tiered.end);
+            return Err(format!("{text} on disk, beyond {local:?}"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,256 @@
+//! The store holds every tiered record, and in the end nothing else.
+//!
+//! Properties:
+//! - When a commit is chosen, its root reaches every retained record below each log's first local
+//!   position exactly once, with the chosen bytes and timestamp.
+//! - No object is ever replaced with other bytes, so each chunk needs to be read only once.
+//! - No object is deleted while it is needed, or within the grace period after a commit needed it.
+//! - At rest, every object leads to a retained record.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use loggos_base::{GroupId, LogId, Position};
+use loggos_io::tier::ObjectId;
+use loggos_tier::{object_name, parse_object_name};
+
+use super::Violation;
+use super::values::Values;
+use crate::model::batch::{Command, TierCommand};
+use crate::model::objects::{Chunk, Entry, Key, read_root};
+use crate::model::{Model, Step};
+use crate::parts::bucket::{Bucket, StoreRequest};
+use crate::parts::coverage::{Branch, Check, Coverage};
+use crate::parts::time::Time;
+
+const NAME: &str = "tier";
+
+/// What a manifest is compared with.
+pub(super) struct Truth<'a> {
+    pub model: &'a Model,
+    pub values: &'a Values,
+    pub bucket: &'a Bucket,
+}
+
+/// The objects of one group.
+#[derive(Default)]
+pub(super) struct TierObjects {
+    group: GroupId,
+    pages: BTreeMap<Chunk, Rc<[Entry]>>,
+    /// The blocks that have been compared, with the records that they hold.
+    blocks: BTreeMap<Chunk, Range<Key>>,
+    /// The indexes in the chosen root. The next merge reads them even if their records are trimmed.
+    top: Vec<ObjectId>,
+    /// For each object that the root reaches: the ends of the blocks that are read through it.
+    reached: BTreeMap<ObjectId, Vec<Key>>,
+    /// The last commit up to which each object was needed.
+    needed_at: BTreeMap<ObjectId, Time>,
+}
+
+/// Whether any record below this end of a block is retained.
+fn is_retained(model: &Model, (log, end): Key) -> bool {
+    model.tiered(log).is_some_and(|tiered| tiered.start < end)
+}
+
+impl TierObjects {
+    pub(super) fn new(group: GroupId) -> TierObjects {
+        TierObjects { group, ..TierObjects::default() }
+    }
+
+    /// A slot has been applied for the first time.
+    pub(super) fn chosen(
+        &mut self,
+        now: Time,
+        steps: &[Step<'_>],
+        truth: &Truth<'_>,
+        coverage: &mut Coverage,
+    ) -> Result<(), Violation> {
+        for step in steps {
+            let Command::Tier(TierCommand::Commit { base_version, .. }) = step.command else {
+                continue;
+            };
+            if !step.adds {
+                coverage.hit(Branch::TierCommitStale);
+                continue;
+            }
+            self.note_needed(now, truth.model);
+            self.check_manifest(truth, coverage).map_err(|why| {
+                let (group, version) = (self.group.0, base_version + 1);
+                Violation::new(NAME, format!("group {group}, version {version}: {why}"))
+            })?;
+            self.note_needed(now, truth.model);
+            coverage.hit(Check::ManifestChecked);
+        }
+        Ok(())
+    }
+
+    fn note_needed(&mut self, now: Time, model: &Model) {
+        for object in self.reached.keys() {
+            if self.has_records(object, model) {
+                self.needed_at.insert(*object, now);
+            }
+        }
+    }
+
+    fn has_records(&self, object: &ObjectId, model: &Model) -> bool {
+        self.reached.get(object).is_some_and(|ends| ends.iter().any(|end| is_retained(model, *end)))
+    }
+
+    fn check_manifest(&mut self, truth: &Truth<'_>, coverage: &mut Coverage) -> Result<(), String> {
+        let root = read_root(&truth.model.tier().expect("a commit has counted").root)?;
+        let (before, mut found) = (std::mem::take(&mut self.reached), Vec::new());
+        self.top = root.iter().map(|entry| entry.chunk.object).collect();
+        root.iter().try_for_each(|entry| self.visit(entry, &mut found, truth, coverage))?;
+        // The deletion of any other one would have been reported.
+        let new = self.reached.keys().filter(|object| !before.contains_key(object));
+        new.chain(&self.top).try_for_each(|object| self.load(*object, truth).map(drop))?;
+
+        found.sort_unstable_by_key(|keys| keys.start);
+        let mut covered = BTreeMap::<LogId, Range<Position>>::new();
+        for Range { start: (log, start), end: (_, end) } in found {
+            let range = covered.entry(log).or_insert(start..start);
+            if range.end != start {
+                return Err(format!("in log {log}, a block from {start} follows {range:?}"));
+            }
+            range.end = end;
+        }
+        for (log, _) in truth.model.listing() {
+            let tiered = truth.model.tiered(log).expect("it is listed");
+            let held = covered.get(&log);
+            let covers = |held: &Range<_>| held.start <= tiered.start && held.end == tiered.end;
+            if !held.map_or(tiered.is_empty(), covers) {
+                return Err(format!("log {log} has tiered {tiered:?}, and the store has {held:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn load<'a>(&self, object: ObjectId, truth: &Truth<'a>) -> Result<&'a [u8], String> {
+        let name = object_name(self.group, object);
+        Ok(truth.bucket.object(&name).ok_or_else(|| format!("{name} is missing"))?)
+    }
+
+    /// Adds the retained blocks that a read can find through this entry to `found`.
+    fn visit(
+        &mut self,
+        Entry { keys, chunk }: &Entry,
+        found: &mut Vec<Range<Key>>,
+        truth: &Truth<'_>,
+        coverage: &mut Coverage,
+    ) -> Result<(), String> {
+        if keys.start.0 == keys.end.0 && !is_retained(truth.model, keys.end) {
+            return Ok(());
+        }
+        let before = found.len();
+        if chunk.is_page() {
+            let page =
+                self.page(*chunk, truth, coverage).map_err(|why| format!("{chunk:?}: {why}"))?;
+            let is_within = |of: &&Entry| keys.start <= of.keys.start && of.keys.end <= keys.end;
+            for entry in page.iter().filter(is_within) {
+                self.visit(entry, found, truth, coverage)?;
+            }
+        } else {
+            let held =
+                self.block(*chunk, truth, coverage).map_err(|why| format!("{chunk:?}: {why}"))?;
+            if held != *keys {
+                return Err(format!("{chunk:?} holds {held:?}, not {keys:?}"));
+            }
+            found.push(held);
+        }
+        let ends = found[before..].iter().map(|keys| keys.end);
+        if ends.len() > 0 {
+            self.reached.entry(chunk.object).or_default().extend(ends);
+        }
+        Ok(())
+    }
+
+    fn page(
+        &mut self,
+        chunk: Chunk,
+        truth: &Truth<'_>,
+        coverage: &mut Coverage,
+    ) -> Result<Rc<[Entry]>, String> {
+        if let Some(page) = self.pages.get(&chunk) {
+            return Ok(page.clone());
+        }
+        let page = chunk.read_page(self.load(chunk.object, truth)?)?;
+        if !page.is_sorted_by(|one, next| one.keys.end <= next.keys.start) {
+            return Err("its entries are out of order".to_owned());
+        }
+        for older in page.iter().filter(|of| of.chunk.object.version < chunk.object.version) {
+            let refers = older.chunk.is_page();
+            coverage.hit(if refers { Branch::MergeReferred } else { Branch::MergeCopied });
+        }
+        Ok(self.pages.entry(chunk).or_insert(page.into()).clone())
+    }
+
+    /// Compares a block with the chosen records, and returns which of them it holds.
+    fn block(
+        &mut self,
+        chunk: Chunk,
+        truth: &Truth<'_>,
+        coverage: &mut Coverage,
+    ) -> Result<Range<Key>, String> {
+        if let Some(held) = self.blocks.get(&chunk) {
+            return Ok(held.clone());
+        }
+        let ((log, first), records) = chunk.read_block(self.load(chunk.object, truth)?)?;
+        for (position, stored) in (first.0..).map(Position).zip(&records) {
+            let content = truth.values.log(log).get(position.0 as usize).copied();
+            let chosen = content.zip(truth.model.timestamp(log, position));
+            if chosen != Some(*stored) {
+                return Err(format!(
+                    "record {position} of log {log} is {stored:?}, not {chosen:?}"
+                ));
+            }
+        }
+        coverage.add(Check::TieredRecordChecked, records.len() as u64);
+        coverage.add(Branch::RelocatedTiered, truth.model.was_relocated(log, first).into());
+        let held = (log, first)..(log, first.plus(records.len() as u64));
+        Ok(self.blocks.entry(chunk).or_insert(held).clone())
+    }
+
+    /// Checks a change that is about to take effect. `archive` has every object so far.
+    pub(super) fn check_change(
+        &self,
+        change: &StoreRequest,
+        (model, archive): (&Model, &Bucket),
+        (now, grace): (Time, Duration),
+        coverage: &mut Coverage,
+    ) -> Result<(), Violation> {
+        let bad = |name, what| Err(Violation::new(NAME, format!("{name} is {what}")));
+        match change {
+            StoreRequest::Put(name, new) if archive.object(name).is_some_and(|old| old != new) => {
+                bad(name, "written again with other bytes")
+            }
+            StoreRequest::Delete(name) => {
+                coverage.hit(Check::DeletionChecked);
+                let object = name.rsplit('/').next().and_then(parse_object_name);
+                let Some(object) = object.filter(|of| object_name(self.group, *of) == *name) else {
+                    return bad(name, "deleted by a group that does not own it");
+                };
+                if self.top.contains(&object) || self.has_records(&object, model) {
+                    bad(name, "deleted while the chosen root needs it")
+                } else if model.tier().is_none_or(|tier| tier.version < object.version) {
+                    bad(name, "deleted while its upload can still be committed")
+                } else if self.needed_at.get(&object).is_some_and(|at| now < *at + grace) {
+                    bad(name, "deleted within its grace period")
+                } else {
+                    Ok(())
+                }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// An object that leads to no retained record, if there is one.
+    pub(super) fn find_orphan(&self, model: &Model, bucket: &Bucket) -> Option<String> {
+        let is_needed =
+            |name| parse_object_name(name).is_some_and(|of| self.has_records(&of, model));
+        let folder = format!("group-{:04}", self.group.0);
+        let orphan = bucket.names(&folder).find(|name| !is_needed(name))?;
+        Some(format!("{folder}/{orphan}"))
+    }
+}

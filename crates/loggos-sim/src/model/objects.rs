@@ -1,0 +1,100 @@
+//! The model's own parser of the manifest and the records in the store.
+//!
+//! All numbers are varints, except at the end of a chunk: its content is followed by u32 size
+//! before LZ4 (0 if it is not compressed) and u32 checksum. The root is a sequence of a level and
+//! an entry. A page is a count and entries. A block is a log, a position, a count of arrivals, each
+//! with records, bytes and the milliseconds since the last one, and then the records.
+
+use std::ops::Range;
+
+use loggos_base::{LogId, Position};
+use loggos_io::tier::ObjectId;
+
+use super::batch::{Bytes, read_record};
+use super::compressed::decompress_records;
+use crate::parts::record::Record;
+
+/// A record's place in the order of the manifest.
+pub(crate) type Key = (LogId, Position);
+
+/// A page if the object is an index, which is part 0 of its upload, and a block otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Chunk {
+    pub object: ObjectId,
+    offset: usize,
+    size: usize,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    pub keys: Range<Key>,
+    pub chunk: Chunk,
+}
+
+fn read_key(bytes: &mut Bytes<'_>) -> Result<Key, String> {
+    Ok((LogId(bytes.varint()? as u32), Position(bytes.varint()?)))
+}
+
+fn read_entry(bytes: &mut Bytes<'_>) -> Result<Entry, String> {
+    let keys = read_key(bytes)?..read_key(bytes)?;
+    let (version, nonce, part) = (bytes.varint()?, bytes.varint()?, bytes.varint()? as u32);
+    let (offset, size) = (bytes.varint()? as usize, bytes.varint()? as usize);
+    let _decoded_size = bytes.varint()?;
+    Ok(Entry { keys, chunk: Chunk { object: ObjectId { version, nonce, part }, offset, size } })
+}
+
+pub(crate) fn read_root(root: &[u8]) -> Result<Vec<Entry>, String> {
+    let (bytes, mut entries) = (&mut Bytes(root), Vec::new());
+    while !bytes.0.is_empty() {
+        let _level = bytes.varint()?;
+        entries.push(read_entry(bytes)?);
+    }
+    Ok(entries)
+}
+
+impl Chunk {
+    pub(crate) fn is_page(&self) -> bool {
+        self.object.part == 0
+    }
+
+    fn content(&self, object: &[u8]) -> Result<Vec<u8>, String> {
+        let bytes = &mut Bytes(object);
+        bytes.take(self.offset)?;
+        let content = bytes.take(self.size.saturating_sub(8))?;
+        let (plain_size, _checksum) = (bytes.number(4)? as usize, bytes.number(4)?);
+        if plain_size == 0 {
+            return Ok(content.to_vec());
+        }
+        lz4_flex::block::decompress(content, plain_size).map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn read_page(&self, object: &[u8]) -> Result<Vec<Entry>, String> {
+        let content = self.content(object)?;
+        let bytes = &mut Bytes(&content);
+        (0..bytes.varint()?).map(|_| read_entry(bytes)).collect()
+    }
+
+    /// The key of the first record, and each record with its timestamp.
+    pub(crate) fn read_block(&self, object: &[u8]) -> Result<(Key, Vec<(Record, u64)>), String> {
+        let content = self.content(object)?;
+        let bytes = &mut Bytes(&content);
+        let (first, mut arrivals) = (read_key(bytes)?, Vec::new());
+        for _ in 0..bytes.varint()? {
+            arrivals.push([bytes.varint()?, bytes.varint()?, bytes.varint()?]);
+        }
+        let (mut records, mut timestamp_ms) = (Vec::new(), 0);
+        for [count, size, elapsed_ms] in arrivals {
+            timestamp_ms = elapsed_ms.wrapping_add(timestamp_ms);
+            let mut plain = Vec::new();
+            decompress_records(Bytes(bytes.take(size as usize)?), &mut plain)?;
+            let plain = &mut Bytes(&plain);
+            for _ in 0..count {
+                records.push((Record::identify(&read_record(plain)?), timestamp_ms));
+            }
+            if !plain.0.is_empty() {
+                return Err("an arrival has more records than it counts".to_owned());
+            }
+        }
+        Ok((first, records))
+    }
+}

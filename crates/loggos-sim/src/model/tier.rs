@@ -1,0 +1,49 @@
+//! The model's state of a tier, and its parser for that part of a checkpoint.
+//!
+//! Owned by [`super::Model`], which keeps each log's first local position. A commit counts only on
+//! the version that it was built from.
+
+use std::collections::BTreeMap;
+
+use loggos_base::LogId;
+use loggos_protocol::tier::{LocalRetention, TierSettings};
+
+use super::batch::{Bytes, read_local_retention, read_settings};
+use super::digest;
+use crate::parts::trace;
+
+#[derive(Debug)]
+pub(crate) struct Tier {
+    pub settings: TierSettings,
+    pub version: u64,
+    pub root: Vec<u8>,
+    pub own_retentions: BTreeMap<LogId, LocalRetention>,
+}
+
+impl Tier {
+    pub(super) fn new(settings: TierSettings) -> Tier {
+        Tier { settings, version: 0, root: Vec::new(), own_retentions: BTreeMap::new() }
+    }
+
+    /// The settings, the version, the root, and a list of logs with their own local retention.
+    pub(super) fn read(bytes: &mut Bytes<'_>) -> Result<Tier, String> {
+        let mut tier = Tier::new(read_settings(bytes)?);
+        (tier.version, tier.root) = (bytes.varint()?, bytes.sized()?.to_vec());
+        for _ in 0..bytes.varint()? {
+            tier.own_retentions.insert(LogId(bytes.varint()? as u32), read_local_retention(bytes)?);
+        }
+        Ok(tier)
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        let limits = |local: &LocalRetention| {
+            digest(&[local.age_s, local.bytes].map(|limit| limit.unwrap_or(u64::MAX)))
+        };
+        let TierSettings { url, local, flush_ms, grace_ms, .. } = &self.settings;
+        let settings =
+            digest(&[trace::digest(url.as_bytes()), limits(local), *flush_ms, *grace_ms]);
+        let head = digest(&[settings, self.version, trace::digest(&self.root)]);
+        let own = self.own_retentions.iter();
+        own.fold(head, |sum, (log, local)| digest(&[sum, log.0.into(), limits(local)]))
+    }
+}

@@ -1,0 +1,68 @@
+//! The content of the simulated object store, and the requests that read and change it.
+//!
+//! `machines::store` adds time and faults. The checks of the tier read it directly.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+#[derive(Clone, Debug)]
+pub(crate) enum StoreRequest {
+    Put(String, Bytes),
+    Get(String, Option<Range<u64>>),
+    List(String),
+    Delete(String),
+}
+
+impl StoreRequest {
+    pub(crate) fn is_change(&self) -> bool {
+        matches!(self, StoreRequest::Put(..) | StoreRequest::Delete(_))
+    }
+}
+
+/// The body of a listing has one name in each line. That of a change is empty.
+pub(crate) type StoreResponse = Result<Bytes, ErrorKind>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Bucket {
+    objects: BTreeMap<String, Bytes>,
+}
+
+impl Bucket {
+    pub(crate) fn object(&self, name: &str) -> Option<&Bytes> {
+        self.objects.get(name)
+    }
+
+    /// The last components of the names in `folder`.
+    pub(crate) fn names(&self, folder: &str) -> impl Iterator<Item = &str> {
+        self.objects.keys().filter_map(move |name| name.strip_prefix(folder)?.strip_prefix('/'))
+    }
+
+    pub(crate) fn get(&self, name: &str, range: Option<&Range<u64>>) -> StoreResponse {
+        let object = self.object(name).ok_or(ErrorKind::NotFound)?;
+        let Some(range) = range else { return Ok(object.clone()) };
+        let [start, end] = [range.start, range.end].map(|at| object.len().min(at as usize));
+        Ok(object.slice(start..end))
+    }
+
+    pub(crate) fn execute(&mut self, request: &StoreRequest) -> StoreResponse {
+        match request {
+            StoreRequest::Put(name, bytes) => {
+                self.objects.insert(name.clone(), bytes.clone());
+                Ok(Bytes::new())
+            }
+            StoreRequest::Get(name, range) => self.get(name, range.as_ref()),
+            StoreRequest::List(folder) => Ok(listing(self.names(folder))),
+            StoreRequest::Delete(name) => {
+                self.objects.remove(name).map(|_| Bytes::new()).ok_or(ErrorKind::NotFound)
+            }
+        }
+    }
+}
+
+/// The body of a response that lists these names.
+pub(crate) fn listing<'a>(names: impl Iterator<Item = &'a str>) -> Bytes {
+    Vec::from_iter(names).join("\n").into()
+}
