@@ -78,7 +78,8 @@ fn tiering_heals_a_disk_that_filled_while_uploads_failed() {
 
         let mark = StoreRequest::Put("owner".to_owned(), ClusterId(1).to_string().into());
         lone.bucket.execute(&mark).unwrap();
-        lone.run(30);
+        lone.run(70);
+        assert_eq!(lone.node().tier_status(lone.now()).progress.unwrap().error, None);
         for count in 0..20 {
             assert_eq!(
                 lone.append(&RECORD),

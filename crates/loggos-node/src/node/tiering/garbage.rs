@@ -19,6 +19,8 @@ use super::{JobOwner, TieringContext};
 
 /// The most objects that wait for their deletion, in about 4 MiB. Later searches find the others.
 const WAITING_MAX: usize = 64 * KIB;
+/// The longest pause after a failed search. The status shows its error until a search succeeds.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct GarbageCollector {
@@ -61,14 +63,16 @@ impl GarbageCollector {
         self.searched_at = None;
     }
 
-    /// Searches twice in each grace period.
+    /// Searches twice in each grace period, and sooner after a failure.
     pub(super) fn search_if_due(
         &mut self,
         now: Instant,
         view: &Arc<TierView>,
         at: &mut TieringContext<'_>,
     ) {
-        if !self.is_busy() && self.searched_at.is_none_or(|at| at + self.grace / 2 <= now) {
+        let pause_max = if self.search_error.is_some() { RETRY_PAUSE_MAX } else { Duration::MAX };
+        let pause = pause_max.min(self.grace / 2);
+        if !self.is_busy() && self.searched_at.is_none_or(|at| at + pause <= now) {
             (self.is_searching, self.searched_at) = (true, Some(now));
             (self.searched_version, self.root) = (view.version, None);
             at.submit(JobOwner::Garbage, TierTask::FindGarbage(view.clone()));
