@@ -4,11 +4,8 @@ use std::io;
 
 use bytes::Bytes;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, ObjectStoreScheme, PutMode, parse_url_opts};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, parse_url_opts};
 use tokio::runtime::{Builder, Runtime};
-use tokio_rustls::rustls::crypto::ring;
-
-use super::aws;
 
 pub(crate) struct Bucket {
     store: Box<dyn ObjectStore>,
@@ -19,24 +16,8 @@ pub(crate) struct Bucket {
 impl Bucket {
     /// Credentials and endpoints come from each provider's usual variables.
     pub(super) fn at(url: &str) -> io::Result<Bucket> {
-        let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
-            Some((name.to_str()?.to_lowercase(), value.into_string().ok()?))
-        };
-        let is_option =
-            |name: &str| ["aws_", "google_", "azure_"].iter().any(|of| name.starts_with(of));
-        let options = std::env::vars_os().filter_map(text).filter(|(name, _)| is_option(name));
-        let mut options: aws::Options = options.filter(|(_, value)| !value.is_empty()).collect();
         let url = url.parse().map_err(io::Error::other)?;
-        if matches!(ObjectStoreScheme::parse(&url), Ok((ObjectStoreScheme::AmazonS3, _))) {
-            aws::complete(&mut options, std::env::home_dir().as_deref())?;
-        }
-        #[allow(
-            deprecated,
-            reason = "ring lacks post-quantum algorithms, as it does for the nodes"
-        )]
-        let provider = ring::default_provider();
-        // This fails only if it has been done before.
-        _ = provider.install_default();
+        let options = crate::buckets::prepare(&url)?;
         let (store, prefix) = parse_url_opts(&url, options)?;
         Ok(Bucket { store, prefix, runtime: Builder::new_current_thread().enable_all().build()? })
     }

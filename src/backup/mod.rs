@@ -9,8 +9,6 @@
 //! of its objects have been read back. A restore verifies every object before it writes anything,
 //! and preserves each record's position and timestamp.
 
-#[cfg(any(feature = "object-storage", test))]
-mod aws;
 #[cfg(feature = "object-storage")]
 mod bucket;
 mod error;

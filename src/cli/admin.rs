@@ -8,6 +8,7 @@ pub(crate) mod members;
 pub(crate) mod membership;
 pub(crate) mod migrate;
 pub(crate) mod status;
+pub(crate) mod tier;
 pub(crate) mod tokens;
 pub(crate) mod transfer_leader;
 mod warnings;

@@ -20,6 +20,7 @@ mod security;
 #[cfg(feature = "sim")]
 mod sim;
 mod target;
+mod tier;
 mod time_of_day;
 mod units;
 
@@ -46,6 +47,7 @@ pub(super) use security::{
 };
 #[cfg(feature = "sim")]
 pub(super) use sim::SimArgs;
+pub(super) use tier::{LocalRetentionArgs, TierArgs, TierCommand, TierSettingsArgs};
 pub(super) use time_of_day::{TimeOfDay, now_ms};
 
 use clap::{Parser, Subcommand};
@@ -123,6 +125,9 @@ pub(super) enum Command {
     Kafka(KafkaCommand),
     /// Shows the members of a cluster and their health
     Status(StatusArgs),
+    /// Shows and verifies the records that have moved to object storage
+    #[command(subcommand, after_help = tier::TIER_EXAMPLES)]
+    Tier(TierCommand),
     /// Transfers leadership to a node
     #[command(name = "transfer-leader", alias = "lead")]
     TransferLeader(TransferLeaderArgs),

@@ -127,6 +127,7 @@ fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
         Command::Read(args) => client::read::run(&args),
         Command::Tail(args) => client::read::tail(&args),
         Command::Log(args) => client::logs::run(&args),
+        Command::Tier(command) => admin::tier::run(&command),
         Command::Trim(args) => client::logs::trim(&args),
         Command::Kafka(args::KafkaCommand::Groups(args)) => admin::kafka_groups::run(&args),
         Command::Status(args) => admin::status::run(&args),

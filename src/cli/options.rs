@@ -110,6 +110,8 @@ pub(crate) struct ServeOptions {
     pub preallocate_bytes: Option<u64>,
     /// The most that the logs of all groups keep together for members that are away.
     pub held_bytes: u64,
+    /// The memory budget; none: what the process may use.
+    pub memory_bytes: Option<u64>,
     /// How fast old records are read while their group's log is written.
     pub scan_bytes_per_s: u64,
     /// How far the logs of all groups together may be over 1.5 times their kept records.
@@ -309,6 +311,7 @@ mod tests {
             scrub_interval: None,
             preallocate_bytes: None,
             held_bytes: 0,
+            memory_bytes: None,
             scan_bytes_per_s: 1,
             compaction_slack_bytes: 0,
             pin: Vec::new(),

@@ -19,5 +19,6 @@ mod sessions;
 mod snapshots;
 mod space;
 mod stored_data;
+mod tier;
 mod trims;
 mod upgrade;

@@ -227,6 +227,25 @@ pub struct TierCounters {
     pub cache_bytes: u64,
 }
 
+impl std::ops::Add for TierCounters {
+    type Output = TierCounters;
+
+    fn add(self, other: TierCounters) -> TierCounters {
+        TierCounters {
+            puts: self.puts + other.puts,
+            gets: self.gets + other.gets,
+            lists: self.lists + other.lists,
+            deletes: self.deletes + other.deletes,
+            errors: self.errors + other.errors,
+            uploaded_bytes: self.uploaded_bytes + other.uploaded_bytes,
+            downloaded_bytes: self.downloaded_bytes + other.downloaded_bytes,
+            cache_hits: self.cache_hits + other.cache_hits,
+            cache_misses: self.cache_misses + other.cache_misses,
+            cache_bytes: self.cache_bytes + other.cache_bytes,
+        }
+    }
+}
+
 /// How one log is divided between the disks and the tier.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -69,7 +69,10 @@ pub(crate) fn run(command: &MemberCommand) -> Result<(), CliError> {
 /// Runs a command of `loggos cluster`.
 pub(crate) fn run_cluster(command: &ClusterCommand) -> Result<(), CliError> {
     match command {
-        ClusterCommand::Set { accept_quorum, lease_ms, change: args } => {
+        ClusterCommand::Set { tier, change, .. } if !tier.is_empty() => {
+            super::tier::configure(tier, change)
+        }
+        ClusterCommand::Set { accept_quorum, lease_ms, change: args, .. } => {
             let steps = [
                 accept_quorum.map(MemberChange::SetAcceptQuorum),
                 lease_ms.map(MemberChange::SetLease),

@@ -283,6 +283,12 @@ pub(crate) enum LogCommand {
         /// How much of it is kept.
         #[command(flatten)]
         retention: RetentionArgs,
+        /// How much of it stays on disk, instead of the cluster's local retention.
+        #[command(flatten)]
+        local: super::LocalRetentionArgs,
+        /// Let the cluster's local retention apply to the log again
+        #[arg(long, conflicts_with_all = ["local_retention_age", "local_retention_bytes"])]
+        inherit_local_retention: bool,
         /// Print a JSON object
         #[arg(long)]
         json: bool,

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use loggos_base::ClusterId;
 use loggos_flags::{MILLISECOND, item, time_in};
 use loggos_node::wire::status::MemberRole;
 
-use super::TargetArgs;
 use super::units::seconds;
+use super::{TargetArgs, TierSettingsArgs};
 use crate::cli::admin::members::{Member, MemberList};
 
 const MEMBER_EXAMPLES: &str = "Example, to replace the dead node 3 with a new host:
@@ -134,16 +134,24 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Sets how many voters must store an append, and how long a leader lease lasts
+    /// Sets how many voters must store an append and how long a leader lease lasts, or the tier
+    /// to which old records move
+    #[command(group(
+        ArgGroup::new("tier_settings").args(TierSettingsArgs::IDS).multiple(true)
+            .conflicts_with_all(["accept_quorum", "lease_ms", "if_epoch", "wait"])
+    ))]
     Set {
         /// From 2 to the number of voters, or `majority`. The smaller it is, the more voters an
         /// election needs
-        #[arg(long, value_name = "Q", value_parser = quorum, required_unless_present = "lease_ms")]
+        #[arg(long, value_name = "Q", value_parser = quorum,
+              required_unless_present_any = ["lease_ms", "tier_settings"])]
         accept_quorum: Option<u8>,
         /// The leader lease in ms, up to the initial value of 250. With 0, lease reads contact a
         /// quorum and do not rely on clocks
         #[arg(long, value_name = "MS", value_parser = time_in::<u8>(MILLISECOND, 0..=250))]
         lease_ms: Option<u8>,
+        #[command(flatten)]
+        tier: TierSettingsArgs,
         #[command(flatten)]
         change: ChangeArgs,
     },

@@ -27,6 +27,7 @@ use super::target::TargetParser;
 use super::units::{bytes_in, milliseconds};
 use crate::cli::admin::members::{HostPort, MemberList};
 use crate::cli::node::backend::{IoFlag, NetworkCardOptions};
+use crate::cli::node::memory::MEMORY_BYTES_MIN;
 use crate::cli::options::LogSyncFlag;
 
 const FORMAT_EXAMPLES: &str = "Example, for the first of three nodes:
@@ -230,6 +231,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "BYTES", default_value_t = 1 << 30,
           value_parser = bytes_in(0..=u64::MAX))]
     pub held_bytes: u64,
+    /// The memory that caches, uploads to the tier and key spaces share, at least 64M [default: the
+    /// limit of the process's cgroup, or else the host's memory]
+    #[arg(long, value_name = "BYTES", value_parser = bytes_in(MEMORY_BYTES_MIN..=u64::MAX))]
+    pub memory_bytes: Option<u64>,
     /// Compact segments when the log exceeds 1.5 times the size of its retained records by this
     /// many bytes, across all groups (at least four segments per group). The leader's value applies
     #[arg(long, value_name = "BYTES", default_value_t = COMPACTION_SLACK_BYTES,
@@ -298,6 +303,7 @@ impl ServeArgs {
             preallocate_bytes: self.preallocate_bytes,
             scan_bytes_per_s: self.scan_bytes_per_s,
             held_bytes: self.held_bytes,
+            memory_bytes: self.memory_bytes,
             compaction_slack_bytes: self.compaction_slack_bytes,
             network_card: self.network_card,
             pin: self.pin,

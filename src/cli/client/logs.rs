@@ -10,6 +10,7 @@ use time::UtcDateTime;
 use super::append::describe;
 use super::confirm;
 use super::targets::{connect, connect_to_stay, find_log, select_log};
+use crate::cli::admin::tier::set_local_retention;
 use crate::cli::args::{FenceArgs, LogArgs, LogCommand, RetentionArgs, TrimArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
@@ -85,12 +86,16 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             output.set_effect(format!("there is a log {:?} now", config.name));
             output.line(&log.to_string())?;
         }
-        LogCommand::Set { name, target, retention, json } => {
-            if retention.is_empty() {
+        LogCommand::Set { name, target, retention, local, inherit_local_retention, json } => {
+            let sets_local = *inherit_local_retention || !local.is_empty();
+            if retention.is_empty() && !sets_local {
                 warning!("no setting was given, so the log stays as it is");
             }
             let client = connect(target)?;
             let found = find_log(&client, name)?;
+            if sets_local {
+                set_local_retention(&client, LogId(found.log), local)?;
+            }
             let retention = retention.apply(found.retention);
             let set = client.of_log(LogId(found.log)).set_retention(retention);
             set.map_err(|error| CliError::operation(&error))?;

@@ -16,8 +16,8 @@ use loggos_log::{
     DataDir, Identity as DiskIdentity, IdentityError, LogError, RECYCLE_BYTES_MAX,
     SCRUB_BYTES_PER_S,
 };
-use loggos_node::node::{Node, NodeFailure, NodeOptions};
-use loggos_node::server::{CONNECTIONS_MAX, ConnectionLimits, Server};
+use loggos_node::node::{Node, NodeFailure, NodeOptions, TieringOptions};
+use loggos_node::server::{CONNECTIONS_MAX, ConnectionLimits, KeyMemory, Server};
 use loggos_node::wire::status::IoBackend;
 use loggos_security::{Reloader, Secured, TlsLayer};
 use loggos_sys::posix::Posix;
@@ -27,6 +27,7 @@ use loggos_sys::shared::{
 };
 use loggos_sys::uring::Uring;
 use loggos_sys::uring::host::require_real_disk;
+use loggos_tier::TierLimits;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -35,6 +36,7 @@ use tracing::{error, info, warn};
 
 use super::backend::{self, Backend, BackendOptions};
 use super::kafka::KafkaPort;
+use super::memory::MemoryBudget;
 use super::ownership::OwnerGuard;
 use super::security::NodeSecurity;
 use super::{bootstrap, format, gateway, listen, resources};
@@ -43,12 +45,10 @@ use crate::cli::args::NodeSecurityArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::options::{ServeOptions, preallocate_bytes_default};
 use crate::cli::output::Output;
+use crate::tier::TierThreads;
 
 /// Returned buffers kept for reuse, in bytes, by all groups together.
 const POOL_IDLE_BYTES_MAX: usize = 32 * MIB;
-
-/// The least that each group keeps of its recent slots, in bytes.
-const CACHE_BYTES_MIN: usize = 4 * MIB;
 
 /// Files of a process that are not a connection's or a log's: rings, events, standard streams.
 const FILES_BESIDES: u64 = 64;
@@ -172,7 +172,10 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
     if let Some(file) = &options.init_file {
         bootstrap::found_in_background(file, &identity, security.credentials().client_options())?;
     }
+    let memory = MemoryBudget::new(options.memory_bytes, group_count);
     let shared = Arc::new(Shared {
+        memory,
+        key_memory: KeyMemory::new(memory.key_bytes, group_count),
         options,
         preallocate_bytes,
         lock,
@@ -276,6 +279,8 @@ struct Shared {
     options: ServeOptions,
     /// Of all groups together.
     preallocate_bytes: u64,
+    memory: MemoryBudget,
+    key_memory: KeyMemory,
     lock: DirLock,
     identity: DiskIdentity,
     listen: listen::ListenAddress,
@@ -515,13 +520,14 @@ fn serve_on<B: Backend>(
     group: GroupId,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<(), CliError> {
-    let Shared { options, identity, listen, connections_max, .. } = &**shared;
+    let Shared { options, identity, listen, connections_max, memory, .. } = &**shared;
     let pool = BlockPool::new(POOL_IDLE_BYTES_MAX / usize::from(identity.group_count));
     let mut node_options = node_options(options, group, identity, pool.clone());
     node_options.log.preallocate_bytes = shared.preallocate_bytes / u64::from(identity.group_count);
     node_options.log.preallocate_pause *= identity.group_count.into();
     let scheme = if shared.security.https().is_some() { "https" } else { "http" };
     node_options.etcd_url = options.etcd_advertised.as_ref().map(|at| format!("{scheme}://{at}"));
+    node_options.cache_bytes_max = memory.slot_cache_bytes;
     node_options.fresh_cluster = shared.fresh_cluster;
     if group != GroupId(0) && identity.founding.is_none() {
         // Until then nobody is let in to this group, and its log is blank. A stop does not wait for
@@ -529,7 +535,12 @@ fn serve_on<B: Backend>(
         node_options.identity.founding = Some(shared.founded.wait());
     }
     let (cluster, id) = (node_options.identity.cluster_name.clone(), node_options.identity.node);
-    let node = Node::open(io, node_options).map_err(|failure| describe(&failure))?;
+    let mut node = Node::open(io, node_options).map_err(|failure| describe(&failure))?;
+    node.set_index_cache_bytes(memory.index_cache_bytes);
+    let limits = TierLimits { cache_bytes: memory.tier_cache_bytes, ..TierLimits::default() };
+    let tiering =
+        TieringOptions { round_bytes: memory.tier_round_bytes, ..TieringOptions::default() };
+    node.connect_tier(Box::new(TierThreads::new(limits, io.backend().waker())), tiering);
     for moved in options.addresses.iter().filter(|_| group == GroupId(0)) {
         if node.identity().members.iter().all(|(member, _)| *member != moved.node) {
             warning!("--addresses names node {}, which is not a known member", moved.node);
@@ -549,6 +560,7 @@ fn serve_on<B: Backend>(
         let shared = shared.clone();
         server.when_founded(move |founding| shared.founded.set(founding));
     }
+    server.limit_keys(shared.key_memory.clone());
     server.limit_connections(ConnectionLimits::within(*connections_max, identity.members.len()));
     io.backend().start_serving();
     info!(%cluster, node = %id, %group, %listening, io = B::NAME.name(), "serving");
@@ -573,9 +585,6 @@ fn node_options(
 ) -> NodeOptions {
     let seed = seed() ^ u64::from(group.0).rotate_left(56);
     let mut node = NodeOptions::of_disk(disk, group, pool, seed);
-    // What is kept for speed alone is shared out.
-    node.cache_bytes_max =
-        (node.cache_bytes_max / usize::from(disk.group_count)).max(CACHE_BYTES_MIN);
     node.paxos.election_timeout = options.election_timeout;
     node.paxos.heartbeat_interval = options.heartbeat_interval;
     node.paxos.clock_drift_ppm_max = options.clock_drift_ppm;

@@ -4,7 +4,7 @@ use loggos_client::kv::{Change, KeySpace, Once, Put, Settings, Txn};
 use serde_json::{Value, json};
 
 use crate::harness::http::{Gateways, Reply, get, send};
-use crate::harness::wait_for;
+use crate::harness::{Cluster, wait_for};
 
 fn post(gateways: &Gateways, path: &str, body: Value) -> Reply {
     send(&gateways.http, &format!("POST /api/v1/consensus/{path}"), &body)
@@ -88,4 +88,23 @@ fn number_of_key_spaces_is_named() {
     let status = gateways.cluster.command("status").expect("it leads");
     assert!(status.contains("limit `key_spaces`"), "{status}");
     gateways.cluster.command("kv put a 2 --space space-0").expect("it exists");
+}
+
+#[test]
+fn key_spaces_stay_within_the_memory_budget() {
+    let mut cluster = Cluster::formatted(1);
+    cluster.start_node_with(0, &["--memory-bytes", "64M"]);
+    let (stored, refusal) = cluster.client().block_on(async |client| {
+        for number in 0..40 {
+            let space = KeySpace::open(client, &format!("s{number}")).await.expect("it leads");
+            let put = Change::Txn(Txn::of(Put::new("large", vec![7; 1_000_000])));
+            if let Err(error) = space.change(put).await {
+                return (number, error.to_string());
+            }
+        }
+        panic!("the keys have no limit");
+    });
+    assert!(stored >= 20 && refusal.contains("`key_memory`"), "{stored}: {refusal}");
+    assert!(cluster.command("status").expect("it leads").contains("`key_memory`"));
+    cluster.command("kv del large --space s0").expect("deletions go on");
 }

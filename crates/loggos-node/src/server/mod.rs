@@ -15,6 +15,7 @@ mod client_hello;
 mod clients;
 mod commands;
 mod error;
+mod key_memory;
 mod keys;
 mod limits;
 mod log_numbers;
@@ -32,6 +33,7 @@ use std::time::Duration;
 
 pub use access::{AccessOptions, hash_secret};
 pub use admission::ConnectionLimits;
+pub use key_memory::KeyMemory;
 pub(crate) use limits::ServerCounters;
 pub use limits::{Gauges, ServerLimits};
 pub use service::Turn;

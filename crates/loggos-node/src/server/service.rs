@@ -22,7 +22,7 @@ use super::read_index::ReadIndexWaits;
 use super::reads::{Backend, ReadService};
 use super::relays::Relays;
 use super::shutdown::{Shutdown, StopStage};
-use super::{AccessOptions, ConnectionLimits, Gauges, ServerCounters, ServerLimits};
+use super::{AccessOptions, ConnectionLimits, Gauges, KeyMemory, ServerCounters, ServerLimits};
 use crate::node::{CommitStage, Node, NodeFailure, Reply};
 use crate::wire::status::ResourceStatus;
 use loggos_base::{BlockPool, FairQueue, Founding, Instant};
@@ -40,6 +40,7 @@ pub struct Server {
     authorizer: Authorizer,
     reads: ReadService,
     keys: KeyService,
+    key_memory: Option<KeyMemory>,
     read_index: ReadIndexWaits,
     listing: Listing,
     shutdown: Shutdown,
@@ -106,6 +107,7 @@ impl Server {
             relays: Relays::default(),
             reads: ReadService::default(),
             keys: KeyService::default(),
+            key_memory: None,
             read_index: ReadIndexWaits::default(),
             listing: Listing::default(),
             shutdown: Shutdown::default(),
@@ -137,6 +139,11 @@ impl Server {
     /// Sets the most connections by kind.
     pub fn limit_connections(&mut self, limits: ConnectionLimits) {
         self.clients.set_limits(limits);
+    }
+
+    /// Sets the memory that the key spaces of all groups share.
+    pub fn limit_keys(&mut self, memory: KeyMemory) {
+        self.key_memory = Some(memory);
     }
 
     /// Calls `then` once the founding of the cluster is known and durable: now, or in a later turn.
@@ -359,6 +366,9 @@ impl Server {
         self.node.check()?;
         self.send_replies(io);
         self.node.end_turn(io)?;
+        if let Some(memory) = &self.key_memory {
+            memory.publish(&self.node);
+        }
         self.needs_turn = false;
         self.send_replies(io);
         Ok(())

@@ -70,6 +70,12 @@ impl KeySpaces {
             || request.change == SpaceChange::Remove
     }
 
+    /// The size of all keys and their history.
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        self.usage.bytes
+    }
+
     /// The largest key spaces, for a node's status.
     pub fn largest(&self) -> Vec<KeySpaceStatus> {
         let mut spaces = Vec::from_iter(self.existing());

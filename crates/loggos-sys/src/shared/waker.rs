@@ -35,7 +35,8 @@ impl Waker {
     }
 
     /// Ends a sleep of the loop, without an event.
-    pub(crate) fn nudge(&self) {
+    #[doc(hidden)]
+    pub fn nudge(&self) {
         if self.inner.flags.nudge() {
             self.send();
         }

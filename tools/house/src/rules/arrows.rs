@@ -11,6 +11,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("crates/loggos-sys/src/uring/", &["posix"]),
     ("src/backup/", &["cli"]),
     ("src/migrate/", &["cli"]),
+    ("src/tier/", &["cli"]),
 ];
 
 /// The crates on the path of an append, and what none of them may depend on.

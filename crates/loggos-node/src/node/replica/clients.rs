@@ -349,6 +349,11 @@ impl Node {
         &self.log
     }
 
+    /// Limits the memory of the log's cached footers and summaries.
+    pub fn set_index_cache_bytes(&mut self, bytes: usize) {
+        self.log.set_index_cache_bytes(bytes);
+    }
+
     /// The state after the last applied slot.
     pub fn machine(&self) -> &StateMachine {
         self.applier.machine()

@@ -309,6 +309,7 @@ impl Server {
             Request::ChangeKeys { block, .. } => {
                 let scope = self.authorizer.token_of(&self.node, principal)?;
                 check_change(&self.node, &self.limits, (token, scope), block)?;
+                self.key_memory.iter().try_for_each(|memory| memory.admit(&self.node, block))?;
                 self.node.submit(
                     now,
                     handle,
@@ -584,7 +585,9 @@ impl Server {
             ..self.clients.security_status()
         };
         let activity = self.activity();
-        NodeStatus { resources, failures, security, activity, ..self.node.report().status(now) }
+        let mut status = self.node.report().status(now);
+        status.limits.extend(self.key_memory.as_ref().map(|memory| memory.status()));
+        NodeStatus { resources, failures, security, activity, ..status }
     }
 
     fn activity(&self) -> ActivityStatus {

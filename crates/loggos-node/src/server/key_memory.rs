@@ -1,0 +1,73 @@
+//! The part of a node's memory budget that the key spaces of all its groups share.
+//!
+//! Only a leader applies the limit, before it proposes a change. It is not part of the state, so
+//! members with different budgets still agree.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use loggos_protocol::LimitStatus;
+use loggos_protocol::kv::{Change, Op, SpaceChange, SpaceRequest, Txn};
+
+use super::error::RequestError;
+use crate::node::Node;
+use crate::wire::ErrorCode;
+
+/// Each group's thread has a clone.
+#[derive(Clone, Debug)]
+pub struct KeyMemory {
+    bytes_max: u64,
+    /// By group.
+    used: Arc<[AtomicU64]>,
+}
+
+impl KeyMemory {
+    pub fn new(bytes_max: u64, group_count: u16) -> KeyMemory {
+        KeyMemory { bytes_max, used: (0..group_count).map(|_| AtomicU64::new(0)).collect() }
+    }
+
+    /// Reports the size of this replica's keys to the other groups.
+    #[inline]
+    pub(super) fn publish(&self, node: &Node) {
+        let (own, bytes) =
+            (&self.used[usize::from(node.options().group.0)], node.machine().keys().bytes());
+        // The threads share a cache line, which stays clean while no keys change.
+        if own.load(Ordering::Relaxed) != bytes {
+            own.store(bytes, Ordering::Relaxed);
+        }
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.used.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
+    }
+
+    pub(super) fn status(&self) -> LimitStatus {
+        let name = "key_memory".to_owned();
+        LimitStatus { name, key_space: None, used: self.used_bytes(), max: self.bytes_max }
+    }
+
+    /// At the limit, refuses the encoded change if it stores values. Deletions, history compaction
+    /// and key leases keep working.
+    pub(super) fn admit(&self, node: &Node, block: &[u8]) -> Result<(), RequestError> {
+        let grows = |request: SpaceRequest| match request.change {
+            SpaceChange::Keys(Change::Txn(txn)) => has_put(&txn),
+            change => matches!(change, SpaceChange::Stage(_)),
+        };
+        if node.leads()
+            && self.used_bytes() >= self.bytes_max
+            && SpaceRequest::from_block(block).is_some_and(grows)
+        {
+            let text = "the limit `key_memory` is reached: delete keys and compact their history, \
+                        or give the nodes more memory (`serve --memory-bytes`)";
+            return Err(RequestError::new(ErrorCode::LimitReached, text));
+        }
+        Ok(())
+    }
+}
+
+fn has_put(txn: &Txn) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        Op::Txn(nested) => has_put(nested),
+        op => matches!(op, Op::Put(_)),
+    })
+}

@@ -1,0 +1,26 @@
+//! What backups and the tier share in order to reach S3, GCS and Azure: credentials and endpoints
+//! from each provider's usual variables.
+
+mod aws;
+
+/// The options of `object_store` for the bucket at `url`.
+#[cfg(feature = "object-storage")]
+pub(crate) fn prepare(url: &reqwest::Url) -> std::io::Result<aws::Options> {
+    use object_store::ObjectStoreScheme;
+
+    let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
+        Some((name.to_str()?.to_lowercase(), value.into_string().ok()?))
+    };
+    let is_option =
+        |name: &str| ["aws_", "google_", "azure_"].iter().any(|of| name.starts_with(of));
+    let options = std::env::vars_os().filter_map(text).filter(|(name, _)| is_option(name));
+    let mut options: aws::Options = options.filter(|(_, value)| !value.is_empty()).collect();
+    if matches!(ObjectStoreScheme::parse(url), Ok((ObjectStoreScheme::AmazonS3, _))) {
+        aws::complete(&mut options, std::env::home_dir().as_deref())?;
+    }
+    #[allow(deprecated, reason = "ring lacks post-quantum algorithms, as it does for the nodes")]
+    let provider = tokio_rustls::rustls::crypto::ring::default_provider();
+    // This fails only if it has been done before.
+    _ = provider.install_default();
+    Ok(options)
+}

@@ -1,0 +1,85 @@
+//! `loggos tier`, and the parts of `cluster set` and `log set` that change the tier's settings.
+
+mod status;
+mod verify;
+
+use std::time::Duration;
+
+use loggos_base::LogId;
+use loggos_client::blocking::Client;
+use loggos_client::tier::{LocalRetention, TierSettings, TieredLog};
+
+use crate::cli::args::{ChangeArgs, LocalRetentionArgs, TierCommand, TierSettingsArgs};
+use crate::cli::client::targets::connect;
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+
+pub(crate) fn run(command: &TierCommand) -> Result<(), CliError> {
+    match command {
+        TierCommand::Status(args) => status::run(args),
+        TierCommand::Verify(args) => verify::run(args),
+        TierCommand::TakeOver { target } => {
+            let taken = connect(target)?.block_on(async |client| client.tier().take_over().await);
+            taken.map_err(|error| CliError::operation(&error))?;
+            note!("The tier belongs to this cluster now. Check it with `loggos tier verify`.");
+            Ok(())
+        }
+    }
+}
+
+fn no_tier() -> CliError {
+    CliError::failed("the cluster has no tier: set one with `loggos cluster set --tier URL`")
+}
+
+fn current_settings(client: &Client) -> Result<Option<TierSettings>, CliError> {
+    let status = client.block_on(async |client| client.tier().status().await);
+    Ok(status.map_err(CliError::failed)?.settings)
+}
+
+fn tiered_log(client: &Client, log: LogId) -> Result<TieredLog, CliError> {
+    let found = client.block_on(async |client| client.tier().logs(&[log]).await);
+    found.map_err(CliError::failed)?.pop().ok_or_else(|| CliError::failed("the log was deleted"))
+}
+
+/// Changes the settings that were given, and prints all of them.
+pub(crate) fn configure(args: &TierSettingsArgs, change: &ChangeArgs) -> Result<(), CliError> {
+    let client = connect(&change.target)?;
+    let mut settings = match current_settings(&client)? {
+        Some(current) => current,
+        None => {
+            let mut first = TierSettings::new(args.tier.as_ref().ok_or_else(no_tier)?);
+            if !args.local.is_empty() {
+                first.local = LocalRetention::default();
+            }
+            first
+        }
+    };
+    let ms = |period: Duration| period.as_millis() as u64;
+    settings.url = args.tier.clone().unwrap_or(settings.url);
+    settings.local = args.local.apply(settings.local);
+    settings.flush_ms = args.tier_flush_interval.map_or(settings.flush_ms, ms);
+    settings.grace_ms = args.tier_grace_period.map_or(settings.grace_ms, ms);
+    settings.validate().map_err(CliError::usage)?;
+    let configured = client.block_on(async |client| client.tier().configure(&settings).await);
+    configured.map_err(|error| CliError::operation(&error))?;
+    let mut output = Output::stdout();
+    output.set_effect("the tier's settings were changed".to_owned());
+    if change.json {
+        output.json(&settings)?;
+    } else {
+        output.write(status::describe_settings(&settings).as_bytes())?;
+    }
+    output.flush()
+}
+
+/// Changes the limits that were given in a log's own local retention. Without any, removes it.
+pub(crate) fn set_local_retention(
+    client: &Client,
+    log: LogId,
+    args: &LocalRetentionArgs,
+) -> Result<(), CliError> {
+    let current = tiered_log(client, log)?.local.unwrap_or_default();
+    let local = (!args.is_empty()).then(|| args.apply(current));
+    let set = client.block_on(async |client| client.tier().set_local_retention(log, local).await);
+    set.map_err(|error| CliError::operation(&error))
+}

@@ -1,0 +1,133 @@
+//! `loggos tier status`.
+
+use std::time::Duration;
+
+use loggos_base::{GroupId, LogId, NodeId};
+use loggos_client::ClientError;
+use loggos_client::tier::{LocalRetention, TierSettings, TierStatus, TieredLog};
+use loggos_protocol::tier::is_catalog;
+use serde_json::json;
+
+use super::{no_tier, tiered_log};
+use crate::cli::admin::status::write_rows;
+use crate::cli::args::TierArgs;
+use crate::cli::client::targets::{connect, find_log};
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+
+pub(super) fn run(args: &TierArgs) -> Result<(), CliError> {
+    let (client, mut output) = (connect(&args.target)?, Output::stdout());
+    let replicas = client.block_on(ask_replicas).map_err(CliError::failed)?;
+    // A leader's settings are the newest.
+    let newest = replicas.iter().min_by_key(|of| (of.settings.is_none(), of.progress.is_none()));
+    let settings = newest.and_then(|of| of.settings.as_ref()).ok_or_else(no_tier)?;
+    match &args.log {
+        Some(name) => {
+            let log = tiered_log(&client, LogId(find_log(&client, name)?.log))?;
+            if args.json {
+                output.json(&log)?;
+            } else {
+                output.write(describe_log(name, &log).as_bytes())?;
+            }
+        }
+        None if args.json => output.json(&json!({ "settings": settings, "replicas": replicas }))?,
+        None => {
+            if replicas
+                .iter()
+                .any(|of| of.progress.is_some() && of.settings.as_ref() != Some(settings))
+            {
+                warning!("the groups have different settings: repeat `loggos cluster set`");
+            }
+            let text = format!("{}\n{}", describe_settings(settings), describe_replicas(&replicas));
+            output.write(text.as_bytes())?;
+        }
+    }
+    output.flush()
+}
+
+/// The replicas that answer, by group and node.
+async fn ask_replicas(client: &loggos_client::Client) -> Result<Vec<TierStatus>, ClientError> {
+    let mut replicas = Vec::new();
+    for (number, group) in (0..).zip(client.cluster_status().await?.all_groups()) {
+        let tier = client.of_group(GroupId(number)).tier();
+        for member in &group.nodes {
+            match member.status {
+                Some(_) => replicas.push(tier.status_of_member(NodeId(member.node)).await?),
+                None => warning!("node {} does not answer for group {number}", member.node),
+            }
+        }
+    }
+    Ok(replicas)
+}
+
+pub(super) fn size(bytes: u64) -> String {
+    loggos_loadgen::report::bytes(bytes as f64)
+}
+
+fn time(ms: u64) -> String {
+    humantime::format_duration(Duration::from_millis(ms)).to_string()
+}
+
+fn limits(LocalRetention { age_s, bytes }: LocalRetention) -> String {
+    let limits = [age_s.map(|age_s| time(age_s.saturating_mul(1000))), bytes.map(size)];
+    let text = Vec::from_iter(limits.into_iter().flatten()).join(" or ");
+    if text.is_empty() { "unlimited".to_owned() } else { text }
+}
+
+fn fields(fields: [(&str, String); 4]) -> String {
+    let mut text = String::new();
+    write_rows(&fields.map(|(name, value)| [name.to_owned(), value]), &mut text);
+    text
+}
+
+pub(super) fn describe_settings(settings: &TierSettings) -> String {
+    fields([
+        ("tier", settings.url.clone()),
+        ("local retention", limits(settings.local)),
+        ("flush interval", time(settings.flush_ms)),
+        ("grace period", time(settings.grace_ms)),
+    ])
+}
+
+fn describe_log(name: &str, log: &TieredLog) -> String {
+    let local = log.local.or(is_catalog(name).then(LocalRetention::default));
+    fields([
+        ("local retention", local.map_or("the cluster's".to_owned(), limits)),
+        ("first local position", log.first_local.to_string()),
+        ("local", size(log.local_bytes)),
+        ("tiered", size(log.tiered_bytes)),
+    ])
+}
+
+/// Only a group's leader has the columns from `local` on.
+fn describe_replicas(replicas: &[TierStatus]) -> String {
+    let head =
+        ["group", "node", "requests", "errors", "cache hits", "local", "tiered", "lag", "garbage"];
+    let (mut rows, mut errors) = (vec![head.map(str::to_owned)], String::new());
+    for TierStatus { group, node, counters, progress, .. } in replicas {
+        let blocks = counters.cache_hits + counters.cache_misses;
+        let progress = progress.as_ref();
+        let cells = [
+            Some(group.to_string()),
+            Some(node.to_string()),
+            Some((counters.puts + counters.gets + counters.lists + counters.deletes).to_string()),
+            Some(counters.errors.to_string()),
+            (counters.cache_hits * 100).checked_div(blocks).map(|share| format!("{share}%")),
+            progress.map(|of| size(of.local_bytes)),
+            progress.map(|of| size(of.tiered_bytes)),
+            progress.map(|of| time(of.lag_ms / 1000 * 1000)),
+            progress.map(|of| of.garbage_objects.to_string()),
+        ];
+        rows.push(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
+        if let Some(error) = progress.and_then(|of| of.error.as_ref()) {
+            // The store chooses part of this text.
+            errors += &format!(
+                "\ngroup {group}, node {node}: {}\n",
+                error.replace(char::is_control, " ")
+            );
+        }
+    }
+    let mut text = String::new();
+    write_rows(&rows, &mut text);
+    text + &errors
+}

@@ -1,0 +1,90 @@
+//! `loggos tier verify`: has the nodes read every tiered record from the store. The records do not
+//! reach this host, which needs no access to the store.
+
+use std::collections::BTreeSet;
+
+use loggos_base::{LogId, Position, Token};
+use loggos_client::{Client, ClientError, ErrorCode, LogStatus, ReadLevel};
+use serde::Serialize;
+
+use super::status::size;
+use super::{current_settings, no_tier};
+use crate::cli::args::TierArgs;
+use crate::cli::client::targets::{connect, find_log};
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+
+/// Further problems are only counted.
+const PROBLEMS_LISTED_MAX: usize = 1000;
+
+#[derive(Default, Serialize)]
+struct Report {
+    /// Those that have tiered records.
+    logs: u64,
+    /// Those that are intact, and their stored size.
+    records: u64,
+    bytes: u64,
+    problem_count: usize,
+    problems: Vec<String>,
+}
+
+pub(super) fn run(args: &TierArgs) -> Result<(), CliError> {
+    let (client, mut output) = (connect(&args.target)?, Output::stdout());
+    current_settings(&client)?.ok_or_else(no_tier)?;
+    let logs = match &args.log {
+        Some(name) => vec![find_log(&client, name)?],
+        None => client.block_on(all_logs).map_err(CliError::failed)?,
+    };
+    let report = client.block_on(async |client| verify(client, &logs).await);
+    let report = report.map_err(CliError::failed)?;
+    if args.json {
+        output.json(&report)?;
+    } else {
+        report.problems.iter().try_for_each(|problem| output.line(problem))?;
+        let Report { logs, records, bytes, .. } = report;
+        output.line(&format!("logs: {logs}, intact records: {records}, read: {}", size(bytes)))?;
+    }
+    output.flush()?;
+    match report.problem_count {
+        0 => Ok(()),
+        count => {
+            Err(CliError::failed(format!("ranges that cannot be read from the tier: {count}")))
+        }
+    }
+}
+
+/// Includes the audit logs, which listings leave out.
+async fn all_logs(client: &Client) -> Result<Vec<LogStatus>, ClientError> {
+    let (mut logs, count) =
+        (client.list_logs(ReadLevel::ReadIndex).await?, client.group_count().await?);
+    for group in (0..count).map(loggos_base::GroupId) {
+        logs.extend(client.find_log(&Token::audit_log(group, count), ReadLevel::ReadIndex).await?);
+    }
+    Ok(logs)
+}
+
+async fn verify(client: &Client, logs: &[LogStatus]) -> Result<Report, ClientError> {
+    let (mut report, mut groups) = (Report::default(), BTreeSet::new());
+    for LogStatus { log, name, .. } in logs {
+        let (log, mut next) = (LogId(*log), Some(0));
+        while let Some(from) = next {
+            let clears_cache = !groups.contains(&log.group());
+            let step = match client.tier().verify(log, Position(from), clears_cache).await {
+                // It was deleted meanwhile.
+                Err(ClientError::Server { code: ErrorCode::NoSuchLog, .. }) => break,
+                step => step?,
+            };
+            if from == 0 && (step.records > 0 || !step.problems.is_empty()) {
+                report.logs += 1;
+                groups.insert(log.group());
+            }
+            report.records += step.records;
+            report.bytes += step.bytes;
+            report.problem_count += step.problems.len();
+            report.problems.extend(step.problems.iter().map(|text| format!("{name}: {text}")));
+            report.problems.truncate(PROBLEMS_LISTED_MAX);
+            next = step.next;
+        }
+    }
+    Ok(report)
+}

@@ -1,0 +1,114 @@
+//! The flags of `loggos tier`, and those of `cluster set` and `log set` that concern the tier.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use loggos_protocol::tier::{LocalRetention, check_url};
+
+use super::TargetArgs;
+use super::units::{Limit, age, size, timeout};
+
+pub(super) const TIER_EXAMPLES: &str = "Examples:
+  loggos cluster set --tier s3://logs/shop --local-retention-bytes 100G
+  loggos tier status
+  loggos tier verify --log orders";
+
+/// What `loggos tier` does.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TierCommand {
+    /// Prints the tier's settings, the local and tiered sizes, the upload lag and any error
+    Status(TierArgs),
+    /// Has the nodes read and check every tiered record; exits with 3 if an object is missing or
+    /// damaged
+    Verify(TierArgs),
+    /// Lets a cluster write to its tier again after `loggos recover`. The old cluster must be gone
+    /// for good: this one deletes the objects that it does not know
+    TakeOver {
+        #[command(flatten)]
+        target: TargetArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TierArgs {
+    /// Only this log [default: all]
+    #[arg(long, value_name = "NAME")]
+    pub log: Option<String>,
+    #[command(flatten)]
+    pub target: TargetArgs,
+    /// Print one JSON object
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Which records stay on disk.
+#[derive(Debug, Args)]
+pub(crate) struct LocalRetentionArgs {
+    /// Move records that are older than this to the tier, such as 12h or 7d; `none` for no limit
+    #[arg(long, value_name = "TIME", value_parser = age)]
+    pub local_retention_age: Option<Limit>,
+    /// Move the oldest records to the tier when a node (for `log set`, the log) has more than this
+    /// on disk, such as 100G; `none` for no limit
+    #[arg(long, value_name = "BYTES", value_parser = size)]
+    pub local_retention_bytes: Option<Limit>,
+}
+
+impl LocalRetentionArgs {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.local_retention_age.or(self.local_retention_bytes).is_none()
+    }
+
+    /// Limits that were not given stay as they are.
+    pub(crate) fn apply(&self, current: LocalRetention) -> LocalRetention {
+        LocalRetention {
+            age_s: self.local_retention_age.map_or(current.age_s, |limit| limit.0),
+            bytes: self.local_retention_bytes.map_or(current.bytes, |limit| limit.0),
+        }
+    }
+}
+
+/// The tier's part of `cluster set`.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub(crate) struct TierSettingsArgs {
+    /// Move old records to s3://BUCKET/PREFIX, gs://…, az://…, or file:///DIRECTORY that all nodes
+    /// share. Nodes take credentials from their environment. Unless a local retention is given,
+    /// records stay on disk for a day
+    #[arg(long, value_name = "URL", value_parser = url)]
+    pub tier: Option<String>,
+    #[command(flatten)]
+    pub local: LocalRetentionArgs,
+    /// How long records may wait for others to share their upload [initially: 30s]
+    #[arg(long, value_name = "TIME", value_parser = timeout)]
+    pub tier_flush_interval: Option<Duration>,
+    /// How long an unused object is kept for reads and backups that are under way [initially: 1h]
+    #[arg(long, value_name = "TIME", value_parser = timeout)]
+    pub tier_grace_period: Option<Duration>,
+}
+
+impl TierSettingsArgs {
+    /// The ids of its flags.
+    pub(super) const IDS: [&str; 5] = [
+        "tier",
+        "local_retention_age",
+        "local_retention_bytes",
+        "tier_flush_interval",
+        "tier_grace_period",
+    ];
+
+    pub(crate) fn is_empty(&self) -> bool {
+        let period = self.tier_flush_interval.or(self.tier_grace_period);
+        self.tier.is_none() && self.local.is_empty() && period.is_none()
+    }
+}
+
+/// Also takes an absolute path, and ignores a trailing slash and the case of the scheme.
+fn url(text: &str) -> Result<String, &'static str> {
+    let text = text.trim().trim_end_matches('/');
+    let url = match text.split_once("://") {
+        _ if text.starts_with('/') => format!("file://{text}"),
+        Some((scheme, rest)) => format!("{}://{rest}", scheme.to_ascii_lowercase()),
+        None => text.to_owned(),
+    };
+    check_url(&url).map(|()| url)
+}

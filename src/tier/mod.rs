@@ -1,0 +1,35 @@
+//! The real stores of a tier, and the threads on which a node talks to them.
+
+#[cfg(feature = "object-storage")]
+mod bucket;
+mod folder;
+mod threads;
+
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use loggos_tier::{Environment, Pending, Store};
+
+pub(crate) use threads::TierThreads;
+
+/// Real stores and real time. It must be used within a tokio runtime.
+pub(crate) struct Host;
+
+impl Environment for Host {
+    fn open(&self, url: &str) -> io::Result<Rc<dyn Store>> {
+        match url.strip_prefix("file://") {
+            Some(path) => Ok(Rc::new(folder::Folder(path.into()))),
+            #[cfg(feature = "object-storage")]
+            None => Ok(Rc::new(bucket::Bucket::at(url)?)),
+            #[cfg(not(feature = "object-storage"))]
+            None => {
+                Err(io::Error::other("the node needs a build with `--features object-storage`"))
+            }
+        }
+    }
+
+    fn sleep(&self, duration: Duration) -> Pending<'static, ()> {
+        Box::pin(tokio::time::sleep(duration))
+    }
+}

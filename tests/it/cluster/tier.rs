@@ -1,0 +1,142 @@
+//! Tiering with real processes and a shared directory.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use loggos_client::{LogConfig, LogId, NewRecord, Position, ReadOptions};
+
+use crate::harness::segments::{append, check_records, read_own, segments};
+use crate::harness::{Cluster, scratch_dir, wait_for};
+
+const FLAGS: [&str; 2] = ["--held-bytes", "0"];
+
+fn set_tier(cluster: &Cluster, store: &Path, local: &str) -> Result<String, String> {
+    let periods = "--tier-flush-interval 50ms --tier-grace-period 400ms";
+    cluster.command(&format!("cluster set --tier {} {local} {periods}", store.display()))
+}
+
+fn first_local(cluster: &Cluster, log: LogId) -> u64 {
+    let logs = cluster.client().block_on(async |client| client.tier().logs(&[log]).await);
+    logs.unwrap()[0].first_local
+}
+
+fn wait_until_tiered(cluster: &Cluster, log: LogId, end: u64) {
+    wait_for("the records are tiered", || (first_local(cluster, log) >= end).then_some(()));
+}
+
+fn objects(store: &Path) -> Vec<PathBuf> {
+    fs::read_dir(store.join("group-0000")).unwrap().map(|file| file.unwrap().path()).collect()
+}
+
+/// Empties the caches of a single node.
+fn restart(cluster: &mut Cluster) {
+    cluster.kill_node(0);
+    cluster.start_node(0);
+    cluster.wait_for_leader();
+}
+
+#[test]
+fn old_records_leave_the_disks_and_read_back_on_every_member() {
+    let (mut cluster, store) =
+        (Cluster::formatted_with(3, &["--segment-bytes", "4M"]), scratch_dir());
+    (0..3).for_each(|index| cluster.start_node_with(index, &FLAGS));
+    let client = cluster.client();
+    let small = client.create_log(&LogConfig::named("small")).unwrap();
+    client.of_log(small).append(&[NewRecord::new("one").with_key("key")]).unwrap();
+    let contents = |cluster: &Cluster, index| {
+        format!("{:?}", Vec::from_iter(read_own(cluster, index, small, 0).unwrap().iter()))
+    };
+    set_tier(&cluster, store.path(), "--local-retention-bytes 4M").unwrap();
+    let away = cluster.wait_for_leader();
+    let expected = contents(&cluster, away);
+    append(&cluster, 0..8);
+    cluster.kill_node(away);
+    append(&cluster, 8..36);
+    wait_until_tiered(&cluster, LogId(0), 32);
+    wait_for("the others have reclaimed their segments", || {
+        (1..3).all(|next| segments(&cluster.nodes[(away + next) % 3].data) <= 9).then_some(())
+    });
+    cluster.start_node_with(away, &FLAGS);
+    cluster.wait_until_equal();
+    wait_for("it has its snapshot", || {
+        cluster.nodes[away].status().filter(|of| of.snapshot.is_none())
+    });
+    for index in 0..3 {
+        assert_eq!(contents(&cluster, index), expected);
+        check_records(&cluster, index, 0..36);
+    }
+    assert_eq!(cluster.command("read --log small --since 1h").unwrap().trim(), "one");
+    assert!(cluster.command("tier verify").unwrap().contains("intact records: 3"));
+
+    let moved = set_tier(&cluster, scratch_dir().path(), "").unwrap_err();
+    assert!(moved.contains("cannot change while the tier holds records"), "{moved}");
+    let before = objects(store.path()).len();
+    fs::write(store.path().join("group-0000/notes.txt"), "not an object").unwrap();
+    client.trim_all(None).unwrap();
+    wait_for("objects are deleted", || (objects(store.path()).len() < before).then_some(()));
+    assert!(cluster.command("tier verify --log small").unwrap().contains("intact records: 1,"));
+    assert!(store.path().join("group-0000/notes.txt").exists());
+}
+
+#[test]
+fn a_failing_store_is_reported_and_stops_no_append() {
+    let (mut cluster, scratch) = (Cluster::start(1), scratch_dir());
+    let (store, hidden) = (scratch.path().join("tier"), scratch.path().join("hidden"));
+    assert!(cluster.command("tier status").unwrap_err().contains("has no tier"));
+    set_tier(&cluster, &store, "--local-retention-bytes none").unwrap();
+    let second = set_tier(&Cluster::start(1), &store, "").unwrap_err();
+    assert!(second.contains("owner names another cluster"), "{second}");
+
+    let client = cluster.client();
+    cluster.command("log set default --local-retention-bytes 1").unwrap();
+    client.append(&["first"]).unwrap();
+    wait_until_tiered(&cluster, LogId(0), 1);
+    let object =
+        objects(&store).into_iter().find(|of| of.extension().unwrap() == "records").unwrap();
+    let (intact, name) = (fs::read(&object).unwrap(), object.to_str().unwrap());
+    fs::write(&object, &intact[1..]).unwrap();
+    restart(&mut cluster);
+    let error = client.read(Position(0), ReadOptions::default()).unwrap_err().to_string();
+    assert!(error.contains(&format!("{name} is damaged")), "{error}");
+    assert!(
+        cluster.command("tier verify").unwrap_err().contains("cannot be read from the tier: 1")
+    );
+    fs::write(&object, intact).unwrap();
+
+    fs::rename(&store, &hidden).unwrap();
+    client.append(&["second"]).unwrap();
+    wait_for("the status has the error", || {
+        cluster.command("tier status").ok().filter(|text| text.contains("owner is missing"))
+    });
+    assert_eq!((first_local(&cluster, LogId(0)), store.exists()), (1, false));
+    fs::rename(&hidden, &store).unwrap();
+    wait_until_tiered(&cluster, LogId(0), 2);
+    restart(&mut cluster);
+    assert_eq!(cluster.command("read").unwrap().trim(), "first\nsecond");
+
+    cluster.command("log set default --inherit-local-retention").unwrap();
+    assert!(cluster.command("tier status --log default").unwrap().contains("the cluster's"));
+    client.trim_all(None).unwrap();
+    wait_for("no object is left", || objects(&store).is_empty().then_some(()));
+    set_tier(&cluster, &hidden, "").expect("an empty tier can move");
+}
+
+#[test]
+fn a_recovered_cluster_reads_its_tier_and_writes_after_taking_it_over() {
+    let (mut cluster, store) = (Cluster::start(2), scratch_dir());
+    set_tier(&cluster, store.path(), "--local-retention-age 1s").unwrap();
+    cluster.client().append(&["before"]).unwrap();
+    wait_until_tiered(&cluster, LogId(0), 1);
+    (0..2).for_each(|index| cluster.kill_node(index));
+    let data = cluster.nodes[0].data.to_str().unwrap();
+    let recovered = crate::harness::run(&["recover", "--data", data, "--abandon-members", "2"]);
+    assert!(recovered.status.success(), "{recovered:?}");
+    cluster.start_node(0);
+    cluster.client().append(&["after"]).unwrap();
+    wait_for("the status says what to do", || {
+        cluster.command("tier status").ok().filter(|text| text.contains("tier take-over"))
+    });
+    assert_eq!(cluster.command("read").unwrap().trim(), "before\nafter");
+    cluster.command("tier take-over").unwrap();
+    wait_until_tiered(&cluster, LogId(0), 2);
+}
