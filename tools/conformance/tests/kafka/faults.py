@@ -65,7 +65,13 @@ def check_record(message):
 
 def produce(cluster, history, stop):
     def acknowledged(_, message):
-        partition, offset = check_record(message)
+        if message.offset() is None and not message.error():
+            # librdkafka has no offset for a batch whose request failed while a later one succeeded, or for one
+            # that is reported as a duplicate. The final read still checks that the record is at its number.
+            partition, offset = map(int, message.value().split(b":"))
+            history.count("acknowledged without an offset")
+        else:
+            partition, offset = check_record(message)
         assert offset == history.ends["acknowledged"][partition], f"{message.value()} is acknowledged out of order"
         history.advance("acknowledged", partition, offset + 1)
 
