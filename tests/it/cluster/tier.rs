@@ -12,7 +12,7 @@ const FLAGS: [&str; 2] = ["--held-bytes", "0"];
 
 fn set_tier(cluster: &Cluster, store: &Path, local: &str) -> Result<String, String> {
     let periods = "--tier-flush-interval 50ms --tier-grace-period 400ms";
-    cluster.command(&format!("cluster set --tier {} {local} {periods}", store.display()))
+    cluster.command(format!("cluster set --tier {} {periods} {local}", store.display()).trim_end())
 }
 
 fn first_local(cluster: &Cluster, log: LogId) -> u64 {
