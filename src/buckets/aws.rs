@@ -1,8 +1,8 @@
 //! Completes the S3 options from AWS's shared configuration files, which `object_store` does not
 //! read. As in AWS's own tools, a variable overrides the profile.
 //!
-//! Guarantee: a profile that was asked for and cannot be used is an error, so the process never falls
-//! back to the host's own role.
+//! Guarantee: a profile that was asked for and cannot be used is an error, so the process never
+//! falls back to the host's own role.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -13,6 +13,7 @@ mod kafka_groups;
 mod key_space;
 mod key_transfer;
 mod keys;
+mod local_retention;
 mod member;
 mod migrate;
 mod node;
@@ -38,6 +39,7 @@ pub(super) use kafka_groups::{KafkaCommand, KafkaGroupsArgs};
 pub(super) use key_space::SpaceArgs;
 pub(super) use key_transfer::{EtcdArgs, ExportArgs, ImportArgs};
 pub(super) use keys::{ElectArgs, GuardArgs, KvCommand, LockArgs};
+pub(super) use local_retention::LocalRetentionArgs;
 pub(super) use member::{ChangeArgs, ClusterCommand, MemberCommand, RecoverArgs};
 use member::{ClusterArgs, MemberArgs};
 pub(super) use migrate::MigrateArgs;
@@ -47,7 +49,7 @@ pub(super) use security::{
 };
 #[cfg(feature = "sim")]
 pub(super) use sim::SimArgs;
-pub(super) use tier::{LocalRetentionArgs, TierArgs, TierCommand, TierSettingsArgs};
+pub(super) use tier::{TierArgs, TierCommand, TierSettingsArgs};
 pub(super) use time_of_day::{TimeOfDay, now_ms};
 
 use clap::{Parser, Subcommand};

@@ -42,7 +42,7 @@ pub enum TierTask {
     Claim {
         takes_over: bool,
     },
-    /// Checks that mark.
+    /// Checks that the store has the cluster's mark.
     Check,
     /// Stores `blocks`, which are sorted by log and position. Ends in [`TierOutput::Uploaded`].
     Upload {
@@ -50,18 +50,18 @@ pub enum TierTask {
         nonce: u64,
         blocks: Vec<RecordBlock>,
     },
-    /// Ends in [`TierOutput::Records`].
+    /// Reads from the start of `range`. Ends in [`TierOutput::Records`].
     Read {
         range: TieredRange,
         records_max: u32,
         bytes_max: usize,
     },
-    /// Ends in [`TierOutput::Verified`].
+    /// Checks the start of `range`. Ends in [`TierOutput::Verified`].
     Verify {
         range: TieredRange,
         clears_cache: bool,
     },
-    /// Ends in [`TierOutput::Garbage`].
+    /// Deletes nothing itself. Ends in [`TierOutput::Garbage`].
     FindGarbage(Arc<TierView>),
     Delete(Vec<ObjectId>),
 }

@@ -104,25 +104,25 @@ pub enum TierRequest {
     Logs(Vec<u32>),
     /// Marks a store as this cluster's, unless it belongs to another one.
     Claim {
-        /// The store.
+        /// The bucket and prefix, or the shared directory.
         url: String,
         /// Replaces another cluster's mark. Only for the tier that this cluster already has.
         takes_over: bool,
     },
     /// Checks that the node finds this cluster's mark in the store at this URL.
     Check(String),
-    /// Replaces the settings.
+    /// Replaces this group's copy of the settings.
     Configure(TierSettings),
     /// Sets the local retention of one log.
     SetLocalRetention {
-        /// The log's number.
+        /// The number that clients know the log by.
         log: u32,
         /// With `None`, the cluster's applies again.
         local: Option<LocalRetention>,
     },
     /// Reads some tiered records of a log from the store, and returns [`Verified`].
     Verify {
-        /// The log's number.
+        /// The number that clients know the log by.
         log: u32,
         /// The first position to verify. Trimmed records are skipped.
         from: u64,
@@ -144,18 +144,18 @@ impl TierRequest {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum TierReply {
-    /// For [`TierRequest::Status`].
+    /// The reply to [`TierRequest::Status`].
     Status(Box<TierStatus>),
-    /// For [`TierRequest::Logs`].
+    /// The reply to [`TierRequest::Logs`].
     Logs(Vec<TieredLog>),
-    /// For [`TierRequest::Verify`].
+    /// The reply to [`TierRequest::Verify`].
     Verified(Verified),
 }
 
 /// Distinguishes a [`TierReply`] from the status of a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TierEnvelope {
-    /// The reply.
+    /// The only field, so that its name comes first.
     pub tier: TierReply,
 }
 
@@ -171,7 +171,7 @@ impl TierEnvelope {
 pub struct TierStatus {
     /// The node that replied.
     pub node: u16,
-    /// The replica's group.
+    /// The group that the report is about.
     pub group: u16,
     /// `None` if the cluster has no tier.
     pub settings: Option<TierSettings>,
@@ -251,7 +251,7 @@ impl std::ops::Add for TierCounters {
 #[serde(default)]
 #[non_exhaustive]
 pub struct TieredLog {
-    /// The log's number.
+    /// The number that clients know the log by.
     pub log: u32,
     /// The retained records below this position are in the tier.
     pub first_local: u64,

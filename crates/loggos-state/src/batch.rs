@@ -37,7 +37,7 @@ use loggos_protocol::kv::{ChangeRequest, SpaceRequest};
 
 use super::kv::Tick;
 use super::relocation::Relocation;
-use super::tier::TierChange;
+use super::tier_change::TierChange;
 use super::tokens::StoredToken;
 use loggos_base::limits::{
     APPEND_BYTES_MAX, ENTRY_HEADER_SIZE, LOGS_PER_BATCH_MAX, VALUE_BYTES_MAX,
@@ -91,7 +91,7 @@ pub enum CommandKind {
     /// Drops the records of its log below a position, which the block holds (u64).
     Trim = 7,
     /// Changes how much of its log is kept; the block holds a [`loggos_base::Retention`].
-    /// From feature level 6 on, a longer block holds a change to the tier (`tier/change.rs`).
+    /// From feature level 6 on, a longer block holds a change to the tier (`tier_change.rs`).
     SetRetention = 8,
     /// Holds copies of kept records of its log (`relocation.rs`). A batch with such commands has no
     /// others, and their logs rise.
@@ -237,6 +237,22 @@ impl<'a> Command<'a> {
         COMMAND_HEADER_SIZE
             + conditions * CONDITION_SIZE
             + self.block.len().next_multiple_of(ALIGNMENT)
+    }
+}
+
+impl TierChange {
+    pub const KIND: CommandKind = CommandKind::SetRetention;
+
+    /// Whether `command` changes the tier for more than the log that it names.
+    #[cold]
+    pub(crate) fn affects_all_logs(command: &Command<'_>) -> bool {
+        matches!(TierChange::of(command), Some(TierChange::Configure(_) | TierChange::Commit(_)))
+    }
+
+    /// The change that `command` makes to the tier, if any.
+    pub fn of(command: &Command<'_>) -> Option<TierChange> {
+        let block = (command.kind == TierChange::KIND).then_some(command.block)?;
+        TierChange::decode(block)
     }
 }
 

@@ -17,7 +17,8 @@ use super::kv::KeysEncoding;
 use super::producers::ProducersEncoding;
 use super::snapshot::{Encoder, Parts};
 use super::state::StateMachine;
-use super::tier::{Tier, TierChange};
+use super::tier::Tier;
+use super::tier_change::TierChange;
 
 /// What a token with a few patterns takes at most.
 const TOKEN_BYTES_ESTIMATE: usize = 1024;

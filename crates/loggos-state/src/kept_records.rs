@@ -20,10 +20,10 @@ use loggos_base::{IdMap, LogId, Position, Slot};
 
 use super::relocation::{self, KeptRun, Relocated, Relocation};
 use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
-use super::tier::Eviction;
+use super::tier_change::Eviction;
 
 use boundary::Boundary;
-pub use boundary::Placement;
+pub use boundary::TierSplit;
 
 /// The most slots that are remembered for a log.
 const POINTS_MAX: usize = 8;
@@ -238,16 +238,16 @@ impl KeptRecords {
         self.logs.get(&log).map(KeptLog::first_local)
     }
 
-    pub(super) fn placement(&self, log: LogId, end: LogEnd) -> Option<Placement> {
+    pub(super) fn tier_split(&self, log: LogId, end: LogEnd) -> Option<TierSplit> {
         let Some([first, local, end]) = self.logs.get(&log)?.boundaries(end) else {
-            return Some(Placement {
+            return Some(TierSplit {
                 first: end.tail,
                 first_local: end.tail,
-                ..Placement::default()
+                ..TierSplit::default()
             });
         };
         let is_tiered = first.position < local.position;
-        Some(Placement {
+        Some(TierSplit {
             first: first.position,
             first_local: local.position,
             first_local_ms: local.timestamp_ms,

@@ -32,6 +32,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod tier;
+mod tier_change;
 mod tokens;
 
 pub use batch::{BATCH_HEADER_SIZE, BatchBuilder, BatchView, Command, CommandKind};
@@ -40,16 +41,17 @@ pub use batch::{
 };
 pub use encoding::StateEncoding;
 pub use hash::{STATE_HASH_INTERVAL, STATE_HASHES_MAX, SlotStateHash};
-pub use kept_records::Placement;
+pub use kept_records::TierSplit;
 pub use kv::RepliesFull;
 pub use kv::{ENCODED_BYTES_MAX as KEYS_BYTES_MAX, KeySpaces, Tick, permits, permits_change};
 pub use logs::{LOGS_MAX, LogState, Logs};
-pub use outcome::{AppendRejection, CommandOutcome, PositionRange};
+pub use outcome::{AppendRejection, CommandOutcome, PositionRange, TierOutcome};
 pub use producers::ProducerLimits;
 pub use relocation::{KeptRun, Relocation};
 pub use sessions::SessionLimits;
 pub use slot_records::{StoredRecords, visit_records};
 pub use snapshot::DecodeError;
 pub use state::StateMachine;
-pub use tier::{Eviction, Tier, TierChange, TierCommit, TierOutcome};
+pub use tier::Tier;
+pub use tier_change::{Eviction, TierChange, TierCommit};
 pub use tokens::{SecretHash, StoredToken, TokenOutcome, Tokens};

@@ -14,11 +14,11 @@ use loggos_base::{
     Retention, Slot, SlotLayout, Span,
 };
 
-use super::kept_records::{self, KeptRecords, LogEnd, Placement};
+use super::kept_records::{self, KeptRecords, LogEnd, TierSplit};
 use super::outcome::{AppendRejection, AppendResult, PositionRange};
 use super::relocation::{KeptRun, Relocation};
 use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder};
-use super::tier::Eviction;
+use super::tier_change::Eviction;
 
 /// The most logs of a group.
 pub const LOGS_MAX: usize = 1024 * 1024;
@@ -400,7 +400,7 @@ impl Logs {
 
     /// About how many bytes the local records of a log take as copies, with a timestamp for each.
     pub fn live_bytes(&self, log: LogId) -> u64 {
-        let Some((placed, tail)) = self.placement(log).zip(self.tail(log)) else { return 0 };
+        let Some((placed, tail)) = self.tier_split(log).zip(self.tail(log)) else { return 0 };
         let times = (tail.0 - placed.first_local.0).saturating_mul(Timestamps::RUN_SIZE as u64);
         placed.local_bytes.saturating_add(times)
     }
@@ -411,9 +411,9 @@ impl Logs {
     }
 
     /// How a log is divided between the tier and the disk.
-    pub fn placement(&self, log: LogId) -> Option<Placement> {
+    pub fn tier_split(&self, log: LogId) -> Option<TierSplit> {
         let LogTail { tail, bytes, .. } = *self.tails.get(log)?;
-        self.kept.placement(log, LogEnd { tail, bytes })
+        self.kept.tier_split(log, LogEnd { tail, bytes })
     }
 
     /// A command in `slot` has moved records to the tier. Their log may be gone by now.

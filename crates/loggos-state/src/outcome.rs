@@ -3,7 +3,6 @@
 use loggos_base::{Checksum, Epoch, FenceToken, LogId, Position, Sequence, SessionId};
 use loggos_protocol::ProducerRejection;
 
-use super::tier::TierOutcome;
 use super::tokens::TokenOutcome;
 
 /// The positions of an append's records.
@@ -54,6 +53,18 @@ pub enum AppendRejection {
     Busy,
     /// The batch is not its idempotent producer's next one.
     Producer(ProducerRejection),
+}
+
+/// The outcome of a change to the tier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TierOutcome {
+    Done,
+    /// The cluster has no tier.
+    NoTier,
+    /// The URL cannot change, because the manifest refers to objects.
+    InUse,
+    /// The commit was built from another version.
+    Stale,
 }
 
 /// The result of an append.

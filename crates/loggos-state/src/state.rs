@@ -21,7 +21,8 @@ use super::outcome::{AppendRejection, AppendResult, CommandOutcome};
 use super::producers::Producers;
 use super::sessions::{DuplicateCheck, SessionCounters, SessionLimits, Sessions};
 use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
-use super::tier::{Tier, TierChange};
+use super::tier::Tier;
+use super::tier_change::TierChange;
 use super::tokens::{StoredToken, Tokens};
 
 /// The state machine of one group.

@@ -7,7 +7,6 @@
 //! leader uploads on version 7, and its command is chosen after its successor has committed version
 //! 8. Its root lacks the objects of version 8, whose records have left the disks, so it is ignored.
 
-mod change;
 #[cfg(test)]
 mod tests;
 
@@ -19,26 +18,14 @@ use loggos_protocol::kv::{Encoded, Reader};
 use loggos_protocol::tier::{LocalRetention, TierSettings, URL_BYTES_MAX};
 
 use super::logs::Logs;
-use super::outcome::{AppendRejection, CommandOutcome};
+use super::outcome::{AppendRejection, CommandOutcome, TierOutcome};
 use super::snapshot::COUNTER_MAX;
-
-pub use change::{Eviction, TierChange, TierCommit};
-use change::{put_retention, put_settings, take_log, take_retention, take_settings};
+use super::tier_change::{
+    TierChange, TierCommit, put_retention, put_settings, take_log, take_retention, take_settings,
+};
 
 /// The largest size of a log's own local retention in a snapshot.
 const OWN_RETENTION_BYTES_MAX: usize = 27;
-
-/// The outcome of a [`TierChange`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TierOutcome {
-    Done,
-    /// The cluster has no tier.
-    NoTier,
-    /// The URL cannot change, because the manifest refers to objects.
-    InUse,
-    /// The commit was built from another version.
-    Stale,
-}
 
 /// The tier of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]

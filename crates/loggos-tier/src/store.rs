@@ -16,7 +16,7 @@ pub enum PutMode {
     Unique,
     /// Atomic. Fails with [`io::ErrorKind::AlreadyExists`] instead of replacing an object.
     Create,
-    /// Atomic.
+    /// Atomic, whether or not the object exists.
     Replace,
 }
 

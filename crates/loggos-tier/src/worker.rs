@@ -25,7 +25,7 @@ pub struct Worker {
     loader: Option<Rc<Loader>>,
     counters: Rc<RefCell<TierCounters>>,
     jobs: FuturesUnordered<Pending<'static, (JobId, TierResult)>>,
-    /// Downloads and read-aheads.
+    /// Downloads and read-aheads, which may outlive their jobs.
     background: FuturesUnordered<Pending<'static, ()>>,
     spawned: Spawned,
 }

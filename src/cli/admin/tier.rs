@@ -18,7 +18,7 @@ pub(crate) fn run(command: &TierCommand) -> Result<(), CliError> {
     match command {
         TierCommand::Status(args) => status::run(args),
         TierCommand::Verify(args) => verify::run(args),
-        TierCommand::TakeOver { target } => {
+        TierCommand::Claim { target } => {
             let taken = connect(target)?.block_on(async |client| client.tier().take_over().await);
             taken.map_err(|error| CliError::operation(&error))?;
             note!("The tier belongs to this cluster now. Check it with `loggos tier verify`.");

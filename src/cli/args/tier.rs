@@ -1,12 +1,13 @@
-//! The flags of `loggos tier`, and those of `cluster set` and `log set` that concern the tier.
+//! The flags of `loggos tier`, and those of `cluster set` that concern the tier.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use loggos_protocol::tier::{LocalRetention, check_url};
+use loggos_protocol::tier::check_url;
 
 use super::TargetArgs;
-use super::units::{Limit, age, size, timeout};
+use super::local_retention::LocalRetentionArgs;
+use super::units::timeout;
 
 pub(super) const TIER_EXAMPLES: &str = "Examples:
   loggos cluster set --tier s3://logs/shop --local-retention-bytes 100G
@@ -23,7 +24,8 @@ pub(crate) enum TierCommand {
     Verify(TierArgs),
     /// Lets a cluster write to its tier again after `loggos recover`. The old cluster must be gone
     /// for good: this one deletes the objects that it does not know
-    TakeOver {
+    #[command(name = "take-over")]
+    Claim {
         #[command(flatten)]
         target: TargetArgs,
     },
@@ -39,32 +41,6 @@ pub(crate) struct TierArgs {
     /// Print one JSON object
     #[arg(long)]
     pub json: bool,
-}
-
-/// Which records stay on disk.
-#[derive(Debug, Args)]
-pub(crate) struct LocalRetentionArgs {
-    /// Move records that are older than this to the tier, such as 12h or 7d; `none` for no limit
-    #[arg(long, value_name = "TIME", value_parser = age)]
-    pub local_retention_age: Option<Limit>,
-    /// Move the oldest records to the tier when a node (for `log set`, the log) has more than this
-    /// on disk, such as 100G; `none` for no limit
-    #[arg(long, value_name = "BYTES", value_parser = size)]
-    pub local_retention_bytes: Option<Limit>,
-}
-
-impl LocalRetentionArgs {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.local_retention_age.or(self.local_retention_bytes).is_none()
-    }
-
-    /// Limits that were not given stay as they are.
-    pub(crate) fn apply(&self, current: LocalRetention) -> LocalRetention {
-        LocalRetention {
-            age_s: self.local_retention_age.map_or(current.age_s, |limit| limit.0),
-            bytes: self.local_retention_bytes.map_or(current.bytes, |limit| limit.0),
-        }
-    }
 }
 
 /// The tier's part of `cluster set`.

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use loggos_base::limits::MIB;
 
-/// The smallest budget.
+/// With less, the caches would not hold the largest batch.
 pub(crate) const MEMORY_BYTES_MIN: u64 = 64 * MIB as u64;
 /// A round is in memory as records, as objects, and once more while those are read back.
 const ROUND_COPIES: usize = 3;

@@ -90,7 +90,7 @@ impl Proposer {
 
     // ---- only while the node may propose ----------------------------------------------------
 
-    /// Adds the retention trims, the tick and the commit of an upload that are due to the open batch.
+    /// Adds the due retention trims, tick and commit of an upload to the open batch.
     pub(super) fn add_due_commands(&mut self, now: Instant, context: &BatchContext<'_>) {
         if self.retention.is_due(now) && context.log.has_reserve() {
             self.trim_expired(now, context);

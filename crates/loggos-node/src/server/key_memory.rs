@@ -17,7 +17,7 @@ use crate::wire::ErrorCode;
 #[derive(Clone, Debug)]
 pub struct KeyMemory {
     bytes_max: u64,
-    /// By group.
+    /// The bytes that each group last published.
     used: Arc<[AtomicU64]>,
 }
 

@@ -73,7 +73,7 @@ impl Boundary {
 
 /// How a log's retained records are divided between the tier and the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Placement {
+pub struct TierSplit {
     pub first: Position,
     /// Equals `first` if no record is tiered, and the tail if all are.
     pub first_local: Position,

@@ -4,7 +4,7 @@ use loggos_base::records::push_record;
 use loggos_base::{BlockPool, Position};
 
 use super::*;
-use crate::{BatchBuilder, Command, CommandKind, StateEncoding, StateMachine};
+use crate::{BatchBuilder, Command, CommandKind, Eviction, StateEncoding, StateMachine};
 
 const LOG: LogId = LogId(0);
 
@@ -59,7 +59,7 @@ fn hundred_records() -> StateMachine {
 }
 
 fn placed(machine: &StateMachine) -> [u64; 4] {
-    let of = machine.logs().placement(LOG).unwrap();
+    let of = machine.logs().tier_split(LOG).unwrap();
     [of.first.0, of.first_local.0, of.tiered_bytes, of.local_bytes]
 }
 
@@ -75,7 +75,7 @@ fn evictions_free_slots_and_keep_records() {
     assert_eq!((placed(machine), machine.logs().live_bytes(LOG)), ([7, 100, 930, 0], 0));
     append(machine);
     assert_eq!(machine.first_needed_slot(), machine.applied());
-    assert_eq!(machine.logs().placement(LOG).unwrap().first_local_ms, machine.timestamp_ms());
+    assert_eq!(machine.logs().tier_split(LOG).unwrap().first_local_ms, machine.timestamp_ms());
     trim(machine, 101);
     assert_eq!(placed(machine), [101, 101, 0, 0]);
 }

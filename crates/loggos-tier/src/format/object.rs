@@ -45,7 +45,7 @@ pub(crate) struct ObjectWriter {
     object: ObjectId,
     bytes: Vec<u8>,
     entries: Vec<Entry>,
-    /// Memory for reuse.
+    /// Scratch space that all chunks share.
     compressed: Vec<u8>,
 }
 

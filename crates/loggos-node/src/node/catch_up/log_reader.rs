@@ -240,7 +240,7 @@ impl LogReader {
         self.scan.len()
     }
 
-    /// Drops those results.
+    /// Drops the scan's results, including those of reads in flight.
     pub(crate) fn end_scan(&mut self) {
         self.scan.clear();
     }

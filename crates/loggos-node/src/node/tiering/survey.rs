@@ -3,7 +3,7 @@
 use loggos_base::{LogId, Slot};
 use loggos_io::tier::TierView;
 use loggos_protocol::tier::{LocalRetention, is_catalog};
-use loggos_state::{KeptRun, Placement};
+use loggos_state::{KeptRun, TierSplit};
 
 use super::TieringContext;
 
@@ -59,7 +59,7 @@ impl Survey {
             let Some(log) = self.logs.next() else {
                 return Some(std::mem::take(&mut self.findings));
             };
-            let Some(placed) = at.machine.logs().placement(log) else { continue };
+            let Some(placed) = at.machine.logs().tier_split(log) else { continue };
             self.findings.local_bytes += placed.local_bytes;
             self.findings.tiered_bytes += placed.tiered_bytes;
             if placed.first < placed.first_local {
@@ -70,7 +70,7 @@ impl Survey {
         None
     }
 
-    fn due(&self, log: LogId, placed: Placement, at: &TieringContext<'_>) -> Option<DueLog> {
+    fn due(&self, log: LogId, placed: TierSplit, at: &TieringContext<'_>) -> Option<DueLog> {
         let logs = at.machine.logs();
         let (local, horizon) = match at.tier.own_retention(log) {
             Some(own) => (own, Slot::NONE),

@@ -126,7 +126,7 @@ impl Server {
     fn tiered_log(&self, token: Option<&Token>, number: u32) -> Option<TieredLog> {
         let ((log, name), machine) = (self.existing_log(number).ok()?, self.node.machine());
         let placed =
-            machine.logs().placement(log).filter(|_| token.is_none_or(|of| of.sees(name)))?;
+            machine.logs().tier_split(log).filter(|_| token.is_none_or(|of| of.sees(name)))?;
         let mut found = TieredLog::default();
         (found.log, found.first_local) = (number, placed.first_local.0);
         (found.local_bytes, found.tiered_bytes) = (placed.local_bytes, placed.tiered_bytes);

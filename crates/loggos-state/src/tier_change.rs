@@ -1,6 +1,6 @@
 //! The commands that change a group's tier, and their encoding.
 //!
-//! They have the kind [`CommandKind::SetRetention`], with a longer block than a retention has:
+//! They have the kind `SetRetention`, with a longer block than a retention has:
 //! [`MARKER`], a variant number, and the fields in the encoding of key spaces. A version without
 //! tiering does not understand such a command, and stops before its slot.
 
@@ -8,8 +8,6 @@ use bytes::Bytes;
 use loggos_base::{LogId, Position, Retention, Slot};
 use loggos_protocol::kv::{Encoded, Reader};
 use loggos_protocol::tier::{LocalRetention, TierSettings};
-
-use crate::batch::{Command, CommandKind};
 
 const MARKER: [u8; Retention::ENCODED_SIZE] = [0xff; Retention::ENCODED_SIZE];
 
@@ -71,8 +69,6 @@ impl Encoded for Eviction {
 }
 
 impl TierChange {
-    pub const KIND: CommandKind = CommandKind::SetRetention;
-
     /// The block of its command.
     pub fn encode(&self) -> Vec<u8> {
         let mut block = MARKER.to_vec();
@@ -97,15 +93,7 @@ impl TierChange {
         block
     }
 
-    /// Whether `command` changes the tier for more than the log that it names.
-    #[cold]
-    pub(crate) fn affects_all_logs(command: &Command<'_>) -> bool {
-        matches!(TierChange::of(command), Some(TierChange::Configure(_) | TierChange::Commit(_)))
-    }
-
-    /// The change that `command` makes to the tier, if any.
-    pub fn of(command: &Command<'_>) -> Option<TierChange> {
-        let block = (command.kind == TierChange::KIND).then_some(command.block)?;
+    pub(super) fn decode(block: &[u8]) -> Option<TierChange> {
         let from = &mut Reader::new(block.strip_prefix(&MARKER)?);
         let change = match u64::take(from)? {
             0 => TierChange::Configure(take_settings(from)?),
