@@ -81,8 +81,8 @@ function logSource(name) {
       const log = await request(path, { query: { tier: await tierParameter(signal) }, signal });
       const facts = {
         Records: recordCount(log), "First position": integer(log.first),
-        "Next position": integer(log.tail), Size: bytes(log.bytes),
-        ...(log.tier && tierSizes(log)), Retention: retention(log),
+        "Next position": integer(log.tail),
+        ...(log.tier ? tierSizes(log) : { Size: bytes(log.bytes) }), Retention: retention(log),
       };
       return { first: BigInt(log.first), tail: BigInt(log.tail), timeline: log.timeline, facts };
     },
