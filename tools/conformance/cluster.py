@@ -97,12 +97,12 @@ class Cluster:
         return urllib.request.urlopen(request, timeout=60).read().decode()
 
     def set_tier(self):
-        """Records stay local for a day, so the tier remains empty."""
+        """Sets an empty tier, and returns the first metrics that include the leader's report."""
         (self.data / "tier").mkdir()
         self.run("cluster", "set", "--target", self.targets, "--tier", f"file://{self.data}/tier")
         for _ in range(600):
-            if "loggos_tier_local_bytes" in self.request("/metrics"):
-                return
+            if "loggos_tier_local_bytes" in (metrics := self.request("/metrics")):
+                return metrics
             time.sleep(0.1)
         sys.exit("the gateway does not report the tier")
 
