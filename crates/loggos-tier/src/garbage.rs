@@ -25,6 +25,9 @@ pub(crate) async fn find(objects: &Objects, view: &TierView) -> Result<TierOutpu
     let mut referenced = BTreeSet::new();
     for top in &root.0 {
         referenced.insert(top.footer.at.object);
+        if !top.may_have_retained(view) {
+            continue;
+        }
         let (mut unread, mut has_records) = (vec![top.footer.at.object], false);
         while let Some(index) = unread.pop() {
             Index::load(objects, index).await?.visit_retained(view, |_, entries| {

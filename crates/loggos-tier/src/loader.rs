@@ -4,19 +4,22 @@
 //! out, and the cache's limit also bounds the downloads that nobody waits for.
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{RemoteHandle, Shared};
 use loggos_base::limits::MIB;
-use loggos_io::tier::{RecordBlock, TierError};
+use loggos_io::tier::{ObjectId, RecordBlock, TierError, TierErrorKind};
 
 use crate::cache::Cache;
 use crate::format::block::decode_block;
 use crate::format::entry::{Entry, Location, decode_page};
 use crate::format::object::open_chunk;
 use crate::objects::Objects;
+use crate::owner;
 use crate::store::Pending;
 
 /// Adjacent blocks are fetched together, up to this size.
@@ -41,6 +44,21 @@ fn usable<T: Clone + 'static>(
 ) -> Option<Download<T>> {
     let download = cache.borrow_mut().get(at)?;
     (!matches!(download.clone().now_or_never(), Some(Err(_)))).then_some(download)
+}
+
+async fn download(
+    objects: &Objects,
+    object: ObjectId,
+    range: Range<u64>,
+) -> Result<Bytes, TierError> {
+    let name = objects.name(object);
+    let found = objects.get(&name, Some(range)).await;
+    if found.as_ref().is_err_and(|error| error.kind == TierErrorKind::Missing)
+        && let Err(cause) = owner::check_present(objects).await
+    {
+        return Err(objects.error(cause.kind, &name, format!("cannot be found, and {cause}")));
+    }
+    found
 }
 
 impl Loader {
@@ -71,7 +89,7 @@ impl Loader {
         usable(&self.pages, &at).unwrap_or_else(|| {
             let objects = self.objects.clone();
             let download = self.spawn(async move {
-                let bytes = objects.get(&objects.name(at.object), Some(at.bytes())).await?;
+                let bytes = download(&objects, at.object, at.bytes()).await?;
                 let page = open_chunk(at, at.offset, &bytes).and_then(|page| decode_page(&page));
                 page.map(Rc::from).map_err(|flaw| objects.damaged(at.object, flaw))
             });
@@ -119,8 +137,7 @@ impl Loader {
         for adjacent in entries.chunk_by(shares_request) {
             let (first, last) = (adjacent[0].at, adjacent[adjacent.len() - 1].at);
             let (objects, range) = (self.objects.clone(), first.bytes().start..last.bytes().end);
-            let request = self
-                .spawn(async move { objects.get(&objects.name(first.object), Some(range)).await });
+            let request = self.spawn(async move { download(&objects, first.object, range).await });
             downloads.extend(adjacent.iter().copied().map(|entry| {
                 let (objects, request) = (self.objects.clone(), request.clone());
                 self.spawn(async move {

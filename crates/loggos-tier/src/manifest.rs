@@ -30,6 +30,14 @@ pub(crate) struct TopIndex {
     pub footer: Entry,
 }
 
+impl TopIndex {
+    /// If not, the index need not be read. So deleting its logs gets a tier past a lost index.
+    pub(crate) fn may_have_retained(&self, view: &TierView) -> bool {
+        let at = view.firsts.partition_point(|(log, _)| *log < self.footer.start.0);
+        view.firsts.get(at).is_some_and(|first| *first < self.footer.end)
+    }
+}
+
 /// The oldest index comes first, and levels never rise towards the end.
 #[derive(Debug)]
 pub(crate) struct Root(pub Vec<TopIndex>);
@@ -112,7 +120,8 @@ pub(crate) async fn extend(
 ) -> Result<(Bytes, Root), TierError> {
     let mut root = Root::decode(&view.root)?;
     let (inputs, level) = root.carry(limits.merge_width);
-    let inputs = inputs.iter().map(|input| Index::load(objects, input.footer.at.object));
+    let inputs = inputs.iter().filter(|input| input.may_have_retained(view));
+    let inputs = inputs.map(|input| Index::load(objects, input.footer.at.object));
     let inputs = try_join_all(inputs).await?;
     let mut count = entries.len();
     for input in &inputs {

@@ -12,6 +12,7 @@ use crate::objects::Objects;
 use crate::store::PutMode;
 
 pub(crate) const NAME: &str = "owner";
+const MISSING: &str = "is missing: every node must reach the same store under this URL";
 /// How much of a foreign mark an error quotes.
 const QUOTED_BYTES_MAX: usize = 64;
 
@@ -33,9 +34,18 @@ pub(crate) async fn check(objects: &Objects, cluster: ClusterId) -> Result<(), T
             "names another cluster, {owner}: each cluster needs its own prefix (after `loggos \
              recover`, run `loggos tier take-over`)"
         ),
-        None => "is missing: every node must reach the same store under this URL".to_owned(),
+        None => MISSING.to_owned(),
     };
     Err(objects.error(TierErrorKind::NotOwned, NAME, what))
+}
+
+/// Fails if the store has no mark at all. Its objects are then out of this node's reach, as when a
+/// directory is not mounted, and must not be reported as lost.
+pub(crate) async fn check_present(objects: &Objects) -> Result<(), TierError> {
+    read(objects)
+        .await?
+        .map(drop)
+        .ok_or_else(|| objects.error(TierErrorKind::Unavailable, NAME, MISSING))
 }
 
 pub(crate) async fn claim(

@@ -124,9 +124,25 @@ fn a_silent_store_and_a_bad_write_are_errors() {
     tier.upload(&[0], true).unwrap();
     tier.store.truncates_writes.set(true);
     assert_eq!(tier.upload(&[0], true).unwrap_err().kind, TierErrorKind::Damaged);
+    assert_eq!(tier.names().len(), 2, "the failed upload leaves nothing");
     tier.store.hangs.set(true);
     let error = tier.read_all().unwrap_err();
     assert!(error.text.contains(".index cannot be read: the store has not answered"), "{error}");
+}
+
+#[test]
+fn objects_count_as_lost_only_in_a_store_that_is_there() {
+    let tier = &mut Fixture::new(tiny());
+    tier.upload(&[0], true).unwrap();
+    let mut objects = tier.store.objects.take();
+    assert_eq!(tier.read_all().unwrap_err().kind, TierErrorKind::Unavailable);
+    objects.retain(|name, _| !name.ends_with(".index"));
+    tier.store.objects.replace(objects);
+    assert_eq!(tier.read_all().unwrap_err().kind, TierErrorKind::Missing);
+    tier.logs.insert(0, 3..3);
+    (0..3).for_each(|_| tier.upload(&[0], true).expect("a trim gets past the lost index"));
+    tier.collect(tier.view()).unwrap();
+    tier.read_all().unwrap();
 }
 
 #[test]

@@ -63,12 +63,15 @@ impl Worker {
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<(JobId, TierResult)> {
         loop {
             self.background.extend(self.spawned.take());
-            let has_ended = self.background.poll_next_unpin(context) == Poll::Ready(Some(()));
+            // First, so that a stream of cached reads does not starve its own read-ahead.
+            if self.background.poll_next_unpin(context) == Poll::Ready(Some(())) {
+                continue;
+            }
             if let Poll::Ready(Some((id, result))) = self.jobs.poll_next_unpin(context) {
                 self.counters.borrow_mut().errors += u64::from(result.is_err());
                 return Poll::Ready((id, result));
             }
-            if !has_ended && self.spawned.borrow().is_empty() {
+            if self.spawned.borrow().is_empty() {
                 return Poll::Pending;
             }
         }

@@ -88,6 +88,9 @@ impl From<ApiError> for EtcdError {
             }
             StatusCode::PAYLOAD_TOO_LARGE => (Code::InvalidArgument, TOO_LARGE),
             StatusCode::INSUFFICIENT_STORAGE => (Code::ResourceExhausted, NO_SPACE),
+            StatusCode::SERVICE_UNAVAILABLE if error.message.contains("`key_memory`") => {
+                (Code::ResourceExhausted, NO_SPACE)
+            }
             // The change may have taken effect.
             StatusCode::GATEWAY_TIMEOUT => (Code::Unavailable, "etcdserver: request timed out"),
             // Not in etcd's words for a lost leader: at those its client ends all watches.

@@ -230,7 +230,11 @@ fn open_skipping(
     let restored = match &mut restore {
         Some(restore) => {
             let (storage, found) = (&mut *recovery.storage, &recovery.found);
-            let restored = checkpoints.restore(storage, found, &start, restore)?;
+            // The log is opened again after such a state, and may then start without any.
+            let mut restore = |slot: Slot, state: &[u8]| {
+                if slot < skipped { Ok(()) } else { restore(slot, state) }
+            };
+            let restored = checkpoints.restore(storage, found, &start, &mut restore)?;
             checkpoints.remove_wrong(storage)?;
             restored
         }

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use loggos_base::TokenId;
 use loggos_protocol::LimitStatus;
 use loggos_protocol::kv::{Change, Op, SpaceChange, SpaceRequest, Txn};
 
@@ -48,8 +49,15 @@ impl KeyMemory {
 
     /// At the limit, refuses the encoded change if it stores values. Deletions, history compaction
     /// and key leases keep working.
-    pub(super) fn admit(&self, node: &Node, block: &[u8]) -> Result<(), RequestError> {
+    pub(super) fn admit(
+        &self,
+        node: &Node,
+        owner: TokenId,
+        block: &[u8],
+    ) -> Result<(), RequestError> {
         let grows = |request: SpaceRequest| match request.change {
+            // A repetition only fetches its remembered reply.
+            _ if node.machine().keys().is_repeated(owner, &request) => false,
             SpaceChange::Keys(Change::Txn(txn)) => has_put(&txn),
             change => matches!(change, SpaceChange::Stage(_)),
         };

@@ -76,6 +76,12 @@ impl KeySpaces {
         self.usage.bytes
     }
 
+    /// Whether this change of the token `owner` has already taken effect.
+    pub fn is_repeated(&self, owner: TokenId, request: &SpaceRequest) -> bool {
+        let known = self.spaces.get(&request.space).zip(request.once.as_ref());
+        known.is_some_and(|(space, once)| space.client_usage(owner, once).is_repeated)
+    }
+
     /// The largest key spaces, for a node's status.
     pub fn largest(&self) -> Vec<KeySpaceStatus> {
         let mut spaces = Vec::from_iter(self.existing());

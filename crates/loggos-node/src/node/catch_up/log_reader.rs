@@ -44,6 +44,7 @@ pub(crate) enum StreamKind {
     Layouts,
 }
 
+type ReadResult = Result<ReadEntry, ReadError>;
 type StreamKey = (NodeId, StreamKind);
 
 /// What a slot's messages are made of.
@@ -164,7 +165,7 @@ pub(crate) struct LogReader {
     /// The node's own latest read, and its result once it has completed.
     own: Option<(ReadHandle, Option<Result<ReadEntry, ReadError>>)>,
     /// The reads of a round of tiering, in order, each with its result once it has completed.
-    scan: VecDeque<(ReadHandle, Slot, Option<Result<ReadEntry, ReadError>>)>,
+    scan: VecDeque<(ReadHandle, Slot, Option<ReadResult>)>,
     /// Ordered, because the order in which peers are served is visible outside: one seed must give
     /// one run.
     streams: BTreeMap<StreamKey, Stream>,
@@ -230,7 +231,7 @@ impl LogReader {
         Ok(())
     }
 
-    pub(crate) fn take_scanned(&mut self) -> Option<(Slot, Result<ReadEntry, ReadError>)> {
+    pub(crate) fn take_scanned(&mut self) -> Option<(Slot, ReadResult)> {
         let result = self.scan.front_mut()?.2.take()?;
         self.scan.pop_front().map(|(_, slot, _)| (slot, result))
     }

@@ -4,7 +4,7 @@
 //! local records.
 
 use loggos_base::{FairQueue, IdMap};
-use loggos_io::tier::{TierOutput, TierResult, TierTask};
+use loggos_io::tier::{TierErrorKind, TierOutput, TierResult, TierTask};
 use loggos_io::{ConnId, Io};
 
 use super::{Backend, ReadService, is_at_tail};
@@ -76,7 +76,12 @@ impl ReadService {
             }
             Ok(_) => unreachable!("a read returns records"),
             Err(error) => {
+                let is_outage = error.kind == TierErrorKind::Unavailable;
                 let error = RequestError::from(error).with_leader(at.node.core().leader());
+                // If each waited for its own timeout, their clients would take the node for dead.
+                while is_outage && let Some(queued) = self.tiered.queued.pop() {
+                    self.fail(at, &queued, error.clone());
+                }
                 self.fail(at, &read, error);
             }
         }

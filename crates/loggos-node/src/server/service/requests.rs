@@ -309,7 +309,9 @@ impl Server {
             Request::ChangeKeys { block, .. } => {
                 let scope = self.authorizer.token_of(&self.node, principal)?;
                 check_change(&self.node, &self.limits, (token, scope), block)?;
-                self.key_memory.iter().try_for_each(|memory| memory.admit(&self.node, block))?;
+                self.key_memory
+                    .iter()
+                    .try_for_each(|memory| memory.admit(&self.node, token, block))?;
                 self.node.submit(
                     now,
                     handle,

@@ -57,6 +57,9 @@ impl Server {
                 let status = Box::new(self.node.tier_status(caller.now));
                 self.respond_tier(caller.handle, TierReply::Status(status));
             }
+            TierRequest::Logs(logs) if logs.len() > TierRequest::LOGS_MAX => {
+                return Err(invalid_argument("the request names too many logs"));
+            }
             TierRequest::Logs(logs) => {
                 let logs = logs.into_iter().filter_map(|log| self.tiered_log(token, log)).collect();
                 self.respond_tier(caller.handle, TierReply::Logs(logs));
