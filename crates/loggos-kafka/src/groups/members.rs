@@ -10,11 +10,16 @@ use super::step::Step;
 use crate::error::Code;
 use crate::wire::Reader;
 
+/// A silence is stored whenever it has grown by this much.
+const SILENCE_STEP: Duration = Duration::from_secs(1);
+
 #[derive(Debug, Default)]
 pub(super) struct Member {
     pub profile: Profile,
     pub assignment: Bytes,
     pub heard_at: Duration,
+    /// How much of its session the next coordinator would count as used.
+    pub stored_silence: Duration,
     /// Its unanswered join or request for an assignment, depending on the phase.
     pub waiting: Option<Handle>,
 }
@@ -23,6 +28,22 @@ impl Member {
     /// A member that waits for the coordinator cannot send heartbeats, so it does not expire.
     pub(super) fn is_expired(&self, now: Duration) -> bool {
         self.waiting.is_none() && now >= self.heard_at + self.profile.session_timeout
+    }
+
+    /// Returns a new value for the log, if one is due. Only a silence that began before this
+    /// coordinator took over is stored, so members that send heartbeats cost no records.
+    pub(super) fn update_silence(
+        &mut self,
+        now: Duration,
+        resumed_at: Duration,
+    ) -> Option<Duration> {
+        let is_unheard = self.waiting.is_none() && self.heard_at <= resumed_at;
+        let silence = if is_unheard { now - self.heard_at } else { Duration::ZERO };
+        if (self.stored_silence..self.stored_silence + SILENCE_STEP).contains(&silence) {
+            return None;
+        }
+        self.stored_silence = silence;
+        Some(silence)
     }
 
     /// Holds a request back. It supersedes an earlier one, which the client has given up on.

@@ -27,6 +27,8 @@ pub(super) struct Membership {
     pub header: Header,
     /// When the current phase began.
     pub changed_at: Duration,
+    /// When this coordinator took over.
+    resumed_at: Duration,
     members: Members,
     /// Member ids that were issued but have not joined yet, and when they expire.
     issued: BTreeMap<String, Duration>,
@@ -44,13 +46,21 @@ impl Membership {
             Change::Assignment { member, assignment } => {
                 self.members.by_id.entry(member).and_modify(|it| it.assignment = assignment);
             }
+            Change::Silence { member, silence } => {
+                self.members.by_id.entry(member).and_modify(|it| it.stored_silence = silence);
+            }
             _ => {}
         }
     }
 
-    /// Gives every member its full timeouts to find the new coordinator.
+    /// Gives every member its full timeouts to find the new coordinator, unless it has not found
+    /// the previous one either. Otherwise a dead member would keep its partitions for as long as
+    /// failovers come faster than its session ends.
     pub(super) fn resume(&mut self, now: Duration) {
-        self.members.by_id.values_mut().for_each(|member| member.heard_at = now);
+        self.resumed_at = now;
+        for member in self.members.by_id.values_mut() {
+            member.heard_at = now.saturating_sub(member.stored_silence);
+        }
         if self.header.state != State::Empty {
             self.changed_at = now;
         }
@@ -370,6 +380,11 @@ impl Membership {
         let now = step.now;
         self.issued.retain(|_, expires_at| now < *expires_at);
         self.remove_where(|member| member.is_expired(now), step);
+        for (id, member) in &mut self.members.by_id {
+            if let Some(silence) = member.update_silence(now, self.resumed_at) {
+                step.write(Change::Silence { member: id.clone(), silence });
+            }
+        }
         if self.header.state == State::CompletingRebalance && self.is_overdue(now) {
             self.remove_where(|member| member.waiting.is_none(), step);
         }

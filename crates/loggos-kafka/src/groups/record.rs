@@ -30,6 +30,11 @@ pub(super) enum Change {
         assignment: Bytes,
     },
     MemberRemoved(String),
+    /// For how long a member has not been heard. Older versions read it as [`Change::Clock`].
+    Silence {
+        member: String,
+        silence: Duration,
+    },
     Offsets {
         topic: String,
         offsets: TopicOffsets,
@@ -52,6 +57,11 @@ impl Record {
         out.string(&self.group);
         match &self.change {
             Change::Clock => out.i8(0),
+            Change::Silence { member, silence } => {
+                out.i8(0);
+                out.string(member);
+                write_duration(&mut out, *silence);
+            }
             Change::Header(header) => {
                 out.i8(1);
                 write_header(&mut out, header);
@@ -88,7 +98,8 @@ impl Record {
         let input = &mut Reader::new(bytes, 0, true);
         let (time, group) = (read_duration(input)?, input.string()?);
         let change = match input.i8()? {
-            0 => Change::Clock,
+            0 if group.is_empty() => Change::Clock,
+            0 => Change::Silence { member: input.string()?, silence: read_duration(input)? },
             1 => Change::Header(read_header(input)?),
             2 => Change::Member(read_profile(input)?),
             3 => Change::Assignment { member: input.string()?, assignment: input.owned_bytes()? },

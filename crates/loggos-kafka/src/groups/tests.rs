@@ -245,6 +245,18 @@ fn a_failover_keeps_the_generation_and_restarts_the_sessions() {
 }
 
 #[test]
+fn a_dead_member_expires_although_coordinators_keep_changing() {
+    let (mut fixture, [alive, dead]) = Fixture::stable([None, None]);
+    for round in 1..=SESSION_S {
+        fixture = Fixture::load(&fixture.log);
+        fixture.pass(2);
+        let expected = if 2 * round < SESSION_S { DONE } else { Err(Code::RebalanceInProgress) };
+        assert_eq!(fixture.heartbeat(&alive), expected, "round {round}");
+    }
+    assert_eq!(fixture.heartbeat(&dead), Err(Code::UnknownMemberId));
+}
+
+#[test]
 fn no_prefix_of_the_log_is_stable_with_a_partial_assignment() {
     let (mut group, [leaver, _]) = Fixture::stable([None, None]);
     let stable = group.describe();
