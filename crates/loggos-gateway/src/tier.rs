@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use crate::app::App;
 use crate::error::ApiError;
+use crate::request::NoQuery;
 
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -68,7 +69,10 @@ impl Tier {
     get, path = "/api/v1/cluster/tier", tag = "cluster",
     responses((status = 200, description = "OK", body = inline(TierPage))),
 ))]
-pub(crate) async fn show(State(app): State<Arc<App>>) -> Result<Json<TierPage>, ApiError> {
+pub(crate) async fn show(
+    State(app): State<Arc<App>>,
+    _: NoQuery,
+) -> Result<Json<TierPage>, ApiError> {
     let cluster = app.cluster_status().await?;
     let reports = app.tier_reports(&cluster).await?;
     Ok(Json(TierPage { tier: Tier::of(&cluster, &reports) }))

@@ -231,7 +231,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "BYTES", default_value_t = 1 << 30,
           value_parser = bytes_in(0..=u64::MAX))]
     pub held_bytes: u64,
-    /// The memory that caches, uploads to the tier and key spaces share, at least 64M [default: the
+    /// The memory that caches, uploads to the tier and key spaces share, at least 8M [default: the
     /// limit of the process's cgroup, or else the host's memory]
     #[arg(long, value_name = "BYTES", value_parser = bytes_in(MEMORY_BYTES_MIN..=u64::MAX))]
     pub memory_bytes: Option<u64>,

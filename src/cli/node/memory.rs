@@ -8,8 +8,8 @@ use std::path::Path;
 
 use loggos_base::limits::MIB;
 
-/// With less, the caches would not hold the largest batch.
-pub(crate) const MEMORY_BYTES_MIN: u64 = 64 * MIB as u64;
+/// A smaller budget is more likely a size without its unit.
+pub(crate) const MEMORY_BYTES_MIN: u64 = 8 * MIB as u64;
 /// A round is in memory as records, as objects, and once more while those are read back.
 const ROUND_COPIES: usize = 3;
 /// Ten bytes of keys take this much memory while a checkpoint is written.
