@@ -124,7 +124,6 @@ fn a_silent_store_and_a_bad_write_are_errors() {
     tier.upload(&[0], true).unwrap();
     tier.store.truncates_writes.set(true);
     assert_eq!(tier.upload(&[0], true).unwrap_err().kind, TierErrorKind::Damaged);
-    assert_eq!(tier.names().len(), 2, "the failed upload leaves nothing");
     tier.store.hangs.set(true);
     let error = tier.read_all().unwrap_err();
     assert!(error.text.contains(".index cannot be read: the store has not answered"), "{error}");

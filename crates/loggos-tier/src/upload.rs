@@ -4,14 +4,14 @@
 //! carries that root, the objects are orphans and nothing depends on them.
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::try_join_all;
 use loggos_io::tier::{ObjectId, RecordBlock, TierError, TierView};
 
 use crate::format::object::ObjectWriter;
 use crate::limits::TierLimits;
+use crate::manifest;
 use crate::objects::Objects;
 use crate::store::PutMode;
-use crate::{garbage, manifest};
 
 pub(crate) async fn upload(
     objects: &Objects,
@@ -39,12 +39,7 @@ pub(crate) async fn upload(
     }
     let (index, root) = manifest::extend(objects, limits, view, (id(0), entries)).await?;
     parts.push(store(objects, id(0), index));
-    let ids = (0..parts.len()).map(id).collect();
-    if let Some(error) = join_all(parts).await.into_iter().find_map(Result::err) {
-        // Otherwise attempts that keep failing would fill the store. What this misses is an orphan.
-        _ = garbage::delete(objects, ids).await;
-        return Err(error);
-    }
+    try_join_all(parts).await?;
     Ok(root.encode())
 }
 

@@ -223,9 +223,13 @@ impl Tiering {
     ) -> (Step, Option<Instant>) {
         (self.progress.local_bytes, self.progress.tiered_bytes) = (local_bytes, tiered_bytes);
         let view = Arc::new(view);
-        if let Some(root) = self.garbage.take_root(view.version).filter(|_| due.is_empty()) {
+        // An upload takes the version too, unless uploads keep failing and leave ever more objects.
+        let expects_upload = !due.is_empty() && self.failures == 0;
+        if let Some(root) = self.garbage.take_root(view.version).filter(|_| !expects_upload) {
             let commit = TierCommit { base_version: view.version, root, evictions: Vec::new() };
-            self.garbage.search_soon();
+            if due.is_empty() {
+                self.garbage.search_soon();
+            }
             return (Step::commit(commit), Some(now));
         }
         self.garbage.search_if_due(now, &view, at);
