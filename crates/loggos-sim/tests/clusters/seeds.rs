@@ -273,6 +273,13 @@ fn member_that_has_accepted_its_removal_is_no_survivor() {
     expect_fixed(7_000_873);
 }
 
+/// A snapshot needed a slot that all peers had since tiered and reclaimed. Its receiver ignored
+/// their refusals, and waited for sixteen timeouts before it asked for a newer snapshot.
+#[test]
+fn snapshot_whose_slots_are_gone_is_replaced() {
+    expect_clean(9_610_167);
+}
+
 #[test]
 fn threads_change_nothing() {
     let run = |threads| {

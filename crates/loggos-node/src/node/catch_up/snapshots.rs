@@ -349,6 +349,13 @@ impl Snapshots {
     /// A peer lacks slots that it was asked for.
     pub(crate) fn on_refused(&mut self, now: Instant, from: NodeId) {
         self.backfill.on_refused(now, from);
+        // All peers may have reclaimed the slot since the state was made. Finding that out should
+        // take one timeout in all, not one for each question.
+        if let Stage::Received { state, .. } = &mut self.stage
+            && state.asked == Some(from)
+        {
+            state.ask_at = state.ask_at.min(now + self.answer_timeout / QUESTIONS_MAX);
+        }
     }
 
     fn on_chunk(
