@@ -41,7 +41,11 @@ impl MemoryBudget {
             + index_cache_bytes
             + tier_cache_bytes
             + ROUND_COPIES * tier_round_bytes;
-        let key_bytes = ((total - of_group * groups) / KEY_COST_TENTHS * 10) as u64;
+        let key_bytes = match bytes {
+            Some(_) => (total - of_group * groups) / KEY_COST_TENTHS * 10,
+            // Nobody has asked for a limit, so only keys that cannot fit at all are refused.
+            None => total,
+        } as u64;
         MemoryBudget {
             slot_cache_bytes,
             index_cache_bytes,
@@ -80,6 +84,11 @@ mod tests {
             let keys = MemoryBudget::new(Some(total), groups).key_bytes as f64 * 2.2 / total as f64;
             assert!((0.68..1.001).contains(&keys), "{total} bytes, {groups} groups: {keys}");
         }
+    }
+
+    #[test]
+    fn default_budget_refuses_no_keys_that_fit() {
+        assert_eq!(MemoryBudget::new(None, 8).key_bytes, available_bytes());
     }
 
     #[test]
