@@ -4,22 +4,34 @@ use std::io;
 
 use bytes::Bytes;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, parse_url_opts};
+use object_store::{ObjectStore, ObjectStoreExt, ObjectStoreScheme, PutMode, parse_url_opts};
 use tokio::runtime::{Builder, Runtime};
 
 pub(crate) struct Bucket {
     store: Box<dyn ObjectStore>,
+    /// Its URL, without the prefix.
+    origin: String,
     prefix: Path,
     runtime: Runtime,
+}
+
+fn origin_of(url: &str) -> String {
+    Vec::from_iter(url.split('/').take(3)).join("/")
 }
 
 impl Bucket {
     /// Credentials and endpoints come from each provider's usual variables.
     pub(super) fn at(url: &str) -> io::Result<Bucket> {
+        let origin = origin_of(url);
         let url = url.parse().map_err(io::Error::other)?;
         let options = crate::buckets::prepare(&url)?;
         let (store, prefix) = parse_url_opts(&url, options)?;
-        Ok(Bucket { store, prefix, runtime: Builder::new_current_thread().enable_all().build()? })
+        Ok(Bucket {
+            store,
+            origin,
+            prefix,
+            runtime: Builder::new_current_thread().enable_all().build()?,
+        })
     }
 
     pub(super) fn get(&self, name: &str) -> io::Result<Bytes> {
@@ -33,6 +45,17 @@ impl Bucket {
             }
             found => Ok(found?),
         }
+    }
+
+    /// The prefix that `url` names, if it is in this bucket.
+    pub(super) fn prefix_of(&self, url: &str) -> Option<Path> {
+        let (_, prefix) = ObjectStoreScheme::parse(&url.parse().ok()?).ok()?;
+        (origin_of(url) == self.origin).then_some(prefix)
+    }
+
+    pub(super) fn copy(&self, prefix: Path, source: &str, name: &str) -> io::Result<()> {
+        let from = source.split('/').fold(prefix, Path::join);
+        Ok(self.runtime.block_on(self.store.copy(&from, &self.prefix.clone().join(name)))?)
     }
 
     pub(super) fn put(&self, name: &str, bytes: Bytes, replaces: bool) -> io::Result<()> {

@@ -45,6 +45,9 @@ pub(crate) enum BackupError {
     TimestampsLost,
     #[error("all logs were written, but Kafka's topics and offsets cannot be checked: {0}")]
     Kafka(String),
+    /// The store cannot copy the tier's objects. Reading through the nodes may still work.
+    #[error("{0}")]
+    TierCopy(String),
     #[error(transparent)]
     Keys(#[from] KvError),
     #[error(transparent)]

@@ -15,10 +15,12 @@ mod error;
 mod keys;
 mod object;
 mod point;
+mod reader;
 mod restore;
 mod runs;
 mod store;
 mod take;
+mod tiered;
 mod tokens;
 
 pub(crate) use error::BackupError;

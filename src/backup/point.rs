@@ -4,6 +4,7 @@
 //! point-000001   a line with the checksum of the rest, then the point as JSON
 //! latest         the same form: the number of the last point, so that its loss is noticed
 //! records-…      runs of records (`runs.rs`), of one group, in the order of their timestamps
+//! tiered-…       a copy of an object in the cluster's tier (`tiered.rs`)
 //! keys-…         keys of one key space (`keys.rs`), in their order
 //! ```
 //!
@@ -19,7 +20,9 @@ use serde::{Deserialize, Serialize};
 use super::error::BackupError;
 use super::keys::SavedSpace;
 use super::object::Object;
+use super::runs::is_misdated;
 use super::store::{Existing, LATEST, Store};
+use super::tiered::TieredObject;
 use super::tokens::SavedToken;
 
 /// A point without key spaces. Every version reads it.
@@ -28,6 +31,8 @@ pub(super) const FORMAT_OF_LOGS: u32 = 1;
 pub(super) const FORMAT_WITH_KEYS: u32 = 2;
 /// A point with values that need feature level 4.
 pub(super) const FORMAT_WITH_LARGE_VALUES: u32 = 3;
+/// A point with objects that were copied from a tier.
+pub(super) const FORMAT_WITH_TIERED: u32 = 4;
 
 /// What one backup has found and written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,7 +47,9 @@ pub(crate) struct Point {
     pub ended_ms: u64,
     /// Every log of that time.
     pub logs: Vec<LogStatus>,
-    pub objects: Vec<Object>,
+    pub(super) objects: Vec<Object>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) tiered: Vec<TieredObject>,
     #[serde(default)]
     pub key_spaces: Vec<SavedSpace>,
     #[serde(default)]
@@ -66,6 +73,17 @@ fn name_of(number: usize) -> String {
 }
 
 impl Point {
+    pub(crate) fn record_objects(&self) -> impl Iterator<Item = &Object> {
+        self.tiered.iter().map(|tiered| &tiered.object).chain(&self.objects)
+    }
+
+    /// Moves the end of the point past a record that it holds, unless that is dated in the future.
+    pub(super) fn extend_to(&mut self, timestamp_ms: u64, now_ms: u64) {
+        if !is_misdated(timestamp_ms, now_ms) {
+            self.ended_ms = self.ended_ms.max(timestamp_ms);
+        }
+    }
+
     /// Sentences that name the state of the cluster that this point lacks.
     pub(crate) fn omissions(&self) -> Vec<String> {
         let number = self.number;
@@ -121,7 +139,7 @@ pub(crate) fn load_points(store: &Store, last: Option<usize>) -> Result<Vec<Poin
             }
             break;
         };
-        if point.format > FORMAT_WITH_LARGE_VALUES {
+        if point.format > FORMAT_WITH_TIERED {
             return Err(BackupError::NewerVersion(name));
         }
         if point.number != number

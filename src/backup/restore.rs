@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes};
+use bytes::BufMut;
 use loggos_base::limits::{APPEND_BYTES_MAX, RECORD_BYTES_MAX, RESTORE_VALUES_MAX};
 use loggos_base::records::{Records, push_record_parts};
 use loggos_base::{
@@ -23,9 +23,9 @@ use serde::Serialize;
 
 use super::error::BackupError;
 use super::keys::{SavedSpace, advance_unused_default, restore_space, set_revision_floor};
-use super::object::Object;
 use super::point::Point;
-use super::runs::{Run, RunSource, is_misdated, merge};
+use super::reader::GroupReader;
+use super::runs::{Run, is_misdated, merge};
 use super::store::Store;
 use super::take::now_ms;
 use super::tokens::SavedToken;
@@ -220,7 +220,8 @@ impl<'a> RestorePlan<'a> {
         let mut limits: BTreeMap<_, _> =
             self.logs.values().map(|log| (log.log, log.record_bytes_max)).collect();
         self.for_each_run(&mut tails, on_read, |run| {
-            misdated += if is_misdated(&run, self.now_ms) { u64::from(run.records) } else { 0 };
+            misdated +=
+                if is_misdated(run.timestamp_ms, self.now_ms) { u64::from(run.records) } else { 0 };
             let limit = limits.entry(run.log).or_default();
             let records = Records::new(&run.block).map_while(Result::ok);
             // The highest limit also admits oversize records.
@@ -247,17 +248,10 @@ impl<'a> RestorePlan<'a> {
         mut on_read: impl FnMut(u64),
         mut take: impl FnMut(Run) -> Result<(), BackupError>,
     ) -> Result<(), BackupError> {
-        let mut groups: BTreeMap<u16, Vec<&Object>> = BTreeMap::new();
-        for object in self.points.iter().flat_map(|point| &point.objects) {
-            groups.entry(object.group).or_default().push(object);
-        }
-        let reader = |objects: Vec<&'a Object>| ObjectReader {
-            store: self.store,
-            objects: objects.into_iter(),
-            name: "",
-            rest: Bytes::new(),
-        };
-        merge(&mut groups.into_values().map(reader).collect::<Vec<_>>(), |mut run| {
+        let objects = self.points.iter().flat_map(Point::record_objects);
+        let groups: BTreeSet<u16> = objects.map(|object| object.group).collect();
+        let reader = |group| GroupReader::new(self.store, self.points, group);
+        merge(&mut groups.into_iter().map(reader).collect::<Vec<_>>(), |mut run| {
             on_read(run.block.len() as u64);
             let Some((log, tail)) = self.logs.get(&run.log).zip(tails.get_mut(&run.log)) else {
                 return Ok(());
@@ -272,26 +266,6 @@ impl<'a> RestorePlan<'a> {
             run.skip_to(std::mem::replace(tail, run.end()));
             take(run)
         })
-    }
-}
-
-/// Reads the objects of one group.
-struct ObjectReader<'a> {
-    store: &'a Store,
-    objects: std::vec::IntoIter<&'a Object>,
-    name: &'a str,
-    rest: Bytes,
-}
-
-impl RunSource for ObjectReader<'_> {
-    fn next_run(&mut self) -> Result<Option<Run>, BackupError> {
-        if self.rest.is_empty() {
-            let Some(object) = self.objects.next() else { return Ok(None) };
-            (self.name, self.rest) = (&object.name, object.read(self.store)?);
-        }
-        Run::read(&mut self.rest)
-            .map(Some)
-            .ok_or_else(|| BackupError::damaged(self.name, "contains no records"))
     }
 }
 
@@ -357,7 +331,7 @@ impl RestoreTarget {
                 AppendConditions { if_tail: Some(Position(run.first)), ..Default::default() };
             let append =
                 Command { conditions, ..Command::append(id_of(run.log), run.records, &run.block) };
-            let is_misdated = is_misdated(&run, plan.now_ms);
+            let is_misdated = is_misdated(run.timestamp_ms, plan.now_ms);
             self.push(if is_misdated { plan.now_ms } else { run.timestamp_ms }, append)
         })?;
         let written = self.flush_and_find(logs, BackupError::Differs)?;

@@ -6,9 +6,9 @@ pub(super) use loggos_client::copy::Run;
 
 use super::error::BackupError;
 
-/// Whether wrong clocks have dated these records in the future, further than a node accepts.
-pub(super) fn is_misdated(run: &Run, now_ms: u64) -> bool {
-    run.timestamp_ms > now_ms.saturating_add(RESTORE_AHEAD_MS_MAX)
+/// Whether wrong clocks have dated a record in the future, further than a node accepts.
+pub(super) fn is_misdated(timestamp_ms: u64, now_ms: u64) -> bool {
+    timestamp_ms > now_ms.saturating_add(RESTORE_AHEAD_MS_MAX)
 }
 
 /// Gives runs in the order of their timestamps.

@@ -3,7 +3,7 @@
 //! Guarantee: objects are written atomically, and are durable when the write returns.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
@@ -16,6 +16,7 @@ use super::error::BackupError;
 
 /// The object that holds the number of the last point.
 pub(super) const LATEST: &str = "latest";
+const SAME_STORE: &str = "the tier is in the same store";
 
 /// Whether a write may take the place of an object with the same name.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,6 +75,29 @@ impl Store {
         }
     }
 
+    /// Whether [`Store::copy`] can copy objects from the tier at `url`.
+    pub(super) fn shares_store_with(&self, url: &str) -> bool {
+        match self {
+            Store::Folder(_) => folder_of(url).is_some_and(Path::is_dir),
+            #[cfg(feature = "object-storage")]
+            Store::Bucket(bucket) => bucket.prefix_of(url).is_some(),
+        }
+    }
+
+    /// Copies the object `source` of the tier at `url`. The caller must verify the copy.
+    pub(super) fn copy(&self, url: &str, source: &str, name: &str) -> Result<(), BackupError> {
+        let copied = match self {
+            // `io::copy` leaves the work to the file system or its server.
+            Store::Folder(folder) => File::open(folder_of(url).expect(SAME_STORE).join(source))
+                .and_then(|file| write_file(folder, name, file, Existing::Replace)),
+            #[cfg(feature = "object-storage")]
+            Store::Bucket(bucket) => {
+                bucket.copy(bucket.prefix_of(url).expect(SAME_STORE), source, name)
+            }
+        };
+        copied.map_err(failed(&format!("{url}/{source}")))
+    }
+
     /// Writes an object, and reads it back.
     pub(super) fn put(
         &self,
@@ -82,7 +106,7 @@ impl Store {
         existing: Existing,
     ) -> Result<(), BackupError> {
         let written = match self {
-            Store::Folder(folder) => write_file(folder, name, &bytes, existing),
+            Store::Folder(folder) => write_file(folder, name, &bytes[..], existing),
             #[cfg(feature = "object-storage")]
             Store::Bucket(bucket) => bucket.put(name, bytes.clone(), existing == Existing::Replace),
         };
@@ -96,14 +120,23 @@ impl Store {
     }
 }
 
-fn write_file(folder: &Path, name: &str, bytes: &[u8], existing: Existing) -> io::Result<()> {
+fn folder_of(url: &str) -> Option<&Path> {
+    url.strip_prefix("file://").map(Path::new)
+}
+
+fn write_file(
+    folder: &Path,
+    name: &str,
+    mut content: impl Read,
+    existing: Existing,
+) -> io::Result<()> {
     let mut temporary = tempfile::NamedTempFile::new_in(folder)?;
     if let Ok(latest) = folder.join(LATEST).metadata() {
         // After a backup by root, the set's owner must still be able to read it. Other users, and
         // some network file systems, cannot change the owner.
         _ = fchown(temporary.as_file(), Some(latest.uid()), Some(latest.gid()));
     }
-    temporary.write_all(bytes)?;
+    io::copy(&mut content, temporary.as_file_mut())?;
     temporary.as_file().sync_all()?;
     // So that it is read back from the disk.
     fadvise(temporary.as_file(), 0, None, Advice::DontNeed)?;

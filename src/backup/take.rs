@@ -6,24 +6,29 @@ use std::time::UNIX_EPOCH;
 use loggos_base::GroupId;
 use loggos_client::blocking::Client;
 use loggos_client::copy::{Copied, CopyError, LogCopier};
+use loggos_protocol::tier;
 
 use super::error::BackupError;
 use super::keys::{list_spaces, save_space};
 use super::object::{OBJECT_BYTES, Object};
 use super::point::{
-    FORMAT_OF_LOGS, FORMAT_WITH_KEYS, FORMAT_WITH_LARGE_VALUES, LeftOut, Point, load_points,
+    FORMAT_OF_LOGS, FORMAT_WITH_KEYS, FORMAT_WITH_LARGE_VALUES, FORMAT_WITH_TIERED, LeftOut, Point,
+    load_points,
 };
-use super::runs::{Run, is_misdated};
+use super::runs::Run;
 use super::store::Store;
+use super::tiered::TierCopy;
 use super::tokens::save_tokens;
 
 /// Adds a point to the set, in at most `attempts` attempts. `on_copied` is called with the number
-/// of bytes copied, and may wait.
+/// of bytes copied, and may wait. With `on_copied_in_store`, which counts those bytes, the store
+/// copies tiered records itself where it can.
 pub(crate) fn take_point(
     client: &Client,
     store: &Store,
     attempts: u32,
     mut on_copied: impl FnMut(u64),
+    on_copied_in_store: Option<&mut dyn FnMut(u64)>,
 ) -> Result<Point, BackupError> {
     let status = client.status()?;
     let cluster_id = status.cluster_id.unwrap_or_default();
@@ -40,17 +45,25 @@ pub(crate) fn take_point(
         ended_ms,
         logs: Vec::new(),
         objects: Vec::new(),
+        tiered: Vec::new(),
         key_spaces: Vec::new(),
         access_tokens: Vec::new(),
         left_out: None,
     };
-    let before = last.as_ref().map_or(&[][..], |last| &last.logs);
+    let mut tier_copy = TierCopy::new(number, last.as_ref().map_or(&[], |last| &last.logs));
+    if let Some(on_copied) =
+        on_copied_in_store.filter(|_| status.feature_level >= tier::FEATURE_LEVEL)
+    {
+        tier_copy.run(client, store, on_copied)?;
+    }
+    let before = &tier_copy.logs();
     let mut copier = client.block_on(async |client| LogCopier::new(client, before, attempts));
     let mut writer = ObjectWriter::new(store, &mut point);
     let logs = loop {
         match client.block_on(async |_| copier.step().await) {
             Ok(Copied::Run(group, run)) => {
                 on_copied(run.block.len() as u64);
+                tier_copy.check_order(&run)?;
                 writer.push(group, &run)?;
             }
             Ok(Copied::Point(logs)) => break logs,
@@ -62,7 +75,8 @@ pub(crate) fn take_point(
         }
     };
     writer.flush()?;
-    point.logs = logs;
+    tier_copy.last_timestamps().for_each(|ms| point.extend_to(ms, now_ms()));
+    (point.logs, point.tiered) = (logs, tier_copy.objects);
     // Keys come after logs: a lock's fencing token is a revision, so no fence that came from a lock
     // is above the saved revision of its key space.
     let (names, is_complete) = client.block_on(list_spaces)?;
@@ -71,7 +85,9 @@ pub(crate) fn take_point(
         let place = (store, &*format!("keys-{number:06}-{index:05}"));
         point.key_spaces.extend(save_space(client, name, before, place, attempts, &mut on_copied)?);
     }
-    if point.key_spaces.iter().any(|space| space.has_large_values) {
+    if !point.tiered.is_empty() {
+        point.format = FORMAT_WITH_TIERED;
+    } else if point.key_spaces.iter().any(|space| space.has_large_values) {
         point.format = FORMAT_WITH_LARGE_VALUES;
     } else if !point.key_spaces.is_empty() {
         point.format = FORMAT_WITH_KEYS;
@@ -113,9 +129,7 @@ impl<'a> ObjectWriter<'a> {
         }
         run.write(&mut self.bytes);
         self.records += u64::from(run.records);
-        if !is_misdated(run, now_ms()) {
-            self.point.ended_ms = self.point.ended_ms.max(run.timestamp_ms);
-        }
+        self.point.extend_to(run.timestamp_ms, now_ms());
         if self.bytes.len() >= OBJECT_BYTES { self.flush() } else { Ok(()) }
     }
 

@@ -181,6 +181,18 @@ impl Tier {
         }
     }
 
+    /// The root of the group's manifest, for `loggos backup`. Needs the permission `admin`.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    #[doc(hidden)]
+    pub async fn manifest_root(&self) -> Result<Vec<u8>, ClientError> {
+        match self.ask(TierRequest::ManifestRoot).await? {
+            (Reply::Tier(TierReply::ManifestRoot(root)), _) => Ok(root),
+            (other, target) => Err(bad_answer(target, &other)),
+        }
+    }
+
     async fn ask(&self, request: TierRequest) -> Result<(Reply, String), ClientError> {
         require_support(&self.client.status().await?)?;
         self.client.ask(&Operation::Tier(Box::new(request))).await

@@ -129,6 +129,8 @@ pub enum TierRequest {
         /// Empties the node's cache first, so that the manifest is read from the store too.
         clears_cache: bool,
     },
+    /// Returns the root of the manifest, with which a backup finds the objects.
+    ManifestRoot,
 }
 
 impl TierRequest {
@@ -150,6 +152,8 @@ pub enum TierReply {
     Logs(Vec<TieredLog>),
     /// The reply to [`TierRequest::Verify`].
     Verified(Verified),
+    /// The reply to [`TierRequest::ManifestRoot`].
+    ManifestRoot(Vec<u8>),
 }
 
 /// Distinguishes a [`TierReply`] from the status of a node.

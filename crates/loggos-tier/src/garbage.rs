@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use futures_util::{StreamExt, stream};
 use loggos_io::tier::{ObjectId, TierError, TierOutput, TierView};
 
-use crate::manifest::{Index, Root};
+use crate::manifest::Root;
 use crate::objects::Objects;
 
 /// The most deletions in flight.
@@ -24,21 +24,7 @@ pub(crate) async fn find(objects: &Objects, view: &TierView) -> Result<TierOutpu
     let (root, mut pruned) = (Root::decode(&view.root)?, Root(Vec::new()));
     let mut referenced = BTreeSet::new();
     for top in &root.0 {
-        referenced.insert(top.footer.at.object);
-        if !top.may_have_retained(view) {
-            continue;
-        }
-        let (mut unread, mut has_records) = (vec![top.footer.at.object], false);
-        while let Some(index) = unread.pop() {
-            Index::load(objects, index).await?.visit_retained(view, |_, entries| {
-                for entry in entries {
-                    has_records = true;
-                    if referenced.insert(entry.at.object) && entry.at.is_page() {
-                        unread.push(entry.at.object);
-                    }
-                }
-            })?;
-        }
+        let has_records = top.add_references(objects, view, &mut referenced).await?;
         pruned.0.extend(has_records.then_some(top));
     }
     let mut listed = objects.list().await?;

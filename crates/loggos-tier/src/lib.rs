@@ -17,6 +17,7 @@
 extern crate loggos_mutants;
 
 mod cache;
+mod export;
 mod format;
 mod garbage;
 mod limits;
@@ -31,6 +32,7 @@ mod tests;
 mod upload;
 mod worker;
 
+pub use export::{decode_record_object, find_record_objects};
 pub use limits::TierLimits;
 pub use objects::{object_name, parse_object_name};
 pub use store::{Environment, Pending, PutMode, Store};

@@ -12,6 +12,8 @@
 //! Trims rewrite nothing. An entry whose records are trimmed is never followed, and the next merge
 //! drops it. Its object may be gone before that.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use loggos_io::tier::{ObjectId, TierError, TierErrorKind, TierView};
@@ -32,9 +34,35 @@ pub(crate) struct TopIndex {
 
 impl TopIndex {
     /// If not, the index need not be read. So deleting its logs gets a tier past a lost index.
-    pub(crate) fn may_have_retained(&self, view: &TierView) -> bool {
+    fn may_have_retained(&self, view: &TierView) -> bool {
         let at = view.firsts.partition_point(|(log, _)| *log < self.footer.start.0);
         view.firsts.get(at).is_some_and(|first| *first < self.footer.end)
+    }
+
+    /// Adds this index and the objects with its retained records to `referenced`, including the
+    /// indexes on the way. Returns whether it has any such records.
+    pub(crate) async fn add_references(
+        &self,
+        objects: &Objects,
+        view: &TierView,
+        referenced: &mut BTreeSet<ObjectId>,
+    ) -> Result<bool, TierError> {
+        referenced.insert(self.footer.at.object);
+        if !self.may_have_retained(view) {
+            return Ok(false);
+        }
+        let (mut unread, mut has_records) = (vec![self.footer.at.object], false);
+        while let Some(index) = unread.pop() {
+            Index::load(objects, index).await?.visit_retained(view, |_, entries| {
+                for entry in entries {
+                    has_records = true;
+                    if referenced.insert(entry.at.object) && entry.at.is_page() {
+                        unread.push(entry.at.object);
+                    }
+                }
+            })?;
+        }
+        Ok(has_records)
     }
 }
 
@@ -78,22 +106,19 @@ impl Root {
 }
 
 /// A whole index, as it is stored.
-pub(crate) struct Index<'a> {
+struct Index<'a> {
     objects: &'a Objects,
     object: ObjectId,
     bytes: Bytes,
 }
 
 impl<'a> Index<'a> {
-    pub(crate) async fn load(
-        objects: &'a Objects,
-        object: ObjectId,
-    ) -> Result<Index<'a>, TierError> {
+    async fn load(objects: &'a Objects, object: ObjectId) -> Result<Index<'a>, TierError> {
         Ok(Index { objects, object, bytes: objects.get(&objects.name(object), None).await? })
     }
 
     /// Calls `visit` for each page, with the entries that have retained records.
-    pub(crate) fn visit_retained(
+    fn visit_retained(
         &self,
         view: &TierView,
         mut visit: impl FnMut(Location, &[Entry]),

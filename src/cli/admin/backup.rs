@@ -23,8 +23,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Counts bytes, tells of them, and waits while they come faster than `bytes_per_s`.
 fn progress(done: &'static str, bytes_per_s: u64) -> impl FnMut(u64) {
-    let (began, mut total, mut due) = (Instant::now(), 0, PROGRESS_INTERVAL);
+    let (mut began, mut total, mut due) = (None, 0, PROGRESS_INTERVAL);
     move |bytes| {
+        // Time spent on earlier phases must not allow a burst.
+        let began = began.get_or_insert_with(Instant::now);
         total += bytes;
         let (took, permitted) = (began.elapsed(), total as f64 / bytes_per_s as f64);
         std::thread::sleep(Duration::from_secs_f64(permitted).saturating_sub(took));
@@ -73,8 +75,8 @@ impl PointReport {
             slots: slots.collect(),
             ended_ms: point.ended_ms,
             logs: point.logs.len(),
-            records: point.objects.iter().map(|object| object.records).sum(),
-            bytes: point.objects.iter().map(|object| object.bytes).sum(),
+            records: point.record_objects().map(|object| object.records).sum(),
+            bytes: point.record_objects().map(|object| object.bytes).sum(),
             key_spaces: point.key_spaces.len(),
             keys: point.key_spaces.iter().flat_map(|of| &of.objects).map(|of| of.records).sum(),
         }
@@ -99,8 +101,20 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CliError> {
     if let Some(folder) = store.folder() {
         make_folder(folder).map_err(|error| CliError::usage(format!("{}: {error}", args.to)))?;
     }
-    let on_copied = progress("copied", args.bytes_per_s);
-    let point = take_point(&client, &store, args.attempts, on_copied).map_err(failed)?;
+    let take = |in_store: Option<&mut dyn FnMut(u64)>| {
+        take_point(&client, &store, args.attempts, progress("copied", args.bytes_per_s), in_store)
+    };
+    let mut in_store = progress("copied inside the store", u64::MAX);
+    let taken = match take(if args.through_nodes { None } else { Some(&mut in_store) }) {
+        Err(BackupError::TierCopy(why)) => {
+            note!(
+                "warning: reading tiered records through the nodes instead of copying them: {why}"
+            );
+            take(None)
+        }
+        taken => taken,
+    };
+    let point = taken.map_err(failed)?;
     warn_of(&point.omissions());
     let (report, mut output) = (PointReport::of(&point), Output::stdout());
     output.set_effect(format!("point {} was written", point.number));

@@ -34,6 +34,10 @@ pub(crate) struct BackupArgs {
     #[arg(long, value_name = "N", default_value_t = 100,
           value_parser = clap::value_parser!(u32).range(1..))]
     pub attempts: u32,
+    /// Read tiered records through the nodes [default: copy the tier's objects if the set is in the
+    /// same bucket, or if both are directories]
+    #[arg(long)]
+    pub through_nodes: bool,
     /// Print one JSON object [default: text]
     #[arg(long)]
     pub json: bool,

@@ -140,3 +140,59 @@ fn a_recovered_cluster_reads_its_tier_and_writes_after_taking_it_over() {
     cluster.command("tier take-over").unwrap();
     wait_until_tiered(&cluster, LogId(0), 2);
 }
+
+#[test]
+fn a_backup_copies_tiered_objects_and_outlives_them() {
+    let (mut cluster, scratch) = (Cluster::formatted_with(1, &["--groups", "2"]), scratch_dir());
+    cluster.start_node(0);
+    let (client, store) = (cluster.client(), scratch.path().join("tier"));
+    let names = ["a", "b", "c", "d", "kept"];
+    let logs = names.map(|name| client.create_log(&LogConfig::named(name)).unwrap());
+    assert!(logs[..4].iter().any(|log| log.group() != logs[0].group()));
+    set_tier(&cluster, &store, "--local-retention-age 1s").unwrap();
+    cluster.command("log set kept --local-retention-age none").unwrap();
+    let backup = |set: &str, flags: &str| {
+        let set = scratch.path().join(set);
+        let line = cluster.command(&format!("backup{flags} --to {}", set.display())).unwrap();
+        let files = fs::read_dir(set).unwrap().map(|file| file.unwrap().file_name());
+        (line, files.filter(|name| name.to_str().unwrap().starts_with("tiered-")).count())
+    };
+    let mut copies = 0;
+    for (point, codec) in [(1, "none"), (2, "lz4")] {
+        let append_to_all = || {
+            for name in names {
+                let record = scratch.path().join("record");
+                fs::write(&record, format!("{name}{point}").repeat(300)).unwrap();
+                let record = record.display();
+                let line = format!("append --log {name} --compression {codec} --file {record}");
+                cluster.command(&line).unwrap();
+            }
+        };
+        append_to_all();
+        logs[..4].iter().for_each(|log| wait_until_tiered(&cluster, *log, point * 2 - 1));
+        append_to_all();
+        let (line, count) = backup("copied", "");
+        assert!(line.contains(" 10 new records") && count > copies, "{count} copies: {line}");
+        copies = count;
+    }
+    let contents =
+        |of: &Cluster| names.map(|name| of.command(&format!("read --json --log {name}")).unwrap());
+    logs[..4].iter().for_each(|log| wait_until_tiered(&cluster, *log, 4));
+    let expected = contents(&cluster);
+    assert_eq!(backup("read", " --through-nodes").1, 0);
+    // The node has these objects in its cache by now.
+    for object in objects(&store).iter().filter(|of| of.extension().unwrap() == "records") {
+        fs::write(object, "damaged").unwrap();
+    }
+    assert_eq!(backup("after-a-bad-copy", "").1, 1);
+
+    cluster.kill_node(0);
+    fs::remove_dir_all(store).unwrap();
+    for set in ["copied", "read", "after-a-bad-copy"] {
+        let restored = Cluster::start(1);
+        restored
+            .command(&format!("restore --from {}", scratch.path().join(set).display()))
+            .unwrap();
+        assert_eq!(contents(&restored), expected, "{set}");
+    }
+}

@@ -102,6 +102,10 @@ impl Server {
                     }
                 }
             }
+            TierRequest::ManifestRoot => {
+                let root = self.node.machine().tier().map(|tier| tier.root().to_vec());
+                self.respond_tier(caller.handle, TierReply::ManifestRoot(root.unwrap_or_default()));
+            }
             _ => return Err(unknown_request()),
         }
         Ok(())
