@@ -16,6 +16,8 @@ use crate::backup::runs::Run;
 use crate::backup::store::Store;
 use crate::tier::Host;
 
+const TIME_RESET: &str = "the cluster's time has been reset";
+
 /// What a set holds after the copy, before anything is read through the nodes.
 pub(in crate::backup) struct TierCopy {
     point: usize,
@@ -45,7 +47,7 @@ impl TierCopy {
     /// order only if its timestamps never go back, which they do when a group's time is reset.
     pub(in crate::backup) fn check_order(&self, run: &Run) -> Result<(), BackupError> {
         if self.newest_ms.get(&run.log).is_some_and(|ms| run.timestamp_ms < *ms) {
-            return Err(BackupError::TierCopy("the cluster's time has been reset".to_owned()));
+            return Err(BackupError::TierCopy(TIME_RESET.to_owned()));
         }
         Ok(())
     }
@@ -73,11 +75,13 @@ impl TierCopy {
             let status = client.block_on(async |of| of.tier().status().await)?;
             let url = status.settings.filter(|_| status.has_objects).map(|of| of.url);
             let Some(url) = url.filter(|url| set.shares_store_with(url)) else { continue };
-            for object in self.find_objects(&client, group, &url)? {
+            let objects = self.find_objects(&client, group, &url)?;
+            let group_ms = client.status()?.timestamp_ms;
+            for object in objects {
                 let source = object_name(group, object);
                 let name = name_in_set(self.point, &source);
                 set.copy(&url, &source, &name)?;
-                on_copied(self.add(set, group, name)?);
+                on_copied(self.add(set, group, name, group_ms)?);
             }
         }
         Ok(())
@@ -103,13 +107,22 @@ impl TierCopy {
             .block_on(async { Ok(find_record_objects(Host.open(url)?, url, group, &view).await?) })
     }
 
-    /// Reads a copy back, and returns its size.
-    fn add(&mut self, set: &Store, group: GroupId, name: String) -> Result<u64, Box<dyn Error>> {
+    /// Reads a copy back, and returns its size. `group_ms` is the group's present time.
+    fn add(
+        &mut self,
+        set: &Store,
+        group: GroupId,
+        name: String,
+        group_ms: u64,
+    ) -> Result<u64, Box<dyn Error>> {
         let content = set.get(&name)?.ok_or_else(|| format!("the copy {name} is missing"))?;
         let runs = decode(&name, group, &content);
         let (mut records, mut oldest_ms) = (0, u64::MAX);
         for run in runs.map_err(|_| format!("the copy {name} is damaged"))? {
             self.check_order(&run)?;
+            if run.timestamp_ms > group_ms {
+                return Err(TIME_RESET.into());
+            }
             self.newest_ms.insert(run.log, run.timestamp_ms);
             oldest_ms = oldest_ms.min(run.timestamp_ms);
             if let Some(log) = self.logs.get_mut(&run.log)

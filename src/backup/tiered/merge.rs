@@ -2,7 +2,7 @@
 //!
 //! An object is loaded when the merge reaches its oldest run. Usually only the objects of one
 //! upload overlap in time. But where logs have different local retentions, an object holds runs that
-//! are days apart. The objects that are needed last are then dropped, and loaded again later.
+//! are days apart. The runs that are needed last are then dropped, and loaded again later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use loggos_base::records::CompressedBlock;
 use super::{TieredObject, decode};
 use crate::backup::error::BackupError;
 use crate::backup::object::Object;
-use crate::backup::runs::{Run, RunSource};
+use crate::backup::runs::{Run, RunSource, split_off_excess};
 use crate::backup::store::Store;
 
 /// The most bytes of records in memory for one group: four uploads.
@@ -24,17 +24,22 @@ pub(in crate::backup) struct TieredRuns<'a> {
     store: &'a Store,
     objects: Vec<&'a Object>,
     merge: Merge,
+    /// What is left of a run that was too large for one append.
+    rest: Option<Run>,
 }
 
 impl<'a> TieredRuns<'a> {
     pub(in crate::backup) fn new(store: &'a Store, objects: &[&'a TieredObject]) -> TieredRuns<'a> {
         let merge = Merge::new(objects.iter().map(|of| of.oldest_ms), LOADED_BYTES_MAX);
-        TieredRuns { store, objects: objects.iter().map(|of| &of.object).collect(), merge }
+        TieredRuns {
+            store,
+            objects: objects.iter().map(|of| &of.object).collect(),
+            merge,
+            rest: None,
+        }
     }
-}
 
-impl RunSource for TieredRuns<'_> {
-    fn next_run(&mut self) -> Result<Option<Run>, BackupError> {
+    fn next_whole_run(&mut self) -> Result<Option<Run>, BackupError> {
         let load = |index: usize| {
             let object = self.objects[index];
             decode(&object.name, GroupId(object.group), &object.read(self.store)?)
@@ -51,60 +56,87 @@ impl RunSource for TieredRuns<'_> {
     }
 }
 
-struct Loaded {
-    /// Sorted by timestamp.
-    runs: Vec<Run>,
-    bytes: usize,
+impl RunSource for TieredRuns<'_> {
+    fn next_run(&mut self) -> Result<Option<Run>, BackupError> {
+        let mut run = if self.rest.is_some() { self.rest.take() } else { self.next_whole_run()? };
+        self.rest = run.as_mut().and_then(split_off_excess);
+        Ok(run)
+    }
 }
 
-/// Objects are identified by their index. Of runs with the same timestamp, those of the earlier
-/// object come first, because they have the lower positions.
+/// Where a run comes in the merge. Of runs with the same timestamp, those of the earlier object have
+/// the lower positions.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    timestamp_ms: u64,
+    object: usize,
+    run: usize,
+}
+
 struct Merge {
-    /// The next timestamp of each object that has runs left.
-    heads: BTreeSet<(u64, usize)>,
-    /// How many runs each object has yielded.
-    taken: Vec<usize>,
-    loaded: BTreeMap<usize, Loaded>,
+    loaded: BTreeMap<Rank, Run>,
+    loaded_bytes: usize,
     loaded_bytes_max: usize,
+    /// For each object, the rank from which its runs are still to be loaded.
+    unloaded: BTreeSet<Rank>,
+    /// The same ranks, by object.
+    unloaded_from: Vec<Rank>,
+}
+
+fn memory_of(run: &Run) -> usize {
+    size_of::<(Rank, Run)>() + run.block.len()
 }
 
 impl Merge {
     fn new(oldest_ms: impl Iterator<Item = u64>, loaded_bytes_max: usize) -> Merge {
-        let heads: BTreeSet<_> = oldest_ms.zip(0..).collect();
-        Merge { taken: vec![0; heads.len()], heads, loaded: BTreeMap::new(), loaded_bytes_max }
+        let first = |(object, timestamp_ms)| Rank { timestamp_ms, object, run: 0 };
+        let unloaded_from = Vec::from_iter(oldest_ms.enumerate().map(first));
+        let unloaded = unloaded_from.iter().copied().collect();
+        Merge {
+            loaded: BTreeMap::new(),
+            loaded_bytes: 0,
+            loaded_bytes_max,
+            unloaded,
+            unloaded_from,
+        }
     }
 
-    /// Returns the oldest run and its object.
+    /// Returns the oldest run, and the index of its object.
     fn pop(
         &mut self,
-        load: impl FnOnce(usize) -> Result<Vec<Run>, BackupError>,
+        mut load: impl FnMut(usize) -> Result<Vec<Run>, BackupError>,
     ) -> Result<Option<(usize, Run)>, BackupError> {
-        let Some((_, index)) = self.heads.pop_first() else { return Ok(None) };
-        if !self.loaded.contains_key(&index) {
-            let mut runs = load(index)?;
-            runs.sort_by_key(|run| run.timestamp_ms);
-            let bytes = runs.iter().map(|run| run.block.len()).sum();
-            self.make_room(bytes);
-            self.loaded.insert(index, Loaded { runs, bytes });
+        while let Some(from) = self.unloaded.first().copied()
+            && self.loaded.first_key_value().is_none_or(|(next, _)| from < *next)
+        {
+            self.unloaded.remove(&from);
+            self.insert(from, load(from.object)?);
+            self.evict();
         }
-        let rest = &self.loaded[&index].runs[self.taken[index]..];
-        let run = rest[0].clone();
-        self.taken[index] += 1;
-        match rest.get(1) {
-            Some(next) => _ = self.heads.insert((next.timestamp_ms, index)),
-            None => _ = self.loaded.remove(&index),
-        }
-        Ok(Some((index, run)))
+        let Some((rank, run)) = self.loaded.pop_first() else { return Ok(None) };
+        self.loaded_bytes -= memory_of(&run);
+        Ok(Some((rank.object, run)))
     }
 
-    fn make_room(&mut self, bytes: usize) {
-        let mut total = bytes + self.loaded.values().map(|of| of.bytes).sum::<usize>();
-        let next_use =
-            |(index, of): (&usize, &Loaded)| (of.runs[self.taken[*index]].timestamp_ms, *index);
-        while total > self.loaded_bytes_max
-            && let Some((_, last)) = self.loaded.iter().map(next_use).max()
+    fn insert(&mut self, from: Rank, runs: Vec<Run>) {
+        for (index, run) in runs.into_iter().enumerate() {
+            let rank = Rank { timestamp_ms: run.timestamp_ms, object: from.object, run: index };
+            if rank >= from {
+                self.loaded_bytes += memory_of(&run);
+                // A slice would keep the whole object in memory.
+                self.loaded.insert(rank, Run { block: run.block.to_vec().into(), ..run });
+            }
+        }
+    }
+
+    fn evict(&mut self) {
+        while self.loaded_bytes > self.loaded_bytes_max
+            && self.loaded.len() > 1
+            && let Some((rank, run)) = self.loaded.pop_last()
         {
-            total -= self.loaded.remove(&last).map_or(0, |of| of.bytes);
+            self.loaded_bytes -= memory_of(&run);
+            self.unloaded.remove(&std::mem::replace(&mut self.unloaded_from[rank.object], rank));
+            self.unloaded.insert(rank);
         }
     }
 }
@@ -113,33 +145,45 @@ impl Merge {
 mod tests {
     use super::*;
 
-    /// Each object has ten runs of two logs, one of which was tiered much later than the other.
-    fn object(index: usize) -> Vec<Run> {
-        let of_log = |log: u32| {
-            (index as u64 * 10..).take(10).map(move |first| {
-                let timestamp_ms = first / 3 + if log == 0 { 50 } else { 0 };
-                Run { timestamp_ms, log, first, records: 1, block: "x".into() }
-            })
+    const OBJECTS: usize = 40;
+
+    fn run(log: usize, first: usize, timestamp_ms: usize) -> Run {
+        let (log, first, timestamp_ms) = (log as u32, first as u64, timestamp_ms as u64);
+        Run { timestamp_ms, log, first, records: 1, block: "x".into() }
+    }
+
+    /// Merges objects of 100 runs each, and returns how many loads that took.
+    fn loads(objects_max: usize, run_of: fn(usize, usize) -> Run) -> usize {
+        let object = |index| (0..100).map(move |at| run_of(index, at));
+        let oldest_ms =
+            (0..OBJECTS).flat_map(|index| object(index).map(|run| run.timestamp_ms).min());
+        let mut merge = Merge::new(oldest_ms, objects_max * 100 * memory_of(&run(0, 0, 0)));
+        let (mut loads, mut tails, mut last_ms) = (0, [0; OBJECTS], 0);
+        let mut load = |index| {
+            loads += 1;
+            Ok(object(index).collect())
         };
-        of_log(0).chain(of_log(1)).collect()
+        while let Some((_, run)) = merge.pop(&mut load).unwrap() {
+            assert_eq!(run.first, tails[run.log as usize]);
+            assert!(run.timestamp_ms >= last_ms && merge.loaded.len() <= objects_max * 100);
+            (tails[run.log as usize], last_ms) = (run.end(), run.timestamp_ms);
+        }
+        assert_eq!(tails.iter().sum::<u64>(), 100 * OBJECTS as u64);
+        loads
     }
 
     #[test]
-    fn runs_come_in_order_within_the_memory_limit() {
-        for (objects_max, loads_max) in [(40, 40), (4, 80), (1, 800)] {
-            let mut merge = Merge::new((0..40).map(|index| index * 10 / 3), objects_max * 20);
-            let (mut loads, mut tails, mut last_ms) = (0, [0, 0], 0);
-            let mut load = |index| {
-                loads += 1;
-                Ok(object(index))
-            };
-            while let Some((_, run)) = merge.pop(&mut load).unwrap() {
-                assert_eq!(run.first, tails[run.log as usize]);
-                assert!(run.timestamp_ms >= last_ms && merge.loaded.len() <= objects_max);
-                (tails[run.log as usize], last_ms) = (run.end(), run.timestamp_ms);
-            }
-            assert_eq!(tails, [400, 400]);
-            assert!(loads <= loads_max, "{loads} loads with room for {objects_max} objects");
-        }
+    fn objects_with_old_and_new_runs_are_loaded_at_most_twice() {
+        let run_of = |object, at| {
+            let (log, first) = (at / 50, object * 50 + at % 50);
+            run(log, first, first / 3 + (1 - log) * 300)
+        };
+        assert_eq!(loads(OBJECTS, run_of), OBJECTS);
+        assert!(loads(4, run_of) <= 2 * OBJECTS);
+    }
+
+    #[test]
+    fn interleaved_objects_share_the_memory() {
+        assert!(loads(OBJECTS / 4, |object, at| run(object, at, at)) <= 5 * OBJECTS);
     }
 }
