@@ -1,15 +1,13 @@
-"""Checks and measurements of tiering to MinIO."""
+"""Checks of tiering to MinIO, and the command line for them and for the measurements."""
 
 import argparse
-import json
 import signal
-import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
-from processes import PROGRAM, run, wait_for
-from tiered_cluster import CURL, NODES, TieredCluster
-
-RECORD_BYTES = 1000
+from measurements import appends, first_record, growth, replacement, scan
+from processes import run, wait_for
+from tiered_cluster import CURL, RECORD_BYTES, TieredCluster, finished
 
 
 def read_error(cluster):
@@ -27,7 +25,7 @@ def failures(_):
         cluster.run("append", input="".join(lines[:1000]))
         cluster.wait_until_all_tiered()
         cluster.run("append", input="".join(lines[1000:2000]))
-        cluster.restart(*NODES)
+        cluster.restart(*cluster.nodes)
 
         cluster.minio.send_signal(signal.SIGSTOP)
         assert "has not answered in time" in read_error(cluster)
@@ -52,91 +50,101 @@ def failures(_):
         assert cluster.run("read").stdout == "".join(lines)
 
         cluster.run("backup", "--to", cluster.folder / "backup")
+        blocks = cluster.total("cache_hits") + cluster.total("cache_misses")
+        cluster.run("backup", "--to=s3://bucket/backup", env=cluster.environment())
+        assert cluster.total("cache_hits") + cluster.total("cache_misses") == blocks, "the store copies the objects"
         cluster.run("trim", "--all")
         wait_for(lambda: not cluster.objects())
-        with TieredCluster() as restored:
-            restored.run("restore", "--from", cluster.folder / "backup")
-            assert restored.run("read").stdout == "".join(lines)
-
-
-def start_load(cluster, args, logs):
-    rate = args.megabytes_per_s * 1_000_000 // RECORD_BYTES
-    return cluster.load(args.seconds, f"--rate={rate}", f"--record-bytes={RECORD_BYTES}", f"--logs={logs}")
-
-
-def read_bytes(cluster, log):
-    with subprocess.Popen([PROGRAM, "read", cluster.target, "--log", log], stdout=subprocess.PIPE) as reader:
-        size = sum(map(len, iter(lambda: reader.stdout.read(1 << 20), b"")))
-    assert reader.returncode == 0
-    return size
+        for backup in (cluster.folder / "backup", "s3://bucket/backup"):
+            with TieredCluster(1) as restored:
+                restored.run("restore", "--from", backup, env=cluster.environment())
+                assert restored.run("read").stdout == "".join(lines)
 
 
 def kills(args):
-    """1,000 logs with 1 GB of local retention, while the leader is killed every 30 s"""
+    """30 GB in 1,000 logs with 1 GB on disk, a leader kill every 30 s, and then replacements of members"""
+    rate, records, acknowledged, disk_bytes, killed = args.megabytes_per_s or 100, 0, 0, 0, 0
     with TieredCluster() as cluster:
         cluster.set_tier("--local-retention-bytes=1GB")
-        load, disk_bytes, kill_at = start_load(cluster, args, 1000), 0, time.monotonic() + 30
-        while (report := finished(load)) is None:
-            disk_bytes = max(disk_bytes, cluster.disk_bytes_max())
-            if time.monotonic() >= kill_at:
-                print(leader := cluster.leader())
-                cluster.restart(leader["node"])
-                kill_at += 30
-        logs = list(map(json.loads, cluster.run("log", "list", "--json").stdout.splitlines()))
-        print(f"{sum(log['tail'] for log in logs)} records, at most {disk_bytes} bytes on a node")
-        assert sum(log["tail"] for log in logs) >= report["appends"]["ok"] and disk_bytes <= 3e9
+        kill_at = time.monotonic() + 30
+        while (megabytes := 1000 * (args.gigabytes or 30) - records * RECORD_BYTES / 1e6) > 0:
+            load = cluster.load(1 + megabytes / rate, rate, 1000)
+            while (report := finished(load, 1)) is None:
+                disk_bytes = max(disk_bytes, cluster.disk_bytes_max())
+                assert disk_bytes <= 3e9, cluster.leader()
+                if time.monotonic() >= kill_at:
+                    cluster.restart(cluster.leader()["node"])
+                    kill_at, killed = kill_at + 30, killed + 1
+            acknowledged += report["appends"]["ok"]
+            logs = cluster.logs()
+            records = sum(log["tail"] for log in logs)
+        print(f"{records:,} records at {rate} MB/s, {killed} kills, at most {disk_bytes / 1e9:.2f} GB on a node")
+        assert records >= acknowledged
+        cluster.wait_for_uploads()
+        wait_for(lambda: not has_rival_uploads(cluster.objects()), 30)
+        replacement(args, cluster)
+        first_record(cluster, logs[::200][:5])
         # A small log is read far faster from the tier, where its records are together.
-        cluster.set_tier("--local-retention-age=1s")
-        wait_for(lambda: time.sleep(1) or cluster.leader()["progress"]["local_bytes"] == 0, 600)
+        cluster.tier_everything()
+        with ThreadPoolExecutor(2) as pool:
+            sizes = list(pool.map(cluster.read_bytes, [log["name"] for log in logs]))
+        assert sizes == [log["tail"] * (RECORD_BYTES + 1) for log in logs]
         for log in logs:
-            assert read_bytes(cluster, log["name"]) == log["tail"] * (RECORD_BYTES + 1), log
             cluster.run("trim", "--all", "--log", log["name"])
         wait_for(lambda: not cluster.objects())
+        print("  every record was read back, and no object is left after a trim")
 
 
-def finished(load, seconds=1):
-    try:
-        return json.loads(load.communicate(timeout=seconds)[0])
-    except subprocess.TimeoutExpired:
-        return None
+def has_rival_uploads(objects):
+    """Of the uploads for one version of the manifest, all but one are orphans."""
+    uploads = {tuple(url.rsplit("/", 1)[1].split("-")[:2]) for url in objects}
+    return len(uploads) > len({version for version, _ in uploads})
 
 
-def appends(args):
-    """measures appends at a fixed rate, in alternating runs without and with a tier"""
-    for has_tier in (False, True) * args.rounds:
-        with TieredCluster() as cluster:
-            if has_tier:
-                cluster.set_tier("--local-retention-bytes=128M")
-            report = finished(start_load(cluster, args, 1000), None)
-            print("tier" if has_tier else "none", report["appends"], cluster.leader() if has_tier else "")
-
-
-def seconds_of(*command):
-    began = time.monotonic()
-    subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
-    return time.monotonic() - began
-
-
-def scan(args):
-    """measures `loggos read` of one tiered log, alternating with curl on the same objects"""
+def requests(args):
+    """10,000 slow logs need at most one upload request for 4 MiB, besides the flushes"""
+    seconds, rate = args.seconds or 100, args.megabytes_per_s or 1
     with TieredCluster() as cluster:
-        finished(start_load(cluster, args, 1), None)
+        cluster.run("cluster", "set", "--tier=s3://bucket/tier", "--local-retention-age=1s")
+        finished(cluster.load(seconds, rate, 10_000))
+        puts, uploaded = cluster.total("puts"), cluster.total("uploaded_bytes")
+        print(f"10,000 logs at {rate} MB/s in all: {puts} requests for {uploaded / 2**20:.0f} MiB in {seconds} s")
+        assert uploaded > 0 and puts <= uploaded / 2**22 + seconds // 30 + 1
+
+
+def outage(args):
+    """no append fails while the store is down for ten minutes, and tiering catches up under load"""
+    seconds, rate = args.seconds or 600, args.megabytes_per_s or 2
+    with TieredCluster() as cluster:
         cluster.set_tier("--local-retention-age=1s")
-        cluster.wait_until_all_tiered()
-        objects = [url for url in cluster.objects() if url.endswith(".records")]
-        print(cluster.leader())
-        for _ in range(args.rounds):
-            plain, read = seconds_of(*CURL, *objects), seconds_of(PROGRAM, "read", cluster.target)
-            print(f"download {plain:.2f} s, read {read:.2f} s, ratio {plain / read:.2f}")
+        load = cluster.load(seconds + 90, rate, 1000)
+        wait_for(cluster.objects)
+        # It hangs for the first half, and refuses connections for the second.
+        cluster.minio.send_signal(signal.SIGSTOP)
+        time.sleep(seconds / 2)
+        cluster.stop_store()
+        time.sleep(seconds / 2)
+        backlog, began = cluster.leader()["progress"]["local_bytes"], time.monotonic()
+        assert backlog > seconds * rate * 0.8e6
+        cluster.start_store()
+        wait_for(lambda: time.sleep(0.5) or cluster.leader()["progress"]["local_bytes"] < 5e6 * rate)
+        print(f"an outage of {seconds} s at {rate} MB/s: {backlog / 1e6:.0f} MB caught up in {time.monotonic() - began:.0f} s")
+        assert load.poll() is None, "it has not caught up under load"
+        done = finished(load)["appends"]
+        print(" ", {name: done[name] for name in ("ok", "failed", "unknown")})
+        assert done["failed"] == done["unknown"] == 0
+        cluster.tier_everything()
+        assert cluster.json("tier", "verify")["records"] >= done["ok"]
 
 
 def main():
-    cases = {case.__name__: case for case in (failures, kills, appends, scan)}
+    cases = {case.__name__: case for case in (failures, kills, requests, outage, appends, scan, growth)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("case", choices=cases, help="; ".join(f"{name}: {of.__doc__}" for name, of in cases.items()))
-    parser.add_argument("--seconds", type=int, default=20, help="the length of each load (default: 20)")
-    parser.add_argument("--megabytes-per-s", type=int, default=40, help="its rate (default: 40)")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=int, help="the length of the load or the outage; each case has a default")
+    parser.add_argument("--megabytes-per-s", type=float, help="the rate of the load")
+    parser.add_argument("--gigabytes", type=float, help="the size of the data")
+    parser.add_argument("--rounds", type=int, default=5)
     args = parser.parse_args()
     cases[args.case](args)
     print("done")

@@ -1,0 +1,117 @@
+"""Measurements of tiering. The sides of a comparison run in turn."""
+
+import subprocess
+import time
+from statistics import median
+
+from delay import delayed
+from processes import PROGRAM
+from tiered_cluster import CURL, TieredCluster, finished
+
+
+def show(name, values):
+    print(f"  {name:48}{median(values):,.2f} ({min(values):,.2f} to {max(values):,.2f})")
+
+
+def compare(rounds, **sides):
+    """Each of the two sides is a function that returns its figures by name."""
+    pairs = [[measure() for measure in sides.values()] for _ in range(rounds)]
+    for figure in pairs[0][0]:
+        for index, side in enumerate(sides):
+            show(f"{figure}, {side}", [pair[index][figure] for pair in pairs])
+        show(f"{figure}, {' over '.join(sides)}", [one[figure] / other[figure] for one, other in pairs])
+
+
+def seconds_of(*command):
+    began = time.monotonic()
+    subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
+    return time.monotonic() - began
+
+
+def appends(args):
+    """appends to 1,000 logs with and without a tier, by default at half of the knee"""
+    rate = args.megabytes_per_s
+    if not rate:
+        with TieredCluster() as cluster:
+            ramp = finished(cluster.load(2, 25, 1000, "--ramp", warmup=0.5))
+        rate = ramp["knee"]["records_per_s"] / 2000
+
+    def measure(has_tier):
+        with TieredCluster() as cluster:
+            if has_tier:
+                cluster.set_tier("--local-retention-bytes=128M")
+            done = finished(cluster.load(args.seconds or 10, rate, 1000, warmup=3))["appends"]
+            if has_tier:
+                print(" ", cluster.leader()["progress"])
+        return {"records/s": done["records_per_s"]} | {f"{at} in us": done["latency_us"][at] for at in ("p50", "p99")}
+
+    print(f"appends at {rate:.0f} MB/s")
+    compare(args.rounds, tier=lambda: measure(True), none=lambda: measure(False))
+
+
+def first_record(cluster, logs):
+    """The caches are empty, and the time includes the start of the command."""
+    times = []
+    with delayed(cluster.store, 0.03) as cluster.endpoint:
+        for log in logs:
+            cluster.restart(*cluster.nodes)
+            cluster.logs()
+            start = log["tail"] * len(times) // (2 * len(logs))
+            times.append(1000 * seconds_of(PROGRAM, "read", cluster.target, "--log", log["name"],
+                                           f"--from={start}", f"--to={start + 1}"))
+    show("first record with 30 ms for each request, ms", times)
+    cluster.endpoint = cluster.store
+    cluster.restart(*cluster.nodes)
+
+
+def scan(args):
+    """`loggos read` of one tiered log against curl on the same objects, and its first record"""
+    with TieredCluster() as cluster:
+        cluster.fill(gigabytes := args.gigabytes or 2, logs=1)
+        cluster.tier_everything()
+        objects = [url for url in cluster.objects() if url.endswith(".records")]
+        print(f"a scan of {gigabytes} GB")
+        compare(args.rounds,
+                read=lambda: {"MB/s": 1000 * gigabytes / seconds_of(PROGRAM, "read", cluster.target)},
+                download=lambda: {"MB/s": 1000 * gigabytes / seconds_of(*CURL, *objects)})
+        first_record(cluster, cluster.logs() * args.rounds)
+
+
+def replacement(args, large):
+    """Replaces members of an idle cluster, and of one with a tenth of its records."""
+    with TieredCluster() as small:
+        small.set_tier("--local-retention-bytes=1GB")
+        small.fill(sum(log["tail"] for log in large.logs()) / 1e7, logs=1000)
+        small.wait_for_uploads()
+        compare(args.rounds, large=lambda: {"replacement in s": large.replace_follower()},
+                small=lambda: {"replacement in s": small.replace_follower()})
+
+
+def growth(args):
+    """the memory and start time of one node with 10,000 logs, after ten times as much data"""
+    def measure(cluster):
+        cluster.nodes[1].terminate()
+        cluster.nodes[1].wait()
+        seconds = cluster.time_start(1)
+        time.sleep(1)
+        return {"start in ms": 1000 * seconds, "memory in MB": cluster.counter(1, "status", "VmRSS") * 1024 / 1e6}
+
+    gigabytes = args.gigabytes or 5
+    for has_tier in (False, True):
+        with TieredCluster(1, "--segment-bytes=8M") as large, TieredCluster(1, "--segment-bytes=8M") as small:
+            for cluster, size in [(large, gigabytes), (small, gigabytes / 10)]:
+                if has_tier:
+                    cluster.set_tier("--local-retention-bytes=128M", grace="1h")
+                cluster.fill(size, logs=10_000, record_bytes=256)
+                if has_tier:
+                    cluster.wait_for_uploads()
+            print(f"{gigabytes} GB against a tenth of it, {'with' if has_tier else 'without'} a tier")
+            compare(args.rounds, large=lambda: measure(large), small=lambda: measure(small))
+            one_log(large)
+
+
+def one_log(cluster):
+    before, began = cluster.counter(1, "io", "read_bytes"), time.monotonic()
+    size = cluster.read_bytes("bench-5000")
+    print(f"  one log of {size / 1e3:.0f} kB is read in {time.monotonic() - began:.2f} s, with "
+          f"{(cluster.counter(1, 'io', 'read_bytes') - before) / 1e6:.1f} MB from the disk")
