@@ -1,8 +1,8 @@
 //! Yields the runs of tiered objects, which are sorted by log, in the order of their timestamps.
 //!
 //! An object is loaded when the merge reaches its oldest run. Usually only the objects of one
-//! upload overlap in time. But where logs have different local retentions, an object holds runs that
-//! are days apart. The runs that are needed last are then dropped, and loaded again later.
+//! upload overlap in time. But where logs have different local retentions, an object holds runs
+//! that are days apart. The runs needed last are then dropped, and loaded again later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,8 +64,8 @@ impl RunSource for TieredRuns<'_> {
     }
 }
 
-/// Where a run comes in the merge. Of runs with the same timestamp, those of the earlier object have
-/// the lower positions.
+/// Where a run comes in the merge. Of runs with the same timestamp, those of the earlier object
+/// have the lower positions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     timestamp_ms: u64,
