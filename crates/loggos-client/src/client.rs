@@ -768,9 +768,14 @@ impl Client {
         operation: &Operation,
         deadline: Instant,
     ) -> Result<(Reply, String), Failure> {
-        let mut doubt = None;
-        let outcome = self.try_until_answered(operation, deadline, &mut doubt).await;
+        let (mut doubt, mut store_error) = (None, None);
+        let outcome =
+            self.try_until_answered(operation, deadline, &mut doubt, &mut store_error).await;
         match (outcome, doubt) {
+            // The next node has probably been waiting for the same store.
+            (Err(failure @ Failure::NoEffect(ClientError::Unavailable { .. })), None) => {
+                store_error.ok_or(failure)
+            }
             // The last try had no effect. One before it may have had, and nobody says otherwise.
             (Err(Failure::NoEffect(_)), Some(why)) => Err(Failure::Unknown(why)),
             (Ok((Reply::Failed { code, .. }, _)), Some(why))
@@ -787,12 +792,14 @@ impl Client {
         }
     }
 
-    /// As [`Client::perform`]; `doubt` says why an earlier try may have taken effect.
+    /// As [`Client::perform`]; `doubt` says why an earlier try may have taken effect, and
+    /// `store_error` keeps the reply of a node that was left because its store has failed.
     async fn try_until_answered(
         &self,
         operation: &Operation,
         deadline: Instant,
         doubt: &mut Option<String>,
+        store_error: &mut Option<(Reply, String)>,
     ) -> Result<(Reply, String), Failure> {
         let link = self.link();
         let mut backoff = Backoff::new(self.inner.seed());
@@ -816,9 +823,12 @@ impl Client {
                     // circles, or know none, are not asked in a hot loop.
                     let at_once = redirects == 1 && leader.is_some();
                     let pause = if at_once { Duration::ZERO } else { backoff.next() };
+                    let failed = Reply::Failed { code, leader, detail, text };
                     if timeout_at(deadline, sleep(pause)).await.is_err() {
-                        let failed = Reply::Failed { code, leader, detail, text };
                         return Ok((failed, session.target.clone()));
+                    }
+                    if failed.is_store_error() {
+                        *store_error = Some((failed, session.target.clone()));
                     }
                 }
                 Ok(answer) => return Ok((answer, session.target.clone())),

@@ -45,6 +45,25 @@ async fn store_errors_keep_their_text_and_the_connection() {
 }
 
 #[tokio::test]
+async fn a_timeout_at_the_next_node_does_not_hide_a_store_error() {
+    let code = ErrorCode::Unavailable;
+    let (address, server) = alone(move |listener, welcome| {
+        let mut served = Served::welcome(&listener, &welcome);
+        let Got::Read { id: request, .. } = served.next() else { panic!("expected a read") };
+        let (leader, detail) = (Some(NodeId(2)), ERROR_DETAIL);
+        served.answer(&Response::Failed { request, error: code, leader, detail, text: TEXT });
+        let mut silent = Served::welcome(&listener, &welcome);
+        while silent.request().is_some() {}
+    });
+    let options = ClientOptions { operation_timeout: Duration::from_secs(2), ..options() };
+    let client = Client::connect([address], options).await.unwrap();
+    let error = client.read(Position(0), ReadOptions::default()).await.unwrap_err();
+    assert_eq!(error, ClientError::Server { code, text: TEXT.to_owned() });
+    drop(client);
+    tokio::task::spawn_blocking(move || join(server)).await.unwrap();
+}
+
+#[tokio::test]
 async fn follower_outwaits_a_store_that_is_slow_on_every_node() {
     let (address, server) = alone(|listener, welcome| {
         let withhold = |silences| {
