@@ -610,9 +610,21 @@ pub(crate) fn writer(
     history: Arc<history::History>,
     stop: Arc<AtomicBool>,
 ) -> JoinHandle<Duration> {
+    paced_writer(name, client, history, stop, Duration::ZERO)
+}
+
+/// A [`writer`] that pauses before each append.
+pub(crate) fn paced_writer(
+    name: usize,
+    client: Client,
+    history: Arc<history::History>,
+    stop: Arc<AtomicBool>,
+    pause: Duration,
+) -> JoinHandle<Duration> {
     std::thread::spawn(move || {
         let records = (0..).map(|number| format!("{name}-{number}").into_bytes());
         let timed = records.take_while(|_| !stop.load(Ordering::Relaxed)).map(|record| {
+            std::thread::sleep(pause);
             let began = Instant::now();
             assert!(history.append(record, |record| client.append(&[record])), "no append fails");
             began.elapsed()

@@ -366,7 +366,11 @@ fn replace_all_and_crash(members: usize, rounds: u32) {
         let (client, stop) = (client.of_log(log), Arc::new(AtomicBool::new(false)));
         let record = format!("before round {round}").into_bytes();
         assert!(history.append(record, |record| client.append(&[record])));
-        let load = writer(round as usize, client, history.clone(), stop.clone());
+        // Every newcomer copies all earlier appends, so at full speed the rounds would grow
+        // exponentially. The last one has no successor to slow down.
+        let pause = Duration::from_millis(if round + 1 < rounds { 30 } else { 0 });
+        let load =
+            harness::paced_writer(round as usize, client, history.clone(), stop.clone(), pause);
         for _ in 0..members {
             let (oldest, new) = (cluster.nodes[0].id, newcomer(&mut cluster));
             roles(&cluster, &format!("member replace {oldest} --with {new}"));
