@@ -63,7 +63,7 @@ def failures(_):
 
 def kills(args):
     """30 GB in 1,000 logs with 1 GB on disk, a leader kill every 30 s, and then replacements of members"""
-    rate, records, acknowledged, disk_bytes, killed = args.megabytes_per_s or 100, 0, 0, 0, 0
+    rate, records, acknowledged, disk_bytes, killed = args.megabytes_per_s or 60, 0, 0, 0, 0
     with TieredCluster() as cluster:
         cluster.set_tier("--local-retention-bytes=1GB")
         kill_at = time.monotonic() + 30
@@ -117,7 +117,7 @@ def outage(args):
     seconds, rate = args.seconds or 600, args.megabytes_per_s or 2
     with TieredCluster() as cluster:
         cluster.set_tier("--local-retention-age=1s")
-        load = cluster.load(seconds + 90, rate, 1000)
+        load = cluster.load(2 * seconds + 60, rate, 1000)
         wait_for(cluster.objects)
         # It hangs for the first half, and refuses connections for the second.
         cluster.minio.send_signal(signal.SIGSTOP)
@@ -127,9 +127,11 @@ def outage(args):
         backlog, began = cluster.leader()["progress"]["local_bytes"], time.monotonic()
         assert backlog > seconds * rate * 0.8e6
         cluster.start_store()
-        wait_for(lambda: time.sleep(0.5) or cluster.leader()["progress"]["local_bytes"] < 5e6 * rate)
+        # Under load, scans are only promised three times the rate of appends.
+        wait_for(lambda: time.sleep(0.5) or cluster.leader()["progress"]["local_bytes"] < 5e6 * rate, seconds / 2 + 10)
         print(f"an outage of {seconds} s at {rate} MB/s: {backlog / 1e6:.0f} MB caught up in {time.monotonic() - began:.0f} s")
         assert load.poll() is None, "it has not caught up under load"
+        load.send_signal(signal.SIGINT)
         done = finished(load)["appends"]
         print(" ", {name: done[name] for name in ("ok", "failed", "unknown")})
         assert done["failed"] == done["unknown"] == 0

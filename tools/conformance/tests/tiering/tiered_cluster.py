@@ -115,16 +115,17 @@ class TieredCluster(Processes):
         return size
 
     def fill(self, gigabytes, logs, record_bytes=RECORD_BYTES):
-        rate = 200
         while (megabytes := 1000 * gigabytes - sum(log["tail"] for log in self.logs()) * record_bytes / 1e6) > 1:
-            finished(self.load(megabytes / rate, rate, logs, record_bytes=record_bytes))
+            seconds = max(1, megabytes / 200)
+            finished(self.load(seconds, megabytes / seconds, logs, record_bytes=record_bytes))
 
     def load(self, seconds, megabytes_per_s, logs, *flags, warmup=0, record_bytes=RECORD_BYTES):
         """Starts the load generator, whose standard output is its report."""
         words = [PROGRAM, "bench", self.target, "--json", f"--duration={seconds:.3f}", f"--warmup={warmup}",
                  f"--rate={megabytes_per_s * 1e6 / record_bytes:.0f}", f"--record-bytes={record_bytes}",
                  f"--logs={logs}", "--inflight=1024", *flags]
-        process = subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+        with open(self.folder / "load.log", "w") as log:
+            process = subprocess.Popen(words, stdout=subprocess.PIPE, stderr=log)
         self.callback(process.kill)
         return process
 
