@@ -117,7 +117,7 @@ def outage(args):
     seconds, rate = args.seconds or 600, args.megabytes_per_s or 2
     with TieredCluster() as cluster:
         cluster.set_tier("--local-retention-age=1s")
-        load = cluster.load(2 * seconds + 60, rate, 1000)
+        load = cluster.load(1.5 * seconds + 30, rate, 1000)
         wait_for(cluster.objects)
         # It hangs for the first half, and refuses connections for the second.
         cluster.minio.send_signal(signal.SIGSTOP)
@@ -131,7 +131,6 @@ def outage(args):
         wait_for(lambda: time.sleep(0.5) or cluster.leader()["progress"]["local_bytes"] < 5e6 * rate, seconds / 2 + 10)
         print(f"an outage of {seconds} s at {rate} MB/s: {backlog / 1e6:.0f} MB caught up in {time.monotonic() - began:.0f} s")
         assert load.poll() is None, "it has not caught up under load"
-        load.send_signal(signal.SIGINT)
         done = finished(load)["appends"]
         print(" ", {name: done[name] for name in ("ok", "failed", "unknown")})
         assert done["failed"] == done["unknown"] == 0
