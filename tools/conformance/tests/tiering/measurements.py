@@ -100,6 +100,8 @@ def growth(args):
     for has_tier in (False, True):
         with TieredCluster(1, "--segment-bytes=8M") as large, TieredCluster(1, "--segment-bytes=8M") as small:
             for cluster, size in [(large, gigabytes), (small, gigabytes / 10)]:
+                # Indexes are paged only from feature level 6 on.
+                cluster.run("cluster", "upgrade", "--finalize")
                 if has_tier:
                     cluster.set_tier("--local-retention-bytes=128M", grace="1h")
                 cluster.fill(size, logs=10_000, record_bytes=256)
