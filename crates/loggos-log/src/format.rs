@@ -9,5 +9,6 @@ pub(crate) mod fields;
 pub(crate) mod footer;
 pub(crate) mod headers;
 pub(crate) mod old_sectors;
+pub(crate) mod record_index;
 pub(crate) mod slot_layouts;
 pub(crate) mod summary_file;

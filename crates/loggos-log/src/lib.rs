@@ -67,7 +67,7 @@ pub use options::LogOptions;
 pub use options::{
     FILL_WRITE_BYTES_MAX, INDEX_CACHE_BYTES_DEFAULT, PREALLOCATE_BYTES_DEFAULT, RECYCLE_BYTES_MAX,
     ReadLimits, SCAN_BYTES_PER_S_DEFAULT, SCRUB_BYTES_PER_S, SECOND_WRITE_BYTES_MIN,
-    segment_bytes_min,
+    SUMMARY_FEATURE_LEVEL, segment_bytes_min,
 };
 pub use read::reads::NotStored;
 pub(crate) use recovery::opening::RestoreState;
@@ -76,10 +76,11 @@ pub use recovery::truncation::{TruncationKind, TruncationRecord};
 pub use shared::group_of_token;
 pub use space::resource_retry::RESOURCE_RETRY_INTERVAL;
 pub use types::{AppendId, LayoutLookup, LogRecovered, LogStats, PromiseId, ReadEntry, ReadHandle};
-pub use types::{Entry, LogEvent, PositionLookup};
+pub use types::{Entry, LogEvent, PositionLookup, RecordParser};
 
 use loggos_base::limits::{BLOCK_SIZE, KIB};
-use loggos_base::{Ballot, Extent, Instant, LogId, Position, Slot, SlotLayout};
+use loggos_base::{Ballot, Extent, Instant, LogId, Position, Slot, SlotLayout, Span};
+use loggos_io::tier::RecordBlock;
 use loggos_io::{Disk, DiskEvent, FileId, Storage, Token};
 
 use index::cache_limit::CacheLimit;
@@ -274,8 +275,14 @@ impl Log {
     pub fn set_feature_level(&mut self, level: u16) {
         self.checkpointer.permits_large_footers |= level >= options::LARGE_FOOTER_FEATURE_LEVEL;
         if level >= options::SUMMARY_FEATURE_LEVEL {
+            self.scrubber.indexer.is_enabled = true;
             self.summary_writer.enable(&mut self.shared);
         }
+    }
+
+    /// Lets the log build record indexes. To be called before the first [`Log::submit`].
+    pub fn set_record_parser(&mut self, parser: RecordParser) {
+        self.scrubber.indexer.parser = Some(parser);
     }
 
     /// Limits the memory for cached index footers and summaries. One footer, and the pages that
@@ -533,6 +540,9 @@ impl Log {
             }
             Op::Summary => self.summary_writer.on_step(now, event, shared, disk)?,
             Op::LoadPage(load) => reader.on_page_step(now, load, event, shared, disk, out),
+            Op::ReadPiece(handle, at) => {
+                out.extend(reader.on_piece((handle, at), &event, shared, disk));
+            }
             Op::Reserve => self.reserve.on_step(now, event, shared, disk)?,
             Op::Reclaim => self.reclaimer.on_step(now, event, shared)?,
             Op::CorruptionFlag => self.corruption_flag.on_step(event, shared, disk)?,
@@ -612,6 +622,27 @@ impl Log {
         self.reader.start(handle, target, &mut self.shared, disk)
     }
 
+    /// Like [`Log::read_position`] for the first of the `wanted` records. If a record index lists
+    /// that record, the read ends in [`Log::take_records`] instead.
+    ///
+    /// # Errors
+    /// As [`Log::read_position`].
+    pub fn read_records<D: Disk>(
+        &mut self,
+        disk: &mut D,
+        handle: ReadHandle,
+        wanted: Span,
+    ) -> Result<(), NotStored> {
+        self.reader.start(handle, ReadTarget::Records(wanted), &mut self.shared, disk)
+    }
+
+    /// A read that has ended with whole appends, the first of which has its first record. To be
+    /// called in each turn, until there is none.
+    #[inline]
+    pub fn take_records(&mut self) -> Option<(ReadHandle, RecordBlock)> {
+        self.reader.records.pop()
+    }
+
     /// Adds the reads to `out` that end without the disk, because their entries were read ahead.
     /// To be called in each turn.
     pub fn poll_reads<D: Disk>(&mut self, now: Instant, disk: &mut D, out: &mut Vec<LogEvent>) {
@@ -635,6 +666,12 @@ impl Log {
     /// The highest slot whose entry is durable.
     pub fn durable_slot(&self) -> Slot {
         self.writer.counters().slot_max
+    }
+
+    /// The size of the segments before the active one.
+    #[inline]
+    pub fn sealed_bytes(&self) -> u64 {
+        (self.shared.index.segments().len() as u64 - 1) * self.shared.options.segment_bytes
     }
 
     /// About how much memory the index of the full segments takes, with its caches. It looks at
@@ -697,6 +734,7 @@ impl Log {
             files_evicted: self.reader.closed_count(),
             reads_refused: self.reader.rejected_count(),
             chunks_read_ahead: self.reader.chunk_count(),
+            indexed_reads: self.reader.indexed_count,
             resource_waits,
             resource_waits_over,
             ..self.start_stats

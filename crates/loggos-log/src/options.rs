@@ -63,7 +63,7 @@ pub const INDEX_CACHE_BYTES_DEFAULT: usize = 64 * MIB;
 
 /// From this feature level on, the log writes summary files. An older release would not keep them
 /// consistent with the segments.
-pub(crate) const SUMMARY_FEATURE_LEVEL: u16 = 6;
+pub const SUMMARY_FEATURE_LEVEL: u16 = 6;
 /// From this feature level on, footers may exceed [`SMALL_FOOTER_BYTES_MAX`].
 pub(crate) const LARGE_FOOTER_FEATURE_LEVEL: u16 = 6;
 
@@ -117,6 +117,13 @@ impl Default for ReadLimits {
             chunk_bytes: 512 * KIB,
             scan_bytes_per_s: 0,
         }
+    }
+}
+
+impl ReadLimits {
+    /// The simulator caches few footers, to exercise paging and record indexes with small logs.
+    pub(crate) fn are_tiny(&self) -> bool {
+        self.footers_cached_max < ReadLimits::default().footers_cached_max
     }
 }
 

@@ -46,6 +46,8 @@ pub(super) enum Op {
     Summary,
     /// Reading the entry that this read asks for.
     ReadEntry(ReadHandle),
+    /// Reading the piece with this index for a read.
+    ReadPiece(ReadHandle, u8),
     /// Reading this chunk ahead.
     ReadChunk(u64),
     /// A step of writing a checkpoint.

@@ -6,9 +6,14 @@
 //! eight files of level 1 does, and so on. Lookups read single pages, through a cache of limited
 //! size. A file also outlines each of its segments, so that startup need not open them.
 //!
-//! Guarantee: summary files are derived from index footers, and losing one costs only time. A
-//! lookup then searches the file's children, and the file is written again.
+//! A file of level 0 is the *record index* of a segment with several logs. It says where the
+//! records of its small logs are, so that reading them needs neither the footer nor whole slots.
+//!
+//! Guarantee: summary files are derived from segments, and losing one costs only time. A lookup
+//! then searches the file's children or the footer, and the file is written again.
 
+pub(crate) mod index_builder;
+pub(crate) mod indexer;
 pub(crate) mod merge;
 pub(crate) mod page_cache;
 pub(crate) mod page_loader;

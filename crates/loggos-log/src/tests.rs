@@ -16,6 +16,7 @@ mod promises;
 mod random;
 mod reading;
 mod reclaim;
+mod record_indexes;
 mod recycling;
 mod repair;
 mod segments;

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use loggos_base::{Ballot, Batch, Position, Slot, SlotLayout};
+use loggos_base::{Ballot, Batch, Position, Slot, SlotLayout, Span};
 
 use super::error::{Damage, ReadError};
 use crate::recovery::truncation::TruncationRecord;
@@ -48,6 +48,10 @@ pub struct ReadEntry {
     /// The value, whose checksums were verified.
     pub batch: Batch,
 }
+
+/// Finds the records in the value of an applied slot, which is opaque to the log. For each record
+/// block, in order, it reports the positions, the timestamp and the part of the value.
+pub type RecordParser = fn(&[u8], &SlotLayout, &mut dyn FnMut(Span, u64, &[u8]));
 
 /// What the log reports.
 #[derive(Debug)]
@@ -205,6 +209,8 @@ pub struct LogStats {
     pub reads_refused: u64,
     /// Chunks that were read ahead of scans.
     pub chunks_read_ahead: u64,
+    /// Reads that a record index has served.
+    pub indexed_reads: u64,
 }
 
 impl LogStats {

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use loggos_base::records::{CompressedBlock, Compression, Records, push_compressed};
-use loggos_base::{LogId, Position, SlotLayout};
+use loggos_base::{LogId, Position, SlotLayout, Span};
 
 use super::batch::BatchView;
 
@@ -64,6 +64,16 @@ impl<'a> StoredRecords<'a> {
         );
         part.len()
     }
+}
+
+/// Calls `visit` with the positions, the timestamp and the bytes of every record block in a slot.
+pub fn visit_blocks(value: &[u8], layout: &SlotLayout, visit: &mut dyn FnMut(Span, u64, &[u8])) {
+    let mut logs = Vec::from_iter(layout.spans.iter().map(|span| (span.log, span.first)));
+    visit_records(value, layout, &mut logs, |stored| {
+        let StoredRecords { log, first, records, timestamp_ms, block } = stored;
+        visit(Span { log, first, records }, timestamp_ms, block);
+        true
+    });
 }
 
 /// Calls `visit` for the records in the `value` of a slot, until it returns `false`. Returns

@@ -38,7 +38,8 @@ const DIRECTORY_HEAD_SIZE: usize = 8;
 /// The most groups of pages that a directory lists.
 const GROUPS_MAX: usize = (PAYLOAD_BYTES_MAX - DIRECTORY_HEAD_SIZE) / 4;
 
-/// Identifies a summary file, or at level 0 a segment. Children sort before their parent.
+/// Identifies a summary file. Level 0 stands for a segment and its record index. Children sort
+/// before their parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SummaryId {
     /// The last segment that it covers.
@@ -77,10 +78,9 @@ impl SummaryId {
 
     pub(crate) fn parse(name: &str) -> Option<SummaryId> {
         let (last, level) = name.strip_prefix("summary-")?.split_once('-')?;
-        let (last, level) = (u64::from_str_radix(last, 16).ok()?, level.parse().ok()?);
-        let is_valid = (1..=LEVEL_MAX).contains(&level)
-            && last > 0
-            && last.is_multiple_of(FANOUT.pow(level.into()));
+        let (last, level) = (u64::from_str_radix(last, 16).ok()?, level.parse::<u8>().ok()?);
+        let is_valid =
+            level <= LEVEL_MAX && last > 0 && last.is_multiple_of(FANOUT.pow(level.into()));
         Some(SummaryId { last, level }).filter(|id| is_valid && id.name() == name)
     }
 }

@@ -12,11 +12,10 @@ const RANGE_BYTES_MAX: usize = MIB;
 pub(crate) struct CacheLimit(usize);
 
 impl CacheLimit {
-    /// Limits that cache fewer footers than the default allow one block for each footer. The
-    /// simulator uses them to exercise paging with small logs.
+    /// Tiny limits allow one block for each footer.
     pub(crate) fn new(bytes: usize, reads: &ReadLimits) -> CacheLimit {
-        let is_tiny = reads.footers_cached_max < ReadLimits::default().footers_cached_max;
-        CacheLimit(if is_tiny { bytes.min(reads.footers_cached_max * BLOCK_SIZE) } else { bytes })
+        let tiny_bytes = || bytes.min(reads.footers_cached_max * BLOCK_SIZE);
+        CacheLimit(if reads.are_tiny() { tiny_bytes() } else { bytes })
     }
 
     pub(crate) fn default_for(reads: &ReadLimits) -> CacheLimit {

@@ -89,6 +89,11 @@ impl PositionSummary {
         self.settled.as_ref()
     }
 
+    /// Whether the ranges are in memory, and are of more than one log.
+    pub(crate) fn has_several_logs(&self) -> bool {
+        matches!(self.settled.as_deref(), Some([first, .., last]) if first.log != last.log)
+    }
+
     /// The memory that the settled ranges take.
     pub(crate) fn bytes(&self) -> usize {
         self.settled.as_deref().map_or(0, size_of_val)

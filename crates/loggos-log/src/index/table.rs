@@ -21,6 +21,7 @@ use super::segment::{
 use crate::format::footer::{FOOTER_BYTES_MAX, SMALL_FOOTER_BYTES_MAX, has_room};
 use crate::format::headers::GENERATION_FIRST;
 use crate::format::slot_layouts::{ConfirmedSlots, fits};
+use crate::format::summary_file::SummaryId;
 use crate::read::footer_cache::{FooterCache, LoadedFooter};
 use crate::summary::search::{MissingPage, newest_candidate};
 use crate::summary::tree::SummaryTree;
@@ -600,8 +601,18 @@ impl Index {
         let first = self.latest.range(self.snapshot.next()..).next();
         let left = first.map_or(self.applied, |(slot, _)| Slot(slot.0 - 1));
         self.positions.forget_through(left.min(self.applied));
-        self.summaries.note_changed(number);
+        // An existing one may predate a truncation.
+        self.summaries.discard_record_index(number);
+        self.request_summaries(number);
         LoadedFooter::new(entries)
+    }
+
+    /// Asks for the summary files that this segment still needs.
+    pub(crate) fn request_summaries(&mut self, number: u64) {
+        self.summaries.note_changed(number);
+        if self.segment(number).is_some_and(|segment| segment.positions.has_several_logs()) {
+            self.summaries.request(SummaryId::of(number, 0));
+        }
     }
 
     /// Drops the position ranges that summary files list, except for the newest `kept_bytes`.

@@ -1,6 +1,7 @@
 //! Reads by slot and by position while the log runs. A read finds its segment by the summaries,
 //! then its entry by the footer (both are cached, or read from the disk), and verifies the entry
-//! against its header, its location and its checksums.
+//! against its header, its location and its checksums. A read of records skips the footer and
+//! the entry if the segment's record index lists them.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -8,18 +9,22 @@ use std::time::Duration;
 
 use loggos_base::limits::KIB;
 use loggos_base::sectors::entry_size;
-use loggos_base::{Batch, BlockBuf, Instant, LogId, Position, Slot};
+use loggos_base::{Batch, BlockBuf, Instant, LogId, Position, Slot, Span};
+use loggos_io::tier::RecordBlock;
 use loggos_io::{Disk, DiskError, DiskEvent, FileId, FileOptions};
 
 use super::footer_cache::{FooterCache, LoadedFooter};
 use super::footer_parts::FooterParts;
+use super::piece_read::PieceRead;
 use super::read_ahead::ReadAhead;
 use crate::error::{Damage, ReadError};
 use crate::format::footer;
 use crate::format::headers::{BlockLocation, EntryHeader, EntryKind};
+use crate::format::record_index::Pieces;
+use crate::format::summary_file::SummaryId;
 use crate::index::cache_limit::CacheLimit;
 use crate::index::entry::IndexEntry;
-use crate::index::segment::FooterState;
+use crate::index::segment::{FooterState, Segment};
 use crate::index::table::{LocatedEntry, Lookup};
 use crate::options::ReadLimits;
 use crate::repair::damage::REPAIR_HANDLE;
@@ -27,7 +32,7 @@ use crate::shared::{Op, Shared};
 use crate::space::resource_retry::{OPEN_ATTEMPTS_MAX, ResourceRetry};
 use crate::summary::page_cache::Page;
 use crate::summary::page_loader::{FinishedLoad, PageLoader};
-use crate::summary::search::MissingPage;
+use crate::summary::search::{MissingPage, find_pieces};
 use crate::types::{LogEvent, ReadEntry, ReadHandle};
 
 /// A slot whose entry, or the index footer that lists it, could not be read.
@@ -66,6 +71,8 @@ pub enum NotStored {
 pub(crate) enum ReadTarget {
     Slot(Slot),
     Position(LogId, Position),
+    /// The first of these records, or else the slot with the first one.
+    Records(Span),
 }
 
 struct PendingRead {
@@ -76,14 +83,43 @@ struct PendingRead {
     lookups: u32,
     /// The entry that is being read.
     entry: Option<LocatedEntry>,
+    /// Or the pieces that are being read instead.
+    pieces: Option<PieceRead>,
     /// The pages that were loaded for it. The cache does not evict them.
     pages: Vec<Page>,
+}
+
+impl PendingRead {
+    fn new(target: ReadTarget) -> PendingRead {
+        let pages = Vec::new();
+        PendingRead { target, upto: u64::MAX, lookups: 0, entry: None, pieces: None, pages }
+    }
+
+    fn is_reading(&self, segment: u64) -> bool {
+        self.entry.as_ref().is_some_and(|entry| entry.segment == segment)
+            || self.pieces.as_ref().is_some_and(|pieces| pieces.segment == segment)
+    }
+
+    /// The pieces of the segment that it can read instead of an entry.
+    fn pieces_in(&self, segment: u64, shared: &Shared) -> Result<Option<Pieces>, MissingPage> {
+        let index = &shared.index;
+        let has_footer = index.segment(segment).is_some_and(Segment::is_found_by_footer);
+        match self.target {
+            ReadTarget::Records(wanted) if has_footer => {
+                find_pieces(&index.summaries, segment, wanted)
+                    .map_err(|key| MissingPage { key, upto: segment })
+            }
+            _ => Ok(None),
+        }
+    }
 }
 
 /// The reads in flight, and the footers and files that are kept for the next ones.
 pub(crate) struct Reader {
     limits: ReadLimits,
     reads: HashMap<ReadHandle, PendingRead>,
+    /// The reads that have ended with records instead of an entry.
+    pub records: Vec<(ReadHandle, RecordBlock)>,
     footers: FooterCache,
     /// By segment: the footers of which a further part is being read.
     partial_footers: HashMap<u64, FooterParts>,
@@ -103,6 +139,8 @@ pub(crate) struct Reader {
     retry: ResourceRetry,
     rejected_count: u64,
     closed_count: u64,
+    /// The reads that a record index has served.
+    pub indexed_count: u64,
 }
 
 impl Reader {
@@ -111,6 +149,7 @@ impl Reader {
         Reader {
             limits,
             reads: HashMap::new(),
+            records: Vec::new(),
             footers: FooterCache::new(limits.footers_cached_max, footer_bytes),
             partial_footers: HashMap::new(),
             pages: PageLoader::default(),
@@ -123,6 +162,7 @@ impl Reader {
             retry: ResourceRetry::default(),
             rejected_count: 0,
             closed_count: 0,
+            indexed_count: 0,
         }
     }
 
@@ -173,10 +213,9 @@ impl Reader {
     }
 
     fn is_in_use(&self, segment: u64) -> bool {
-        let reads = |read: &PendingRead| read.entry.as_ref().is_some_and(|e| e.segment == segment);
         self.waiting.contains_key(&segment)
             || self.ahead.is_reading(segment)
-            || self.reads.values().any(reads)
+            || self.reads.values().any(|read| read.is_reading(segment))
     }
 
     /// The file of an indexed segment is open. Closes the least recently used one if there are too
@@ -275,7 +314,9 @@ impl Reader {
         let (index, durable, footers) = (&shared.index, shared.durable, &self.footers);
         match target {
             ReadTarget::Slot(slot) => index.find_slot(slot, upto, durable, footers),
-            ReadTarget::Position(log, at) => index.find_position(log, at, upto, durable, footers),
+            ReadTarget::Position(log, at) | ReadTarget::Records(Span { log, first: at, .. }) => {
+                index.find_position(log, at, upto, durable, footers)
+            }
         }
     }
 
@@ -299,9 +340,7 @@ impl Reader {
             }
             Lookup::Found(_) | Lookup::NeedsFooter(_) | Lookup::NeedsPage(_) => {}
         }
-        let read =
-            PendingRead { target, upto: u64::MAX, lookups: 0, entry: None, pages: Vec::new() };
-        let older = self.reads.insert(handle, read);
+        let older = self.reads.insert(handle, PendingRead::new(target));
         assert!(older.is_none(), "a read handle is in flight at most once");
         let ended = self.advance(handle, shared, disk);
         assert!(ended.is_none(), "the lookup above has found it");
@@ -334,6 +373,13 @@ impl Reader {
         if number < upto {
             (read.upto, read.lookups) = (number, 0);
         }
+        let pieces = match read.pieces_in(number, shared) {
+            Ok(pieces) => pieces,
+            Err(page) => {
+                self.await_page(handle, page, shared, disk);
+                return None;
+            }
+        };
         if let Some(waiting) = self.waiting.get_mut(&number) {
             // Another read has asked for the file or the footer.
             waiting.push(handle);
@@ -346,6 +392,11 @@ impl Reader {
             disk.open_async(shared.start(Op::OpenFile(number)), &path, FileOptions::Read);
             return None;
         };
+        if let Some(pieces) = pieces {
+            read.pieces = Some(PieceRead::start(handle, (number, pieces), shared, disk));
+            self.mark_used(number);
+            return None;
+        }
         let (op, offset, size) = match entry {
             Some(found) => {
                 let size = entry_size(found.entry.value_size as usize);
@@ -380,7 +431,7 @@ impl Reader {
     ) {
         let read = self.reads.get_mut(&handle).expect("the read is in flight");
         // Its pages cannot be evicted, so this lookup does not count as a repetition.
-        read.lookups -= 1;
+        read.lookups = read.lookups.saturating_sub(1);
         if read.pages.len() >= PAGES_HELD_MAX && upto < read.upto {
             read.pages.clear();
         }
@@ -420,6 +471,35 @@ impl Reader {
                 out.push(LogEvent::Read { handle, result: Err(error) });
             }
         }
+    }
+
+    /// Takes the completion for a piece. If one has failed, the read continues with the whole
+    /// entry, which shows whether the segment or only its record index is at fault.
+    pub(crate) fn on_piece<D: Disk>(
+        &mut self,
+        (handle, at): (ReadHandle, u8),
+        event: &DiskEvent,
+        shared: &mut Shared,
+        disk: &mut D,
+    ) -> Option<LogEvent> {
+        let read = self.reads.get_mut(&handle).expect("the read is in flight");
+        let pieces = read.pieces.take_if(|pieces| pieces.on_completion(at, event))?;
+        let file = SummaryId::of(pieces.segment, 0);
+        if let Some(block) = pieces.finish() {
+            self.reads.remove(&handle);
+            self.records.push((handle, block));
+            self.indexed_count += 1;
+            return None;
+        }
+        if shared.options.has_peers {
+            shared.index.summaries.note_damaged(file, "the segment does not match it");
+        } else {
+            // The scrub that rebuilds it would stop this node if the entry is damaged.
+            shared.index.summaries.discard_record_index(file.last);
+        }
+        let error = self.advance(handle, shared, disk)?;
+        self.reads.remove(&handle);
+        Some(LogEvent::Read { handle, result: Err(error) })
     }
 
     pub(crate) fn note_commit_latency(&mut self, now: Instant, took: Duration) {

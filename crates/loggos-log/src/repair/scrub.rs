@@ -12,6 +12,8 @@
 //! full scan at startup; [`crate::Log`] first writes a corruption flag (`corruption_flag.rs`), so
 //! that the next start remembers the damage.
 //!
+//! The verified entries also feed the record index of a segment that lacks one (`indexer.rs`).
+//!
 //! The newest segments come first: readers and peers most likely ask for them.
 //!
 //! The scrub is throttled so that it does not disturb commits. It issues one small read at a time,
@@ -36,6 +38,8 @@ use crate::read::reads::Reader;
 use crate::recovery::scan::{Chain, SegmentStart, UNREADABLE_RETRIES, check_start};
 use crate::shared::{Op, Shared};
 use crate::space::resource_retry::ResourceRetry;
+use crate::summary::index_builder::IndexBuilder;
+use crate::summary::indexer::Indexer;
 
 /// How much is read at once; at least one whole entry.
 pub(crate) const CHUNK_BYTES: usize = 128 * KIB;
@@ -49,6 +53,8 @@ enum ScrubStage {
     RewriteHeader,
 }
 
+/// While the log is idle, a segment is indexed this many times as fast as it is otherwise read.
+const IDLE_INDEXING_SPEEDUP: u32 = 8;
 /// The longest pause between two segments of a round.
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
@@ -77,6 +83,9 @@ struct SegmentScrub {
     is_linked: bool,
     /// The size of the read in flight.
     requested: usize,
+    builder: Option<Box<IndexBuilder>>,
+    /// The next sequence of the log when this began.
+    began_at: u64,
 }
 
 impl SegmentScrub {
@@ -102,6 +111,8 @@ impl SegmentScrub {
             is_careful: false,
             is_linked: true,
             requested: 0,
+            builder: None,
+            began_at: shared.index.next_sequence(),
         }
     }
 }
@@ -140,6 +151,7 @@ pub(crate) struct Scrubber {
     pause_until: Option<Instant>,
     retry: ResourceRetry,
     verified: u64,
+    pub indexer: Indexer,
 }
 
 /// What the last read has shown.
@@ -167,6 +179,7 @@ impl Scrubber {
     pub(crate) fn forget(&mut self, number: u64) -> bool {
         self.queue.retain(|queued| *queued != number);
         self.suspects.remove(&number);
+        self.indexer.forget(number);
         self.current.as_ref().is_none_or(|current| current.number != number)
     }
 
@@ -195,8 +208,9 @@ impl Scrubber {
             self.current.is_some() || !self.queue.is_empty() || !self.suspects.is_empty();
         // The pause after the last read holds the next round up, too. Were it left out, the node
         // would take turn after turn until it is over.
-        let round_at = self.round_at.map(|at| self.pause_until.map_or(at, |pause| pause.max(at)));
-        let next = if is_at_work { self.pause_until } else { round_at };
+        let start_at = self.round_at.into_iter().chain(self.indexer.deadline()).min();
+        let start_at = start_at.map(|at| self.pause_until.map_or(at, |pause| pause.max(at)));
+        let next = if is_at_work { self.pause_until } else { start_at };
         next.filter(|_| !self.in_flight)
     }
 
@@ -230,6 +244,7 @@ impl Scrubber {
             let suspect = self.suspects.pop_first().map(|number| (number, false));
             let unread = suspect.or_else(|| self.queue.pop_back().map(|number| (number, true)));
             let next = unread.or_else(|| Some((self.next_of_round(now, shared)?, false)));
+            let next = next.or_else(|| Some((self.indexer.next_segment(now, shared)?, false)));
             let Some(next) = next else { return };
             self.current = Some(SegmentScrub::new(next, shared));
         }
@@ -309,7 +324,7 @@ impl Scrubber {
             self.current = Some(current);
             return Ok(());
         }
-        self.pause_until = Some(now + shared.options.scrub_pause(current.requested));
+        self.pause_until = Some(now + current.pause(shared));
         let length = (done as usize).min(current.requested);
         let bytes = event.buffer.as_ref().map_or(&[][..], |buffer| &buffer[..length]);
         let progress = match (current.stage, unread) {
@@ -330,6 +345,9 @@ impl Scrubber {
                 if let Some(footer) = current.footer.add(bytes, segment) {
                     current.check_footer(&footer, shared);
                     shared.index.footer_scrubbed(current.number, current.rows.as_deref());
+                    let rows = current.rows.as_deref().unwrap_or_default();
+                    let builder = self.indexer.begin(current.number, rows, shared);
+                    current.builder = builder.map(Box::new);
                 }
                 Progress::More
             }
@@ -340,6 +358,9 @@ impl Scrubber {
                 disk.close(current.file.expect("the first step opens it"));
                 self.verified += 1;
                 self.suspects.remove(&current.number);
+                if let Some(builder) = current.builder.take() {
+                    self.indexer.built = Some(builder.finish());
+                }
                 if may_repair && current.rows.is_none() {
                     let SegmentScrub { number: segment, slots, .. } = current;
                     self.findings.push(Finding::Footer { segment, slots });
@@ -359,6 +380,13 @@ impl Scrubber {
 }
 
 impl SegmentScrub {
+    /// How long the scrub pauses after the last read.
+    fn pause(&self, shared: &Shared) -> Duration {
+        let may_hurry = self.builder.is_some() && self.began_at == shared.index.next_sequence();
+        let pause = shared.options.scrub_pause(self.requested);
+        if may_hurry { pause / IDLE_INDEXING_SPEEDUP } else { pause }
+    }
+
     fn check_footer(&mut self, bytes: &[u8], shared: &Shared) {
         let segment = shared.index.segment(self.number).expect("the index names it");
         self.stage = ScrubStage::Entries;
@@ -511,6 +539,10 @@ impl SegmentScrub {
             let row = self.next_row(shared);
             match check_entry(rest, &location, self.offset, (&self.chain, self.is_linked), row) {
                 Ok(CheckedEntry::Whole { size, slot, chain }) => {
+                    if let Some((builder, rows)) = self.builder.as_mut().zip(self.rows.as_ref()) {
+                        let at = (self.chain.sequence - segment.first_sequence) as usize;
+                        builder.add(&rows[at], rest);
+                    }
                     self.slots.extend(slot.filter(|_| self.rows.is_none()));
                     rest = &rest[size..];
                     self.offset += size as u64;

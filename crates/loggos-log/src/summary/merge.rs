@@ -82,6 +82,15 @@ impl Merge {
         Some(Merge { file, inputs, ready, next_page: 1, rows: Vec::new(), last_logs: Vec::new() })
     }
 
+    /// A file without children, whose pages of rows are complete.
+    pub(crate) fn of_pages(
+        file: SummaryId,
+        ready: VecDeque<Vec<u8>>,
+        last_logs: Vec<LogId>,
+    ) -> Merge {
+        Merge { file, inputs: Vec::new(), ready, next_page: 1, rows: Vec::new(), last_logs }
+    }
+
     pub(crate) fn next_step(&mut self) -> MergeStep {
         while self.ready.len() < CHUNK_PAGES {
             if let Some(input) = self.inputs.iter().find(|input| input.needs_read()) {

@@ -5,11 +5,13 @@
 //! its footer decides.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
-use loggos_base::{LogId, Position};
+use loggos_base::{LogId, Position, Span};
 
 use super::page_cache::{PageCache, PageKey};
 use super::tree::SummaryTree;
+use crate::format::record_index::{Pieces, encoded_rows};
 use crate::format::summary_file::{Directory, SummaryId, rows_from};
 use crate::index::segment::Segment;
 
@@ -72,19 +74,9 @@ fn newest_child(
     position: Position,
     segment: u64,
 ) -> Result<Option<SummaryId>, PageKey> {
-    let directory = Directory(cache.get(key)?);
-    let rows = |page| cache.get(PageKey { page, ..key }).map(|payload| rows_from(payload, log));
-    let mut pages = directory.group_of(log);
-    while pages.len() > 1 {
-        let middle = pages.start.midpoint(pages.end);
-        match rows(middle - 1)?.next() {
-            Some(_) => pages.end = middle,
-            None => pages.start = middle,
-        }
-    }
     let mut newest = None;
-    for page in pages.start..directory.row_pages().end {
-        for row in rows(page)? {
+    for page in pages_from(cache, key, log, |payload| rows_from(payload, log).next().is_some())? {
+        for row in rows_from(cache.get(PageKey { page, ..key })?, log) {
             if (row.range.log, row.range.low) > (log, position) {
                 return Ok(newest);
             }
@@ -93,4 +85,43 @@ fn newest_child(
         }
     }
     Ok(newest)
+}
+
+/// The first pieces with `wanted` records, if the segment has a record index that lists them.
+pub(crate) fn find_pieces(
+    tree: &SummaryTree,
+    segment: u64,
+    wanted: Span,
+) -> Result<Option<Pieces>, PageKey> {
+    let Some(key) = tree.directory_of(SummaryId::of(segment, 0)) else { return Ok(None) };
+    let reaches_log = |payload: &[u8]| encoded_rows(payload).any(|row| row.span.log >= wanted.log);
+    for page in pages_from(&tree.pages, key, wanted.log, reaches_log)? {
+        for row in encoded_rows(tree.pages.get(PageKey { page, ..key })?) {
+            let pieces = row.select(wanted);
+            if pieces.is_some() || row.span.log > wanted.log {
+                return Ok(pieces);
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// A file's pages of rows, from the first one that has a row of `log` or of a later log.
+fn pages_from(
+    cache: &PageCache,
+    key: PageKey,
+    log: LogId,
+    reaches_log: impl Fn(&[u8]) -> bool,
+) -> Result<Range<u32>, PageKey> {
+    let directory = Directory(cache.get(key)?);
+    let mut pages = directory.group_of(log);
+    while pages.len() > 1 {
+        let middle = pages.start.midpoint(pages.end);
+        if reaches_log(cache.get(PageKey { page: middle - 1, ..key })?) {
+            pages.end = middle;
+        } else {
+            pages.start = middle;
+        }
+    }
+    Ok(pages.start..directory.row_pages().end)
 }

@@ -42,16 +42,26 @@ impl SummaryTree {
     pub(crate) fn add(&mut self, file: SummaryId) {
         self.last_version += 1;
         self.files.insert(file, Some(self.last_version));
-        self.note_changed(file.last);
+        if file.level > 0 {
+            self.note_changed(file.last);
+        }
+    }
+
+    /// Asks for the file, unless it is usable.
+    pub(crate) fn request(&mut self, file: SummaryId) {
+        if !self.has(file) {
+            self.candidates.insert(file);
+        }
+    }
+
+    /// Stops using the record index of a segment, without asking for a new one.
+    pub(crate) fn discard_record_index(&mut self, segment: u64) {
+        self.files.entry(SummaryId::of(segment, 0)).and_modify(|version| *version = None);
     }
 
     /// The files above this segment may have become complete.
     pub(crate) fn note_changed(&mut self, segment: u64) {
-        for file in SummaryId::above(segment) {
-            if !self.has(file) {
-                self.candidates.insert(file);
-            }
-        }
+        SummaryId::above(segment).for_each(|file| self.request(file));
     }
 
     /// Stops using a file that is damaged or unreadable, until it is written again.

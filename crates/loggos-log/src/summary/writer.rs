@@ -58,7 +58,7 @@ impl SummaryWriter {
         if !std::mem::replace(&mut self.is_enabled, true) {
             let index = &mut shared.index;
             for number in index.segments()[0].number..index.active().number {
-                index.summaries.note_changed(number);
+                index.request_summaries(number);
             }
             self.wake();
         }
@@ -92,7 +92,7 @@ impl SummaryWriter {
             self.pause_until = None;
             self.in_flight = self.start_upkeep(shared, disk);
             if self.in_flight.is_none() && !is_disk_full {
-                self.in_flight = self.start_file(scrubber, shared, disk);
+                self.in_flight = self.start_file(now, scrubber, shared, disk);
                 self.must_look = self.in_flight.is_some();
             }
         }
@@ -115,14 +115,22 @@ impl SummaryWriter {
 
     fn start_file<D: Disk>(
         &mut self,
+        now: Instant,
         scrubber: &mut Scrubber,
         shared: &mut Shared,
         disk: &mut D,
     ) -> Option<Step> {
-        let index = &mut shared.index;
         while self.merge.is_none() {
-            let file = index.summaries.next_candidate()?;
+            let index = &mut shared.index;
+            let Some(file) = index.summaries.next_candidate() else {
+                self.merge = Some(scrubber.indexer.built.take()?);
+                break;
+            };
             if !self.is_enabled || index.summaries.has(file) {
+                continue;
+            }
+            if file.level == 0 {
+                scrubber.indexer.request(now, file.last, shared);
                 continue;
             }
             if file.level == 1 {
@@ -266,6 +274,7 @@ impl SummaryWriter {
     fn discard<D: Disk>(&mut self, now: Instant, shared: &mut Shared, disk: &mut D) {
         self.output.take().into_iter().for_each(|file| disk.close(file));
         if let Some(merge) = self.merge.take() {
+            // A record index is left to the scrub's next round: each attempt reads its segment.
             shared.index.summaries.note_changed(merge.file.last);
             self.garbage = Some(SUMMARY_TEMPORARY.to_owned());
         }

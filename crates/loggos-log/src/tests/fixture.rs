@@ -111,6 +111,7 @@ pub(super) struct Fixture {
     pub disk: TestDisk,
     pub options: LogOptions,
     pub feature_level: u16,
+    pub parser: Option<crate::RecordParser>,
     pub log: Option<Log>,
     pub model: Model,
     pub failure: Option<LogFailure>,
@@ -178,6 +179,7 @@ impl Fixture {
             disk,
             options,
             feature_level: 0,
+            parser: None,
             log: None,
             model: Model { peers_cover: Slot::MAX, ..Model::default() },
             failure: None,
@@ -403,6 +405,7 @@ impl Fixture {
         let Model { keep_from, peers_cover, .. } = self.model;
         self.log().set_needs(keep_from, peers_cover);
         let (log, mut out) = (self.log.as_mut().expect("the log is open"), Vec::new());
+        self.parser.into_iter().for_each(|parser| log.set_record_parser(parser));
         log.set_feature_level(self.feature_level);
         log.poll_reads(now, &mut self.disk, &mut out);
         log.submit(now, &mut self.disk);

@@ -18,7 +18,7 @@ use crate::options::SUMMARY_FEATURE_LEVEL;
 use crate::{LogOptions, PositionLookup, ReadError, ReadHandle, ReadLimits};
 
 /// An empty log that writes summary files, and caches next to nothing.
-fn paged(seed: u64) -> Fixture {
+pub(super) fn paged(seed: u64) -> Fixture {
     let reads = ReadLimits { footers_cached_max: 1, ..ReadLimits::default() };
     let mut fixture = Fixture::new(seed, LogOptions { reads, ..options() });
     fixture.feature_level = SUMMARY_FEATURE_LEVEL;
@@ -31,7 +31,7 @@ fn append(fixture: &mut Fixture, head: &[u8]) {
 }
 
 /// Appends values that begin with `head` until the segment with this number has begun.
-fn fill(fixture: &mut Fixture, head: &[u8], segment: u64) {
+pub(super) fn fill(fixture: &mut Fixture, head: &[u8], segment: u64) {
     while fixture.log().shared.index.active().number < segment {
         append(fixture, head);
         while fixture.event() {}
@@ -39,16 +39,16 @@ fn fill(fixture: &mut Fixture, head: &[u8], segment: u64) {
     settle(fixture);
 }
 
-fn settle(fixture: &mut Fixture) {
+pub(super) fn settle(fixture: &mut Fixture) {
     fixture.idle(Duration::from_secs(3), u32::MAX);
 }
 
-fn restart(fixture: &mut Fixture) {
+pub(super) fn restart(fixture: &mut Fixture) {
     fixture.kill(&mut Rng::new(1));
     fixture.reopen().unwrap();
 }
 
-fn summary_files(fixture: &Fixture) -> Vec<String> {
+pub(super) fn summary_files(fixture: &Fixture) -> Vec<String> {
     fixture.disk.file_names().into_iter().filter(|name| name.contains("summary")).collect()
 }
 

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use loggos_base::{ClusterId, NodeId};
 use loggos_io::ConnId;
-use loggos_io::tier::TierResult;
+use loggos_io::tier::{RecordBlock, TierResult};
 use loggos_log::{ReadEntry, ReadError};
 use loggos_state::CommandOutcome;
 
@@ -31,6 +31,8 @@ pub enum Reply {
     Command { handle: RequestHandle, result: Result<CommandOutcome, CommandFailure> },
     /// A key space has replied to a change, with these bytes.
     Keys { handle: RequestHandle, reply: Bytes },
+    /// A read of the log's files has ended with records, instead of their slot.
+    Records { handle: RequestHandle, block: Box<RecordBlock> },
     /// The read index of a linearizable read is settled.
     ReadIndex {
         handle: RequestHandle,

@@ -34,6 +34,7 @@ pub(super) fn open_log<I: Io>(io: &mut I, options: &NodeOptions) -> Result<Opene
     let mut restore = |slot: Slot, state: &[u8]| applier.restore(slot, state);
     let (mut log, mut recovered) =
         Log::open_from(io, &options.folder(), options.log.clone(), &mut restore)?;
+    log.set_record_parser(loggos_state::visit_blocks);
     let chosen = |slot| applier.layouts().get(slot).map(|of| (of.ballot, of.layout.clone()));
     let located = log.locate_missing(chosen);
     if located > 0 {

@@ -20,6 +20,7 @@ use super::{Gauges, ServerCounters, ServerLimits};
 use crate::node::{Node, RequestHandle};
 use crate::wire::ErrorCode;
 use loggos_base::{FairQueue, IdMap, Instant, LogId, Position};
+use loggos_io::tier::RecordBlock;
 use loggos_io::{ConnId, Io};
 use loggos_log::{ReadEntry, ReadError};
 
@@ -185,7 +186,8 @@ impl ReadService {
         read.reuse_memory(at.clients.buffers());
         self.disk_reads_started += 1;
         let handle = RequestHandle { conn: read.conn, request: self.disk_reads_started };
-        match at.node.read_position(at.io, handle, read.log, read.next()) {
+        let wanted = read.wanted(at.tail(read.log).unwrap_or_default());
+        match at.node.read_records(at.io, handle, wanted) {
             Ok(()) => {
                 self.disk_reads.insert(self.disk_reads_started, read);
             }
@@ -202,6 +204,24 @@ impl ReadService {
     ) {
         let read = self.disk_reads.remove(&handle.request);
         self.collect_entry(at, read.expect("every read of the log's files was recorded"), result);
+        self.start_queued(at);
+    }
+
+    /// A read of the log's files has found its records through a record index.
+    pub(super) fn on_disk_records<I: Io>(
+        &mut self,
+        at: &mut Backend<'_, I>,
+        handle: RequestHandle,
+        block: &RecordBlock,
+    ) {
+        let read = self.disk_reads.remove(&handle.request);
+        let mut read = read.expect("every read of the log's files was recorded");
+        let can_continue = read.collect_block(block);
+        self.continue_or_finish(at, read, can_continue);
+        self.start_queued(at);
+    }
+
+    fn start_queued<I: Io>(&mut self, at: &mut Backend<'_, I>) {
         while self.has_disk_room()
             && let Some(read) = self.queued.pop()
         {
@@ -241,12 +261,21 @@ impl ReadService {
         // collected.
         let has_progressed = read.next() > before;
         assert!(has_progressed || !read.is_empty(), "the slot that was found has the position");
-        let is_late = read.deadline.is_some_and(|deadline| deadline <= at.io.now());
         // If as many records follow again, they will hardly fit into any reply. The next read would
         // then have to load and verify their slot a second time.
         let is_large = read.bytes() - bytes_before > self.limits.read_bytes_max / 2
             && at.tail(read.log) >= Some(read.next().plus(read.next().0 - before.0));
-        if can_continue && !is_at_tail(at, &read) && !is_late && !is_large {
+        self.continue_or_finish(at, read, can_continue && !is_large);
+    }
+
+    fn continue_or_finish<I: Io>(
+        &mut self,
+        at: &mut Backend<'_, I>,
+        read: RecordRead,
+        can_continue: bool,
+    ) {
+        let is_late = read.deadline.is_some_and(|deadline| deadline <= at.io.now());
+        if can_continue && !is_at_tail(at, &read) && !is_late {
             self.advance(at, read);
         } else {
             self.finish(at, read);

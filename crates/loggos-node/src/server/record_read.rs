@@ -3,10 +3,8 @@
 //! Driven by [`super::reads`]. A read collects records until it reaches one of its limits or the
 //! tail. It may take the first slots from the log's files and the rest from the cache.
 
-use std::sync::Arc;
-
 use loggos_base::records::{Codecs, Records};
-use loggos_base::{Instant, LogId, Position, SlotLayout};
+use loggos_base::{Instant, LogId, Position, SlotLayout, Span};
 use loggos_io::ConnId;
 use loggos_io::tier::{Arrival, RecordBlock};
 use loggos_state::{StoredRecords, visit_records};
@@ -103,6 +101,13 @@ impl RecordRead {
         self.from.plus(u64::from(self.records))
     }
 
+    /// The records before `tail` that it may still collect.
+    pub(super) fn wanted(&self, tail: Position) -> Span {
+        let stored = u32::try_from(tail.0.saturating_sub(self.next().0)).unwrap_or(u32::MAX);
+        let records = stored.min(self.records_max - self.records);
+        Span { log: self.log, first: self.next(), records }
+    }
+
     /// The most records, and about the most bytes, that it collects.
     pub(super) fn limits(&self) -> (u32, usize) {
         (self.records_max, self.bytes_max)
@@ -140,16 +145,12 @@ impl RecordRead {
         visit_records(value, layout, wanted, |stored| self.collect_stored(stored))
     }
 
-    /// Collects the wanted records of consecutive blocks from the tier.
-    pub(super) fn collect_blocks(&mut self, blocks: &[Arc<RecordBlock>]) {
+    /// Collects the wanted records of a block. Returns whether the read can continue after it.
+    pub(super) fn collect_block(&mut self, block: &RecordBlock) -> bool {
         let log = self.log;
-        for (first, Arrival { records, timestamp_ms, .. }, block) in
-            blocks.iter().flat_map(|block| block.iter())
-        {
-            if !self.collect_stored(StoredRecords { log, first, records, timestamp_ms, block }) {
-                break;
-            }
-        }
+        block.iter().all(|(first, Arrival { records, timestamp_ms, .. }, block)| {
+            self.collect_stored(StoredRecords { log, first, records, timestamp_ms, block })
+        })
     }
 
     /// Collects the wanted ones of these records. Returns whether there is room for more.

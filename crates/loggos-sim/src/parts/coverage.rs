@@ -163,6 +163,7 @@ named! {
         SnapshotOutdated = "snapshot ignored: it is not newer",
         SlotBackfilled = "old slot fetched that a snapshot covers",
         ChunkReadAhead = "chunk of a segment read ahead of a scan",
+        ReadByRecordIndex = "read served through a record index",
         RecordRelocated = "record proposed again by a compaction",
         RelocationRefused = "copies of records without effect",
         EpochBegun = "configuration chosen",

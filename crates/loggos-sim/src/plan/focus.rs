@@ -266,6 +266,8 @@ fn shape_tiering(plan: &mut Plan, rng: &mut Rng) {
     (plan.safety, plan.strike_every) = (SAFETY * 2 / 3, plan.core.election_timeout * 12);
     plan.cache_bytes_max = plan.cache_bytes_max.min(64 * KIB);
     plan.tier.raises_level = true;
+    // With few cached footers, even these small logs are paged and get record indexes.
+    plan.environment.limits.reads.footers_cached_max = pick(rng, &[1, 2, 8]);
     // It would end the run before the tier must catch up.
     plan.faults = plan.faults.without(Fault::NewerCommand);
     plan.drawn = plan.drawn.without(Fault::NewerCommand);

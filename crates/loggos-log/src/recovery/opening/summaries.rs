@@ -46,7 +46,7 @@ impl FoundSummaries {
         let (mut outlines, mut unusable) = (BTreeMap::new(), Vec::new());
         // Parents come first. The writer removes the files before the start.
         for id in files.iter().rev().take_while(|id| id.last >= start) {
-            if outlines.contains_key(&id.last) {
+            if id.level == 0 || outlines.contains_key(&id.last) {
                 continue;
             }
             let path = join(folder, &id.name());

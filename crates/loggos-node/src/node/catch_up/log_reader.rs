@@ -292,8 +292,12 @@ impl LogReader {
         }
     }
 
-    /// Ends the reads whose entries the log has read ahead.
+    /// Ends the reads whose entries the log has read ahead, or whose records it has read alone.
     pub(crate) fn poll<I: Io>(&mut self, io: &mut I, log: &mut Log, replies: &mut Vec<Reply>) {
+        while let Some((read, block)) = log.take_records() {
+            let Reader::Client(handle) = self.end(read) else { unreachable!("others read slots") };
+            replies.push(Reply::Records { handle, block: Box::new(block) });
+        }
         let mut ended = Vec::new();
         log.poll_reads(io.now(), io, &mut ended);
         for event in ended {

@@ -5,7 +5,7 @@
 //! Each accepted request gets exactly one [`Reply`]. A rejected request is guaranteed to have no
 //! effect.
 
-use loggos_base::{Ballot, Batch, Instant, LogId, NodeId, Position, Slot};
+use loggos_base::{Ballot, Batch, Instant, LogId, NodeId, Position, Slot, Span};
 use loggos_io::Io;
 use loggos_log::{Log, LogError};
 use loggos_paxos::{Core, Input, Role};
@@ -264,20 +264,19 @@ impl Node {
         Ok(false)
     }
 
-    /// Reads the slot that holds the record at `position` of a log from the disk: [`Reply::Read`]
-    /// follows.
+    /// Reads the first of the `wanted` records from the disk: [`Reply::Records`] follows, or
+    /// [`Reply::Read`] with a whole slot.
     ///
     /// # Errors
     /// When the record is not stored here.
-    pub(crate) fn read_position<I: Io>(
+    pub(crate) fn read_records<I: Io>(
         &mut self,
         io: &mut I,
         handle: RequestHandle,
-        log: LogId,
-        position: Position,
+        wanted: Span,
     ) -> Result<(), Rejection> {
         let read = self.log_reader.begin_client_read(handle);
-        self.log.read_position(io, read, log, position).map_err(|error| {
+        self.log.read_records(io, read, wanted).map_err(|error| {
             self.log_reader.abort(read);
             Rejection::NotStored(error.to_string())
         })

@@ -66,7 +66,7 @@ impl ReadService {
             _ if is_at_tail(at, &read) => self.finish(at, read),
             Ok(TierOutput::Records(blocks)) => {
                 read.reuse_memory(at.clients.buffers());
-                read.collect_blocks(&blocks);
+                _ = blocks.iter().all(|block| read.collect_block(block));
                 if read.is_empty() {
                     let text = "a block in the tier lacks a record that its header lists";
                     self.fail(at, &read, RequestError::new(ErrorCode::Corrupted, text));

@@ -622,6 +622,10 @@ impl Server {
                 let (reads, mut at) = self.reads(io);
                 return reads.on_disk_read(&mut at, handle, result);
             }
+            Reply::Records { handle, block } => {
+                let (reads, mut at) = self.reads(io);
+                return reads.on_disk_records(&mut at, handle, &block);
+            }
             Reply::TierRead { number, result } => {
                 let (reads, mut at) = self.reads(io);
                 return reads.on_tier_read(&mut at, number, *result);

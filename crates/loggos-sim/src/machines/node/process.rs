@@ -474,6 +474,7 @@ impl GroupServer {
             (Branch::SnapshotOutdated, snapshots.outdated),
             (Branch::SlotBackfilled, snapshots.backfilled),
             (Branch::ChunkReadAhead, log.chunks_read_ahead),
+            (Branch::ReadByRecordIndex, log.indexed_reads),
             (Branch::RecordRelocated, own.compaction.records),
             (Branch::CompactionEnded, own.compaction.passes),
             (Branch::CompactionInterrupted, own.compaction.interrupted),
