@@ -16,6 +16,7 @@ mod producers;
 mod relays;
 mod security;
 mod sessions;
+mod small_logs;
 mod snapshots;
 mod space;
 mod stored_data;

@@ -97,9 +97,8 @@ impl Client {
         if level == 0 || ![0, level].contains(&first.feature_level) {
             return Ok(false);
         }
-        // Groups are raised in order, so the last one shows whether an earlier call was cut short.
-        let last = self.of_group(GroupId(self.group_count().await? - 1));
-        if last.status().await?.feature_level >= level {
+        // An earlier call may have been cut short, and a large group raises itself.
+        if self.has_feature_level(level).await? {
             return Ok(false);
         }
         match self.raise_exactly_to(level).await {

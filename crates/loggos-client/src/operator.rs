@@ -507,16 +507,24 @@ impl Client {
         feature: &str,
         level: u16,
     ) -> Result<(), ClientError> {
+        if self.has_feature_level(level).await? {
+            return Ok(());
+        }
+        self.raise_feature_level(level).await.map_err(|error| {
+            let remedy = "run `loggos cluster upgrade --finalize`";
+            let text = format!("{feature} needs feature level {level}: {remedy} ({error})");
+            ClientError::Server { code: ErrorCode::Unsupported, text }
+        })
+    }
+
+    /// Whether every group has reached the feature level.
+    pub(crate) async fn has_feature_level(&self, level: u16) -> Result<bool, ClientError> {
         for group in (0..self.group_count().await?).map(GroupId) {
             if self.of_group(group).status().await?.feature_level < level {
-                return self.raise_feature_level(level).await.map_err(|error| {
-                    let remedy = "run `loggos cluster upgrade --finalize`";
-                    let text = format!("{feature} needs feature level {level}: {remedy} ({error})");
-                    ClientError::Server { code: ErrorCode::Unsupported, text }
-                });
+                return Ok(false);
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     /// For the first use of a feature. Every member must be known to support the level.

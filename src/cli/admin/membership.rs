@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use loggos_base::{Epoch, GroupId, Member, MemberChange, NodeId};
 use loggos_client::blocking::Client;
 use loggos_client::{ChangeOptions, ClientError, ClientOptions, ClusterStatus, GroupStatus};
-use loggos_log::Identity;
+use loggos_log::{Identity, SUMMARY_FEATURE_LEVEL};
 use loggos_node::wire::status::{MemberRole, MemberStatus};
 use serde::Serialize;
 use tracing::{error, info, warn};
@@ -152,6 +152,7 @@ struct Listing {
     epoch: u32,
     accept_quorum: usize,
     prepare_quorum: usize,
+    /// The lowest of any group.
     feature_level: u16,
     lease_ms: Option<u8>,
     members: Vec<ListedMember>,
@@ -188,18 +189,24 @@ impl Listing {
             let members = newest.members.iter().map(|of| (of.id, of.role, of.address.clone()));
             Some((
                 newest.accept_quorum,
-                newest.feature_level,
+                // A large group goes from level 0 to this one by itself.
+                if newest.feature_level == SUMMARY_FEATURE_LEVEL {
+                    0
+                } else {
+                    newest.feature_level
+                },
                 newest.lease_ms,
                 members.collect::<Vec<_>>(),
             ))
         };
         let differs = |group: &&GroupStatus| configuration(group) != configuration(&status.first);
         let newest = status.first.newest()?;
+        let groups = status.all_groups().iter().filter_map(GroupStatus::newest);
         Some(Listing {
             epoch: newest.epoch,
             accept_quorum: newest.accept_quorum,
             prepare_quorum: newest.prepare_quorum,
-            feature_level: newest.feature_level,
+            feature_level: groups.map(|of| of.feature_level).min()?,
             lease_ms: newest.lease_ms,
             members: newest.members.iter().map(|member| ListedMember::of(member, status)).collect(),
             groups_differing: status

@@ -85,6 +85,8 @@ pub struct Node {
     checkpoints: CheckpointSchedule,
     /// When the leader next compares the members' addresses with [`NodeOptions::new_addresses`].
     compare_addresses_at: Instant,
+    /// When a leader at feature level 0 next checks whether its log needs a paged index.
+    check_paging_at: Instant,
     /// What the log has lost is repaired: its record must be removed.
     must_remove_truncation_record: bool,
     /// What the core is to be stepped with next.
@@ -144,6 +146,7 @@ impl Node {
             counters: NodeCounters::default(),
             checkpoints: CheckpointSchedule::new(&options, checkpoint),
             compare_addresses_at: Instant::default(),
+            check_paging_at: Instant::default(),
             must_remove_truncation_record: false,
             inputs: VecDeque::new(),
             replies: Vec::new(),
@@ -636,6 +639,9 @@ impl Node {
         }
         self.remove_abandoned(now);
         self.record_new_addresses(now);
+        if now >= self.check_paging_at {
+            self.raise_level_for_paging(now);
+        }
         self.write_members(io)?;
         let extent = self.log.extent(self.peers.durability().initial().life);
         self.peers.advance(extent, self.kept_slots().holdings());

@@ -100,19 +100,19 @@ def growth(args):
     for has_tier in (False, True):
         with TieredCluster(1, "--segment-bytes=8M") as large, TieredCluster(1, "--segment-bytes=8M") as small:
             for cluster, size in [(large, gigabytes), (small, gigabytes / 10)]:
-                # Indexes are paged only from feature level 6 on.
-                cluster.run("cluster", "upgrade", "--finalize")
                 if has_tier:
                     cluster.set_tier("--local-retention-bytes=128M", grace="1h")
                 cluster.fill(size, logs=10_000, record_bytes=256)
                 if has_tier:
                     cluster.wait_for_uploads()
+                cluster.wait_for_idle_disks()
             print(f"{gigabytes} GB against a tenth of it, {'with' if has_tier else 'without'} a tier")
             compare(args.rounds, large=lambda: measure(large), small=lambda: measure(small))
             one_log(large)
 
 
 def one_log(cluster):
+    """The disk reads include those of the scrub that follows a start."""
     before, began = cluster.counter(1, "io", "read_bytes"), time.monotonic()
     size = cluster.read_bytes("bench-5000")
     print(f"  one log of {size / 1e3:.0f} kB is read in {time.monotonic() - began:.2f} s, with "

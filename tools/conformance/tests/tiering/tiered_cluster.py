@@ -152,6 +152,12 @@ class TieredCluster(Processes):
     def wait_for_uploads(self):
         wait_for(lambda: time.sleep(3) or self.leader()["progress"]["lag_ms"] == 0, 600)
 
+    def wait_for_idle_disks(self):
+        """Nodes build record indexes after a heavy load."""
+        def total():
+            return sum(self.counter(node, "io", "read_bytes") for node in self.nodes)
+        wait_for(lambda: total() == (time.sleep(2) or total()), 600)
+
     def tier_everything(self):
         self.set_tier("--local-retention-age=1s")
         wait_for(lambda: time.sleep(2) or self.leader()["progress"]["local_bytes"] == 0, 600)

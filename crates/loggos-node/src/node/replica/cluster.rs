@@ -7,12 +7,13 @@
 
 use std::time::Duration;
 
+use loggos_base::limits::MIB;
 use loggos_base::{
     Batch, Configuration, Epoch, FEATURE_LEVEL_MAX, Founding, GroupId, Instant, MemberChange,
     NodeId,
 };
 use loggos_io::Io;
-use loggos_log::{DataDir, IdentityError};
+use loggos_log::{DataDir, IdentityError, SUMMARY_FEATURE_LEVEL};
 use loggos_paxos::{Input, Role};
 use loggos_state::{CommandKind, configuration_of};
 use tracing::info;
@@ -24,6 +25,10 @@ use crate::node::membership::changes::{
 use crate::node::membership::founding::{FOUNDING_SLOT, value_of};
 use crate::node::{NodeFailure, Rejection, RequestHandle};
 use crate::wire::{Hello, HelloRole};
+
+/// Without a paged index, memory and start time grow noticeably from these sizes on. Each is a
+/// number of logs, and the bytes of their segments.
+const PAGED_FROM: [(usize, u64); 2] = [(16, 256 * MIB as u64), (0, 8192 * MIB as u64)];
 
 impl Node {
     // ---- the founding of the cluster --------------------------------------------------------
@@ -185,6 +190,33 @@ impl Node {
             self.propose_configuration(now, &next);
         } else if current.members.iter().any(|member| would_forget(progress(member.node))) {
             self.establish_epoch(now);
+        }
+    }
+
+    /// Growing large counts as the first use of a feature level. The founders' level is 0 in a
+    /// cluster that was upgraded, so this never takes away its way back.
+    pub(super) fn raise_level_for_paging(&mut self, now: Instant) {
+        let (logs, bytes) = (self.machine().logs().count(), self.log.sealed_bytes());
+        let is_large = PAGED_FROM.iter().any(|from| logs >= from.0 && bytes >= from.1);
+        let is_due = is_large && self.feature_level() == 0 && self.role == Role::Leader;
+        if is_due && !self.may_propose() {
+            // Its window is full, so the next turn tries again.
+            return;
+        }
+        let timeout = self.options.paxos.election_timeout;
+        self.check_paging_at = now + timeout;
+        // A silent member may be on its way to an older version.
+        let answers = |node| node == self.core.id() || self.peers.answers(node, now, timeout);
+        if !is_due || !self.options.identity.member_ids().into_iter().all(answers) {
+            return;
+        }
+        let founders = self.options.identity.founding.iter().flat_map(|of| &of.members);
+        let level = founders.map(|(_, incarnation)| incarnation.formatted_level()).min();
+        if let Some(level) = level.filter(|level| *level >= SUMMARY_FEATURE_LEVEL)
+            && let Ok(ChangeStep::Propose(_)) =
+                self.change_members(now, &MemberChange::RaiseFeatureLevel(level), None)
+        {
+            info!(level, "raising the feature level, because the log needs a paged index");
         }
     }
 
