@@ -2,6 +2,7 @@
 
 pub(crate) mod footer_cache;
 pub(crate) mod footer_parts;
+pub(crate) mod pending;
 pub(crate) mod piece_read;
 pub(crate) mod read_ahead;
 pub(crate) mod reads;

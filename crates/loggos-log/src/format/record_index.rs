@@ -57,7 +57,7 @@ impl Pieces {
 /// A row whose pieces are still encoded.
 pub(crate) struct EncodedRow<'a> {
     pub span: Span,
-    /// The whole row.
+    /// The encoding of the whole row.
     pub bytes: &'a [u8],
     pieces: &'a [u8],
 }

@@ -9,30 +9,29 @@ use std::time::Duration;
 
 use loggos_base::limits::KIB;
 use loggos_base::sectors::entry_size;
-use loggos_base::{Batch, BlockBuf, Instant, LogId, Position, Slot, Span};
+use loggos_base::{Batch, BlockBuf, Instant, Slot, Span};
 use loggos_io::tier::RecordBlock;
 use loggos_io::{Disk, DiskError, DiskEvent, FileId, FileOptions};
 
 use super::footer_cache::{FooterCache, LoadedFooter};
 use super::footer_parts::FooterParts;
+use super::pending::{PendingRead, ReadTarget};
 use super::piece_read::PieceRead;
 use super::read_ahead::ReadAhead;
 use crate::error::{Damage, ReadError};
 use crate::format::footer;
 use crate::format::headers::{BlockLocation, EntryHeader, EntryKind};
-use crate::format::record_index::Pieces;
 use crate::format::summary_file::SummaryId;
 use crate::index::cache_limit::CacheLimit;
 use crate::index::entry::IndexEntry;
-use crate::index::segment::{FooterState, Segment};
+use crate::index::segment::FooterState;
 use crate::index::table::{LocatedEntry, Lookup};
 use crate::options::ReadLimits;
 use crate::repair::damage::REPAIR_HANDLE;
 use crate::shared::{Op, Shared};
 use crate::space::resource_retry::{OPEN_ATTEMPTS_MAX, ResourceRetry};
-use crate::summary::page_cache::Page;
 use crate::summary::page_loader::{FinishedLoad, PageLoader};
-use crate::summary::search::{MissingPage, find_pieces};
+use crate::summary::search::MissingPage;
 use crate::types::{LogEvent, ReadEntry, ReadHandle};
 
 /// A slot whose entry, or the index footer that lists it, could not be read.
@@ -64,54 +63,6 @@ pub enum NotStored {
     /// The limit of reads in flight is reached: ask again later.
     #[error("too many reads are in flight")]
     Busy,
-}
-
-/// What a read asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadTarget {
-    Slot(Slot),
-    Position(LogId, Position),
-    /// The first of these records, or else the slot with the first one.
-    Records(Span),
-}
-
-struct PendingRead {
-    target: ReadTarget,
-    /// The newest segment that has not been ruled out.
-    upto: u64,
-    /// Lookups in that segment.
-    lookups: u32,
-    /// The entry that is being read.
-    entry: Option<LocatedEntry>,
-    /// Or the pieces that are being read instead.
-    pieces: Option<PieceRead>,
-    /// The pages that were loaded for it. The cache does not evict them.
-    pages: Vec<Page>,
-}
-
-impl PendingRead {
-    fn new(target: ReadTarget) -> PendingRead {
-        let pages = Vec::new();
-        PendingRead { target, upto: u64::MAX, lookups: 0, entry: None, pieces: None, pages }
-    }
-
-    fn is_reading(&self, segment: u64) -> bool {
-        self.entry.as_ref().is_some_and(|entry| entry.segment == segment)
-            || self.pieces.as_ref().is_some_and(|pieces| pieces.segment == segment)
-    }
-
-    /// The pieces of the segment that it can read instead of an entry.
-    fn pieces_in(&self, segment: u64, shared: &Shared) -> Result<Option<Pieces>, MissingPage> {
-        let index = &shared.index;
-        let has_footer = index.segment(segment).is_some_and(Segment::is_found_by_footer);
-        match self.target {
-            ReadTarget::Records(wanted) if has_footer => {
-                find_pieces(&index.summaries, segment, wanted)
-                    .map_err(|key| MissingPage { key, upto: segment })
-            }
-            _ => Ok(None),
-        }
-    }
 }
 
 /// The reads in flight, and the footers and files that are kept for the next ones.

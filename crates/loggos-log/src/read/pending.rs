@@ -1,0 +1,63 @@
+//! One read in flight: its target, and how far it has come. Pure; driven by `reads.rs`.
+
+use loggos_base::{LogId, Position, Slot, Span};
+
+use super::piece_read::PieceRead;
+use crate::format::record_index::Pieces;
+use crate::index::segment::Segment;
+use crate::index::table::LocatedEntry;
+use crate::shared::Shared;
+use crate::summary::page_cache::Page;
+use crate::summary::search::{MissingPage, find_pieces};
+
+/// What a read asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadTarget {
+    Slot(Slot),
+    Position(LogId, Position),
+    /// The first of these records, or else the slot with the first one.
+    Records(Span),
+}
+
+pub(super) struct PendingRead {
+    pub target: ReadTarget,
+    /// The newest segment that has not been ruled out.
+    pub upto: u64,
+    /// Lookups in that segment.
+    pub lookups: u32,
+    /// The entry that is being read.
+    pub entry: Option<LocatedEntry>,
+    /// Or the pieces that are being read instead.
+    pub pieces: Option<PieceRead>,
+    /// The pages that were loaded for it. The cache does not evict them.
+    pub pages: Vec<Page>,
+}
+
+impl PendingRead {
+    pub(super) fn new(target: ReadTarget) -> PendingRead {
+        let pages = Vec::new();
+        PendingRead { target, upto: u64::MAX, lookups: 0, entry: None, pieces: None, pages }
+    }
+
+    pub(super) fn is_reading(&self, segment: u64) -> bool {
+        self.entry.as_ref().is_some_and(|entry| entry.segment == segment)
+            || self.pieces.as_ref().is_some_and(|pieces| pieces.segment == segment)
+    }
+
+    /// The pieces of the segment that it can read instead of an entry.
+    pub(super) fn pieces_in(
+        &self,
+        segment: u64,
+        shared: &Shared,
+    ) -> Result<Option<Pieces>, MissingPage> {
+        let index = &shared.index;
+        let has_footer = index.segment(segment).is_some_and(Segment::is_found_by_footer);
+        match self.target {
+            ReadTarget::Records(wanted) if has_footer => {
+                find_pieces(&index.summaries, segment, wanted)
+                    .map_err(|key| MissingPage { key, upto: segment })
+            }
+            _ => Ok(None),
+        }
+    }
+}
