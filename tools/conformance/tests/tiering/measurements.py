@@ -83,6 +83,8 @@ def replacement(args, large):
         small.set_tier("--local-retention-bytes=1GB")
         small.fill(sum(log["tail"] for log in large.logs()) / 1e7, logs=1000)
         small.wait_for_uploads()
+        small.wait_for_idle_disks()
+        large.wait_for_idle_disks()
         compare(args.rounds, large=lambda: {"replacement in s": large.replace_follower()},
                 small=lambda: {"replacement in s": small.replace_follower()})
 
