@@ -647,7 +647,7 @@ impl Log {
     /// Adds the reads to `out` that end without the disk, because their entries were read ahead.
     /// To be called in each turn.
     pub fn poll_reads<D: Disk>(&mut self, now: Instant, disk: &mut D, out: &mut Vec<LogEvent>) {
-        self.reader.poll(now, self.writer.appended_bytes(), &mut self.shared, disk, out);
+        self.reader.poll(now, self.writer.command_bytes(), &mut self.shared, disk, out);
     }
 
     /// A commit, or this replica's part of one, took this long. Scans slow down when they make that

@@ -4,7 +4,8 @@
 //! after a snapshot, and segment compaction.
 //!
 //! Guarantee: every scan may go faster than the log grows, so it reaches the tail. Scans are not
-//! throttled while there are no appends, as when a quorum waits for a peer to catch up.
+//! throttled while there are no appends, as when a quorum waits for a peer to catch up. No-ops do
+//! not count: an idle leader keeps proposing them while it waits for a new member.
 
 use std::time::Duration;
 

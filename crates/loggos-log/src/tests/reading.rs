@@ -364,6 +364,25 @@ fn only_scans_read_ahead() {
 }
 
 #[test]
+fn scans_yield_to_commands_but_not_to_no_ops() {
+    let [beside_no_ops, beside_commands] = [0, 100].map(|value_size| {
+        let (mut fixture, mut waits) = (scannable(), 0);
+        for slot in 1..240 {
+            if slot % 40 == 1 {
+                fixture.append(value_size);
+            }
+            let log = fixture.log.as_mut().unwrap();
+            log.read_slot(&mut fixture.disk, ReadHandle(slot), Slot(slot)).unwrap();
+            while fixture.event() {}
+            waits += u32::from(fixture.reads.is_empty());
+            finish(&mut fixture, slot).unwrap();
+        }
+        waits
+    });
+    assert!(beside_no_ops == 0 && beside_commands > 0, "{beside_no_ops}, {beside_commands}");
+}
+
+#[test]
 fn scan_fails_for_the_damaged_entry_alone() {
     let mut fixture = scannable();
     fixture.disk.flip_at(&Fixture::segment(1), 100 * BLOCK_SIZE as u64 + 600, 3);

@@ -95,6 +95,7 @@ pub(crate) struct Writer {
     /// The chosen watermark of the last append, for sync entries.
     chosen: Slot,
     appended_bytes: u64,
+    command_bytes: u64,
     /// The mean size of a write, in which the latest writes count most.
     write_bytes_mean: usize,
     second_write_bytes_min: usize,
@@ -127,6 +128,7 @@ impl Writer {
             previous,
             chosen,
             appended_bytes: 0,
+            command_bytes: 0,
             write_bytes_mean: 0,
             second_write_bytes_min: options.second_write_bytes_min,
             unattested_since: None,
@@ -138,6 +140,11 @@ impl Writer {
     /// Whether no write is in flight or queued.
     pub(crate) fn is_idle(&self) -> bool {
         self.writes.is_empty() && self.queue.is_empty()
+    }
+
+    /// Like [`Writer::appended_bytes`], without no-ops and sync entries.
+    pub(crate) fn command_bytes(&self) -> u64 {
+        self.command_bytes
     }
 
     /// Bytes of entries appended since the log was opened.
@@ -234,6 +241,7 @@ impl Writer {
         self.queued_bytes += size;
         self.queued_value_bytes += entry.batch.value_size();
         self.appended_bytes += size as u64;
+        self.command_bytes += if entry.batch.value_size() > 0 { size as u64 } else { 0 };
         self.queue.push_back(entry);
     }
 
