@@ -62,7 +62,7 @@ def failures(_):
 
 
 def kills(args):
-    """30 GB in 1,000 logs with 1 GB on disk, a leader kill every 30 s, and then replacements of members"""
+    """30 GB in 1,000 logs with 1 GB on disk, and a leader kill every 30 s"""
     rate, records, acknowledged, disk_bytes, killed = args.megabytes_per_s or 60, 0, 0, 0, 0
     with TieredCluster() as cluster:
         cluster.set_tier("--local-retention-bytes=1GB")
@@ -82,7 +82,6 @@ def kills(args):
         assert records >= acknowledged
         cluster.wait_for_uploads()
         wait_for(lambda: not has_rival_uploads(cluster.objects()), 30)
-        replacement(args, cluster)
         first_record(cluster, logs[::200][:5])
         # A small log is read far faster from the tier, where its records are together.
         cluster.tier_everything()
@@ -139,7 +138,7 @@ def outage(args):
 
 
 def main():
-    cases = {case.__name__: case for case in (failures, kills, requests, outage, appends, scan, growth)}
+    cases = {case.__name__: case for case in (failures, kills, requests, outage, appends, scan, growth, replacement)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("case", choices=cases, help="; ".join(f"{name}: {of.__doc__}" for name, of in cases.items()))
     parser.add_argument("--seconds", type=int, help="the length of the load or the outage; each case has a default")

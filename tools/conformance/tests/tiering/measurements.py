@@ -77,12 +77,17 @@ def scan(args):
         first_record(cluster, cluster.logs() * args.rounds)
 
 
-def replacement(args, large):
-    """Replaces members of an idle cluster, and of one with a tenth of its records."""
-    with TieredCluster() as small:
-        small.set_tier("--local-retention-bytes=1GB")
-        small.fill(sum(log["tail"] for log in large.logs()) / 1e7, logs=1000)
-        small.wait_for_uploads()
+def replacement(args):
+    """replaces members of idle clusters with 30 GB and with a tenth of that, of which 1 GB is local"""
+    gigabytes = args.gigabytes or 30
+    with TieredCluster() as large, TieredCluster() as small:
+        # Both end with the same load, because the size of the local slots depends on it.
+        for cluster, tenths in [(large, 10), (small, 1)]:
+            cluster.set_tier("--local-retention-bytes=1GB", grace="1h")
+            for step in range(1, tenths + 1):
+                cluster.fill(gigabytes * step / 10, logs=1000)
+                cluster.wait_for_uploads()
+        print(f"{gigabytes} GB against a tenth of it")
         small.wait_for_idle_disks()
         large.wait_for_idle_disks()
         compare(args.rounds, large=lambda: {"replacement in s": large.replace_follower()},
