@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use loggos_base::rng::Rng;
 use loggos_base::{Abandonment, ClusterId, Founding, GroupId, Instant, LogId, Position};
-use loggos_log::DataDir;
+use loggos_log::{DataDir, ReadLimits};
 use loggos_node::node::{Gaps, Node, NodeFailure};
 use loggos_node::server::Server;
 use loggos_node::wire::status::ResourceStatus;
@@ -149,7 +149,10 @@ impl Survivor {
 
         io.disk.kill(&mut Rng::new(plan.seed));
         let mut io = SimIo::new(io.disk, io.port, Instant(1));
-        let started = open_unaudited(&mut io, plan, GROUP, new_pool());
+        // Every read must succeed at once, even beside those of a compaction and of tiering.
+        let mut plan = plan.clone();
+        plan.environment.limits.reads.reads_max = ReadLimits::default().reads_max;
+        let started = open_unaudited(&mut io, &plan, GROUP, new_pool());
         let started = started.map_err(|failure| format!("it does not start: {failure}"))?;
         let pool = started.options().pool.clone();
         let server = Server::new(started, pool, Instant(1), ResourceStatus::default);
