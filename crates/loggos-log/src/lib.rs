@@ -637,8 +637,8 @@ impl Log {
         self.reader.start(handle, ReadTarget::Records(wanted), &mut self.shared, disk)
     }
 
-    /// A read that has ended with whole appends, the first of which has its first record. To be
-    /// called in each turn, until there is none.
+    /// Returns the next read that a record index has served. The block holds whole appends, so it
+    /// may begin before the first wanted record. Call this in each turn until it returns `None`.
     #[inline]
     pub fn take_records(&mut self) -> Option<(ReadHandle, RecordBlock)> {
         self.reader.records.pop()

@@ -49,7 +49,7 @@ pub use outcome::{AppendRejection, CommandOutcome, PositionRange, TierOutcome};
 pub use producers::ProducerLimits;
 pub use relocation::{KeptRun, Relocation};
 pub use sessions::SessionLimits;
-pub use slot_records::{StoredRecords, visit_blocks, visit_records};
+pub use slot_records::{StoredRecords, visit_all_records, visit_blocks, visit_records};
 pub use snapshot::DecodeError;
 pub use state::StateMachine;
 pub use tier::Tier;

@@ -66,13 +66,24 @@ impl<'a> StoredRecords<'a> {
     }
 }
 
-/// Calls `visit` with the positions, the timestamp and the bytes of every record block in a slot.
-pub fn visit_blocks(value: &[u8], layout: &SlotLayout, visit: &mut dyn FnMut(Span, u64, &[u8])) {
+/// Calls `visit` for the records of every log in the `value` of a slot.
+pub fn visit_all_records<'a>(
+    value: &'a [u8],
+    layout: &SlotLayout,
+    mut visit: impl FnMut(StoredRecords<'a>),
+) {
     let mut logs = Vec::from_iter(layout.spans.iter().map(|span| (span.log, span.first)));
     visit_records(value, layout, &mut logs, |stored| {
+        visit(stored);
+        true
+    });
+}
+
+/// Calls `visit` with the positions, the timestamp and the bytes of every record block in a slot.
+pub fn visit_blocks(value: &[u8], layout: &SlotLayout, visit: &mut dyn FnMut(Span, u64, &[u8])) {
+    visit_all_records(value, layout, |stored| {
         let StoredRecords { log, first, records, timestamp_ms, block } = stored;
         visit(Span { log, first, records }, timestamp_ms, block);
-        true
     });
 }
 

@@ -15,7 +15,8 @@ use crate::summary::search::{MissingPage, find_pieces};
 pub(crate) enum ReadTarget {
     Slot(Slot),
     Position(LogId, Position),
-    /// The first of these records, or else the slot with the first one.
+    /// As many of these records as one row of a record index lists. Without such a row, the whole
+    /// slot that holds the first record is read.
     Records(Span),
 }
 

@@ -8,7 +8,7 @@
 use loggos_base::records::CompressedBlock;
 use loggos_base::{IdMap, LogId, Position, Slot, SlotLayout};
 use loggos_io::tier::{Arrival, RecordBlock};
-use loggos_state::{BatchView, Eviction, StateMachine, StoredRecords, visit_records};
+use loggos_state::{BatchView, Eviction, StateMachine, StoredRecords, visit_all_records};
 
 use super::TieringOptions;
 use super::survey::DueLog;
@@ -160,11 +160,7 @@ impl Round {
     /// Takes the next slot that the round needs.
     pub(super) fn collect(&mut self, slot: Slot, layout: &SlotLayout, value: &[u8]) {
         self.cursor = slot;
-        let mut logs = Vec::from_iter(layout.spans.iter().map(|span| (span.log, span.first)));
-        visit_records(value, layout, &mut logs, |stored| {
-            self.add(&stored);
-            true
-        });
+        visit_all_records(value, layout, |stored| self.add(&stored));
         if self.before_ms > 0
             && let Ok(batch) = BatchView::parse(value)
             && batch.timestamp_ms() <= self.newest_ms
