@@ -162,6 +162,16 @@ pub(crate) fn decode(
     bytes: &[u8],
     location: &BlockLocation,
 ) -> Result<(Trailer, Vec<IndexEntry>), String> {
+    let (trailer, mut entries) = decode_rows(bytes, location)?;
+    decode_section(&bytes[entries.len() * ROW_SIZE..][..trailer.layouts as usize], &mut entries)?;
+    Ok((trailer, entries))
+}
+
+/// Like [`decode`], but skips the layouts, which are most of a footer with many logs.
+pub(crate) fn decode_rows(
+    bytes: &[u8],
+    location: &BlockLocation,
+) -> Result<(Trailer, Vec<IndexEntry>), String> {
     let last_block = bytes.len().checked_sub(BLOCK_SIZE).ok_or("the index footer is cut off")?;
     let size = stated_size(&bytes[last_block..]).ok_or("there is no index footer here")?;
     if size != bytes.len() || Checksum::of(&bytes[..size - 4]).0 != get_u32(bytes, size - 4) {
@@ -189,11 +199,8 @@ pub(crate) fn decode(
     if trailer.first_sequence.checked_add(trailer.count.into()).is_none() {
         return Err("the index footer's sequences overflow".into());
     }
-    let (rows, rest) = bytes.split_at(trailer.count as usize * ROW_SIZE);
-    let rows = rows.chunks_exact(ROW_SIZE).map(decode_row);
-    let mut entries = rows.collect::<Result<Vec<_>, String>>()?;
-    decode_section(&rest[..trailer.layouts as usize], &mut entries)?;
-    Ok((trailer, entries))
+    let rows = bytes.chunks_exact(ROW_SIZE).take(trailer.count as usize).map(decode_row);
+    Ok((trailer, rows.collect::<Result<_, _>>()?))
 }
 
 fn decode_row(row: &[u8]) -> Result<IndexEntry, String> {

@@ -38,8 +38,8 @@ const INTERVALS_PER_SEGMENT_MAX: u64 = 256;
 /// At each check a busy log removes this part of the files over its bound. A removal holds commits
 /// up, and a compaction can free hundreds of segments at once.
 const EXCESS_PARTS: u64 = 64;
-/// A segment with a larger footer has mostly small entries, and is read whole.
-const FOOTER_READ_BYTES: u64 = 256 * KIB as u64;
+/// The most bytes of a footer in one read.
+const FOOTER_READ_BYTES: usize = 256 * KIB;
 /// The most reads of one step.
 const READS_MAX: usize = 16;
 /// The most bytes of one write.
@@ -143,6 +143,10 @@ pub(crate) struct Recycling {
     /// The number that it had.
     dead: u64,
     table: OldSectors,
+    /// The beginning of the footer, as far as it has been read.
+    footer: Vec<u8>,
+    /// The footer's size, once its last block has been read.
+    footer_bytes: Option<usize>,
     /// Those that are still ahead; `None` before the footer is read.
     large_values: Option<VecDeque<LargeValue>>,
     /// The sectors before this offset are recorded, or being read.
@@ -159,6 +163,8 @@ impl Recycling {
         Recycling {
             dead,
             table: OldSectors::new(options.segment_bytes),
+            footer: Vec::new(),
+            footer_bytes: None,
             large_values: has_damage.then(VecDeque::new),
             recorded: 0,
             is_writing: false,
@@ -196,8 +202,9 @@ impl Recycling {
 
     fn plan_reads(&mut self, chunk: u64, segment_bytes: u64) {
         let Some(values) = &mut self.large_values else {
-            let size = FOOTER_READ_BYTES.min(segment_bytes);
-            self.in_flight.insert(segment_bytes - size, (size as usize, Transfer::Footer));
+            let missing = self.footer_bytes.unwrap_or(BLOCK_SIZE) - self.footer.len();
+            let read = (missing.min(FOOTER_READ_BYTES), Transfer::Footer);
+            self.in_flight.insert(segment_bytes - missing as u64, read);
             return;
         };
         let mut bytes = 0;
@@ -248,9 +255,7 @@ impl Recycling {
             (Ok(done), _) if done as usize != size => {
                 self.unusable = Some(format!("{done} of {size} bytes were transferred"));
             }
-            (Ok(_), Transfer::Footer) => {
-                self.large_values = Some(self.large_values(bytes, options).unwrap_or_default());
-            }
+            (Ok(_), Transfer::Footer) => self.add_to_footer(bytes, options),
             (Ok(_), Transfer::Read(value)) => self.record(offset, bytes, value),
             (Ok(_), Transfer::Write) => {}
         }
@@ -261,11 +266,26 @@ impl Recycling {
         }))
     }
 
-    /// What the footer lists, if the `end` of the segment holds an intact one.
-    fn large_values(&self, end: &[u8], options: &LogOptions) -> Option<VecDeque<LargeValue>> {
-        let bytes = &end[end.len().checked_sub(footer::stated_size(end)?)?..];
+    /// Takes the segment's last block first, and then the footer from its beginning. A segment
+    /// without an intact footer is read whole.
+    fn add_to_footer(&mut self, bytes: &[u8], options: &LogOptions) {
+        if self.footer_bytes.is_some() {
+            self.footer.extend_from_slice(bytes);
+        } else {
+            let size = footer::stated_size(bytes).filter(|of| *of as u64 <= options.segment_bytes);
+            self.footer_bytes = size;
+            self.footer.reserve_exact(size.unwrap_or(0));
+        }
+        if self.footer_bytes.is_none_or(|size| size == self.footer.len()) {
+            let footer = std::mem::take(&mut self.footer);
+            self.large_values = Some(self.large_values(&footer, options).unwrap_or_default());
+        }
+    }
+
+    /// The large values that a footer lists, if it is intact.
+    fn large_values(&self, bytes: &[u8], options: &LogOptions) -> Option<VecDeque<LargeValue>> {
         let location = options.location(self.dead, GENERATION_FIRST);
-        let (trailer, entries) = footer::decode(bytes, &location).ok()?;
+        let (trailer, entries) = footer::decode_rows(bytes, &location).ok()?;
         footer::tail_of(&trailer, &entries, options.segment_bytes).ok()?;
         let large = entries.iter().filter_map(|entry| {
             let checksums = value_checksums(entry.value_size as usize)?;
@@ -282,5 +302,78 @@ impl Recycling {
             }
         }
         self.table.add(offset, bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::sectors::entry_size;
+    use loggos_base::{
+        Ballot, BlockPool, Checksum, GroupId, Incarnation, LogId, NodeId, Position, Slot,
+        SlotLayout, Span,
+    };
+
+    use super::*;
+    use crate::index::entry::{EntryState, IndexEntry};
+
+    const ENTRIES: usize = 60;
+    const VALUE_BYTES: usize = 96 * KIB;
+
+    /// A segment whose footer lists large values, each with records of so many logs.
+    fn segment(logs: u32, options: &LogOptions) -> Vec<u8> {
+        let spans = (1..=logs).map(|log| Span { log: LogId(log), first: Position(0), records: 1 });
+        let layout =
+            Rc::new(SlotLayout { spans: spans.collect(), refused: vec![], timestamp_ms: 0 });
+        let entries = Vec::from_iter((0..ENTRIES).map(|at| IndexEntry {
+            slot: Slot(at as u64 + 1),
+            ballot: Ballot { round: 1, node: NodeId(1) },
+            first: Position(0),
+            offset: (BLOCK_SIZE + at * entry_size(VALUE_BYTES)) as u32,
+            value_size: VALUE_BYTES as u32,
+            records: 0,
+            state: EntryState::Applied,
+            layout_bytes_max: 0,
+            more: Some(layout.clone()),
+        }));
+        let trailer = footer::Trailer {
+            location: options.location(1, GENERATION_FIRST),
+            count: ENTRIES as u32,
+            layouts: footer::section_bytes(&entries) as u32,
+            first_sequence: 1,
+            applied: Slot(ENTRIES as u64),
+            last: Checksum(0),
+            chosen_max: Slot::NONE,
+        };
+        let mut bytes = vec![0; options.segment_bytes as usize];
+        let start = bytes.len() - trailer.size();
+        footer::encode(&trailer, &entries, &mut bytes[start..]);
+        bytes
+    }
+
+    fn skipped_values(segment: &[u8], options: &LogOptions) -> usize {
+        let mut recycling = Recycling::new(1, false, options);
+        while recycling.large_values.is_none() {
+            recycling.plan_reads(BLOCK, options.segment_bytes);
+            let (offset, (size, _)) = recycling.in_flight.pop_first().unwrap();
+            assert!(size <= FOOTER_READ_BYTES);
+            recycling.add_to_footer(&segment[offset as usize..][..size], options);
+        }
+        recycling.large_values.unwrap().len()
+    }
+
+    #[test]
+    fn large_values_are_skipped_with_an_intact_footer_of_any_size() {
+        let options = LogOptions::new(Incarnation(7), NodeId(1), GroupId(0), BlockPool::new(0));
+        let options = &LogOptions { segment_bytes: 12 * MIB as u64, ..options };
+        for logs in [1, 300, 3000] {
+            let segment = &mut segment(logs, options);
+            assert_eq!(skipped_values(segment, options), ENTRIES, "{logs} logs");
+            // The magic number, a size beyond the segment's, a wrong size, and the contents.
+            for at in [128, 89, 90, 4000].map(|from_end| segment.len() - from_end) {
+                segment[at] ^= 1;
+                assert_eq!(skipped_values(segment, options), 0, "{logs} logs, byte {at}");
+                segment[at] ^= 1;
+            }
+        }
     }
 }
