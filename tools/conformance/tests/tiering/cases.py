@@ -2,11 +2,12 @@
 
 import argparse
 import signal
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 from measurements import appends, first_record, growth, replacement, scan
-from processes import run, wait_for
+from processes import PROGRAM, run, wait_for
 from tiered_cluster import CURL, RECORD_BYTES, TieredCluster, finished
 
 
@@ -66,6 +67,8 @@ def kills(args):
     rate, records, acknowledged, disk_bytes, killed = args.megabytes_per_s or 60, 0, 0, 0, 0
     with TieredCluster() as cluster:
         cluster.set_tier("--local-retention-bytes=1GB")
+        finished(cluster.load(1, 1, 1000))
+        copies = {log["name"]: cluster.follow(log["name"]) for log in cluster.logs()[50::100]}
         kill_at = time.monotonic() + 30
         while (megabytes := 1000 * (args.gigabytes or 30) - records * RECORD_BYTES / 1e6) > 0:
             load = cluster.load(1 + megabytes / rate, rate, 1000)
@@ -88,10 +91,14 @@ def kills(args):
         with ThreadPoolExecutor(2) as pool:
             sizes = list(pool.map(cluster.read_bytes, [log["name"] for log in logs]))
         assert sizes == [log["tail"] * (RECORD_BYTES + 1) for log in logs]
+        for name, copy in copies.items():
+            tiered = subprocess.check_output([PROGRAM, "read", cluster.target, "--log", name])
+            assert tiered and tiered == copy.read_bytes(), f"{name} differs from what a subscriber received"
         for log in logs:
             cluster.run("trim", "--all", "--log", log["name"])
         wait_for(lambda: not cluster.objects())
-        print("  every record was read back, and no object is left after a trim")
+        print(f"  every record was read back, {len(copies)} logs were compared with live copies, "
+              "and no object is left after a trim")
 
 
 def has_rival_uploads(objects):

@@ -114,6 +114,14 @@ class TieredCluster(Processes):
         assert reader.returncode == 0
         return size
 
+    def follow(self, log):
+        """Copies a log's records to a file as they arrive, before they are tiered. Returns the file."""
+        with open(copy := self.folder / f"{log}.copy", "wb") as out:
+            reader = subprocess.Popen([PROGRAM, "read", self.target, "--log", log, "--follow", "--timeout=120"],
+                                      stdout=out)
+        self.callback(lambda: (reader.kill(), reader.wait()))
+        return copy
+
     def fill(self, gigabytes, logs, record_bytes=RECORD_BYTES):
         while (megabytes := 1000 * gigabytes - sum(log["tail"] for log in self.logs()) * record_bytes / 1e6) > 1:
             seconds = max(1, megabytes / 200)
