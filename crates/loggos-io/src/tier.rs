@@ -7,6 +7,7 @@
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_base::{ClusterId, GroupId, LogId, Position};
@@ -49,6 +50,8 @@ pub enum TierTask {
         view: Arc<TierView>,
         nonce: u64,
         blocks: Vec<RecordBlock>,
+        /// The requests start at even intervals within this time.
+        spread: Duration,
     },
     /// Reads from the start of `range`. Ends in [`TierOutput::Records`].
     Read {

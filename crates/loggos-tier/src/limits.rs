@@ -26,7 +26,7 @@ pub struct TierLimits {
 impl Default for TierLimits {
     fn default() -> TierLimits {
         TierLimits {
-            object_bytes: 16 * MIB,
+            object_bytes: 8 * MIB,
             page_entries: 256,
             merge_width: 8,
             merged_entries_max: 128 * KIB,

@@ -2,6 +2,8 @@
 
 mod fixture;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use loggos_base::ClusterId;
 use loggos_base::rng::Rng;
@@ -51,6 +53,17 @@ fn retained_records_survive_merges_trims_and_stale_collections() {
         (0..2).for_each(|_| tier.collect(tier.view()).unwrap());
         assert_eq!((tier.names(), tier.root.len()), (vec![], 0), "seed {seed}");
     }
+}
+
+#[test]
+fn the_objects_of_an_upload_start_at_even_intervals() {
+    let tier = &mut Fixture::new(TierLimits { object_bytes: 1, ..tiny() });
+    tier.upload(&[0, 1, 2, 3], true).unwrap();
+    assert_eq!(tier.store.pauses.take(), []);
+    tier.spread = Duration::from_millis(400);
+    tier.upload(&[0, 1, 2, 3], true).unwrap();
+    assert_eq!(tier.store.pauses.take(), [100, 200, 300].map(Duration::from_millis));
+    assert_eq!(tier.read_all(), Ok(()));
 }
 
 #[test]

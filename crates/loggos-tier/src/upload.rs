@@ -3,21 +3,24 @@
 //! Guarantee: when it returns a root, every new object has been read back. Until a chosen command
 //! carries that root, the objects are orphans and nothing depends on them.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{try_join, try_join_all};
 use loggos_io::tier::{ObjectId, RecordBlock, TierError, TierView};
 
 use crate::format::object::ObjectWriter;
 use crate::limits::TierLimits;
 use crate::manifest;
 use crate::objects::Objects;
-use crate::store::PutMode;
+use crate::store::{Environment, PutMode};
 
 pub(crate) async fn upload(
     objects: &Objects,
     limits: &TierLimits,
     (view, nonce): (&TierView, u64),
     blocks: Vec<RecordBlock>,
+    (environment, spread): (&dyn Environment, Duration),
 ) -> Result<Bytes, TierError> {
     let id = |part: usize| ObjectId { version: view.version + 1, nonce, part: part as u32 };
     let mut bytes_left: usize = blocks.iter().map(|block| block.data.len()).sum();
@@ -38,8 +41,15 @@ pub(crate) async fn upload(
         parts.push(store(objects, object, sealed.bytes));
     }
     let (index, root) = manifest::extend(objects, limits, view, (id(0), entries)).await?;
-    parts.push(store(objects, id(0), index));
-    try_join_all(parts).await?;
+    let interval = spread / parts.len().max(1) as u32;
+    let staggered = parts.into_iter().zip(0..).map(|(part, earlier)| async move {
+        let delay: Duration = interval * earlier;
+        if !delay.is_zero() {
+            environment.sleep(delay).await;
+        }
+        part.await
+    });
+    try_join(try_join_all(staggered), store(objects, id(0), index)).await?;
     Ok(root.encode())
 }
 

@@ -112,8 +112,10 @@ async fn run(
             in_time(objects, deadline(), owner::claim(objects, cluster, takes_over)).await
         }
         TierTask::Check => in_time(objects, deadline(), owner::check(objects, cluster)).await,
-        TierTask::Upload { view, nonce, blocks } => {
-            upload::upload(objects, limits, (&view, nonce), blocks).await.map(TierOutput::Uploaded)
+        TierTask::Upload { view, nonce, blocks, spread } => {
+            upload::upload(objects, limits, (&view, nonce), blocks, (environment, spread))
+                .await
+                .map(TierOutput::Uploaded)
         }
         TierTask::Read { range, records_max, bytes_max } => {
             let reader = Reader::new(loader, range, deadline())?;

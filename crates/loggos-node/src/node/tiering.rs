@@ -17,6 +17,7 @@
 
 mod garbage;
 mod link;
+mod pace;
 mod round;
 mod scan;
 mod survey;
@@ -42,6 +43,7 @@ use super::apply::cache::SlotCache;
 use super::catch_up::log_reader::LogReader;
 use garbage::GarbageCollector;
 pub(crate) use link::{JobOwner, TierLink};
+use pace::Pace;
 use round::Round;
 use scan::{Scan, ScanStep};
 use survey::{Findings, Survey};
@@ -120,6 +122,9 @@ pub(crate) struct Tiering {
     resume_at: Option<Instant>,
     /// When the last round began, if it moved everything that was due.
     drained_at: Option<Instant>,
+    /// When the last round began, and how fast it is uploaded.
+    began_at: Instant,
+    pace: Pace,
     /// The bytes of the slots that were applied since the last round began.
     applied_bytes: usize,
     /// When the leader last had nothing left to upload, if it has something now.
@@ -140,6 +145,8 @@ impl Tiering {
             step: Step::Idle,
             resume_at: Some(Instant::default()),
             drained_at: None,
+            began_at: Instant::default(),
+            pace: Pace::default(),
             applied_bytes: 0,
             behind_since: None,
             drains_as_of: None,
@@ -249,7 +256,14 @@ impl Tiering {
         }
         let logs_max = evictions_max(at, &view.root);
         self.drains_as_of = (due.len() <= logs_max).then_some(now);
-        (self.drained_at, self.applied_bytes) = (None, 0);
+        let appended = (self.applied_bytes, now.since(self.began_at));
+        let lag = now.since(self.behind_since.unwrap_or(now));
+        self.pace = if at.log.has_room() {
+            Pace::new(appended, self.options.round_bytes, lag)
+        } else {
+            Pace::default()
+        };
+        (self.drained_at, self.began_at, self.applied_bytes) = (None, now, 0);
         if due.len() > logs_max {
             due.select_nth_unstable_by_key(logs_max, |due| due.lowest_slot);
             due.truncate(logs_max);
@@ -269,12 +283,13 @@ impl Tiering {
     ) -> (Step, Option<Instant>) {
         at.reader.end_scan();
         self.drains_as_of.take_if(|_| round.is_full() || obstacle.is_some());
+        let spread = self.pace.spread(round.bytes());
         let (blocks, evictions) = round.finish();
         debug!(logs = evictions.len(), blocks = blocks.len(), "a round of tiering is collected");
         let commit = TierCommit { base_version: view.version, root: view.root.clone(), evictions };
         if !blocks.is_empty() {
             let nonce = self.nonces.next_u64();
-            at.submit(JobOwner::Upload, TierTask::Upload { view, nonce, blocks });
+            at.submit(JobOwner::Upload, TierTask::Upload { view, nonce, blocks, spread });
             (Step::Uploading(commit), None)
         } else if !commit.evictions.is_empty() {
             (Step::commit(commit), Some(now))

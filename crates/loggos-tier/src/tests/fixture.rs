@@ -23,6 +23,8 @@ pub(super) struct Memory {
     /// Reads never end, and deadlines pass at once.
     pub hangs: Cell<bool>,
     pub truncates_writes: Cell<bool>,
+    /// Pauses of less than a second, which end at once.
+    pub pauses: RefCell<Vec<Duration>>,
 }
 
 impl Store for Memory {
@@ -57,7 +59,11 @@ impl Environment for Rc<Memory> {
         Ok(self.clone())
     }
 
-    fn sleep(&self, _: Duration) -> Pending<'static, ()> {
+    fn sleep(&self, duration: Duration) -> Pending<'static, ()> {
+        if duration < Duration::from_secs(1) {
+            self.pauses.borrow_mut().push(duration);
+            return Box::pin(ready(()));
+        }
         if self.hangs.get() { Box::pin(ready(())) } else { Box::pin(pending()) }
     }
 }
@@ -81,6 +87,7 @@ pub(super) struct Fixture {
     pub root: Bytes,
     /// The tiered records of each log.
     pub logs: BTreeMap<u32, Range<u64>>,
+    pub spread: Duration,
     limits: TierLimits,
     version: u64,
     nonce: u64,
@@ -91,8 +98,17 @@ impl Fixture {
         let store = Rc::new(Memory::default());
         let worker = Worker::new(Rc::new(store.clone()), limits);
         let (cluster, root, logs) = (ClusterId(1), Bytes::new(), BTreeMap::new());
-        let mut fixture =
-            Fixture { store, worker, cluster, root, logs, limits, version: 0, nonce: 0 };
+        let mut fixture = Fixture {
+            store,
+            worker,
+            cluster,
+            root,
+            logs,
+            spread: Duration::ZERO,
+            limits,
+            version: 0,
+            nonce: 0,
+        };
         fixture.run(TierTask::Claim { takes_over: false }).unwrap();
         fixture
     }
@@ -129,7 +145,8 @@ impl Fixture {
             block(*log, tiered.end - 3..tiered.end)
         }));
         self.nonce += 1;
-        let upload = TierTask::Upload { view: self.view(), nonce: self.nonce, blocks };
+        let upload =
+            TierTask::Upload { view: self.view(), nonce: self.nonce, blocks, spread: self.spread };
         let TierOutput::Uploaded(root) = self.run(upload)? else { panic!() };
         if commits {
             (self.version, self.root, self.logs) = (self.version + 1, root, after);

@@ -130,6 +130,11 @@ impl Round {
         }
     }
 
+    /// The size of what has been collected.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= self.options.round_bytes
     }
