@@ -50,7 +50,7 @@ pub enum TierTask {
         view: Arc<TierView>,
         nonce: u64,
         blocks: Vec<RecordBlock>,
-        /// The requests start at even intervals within this time.
+        /// The objects with records are sent at even intervals within this time.
         spread: Duration,
     },
     /// Reads from the start of `range`. Ends in [`TierOutput::Records`].

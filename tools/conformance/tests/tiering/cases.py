@@ -91,7 +91,8 @@ def kills(args):
         with ThreadPoolExecutor(2) as pool:
             sizes = list(pool.map(cluster.read_bytes, [log["name"] for log in logs]))
         assert sizes == [log["tail"] * (RECORD_BYTES + 1) for log in logs]
-        for name, copy in copies.items():
+        for name, (reader, copy) in copies.items():
+            assert reader.poll() is None, f"the subscriber of {name} has ended"
             tiered = subprocess.check_output([PROGRAM, "read", cluster.target, "--log", name])
             assert tiered and tiered == copy.read_bytes(), f"{name} differs from what a subscriber received"
         for log in logs:

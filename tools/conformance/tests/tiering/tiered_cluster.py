@@ -115,12 +115,12 @@ class TieredCluster(Processes):
         return size
 
     def follow(self, log):
-        """Copies a log's records to a file as they arrive, before they are tiered. Returns the file."""
+        """Copies a log's records to a file as they arrive. Returns the process and the file."""
         with open(copy := self.folder / f"{log}.copy", "wb") as out:
             reader = subprocess.Popen([PROGRAM, "read", self.target, "--log", log, "--follow", "--timeout=120"],
                                       stdout=out)
         self.callback(lambda: (reader.kill(), reader.wait()))
-        return copy
+        return reader, copy
 
     def fill(self, gigabytes, logs, record_bytes=RECORD_BYTES):
         while (megabytes := 1000 * gigabytes - sum(log["tail"] for log in self.logs()) * record_bytes / 1e6) > 1:
