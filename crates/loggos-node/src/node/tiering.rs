@@ -256,12 +256,13 @@ impl Tiering {
         }
         let logs_max = evictions_max(at, &view.root);
         self.drains_as_of = (due.len() <= logs_max).then_some(now);
-        let appended = (self.applied_bytes, now.since(self.began_at));
-        let lag = now.since(self.behind_since.unwrap_or(now));
-        self.pace = if at.log.has_room() {
-            Pace::new(appended, self.options.round_bytes, lag)
-        } else {
+        let has_caught_up = self.drained_at.is_some() || self.behind_since == Some(now);
+        self.pace = if !at.log.has_room() {
             Pace::default()
+        } else if has_caught_up {
+            Pace::new(self.applied_bytes, now.since(self.began_at), self.options.round_bytes)
+        } else {
+            self.pace.doubled()
         };
         (self.drained_at, self.began_at, self.applied_bytes) = (None, now, 0);
         if due.len() > logs_max {

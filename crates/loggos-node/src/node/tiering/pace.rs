@@ -3,7 +3,8 @@
 //! Sent all at once, its objects are a burst of work that appends queue up behind. So they are
 //! spread over a part of the time that the group takes to append as much.
 //!
-//! Guarantee: a leader that has fallen behind uploads at full speed.
+//! Guarantee: however long a leader takes to catch up, its pauses until then add up to less than
+//! the time in which the group appends one round.
 
 use std::time::Duration;
 
@@ -11,8 +12,6 @@ use std::time::Duration;
 const SPREAD_PERCENT: u128 = 45;
 /// Even in a quiet group, a full round is spread over no more than this.
 const SPREAD_MAX: Duration = Duration::from_millis(450);
-/// A leader that has not caught up for this long has fallen behind.
-const LAG_MAX: Duration = Duration::from_secs(10);
 
 /// The default is full speed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,17 +23,15 @@ pub(super) struct Pace {
 
 impl Pace {
     /// For a group that has appended `applied_bytes` in the `elapsed` time.
-    pub(super) fn new(
-        (applied_bytes, elapsed): (usize, Duration),
-        round_bytes: usize,
-        lag: Duration,
-    ) -> Pace {
-        if lag >= LAG_MAX {
-            return Pace::default();
-        }
+    pub(super) fn new(applied_bytes: usize, elapsed: Duration, round_bytes: usize) -> Pace {
         let period_us = elapsed.as_micros() * round_bytes as u128 / applied_bytes.max(1) as u128;
         let spread_us = (period_us * SPREAD_PERCENT / 100).min(SPREAD_MAX.as_micros());
         Pace { spread: Duration::from_micros(spread_us as u64), round_bytes }
+    }
+
+    /// The pace after a round that has left due records behind.
+    pub(super) fn doubled(self) -> Pace {
+        Pace { spread: Duration::from_micros(self.spread.as_micros() as u64 / 2), ..self }
     }
 
     /// The time over which an upload of so many bytes is spread.
@@ -49,15 +46,21 @@ mod tests {
 
     use super::*;
 
+    fn pace(mib_per_s: usize) -> Pace {
+        Pace::new(mib_per_s * MIB, Duration::from_secs(1), 64 * MIB)
+    }
+
     #[test]
-    fn uploads_speed_up_with_appends_and_with_lag() {
-        let spread_ms = |mib_per_s: usize, lag_s, upload_mib: usize| {
-            let appended = (mib_per_s * MIB, Duration::from_secs(1));
-            let pace = Pace::new(appended, 64 * MIB, Duration::from_secs(lag_s));
-            pace.spread(upload_mib * MIB).as_millis()
-        };
-        assert_eq!([0, 1, 128, 640].map(|rate| spread_ms(rate, 0, 64)), [450, 450, 225, 45]);
-        assert_eq!([0, 32, 100].map(|size| spread_ms(1, 0, size)), [0, 225, 450]);
-        assert_eq!([9, 10].map(|lag| spread_ms(1, lag, 64)), [450, 0]);
+    fn the_spread_follows_the_rate_of_appends_and_the_size_of_the_upload() {
+        let spread_ms = |rate, mib: usize| pace(rate).spread(mib * MIB).as_millis();
+        assert_eq!([0, 1, 128, 640].map(|rate| spread_ms(rate, 64)), [450, 450, 225, 45]);
+        assert_eq!([0, 32, 100].map(|size| spread_ms(1, size)), [0, 225, 450]);
+    }
+
+    #[test]
+    fn pauses_add_less_than_one_round_to_a_backlog() {
+        let paces = std::iter::successors(Some(pace(128)), |pace| Some(pace.doubled()));
+        let paused: Duration = paces.take(1000).map(|pace| pace.spread(64 * MIB)).sum();
+        assert!(paused < Duration::from_millis(500), "{paused:?}");
     }
 }
