@@ -164,15 +164,15 @@ fn witness_keeps_only_what_a_voter_lacks() {
     let mut cluster = started(2, &SMALL_SEGMENTS);
     let add = format!("member add {} --witness", newcomer(&mut cluster));
     assert_eq!(roles(&cluster, &add), "1v 2v 3w");
-    // The first slots have no records, and get checkpoints after a few seconds. If those came late
-    // enough to cover the trim below, it would cause no new ones.
-    append(&cluster, 0..1);
+    // The first slots have no records, so they get checkpoints a few seconds after a segment is
+    // full. If those came late enough to cover the trim below, it would cause no new ones.
+    append(&cluster, 0..30);
     for voter in &cluster.nodes[..2] {
         wait_for("the first checkpoints", || {
             voter.status().filter(|of| of.activity.checkpoints >= 2)
         });
     }
-    append(&cluster, 1..130);
+    append(&cluster, 30..130);
     // So the voters take checkpoints now, and not only after hundreds of MB.
     cluster.client().trim(Position(50), None).expect("it leads");
     wait_for("the witness drops what both voters hold", || {
