@@ -173,6 +173,15 @@ fn witness_keeps_only_what_a_voter_lacks() {
         });
     }
     append(&cluster, 30..130);
+    // With tokens, the audit record of the new member would keep the first slots in use.
+    if cluster
+        .client()
+        .find_log("loggos/audit/0", loggos::client::ReadLevel::ReadIndex)
+        .unwrap()
+        .is_some()
+    {
+        cluster.command("trim --all --log loggos/audit/0").expect("an administrator may");
+    }
     // So the voters take checkpoints now, and not only after hundreds of MB.
     cluster.client().trim(Position(50), None).expect("it leads");
     wait_for("the witness drops what both voters hold", || {
