@@ -10,6 +10,7 @@ use std::process::{Child, ExitStatus, Stdio};
 
 use crate::harness;
 use crate::harness::loop_disk::{LoopDisk, command};
+use crate::harness::segments::segments;
 use crate::harness::{free_ports, loggos, run, wait_for};
 
 /// Of the file system, in bytes: enough for a few small segments.
@@ -62,6 +63,8 @@ impl Node<'_> {
         let file = File::create(&stderr).expect("a file can be made");
         let mut serve = loggos();
         serve.arg("serve").arg("--data").arg(disk.0.mount().join("node"));
+        serve.arg("--preallocate-bytes=0");
+        serve.args(std::env::var(harness::IO_VARIABLE).map(|io| format!("--io={io}")));
         let child = serve.stdin(Stdio::null()).stdout(Stdio::null()).stderr(file).spawn();
         let child = child.expect("the binary can be started");
         let node = Node { disk, child, address: address.to_owned(), stderr };
@@ -138,6 +141,8 @@ fn a_stop_does_not_wait_for_a_disk_that_hangs() {
         run(&["init", "--target", &node.address]).status.success().then_some(())
     });
     assert!(node.append(&record).wait().expect("it is our child").success());
+    // Otherwise the first thing to hang could be the preparation of a segment.
+    wait_for("the spare segments exist", || (segments(Path::new(data)) >= 3).then_some(()));
     disk.freeze();
     // Frozen in the middle of an append, which nobody acknowledges.
     let mut append = node.append(&record);
