@@ -14,7 +14,7 @@ use loggos_io::tier::{JobId, TierError, TierErrorKind, TierJob, TierPort, TierRe
 use loggos_protocol::tier::TierCounters;
 use loggos_sys::shared::Waker;
 use loggos_tier::{TierLimits, Worker};
-use rustix::process::{getpid, nice};
+use rustix::process::getpid;
 use rustix::thread::{sched_getaffinity, sched_setaffinity};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -22,8 +22,6 @@ use super::Host;
 
 /// The most threads of each worker for calls to a shared directory.
 const BLOCKING_THREADS_MAX: usize = 16;
-/// Uploads give way to commits, but keep a share of a saturated processor.
-const UPKEEP_NICENESS: i32 = 5;
 
 /// Where a worker reports.
 #[derive(Clone)]
@@ -97,11 +95,8 @@ fn start(
     let (sender, jobs) = unbounded_channel();
     let name = if is_upkeep { "loggos-upload" } else { "loggos-download" };
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        // It has inherited the core of a pinned group. A failure of either call only costs speed.
+        // It has inherited the core of a pinned group. A failure only costs speed.
         _ = sched_getaffinity(Some(getpid())).and_then(|cores| sched_setaffinity(None, &cores));
-        if is_upkeep {
-            _ = nice(UPKEEP_NICENESS);
-        }
         runtime.block_on(work(Worker::new(Rc::new(Host), limits), jobs, is_upkeep, &outlet));
     })?;
     Ok(sender)
