@@ -412,6 +412,8 @@ mutants! {
     FailedUploadKept = 14 "failed-upload-kept",
     /// A leader holds appends back while it cannot upload.
     AppendsWaitForStore = 14 "appends-wait-for-store",
+    /// A round that was collected during an upload is committed although that upload has failed.
+    RoundFollowsFailedUpload = 14 "round-follows-failed-upload",
 }
 
 impl Mutant {

@@ -6,3 +6,4 @@ mod conformance;
 mod full_disk;
 mod groups;
 mod lone;
+mod tier_backlog;

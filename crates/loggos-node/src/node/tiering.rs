@@ -7,16 +7,19 @@
 //! 3. The worker uploads them with a new index, and reads everything back.
 //! 4. One command replaces the root of the manifest and advances the logs' first local positions.
 //!
-//! Only that command frees slots, and every replica then reclaims segments as after a trim. So a
+//! During the last two steps of a full round, it already collects the [`next_round`].
+//!
+//! Only the command frees slots, and every replica then reclaims segments as after a trim. So a
 //! crash or a new leader between any two steps leaves nothing but orphans, which [`garbage`]
 //! removes. Records that are trimmed within their local retention are never uploaded.
 //!
-//! Guarantee: one round is in memory at a time, and nothing here makes an append wait. After a
+//! Guarantee: at most two rounds are in memory, and nothing here makes an append wait. After a
 //! round that was not full, the next one waits for a round's worth of appends or for the flush
 //! interval, so the number of requests follows bytes.
 
 mod garbage;
 mod link;
+mod next_round;
 mod pace;
 mod round;
 mod scan;
@@ -43,10 +46,11 @@ use super::apply::cache::SlotCache;
 use super::catch_up::log_reader::LogReader;
 use garbage::GarbageCollector;
 pub(crate) use link::{JobOwner, TierLink};
+use next_round::NextRound;
 use pace::Pace;
 use round::Round;
 use scan::{Scan, ScanStep};
-use survey::{Findings, Survey};
+use survey::{DueLog, Findings, Survey};
 
 /// The largest commit. It fits beside the commands of a batch that clients have filled.
 const COMMIT_BYTES_MAX: usize = 768 * KIB;
@@ -94,7 +98,7 @@ enum Step {
     #[default]
     Idle,
     Surveying(Survey),
-    Scanning(Arc<TierView>, Box<Scan>),
+    Scanning(Arc<TierView>, Vec<DueLog>, Box<Scan>),
     /// The commit still lacks its root.
     Uploading(TierCommit),
     /// Waits until the manifest has left `base_version`. The block is taken when it is proposed.
@@ -118,6 +122,7 @@ pub(crate) struct Tiering {
     interval: Duration,
     nonces: Rng,
     step: Step,
+    next_round: Option<NextRound>,
     /// When the step continues, unless it waits for a completion.
     resume_at: Option<Instant>,
     /// When the last round began, if it moved everything that was due.
@@ -143,6 +148,7 @@ impl Tiering {
             interval: options.paxos.election_timeout / 2,
             nonces: Rng::new(options.seed ^ u64::from(options.identity.node.0).rotate_right(16)),
             step: Step::Idle,
+            next_round: None,
             resume_at: Some(Instant::default()),
             drained_at: None,
             began_at: Instant::default(),
@@ -172,6 +178,7 @@ impl Tiering {
     /// of a round. It counts if this replica leads again before anybody else has committed.
     pub(crate) fn stop(&mut self, reader: &mut LogReader) {
         reader.end_scan();
+        self.next_round = None;
         if !matches!(self.step, Step::Uploading(_)) {
             (self.step, self.resume_at) = (Step::Idle, Some(Instant::default()));
         }
@@ -203,9 +210,11 @@ impl Tiering {
                 Some(findings) => self.begin_round(now, findings, at),
                 None => (Step::Surveying(survey), Some(now)),
             },
-            Step::Scanning(view, mut scan) => match scan.advance(io, at) {
-                ScanStep::Continue(resume_at) => (Step::Scanning(view, scan), resume_at),
-                ScanStep::Done(obstacle) => self.end_round(now, (view, scan.round), obstacle, at),
+            Step::Scanning(view, due, mut scan) => match scan.advance(io, at) {
+                ScanStep::Continue(resume_at) => (Step::Scanning(view, due, scan), resume_at),
+                ScanStep::Done(obstacle) => {
+                    self.end_round(now, (view, due, scan.round), obstacle, at)
+                }
             },
             Step::Committing { base_version, .. } if base_version != at.tier.version() => {
                 self.note_success();
@@ -218,7 +227,9 @@ impl Tiering {
                 self.drains_as_of = None;
                 (Step::Idle, Some(now))
             }
-            waiting @ (Step::Uploading(_) | Step::Committing { .. }) => (waiting, None),
+            waiting @ (Step::Uploading(_) | Step::Committing { .. }) => {
+                (waiting, self.next_round.as_mut().and_then(|next| next.advance(io, at)))
+            }
         };
     }
 
@@ -230,6 +241,12 @@ impl Tiering {
     ) -> (Step, Option<Instant>) {
         (self.progress.local_bytes, self.progress.tiered_bytes) = (local_bytes, tiered_bytes);
         let view = Arc::new(view);
+        let logs_max = evictions_max(at, &view.root);
+        let begun = self.next_round.take().and_then(|next| next.confirm(&view.root, &due));
+        let begun = begun.filter(|scan| scan.round.log_count() <= logs_max);
+        if begun.is_none() {
+            at.reader.end_scan();
+        }
         // An upload takes the version too, unless uploads keep failing and leave ever more objects.
         let expects_upload = !due.is_empty() && self.failures == 0;
         if let Some(root) = self.garbage.take_root(view.version).filter(|_| !expects_upload) {
@@ -254,8 +271,8 @@ impl Tiering {
             let pause = SURVEY_PAUSE_PER_LOG * at.machine.logs().count() as u32;
             return (Step::Idle, Some(now + pause.max(self.interval)));
         }
-        let logs_max = evictions_max(at, &view.root);
-        self.drains_as_of = (due.len() <= logs_max).then_some(now);
+        // A round that has already begun lacks the records that have become due since.
+        self.drains_as_of = (due.len() <= logs_max && begun.is_none()).then_some(now);
         let has_caught_up = self.drained_at.is_some() || self.behind_since == Some(now);
         self.pace = if !at.log.has_room() {
             Pace::default()
@@ -269,8 +286,9 @@ impl Tiering {
             due.select_nth_unstable_by_key(logs_max, |due| due.lowest_slot);
             due.truncate(logs_max);
         }
-        let round = Round::new(due, self.options, at.machine);
-        (Step::Scanning(view, Box::new(Scan::new(round))), Some(now))
+        let begin = || Box::new(Scan::new(Round::new(due.clone(), self.options, at.machine)));
+        let scan = begun.unwrap_or_else(begin);
+        (Step::Scanning(view, due, scan), Some(now))
     }
 
     /// `obstacle` says why the scan could not read its next slot. The log repairs damage by itself,
@@ -278,12 +296,12 @@ impl Tiering {
     fn end_round(
         &mut self,
         now: Instant,
-        (view, round): (Arc<TierView>, Round),
+        (view, due, round): (Arc<TierView>, Vec<DueLog>, Round),
         obstacle: Option<String>,
         at: &mut TieringContext<'_>,
     ) -> (Step, Option<Instant>) {
-        at.reader.end_scan();
-        self.drains_as_of.take_if(|_| round.is_full() || obstacle.is_some());
+        let is_full = round.is_full();
+        self.drains_as_of.take_if(|_| is_full || obstacle.is_some());
         let spread = self.pace.spread(round.bytes());
         let (blocks, evictions) = round.finish();
         debug!(logs = evictions.len(), blocks = blocks.len(), "a round of tiering is collected");
@@ -291,7 +309,12 @@ impl Tiering {
         if !blocks.is_empty() {
             let nonce = self.nonces.next_u64();
             at.submit(JobOwner::Upload, TierTask::Upload { view, nonce, blocks, spread });
-            (Step::Uploading(commit), None)
+            // While the store is failing, the next round would most likely be collected in vain.
+            if is_full && self.failures == 0 {
+                self.next_round =
+                    NextRound::begin(due, &commit.evictions, self.options, at.machine);
+            }
+            (Step::Uploading(commit), self.next_round.is_some().then_some(now))
         } else if !commit.evictions.is_empty() {
             (Step::commit(commit), Some(now))
         } else if let Some(obstacle) = obstacle {
@@ -305,6 +328,9 @@ impl Tiering {
     pub(crate) fn on_uploaded(&mut self, now: Instant, result: TierResult) {
         (self.step, self.resume_at) = match (std::mem::take(&mut self.step), result) {
             (Step::Uploading(commit), Ok(TierOutput::Uploaded(root))) => {
+                if let Some(next) = &mut self.next_round {
+                    next.base_root = Some(root.clone());
+                }
                 // The proposer takes it in the next turn, which must not wait for an event.
                 (Step::commit(TierCommit { root, ..commit }), Some(now + Duration::from_nanos(1)))
             }

@@ -44,6 +44,8 @@ pub(crate) struct LoneNode {
     pub server: Server,
     /// The content of the tier's store.
     pub bucket: Bucket,
+    /// While this is set, the tier's jobs wait.
+    pub is_tier_paused: bool,
     now: u64,
     events: Vec<Event<Chunk>>,
     conn: ConnId,
@@ -68,6 +70,7 @@ impl LoneNode {
             reply: None,
             tier_worker: None,
             bucket: Bucket::default(),
+            is_tier_paused: false,
         }
     }
 
@@ -115,7 +118,9 @@ impl LoneNode {
 
     /// Returns whether the worker or the node has more to do.
     fn run_tier_worker(&mut self) -> bool {
-        let Some(worker) = &mut self.tier_worker else { return false };
+        let Some(worker) = self.tier_worker.as_mut().filter(|_| !self.is_tier_paused) else {
+            return false;
+        };
         let output = worker.run();
         let is_busy = output.has_results || !output.calls.is_empty();
         for (call, responder) in output.calls {

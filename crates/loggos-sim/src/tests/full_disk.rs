@@ -4,16 +4,12 @@ use std::time::Duration;
 
 use loggos_base::limits::KIB;
 use loggos_base::rng::Rng;
-use loggos_base::{AppendConditions, ClusterId, LogId, Position, Retention};
+use loggos_base::{AppendConditions, LogId, Position, Retention};
 use loggos_node::node::TieringOptions;
 use loggos_node::wire::ErrorCode;
-use loggos_protocol::tier::TierSettings;
-use loggos_state::{Command, TierChange};
 
-use crate::driver::tier_operator::NOBODY;
 use crate::machines::lone_node::LoneNode;
 use crate::machines::single_node::{restart, start};
-use crate::parts::bucket::StoreRequest;
 use crate::plan::TierPlan;
 
 /// Twelve segments, and what checkpoints need.
@@ -68,16 +64,11 @@ fn tiering_heals_a_disk_that_filled_while_uploads_failed() {
         let mut plan = TierPlan::draw(0);
         plan.options.round_bytes = round_bytes;
         lone.connect_tier(&plan);
-        let mut settings = TierSettings::new("file:///tier");
-        (settings.local.bytes, settings.flush_ms) = (Some(128 * KIB as u64), 1000);
-        let (now, block) = (lone.now(), TierChange::Configure(settings).encode());
-        let command = Command::new(TierChange::KIND, LogId(0), &block);
-        lone.server.node_mut().submit(now, NOBODY, &command).unwrap();
+        lone.set_local_bytes(Some(128 * KIB as u64));
         // Uploads fail until the store has the cluster's mark.
         fill(&mut lone);
 
-        let mark = StoreRequest::Put("owner".to_owned(), ClusterId(1).to_string().into());
-        lone.bucket.execute(&mark).unwrap();
+        lone.mark_store();
         lone.run(70);
         assert_eq!(lone.node().tier_status(lone.now()).progress.unwrap().error, None);
         for count in 0..20 {

@@ -135,6 +135,14 @@ impl Round {
         self.bytes
     }
 
+    pub(super) fn has_log(&self, log: LogId) -> bool {
+        self.logs.contains_key(&log)
+    }
+
+    pub(super) fn log_count(&self) -> usize {
+        self.logs.len()
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= self.options.round_bytes
     }

@@ -20,6 +20,7 @@ const READS_MAX: usize = 8;
 /// The pause before a read is tried again for which the log had no room.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
+#[derive(Clone)]
 pub(super) enum ScanStep {
     /// At this time, or else when a read completes.
     Continue(Option<Instant>),
@@ -35,14 +36,29 @@ pub(super) struct Scan {
     pub round: Round,
     /// The needed slots below it have been collected, or are being read.
     next: Slot,
+    /// Its last step, once it is done.
+    end: Option<ScanStep>,
 }
 
 impl Scan {
     pub(super) fn new(round: Round) -> Scan {
-        Scan { round, next: Slot::NONE }
+        Scan { round, next: Slot::NONE, end: None }
     }
 
+    /// Once it is done, every further call returns the same result.
     pub(super) fn advance<I: Io>(&mut self, io: &mut I, at: &mut TieringContext<'_>) -> ScanStep {
+        if let Some(end) = &self.end {
+            return end.clone();
+        }
+        let step = self.collect(io, at);
+        if matches!(step, ScanStep::Done(_)) {
+            at.reader.end_scan();
+            self.end = Some(step.clone());
+        }
+        step
+    }
+
+    fn collect<I: Io>(&mut self, io: &mut I, at: &mut TieringContext<'_>) -> ScanStep {
         let mut bytes = 0;
         while bytes < BYTES_PER_TURN_MAX
             && let Some((slot, result)) = at.reader.take_scanned()

@@ -3,7 +3,7 @@
 use loggos_base::{LogId, Slot};
 use loggos_io::tier::TierView;
 use loggos_protocol::tier::{LocalRetention, is_catalog};
-use loggos_state::{KeptRun, TierSplit};
+use loggos_state::{Eviction, KeptRun, TierSplit};
 
 use super::TieringContext;
 
@@ -22,6 +22,25 @@ pub(super) struct DueLog {
     pub through_slot: Slot,
     pub before_ms: u64,
     pub excess_bytes: u64,
+}
+
+impl DueLog {
+    fn is_due(&self) -> bool {
+        self.run.slot <= self.through_slot
+            || self.first_ms < self.before_ms
+            || self.excess_bytes > 0
+    }
+
+    /// What is still due of its run once the eviction is applied.
+    pub(super) fn after(mut self, eviction: &Eviction) -> Option<DueLog> {
+        // An eviction has no effect if a trim has overtaken it.
+        if eviction.end >= self.run.first {
+            (self.run.first, self.run.slot) = (eviction.end, self.run.slot.max(eviction.rest_from));
+            self.first_ms = eviction.rest_ms;
+            self.excess_bytes = self.excess_bytes.saturating_sub(eviction.bytes);
+        }
+        (self.run.first < self.run.end && self.is_due()).then_some(self)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -91,7 +110,6 @@ impl Survey {
             before_ms: self.now_ms.saturating_sub(age_ms),
             excess_bytes: placed.local_bytes.saturating_sub(local.bytes.unwrap_or(u64::MAX)),
         };
-        (run.slot <= due.through_slot || due.first_ms < due.before_ms || due.excess_bytes > 0)
-            .then_some(due)
+        due.is_due().then_some(due)
     }
 }

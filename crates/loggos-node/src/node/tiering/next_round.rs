@@ -1,0 +1,61 @@
+//! Collects the next round while a full one is uploaded, so that a leader with a backlog keeps its
+//! disk and the store busy at the same time.
+//!
+//! Guarantee: the next round is only ever added to the manifest that the upload before it has
+//! produced. On any other manifest, it could leave a gap in a log or repeat records.
+
+use bytes::Bytes;
+use loggos_base::Instant;
+use loggos_io::Io;
+use loggos_state::{Eviction, StateMachine};
+
+use super::round::Round;
+use super::scan::{Scan, ScanStep};
+use super::survey::DueLog;
+use super::{TieringContext, TieringOptions};
+
+pub(super) struct NextRound {
+    scan: Box<Scan>,
+    /// The root that it builds on, once the upload has succeeded.
+    pub base_root: Option<Bytes>,
+}
+
+impl NextRound {
+    /// Begins with what is left of `due` after the `evictions`, which are sorted by log.
+    pub(super) fn begin(
+        due: Vec<DueLog>,
+        evictions: &[Eviction],
+        options: TieringOptions,
+        machine: &StateMachine,
+    ) -> Option<NextRound> {
+        let rest = Vec::from_iter(due.into_iter().filter_map(|due| {
+            let found = evictions.binary_search_by_key(&due.log, |eviction| eviction.log);
+            found.map_or(Some(due), |index| due.after(&evictions[index]))
+        }));
+        (!rest.is_empty()).then(|| NextRound {
+            scan: Box::new(Scan::new(Round::new(rest, options, machine))),
+            base_root: None,
+        })
+    }
+
+    /// Returns when to continue, unless it is complete or waits for a read.
+    pub(super) fn advance<I: Io>(
+        &mut self,
+        io: &mut I,
+        at: &mut TieringContext<'_>,
+    ) -> Option<Instant> {
+        match self.scan.advance(io, at) {
+            ScanStep::Continue(resume_at) => resume_at,
+            ScanStep::Done(_) => None,
+        }
+    }
+
+    /// Returns the scan if a new survey has found the expected `root`, and all of its logs are
+    /// still `due`. An operator may have changed a local retention in the meantime.
+    pub(super) fn confirm(self, root: &Bytes, due: &[DueLog]) -> Option<Box<Scan>> {
+        let round = &self.scan.round;
+        let still_due = due.iter().filter(|due| round.has_log(due.log)).count();
+        let follows_upload = self.base_root.as_ref() == Some(root);
+        (follows_upload && still_due == round.log_count()).then_some(self.scan)
+    }
+}
