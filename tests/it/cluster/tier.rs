@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use loggos_client::{LogConfig, LogId, NewRecord, Position, ReadOptions};
+use loggos_client::{LogConfig, LogId, NewRecord, Position, ReadLevel, ReadOptions};
 
 use crate::harness::segments::{append, check_records, read_own, segments};
 use crate::harness::{Cluster, scratch_dir, wait_for};
@@ -66,7 +66,13 @@ fn old_records_leave_the_disks_and_read_back_on_every_member() {
         check_records(&cluster, index, 0..36);
     }
     assert_eq!(cluster.command("read --log small --since 1h").unwrap().trim(), "one");
-    assert!(cluster.command("tier verify").unwrap().contains("intact records: 3"));
+    // There is an audit log only with tokens, and one more upload may come at any time.
+    let audit = client.find_log("loggos/audit/0", ReadLevel::ReadIndex).unwrap();
+    let logs = [LogId(0), small].into_iter().chain(audit.map(|audit| LogId(audit.log)));
+    let tiered = || logs.clone().map(|log| first_local(&cluster, log)).sum::<u64>();
+    let (at_least, report) = (tiered(), cluster.command("tier verify").unwrap());
+    let is_reported = |count| report.contains(&format!("intact records: {count},"));
+    assert!((at_least..=tiered()).any(is_reported), "{at_least} are tiered: {report}");
 
     let moved = set_tier(&cluster, scratch_dir().path(), "").unwrap_err();
     assert!(moved.contains("cannot change while the tier holds records"), "{moved}");
