@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{RemoteHandle, Shared};
-use loggos_base::limits::MIB;
+use loggos_base::limits::{KIB, MIB};
 use loggos_io::tier::{ObjectId, RecordBlock, TierError, TierErrorKind};
 
 use crate::cache::Cache;
@@ -24,6 +24,10 @@ use crate::store::Pending;
 
 /// Adjacent blocks are fetched together, up to this size.
 const REQUEST_BYTES_MAX: u64 = 8 * MIB as u64;
+/// A verification fetches small blocks with their neighbours, which belong to the next logs. It
+/// divides an object into windows of this size, which cost hardly more to fetch than one block.
+const WINDOW_BYTES: u32 = 128 * KIB as u32;
+const SMALL_BLOCK_BYTES_MAX: u32 = WINDOW_BYTES / 4;
 
 pub(crate) type Download<T> = Shared<RemoteHandle<Result<T, TierError>>>;
 /// Tasks for the worker to start.
@@ -35,6 +39,8 @@ pub(crate) struct Loader {
     /// Apart from the blocks, so that a scan does not evict the manifest.
     pages: RefCell<Cache<Download<Rc<[Entry]>>>>,
     blocks: RefCell<Cache<Download<Arc<RecordBlock>>>>,
+    /// Only verifications use it.
+    windows: RefCell<Cache<Download<Bytes>>>,
 }
 
 /// The cached download, unless it has failed.
@@ -64,15 +70,18 @@ async fn download(
 impl Loader {
     pub(crate) fn new(objects: Objects, spawned: Spawned, cache_bytes: usize) -> Loader {
         let pages = RefCell::new(Cache::new(cache_bytes / 4));
-        let blocks = RefCell::new(Cache::new(cache_bytes - cache_bytes / 4));
-        Loader { objects: Rc::new(objects), spawned, pages, blocks }
+        let windows = RefCell::new(Cache::new(cache_bytes / 8));
+        let blocks = RefCell::new(Cache::new(cache_bytes / 8 * 5));
+        Loader { objects: Rc::new(objects), spawned, pages, blocks, windows }
     }
 
     pub(crate) fn cached_bytes(&self) -> usize {
-        self.pages.borrow().bytes() + self.blocks.borrow().bytes()
+        self.pages.borrow().bytes() + self.blocks.borrow().bytes() + self.windows.borrow().bytes()
     }
 
-    pub(crate) fn forget_pages(&self) {
+    /// Makes the verifications that follow read everything from the store.
+    pub(crate) fn begin_verification(&self) {
+        self.windows.borrow_mut().clear();
         self.pages.borrow_mut().clear();
     }
 
@@ -126,8 +135,24 @@ impl Loader {
         }
     }
 
+    /// Does not use the blocks that reads have cached.
+    pub(crate) fn block_to_verify(&self, entry: Entry) -> Download<Arc<RecordBlock>> {
+        let Location { object, offset, size, .. } = entry.at;
+        if size > SMALL_BLOCK_BYTES_MAX {
+            return self.fetch(&[entry]).remove(0);
+        }
+        let (offset, size) = (offset - offset % WINDOW_BYTES, WINDOW_BYTES + SMALL_BLOCK_BYTES_MAX);
+        let window = Location { object, offset, size, decoded_size: size };
+        let request = usable(&self.windows, &window).unwrap_or_else(|| {
+            let request = self.request(object, window.bytes());
+            self.windows.borrow_mut().insert(window, request.clone(), false);
+            request
+        });
+        self.decode(entry, offset, request)
+    }
+
     /// Starts a download for each block, bypassing the cache.
-    pub(crate) fn fetch(&self, entries: &[Entry]) -> Vec<Download<Arc<RecordBlock>>> {
+    fn fetch(&self, entries: &[Entry]) -> Vec<Download<Arc<RecordBlock>>> {
         let shares_request = |one: &Entry, next: &Entry| {
             let (before, after) = (one.at.bytes(), next.at.bytes());
             (one.at.object, before.end) == (next.at.object, after.start)
@@ -136,18 +161,31 @@ impl Loader {
         let mut downloads = Vec::new();
         for adjacent in entries.chunk_by(shares_request) {
             let (first, last) = (adjacent[0].at, adjacent[adjacent.len() - 1].at);
-            let (objects, range) = (self.objects.clone(), first.bytes().start..last.bytes().end);
-            let request = self.spawn(async move { download(&objects, first.object, range).await });
-            downloads.extend(adjacent.iter().copied().map(|entry| {
-                let (objects, request) = (self.objects.clone(), request.clone());
-                self.spawn(async move {
-                    open_chunk(entry.at, first.offset, &request.await?)
-                        .and_then(|bytes| decode_block(&entry, &bytes))
-                        .map(Arc::new)
-                        .map_err(|flaw| objects.damaged(entry.at.object, flaw))
-                })
-            }));
+            let request = self.request(first.object, first.bytes().start..last.bytes().end);
+            let decode = |entry: &Entry| self.decode(*entry, first.offset, request.clone());
+            downloads.extend(adjacent.iter().map(decode));
         }
         downloads
+    }
+
+    fn request(&self, object: ObjectId, range: Range<u64>) -> Download<Bytes> {
+        let objects = self.objects.clone();
+        self.spawn(async move { download(&objects, object, range).await })
+    }
+
+    /// The `request` returns the bytes of the block's object from `base` on.
+    fn decode(
+        &self,
+        entry: Entry,
+        base: u32,
+        request: Download<Bytes>,
+    ) -> Download<Arc<RecordBlock>> {
+        let objects = self.objects.clone();
+        self.spawn(async move {
+            open_chunk(entry.at, base, &request.await?)
+                .and_then(|bytes| decode_block(&entry, &bytes))
+                .map(Arc::new)
+                .map_err(|flaw| objects.damaged(entry.at.object, flaw))
+        })
     }
 }

@@ -172,8 +172,9 @@ impl Reader {
             }
         };
         let entries = prefix(&entries, VERIFIED_BYTES_MAX, BLOCKS_MAX);
-        // A request for each, so that a slow store completes some before the deadline.
-        let downloads = Vec::from_iter(entries.chunks(1).flat_map(|one| self.loader.fetch(one)));
+        // Large blocks get a request each, so that a slow store completes some before the deadline.
+        let downloads =
+            Vec::from_iter(entries.iter().map(|entry| self.loader.block_to_verify(*entry)));
         for (entry, download) in entries.iter().zip(downloads) {
             let (first, after) = (entry.start.1.max(from), entry.end.1);
             match self.wait(entry.at, download).await {

@@ -123,12 +123,30 @@ fn verification_bypasses_the_cache() {
     let tier = &mut Fixture::new(tiny());
     tier.upload(&[0], true).unwrap();
     tier.read_all().unwrap();
+    tier.run(TierTask::Verify { range: tier.range(0, 0), clears_cache: true }).unwrap();
     for name in tier.names().iter().rev() {
         tier.store.objects.borrow_mut().remove(name);
         let verify = TierTask::Verify { range: tier.range(0, 1), clears_cache: true };
         let Ok(TierOutput::Verified(verified)) = tier.run(verify) else { panic!() };
         assert!(verified.problems[0].ends_with(&format!("1 to 2: s3://bucket/{name} is missing")));
     }
+}
+
+#[test]
+fn the_verifications_of_small_logs_share_requests() {
+    let (tier, logs) = (&mut Fixture::new(TierLimits::default()), Vec::from_iter(0..5000));
+    (0..3).for_each(|_| tier.upload(&logs, true).unwrap());
+    let before = tier.worker.counters().gets;
+    for log in logs {
+        for from in [0, 3, 6] {
+            let clears_cache = (log, from) == (0, 0);
+            let verify = TierTask::Verify { range: tier.range(log, from), clears_cache };
+            let Ok(TierOutput::Verified(verified)) = tier.run(verify) else { panic!() };
+            assert_eq!((verified.records, verified.problems), (3, Vec::new()));
+        }
+    }
+    let requests = tier.worker.counters().gets - before;
+    assert!(requests < 150, "{requests} requests for 15,000 blocks");
 }
 
 #[test]

@@ -124,7 +124,7 @@ async fn run(
         }
         TierTask::Verify { range, clears_cache } => {
             if clears_cache {
-                loader.forget_pages();
+                loader.begin_verification();
             }
             Reader::new(loader, range, deadline())?.verify().await.map(TierOutput::Verified)
         }

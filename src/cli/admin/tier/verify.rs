@@ -1,7 +1,7 @@
 //! `loggos tier verify`: has the nodes read every tiered record from the store. The records do not
 //! reach this host, which needs no access to the store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use loggos_base::{LogId, Position, Token};
 use loggos_client::{Client, ClientError, ErrorCode, LogStatus, ReadLevel};
@@ -63,28 +63,32 @@ async fn all_logs(client: &Client) -> Result<Vec<LogStatus>, ClientError> {
     Ok(logs)
 }
 
+/// The logs take turns in the order of their ids. That is the order of their blocks in an object,
+/// so a node can fetch those of many small logs in one request.
 async fn verify(client: &Client, logs: &[LogStatus]) -> Result<Report, ClientError> {
-    let (mut report, mut groups) = (Report::default(), BTreeSet::new());
-    for LogStatus { log, name, .. } in logs {
-        let (log, mut next) = (LogId(*log), Some(0));
-        while let Some(from) = next {
-            let clears_cache = !groups.contains(&log.group());
-            let step = match client.tier().verify(log, Position(from), clears_cache).await {
-                // It was deleted meanwhile.
-                Err(ClientError::Server { code: ErrorCode::NoSuchLog, .. }) => break,
-                step => step?,
-            };
-            if from == 0 && (step.records > 0 || !step.problems.is_empty()) {
-                report.logs += 1;
-                groups.insert(log.group());
-            }
-            report.records += step.records;
-            report.bytes += step.bytes;
-            report.problem_count += step.problems.len();
-            report.problems.extend(step.problems.iter().map(|text| format!("{name}: {text}")));
-            report.problems.truncate(PROBLEMS_LISTED_MAX);
-            next = step.next;
+    let (mut report, mut groups, mut problems) = (Report::default(), BTreeSet::new(), Vec::new());
+    let mut turns = VecDeque::from_iter(logs.iter().map(|log| (log, 0)));
+    turns.make_contiguous().sort_by_key(|(status, _)| status.log);
+    while let Some((status, from)) = turns.pop_front() {
+        let log = LogId(status.log);
+        let clears_cache = !groups.contains(&log.group());
+        let step = match client.tier().verify(log, Position(from), clears_cache).await {
+            // It was deleted meanwhile.
+            Err(ClientError::Server { code: ErrorCode::NoSuchLog, .. }) => continue,
+            step => step?,
+        };
+        if from == 0 && (step.records > 0 || !step.problems.is_empty()) {
+            report.logs += 1;
+            groups.insert(log.group());
         }
+        report.records += step.records;
+        report.bytes += step.bytes;
+        report.problem_count += step.problems.len();
+        problems.extend(step.problems.into_iter().map(|text| (&status.name, text)));
+        problems.truncate(PROBLEMS_LISTED_MAX);
+        turns.extend(step.next.map(|next| (status, next)));
     }
+    problems.sort_by_key(|(name, _)| *name);
+    report.problems = problems.iter().map(|(name, text)| format!("{name}: {text}")).collect();
     Ok(report)
 }
