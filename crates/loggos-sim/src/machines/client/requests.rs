@@ -358,13 +358,11 @@ impl SimClient {
             // The longest log, from shortly before its tail on.
             let (_, log) = self.logs.longest();
             let next = log.tail_seen.saturating_sub(FOLLOWED_RECORDS).max(log.first_seen);
-            let end = Position(log.tail_seen.max(next + 1));
-            match self.followed_to.filter(|(of, ..)| log.id == Some(*of)) {
-                Some((_, to, goal)) if to.0 >= log.first_seen => (log, to.0, Some(goal)),
-                // A trim has overtaken it, as retention may do again and again on a slow disk. The
-                // records that it has received still count.
-                Some((_, to, goal)) => (log, next, Some(end.min(Position(next + goal.0 - to.0)))),
-                None => (log, next, Some(end)),
+            let is_left =
+                |(of, to, _): &(_, Position, _)| log.id == Some(*of) && to.0 >= log.first_seen;
+            match self.followed_to.filter(is_left) {
+                Some((_, to, goal)) => (log, to.0, Some(goal)),
+                None => (log, next, Some(Position(log.tail_seen.max(next + 1)))),
             }
         } else {
             let log = self.logs.get(drawn);
