@@ -164,7 +164,7 @@ impl Tier {
 
     /// Has a node read and verify a few megabytes of a log's tiered records. Continue at
     /// [`Verified::next`]. Set `clears_cache` in the first call for each group, so that the
-    /// manifest is verified too.
+    /// manifest and small blocks come from the store, and not from an earlier verification.
     ///
     /// # Errors
     /// [`ClientError`], also when the store is unavailable. Damage is no error.

@@ -126,7 +126,8 @@ pub enum TierRequest {
         log: u32,
         /// The first position to verify. Trimmed records are skipped.
         from: u64,
-        /// Empties the node's cache first, so that the manifest is read from the store too.
+        /// Empties the node's cache first, so that the manifest and small blocks are read from the
+        /// store again.
         clears_cache: bool,
     },
     /// Returns the root of the manifest, with which a backup finds the objects.

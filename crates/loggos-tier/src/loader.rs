@@ -52,6 +52,19 @@ fn usable<T: Clone + 'static>(
     (!matches!(download.clone().now_or_never(), Some(Err(_)))).then_some(download)
 }
 
+/// The cached download, or else a new one, which is added to the cache.
+fn usable_or_start<T: Clone + 'static>(
+    cache: &RefCell<Cache<Download<T>>>,
+    at: Location,
+    start: impl FnOnce() -> Download<T>,
+) -> Download<T> {
+    usable(cache, &at).unwrap_or_else(|| {
+        let download = start();
+        cache.borrow_mut().insert(at, download.clone(), false);
+        download
+    })
+}
+
 async fn download(
     objects: &Objects,
     object: ObjectId,
@@ -95,15 +108,13 @@ impl Loader {
     }
 
     pub(crate) fn page(&self, at: Location) -> Download<Rc<[Entry]>> {
-        usable(&self.pages, &at).unwrap_or_else(|| {
+        usable_or_start(&self.pages, at, || {
             let objects = self.objects.clone();
-            let download = self.spawn(async move {
+            self.spawn(async move {
                 let bytes = download(&objects, at.object, at.bytes()).await?;
                 let page = open_chunk(at, at.offset, &bytes).and_then(|page| decode_page(&page));
                 page.map(Rc::from).map_err(|flaw| objects.damaged(at.object, flaw))
-            });
-            self.pages.borrow_mut().insert(at, download.clone(), false);
-            download
+            })
         })
     }
 
@@ -143,11 +154,8 @@ impl Loader {
         }
         let (offset, size) = (offset - offset % WINDOW_BYTES, WINDOW_BYTES + SMALL_BLOCK_BYTES_MAX);
         let window = Location { object, offset, size, decoded_size: size };
-        let request = usable(&self.windows, &window).unwrap_or_else(|| {
-            let request = self.request(object, window.bytes());
-            self.windows.borrow_mut().insert(window, request.clone(), false);
-            request
-        });
+        let request =
+            usable_or_start(&self.windows, window, || self.request(object, window.bytes()));
         self.decode(entry, offset, request)
     }
 
