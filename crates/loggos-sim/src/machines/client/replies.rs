@@ -200,7 +200,11 @@ impl SimClient {
         if let (ErrorCode::Trimmed, Kind::Read { from, .. }) = (code, &operation.kind) {
             self.note_trimmed(operation.log, *from, Position(detail));
         }
-        if !is_append && code.is_retryable() {
+        // The library stays with a busy node, because leaving would end its subscriptions and lose
+        // their places in the queue of disk reads. Other clients may leave, but then they are not
+        // promised any progress.
+        let stays = code == ErrorCode::Overloaded && !self.checklist.missing().is_empty();
+        if !is_append && code.is_retryable() && !stays {
             // As the library does. The node may be cut off from all others, or its disk may be full
             // so that it cannot learn what they have chosen.
             match leader {
