@@ -6,4 +6,5 @@ mod conformance;
 mod full_disk;
 mod groups;
 mod lone;
+mod slow_reads;
 mod tier_backlog;

@@ -33,6 +33,9 @@ const READ_WAIT_MAX: Duration = Duration::from_secs(60);
 /// one record. Clients close a connection that is silent (after 4 s by default), and would ask for
 /// everything again.
 const COLLECT_TIME_MAX: Duration = Duration::from_millis(500);
+/// The same limit while other reads wait for the disk. The queue shares out turns and not time, so
+/// long reads would otherwise leave almost nothing to a client that reads little in each turn.
+const CONTENDED_COLLECT_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// What a read is served with: the records of the replica, and the connections that get them.
 pub(super) struct Backend<'a, I> {
@@ -155,7 +158,7 @@ impl ReadService {
     /// Reads the slot with the next record from the log's files, when it is this client's turn. If
     /// a full limit refused reads instead, one client could lose each time.
     pub(super) fn read_disk<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
-        let has_begun = read.deadline.is_some();
+        let has_begun = read.on_disk_since.is_some();
         if is_tiered(at, &read) {
             self.read_tier(at, read);
         } else if has_begun || (self.has_disk_room() && self.queued.is_empty()) {
@@ -182,7 +185,7 @@ impl ReadService {
     }
 
     fn start_disk_read<I: Io>(&mut self, at: &mut Backend<'_, I>, mut read: RecordRead) {
-        read.deadline.get_or_insert(at.io.now() + COLLECT_TIME_MAX);
+        read.on_disk_since.get_or_insert(at.io.now());
         read.reuse_memory(at.clients.buffers());
         self.disk_reads_started += 1;
         let handle = RequestHandle { conn: read.conn, request: self.disk_reads_started };
@@ -274,7 +277,9 @@ impl ReadService {
         read: RecordRead,
         can_continue: bool,
     ) {
-        let is_late = read.deadline.is_some_and(|deadline| deadline <= at.io.now());
+        let time_max =
+            if self.queued.is_empty() { COLLECT_TIME_MAX } else { CONTENDED_COLLECT_TIME_MAX };
+        let is_late = read.on_disk_since.is_some_and(|since| since + time_max <= at.io.now());
         if can_continue && !is_at_tail(at, &read) && !is_late {
             self.advance(at, read);
         } else {

@@ -44,8 +44,8 @@ pub(super) struct RecordRead {
     records: u32,
     records_max: u32,
     bytes_max: usize,
-    /// When it is answered with what it has; set when it first goes to the log's files.
-    pub(super) deadline: Option<Instant>,
+    /// When it first went to the log's files.
+    pub(super) on_disk_since: Option<Instant>,
 }
 
 impl RecordRead {
@@ -70,7 +70,7 @@ impl RecordRead {
             records: 0,
             records_max: if records_max == 0 { u32::MAX } else { records_max },
             bytes_max,
-            deadline: None,
+            on_disk_since: None,
         }
     }
 
