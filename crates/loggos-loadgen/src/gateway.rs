@@ -9,6 +9,7 @@ mod appender;
 mod follower;
 mod http;
 mod kafka;
+mod setup;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -16,7 +17,6 @@ use std::sync::mpsc::sync_channel;
 use std::time::SystemTime;
 
 use futures_util::future::try_join_all;
-use tokio::time::timeout;
 
 pub(crate) use api::GatewayError;
 pub use api::{Protocol, STAMP_BYTES};
@@ -25,14 +25,10 @@ use super::clock::Nanos;
 use super::collect::{Collector, INTERVALS_QUEUED_MAX};
 use super::run::{Observer, RunOptions, RunResult};
 use super::stats::Phases;
-use super::worker::{DRAIN_TIMEOUT, worker_count};
+use super::worker::worker_count;
 use api::Endpoint;
 use appender::Appender;
 use follower::Followers;
-
-/// A gateway learns a moment later that its cluster is founded.
-const CREATE_RETRIES_MAX: usize = 30;
-const CREATE_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// Runs the load against the gateways at `options.addresses`. Setting `stop` ends it early.
 ///
@@ -58,16 +54,6 @@ pub fn run(
     }
 }
 
-async fn create(log: &impl Endpoint) -> Result<(), GatewayError> {
-    for _ in 0..CREATE_RETRIES_MAX {
-        match log.create().await {
-            Err(error) if error.is_unavailable() => tokio::time::sleep(CREATE_PAUSE).await,
-            result => return result,
-        }
-    }
-    log.create().await
-}
-
 fn run_on(
     logs: &[impl Endpoint],
     options: &RunOptions,
@@ -78,20 +64,7 @@ fn run_on(
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(worker_count(workload.connections, *cpus));
     let runtime = runtime.enable_all().build()?;
-    let in_turn = |count| logs.iter().cycle().take(count);
-    let (links, events) = runtime.block_on(async {
-        let (mut links, mut events) = (Vec::new(), Vec::new());
-        for log in logs {
-            timeout(DRAIN_TIMEOUT, create(log)).await??;
-        }
-        for log in in_turn(workload.connections) {
-            links.push((log, timeout(DRAIN_TIMEOUT, log.open(workload)).await??));
-        }
-        for log in in_turn(workload.follow) {
-            events.push(timeout(DRAIN_TIMEOUT, log.follow()).await??);
-        }
-        Ok::<_, GatewayError>((links, events))
-    })?;
+    let (links, events) = runtime.block_on(setup::set_up(logs, workload))?;
 
     let (phases, began) = (Phases::of(workload, Nanos::now()), SystemTime::now() + workload.warmup);
     let followers = Followers::start(&runtime, events, workload, phases);

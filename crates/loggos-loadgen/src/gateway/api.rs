@@ -92,7 +92,9 @@ impl GatewayError {
             || self.is_one_of(&[
                 Code::UnknownTopicOrPartition,
                 Code::LeaderNotAvailable,
+                Code::NotLeaderOrFollower,
                 Code::RequestTimedOut,
+                Code::CoordinatorLoadInProgress,
             ])
     }
 
