@@ -509,7 +509,20 @@ impl SimClient {
         let is_waiting = self.creating || is_full;
         let is_silent = is_waiting && now.since(link.heard) >= self.workload.timeout;
         if handshake || is_silent || self.slots.iter().any(late) {
+            if self.habits.repeats_reads() {
+                self.take_back_reads(context);
+            }
             self.disconnect(context);
+        }
+    }
+
+    /// Keeps the reads that are not late for the next connection. Their time goes on running.
+    fn take_back_reads(&mut self, context: &Context<'_>) {
+        for slot in &mut self.slots {
+            let Some(call) = &slot.call else { continue };
+            if !matches!(context.history.operations[call.index].kind, Kind::Append { .. }) {
+                slot.deadline.take_if(|due| *due > context.now);
+            }
         }
     }
 

@@ -53,6 +53,13 @@ fn blank_leader_without_room_transfers_its_leadership() {
     assert!(coverage.get(Branch::TransferredDiskFull) > 0, "{coverage:?}");
 }
 
+/// A client gave up on a hanging append and closed its connection, so a read was never answered.
+#[test]
+fn reads_are_answered_beside_an_append_that_hangs_on_full_disks() {
+    let coverage = expect_clean(10_201_065).coverage;
+    assert!(coverage.get(Check::FullDisksChecked) > 0, "{coverage:?}");
+}
+
 /// An idle node kept eight dead segments for a member to which no checkpoint seemed worth its cost.
 #[test]
 fn idle_members_cover_their_dead_slots() {

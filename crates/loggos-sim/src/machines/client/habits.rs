@@ -35,6 +35,9 @@ pub(super) struct Habits {
     compression: Compression,
     reads_slowly: bool,
     abandons: bool,
+    /// With all disks full, appends may hang but every read must be answered. So the client repeats
+    /// the reads that it cuts off itself by giving up on another request.
+    repeats_reads: bool,
     manages_logs: bool,
     /// Not beside clients of the library, which cannot do without their log.
     deletes_logs: bool,
@@ -56,6 +59,7 @@ impl Habits {
             compression: Compression::None,
             reads_slowly: false,
             abandons: false,
+            repeats_reads: false,
             manages_logs: false,
             deletes_logs: false,
             trims_logs: false,
@@ -78,6 +82,7 @@ impl Habits {
             rng: Rng::new(Stream::Habits.seed(plan.seed, index)),
             reads_slowly: has(Fault::ClientReadsSlowly) && index.is_multiple_of(2),
             abandons: has(Fault::AppendAbandoned) && has_session,
+            repeats_reads: has(Fault::AllDisksFull),
             manages_logs: has(Fault::LogsManaged),
             deletes_logs: plan.library_clients == 0,
             trims_logs,
@@ -89,6 +94,10 @@ impl Habits {
 
     pub(super) fn compression(&self) -> Compression {
         self.compression
+    }
+
+    pub(super) fn repeats_reads(&self) -> bool {
+        self.repeats_reads
     }
 
     pub(super) fn rng(&mut self) -> &mut Rng {
