@@ -7,6 +7,8 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, ObjectStoreScheme, PutMode, parse_url_opts};
 use tokio::runtime::{Builder, Runtime};
 
+use crate::buckets::errors::with_cause;
+
 pub(crate) struct Bucket {
     store: Box<dyn ObjectStore>,
     /// Its URL, without the prefix.
@@ -25,7 +27,7 @@ impl Bucket {
         let origin = origin_of(url);
         let url = url.parse().map_err(io::Error::other)?;
         let options = crate::buckets::prepare(&url)?;
-        let (store, prefix) = parse_url_opts(&url, options)?;
+        let (store, prefix) = parse_url_opts(&url, options).map_err(with_cause)?;
         Ok(Bucket {
             store,
             origin,
@@ -43,7 +45,7 @@ impl Bucket {
                      bucket (s3:GetObject and s3:ListBucket)"
                 )))
             }
-            found => Ok(found?),
+            found => found.map_err(with_cause),
         }
     }
 
@@ -55,13 +57,14 @@ impl Bucket {
 
     pub(super) fn copy(&self, prefix: Path, source: &str, name: &str) -> io::Result<()> {
         let from = source.split('/').fold(prefix, Path::join);
-        Ok(self.runtime.block_on(self.store.copy(&from, &self.prefix.clone().join(name)))?)
+        let to = self.prefix.clone().join(name);
+        self.runtime.block_on(self.store.copy(&from, &to)).map_err(with_cause)
     }
 
     pub(super) fn put(&self, name: &str, bytes: Bytes, replaces: bool) -> io::Result<()> {
         let mode = if replaces { PutMode::Overwrite } else { PutMode::Create };
         let path = self.prefix.clone().join(name);
-        self.runtime.block_on(self.store.put_opts(&path, bytes.into(), mode.into()))?;
-        Ok(())
+        let request = self.store.put_opts(&path, bytes.into(), mode.into());
+        self.runtime.block_on(request).map(drop).map_err(with_cause)
     }
 }

@@ -32,11 +32,25 @@ pub(super) fn complete(options: &mut Options, home: Option<&Path>) -> io::Result
         }
         apply(&profile, options);
     }
-    let endpoint = ENDPOINTS.iter().find_map(|name| options.get(*name));
-    if endpoint.is_some_and(|url| url.starts_with("http://")) {
+    if has_plain_endpoint(options) {
         options.entry("aws_allow_http".to_owned()).or_insert_with(|| "true".to_owned());
     }
     Ok(())
+}
+
+/// A plain endpoint is not enough: a proxy or a source of credentials may still need TLS.
+pub(super) fn needs_no_tls(options: &Options, other_variables: &Options) -> bool {
+    let is_secure_proxy = |(name, url): (&String, &String)| {
+        name.contains("proxy") && url.to_lowercase().starts_with("https://")
+    };
+    has_plain_endpoint(options)
+        && options.contains_key(KEYS[0])
+        && !options.iter().chain(other_variables).any(is_secure_proxy)
+}
+
+fn has_plain_endpoint(options: &Options) -> bool {
+    let endpoint = ENDPOINTS.iter().find_map(|name| options.get(*name));
+    endpoint.is_some_and(|url| url.starts_with("http://"))
 }
 
 fn has_credentials(options: &Options) -> bool {
@@ -96,14 +110,18 @@ mod tests {
     const CREDENTIALS: &str = "[default]\r\naws_access_key_id=usual\r\n\r\n[Shop]\r\n\
                                aws_access_key_id = shop\r\naws_secret_access_key = a#b=\r\n";
 
+    fn options(variables: &str) -> Options {
+        let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
+        pairs.map(|(name, of)| (format!("aws_{name}"), of.to_owned())).collect()
+    }
+
     /// Takes and returns `name=value` pairs, without the prefix `aws_`.
     fn completed(variables: &str) -> io::Result<String> {
         let home = tempfile::tempdir()?;
         fs::create_dir(home.path().join(".aws"))?;
         fs::write(home.path().join(".aws/config"), CONFIG)?;
         fs::write(home.path().join(".aws/credentials"), CREDENTIALS)?;
-        let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
-        let mut options = pairs.map(|(name, of)| (format!("aws_{name}"), of.to_owned())).collect();
+        let mut options = options(variables);
         complete(&mut options, Some(home.path()))?;
         Ok(Vec::from_iter(options.iter().map(|(name, of)| format!("{}={of}", &name[4..])))
             .join(" "))
@@ -125,6 +143,22 @@ mod tests {
             "",
         ] {
             assert_eq!(completed(unchanged).unwrap(), unchanged);
+        }
+    }
+
+    #[test]
+    fn tls_is_needed_for_a_secure_endpoint_a_role_or_a_secure_proxy() {
+        let plain = options("access_key_id=own endpoint=http://t");
+        let proxy = |url: &str| Options::from([("http_proxy".to_owned(), url.to_owned())]);
+        assert!(needs_no_tls(&plain, &proxy("http://p")));
+        assert!(!needs_no_tls(&plain, &proxy("https://p")));
+        for variables in [
+            "access_key_id=own",
+            "access_key_id=own endpoint=http://t endpoint_url_s3=https://s",
+            "access_key_id=own endpoint=http://t proxy_url=https://p",
+            "web_identity_token_file=f endpoint=http://t",
+        ] {
+            assert!(!needs_no_tls(&options(variables), &Options::new()), "{variables}");
         }
     }
 

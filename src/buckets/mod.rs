@@ -2,6 +2,8 @@
 //! from each provider's usual variables.
 
 mod aws;
+#[cfg(feature = "object-storage")]
+pub(crate) mod errors;
 
 /// The options of `object_store` for the bucket at `url`.
 #[cfg(feature = "object-storage")]
@@ -13,10 +15,15 @@ pub(crate) fn prepare(url: &reqwest::Url) -> std::io::Result<aws::Options> {
     };
     let is_option =
         |name: &str| ["aws_", "google_", "azure_"].iter().any(|of| name.starts_with(of));
-    let options = std::env::vars_os().filter_map(text).filter(|(name, _)| is_option(name));
-    let mut options: aws::Options = options.filter(|(_, value)| !value.is_empty()).collect();
+    let variables = std::env::vars_os().filter_map(text).filter(|(_, value)| !value.is_empty());
+    let (mut options, others): (aws::Options, _) = variables.partition(|(name, _)| is_option(name));
     if matches!(ObjectStoreScheme::parse(url), Ok((ObjectStoreScheme::AmazonS3, _))) {
         aws::complete(&mut options, std::env::home_dir().as_deref())?;
+    }
+    // Loading the system's certificates delays the first request, and fails if there are none.
+    if url.scheme() == "s3" && aws::needs_no_tls(&options, &others) {
+        let name = "aws_disable_system_certificates".to_owned();
+        options.entry(name).or_insert_with(|| "true".to_owned());
     }
     #[allow(deprecated, reason = "ring lacks post-quantum algorithms, as it does for the nodes")]
     let provider = tokio_rustls::rustls::crypto::ring::default_provider();

@@ -1,6 +1,5 @@
 //! A tier in S3, GCS or Azure.
 
-use std::error::Error;
 use std::io;
 use std::ops::Range;
 
@@ -11,6 +10,8 @@ use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, ObjectStoreScheme, RetryConfig};
+
+use crate::buckets::errors::{innermost_cause, with_cause};
 
 /// Few, so that the cause of a failure reaches the client before its deadline. Nodes and clients
 /// try again by themselves.
@@ -33,7 +34,7 @@ impl Bucket {
                 let known = options.iter().filter_map(|(key, of)| Some((key.parse().ok()?, of)));
                 let builder =
                     known.fold($builder, |builder, (key, of)| builder.with_config(key, of));
-                Box::new(builder.with_url(url).with_retry(retry).build()?)
+                Box::new(builder.with_url(url).with_retry(retry).build().map_err(with_cause)?)
             }};
         }
         let store: Box<dyn ObjectStore> = match scheme {
@@ -55,8 +56,7 @@ impl Bucket {
 
 /// Keeps the innermost cause. The outer ones repeat the object's name, and a reply has little room.
 fn cause(error: object_store::Error) -> io::Error {
-    let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
-    let text = causes.last().map(ToString::to_string).unwrap_or_default();
+    let text = innermost_cause(&error);
     let message = text.split_once("<Message>").and_then(|(_, rest)| rest.split_once("</Message>"));
     let message = message.map_or(text.as_str(), |(message, _)| message);
     match error {
