@@ -42,7 +42,9 @@ fn receiver(endpoint: MigrationEndpoint, running: Sender<Waker>) -> JoinHandle<u
         let mut migrated = 0;
         let mut events = Vec::new();
         loop {
+            let asleep_since = Instant::now();
             uring.turn(Wait::AtMost(TEST_TIMEOUT), &mut events).unwrap();
+            assert!(asleep_since.elapsed() < TEST_TIMEOUT, "nobody woke the receiver");
             for event in events.drain(..) {
                 match event {
                     Event::Migrated { conn, from, received } => {
@@ -116,6 +118,8 @@ fn migrated_connections_lose_no_bytes() {
         assert!(started.elapsed() < TEST_TIMEOUT);
     }
     assert_eq!(given, CONNECTIONS);
+    // The message that wakes the last receiver is submitted with the next turn.
+    uring.turn(Wait::No, &mut events).unwrap();
     for (number, client) in clients.into_iter().enumerate() {
         let back = client.join().unwrap();
         assert_eq!(back.len(), BYTES, "client {number}");
