@@ -8,9 +8,12 @@ mod log;
 mod state_machine;
 mod values;
 
+use std::env;
 use std::hint::black_box;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use criterion::{Criterion, Throughput, criterion_group};
 
 use loggos::base::{
     AppendConditions, Ballot, BlockBuf, BlockPool, Checksum, GroupId, LogId, NodeId, Position, Slot,
@@ -162,4 +165,14 @@ criterion_group!(
     log::lookup,
     state_machine::snapshot
 );
-criterion_main!(benches);
+
+fn main() -> std::io::Result<()> {
+    let has_flag = |flag| env::args().any(|given| given.split('=').next() == Some(flag));
+    // `cargo test -- --skip NAME` passes the flag to every target, and Criterion rejects it.
+    if has_flag("--skip") && !has_flag("--bench") {
+        return Err(Command::new(env::current_exe()?).exec());
+    }
+    benches();
+    Criterion::default().configure_from_args().final_summary();
+    Ok(())
+}
