@@ -85,7 +85,8 @@ def kills(args):
         assert records >= acknowledged
         cluster.wait_for_uploads()
         wait_for(lambda: not has_rival_uploads(cluster.objects()), 30)
-        first_record(cluster, logs[::200][:5])
+        first_record(cluster, logs[:1000:40])
+        first_record(cluster, logs[:1000:40], restarts=False)
         # A small log is read far faster from the tier, where its records are together.
         cluster.tier_everything()
         with ThreadPoolExecutor(2) as pool:

@@ -49,17 +49,18 @@ def appends(args):
     compare(args.rounds, tier=lambda: measure(True), none=lambda: measure(False))
 
 
-def first_record(cluster, logs):
-    """The caches are empty, and the time includes the start of the command."""
+def first_record(cluster, logs, restarts=True):
+    """With `restarts`, each read finds the caches empty. The time includes the start of the command."""
     times = []
     with delayed(cluster.store, 0.03) as cluster.endpoint:
         for log in logs:
-            cluster.restart(*cluster.nodes)
-            cluster.logs()
+            if restarts or not times:
+                cluster.restart(*cluster.nodes)
+                cluster.logs()
             start = log["tail"] * len(times) // (2 * len(logs))
             times.append(1000 * seconds_of(PROGRAM, "read", cluster.target, "--log", log["name"],
                                            f"--from={start}", f"--to={start + 1}"))
-    show("first record with 30 ms for each request, ms", times)
+    show("first record with 30 ms for each request, ms" if restarts else "the same without restarts, ms", times)
     cluster.endpoint = cluster.store
     cluster.restart(*cluster.nodes)
 
