@@ -24,7 +24,8 @@ use crate::status::MemberRole;
 /// Level 2 allows a group's time to be set back. Level 3 adds compressed records. Level 4 adds
 /// tokens for certificates, and [extends key spaces](crate::kv::EXTENDED_FEATURE_LEVEL).
 /// Level 5 adds [idempotent producers](crate::ProducerBatch), and level 6 [tiering](crate::tier).
-pub const FEATURE_LEVEL_MAX: u16 = 6;
+/// Level 7 protects a tier from copies of its cluster.
+pub const FEATURE_LEVEL_MAX: u16 = 7;
 
 /// So many removed nodes are listed. Then every free id below the list counts as removed too.
 const REMOVED_MAX: usize = 256;
