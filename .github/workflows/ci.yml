@@ -19,7 +19,7 @@ jobs:
   test:
     # A kernel of 6.1 or newer, io_uring permitted, a real disk.
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ github.event_name == 'schedule' && 210 || 40 }}
+    timeout-minutes: ${{ github.event_name == 'schedule' && 240 || 60 }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -29,7 +29,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - uses: taiki-e/install-action@v2
         with:
-          tool: cargo-nextest,cargo-deny
+          tool: cargo-nextest,cargo-deny,cargo-semver-checks
       # As root, because power cuts, full disks and partitions need mounts and network namespaces.
       - run: |
           git config --global --add safe.directory "$PWD"
