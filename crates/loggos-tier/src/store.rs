@@ -12,7 +12,8 @@ pub type Pending<'a, T> = LocalBoxFuture<'a, T>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PutMode {
-    /// Nobody else writes this name, and nobody reads it before the write has succeeded.
+    /// Nobody else writes this name, and nobody reads it before the write has succeeded. The
+    /// write may be repeated with the same bytes.
     Unique,
     /// Atomic. Fails with [`io::ErrorKind::AlreadyExists`] instead of replacing an object.
     Create,
@@ -21,7 +22,8 @@ pub enum PutMode {
 }
 
 /// The objects under one prefix. Every request ends eventually. One that fails may still take
-/// effect, even much later.
+/// effect, even much later. [`io::ErrorKind::PermissionDenied`] marks errors that a retry cannot
+/// fix.
 pub trait Store {
     /// The object is durable when this succeeds.
     fn put(&self, name: &str, bytes: Bytes, mode: PutMode) -> Pending<'_, io::Result<()>>;
@@ -29,6 +31,16 @@ pub trait Store {
     /// Reads an object, or as much of `range` as it has. A missing one gives
     /// [`io::ErrorKind::NotFound`].
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Pending<'_, io::Result<Bytes>>;
+
+    /// The size of an object, and its last `bytes` bytes, or all if it is shorter.
+    fn get_tail(&self, name: &str, bytes: u64) -> Pending<'_, io::Result<(u64, Bytes)>> {
+        let whole = self.get(name, None);
+        Box::pin(async move {
+            let whole = whole.await?;
+            let size = whole.len() as u64;
+            Ok((size, whole.slice(size.saturating_sub(bytes) as usize..)))
+        })
+    }
 
     /// The last components of the names in `folder`. The list may lack recent objects.
     fn list(&self, folder: &str) -> Pending<'_, io::Result<Vec<String>>>;
