@@ -41,6 +41,7 @@ mod extent;
 mod fields;
 mod founding;
 mod frame;
+mod guard;
 mod handshake;
 mod ids;
 mod kind;
@@ -77,6 +78,7 @@ pub use extent::Extent;
 pub use fields::{FieldReader, FieldWriter};
 pub use founding::Founding;
 pub use frame::{FRAME_HEADER_SIZE, FrameEncoder, PayloadStamp};
+pub use guard::FenceGuard;
 pub use handshake::{
     CLUSTER_NAME_BYTES_MAX, Hello, HelloReply, HelloRole, Limits, PROTOCOL_VERSION, RefuseReason,
     Standing, Welcome, decode_hello, decode_hello_reply, decode_hello_with_codecs,

@@ -59,7 +59,7 @@ impl ProducerBatch {
     }
 }
 
-/// Why a producer's batch was applied without effect. It has taken its turn in its session.
+/// Why a producer's batch or a guarded append had no effect. It has taken its turn in its session.
 ///
 /// The response has the code [`ErrorCode::BadRequest`], with the reason's number as its detail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -77,14 +77,27 @@ pub enum ProducerRejection {
     /// The producer is new to the log, and the group has no room for it.
     #[error("the limit `producers` is reached: the table is full of recently active producers")]
     TooManyProducers = 4,
+    /// The condition of the append's [`crate::FenceGuard`] does not hold.
+    #[error("another writer has taken over: the guarding log has a different fence")]
+    GuardFailed = 5,
+    /// The guard checks first sequences, and the batch may have overtaken its producer's first.
+    #[error("the log does not know this producer, and the batch does not begin at sequence 0")]
+    UnknownProducer = 6,
 }
 
 impl ProducerRejection {
     /// The reason with this number.
     pub fn from_number(number: u64) -> Option<ProducerRejection> {
-        [Self::StaleEpoch, Self::SequenceGap, Self::AlreadyAppended, Self::TooManyProducers]
-            .into_iter()
-            .find(|rejection| *rejection as u64 == number)
+        [
+            Self::StaleEpoch,
+            Self::SequenceGap,
+            Self::AlreadyAppended,
+            Self::TooManyProducers,
+            Self::GuardFailed,
+            Self::UnknownProducer,
+        ]
+        .into_iter()
+        .find(|rejection| *rejection as u64 == number)
     }
 
     /// The reason in a failed append's response, if its producer's condition has failed.

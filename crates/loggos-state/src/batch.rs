@@ -32,8 +32,8 @@
 //! batch: a later format looks like that, and an honest leader proposes nothing else. Replicas
 //! still accept and store such a value, because values are opaque to the protocol.
 
-use loggos_protocol::ProducerBatch;
 use loggos_protocol::kv::{ChangeRequest, SpaceRequest};
+use loggos_protocol::{FenceGuard, ProducerBatch};
 
 use super::kv::Tick;
 use super::relocation::Relocation;
@@ -166,10 +166,10 @@ impl<'a> Command<'a> {
         Command { kind, log, conditions, token, records: 0, block }
     }
 
-    /// The records of an append: its block without the header of an idempotent producer.
+    /// The records of an append: its block without the headers of a guard and a producer.
     #[inline]
     pub fn record_block(&self) -> &'a [u8] {
-        ProducerBatch::split(self.block).1
+        ProducerBatch::split(FenceGuard::split(self.block).1).1
     }
 
     /// What it says, if it is a relocation.

@@ -79,6 +79,18 @@ impl Producers {
         self.rows.len()
     }
 
+    /// Rejects a batch of an unknown producer, unless it begins at sequence 0.
+    pub(super) fn check_first_sequence(
+        &self,
+        log: LogId,
+        batch: ProducerBatch,
+    ) -> Result<(), AppendRejection> {
+        if batch.first_sequence != 0 && !self.rows.contains_key(&(log, batch.producer)) {
+            return Err(AppendRejection::Producer(ProducerRejection::UnknownProducer));
+        }
+        Ok(())
+    }
+
     /// Calls `append` if the batch is its producer's next one in `log`, which exists.
     ///
     /// If `append` fails, or there are no records, the producer stays at this sequence. It is

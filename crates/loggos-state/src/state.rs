@@ -11,7 +11,7 @@ use loggos_base::{
     Retention, SessionConfig, SessionId, Slot, SlotLayout, TokenId,
 };
 use loggos_protocol::kv::EXTENDED_FEATURE_LEVEL;
-use loggos_protocol::{ProducerBatch, has_block_header};
+use loggos_protocol::{FenceGuard, ProducerBatch, ProducerRejection, has_block_header};
 
 use super::batch::{BatchError, BatchView, Command, CommandKind, configuration_of};
 use super::hash::{SlotStateHash, StateHash};
@@ -490,7 +490,7 @@ impl StateMachine {
         )
     }
 
-    /// The same for an append that is compressed, or has a producer.
+    /// The same for an append that is compressed, or has a guard or a producer.
     #[inline(never)]
     fn append_with_header(
         &mut self,
@@ -498,12 +498,21 @@ impl StateMachine {
         permitted: Result<(), AppendRejection>,
     ) -> (CommandOutcome, bool) {
         let Command { log, ref conditions, records, .. } = *command;
-        let (producer, block) = ProducerBatch::split(command.block);
+        let (guard, block) = FenceGuard::split(command.block);
+        let (producer, block) = ProducerBatch::split(block);
         let (now, block) = ((self.applied, self.timestamp_ms), (block, plain_bytes(block)));
         let mut is_new = false;
         let (outcome, _) = in_session(&mut self.sessions, command, self.time_ms, || {
             permitted?;
             self.logs.tail(log).ok_or(AppendRejection::NoSuchLog(log))?;
+            if let Some(guard) = guard {
+                if self.logs.get(guard.log).map(|state| state.fence) != Some(guard.token) {
+                    return Err(AppendRejection::Producer(ProducerRejection::GuardFailed));
+                }
+                if let Some(batch) = producer.filter(|_| guard.checks_first_sequence) {
+                    self.producers.check_first_sequence(log, batch)?;
+                }
+            }
             let mut append = || {
                 is_new = true;
                 self.logs.append(now, log, conditions, records, block)

@@ -8,7 +8,7 @@ use loggos_base::sectors::value_bytes_max;
 use loggos_base::{BlockPool, ClusterId, GroupId, NodeId};
 use loggos_log::{Identity, LogOptions, Reachability};
 use loggos_paxos::{Config, ConfigError};
-use loggos_protocol::ProducerBatch;
+use loggos_protocol::{FenceGuard, ProducerBatch};
 use loggos_state::{
     BATCH_HEADER_SIZE, LOGS_MAX, Relocation, STATE_HASH_INTERVAL, SessionLimits, command_size_max,
 };
@@ -146,9 +146,10 @@ impl NodeOptions {
     }
 
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
-        // The largest record must also fit when it is relocated, or has a producer.
-        let block_bytes =
-            self.append_bytes_max + Relocation::OVERHEAD_BYTES.max(ProducerBatch::ENCODED_SIZE);
+        // The largest record must also fit when it is relocated, or has a guard and a producer.
+        let block_bytes = self.append_bytes_max
+            + Relocation::OVERHEAD_BYTES
+                .max(FenceGuard::ENCODED_SIZE + ProducerBatch::ENCODED_SIZE);
         let needed = BATCH_HEADER_SIZE + command_size_max(block_bytes);
         if self.append_bytes_max > APPEND_BYTES_MAX || needed > self.value_bytes_max() {
             return Err(ConfigError::Range("append_bytes_max must fit an entry of the log"));

@@ -9,8 +9,8 @@ use std::borrow::Cow;
 use loggos_base::limits::APPEND_RECORDS_MAX;
 use loggos_base::records::{CompressedBlock, CompressionError, RecordsError, check_record_block};
 use loggos_base::{LogId, NodeId, SessionId};
-use loggos_protocol::ProducerBatch;
 use loggos_protocol::tier::URL_IN_USE;
+use loggos_protocol::{FenceGuard, ProducerBatch};
 use loggos_state::{
     AppendRejection, Command, CommandOutcome, PositionRange, StateMachine, TierOutcome,
     TokenOutcome,
@@ -35,13 +35,17 @@ pub(super) fn check_append(append: &Command<'_>, bytes_max: usize) -> Result<(),
     check_size(append.block.len(), bytes_max)
 }
 
-/// Checks an append that may have a producer, or be compressed.
+/// Checks an append that may have a guard or a producer, or be compressed.
 pub(super) fn check_append_with_header(
     node: &Node,
     limits: &ServerLimits,
     append: &Command<'_>,
 ) -> Result<(), RequestError> {
-    let (producer, block) = ProducerBatch::split(append.block);
+    let (guard, block) = FenceGuard::split(append.block);
+    if guard.is_some() {
+        check_level(node, "a guarded append", limits.guards_feature_level)?;
+    }
+    let (producer, block) = ProducerBatch::split(block);
     if let Some(batch) = producer {
         check_level(node, "an idempotent producer", limits.producers_feature_level)?;
         if batch.first_sequence > ProducerBatch::SEQUENCE_MAX {

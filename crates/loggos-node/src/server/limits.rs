@@ -29,6 +29,8 @@ pub struct ServerLimits {
     pub compression_feature_level: u16,
     /// The same for the batches of idempotent producers.
     pub producers_feature_level: u16,
+    /// The same for guarded appends.
+    pub guards_feature_level: u16,
 }
 
 impl Default for ServerLimits {
@@ -43,6 +45,7 @@ impl Default for ServerLimits {
             extended_keys_feature_level: loggos_protocol::kv::EXTENDED_FEATURE_LEVEL,
             compression_feature_level: loggos_protocol::Compression::FEATURE_LEVEL,
             producers_feature_level: loggos_protocol::ProducerBatch::FEATURE_LEVEL,
+            guards_feature_level: loggos_protocol::FenceGuard::FEATURE_LEVEL,
         }
     }
 }

@@ -1,10 +1,13 @@
 //! Producers' batches, applied as slots. Every slot also goes through a sliced checkpoint.
 
-use ProducerRejection::{AlreadyAppended, SequenceGap, StaleEpoch, TooManyProducers};
+use ProducerRejection::{
+    AlreadyAppended, GuardFailed, SequenceGap, StaleEpoch, TooManyProducers, UnknownProducer,
+};
 use loggos_base::{
     AppendConditions, BlockPool, FenceToken, LogConfig, Position, Sequence, SessionConfig,
     SessionId,
 };
+use loggos_protocol::FenceGuard;
 
 use super::*;
 use crate::{
@@ -20,6 +23,7 @@ struct Fixture {
     log: LogId,
     producer: u64,
     epoch: u16,
+    guard: Option<FenceGuard>,
     conditions: AppendConditions,
 }
 
@@ -49,7 +53,8 @@ impl Fixture {
 
     fn send(&mut self, first_sequence: u32, records: u32) -> Result<u64, AppendRejection> {
         let batch = ProducerBatch { producer: self.producer, epoch: self.epoch, first_sequence };
-        let block = [&batch.encode()[..], &vec![0; 4 * records as usize]].concat();
+        let guard = Vec::from_iter(self.guard.iter().flat_map(FenceGuard::encode));
+        let block = [&guard, &batch.encode()[..], &vec![0; 4 * records as usize]].concat();
         let append = Command::append(self.log, records, &block);
         match self.apply(&[Command { conditions: self.conditions, ..append }]) {
             CommandOutcome::Appended(range) if range.records == records => Ok(range.first.0),
@@ -165,4 +170,25 @@ fn deleted_log_frees_its_producers_in_bounded_steps() {
         assert_eq!((log.send(0, 1), log.rows()), (Err(AppendRejection::NoSuchLog(LogId(1))), rows));
         log.time_ms += 1;
     }
+}
+
+#[test]
+fn guard_requires_the_fence_of_another_log_and_a_first_sequence_of_zero() {
+    let (mut log, mut guard) = (Fixture::default(), FenceGuard::new(LogId(1), FenceToken(4)));
+    guard.checks_first_sequence = true;
+    log.guard = Some(guard);
+    assert_eq!(log.send(0, 2), rejected(GuardFailed), "the log does not exist");
+    log.change(CommandKind::CreateLog, &LogConfig::named("guard").encode());
+    for (token, first_sequence, result, rows) in [
+        (3, 0, rejected(GuardFailed), 0),
+        (4, 2, rejected(UnknownProducer), 0),
+        (4, 0, Ok(0), 1),
+        (4, 2, Ok(2), 1),
+        (5, 4, rejected(GuardFailed), 1),
+    ] {
+        let conditions = AppendConditions { fence: Some(FenceToken(token)), ..Default::default() };
+        log.apply(&[Command { conditions, ..Command::append(guard.log, 0, &[]) }]);
+        assert_eq!((log.send(first_sequence, 2), log.rows()), (result, rows));
+    }
+    assert_eq!(log.machine.logs().get(LogId(0)).unwrap().bytes, 4 * 4, "without headers");
 }

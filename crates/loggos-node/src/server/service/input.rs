@@ -9,7 +9,7 @@
 use loggos_base::limits::{KIB, LARGE_APPEND_BYTES_MAX};
 use loggos_base::{GroupId, NodeId, Quota};
 use loggos_io::{Channel, ConnId, Io, Net, Source};
-use loggos_protocol::{ProducerBatch, decode_routed_hello};
+use loggos_protocol::{FenceGuard, ProducerBatch, decode_routed_hello};
 
 use super::Server;
 use crate::server::accounts::Principal;
@@ -24,7 +24,8 @@ use crate::wire::{
 /// The input that one principal has decoded in its turn, while others wait.
 const QUANTUM_BYTES: usize = 64 * KIB;
 /// The largest payload of a request, in bytes.
-const CLIENT_PAYLOAD_MAX: usize = LARGE_APPEND_BYTES_MAX + ProducerBatch::ENCODED_SIZE;
+const CLIENT_PAYLOAD_MAX: usize =
+    LARGE_APPEND_BYTES_MAX + FenceGuard::ENCODED_SIZE + ProducerBatch::ENCODED_SIZE;
 
 /// The result of a handshake.
 enum HandshakeOutcome {
