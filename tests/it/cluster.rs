@@ -1,7 +1,9 @@
 //! Clusters in ordinary operation: members, leaders, sessions, and the life of the log.
 
 mod admission;
+mod call_order;
 mod certificate_tokens;
+mod client_ids;
 mod compaction;
 mod compression;
 mod conditions;

@@ -20,11 +20,16 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use loggos_protocol::{
-    AppendConditions, ErrorCode, FenceToken, LogId, Position, ProducerBatch, ProducerRejection,
-    Response, Sequence, SessionConfig, SessionId,
+    AppendConditions, ErrorCode, FenceToken, LogId, Position, ProducerRejection, Response,
+    Sequence, SessionConfig, SessionId,
 };
 
+use crate::block_headers::BlockHeaders;
 use crate::error::AppendError;
+
+/// The distance between the nonces of a client's sessions: 2^128 divided by the golden ratio. Its
+/// multiples are spread evenly, so clients with neighbouring nonces never meet.
+const NONCE_STEP: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
 /// An append, as requested by its caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,10 +132,10 @@ struct Entry<T> {
     /// `None`: the caller has given up.
     tag: Option<T>,
     ask: AppendRequest,
-    producer: Option<ProducerBatch>,
+    headers: BlockHeaders,
     /// Why it is a void now.
     void: Option<AppendError>,
-    /// It has become a void, or lost its producer, since it was last sent.
+    /// It has become a void, or lost its headers, since it was last sent.
     has_changed: bool,
     /// Tries of which no answer says that they had no effect, those in flight included.
     open_tries: u32,
@@ -157,9 +162,9 @@ pub struct AppendQueue<T> {
 
 impl<T> AppendQueue<T> {
     /// Creates an empty queue, which opens a session once it has something to send. At most
-    /// `config.window` appends are pending at a time. Session nonces count up from the nonce in
-    /// `config`, which the caller should choose at random so that clients do not collide. If it is
-    /// 0, sessions have no nonce.
+    /// `config.window` appends are pending at a time. Session nonces derive from the nonce in
+    /// `config`. Draw it at random for each queue: two queues with the same nonce would share a
+    /// session, and lose appends. If it is 0, sessions have no nonce.
     pub fn new(config: SessionConfig) -> AppendQueue<T> {
         AppendQueue {
             config,
@@ -200,17 +205,12 @@ impl<T> AppendQueue<T> {
     /// # Panics
     /// If the queue is full. Check [`AppendQueue::has_room`] first.
     pub fn push(&mut self, tag: T, ask: AppendRequest) {
-        self.push_batch(tag, ask, None);
+        self.push_batch(tag, ask, BlockHeaders::NONE);
     }
 
     /// As [`AppendQueue::push`], for an append that may be a producer's batch.
     #[inline]
-    pub(crate) fn push_batch(
-        &mut self,
-        tag: T,
-        ask: AppendRequest,
-        producer: Option<ProducerBatch>,
-    ) {
+    pub(crate) fn push_batch(&mut self, tag: T, ask: AppendRequest, headers: BlockHeaders) {
         assert!(self.has_room(), "the session's window is kept");
         let sequence = self.next_sequence;
         self.next_sequence = sequence.next();
@@ -218,7 +218,7 @@ impl<T> AppendQueue<T> {
             sequence,
             tag: Some(tag),
             ask,
-            producer,
+            headers,
             void: None,
             has_changed: false,
             open_tries: 0,
@@ -269,10 +269,10 @@ impl<T> AppendQueue<T> {
         Some(ToSend::Append { log, conditions, records, block: block.clone() })
     }
 
-    /// The producer's header to send with the append of this number.
+    /// The headers to send with the append of this number.
     #[cfg(feature = "tokio")]
-    pub(crate) fn producer_of(&self, sequence: Sequence) -> Option<ProducerBatch> {
-        self.entries[self.position_of(sequence)?].producer
+    pub(crate) fn headers_of(&self, sequence: Sequence) -> BlockHeaders {
+        self.position_of(sequence).map_or(BlockHeaders::NONE, |at| self.entries[at].headers)
     }
 
     /// Handles the result of opening a session. After `None`, rewind and try again.
@@ -284,7 +284,7 @@ impl<T> AppendQueue<T> {
                 // A session that has ended is not found again under its nonce.
                 self.nonce = match self.config.nonce {
                     0 => 0,
-                    _ => self.nonce.wrapping_add(1).max(1),
+                    _ => self.nonce.wrapping_add(NONCE_STEP).max(1),
                 };
             }
             None => {
@@ -367,7 +367,7 @@ impl<T> AppendQueue<T> {
             ErrorCode::NoSuchLog | ErrorCode::Denied => {
                 self.end_refused(at, AppendError::Rejected { code, text: text.to_owned() })
             }
-            _ if entry.producer.is_some()
+            _ if entry.headers != BlockHeaders::NONE
                 && ProducerRejection::of_failure(code, detail).is_some() =>
             {
                 self.end_refused(at, AppendError::Rejected { code, text: text.to_owned() })
@@ -383,8 +383,11 @@ impl<T> AppendQueue<T> {
                 if entry.void.is_some() && entry.inflight > 0 {
                     return Verdict::Ignored;
                 }
-                // If a void is rejected for its producer's header, it is sent again without.
-                if entry.void.is_some() && !entry.has_changed && entry.producer.take().is_none() {
+                // If a void is rejected for its headers, it is sent again without.
+                if entry.void.is_some()
+                    && !entry.has_changed
+                    && std::mem::take(&mut entry.headers) == BlockHeaders::NONE
+                {
                     // Not even a void is taken: the session cannot go on with this number.
                     let why = entry.void.take().expect("looked at above");
                     return self.end(at, Err(why));
@@ -514,9 +517,32 @@ impl<T> AppendQueue<T> {
     /// been sent, a void consumes its sequence number so that later appends can proceed.
     pub fn give_up_oldest(&mut self) -> Option<(T, bool)> {
         let at = self.entries.iter().position(|entry| entry.tag.is_some())?;
+        self.give_up(at)
+    }
+
+    /// Abandons the appends for which `is_wanted` returns false. It may also remove records from a
+    /// request, which it gets only if no earlier try can have an effect.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn retain(
+        &mut self,
+        mut is_wanted: impl FnMut(&mut T, Option<&mut AppendRequest>) -> bool,
+    ) {
+        for at in (0..self.entries.len()).rev() {
+            let Entry { tag: Some(tag), ask, open_tries, void: None, .. } = &mut self.entries[at]
+            else {
+                continue;
+            };
+            if !is_wanted(tag, (*open_tries == 0).then_some(ask)) {
+                self.give_up(at);
+            }
+        }
+    }
+
+    fn give_up(&mut self, at: usize) -> Option<(T, bool)> {
         let tag = self.entries[at].tag.take()?;
         let no_effect = self.entries[at].open_tries == 0;
-        let is_first_batch = self.entries[at].producer.is_some_and(|of| of.first_sequence == 0);
+        let is_first_batch =
+            self.entries[at].headers.producer.is_some_and(|of| of.first_sequence == 0);
         if is_first_batch || self.entries.range(at..).any(|entry| entry.sent) {
             // A number that has been seen must be used up, and a new producer must be announced.
             if self.entries[at].void.is_none() {
@@ -537,6 +563,8 @@ impl<T> AppendQueue<T> {
 
 #[cfg(test)]
 mod tests {
+    use loggos_protocol::ProducerBatch;
+
     use super::*;
 
     const CONFIG: SessionConfig = SessionConfig { timeout_ms: 10_000, window: 8, nonce: 0 };
@@ -665,20 +693,23 @@ mod tests {
         queue.on_session(Some(S));
         sent(&mut queue);
         queue.on_answer(S, Sequence(1), failed(ErrorCode::SessionExpired));
-        let next = SessionConfig { nonce: 41, ..CONFIG };
+        let next = SessionConfig { nonce: 40 + NONCE_STEP, ..CONFIG };
         assert_eq!(queue.next_to_send(), Some(ToSend::OpenSession(next)));
     }
 
     #[test]
     fn producer_is_announced_even_if_its_first_batch_never_left() {
         let mut queue = AppendQueue::new(CONFIG);
-        let batch = |first_sequence| Some(ProducerBatch { producer: 9, epoch: 0, first_sequence });
+        let batch = |first_sequence| BlockHeaders {
+            guard: None,
+            producer: Some(ProducerBatch { producer: 9, epoch: 0, first_sequence }),
+        };
         (0..3).for_each(|tag| queue.push_batch(tag, ask(tag), batch(tag.into())));
         (0..2).for_each(|tag| assert_eq!(queue.give_up_oldest(), Some((tag, true))));
         queue.next_to_send();
         queue.on_session(Some(S));
         assert_eq!(sent(&mut queue), [(1, None), (2, Some(2))]);
-        assert_eq!(queue.entries[0].producer, batch(0));
+        assert_eq!(queue.entries[0].headers, batch(0));
     }
 
     #[test]

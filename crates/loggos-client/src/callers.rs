@@ -7,9 +7,10 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use loggos_protocol::{Position, ProducerBatch};
+use loggos_protocol::Position;
 
 use crate::appends::{AppendQueue, AppendRequest};
+use crate::block_headers::BlockHeaders;
 use crate::error::{AppendError, ProduceError};
 use crate::runs::{AppendShape, Run, RunPlanner};
 
@@ -17,7 +18,8 @@ use crate::runs::{AppendShape, Run, RunPlanner};
 pub(crate) type AppendResult = Result<Position, ProduceError>;
 
 /// An append that has its place in its client's order. Resolves to the position of its first
-/// record. The append proceeds whether or not this future is polled or dropped.
+/// record. The append proceeds whether or not this future is polled or dropped, unless the
+/// client [withdraws cancelled appends](crate::Client::withdraw_cancelled_appends).
 #[derive(Debug)]
 #[must_use = "the append may fail"]
 pub struct QueuedAppend(pub(crate) oneshot::Receiver<AppendResult>);
@@ -46,7 +48,7 @@ impl Future for QueuedAppend {
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) ask: AppendRequest,
-    pub(crate) producer: Option<ProducerBatch>,
+    pub(crate) headers: BlockHeaders,
     pub(crate) deadline: Instant,
     pub(crate) reply: oneshot::Sender<AppendResult>,
 }
@@ -55,7 +57,7 @@ impl Job {
     fn shape(&self) -> AppendShape {
         let AppendRequest { log, if_tail, fence, records, ref block } = self.ask;
         // A producer's batch has a condition of its own. Like an empty append, it joins no run.
-        let block = if self.producer.is_some() { &[][..] } else { block };
+        let block = if self.headers.producer.is_some() { &[][..] } else { block };
         AppendShape::new(log, if_tail, fence, block).expecting(records)
     }
 }
@@ -85,7 +87,9 @@ impl Callers {
         planner: &RunPlanner,
     ) -> Option<(Callers, AppendRequest)> {
         let mut run = planner.begin(backlog.front()?.shape());
-        let count = 1 + backlog.iter().skip(1).take_while(|job| run.try_add(job.shape())).count();
+        let guard = backlog[0].headers.guard;
+        let joins = |job: &&Job| job.headers.guard == guard && run.try_add(job.shape());
+        let count = 1 + backlog.iter().skip(1).take_while(joins).count();
         let mut request = backlog[0].ask.clone();
         if count > 1 {
             let mut block = Vec::with_capacity(run.bytes());
@@ -110,6 +114,28 @@ impl Callers {
     /// When the first of them times out.
     pub(crate) fn deadline(&self) -> Instant {
         self.waiting[0].deadline
+    }
+
+    /// Returns whether any caller still waits. If so, and the run's `request` may be changed, the
+    /// records of the other callers are removed from it.
+    pub(crate) fn withdraw_cancelled(&mut self, request: Option<&mut AppendRequest>) -> bool {
+        // Another thread may cancel a call at any time, so each one is looked at only once.
+        let waits = Vec::from_iter(self.waiting.iter().map(|caller| !caller.reply.is_closed()));
+        let is_wanted = waits.contains(&true);
+        if let Some(request) = request.filter(|_| is_wanted && waits.contains(&false)) {
+            let (mut rest, mut block) = (request.block.slice(self.abandoned_bytes..), Vec::new());
+            for (caller, waits) in std::mem::take(&mut self.waiting).into_iter().zip(waits) {
+                let records = rest.split_to(caller.bytes);
+                if waits {
+                    block.extend_from_slice(&records);
+                    self.waiting.push_back(caller);
+                }
+            }
+            request.block = block.into();
+            request.records = self.waiting.iter().map(|caller| caller.records).sum();
+            (self.abandoned_records, self.abandoned_bytes) = (0, 0);
+        }
+        is_wanted
     }
 
     /// Gives every caller its part of the run's result.
@@ -169,7 +195,7 @@ mod tests {
             let (reply, answer) = oneshot::channel();
             let (records, block) = (letters.len() as u32, block(letters).into());
             let ask = AppendRequest { log: LogId(0), if_tail: None, fence: None, records, block };
-            (Job { ask, producer: None, deadline: Instant::now(), reply }, answer)
+            (Job { ask, headers: BlockHeaders::NONE, deadline: Instant::now(), reply }, answer)
         };
         let (mut backlog, answers) = ["ab", "c", "de"].into_iter().map(job).unzip();
         let mut planner = RunPlanner::default();
@@ -229,6 +255,19 @@ mod tests {
         expect_sent(&mut queue, "de");
         answer(&mut queue, AppendReply::Appended { first: Position(10), records: 2 });
         assert_eq!(positions(answers), [None, None, Some(10)]);
+    }
+
+    #[test]
+    fn cancelled_records_leave_a_run_only_if_it_cannot_have_landed() {
+        let (mut queue, mut answers) = sent_run();
+        drop(answers.remove(1));
+        answer(&mut queue, AppendReply::Failed { code: ErrorCode::NotLeader, detail: 0, text: "" });
+        for expected in ["abde", "abde", ""] {
+            queue.retain(Callers::withdraw_cancelled);
+            expect_sent(&mut queue, expected);
+            queue.on_connection_lost();
+            answers.pop();
+        }
     }
 
     #[test]

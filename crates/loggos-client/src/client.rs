@@ -1,29 +1,31 @@
 //! The public interface of the async client.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use loggos_protocol::{
-    APPEND_RECORDS_MAX, AppendConditions, ClusterDigest, ClusterId, Compression, ErrorCode,
-    FenceToken, GROUPS_MAX, GroupId, LARGE_APPEND_BYTES_MAX, LogConfig, LogId, LogStatus, NodeId,
-    NodeStatus, Position, ProducerBatch, RECORD_BYTES_MAX, ReadLevel, Retention, SessionConfig,
+    APPEND_RECORDS_MAX, ClusterDigest, ClusterId, Compression, ErrorCode, FenceGuard, FenceToken,
+    GROUPS_MAX, GroupId, LARGE_APPEND_BYTES_MAX, LogConfig, LogId, LogStatus, NodeId, NodeStatus,
+    Position, ProducerBatch, RECORD_BYTES_MAX, ReadLevel, Retention, SessionConfig,
     push_record_parts,
 };
 
 use crate::addresses::AddressBook;
 use crate::appends::AppendRequest;
+use crate::block_headers::BlockHeaders;
 use crate::callers::{Job, QueuedAppend};
 use crate::connection::{ReadRequest, SubmitError, block_size};
 use crate::driver::{Driver, SESSION_CLOSE_MAX};
 use crate::error::{AppendError, ClientError, ProduceError, ReadError};
 use crate::find_time::find_time;
 use crate::follower::Follower;
+use crate::inbox;
 use crate::link::{Backoff, Link};
 use crate::member_status::{ask_status, member_status};
 use crate::new_record::AsRecord;
@@ -31,6 +33,7 @@ use crate::options::{AppendOptions, ClientOptions, ReadOptions};
 use crate::records::RecordBatch;
 use crate::sequences::Shared;
 use crate::session::{NoAnswer, Operation, Reply, Session};
+use crate::sessionless::SessionlessDriver;
 use crate::transport::Destination;
 
 /// Appends handed to the driver and not yet numbered; more wait.
@@ -60,6 +63,7 @@ struct Inner {
     seeds: AtomicU64,
     keys: Shared,
     compression: watch::Sender<Compression>,
+    withdraws_cancelled: Arc<AtomicBool>,
 }
 
 /// What leads to one group: a connection, and a session for its appends.
@@ -68,12 +72,14 @@ struct GroupEnd {
     link: Arc<Link>,
     /// The driver, which is started by the first append.
     driver: OnceLock<DriverEnd>,
+    /// The same for appends without a session.
+    sessionless: OnceLock<inbox::Sender<Job>>,
 }
 
 /// The way to a driver, and what tells that it has ended.
 #[derive(Debug)]
 struct DriverEnd {
-    jobs: mpsc::Sender<Job>,
+    jobs: inbox::Sender<Job>,
     task: JoinHandle<()>,
 }
 
@@ -90,7 +96,7 @@ impl Inner {
             let compression = self.compression.subscribe();
             let destination = Destination { transport, cluster, group, token, compression };
             let link = Arc::new(Link::new(addresses, options, destination, self.seed()));
-            GroupEnd { link, driver: OnceLock::new() }
+            GroupEnd { link, driver: OnceLock::new(), sessionless: OnceLock::new() }
         })
     }
 }
@@ -99,6 +105,9 @@ impl Inner {
 /// one connection and one session per group. Calls run concurrently and are pipelined. Appends to
 /// the logs of one group take effect in call order. Appends that are queued at the same time are
 /// merged into one request where possible, so there is no need to batch them by hand.
+///
+/// A call begins when its future is first polled. `join_all` and `buffered` start futures in order,
+/// but spawned tasks and the branches of an unbiased `select!` start in any order.
 ///
 /// Requires a `tokio` runtime with I/O and time enabled. Any call may be cancelled by dropping its
 /// future; a cancelled append has an unknown outcome.
@@ -141,16 +150,18 @@ impl Client {
         if targets.is_empty() {
             return Err(ClientError::Options("at least one target is needed"));
         }
-        let nonce = options.session_nonce();
+        let nonce = options.transport.draw_client_nonce().max(1);
+        let seed = options.client_id.unwrap_or(nonce) as u64;
         let inner = Inner {
             nonce,
             addresses: AddressBook::new(targets),
             options,
             groups: (0..GROUPS_MAX).map(|_| OnceLock::new()).collect(),
             group_count: OnceLock::new(),
-            seeds: AtomicU64::new((nonce as u64).rotate_left(32)),
+            seeds: AtomicU64::new(seed.rotate_left(32)),
             keys: Shared::new(nonce),
             compression: watch::Sender::default(),
+            withdraws_cancelled: Arc::default(),
         };
         let client = Client { inner: Arc::new(inner), log: LogId(0) };
         client.group_count().await?;
@@ -306,19 +317,15 @@ impl Client {
         let count = records.len() as u32;
         let AppendOptions { if_tail, fence } = options;
         let ask = AppendRequest { log: self.log, if_tail, fence, records: count, block };
-        let first = if self.inner.options.exactly_once {
-            self.append_once(ask).await?
-        } else {
-            self.append_without_session(ask).await?
-        };
-        Ok(Appended { first, count })
+        Ok(Appended { first: self.submit(ask).await?, count })
     }
 
     /// Queues an append of the `records` records in `block`, which is encoded with
     /// [`loggos_protocol::push_record_parts`] and validated by the leader. Returns as soon as the
     /// append has its place in the client's order; await the result for its position. The queue is
     /// limited by count, so the caller should limit its bytes. These appends always use the
-    /// client's session, whatever [`ClientOptions::exactly_once`] says.
+    /// client's session, whatever [`ClientOptions::exactly_once`] says, so they are not ordered
+    /// with appends that have no session.
     ///
     /// With a `producer`, the batch takes effect once even if another client sends it again. Call
     /// [`Client::enable_producers`] first. A repetition of one of the producer's last five batches
@@ -331,12 +338,53 @@ impl Client {
         options: AppendOptions,
         producer: Option<ProducerBatch>,
     ) -> QueuedAppend {
+        self.queue_with_headers(block, records, options, BlockHeaders { guard: None, producer })
+            .await
+    }
+
+    /// Like [`Client::queue_block`], but fails with [`ProduceError::GuardFailed`] unless the `guard`
+    /// holds when the append is applied. The cluster needs [`FenceGuard::FEATURE_LEVEL`].
+    pub async fn queue_guarded_block(
+        &self,
+        block: Bytes,
+        records: u32,
+        options: AppendOptions,
+        producer: Option<ProducerBatch>,
+        guard: FenceGuard,
+    ) -> QueuedAppend {
+        if guard.log.group() != self.log.group() {
+            let text = "a guard must name a log of the same group".to_owned();
+            return QueuedAppend::failed(AppendError::Rejected {
+                code: ErrorCode::BadRequest,
+                text,
+            });
+        }
+        let headers = BlockHeaders { guard: Some(guard), producer };
+        self.queue_with_headers(block, records, options, headers).await
+    }
+
+    async fn queue_with_headers(
+        &self,
+        block: Bytes,
+        records: u32,
+        options: AppendOptions,
+        headers: BlockHeaders,
+    ) -> QueuedAppend {
         if let Err(error) = check_record_count(records as usize).and(check_block_size(block.len()))
         {
             return QueuedAppend::failed(AppendError::Invalid(error));
         }
         let AppendOptions { if_tail, fence } = options;
-        self.queue(AppendRequest { log: self.log, if_tail, fence, records, block }, producer).await
+        let ask = AppendRequest { log: self.log, if_tail, fence, records, block };
+        self.queue(self.driver(), ask, headers).await
+    }
+
+    /// Makes this client and all its handles stop sending and retrying an append once its future or
+    /// its [`QueuedAppend`] is dropped. Use this in a proxy, whose own client may have timed out and
+    /// written newer records elsewhere. The outcome remains unknown: an attempt may already be on
+    /// its way, or share a request with appends that must be retried.
+    pub fn withdraw_cancelled_appends(&self) {
+        self.inner.withdraws_cancelled.store(true, Ordering::Relaxed);
     }
 
     /// Raises the cluster's feature level to [`ProducerBatch::FEATURE_LEVEL`] if it is lower, which
@@ -372,65 +420,50 @@ impl Client {
         let fence = Some(token);
         let ask =
             AppendRequest { log: self.log, if_tail: None, fence, records: 0, block: Bytes::new() };
-        if self.inner.options.exactly_once {
-            self.append_once(ask).await
-        } else {
-            self.append_without_session(ask).await
-        }
+        self.submit(ask).await
     }
 
-    /// In the client's session, by its driver.
-    async fn append_once(&self, ask: AppendRequest) -> Result<Position, AppendError> {
-        self.queue(ask, None).await.await.map_err(|error| match error {
+    async fn submit(&self, ask: AppendRequest) -> Result<Position, AppendError> {
+        let jobs =
+            if self.inner.options.exactly_once { self.driver() } else { self.sessionless_driver() };
+        self.queue(jobs, ask, BlockHeaders::NONE).await.await.map_err(|error| match error {
             ProduceError::Append(error) => error,
             other => AppendError::Rejected { code: ErrorCode::BadRequest, text: other.to_string() },
         })
     }
 
-    /// Hands an append to the driver, which the first one starts.
-    async fn queue(&self, ask: AppendRequest, producer: Option<ProducerBatch>) -> QueuedAppend {
-        let link = self.link();
-        let driver = self.end().driver.get_or_init(|| {
-            let (jobs, receiver) = mpsc::channel(JOBS_MAX);
-            let seed = self.inner.seed();
+    fn driver(&self) -> &inbox::Sender<Job> {
+        let start = || {
+            let (link, (jobs, receiver)) = (self.link().clone(), inbox::channel(JOBS_MAX));
             let config = SessionConfig { nonce: self.inner.nonce, ..link.options.session_config() };
-            let task = tokio::spawn(Driver::new(link.clone(), receiver, config, seed).run());
-            DriverEnd { jobs, task }
-        });
-        let jobs = &driver.jobs;
-        let (reply, answer) = oneshot::channel();
-        let deadline = self.deadline();
-        let why =
-            match timeout_at(deadline, jobs.send(Job { ask, producer, deadline, reply })).await {
-                Ok(Ok(())) => return QueuedAppend(answer),
-                Ok(Err(_)) => "the client's event loop has exited".to_owned(),
-                Err(_) => "too many queued appends".to_owned(),
-            };
-        QueuedAppend::failed(AppendError::Unavailable(ClientError::Unavailable { why }))
+            let withdraws = self.inner.withdraws_cancelled.clone();
+            let driver = Driver::new(link, receiver, config, self.inner.seed(), withdraws);
+            DriverEnd { jobs, task: tokio::spawn(driver.run()) }
+        };
+        &self.end().driver.get_or_init(start).jobs
     }
 
-    /// Without a session: sent again only where the try before certainly had no effect.
-    async fn append_without_session(&self, ask: AppendRequest) -> Result<Position, AppendError> {
-        let AppendRequest { log, if_tail, fence, records, block } = ask;
-        let conditions = AppendConditions { if_tail, fence, ..AppendConditions::default() };
-        let operation = Operation::Append { log, conditions, producer: None, records, block };
-        match self.perform(&operation, self.deadline()).await {
-            Ok((Reply::Appended { first, .. }, _)) => Ok(first),
-            Ok((Reply::Invalid(error), _)) => Err(AppendError::Invalid(error)),
-            Ok((Reply::Failed { code: ErrorCode::TailMoved, detail, .. }, _)) => {
-                Err(AppendError::TailMoved { tail: Position(detail) })
-            }
-            Ok((Reply::Failed { code: ErrorCode::Fenced, detail, .. }, _)) => {
-                Err(AppendError::Fenced { token: FenceToken(detail) })
-            }
-            Ok((Reply::Failed { code, text, .. }, _)) if code.append_had_no_effect() => {
-                Err(AppendError::Rejected { code, text })
-            }
-            Ok((Reply::Failed { text, .. }, _)) => Err(AppendError::OutcomeUnknown { why: text }),
-            Ok((answer, _)) => Err(AppendError::OutcomeUnknown { why: format!("{answer:?}") }),
-            Err(Failure::NoEffect(error)) => Err(AppendError::Unavailable(error)),
-            Err(Failure::Unknown(why)) => Err(AppendError::OutcomeUnknown { why }),
-        }
+    fn sessionless_driver(&self) -> &inbox::Sender<Job> {
+        self.end().sessionless.get_or_init(|| {
+            let (link, (jobs, receiver)) = (self.link().clone(), inbox::channel(JOBS_MAX));
+            tokio::spawn(SessionlessDriver::new(link, receiver, self.inner.seed()).run());
+            jobs
+        })
+    }
+
+    /// Gives an append its place in the client's order. Callers must not await anything before.
+    async fn queue(
+        &self,
+        jobs: &inbox::Sender<Job>,
+        ask: AppendRequest,
+        headers: BlockHeaders,
+    ) -> QueuedAppend {
+        let (deadline, (reply, answer)) = (self.deadline(), oneshot::channel());
+        let why = match jobs.send(Job { ask, headers, deadline, reply }, deadline).await {
+            Ok(()) => return QueuedAppend(answer),
+            Err(error) => error.to_string(),
+        };
+        QueuedAppend::failed(AppendError::Unavailable(ClientError::Unavailable { why }))
     }
 
     /// Creates a log unless one with that name exists, and returns its id.
@@ -836,7 +869,7 @@ impl Client {
                     if lost.sent && operation.has_effect() {
                         *doubt = Some(lost.why.clone());
                     }
-                    self.after_loss(&session, operation, lost).await?;
+                    self.after_loss(&session, lost)?;
                     if timeout_at(deadline, sleep(backoff.next())).await.is_err() {
                         let why = format!("{}: timed out", session.target);
                         return Err(Failure::NoEffect(ClientError::Unavailable { why }));
@@ -847,19 +880,12 @@ impl Client {
     }
 
     /// `Ok` when the operation may be tried again.
-    async fn after_loss(
-        &self,
-        session: &Arc<Session>,
-        operation: &Operation,
-        lost: NoAnswer,
-    ) -> Result<(), Failure> {
+    fn after_loss(&self, session: &Arc<Session>, lost: NoAnswer) -> Result<(), Failure> {
         if lost.timed_out && lost.sent {
             // It takes requests and does not answer: the next call tries another node.
             self.link().move_from(session, None);
         }
-        let is_append = operation.is_append();
         match lost {
-            NoAnswer { sent: true, why, .. } if is_append => Err(Failure::Unknown(why)),
             NoAnswer { timed_out: true, why, .. } => {
                 Err(Failure::NoEffect(ClientError::Unavailable { why }))
             }
@@ -887,9 +913,7 @@ fn may_retry(operation: &Operation, code: ErrorCode) -> bool {
     if matches!(operation, Operation::Lead { .. }) {
         return code == ErrorCode::NotLeader;
     }
-    let is_append = operation.is_append();
-    let without_harm = matches!(code, ErrorCode::Corrupted | ErrorCode::OutcomeUnknown);
-    code.is_retryable() || (!is_append && without_harm)
+    code.is_retryable() || matches!(code, ErrorCode::Corrupted | ErrorCode::OutcomeUnknown)
 }
 
 pub(crate) fn bad_answer(target: String, answer: &Reply) -> ClientError {

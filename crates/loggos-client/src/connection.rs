@@ -22,6 +22,7 @@ use loggos_protocol::{
     push_compressed, push_compressed_batch, push_record_parts,
 };
 
+use crate::block_headers::BlockHeaders;
 use crate::inflight::{Expected, Slab};
 use crate::new_record::AsRecord;
 use crate::reused_buffer::{ReusedBuffer, SpareBuffer};
@@ -288,9 +289,16 @@ impl<T> ClientConnection<T> {
             Ok(size) => size,
             Err(error) => return Err((tag, error)),
         };
-        self.append_with(tag, log, (conditions, None), records.len(), block_size, |out| {
-            records.iter().for_each(|record| push_record_parts(out, &record.as_record()));
-        })
+        self.append_with(
+            tag,
+            log,
+            (conditions, &BlockHeaders::NONE),
+            records.len(),
+            block_size,
+            |out| {
+                records.iter().for_each(|record| push_record_parts(out, &record.as_record()));
+            },
+        )
     }
 
     /// Submits an append of the `records` records encoded in `block` (`loggos_protocol::Records`).
@@ -306,9 +314,16 @@ impl<T> ClientConnection<T> {
         records: u32,
         block: &[u8],
     ) -> Result<RequestId, (T, SubmitError)> {
-        self.append_with(tag, log, (conditions, None), records as usize, block.len(), |out| {
-            out.extend_from_slice(block);
-        })
+        self.append_with(
+            tag,
+            log,
+            (conditions, &BlockHeaders::NONE),
+            records as usize,
+            block.len(),
+            |out| {
+                out.extend_from_slice(block);
+            },
+        )
     }
 
     /// Like [`ClientConnection::append_block`], for a batch of an idempotent producer. Check a
@@ -325,8 +340,19 @@ impl<T> ClientConnection<T> {
         records: u32,
         block: &[u8],
     ) -> Result<RequestId, (T, SubmitError)> {
+        let headers = BlockHeaders { guard: None, producer: Some(producer) };
+        self.append_with_headers(tag, log, (conditions, &headers), records, block)
+    }
+
+    pub(crate) fn append_with_headers(
+        &mut self,
+        tag: T,
+        log: LogId,
+        conditions: (AppendConditions, &BlockHeaders),
+        records: u32,
+        block: &[u8],
+    ) -> Result<RequestId, (T, SubmitError)> {
         let put_block = |out: &mut Vec<u8>| out.extend_from_slice(block);
-        let conditions = (conditions, Some(producer));
         self.append_with(tag, log, conditions, records as usize, block.len(), put_block)
     }
 
@@ -334,7 +360,7 @@ impl<T> ClientConnection<T> {
         &mut self,
         tag: T,
         log: LogId,
-        (conditions, producer): (AppendConditions, Option<ProducerBatch>),
+        (conditions, headers): (AppendConditions, &BlockHeaders),
         records: usize,
         block_size: usize,
         put_block: impl FnOnce(&mut Vec<u8>),
@@ -349,15 +375,14 @@ impl<T> ClientConnection<T> {
         let request = self.slab.insert(tag, Expected::Append { records });
         let head = AppendHead { request, log, conditions, records };
         encode_append(&head, self.group, &mut self.encoder, &mut self.output, |out| {
-            if let Some(producer) = producer {
-                out.extend_from_slice(&producer.encode());
-            }
+            headers.encode(out);
             if self.compression.is_none() {
                 return put_block(out);
             }
             self.plain.clear();
             put_block(&mut self.plain);
-            let push = if producer.is_some() { push_compressed_batch } else { push_compressed };
+            let push =
+                if headers.producer.is_some() { push_compressed_batch } else { push_compressed };
             push(out, self.compression, &self.plain);
         });
         Ok(request)

@@ -8,6 +8,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -18,6 +19,7 @@ use loggos_protocol::{ErrorCode, NodeId, ProducerRejection, SessionConfig};
 use crate::appends::{AppendQueue, AppendReply, ToSend, Verdict};
 use crate::callers::{self, Callers, Job};
 use crate::error::{AppendError, ClientError, ProduceError};
+use crate::inbox;
 use crate::link::{Backoff, Link};
 use crate::runs::RunPlanner;
 use crate::session::{Back, NoAnswer, Operation, Reply, ReplyTo, Session, Submission};
@@ -30,7 +32,7 @@ pub(crate) const SESSION_CLOSE_MAX: Duration = Duration::from_millis(500);
 
 pub(crate) struct Driver {
     link: Arc<Link>,
-    jobs: mpsc::Receiver<Job>,
+    jobs: inbox::Receiver<Job>,
     /// Whether a handle is left.
     is_open: bool,
     config: SessionConfig,
@@ -45,6 +47,8 @@ pub(crate) struct Driver {
     /// A node has pointed elsewhere since the last append that ended.
     redirected: bool,
     last_failure: String,
+    /// See [`super::Client::withdraw_cancelled_appends`].
+    withdraws_cancelled: Arc<AtomicBool>,
 }
 
 /// Why a connection is left.
@@ -58,9 +62,10 @@ enum LeaveReason {
 impl Driver {
     pub(crate) fn new(
         link: Arc<Link>,
-        jobs: mpsc::Receiver<Job>,
+        jobs: inbox::Receiver<Job>,
         config: SessionConfig,
         seed: u64,
+        withdraws_cancelled: Arc<AtomicBool>,
     ) -> Driver {
         Driver {
             link,
@@ -73,6 +78,7 @@ impl Driver {
             backoff: Backoff::new(seed),
             pause_until: None,
             redirected: false,
+            withdraws_cancelled,
             last_failure: "no node has been reached yet".to_owned(),
         }
     }
@@ -136,11 +142,22 @@ impl Driver {
 
     /// Merges the backlog into runs and numbers them, as far as the window has room.
     fn fill_queue(&mut self) {
+        if self.queue.has_room() && self.withdraws_cancelled.load(Ordering::Relaxed) {
+            self.backlog.retain(|job| !job.reply.is_closed());
+        }
         while self.queue.has_room()
-            && let Some(&Job { producer, .. }) = self.backlog.front()
+            && let Some(&Job { headers, .. }) = self.backlog.front()
             && let Some((callers, request)) = Callers::take_run(&mut self.backlog, &self.planner)
         {
-            self.queue.push_batch(callers, request, producer);
+            self.queue.push_batch(callers, request, headers);
+        }
+    }
+
+    /// Gives up the appends that must not be sent after a delay, because nobody waits for them.
+    fn give_up_stale(&mut self) {
+        self.give_up_late();
+        if self.withdraws_cancelled.load(Ordering::Relaxed) {
+            self.queue.retain(Callers::withdraw_cancelled);
         }
     }
 
@@ -154,6 +171,7 @@ impl Driver {
     /// Sends and receives on one connection until there is a reason to leave it.
     async fn serve(&mut self, session: &Arc<Session>) -> LeaveReason {
         self.planner.set_limits(&session.welcome.limits);
+        self.give_up_stale();
         let (to, mut back) = mpsc::unbounded_channel();
         let left = loop {
             self.fill_queue();
@@ -209,6 +227,7 @@ impl Driver {
                 }
                 () = sleep_until(resume_at), if is_paused => {
                     self.pause_until = None;
+                    self.give_up_stale();
                     self.queue.rewind();
                 }
                 () = sleep_until(deadline.unwrap_or(far)), if deadline.is_some() => {
@@ -230,7 +249,7 @@ impl Driver {
 
     fn take_more(&mut self) {
         while self.backlog.len() < BACKLOG_MAX
-            && let Ok(job) = self.jobs.try_recv()
+            && let Some(job) = self.jobs.try_recv()
         {
             self.backlog.push_back(job);
         }
@@ -261,8 +280,8 @@ impl Driver {
             Some(ToSend::Append { log, conditions, records, block }) => {
                 let (session, sequence) = (conditions.session, conditions.sequence);
                 let reply = ReplyTo::Append { session, sequence, to: to.clone() };
-                let producer = self.queue.producer_of(sequence);
-                (Operation::Append { log, conditions, producer, records, block }, reply)
+                let headers = self.queue.headers_of(sequence);
+                (Operation::Append { log, conditions, headers, records, block }, reply)
             }
             None => return,
         };
@@ -273,6 +292,7 @@ impl Driver {
         let (again, leader) = match back {
             Back::Session(Reply::SessionOpened(opened)) => {
                 self.queue.on_session(Some(opened));
+                self.give_up_stale();
                 return None;
             }
             // The token may not append, so none of them was ever sent.

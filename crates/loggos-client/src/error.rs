@@ -154,6 +154,12 @@ pub enum ProduceError {
     /// their position is unknown. They were not appended again.
     #[error("{}", ProducerRejection::AlreadyAppended)]
     AlreadyAppended,
+    /// The condition of the append's guard does not hold. No effect.
+    #[error("{}", ProducerRejection::GuardFailed)]
+    GuardFailed,
+    /// The guard checks first sequences, and the log does not know the producer. No effect.
+    #[error("{}", ProducerRejection::UnknownProducer)]
+    UnknownProducer,
 }
 
 impl From<ProducerRejection> for ProduceError {
@@ -162,6 +168,8 @@ impl From<ProducerRejection> for ProduceError {
             ProducerRejection::StaleEpoch => return ProduceError::StaleEpoch,
             ProducerRejection::SequenceGap => return ProduceError::SequenceGap,
             ProducerRejection::AlreadyAppended => return ProduceError::AlreadyAppended,
+            ProducerRejection::GuardFailed => return ProduceError::GuardFailed,
+            ProducerRejection::UnknownProducer => return ProduceError::UnknownProducer,
             ProducerRejection::TooManyProducers => ErrorCode::LimitReached,
             _ => ErrorCode::BadRequest,
         };

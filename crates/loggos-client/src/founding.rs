@@ -85,6 +85,21 @@ impl Client {
         })
     }
 
+    /// Returns whether the client's group accepts [guarded appends](Client::queue_guarded_block).
+    /// It first raises the feature level if all of the cluster's founders knew guards. An upgraded
+    /// cluster keeps its level until `loggos cluster upgrade --finalize`.
+    ///
+    /// # Errors
+    /// [`ClientError`] if the cluster is unavailable.
+    pub async fn enable_guards(&self) -> Result<bool, ClientError> {
+        let (status, level) = (self.status().await?, crate::FenceGuard::FEATURE_LEVEL);
+        if status.feature_level >= level || founders_level(&status) < level {
+            return Ok(status.feature_level >= level);
+        }
+        self.raise_to_founders_level().await?;
+        Ok(self.status().await?.feature_level >= level)
+    }
+
     /// Raises a cluster at feature level 0 to the level of the oldest version that formatted a
     /// founder's directory. The first use of any feature level does this by itself. Returns whether
     /// the level was raised; it is not if a member runs, or may run, an older version.

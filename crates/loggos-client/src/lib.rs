@@ -35,6 +35,7 @@
 #![warn(unreachable_pub)]
 
 mod appends;
+mod block_headers;
 mod connection;
 mod error;
 mod headers;
@@ -68,6 +69,8 @@ mod founding;
 #[cfg(feature = "tokio")]
 mod handshake;
 #[cfg(feature = "tokio")]
+mod inbox;
+#[cfg(feature = "tokio")]
 pub mod kv;
 #[cfg(feature = "tokio")]
 mod link;
@@ -96,6 +99,8 @@ mod route;
 mod sequences;
 #[cfg(feature = "tokio")]
 mod session;
+#[cfg(feature = "tokio")]
+mod sessionless;
 #[cfg(all(test, feature = "tokio"))]
 mod tests;
 #[cfg(feature = "tokio")]
@@ -115,10 +120,11 @@ pub use new_record::{AsRecord, NewRecord};
 // What users of the above name.
 pub use loggos_protocol::{
     AccessRequest, Action, AppendConditions, ClockStatus, ClusterDigest, ClusterId, Compression,
-    Epoch, ErrorCode, FenceToken, GroupId, HeaderList, KeySpaceStatus, LOST_HEADER, LimitStatus,
-    Limits, LogConfig, LogId, LogStatus, Member, MemberChange, MemberRole, NodeId, NodeStatus,
-    Position, ProducerBatch, Quota, ReadLevel, RecordParts, RefuseReason, RequestId, Response,
-    Retention, Secret, Sequence, SessionConfig, SessionId, StoredToken, Token, Welcome, WireError,
+    Epoch, ErrorCode, FenceGuard, FenceToken, GroupId, HeaderList, KeySpaceStatus, LOST_HEADER,
+    LimitStatus, Limits, LogConfig, LogId, LogStatus, Member, MemberChange, MemberRole, NodeId,
+    NodeStatus, Position, ProducerBatch, Quota, ReadLevel, RecordParts, RefuseReason, RequestId,
+    Response, Retention, Secret, Sequence, SessionConfig, SessionId, StoredToken, Token, Welcome,
+    WireError,
 };
 
 #[cfg(feature = "tokio")]

@@ -1,6 +1,5 @@
 //! Options for connecting, appending and reading.
 
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,8 +50,8 @@ pub struct ClientOptions {
     pub transport: Arc<dyn Transport>,
     /// The access token used to authenticate with every node. Without TLS it is sent in plaintext.
     pub token: Option<Secret>,
-    /// An id that is unique among the cluster's clients. It identifies the client's sessions and
-    /// seeds its backoff. The default is random; set it to make a test reproducible.
+    /// Seeds the client's backoff and its choice among the targets. The default is random; set it
+    /// to make a test reproducible. Clients never share a session, even if they have the same id.
     pub client_id: Option<u128>,
 }
 
@@ -95,14 +94,6 @@ impl ClientOptions {
             Some((_, rule)) => Err(ClientError::Options(rule)),
             None => Ok(()),
         }
-    }
-
-    /// What names the client's sessions: 128 bits of the standard library's random keys, if none
-    /// was given.
-    pub(crate) fn session_nonce(&self) -> u128 {
-        let half = |half: u8| u128::from(RandomState::new().hash_one((std::process::id(), half)));
-        // 0 stands for none.
-        self.client_id.unwrap_or_else(|| half(0) << 64 | half(1)).max(1)
     }
 
     pub(crate) fn session_config(&self) -> SessionConfig {

@@ -22,12 +22,12 @@ use loggos_protocol::kv::{self, Encoded};
 use loggos_protocol::tier::{TierEnvelope, TierReply, TierRequest};
 use loggos_protocol::{
     AccessRequest, AppendConditions, ClusterId, Compression, Epoch, ErrorCode, FenceToken,
-    LogConfig, LogId, LogStatus, MemberChange, NodeId, NodeStatus, Position, ProducerBatch,
-    ReadLevel, RequestId, Response, Retention, Sequence, SessionConfig, SessionId, StoredToken,
-    Token, Welcome,
+    LogConfig, LogId, LogStatus, MemberChange, NodeId, NodeStatus, Position, ReadLevel, RequestId,
+    Response, Retention, Sequence, SessionConfig, SessionId, StoredToken, Token, Welcome,
 };
 
 use crate::addresses::AddressBook;
+use crate::block_headers::BlockHeaders;
 use crate::connection::{ClientConnection, Incoming, ReadRequest, SubmitError};
 use crate::handshake::{OpenError, RECEIVE_BYTES, connect};
 use crate::options::ClientOptions;
@@ -47,7 +47,7 @@ pub(crate) enum Operation {
     Append {
         log: LogId,
         conditions: AppendConditions,
-        producer: Option<ProducerBatch>,
+        headers: BlockHeaders,
         records: u32,
         block: Bytes,
     },
@@ -109,11 +109,6 @@ pub(crate) enum Operation {
 }
 
 impl Operation {
-    /// Whether it changes the log, so that doing it twice is not the same as once.
-    pub(crate) fn is_append(&self) -> bool {
-        matches!(self, Operation::Append { .. })
-    }
-
     /// Whether it is no append, and changes something.
     pub(crate) fn has_effect(&self) -> bool {
         if let Operation::Tier(asked) = self {
@@ -343,14 +338,25 @@ impl Session {
         operation: Operation,
         deadline: Instant,
     ) -> Result<Reply, NoAnswer> {
-        let handle = Arc::new(RequestHandle::default());
-        let (reply, answer) = oneshot::channel();
-        let command = Command { operation, handle: handle.clone(), reply: ReplyTo::Call(reply) };
-        match timeout_at(deadline, self.commands.send(command)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(_)) => return Err(self.lost(false)),
-            Err(_) => return Err(self.timed_out(false)),
+        let call = self.reserve_by(deadline).await?.call(operation);
+        self.answer(call, deadline).await
+    }
+
+    /// As [`Session::reserve`], but fails once `deadline` has passed, even if there is room: a process
+    /// that wakes from a pause must not send requests whose time is over.
+    pub(crate) async fn reserve_by(&self, deadline: Instant) -> Result<Submission<'_>, NoAnswer> {
+        match timeout_at(deadline, self.reserve()).await {
+            Ok(reserved) if Instant::now() < deadline => reserved,
+            _ => Err(self.timed_out(false)),
         }
+    }
+
+    /// Waits for the answer to a call.
+    pub(crate) async fn answer(
+        &self,
+        PendingCall { handle, answer }: PendingCall,
+        deadline: Instant,
+    ) -> Result<Reply, NoAnswer> {
         match timeout_at(deadline, answer).await {
             Ok(Ok(answer)) => Ok(answer),
             // If the task did not take it off the queue, it never will now.
@@ -419,10 +425,23 @@ impl Session {
     }
 }
 
+/// An operation that has been handed to the connection.
+pub(crate) struct PendingCall {
+    handle: Arc<RequestHandle>,
+    answer: oneshot::Receiver<Reply>,
+}
+
 /// The place of one operation on its way to the connection.
 pub(crate) struct Submission<'a>(mpsc::Permit<'a, Command>);
 
 impl Submission<'_> {
+    /// Queues `operation`. [`Session::answer`] returns its outcome.
+    pub(crate) fn call(self, operation: Operation) -> PendingCall {
+        let (handle, (reply, answer)) = (Arc::<RequestHandle>::default(), oneshot::channel());
+        self.0.send(Command { operation, handle: handle.clone(), reply: ReplyTo::Call(reply) });
+        PendingCall { handle, answer }
+    }
+
     /// Queues `operation`, in the order of these calls; its answer goes to `reply`, unless the
     /// connection ends first ([`Session::ended`]).
     pub(crate) fn send(self, operation: Operation, reply: ReplyTo) {
@@ -570,14 +589,9 @@ impl Task {
         }
         let (connection, reply) = (&mut self.connection, command.reply);
         let submitted = match command.operation {
-            Operation::Append { log, conditions, producer, records, block } => {
+            Operation::Append { log, conditions, headers, records, block } => {
                 connection.set_compression(*self.compression.borrow());
-                match producer {
-                    Some(batch) => {
-                        connection.produce_block(reply, log, conditions, batch, records, &block)
-                    }
-                    None => connection.append_block(reply, log, conditions, records, &block),
-                }
+                connection.append_with_headers(reply, log, (conditions, &headers), records, &block)
             }
             Operation::Read(ask) => connection.read(reply, &ask),
             Operation::Tail { log, level } => connection.tail(reply, log, level),

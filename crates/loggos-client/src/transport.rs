@@ -5,6 +5,7 @@
 //! direction.
 
 use std::fmt::Debug;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::Pin;
@@ -84,6 +85,14 @@ pub trait Transport: Debug + Send + Sync {
     /// Connects to one group of the node at `target`. TLS names the group in its handshake.
     fn dial_group(&self, target: String, _group: GroupId) -> Dialing {
         self.dial(target)
+    }
+
+    /// Draws the number that identifies a new client's sessions and key changes. Only a simulated
+    /// network should replace the random default. Two clients with the same number, even one after
+    /// the other, would have their writes mistaken for each other's retries.
+    fn draw_client_nonce(&self) -> u128 {
+        let half = |half: u8| u128::from(RandomState::new().hash_one((std::process::id(), half)));
+        half(0) << 64 | half(1)
     }
 }
 

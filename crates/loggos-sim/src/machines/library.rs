@@ -84,13 +84,13 @@ impl ClientSetup {
     }
 
     async fn connect(&self) -> Result<Client, ClientError> {
+        let client_nonce = u128::from(self.seed) << 64 | u128::from(self.id);
         let options = ClientOptions {
             cluster: Some(CLUSTER.to_owned()).filter(|_| self.id.is_multiple_of(2)),
             exactly_once: self.exactly_once,
             session_timeout: self.session_timeout,
             operation_timeout: self.operation_timeout,
-            transport: Arc::new(SimTransport(self.net.clone())),
-            client_id: Some(u128::from(self.seed) << 64 | u128::from(self.id)),
+            transport: Arc::new(SimTransport { net: self.net.clone(), client_nonce }),
             ..ClientOptions::default()
         };
         Client::connect(self.targets.clone(), options).await

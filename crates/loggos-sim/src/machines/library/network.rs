@@ -192,14 +192,21 @@ impl HostNet {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct SimTransport(pub(super) Arc<HostNet>);
+pub(super) struct SimTransport {
+    pub net: Arc<HostNet>,
+    pub client_nonce: u128,
+}
 
 impl Transport for SimTransport {
+    fn draw_client_nonce(&self) -> u128 {
+        self.client_nonce
+    }
+
     fn dial(&self, target: String) -> Dialing {
-        if self.0.lock().forwarded.as_ref().is_some_and(|forwarded| *forwarded != target) {
+        if self.net.lock().forwarded.as_ref().is_some_and(|forwarded| *forwarded != target) {
             return Box::pin(std::future::pending());
         }
-        let net = self.0.clone();
+        let net = self.net.clone();
         Box::pin(async move {
             let address = net.resolve(&target).await?;
             let conn = {

@@ -1,0 +1,167 @@
+//! Hands appends from their callers to a driver, in the order of the calls.
+//!
+//! A call takes its place during its first poll, even if the inbox is full. A bounded channel would
+//! not do: its `send` yields once the task's cooperative budget is spent, and senders that have
+//! waited for room enter in the order in which they happen to be polled again.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, timeout_at};
+
+#[derive(Debug)]
+struct State<T> {
+    capacity: usize,
+    admitted: VecDeque<T>,
+    /// Items beyond the capacity, by ticket. Each belongs to a call that is still in progress, and
+    /// that is woken when the sender beside its item is dropped.
+    waiting: BTreeMap<u64, (T, oneshot::Sender<()>)>,
+    next_ticket: u64,
+    /// Either end has been dropped.
+    is_closed: bool,
+}
+
+#[derive(Debug)]
+struct Shared<T> {
+    state: Mutex<State<T>>,
+    changed: Notify,
+}
+
+impl<T> Shared<T> {
+    fn state(&self) -> MutexGuard<'_, State<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Why an item will never be received.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SendError {
+    #[error("too many queued appends")]
+    Full,
+    #[error("the client's event loop has exited")]
+    Closed,
+}
+
+pub(crate) fn channel<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
+    let (admitted, waiting) = Default::default();
+    let state = State { capacity, admitted, waiting, next_ticket: 0, is_closed: false };
+    let shared = Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() });
+    (Sender(shared.clone()), Receiver(shared))
+}
+
+#[derive(Debug)]
+pub(crate) struct Sender<T>(Arc<Shared<T>>);
+
+impl<T> Sender<T> {
+    /// Waits until the item is within the capacity. If cancelled before that, it removes the item.
+    pub(crate) async fn send(&self, item: T, deadline: Instant) -> Result<(), SendError> {
+        let (place, admitted) = {
+            let mut state = self.0.state();
+            if state.is_closed {
+                return Err(SendError::Closed);
+            }
+            if state.admitted.len() < state.capacity {
+                state.admitted.push_back(item);
+                drop(state);
+                self.0.changed.notify_one();
+                return Ok(());
+            }
+            let (ticket, (wake, admitted)) = (state.next_ticket, oneshot::channel());
+            state.next_ticket += 1;
+            state.waiting.insert(ticket, (item, wake));
+            (Place { shared: &self.0, ticket }, admitted)
+        };
+        _ = timeout_at(deadline, admitted).await;
+        if place.leave() { Err(SendError::Full) } else { Ok(()) }
+    }
+}
+
+impl<T> Drop for Sender<T> {
+    fn drop(&mut self) {
+        self.0.state().is_closed = true;
+        self.0.changed.notify_one();
+    }
+}
+
+struct Place<'a, T> {
+    shared: &'a Shared<T>,
+    ticket: u64,
+}
+
+impl<T> Place<'_, T> {
+    /// Removes the item if it is still waiting, and returns whether it was.
+    fn leave(&self) -> bool {
+        self.shared.state().waiting.remove(&self.ticket).is_some()
+    }
+}
+
+impl<T> Drop for Place<'_, T> {
+    fn drop(&mut self) {
+        self.leave();
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Receiver<T>(Arc<Shared<T>>);
+
+impl<T> Receiver<T> {
+    pub(crate) fn try_recv(&mut self) -> Option<T> {
+        let mut state = self.0.state();
+        let first = state.admitted.pop_front()?;
+        // The free place is filled at once, so that no new call can take it.
+        if let Some((_, (item, _))) = state.waiting.pop_first() {
+            state.admitted.push_back(item);
+        }
+        Some(first)
+    }
+
+    /// Returns `None` once the sender is gone and the inbox is empty. Cancelling it loses nothing.
+    pub(crate) async fn recv(&mut self) -> Option<T> {
+        loop {
+            let was_closed = self.is_closed();
+            match self.try_recv() {
+                None if !was_closed => self.0.changed.notified().await,
+                item => return item,
+            }
+        }
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.state().is_closed
+    }
+}
+
+impl<T> Drop for Receiver<T> {
+    fn drop(&mut self) {
+        self.0.state().is_closed = true;
+        while self.try_recv().is_some() {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Waker};
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn waiting_calls_keep_their_places_without_being_polled() {
+        let (sender, mut receiver) = channel(2);
+        let call = |item| {
+            let mut call = Box::pin(sender.send(item, Instant::now() + Duration::from_secs(60)));
+            _ = call.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+            call
+        };
+        let mut calls = Vec::from_iter((0..5).map(call));
+        drop(calls.remove(3));
+        assert_eq!(sender.send(5, Instant::now()).await, Err(SendError::Full));
+        assert_eq!(receiver.try_recv(), Some(0));
+        let last = call(6);
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| receiver.try_recv())), [1, 2, 4, 6]);
+        assert_eq!(last.await, Ok(()));
+        drop(receiver);
+        assert_eq!(sender.send(7, Instant::now()).await, Err(SendError::Closed));
+    }
+}
