@@ -75,10 +75,11 @@ pub(crate) use recovery::replay::ReplayVisitor;
 pub use recovery::truncation::{TruncationKind, TruncationRecord};
 pub use shared::group_of_token;
 pub use space::resource_retry::RESOURCE_RETRY_INTERVAL;
+pub use space::room::{GroupRoom, RESERVED_ENTRY_BYTES, RoomLeft, RoomLevel, entry_cost};
 pub use types::{AppendId, LayoutLookup, LogRecovered, LogStats, PromiseId, ReadEntry, ReadHandle};
 pub use types::{Entry, LogEvent, PositionLookup, RecordParser};
 
-use loggos_base::limits::{BLOCK_SIZE, KIB};
+use loggos_base::limits::BLOCK_SIZE;
 use loggos_base::{Ballot, Extent, Instant, LogId, Position, Slot, SlotLayout, Span};
 use loggos_io::tier::RecordBlock;
 use loggos_io::{Disk, DiskEvent, FileId, Storage, Token};
@@ -97,13 +98,11 @@ use shared::{Op, Shared};
 use space::preallocate::{LogActivity, SegmentAllocator};
 use space::reclaim::{Reclaimer, SegmentUsers};
 use space::reserve::SpaceReserve;
+use space::sparse::HoleFiller;
 use summary::writer::SummaryWriter;
 use write::checkpointer::Checkpointer;
 use write::promise::PromiseWriter;
 use write::writer::{Writer, finish_footer, start_footers};
-
-/// On a full disk, commands that free space are taken while an entry of this size fits.
-pub const RESERVED_ENTRY_BYTES: usize = 16 * KIB;
 
 /// The log of one group. The module has its guarantees.
 pub struct Log {
@@ -119,6 +118,8 @@ pub struct Log {
     corruption_flag: CorruptionFlagWriter,
     reclaimer: Reclaimer,
     reserve: SpaceReserve,
+    hole_filler: HoleFiller,
+    group_room: GroupRoom,
     missing: MissingSlots,
     /// The entries of missing slots that the start has found, for [`Log::locate_missing`].
     unlocated: Vec<UnlocatedEntry>,
@@ -192,6 +193,8 @@ impl Log {
             corruption_flag: CorruptionFlagWriter::default(),
             reclaimer: opened.reclaimer,
             reserve: opened.reserve,
+            hole_filler: HoleFiller::default(),
+            group_room: GroupRoom::default(),
             missing: opened.missing,
             unlocated: opened.unlocated,
             repairs: opened.repairs,
@@ -349,33 +352,6 @@ impl Log {
         self.failure.is_none() && self.writer.is_free_for(bytes)
     }
 
-    /// Whether the largest entry would fit. False when the disk is full and only the last
-    /// preallocated segment is left, or no space is left for checkpoints; true again when there is
-    /// room.
-    ///
-    /// That segment is the reserve: for what is under way, and for the commands that give space
-    /// back ([`Log::has_reserve`]).
-    pub fn has_room(&self) -> bool {
-        let entry_bytes_max = self.shared.options.entry_bytes_max;
-        let (index, last) = (&self.shared.index, self.allocator.last_segment());
-        let spares = last.saturating_sub(index.active().number);
-        let fits = || index.active_fits(entry_bytes_max, layout_bytes_worst(entry_bytes_max));
-        let has_segments = !self.allocator.is_full() || spares > 1 || (spares == 1 && fits());
-        has_segments && !self.reserve.is_insufficient()
-    }
-
-    /// Whether a small entry would fit, also when the disk is full.
-    pub fn has_reserve(&self) -> bool {
-        let size = RESERVED_ENTRY_BYTES.min(self.shared.options.entry_bytes_max);
-        !self.allocator.is_full() || self.fits_segments(size, layout_bytes_worst(size))
-    }
-
-    /// Whether an entry of this size fits the segments that exist.
-    fn fits_segments(&self, size: usize, layout_bytes_max: u32) -> bool {
-        let (active, last) = (self.shared.index.active().number, self.allocator.last_segment());
-        last > active || (last == active && self.shared.index.active_fits(size, layout_bytes_max))
-    }
-
     // ---- turns ------------------------------------------------------------------------------
 
     /// Starts what can be started. To be called at the end of each turn.
@@ -393,7 +369,11 @@ impl Log {
             checkpoint_bytes: self.checkpointer.bytes(),
             is_reserve_short: self.reserve.is_short(),
             has_damage: self.repairs.found() > 0,
+            needs_last_blocks: self.needs_last_blocks(),
         };
+        if self.shared.hole.is_some() {
+            self.hole_filler.advance(now, activity.needs_last_blocks, &mut self.shared, disk);
+        }
         self.checkpointer.make_room(&mut self.reserve, self.reclaimer.checkpoint_frees_segments());
         if !self.checkpointer.uses_reserve() {
             self.reserve.advance(now, activity.appended_bytes, &mut self.shared, disk);
@@ -454,7 +434,7 @@ impl Log {
             return None;
         }
         let deadlines = [
-            self.allocator.deadline(),
+            self.hole_filler.deadline().or_else(|| self.allocator.deadline()),
             self.reader.deadline(),
             self.sync_entry_deadline(),
             self.checkpointer.deadline(),
@@ -519,6 +499,12 @@ impl Log {
             Op::Preallocate => {
                 let ready = self.allocator.on_step(now, event, shared, reader, disk)?;
                 self.use_segment(now, ready, disk);
+            }
+            Op::FillHole => {
+                self.hole_filler.on_step(now, event, shared)?;
+                if shared.hole.is_none() {
+                    self.allocator.note_whole();
+                }
             }
             Op::Recycle(offset) => {
                 self.allocator.on_recycling(now, (offset, event), &shared.options, disk)?;

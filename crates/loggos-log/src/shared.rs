@@ -30,6 +30,8 @@ pub(super) enum Op {
     Promise,
     /// A step of preallocating a segment.
     Preallocate,
+    /// A step of filling the hole of a sparse segment.
+    FillHole,
     /// A transfer at this offset of the file that is being recycled.
     Recycle(u64),
     /// Opening the next preallocated segment.
@@ -64,6 +66,13 @@ pub(super) enum Op {
     Reclaim,
 }
 
+/// The end of the last segment, if that may have no disk space yet (`space/sparse.rs`).
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Hole {
+    pub segment: u64,
+    pub from: u64,
+}
+
 /// Owned by [`super::Log`], and lent to the part that works.
 pub(super) struct Shared {
     pub folder: String,
@@ -72,6 +81,7 @@ pub(super) struct Shared {
     pub cache_limit: CacheLimit,
     /// Every entry up to this sequence is durable and acknowledged.
     pub durable: u64,
+    pub hole: Option<Hole>,
     token_base: u64,
     next_token: u64,
     in_flight: IdMap<u64, Op>,
@@ -92,6 +102,7 @@ impl Shared {
             index,
             cache_limit,
             durable,
+            hole: None,
             token_base,
             next_token,
             in_flight,
@@ -113,6 +124,12 @@ impl Shared {
     pub(super) fn location(&self, segment: u64) -> BlockLocation {
         let generation = self.index.segment(segment).map_or(0, |segment| segment.generation);
         self.options.location(segment, generation)
+    }
+
+    /// The offset up to which this segment may be written.
+    #[inline]
+    pub(super) fn writable_end(&self, segment: u64) -> u64 {
+        self.hole.filter(|hole| hole.segment == segment).map_or(u64::MAX, |hole| hole.from)
     }
 
     /// A buffer from the pool.

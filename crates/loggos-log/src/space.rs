@@ -6,3 +6,5 @@ pub(crate) mod reclaim;
 pub(crate) mod recycle;
 pub(crate) mod reserve;
 pub(crate) mod resource_retry;
+pub(crate) mod room;
+pub(crate) mod sparse;

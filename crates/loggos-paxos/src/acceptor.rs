@@ -11,6 +11,7 @@ use loggos_base::{Ballot, Instant, Slot};
 
 use super::Value;
 use super::config::{ACCEPT_AHEAD_SLOTS_LIMIT, Config, ConfigError};
+use super::disk_room::DiskRoom;
 use super::effect::{Effect, Effects, Outgoing, PersistId, Recovered, Write};
 use super::election::ROUND_MAX;
 use super::fingerprint::StateFingerprint;
@@ -22,7 +23,7 @@ use super::window::{Entry, Window};
 /// Why a value was not accepted: there is no room for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoRoom {
-    /// Too much waits for the own disk.
+    /// Too much waits for the own disk, or that is full.
     DiskBehind,
     /// Too much is held above a missing slot.
     TooFarAhead,
@@ -49,6 +50,10 @@ pub(super) struct Acceptor<V> {
     /// What is accepted above `chosen`.
     accepted: Window<V>,
     persists: PendingPersists,
+    /// `None` while the disk has plenty of space.
+    room: Option<DiskRoom<V>>,
+    /// The last chosen slot for which there was no room, and the bytes that it needs.
+    declined: (Slot, u64),
     /// Slots with a withheld reply, and some that were chosen since.
     withheld: Vec<Slot>,
     /// The highest ballot of a leader that advertised a chosen watermark, and the greatest one it
@@ -75,6 +80,8 @@ impl<V: Value> Acceptor<V> {
             chosen,
             accepted: window,
             persists: PendingPersists::default(),
+            room: None,
+            declined: (Slot::NONE, 0),
             withheld: Vec::new(),
             advertised_chosen: (Ballot::NONE, Slot::NONE),
         }
@@ -102,6 +109,34 @@ impl<V: Value> Acceptor<V> {
 
     pub(super) fn restart_disk_full(&mut self, now: Instant) {
         self.persists.restart_disk_full(now);
+    }
+
+    pub(super) fn set_room(&mut self, room: Option<DiskRoom<V>>) {
+        self.room = room;
+    }
+
+    pub(super) fn room(&self) -> Option<&DiskRoom<V>> {
+        self.room.as_ref()
+    }
+
+    /// Whether the disk has no room for the chosen value of the next slot, which has just arrived.
+    pub(super) fn declines_chosen(&mut self, ballot: Ballot, value: &V) -> bool {
+        let slot = self.chosen.next();
+        match &self.room {
+            Some(room) if self.lacks_chosen(slot, ballot, value) => {
+                self.declined = (slot, room.needed_for(value));
+                self.lacks_room_to_learn()
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether the next slot was declined, and would be declined again.
+    pub(super) fn lacks_room_to_learn(&self) -> bool {
+        let (slot, needed) = self.declined;
+        self.room.as_ref().is_some_and(|room| {
+            slot == self.chosen.next() && (room.learn_bytes == 0 || room.bytes < needed)
+        })
     }
 
     // ---- phase 1 ----
@@ -168,7 +203,9 @@ impl<V: Value> Acceptor<V> {
                     fx.push(accepted(ballot, slot));
                 }
             }
-            _ if self.persists.is_backlogged(config) => {
+            _ if self.persists.is_backlogged(config)
+                || self.room().is_some_and(|room| room.bytes < room.needed_for(&value)) =>
+            {
                 self.reject(ballot, slot, now, fx);
                 return Err(NoRoom::DiskBehind);
             }
@@ -205,6 +242,9 @@ impl<V: Value> Acceptor<V> {
         assert!(slot > self.chosen, "a chosen slot is not written again");
         if ballot > self.promised {
             self.promise(ballot, Vec::new(), now, fx);
+        }
+        if let Some(room) = &mut self.room {
+            room.take(&value);
         }
         let kind = PersistKind::Entry { slot, ballot, size: value.size(), learnt };
         let id = self.persists.start(kind, now);
@@ -427,6 +467,8 @@ impl<V: Value + Hash> StateFingerprint for Acceptor<V> {
             chosen,
             accepted,
             persists,
+            room: _,
+            declined: _,
             // The entries say so as well.
             withheld: _,
             advertised_chosen,

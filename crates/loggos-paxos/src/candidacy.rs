@@ -186,7 +186,9 @@ impl<V: Value> Candidacy<V> {
             .peer_indices()
             .map(|peer| view.peer(peer))
             .any(|peer| peer.is_connected() && peer.has_vote() && peer.chosen() > replica.chosen());
-        let awaits_snapshot = replica.snapshot_source().is_some() && is_voter_ahead;
+        let cannot_learn =
+            replica.snapshot_source().is_some() || replica.acceptor.lacks_room_to_learn();
+        let awaits_snapshot = cannot_learn && is_voter_ahead;
         if awaits_snapshot || is_far && replica.election.defer() {
             return Outcome::Deferred;
         }
@@ -265,7 +267,7 @@ impl<V: Value> Candidacy<V> {
         let Candidacy::Preparing(round) = self else { return Outcome::Open };
         // Well within the time after which those who promised campaign themselves.
         let wait = replica.view.config().election_timeout * 3 / 4;
-        match round.count_promises(wait, &replica.view) {
+        match round.count_promises(wait, &replica.acceptor, &replica.view) {
             Promises::Missing => Outcome::Open,
             Promises::AwaitOthers(until) => {
                 replica.election.campaign_not_before(until + wait);
@@ -329,6 +331,7 @@ impl<V: Value> Candidacy<V> {
                     view.send(peer, Message::FetchAccepted { ballot, slot }, fx);
                 }
             }
+            Needs::Nothing(reports) if !reports.fit_disk(acceptor) => return Outcome::Lost,
             Needs::Nothing(reports) => return Outcome::Won(ballot, reports),
         }
         Outcome::Open

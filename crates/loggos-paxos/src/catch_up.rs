@@ -278,7 +278,9 @@ fn heard_without(slot: Slot, view: &GroupView) -> Option<usize> {
 /// asked already. Otherwise it is tried again once a write completes.
 fn may_fetch<V: Value>(acceptor: &Acceptor<V>, config: &Config) -> bool {
     let learnt = acceptor.persists().learnt();
-    learnt.bytes < learnt_bytes_max(config) / 2 && learnt.count < config.retained_slots_max
+    learnt.bytes < learnt_bytes_max(config) / 2
+        && learnt.count < config.retained_slots_max
+        && !acceptor.lacks_room_to_learn()
 }
 
 /// The most bytes of learnt values that may wait for the own disk before no more are taken in.

@@ -11,6 +11,7 @@
 mod phase1;
 mod phase2;
 mod report;
+mod room;
 #[cfg(test)]
 mod tests;
 

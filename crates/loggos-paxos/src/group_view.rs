@@ -26,6 +26,7 @@ pub(super) struct Peer {
     answered_at: Instant,
     priority: u8,
     fitness: Option<Fitness>,
+    is_full: bool,
     truncation: Option<PeerTruncation>,
 }
 
@@ -72,6 +73,11 @@ impl Peer {
         self.fitness.is_some_and(|fitness| !fitness.disk_full)
     }
 
+    /// Whether it has only its reserve left, and declines values that do not fit.
+    pub(super) fn is_full(&self) -> bool {
+        self.is_full
+    }
+
     /// How long a write takes it, if it has reported that on this connection.
     pub(super) fn write_time(&self) -> Option<Duration> {
         let write_us = self.fitness?.write_us?;
@@ -104,6 +110,8 @@ pub(super) struct GroupView {
     now: Instant,
     /// By member index; the own place is unused.
     peers: Vec<Peer>,
+    /// No accept quorum has room beyond its reserves.
+    needs_reserves: bool,
 }
 
 impl GroupView {
@@ -116,7 +124,16 @@ impl GroupView {
         let membership =
             config.membership.take().unwrap_or_else(founders).after(&config.abandonment);
         let (quorum, members_epoch) = (Quorum::new(&membership, &config.members), membership.epoch);
-        GroupView { config, own, members_epoch, membership, quorum, now, peers }
+        GroupView {
+            config,
+            own,
+            members_epoch,
+            membership,
+            quorum,
+            now,
+            peers,
+            needs_reserves: false,
+        }
     }
 
     pub(super) fn config(&self) -> &Config {
@@ -229,6 +246,27 @@ impl GroupView {
             votes.add(peer);
         }
         self.is_accept_quorum(votes)
+    }
+
+    /// Whether nothing can be chosen without members whose disks are full.
+    pub(super) fn needs_reserves(&self) -> bool {
+        self.needs_reserves
+    }
+
+    pub(super) fn set_full_peers(&mut self, is_full: impl Fn(NodeId) -> bool, are_needed: bool) {
+        for (peer, id) in self.peers.iter_mut().zip(&self.config.members) {
+            peer.is_full = is_full(*id);
+        }
+        self.needs_reserves = are_needed;
+    }
+
+    /// The members whose index satisfies the predicate.
+    pub(super) fn votes_where(&self, holds: impl Fn(usize) -> bool) -> Votes {
+        let mut votes = Votes::NONE;
+        for member in (0..self.peers.len()).filter(|member| holds(*member)) {
+            votes.add(member);
+        }
+        votes
     }
 
     // ---- contact ----

@@ -35,6 +35,8 @@ pub(super) struct Leadership<V> {
     pub(super) transfer: Transfer,
     /// Since when the own disk is far slower than the accept quorum's.
     slow_since: Option<Instant>,
+    /// The watermark at which full peers hold up the next slot, and since when they do.
+    declined: Option<(Slot, Instant)>,
 }
 
 impl<V: Value> Leadership<V> {
@@ -49,6 +51,7 @@ impl<V: Value> Leadership<V> {
             lease: LeaseHolder::new(view.member_count()),
             transfer: Transfer::new(view.now()),
             slow_since: None,
+            declined: None,
         }
     }
 
@@ -166,7 +169,7 @@ impl<V: Value> Leadership<V> {
         // hears it.
         let quorum_lost = !replica.view.has_quorum_contact();
         let is_stalled = replica.is_disk_stalled();
-        if quorum_lost || is_stalled {
+        if quorum_lost || is_stalled || self.is_blocked_by_full_peers(replica) {
             replica.counters.stepped_down_quorum_lost += u64::from(quorum_lost);
             replica.counters.stepped_down_disk_stalled += u64::from(is_stalled);
             return true;
@@ -178,6 +181,16 @@ impl<V: Value> Leadership<V> {
             self.stream(peer, replica, fx);
         }
         false
+    }
+
+    /// Whether only a new phase 1 can clear the way for a trim; see `disk_room`.
+    fn is_blocked_by_full_peers(&mut self, replica: &Replica<V>) -> bool {
+        let (view, chosen) = (&replica.view, replica.chosen());
+        let is_declined = view.needs_reserves() && self.replication.is_next_declined(chosen, view);
+        let known = self.declined.filter(|(at, _)| *at == chosen);
+        self.declined = is_declined.then(|| known.unwrap_or((chosen, view.now())));
+        let timeout = view.config().disk_stall_timeout;
+        self.declined.is_some_and(|(_, since)| view.now().since(since) >= timeout)
     }
 
     pub(super) fn heartbeat_all(&mut self, replica: &mut Replica<V>, fx: &mut Effects<V>) {
@@ -415,6 +428,7 @@ impl<V: Hash + Value> StateFingerprint for Leadership<V> {
             lease: _,
             transfer,
             slow_since: _,
+            declined: _,
         } = self;
         replication.hash_state(hasher);
         transfer.hash_state(hasher);

@@ -51,6 +51,7 @@ mod replication;
 mod window;
 
 // Beside it: reads, transfers, damaged logs.
+mod disk_room;
 mod lease;
 mod own_disk;
 mod read_index;
@@ -73,6 +74,7 @@ pub use batch_value::membership_of;
 pub use config::Config;
 pub use config::{ACCEPT_AHEAD_SLOTS_LIMIT, ConfigError};
 pub use counters::CoreCounters;
+pub use disk_room::DiskRoom;
 pub use effect::{Effect, Effects, Input, Outgoing, PersistId, Recovered, Role};
 pub use effect::{ReadId, Truncation, Write};
 pub use lease::Granted;

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use loggos_base::{Ballot, Instant, Slot};
 
+use super::Value;
+use super::acceptor::Acceptor;
 use super::config::ACCEPT_AHEAD_SLOTS_LIMIT;
 use super::fingerprint::StateFingerprint;
 use super::group_view::GroupView;
@@ -101,16 +103,34 @@ impl<V> PrepareRound<V> {
     }
 
     /// Hands out the reports once a quorum has promised. `wait` is how long others get to promise
-    /// as well where one of the quorum has truncated something.
-    pub(super) fn count_promises(&mut self, wait: Duration, view: &GroupView) -> Promises<V> {
+    /// as well where one of the quorum has truncated something, or where their promises may spare
+    /// full disks a value.
+    pub(super) fn count_promises(
+        &mut self,
+        wait: Duration,
+        acceptor: &Acceptor<V>,
+        view: &GroupView,
+    ) -> Promises<V>
+    where
+        V: Value,
+    {
         if !view.is_prepare_quorum(self.promises) {
             return Promises::Missing;
         }
-        if self.has_truncated && !view.is_unanimous(self.promises) {
+        // After a truncation or `loggos recover`, a chosen value may have fewer copies than usual.
+        let config = view.config();
+        let discards = view.needs_reserves()
+            && !self.has_truncated
+            && !config.abandonment.concerns(&config.members)
+            && acceptor.last_accepted().max(self.reports.last()) > Some(self.target);
+        if (self.has_truncated || discards) && !view.is_unanimous(self.promises) {
             let until = *self.wait_until.get_or_insert(view.now() + wait);
             if view.now() < until {
                 return Promises::AwaitOthers(until);
             }
+        }
+        if discards {
+            self.reports.discard_unchosen(self.promises, self.target, acceptor, view);
         }
         Promises::Quorum(self.target, std::mem::take(&mut self.reports))
     }

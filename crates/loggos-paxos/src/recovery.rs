@@ -8,7 +8,7 @@
 //! are proposed under the new ballot before any client's value (*Paxos Made Simple*, sections 2.2
 //! and 3).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use loggos_base::{Ballot, Checksum, Instant, Slot};
@@ -33,6 +33,8 @@ struct Report<V> {
     checksum: Checksum,
     /// Who reported that ballot.
     reporters: Votes,
+    /// Who reported any ballot.
+    holders: Votes,
     value: Option<V>,
     asked_at: Option<Instant>,
     asks_count: usize,
@@ -42,11 +44,13 @@ struct Report<V> {
 #[derive(Clone, Debug)]
 pub(super) struct Reports<V> {
     slots: BTreeMap<Slot, Report<V>>,
+    /// Slots that get a no-op, although some member has accepted a value.
+    discarded: BTreeSet<Slot>,
 }
 
 impl<V> Default for Reports<V> {
     fn default() -> Reports<V> {
-        Reports { slots: BTreeMap::new() }
+        Reports { slots: BTreeMap::new(), discarded: BTreeSet::new() }
     }
 }
 
@@ -58,6 +62,7 @@ impl<V> Reports<V> {
                 ballot: reported.ballot,
                 checksum: reported.checksum,
                 reporters: Votes::only(peer),
+                holders: Votes::only(peer),
                 value: None,
                 asked_at: None,
                 asks_count: 0,
@@ -66,8 +71,9 @@ impl<V> Reports<V> {
                 self.slots.insert(reported.slot, fresh);
                 continue;
             };
+            report.holders.add(peer);
             if reported.ballot > report.ballot {
-                *report = fresh;
+                *report = Report { holders: report.holders, ..fresh };
             } else if reported.ballot == report.ballot {
                 report.add_reporter(peer, reported);
             }
@@ -87,7 +93,7 @@ impl<V> Reports<V> {
 
     /// The greatest slot reported.
     pub(super) fn last(&self) -> Option<Slot> {
-        self.slots.last_key_value().map(|(slot, _)| *slot)
+        self.slots.last_key_value().map(|(slot, _)| *slot).max(self.discarded.last().copied())
     }
 
     /// The value to propose again in `slot`, given what this replica holds there itself; none where
@@ -96,6 +102,9 @@ impl<V> Reports<V> {
     where
         V: Value,
     {
+        if self.discarded.contains(&slot) {
+            return None;
+        }
         let Some(report) = self.slots.remove(&slot) else { return own.map(|(_, value)| value) };
         match own {
             Some((ballot, value)) if ballot >= report.ballot => {
@@ -107,6 +116,47 @@ impl<V> Reports<V> {
             }
             _ => Some(report.value.expect("nothing is missing")),
         }
+    }
+}
+
+impl<V: Value> Reports<V> {
+    /// Discards the values above `target` that cannot have been chosen, so that they need no disk
+    /// space. No member among the `promises` may know a slot above `target` as chosen.
+    ///
+    /// Each slot is a Paxos instance of its own, whose phase 1 may use any prepare quorum. If those
+    /// who promised and report nothing for a slot are such a quorum, any value may be proposed.
+    pub(super) fn discard_unchosen(
+        &mut self,
+        promises: Votes,
+        target: Slot,
+        acceptor: &Acceptor<V>,
+        view: &GroupView,
+    ) {
+        let own = acceptor.report().into_iter().map(|accepted| accepted.slot);
+        // The first slot is kept for the founding of the cluster.
+        let above = target.max(acceptor.chosen()).max(Slot(1));
+        let is_unchosen = |slot: &Slot| {
+            let mut holders = self.slots.get(slot).map_or(Votes::NONE, |report| report.holders);
+            if acceptor.accepted_ballot(*slot).is_some() {
+                holders.add(view.own());
+            }
+            let without = view.votes_where(|member| promises.has(member) && !holders.has(member));
+            *slot > above && view.is_prepare_quorum(without)
+        };
+        self.discarded = self.slots.keys().copied().chain(own).filter(is_unchosen).collect();
+        self.slots.retain(|slot, _| !self.discarded.contains(slot));
+    }
+
+    /// Whether the disk has room to propose all values again. Every value has been fetched.
+    pub(super) fn fit_disk(&self, acceptor: &Acceptor<V>) -> bool {
+        let Some(room) = acceptor.room() else { return true };
+        let last = acceptor.last_accepted().max(self.last()).unwrap_or(Slot::NONE);
+        let mut reports = self.clone();
+        let costs = (acceptor.chosen().next().0..=last.0).map(Slot).map(|slot| {
+            let value = reports.take_value(slot, acceptor.accepted_value(slot));
+            (room.cost)(&value.unwrap_or_else(V::noop))
+        });
+        costs.sum::<u64>() <= room.recovery_bytes
     }
 }
 
@@ -254,10 +304,12 @@ impl<V: Value> Recovery<V> {
 
 impl<V: Hash> StateFingerprint for Reports<V> {
     fn hash_state<H: Hasher>(&self, hasher: &mut H) {
-        let Reports { slots } = self;
+        // `discarded` and `holders` matter only on full disks, which are not explored.
+        let Reports { slots, discarded: _ } = self;
         slots.len().hash(hasher);
         for (slot, report) in slots {
-            let Report { ballot, checksum, reporters, value, asked_at, asks_count } = report;
+            let Report { ballot, checksum, reporters, holders: _, value, asked_at, asks_count } =
+                report;
             (slot, ballot, checksum, reporters, value).hash(hasher);
             (asked_at.is_some(), asks_count).hash(hasher);
         }

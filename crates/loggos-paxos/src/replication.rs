@@ -341,6 +341,12 @@ impl<V: Value> Replication<V> {
         counters: &mut CoreCounters,
         fx: &mut Effects<V>,
     ) {
+        if view.peer(peer).is_full() {
+            self.skip_chosen(peer, chosen, view.now());
+            if !view.needs_reserves() {
+                return;
+            }
+        }
         let (last, ballot) = (self.last(), self.ballot);
         let progress = &mut self.progress[peer];
         let mut sent_count = 0;
@@ -379,6 +385,29 @@ impl<V: Value> Replication<V> {
             progress.next = slot.next();
             sent_count += 1;
         }
+    }
+
+    /// Leaves the chosen slots to the peer's own fetches, which stop before its reserve is spent.
+    #[cold]
+    fn skip_chosen(&mut self, peer: usize, chosen: Slot, now: Instant) {
+        if self.progress[peer].acked < chosen {
+            self.settle(peer, chosen, now);
+            self.advance(peer, now);
+            self.progress[peer].stream_first = chosen.next();
+        }
+    }
+
+    /// Whether full peers hold up the slot after `chosen`, and are so many that a new phase 1 could
+    /// replace its value with a no-op.
+    pub(super) fn is_next_declined(&self, chosen: Slot, view: &GroupView) -> bool {
+        let next = self.get(chosen.next()).filter(|next| next.value.size() > 0);
+        next.is_some_and(|next| {
+            view.is_prepare_quorum(view.votes_where(|member| {
+                let peer = view.peer(member);
+                let may_prove = view.is_available(member) && peer.truncation().is_none();
+                peer.is_full() && may_prove && !next.votes.has(member)
+            }))
+        })
     }
 
     /// Goes back to the oldest unanswered slot when that has not been answered for too long,
@@ -436,6 +465,12 @@ impl<V: Value> Replication<V> {
     /// Every slot up to here is answered by the peer, or left to its own fetches.
     pub(super) fn acked(&self, peer: usize) -> Slot {
         self.progress[peer].acked
+    }
+
+    /// The proposals after [`Replication::acked`].
+    pub(super) fn unacknowledged(&self, peer: usize) -> impl Iterator<Item = &V> {
+        let acked = self.progress[peer].acked.next().0.saturating_sub(self.first.0);
+        self.proposals.iter().skip(acked as usize).map(|proposal| &proposal.value)
     }
 
     /// Whether a peer that knows the slots up to `chosen` lacks nothing before the stream to it.

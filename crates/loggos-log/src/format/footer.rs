@@ -40,8 +40,8 @@ use super::slot_layouts::{
 use crate::index::entry::{EntryState, IndexEntry};
 
 const FOOTER_MAGIC: u32 = u32::from_le_bytes(*b"LgF1");
-const ROW_SIZE: usize = 40;
-const TRAILER_SIZE: usize = 128;
+pub(crate) const ROW_SIZE: usize = 40;
+pub(crate) const TRAILER_SIZE: usize = 128;
 const STATE_REPLACED: u16 = 0;
 const STATE_APPLIED: u16 = 1;
 

@@ -18,7 +18,9 @@ use super::missing::MissingSlots;
 use super::segment::{
     FooterState, PositionSummary, Segment, SegmentOutline, SlotGap, applied_ranges, include_slot,
 };
-use crate::format::footer::{FOOTER_BYTES_MAX, SMALL_FOOTER_BYTES_MAX, has_room};
+use crate::format::footer::{
+    FOOTER_BYTES_MAX, ROW_SIZE, SMALL_FOOTER_BYTES_MAX, TRAILER_SIZE, has_room,
+};
 use crate::format::headers::GENERATION_FIRST;
 use crate::format::slot_layouts::{ConfirmedSlots, fits};
 use crate::format::summary_file::SummaryId;
@@ -187,6 +189,20 @@ impl Index {
                 self.segment_bytes,
                 self.footer_bytes_max,
             )
+    }
+
+    /// The bytes that entries and their parts of the footer may still take in the active segment,
+    /// if no layout is larger than `layout_bytes_max`.
+    pub(crate) fn active_bytes_left(&self, layout_bytes_max: u32) -> u64 {
+        let active = self.active();
+        if active.sealed {
+            return 0;
+        }
+        let footer = (active.count as usize * ROW_SIZE + TRAILER_SIZE) as u64 + active.room;
+        let left = self.segment_bytes.saturating_sub(active.tail + footer);
+        let footer_left = (self.footer_bytes_max as u64).saturating_sub(footer);
+        let may_end_early = footer_left < ROW_SIZE as u64 + u64::from(layout_bytes_max);
+        if may_end_early { left.min(footer_left) } else { left }
     }
 
     /// To be called once a durable checkpoint keeps older releases from opening the log.

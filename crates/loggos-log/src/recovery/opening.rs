@@ -83,6 +83,7 @@ use crate::shared::Shared;
 use crate::space::preallocate::{SPARES_OPEN_MAX, SegmentAllocator};
 use crate::space::reclaim::Reclaimer;
 use crate::space::reserve::SpaceReserve;
+use crate::space::sparse::find_hole;
 use crate::types::{LogRecovered, LogStats};
 use crate::write::checkpointer::Checkpointer;
 use crate::write::create::{create_segment, write_zeros};
@@ -274,7 +275,9 @@ fn open_skipping(
     let accepted = recovery.read_accepted(&index, chosen)?;
     let active = index.active().number;
     let spares = recovery.open_spares(active)?;
-    let allocator = SegmentAllocator::new(active, recovery.last_segment(), spares);
+    let last_segment = recovery.last_segment();
+    let hole = find_hole(recovery.storage, folder, &names, index.active(), last_segment)?;
+    let allocator = SegmentAllocator::new(active, last_segment, spares, hole.is_some());
     let recovered = LogRecovered {
         promised: promise.ballot.max(recovery.ballot_max),
         chosen,
@@ -290,7 +293,7 @@ fn open_skipping(
     // Every segment was made durable before it was read.
     let slot_max = recovered.accepted.last().map_or(chosen, |(slot, ..)| chosen.max(*slot));
     let Chain { sequence, previous, .. } = recovery.chain;
-    let opened = Opened {
+    let mut opened = Opened {
         writer: Writer::new(sequence, previous, chosen, slot_max, &options, unattested),
         promises: PromiseWriter::new(promise_file, promise),
         allocator,
@@ -306,6 +309,7 @@ fn open_skipping(
         stats,
         shared: Shared::new(folder, options, index, sequence - 1),
     };
+    opened.shared.hole = hole;
     Ok((opened, recovered))
 }
 

@@ -95,6 +95,12 @@ impl Log {
 
     // ---- snapshots --------------------------------------------------------------------------
 
+    /// A received snapshot waits for the checkpoint that is being written. A routine checkpoint
+    /// gives way if the disk has no space for it.
+    pub fn make_way_for_snapshot(&mut self) {
+        self.checkpointer.make_room(&mut self.reserve, true);
+    }
+
     /// Writes a received `state`, the one after `slot`, to both checkpoints. Ends in
     /// [`crate::LogEvent::SnapshotDurable`]; [`Log::skip_through`] follows, unless the slot has
     /// been applied meanwhile. Returns whether the state can be written.
@@ -158,12 +164,19 @@ impl Log {
         beyond.map(|segment| segment.slot_max).max().unwrap_or_default()
     }
 
-    /// Whether relocated records may be appended. On a full disk they may take half of the reserve:
-    /// one old record must not keep it full, and trims need the other half.
-    pub fn has_room_for_copies(&self) -> bool {
-        let (active, last) = (self.shared.index.active(), self.allocator.last_segment());
-        let is_half_free = !active.sealed && active.tail * 2 < self.shared.options.segment_bytes;
-        self.has_room() || last > active.number || (last == active.number && is_half_free)
+    /// Whether more segments could go if no record before the slot `keep_from` were kept.
+    pub fn would_free_segments(&self, keep_from: Slot) -> bool {
+        let mut segments = self.shared.index.segments().iter();
+        let first_kept = segments.find(|segment| segment.slot_max >= self.reclaimer.keep_from());
+        let active = self.shared.index.active().number;
+        first_kept.is_some_and(|first| first.number < active && first.slot_max < keep_from)
+    }
+
+    /// Whether both checkpoints could be replaced without their reserve, given the disk's free
+    /// space and the size of the state.
+    pub fn has_space_for_snapshot(&self, free_bytes: u64, state_bytes: usize) -> bool {
+        !self.reserve.is_short()
+            && free_bytes / 3 >= self.checkpointer.bytes().max(state_bytes as u64)
     }
 
     /// Says what must stay in the log, so that the segments before may be removed. In the present

@@ -22,7 +22,8 @@
 //! that, and a burst then writes to the preallocated segments.
 //!
 //! A disk counts as full while there is still space for routine checkpoints ([`space_reserve`]),
-//! and while the files of `reserve.rs` wait for space.
+//! and while the files of `reserve.rs` wait for space. If a trim would not fit otherwise, the next
+//! segment is created with a hole (`sparse.rs`).
 //!
 //! `format --preallocate-bytes` can make thousands of segments, so only the next ones are kept
 //! open. Each time the log moves on to one of them, another one is opened after the others, long
@@ -39,13 +40,14 @@ use loggos_io::{Disk, DiskError, DiskEvent, FileId, FileOptions, Sync, WritePart
 use tracing::{debug, warn};
 
 use super::recycle::{DeadSegments, Recycling, RecyclingStep};
-use super::resource_retry::ResourceRetry;
+use super::resource_retry::{RESOURCE_RETRY_INTERVAL, ResourceRetry};
+use super::sparse::marker_name;
 use crate::error::LogFailure;
 use crate::format::headers::{segment_name, segment_temporary};
 use crate::index::segment::Segment;
 use crate::options::{FREE_SEGMENTS_MIN, LogOptions, PREALLOCATE_PAUSE, PREALLOCATED_SEGMENTS_MAX};
 use crate::read::reads::Reader;
-use crate::shared::{Op, Shared};
+use crate::shared::{Hole, Op, Shared};
 
 /// The chunk that is filled while there is time.
 const FILL_BYTES: usize = 64 * KIB;
@@ -75,6 +77,11 @@ enum AllocationStage {
     Discard,
     Reserve,
     Fill,
+    /// Instead of the previous two, for a sparse segment: its marker is created and made durable,
+    /// and its last block gives the file its length.
+    Mark,
+    SyncMarker,
+    Extend,
     Flush,
     Rename,
     SyncFolder,
@@ -89,6 +96,7 @@ struct Allocation {
     filled: u64,
     /// The whole file is reserved, so it can be used as it is.
     reserved: bool,
+    is_sparse: bool,
     /// The size of the chunk in flight.
     chunk: usize,
     /// The pause after that chunk.
@@ -107,6 +115,7 @@ impl Allocation {
             recycling: None,
             filled: 0,
             reserved: false,
+            is_sparse: false,
             chunk: 0,
             pause: PREALLOCATE_PAUSE,
             appended_at_start,
@@ -167,6 +176,8 @@ pub(crate) struct LogActivity {
     pub is_reserve_short: bool,
     /// A damaged entry was found since the log was opened.
     pub has_damage: bool,
+    /// A part of a segment would help, if the disk has no space for a whole one.
+    pub needs_last_blocks: bool,
 }
 
 /// How many bytes no segment may take: for two checkpoints, which may have grown.
@@ -212,6 +223,10 @@ pub(crate) struct SegmentAllocator {
     pause_until: Option<Instant>,
     /// The last attempt has met a full disk, or could open no file.
     is_full: bool,
+    /// The last segment for which the disk had space when it was last asked.
+    last_possible: Option<u64>,
+    /// The log is within [`FREE_SEGMENTS_MIN`] of that segment.
+    is_near_end: bool,
     retry: ResourceRetry,
     full_count: u64,
     unfilled_bytes: u64,
@@ -232,6 +247,7 @@ impl SegmentAllocator {
         active: u64,
         last_segment: u64,
         spares: VecDeque<(u64, FileId)>,
+        has_hole: bool,
     ) -> SegmentAllocator {
         let opened_through = spares.back().map_or(active, |(number, _)| *number);
         assert!(opened_through <= last_segment, "an open segment exists");
@@ -246,7 +262,9 @@ impl SegmentAllocator {
             in_flight: false,
             zeros: None,
             pause_until: None,
-            is_full: false,
+            is_full: has_hole,
+            last_possible: None,
+            is_near_end: false,
             retry: ResourceRetry::default(),
             full_count: 0,
             unfilled_bytes: 0,
@@ -266,6 +284,23 @@ impl SegmentAllocator {
     /// Whether the last attempt has met a full disk, or could open no file.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full
+    }
+
+    #[inline]
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.is_full || self.is_near_end
+    }
+
+    /// The highest segment that exists, or already has its disk space and soon will.
+    pub(crate) fn last_secured_segment(&self) -> u64 {
+        let is_secured = |next: &Allocation| next.reserved || next.recycling.is_some();
+        let has_next = !self.is_full && self.allocation.as_ref().is_some_and(is_secured);
+        self.last_segment + u64::from(has_next)
+    }
+
+    /// The last segment for which the disk is expected to have space; 0 if it is full.
+    pub(crate) fn last_possible_segment(&self) -> u64 {
+        self.last_possible.filter(|_| !self.is_full).unwrap_or(0)
     }
 
     pub(crate) fn full_count(&self) -> u64 {
@@ -368,7 +403,13 @@ impl SegmentAllocator {
         self.open_next(now, shared, disk);
         let idle_since = self.idle.update(now, activity);
         self.reserve_at = None;
-        if self.in_flight {
+        let last_segment = self.last_segment;
+        let measure = |options: &LogOptions, disk: &D| {
+            last_segment + free_segments(activity.checkpoint_bytes, options, disk)
+        };
+        let end = *self.last_possible.get_or_insert_with(|| measure(&shared.options, disk));
+        self.is_near_end = shared.index.active().number + FREE_SEGMENTS_MIN > end;
+        if self.in_flight || shared.hole.is_some() {
             return;
         }
         let demand = self.demand(shared.index.active(), &shared.options);
@@ -400,14 +441,26 @@ impl SegmentAllocator {
         }
         let needs_file =
             allocation.stage == AllocationStage::Open && allocation.recycling.is_none();
-        let lacks_space = needs_file
-            && (activity.is_reserve_short
-                || !has_space(activity.checkpoint_bytes, &shared.options, disk));
+        let lacks_space = needs_file && {
+            let last_possible = *self.last_possible.insert(measure(&shared.options, disk));
+            activity.is_reserve_short || last_possible < number
+        };
+        if needs_file {
+            allocation.is_sparse = false;
+        }
+        let has_stalled = self.is_full
+            && !allocation.reserved
+            && matches!(allocation.stage, AllocationStage::Reserve | AllocationStage::Fill);
         // A new file is ready sooner.
         let may_recycle = lacks_space || (needs_file && demand != Demand::Urgent);
         if may_recycle && let Some(dead) = dead.take() {
             allocation.recycling = Some(Recycling::new(dead, activity.has_damage, &shared.options));
             allocation.stage = AllocationStage::Adopt;
+        } else if activity.needs_last_blocks && (lacks_space || has_stalled) {
+            allocation.is_sparse = true;
+            if has_stalled {
+                allocation.stage = AllocationStage::Mark;
+            }
         } else if lacks_space {
             let source = io::ErrorKind::StorageFull.into();
             let error = DiskError { what: "the rest is for checkpoints".to_owned(), source };
@@ -511,11 +564,24 @@ impl SegmentAllocator {
                 let parts = vec![WritePart::Buffer(zeros.clone(), allocation.chunk)];
                 disk.write(token, file, allocation.filled, parts, Sync::Cached);
             }
+            AllocationStage::Mark => {
+                let marker = shared.path(&marker_name(allocation.number));
+                disk.open_async(token, &marker, FileOptions::CreateNew);
+            }
+            AllocationStage::Extend => {
+                let mut zeros = shared.buffer(BLOCK_SIZE);
+                zeros.fill(0);
+                let parts = vec![WritePart::Buffer(Rc::new(zeros), BLOCK_SIZE)];
+                let offset = shared.options.segment_bytes - BLOCK_SIZE as u64;
+                disk.write(token, file, offset, parts, Sync::Cached);
+            }
             AllocationStage::Flush => disk.flush(token, file),
             AllocationStage::Rename => {
                 disk.rename_async(token, &temporary, &shared.segment_path(allocation.number));
             }
-            AllocationStage::SyncFolder => disk.sync_folder_async(token, &shared.folder),
+            AllocationStage::SyncMarker | AllocationStage::SyncFolder => {
+                disk.sync_folder_async(token, &shared.folder)
+            }
         }
     }
 
@@ -558,7 +624,10 @@ impl SegmentAllocator {
                 return Ok(None);
             }
             // A failed flush is never repeated: what it has lost is unknown.
-            (AllocationStage::Flush | AllocationStage::SyncFolder, Err(error)) => {
+            (
+                AllocationStage::Flush | AllocationStage::SyncMarker | AllocationStage::SyncFolder,
+                Err(error),
+            ) => {
                 return Err(LogFailure::failed(&doing(), &error));
             }
             (_, Err(error)) if error.is_full() => {
@@ -573,6 +642,7 @@ impl SegmentAllocator {
                 allocation.file = Some(FileId(done));
                 allocation.stage = match allocation.recycling {
                     Some(_) => AllocationStage::Recycle,
+                    None if allocation.is_sparse => AllocationStage::Mark,
                     None => AllocationStage::Reserve,
                 };
             }
@@ -596,6 +666,15 @@ impl SegmentAllocator {
                     self.pause_until = None;
                 }
             }
+            AllocationStage::Mark => {
+                disk.close(FileId(done));
+                allocation.stage = AllocationStage::SyncMarker;
+            }
+            AllocationStage::SyncMarker => allocation.stage = AllocationStage::Extend,
+            AllocationStage::Extend if (done as usize) < BLOCK_SIZE => {
+                self.pause_until = Some(now + RESOURCE_RETRY_INTERVAL);
+            }
+            AllocationStage::Extend => allocation.stage = AllocationStage::Flush,
             AllocationStage::Flush => allocation.stage = AllocationStage::Rename,
             AllocationStage::Rename => {
                 allocation.stage = AllocationStage::SyncFolder;
@@ -661,6 +740,12 @@ impl SegmentAllocator {
         self.pause_until = Some(retry_at);
     }
 
+    /// The last segment has all its disk space.
+    pub(crate) fn note_whole(&mut self) {
+        self.is_full = false;
+        self.retry.succeeded(&"preallocating segments");
+    }
+
     /// The segment is durable under its name.
     fn finish<D: Disk>(
         &mut self,
@@ -672,8 +757,13 @@ impl SegmentAllocator {
         let (number, file) = (allocation.number, allocation.file.expect("the first step opens it"));
         self.last_segment = number;
         self.recycled += u64::from(allocation.recycling.is_some());
-        self.is_full = false;
-        self.retry.succeeded(&"preallocating segments");
+        self.is_full = allocation.is_sparse;
+        if allocation.is_sparse {
+            warn!(segment = number, "the reserve is used up: continuing in a sparse segment");
+            shared.hole = Some(Hole { segment: number, from: 0 });
+        } else {
+            self.note_whole();
+        }
         let comes_next = number == self.opened_through + 1 && !self.is_opening;
         if comes_next && number <= shared.index.active().number + SPARES_OPEN_MAX {
             self.opened_through = number;
@@ -686,9 +776,9 @@ impl SegmentAllocator {
     }
 }
 
-/// Whether the disk has space for another segment, and for checkpoints besides. A disk that cannot
-/// tell is tried.
-fn has_space<D: Disk>(checkpoint_bytes: u64, options: &LogOptions, disk: &D) -> bool {
-    let needed = options.segment_bytes + space_reserve(checkpoint_bytes, options.segment_bytes);
-    disk.free_bytes().map_or(true, |free| free >= needed)
+/// For how many more segments the disk has space, besides checkpoints. A disk that cannot tell is
+/// tried.
+fn free_segments<D: Disk>(checkpoint_bytes: u64, options: &LogOptions, disk: &D) -> u64 {
+    let kept = space_reserve(checkpoint_bytes, options.segment_bytes);
+    disk.free_bytes().unwrap_or(u64::MAX / 2).saturating_sub(kept) / options.segment_bytes
 }

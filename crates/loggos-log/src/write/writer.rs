@@ -262,7 +262,13 @@ impl Writer {
     /// Starts the writes that may start now.
     pub(crate) fn start<D: Disk>(&mut self, shared: &mut Shared, disk: &mut D) {
         while self.may_start() {
-            let number = self.queue.front().expect("an entry is queued").segment;
+            let head = self.queue.front().expect("an entry is queued");
+            let number = head.segment;
+            if shared.hole.is_some()
+                && head.offset + head.batch.entry_size() as u64 > shared.writable_end(number)
+            {
+                return;
+            }
             let segment = shared.index.segment(number).expect("the entry's segment has begun");
             // Without a file the segment is still being preallocated, and its entries wait.
             let Some(file) = segment.file else { return };
@@ -289,10 +295,11 @@ impl Writer {
         }
         let (mut id, mut slot_max, mut chosen_max) = (None, Slot::NONE, Slot::NONE);
         let mut value_bytes = 0;
+        let writable_end = shared.writable_end(number);
         while let Some(head) = self.queue.front() {
             let size = head.batch.entry_size();
             let fits = parts.len() < D::WRITE_PARTS_MAX && bytes + size <= WRITE_BYTES_MAX;
-            if head.segment != number || !fits {
+            if head.segment != number || !fits || head.offset + size as u64 > writable_end {
                 break;
             }
             let entry = self.queue.pop_front().expect("the loop has seen it");
@@ -436,6 +443,9 @@ pub(crate) fn start_footers<D: Disk>(
     let next = |shared: &Shared| shared.index.footer_candidate(shared.durable, missing, keep_from);
     while let Some(number) = next(shared) {
         let (location, segment_bytes) = (shared.location(number), shared.options.segment_bytes);
+        if shared.writable_end(number) < segment_bytes {
+            return;
+        }
         let segment = shared.index.segment_mut(number).expect("the index names it");
         segment.footer = FooterState::Writing;
         let trailer = footer::Trailer {

@@ -18,6 +18,7 @@ mod peers;
 mod proposer;
 mod replica;
 mod requests;
+mod room;
 mod seam;
 mod startup;
 mod tiering;

@@ -159,7 +159,7 @@ impl Proposer {
             }
             ageing_ms
         };
-        let (logs, is_disk_full) = (context.machine.logs(), !context.log.has_room());
+        let (logs, is_disk_full) = (context.machine.logs(), !context.log.admits_appends());
         let trims = self.retention.trim_expired(now, now_ms, is_disk_full, logs, &mut self.appends);
         self.retention_trims += trims as u64;
     }
@@ -176,7 +176,7 @@ impl Proposer {
 
     /// Not on a full disk: no lease can be renewed then, so none ends.
     fn has_room_for_tick(&self, log: &Log) -> bool {
-        log.has_room() && self.appends.fits(size_of::<Tick>())
+        log.admits_appends() && self.appends.fits(size_of::<Tick>())
     }
 
     /// Tells the key spaces how much time has passed, if they wait for that.

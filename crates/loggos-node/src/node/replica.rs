@@ -37,6 +37,7 @@ use super::membership::member_file::MemberFile;
 use super::peers::links::Peers;
 use super::peers::peer_events::PeerEvent;
 use super::proposer::{BatchContext, Proposer};
+use super::room::QuorumRoom;
 use super::startup::{Opened, configure, core_state, find_gaps, identify, open_log};
 use super::tiering::TierLink;
 use super::upkeep::checkpoints::CheckpointSchedule;
@@ -72,6 +73,7 @@ pub struct Node {
     /// The epoch in which a start would begin.
     durable_epoch: Epoch,
     proposer: Proposer,
+    room: QuorumRoom,
     read_index: ReadIndexQueue,
     log_reader: LogReader,
     snapshots: Snapshots,
@@ -132,6 +134,7 @@ impl Node {
             peers,
             founding: ClusterFounding::new(options.fresh_cluster, founding),
             proposer: Proposer::new(&options, io.now(), io.time_of_day_ms(), newest_ms),
+            room: QuorumRoom::default(),
             read_index: ReadIndexQueue::default(),
             log_reader: LogReader::new(options.limits),
             snapshots: Snapshots::new(
@@ -258,6 +261,7 @@ impl Node {
             }
             PeerEvent::Disconnected(peer) => Input::PeerDisconnected(peer),
             PeerEvent::Removed => return self.applier.halt_removed(),
+            PeerEvent::Reported => return self.room.note_report(),
             PeerEvent::Lost(peer) => Input::PeerLost(peer),
             PeerEvent::Message(from, origin, message) => {
                 if !may_accept(&self.options.identity, from, &origin, &message) {
@@ -424,8 +428,16 @@ impl Node {
     }
 
     /// Asks for what the node lacks that its peers cannot send slot by slot.
-    fn advance_snapshots(&mut self, now: Instant) {
-        let (source, is_founded) = (self.core.snapshot_source(), !self.identity().is_blank());
+    fn advance_snapshots<I: Io>(&mut self, now: Instant, io: &I) {
+        let source = if self.core.lacks_room_to_learn() {
+            let state_bytes = self.machine().encoded_bytes_estimate();
+            let fits = |free_bytes| self.log.has_space_for_snapshot(free_bytes, state_bytes);
+            let has_space = || io.free_bytes().is_ok_and(fits);
+            self.room.snapshot_source(self.identity(), &self.core, &self.log, has_space)
+        } else {
+            self.core.snapshot_source()
+        };
+        let is_founded = !self.identity().is_blank();
         let accepted = if self.snapshots.has_state() { self.core.accepted() } else { Vec::new() };
         let fetch_from = self.kept_slots().fetch_from();
         let own = OwnState { applier: &self.applier, accepted: &accepted, is_founded, fetch_from };
@@ -616,6 +628,15 @@ impl Node {
 
     // ---- the turn ---------------------------------------------------------------------------
 
+    /// Brings the limits of admission up to date with the members' resources.
+    #[inline]
+    pub(crate) fn update_room(&mut self, now: Instant) {
+        if self.room.needs_update(&self.log) {
+            let first_needed = self.machine().first_needed_slot();
+            self.room.update(now, first_needed, &mut self.core, &mut self.log, &mut self.peers);
+        }
+    }
+
     /// Ends the turn: seals the open batch if the log can start a write (or is far behind the
     /// quorum), lets the core send what waits, and starts every write and send.
     ///
@@ -629,7 +650,8 @@ impl Node {
         let is_full = !self.log.has_room() || self.founding.lacks_room();
         let is_silent = self.log.disk_silence(now) >= self.core.config().disk_stall_timeout;
         self.core.set_disk_full(now, is_full);
-        self.core.set_disk_hung(is_full && is_silent);
+        self.core.set_disk_hung(is_silent && (is_full || !self.log.takes_any_entry()));
+        self.update_room(now);
         if self.core.next_deadline().is_some_and(|deadline| deadline <= now) {
             self.step(now, Input::Tick);
         }
@@ -648,7 +670,7 @@ impl Node {
         let keep_from = self.snapshots.keep_from(self.kept_slots().keep_from());
         self.log.set_needs(keep_from, self.kept_slots().covered_elsewhere());
         self.log.set_state_bytes(self.machine().encoded_bytes_estimate());
-        self.advance_snapshots(now);
+        self.advance_snapshots(now, io);
         self.peers.tick(io);
         if self.may_propose() {
             let (proposer, context) = self.proposer_with_context();
@@ -670,6 +692,8 @@ impl Node {
         // Peers first: their path to the disk is the longer one.
         self.peers.flush(io);
         self.log.submit(now, io);
+        // The log may just have found its disk full, which must limit the next turn's writes.
+        self.update_room(now);
         if self.snapshots.has_requests() {
             let founding = self.options.identity.founding.as_ref();
             self.snapshots.answer(now, &mut self.applier, founding, &self.log, &mut self.peers);

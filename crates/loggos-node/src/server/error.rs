@@ -81,7 +81,8 @@ impl From<Rejection> for RequestError {
             }
             Rejection::DiskFull => RequestError::new(
                 ErrorCode::DiskFull,
-                "the leader's disk is full, or it may open no more files",
+                "the leader's disk is full, or it may open no more files, or the same is true of \
+                 members that it needs for a quorum",
             ),
             Rejection::Overloaded => {
                 RequestError::new(ErrorCode::Overloaded, "too much is under way")

@@ -1,7 +1,7 @@
 //! The part of a node's memory budget that the key spaces of all its groups share.
 //!
-//! Only a leader applies the limit, before it proposes a change. It is not part of the state, so
-//! members with different budgets still agree.
+//! Only a leader applies the limit, before it proposes a change: both it and an accept quorum must
+//! be below theirs. It is not part of the state, so members with different budgets still agree.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,15 +27,16 @@ impl KeyMemory {
         KeyMemory { bytes_max, used: (0..group_count).map(|_| AtomicU64::new(0)).collect() }
     }
 
-    /// Reports the size of this replica's keys to the other groups.
+    /// Reports the size of this replica's keys to the other groups, and the result to the peers.
     #[inline]
-    pub(super) fn publish(&self, node: &Node) {
+    pub(super) fn publish(&self, node: &mut Node) {
         let (own, bytes) =
             (&self.used[usize::from(node.options().group.0)], node.machine().keys().bytes());
         // The threads share a cache line, which stays clean while no keys change.
         if own.load(Ordering::Relaxed) != bytes {
             own.store(bytes, Ordering::Relaxed);
         }
+        node.set_lacks_key_memory(self.used_bytes() >= self.bytes_max);
     }
 
     fn used_bytes(&self) -> u64 {
@@ -62,7 +63,7 @@ impl KeyMemory {
             change => matches!(change, SpaceChange::Stage(_)),
         };
         if node.leads()
-            && self.used_bytes() >= self.bytes_max
+            && (self.used_bytes() >= self.bytes_max || node.quorum_lacks_key_memory())
             && SpaceRequest::from_block(block).is_some_and(grows)
         {
             let text = "the limit `key_memory` is reached: delete keys and compact their history, \

@@ -361,13 +361,14 @@ impl Server {
         }
         self.answer_delayed(io);
         self.clients.expire_handshakes(io);
+        self.node.update_room(io.now());
         self.resume_backpressured(io);
         // Clients first: they wait, while peers only learn what is not urgent.
         self.node.check()?;
         self.send_replies(io);
         self.node.end_turn(io)?;
         if let Some(memory) = &self.key_memory {
-            memory.publish(&self.node);
+            memory.publish(&mut self.node);
         }
         self.needs_turn = false;
         self.send_replies(io);

@@ -8,6 +8,7 @@ use std::num::NonZeroU32;
 
 use loggos_base::limits::{KIB, MEMBERS_MAX};
 use loggos_base::{Ballot, Batch, BlockPool, Checksum, Epoch, Extent, GroupId, NodeId, Slot};
+use loggos_log::RoomLevel;
 use loggos_paxos::{
     ACCEPT_AHEAD_SLOTS_LIMIT, AcceptedSlot, Fitness, Message, Release, SnapshotMessage,
 };
@@ -296,10 +297,65 @@ pub struct Alive {
     /// Both checkpoints of the sender cover the slots up to here: it will never ask for them.
     pub covered: Slot,
     /// The sender's disk holds every kept record before this epoch, and that the epoch has begun.
-    /// It is 0, and left out, while the sender lacks something.
+    /// It is 0 while the sender lacks something.
     pub held: Epoch,
     /// The sender's time of day, in milliseconds since 1970.
     pub time_of_day_ms: u64,
+    /// Left out while neither side is short of anything, and for peers whose handshake shows that
+    /// they do not know feature level 7.
+    pub resources: Option<Resources>,
+}
+
+/// How much more a member can take.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Resources {
+    pub level: RoomLevel,
+    /// How many bytes of appends fit before its reserve. `None`: more than can be in flight.
+    pub append_bytes: Option<u64>,
+    /// Its key spaces have used their share of its memory.
+    pub lacks_key_memory: bool,
+    /// The first slot with a record that its state retains.
+    pub first_needed: Slot,
+}
+
+impl Resources {
+    pub(crate) const FEATURE_LEVEL: u16 = 7;
+    const LACKS_KEY_MEMORY: u8 = 1;
+
+    #[inline]
+    pub(crate) fn are_short(&self) -> bool {
+        self.differs_urgently(&Resources::default())
+    }
+
+    /// Whether the leader must learn of the change before it admits more.
+    pub(crate) fn differs_urgently(&self, earlier: &Resources) -> bool {
+        *self != Resources { first_needed: self.first_needed, ..*earlier }
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        out.put_u8(self.level as u8);
+        out.put_u8(if self.lacks_key_memory { Resources::LACKS_KEY_MEMORY } else { 0 });
+        out.put_u64(self.append_bytes.unwrap_or(u64::MAX));
+        out.put_u64(self.first_needed.0);
+    }
+
+    fn read(fields: &mut FieldReader<'_>) -> Result<Resources, WireError> {
+        let level = match fields.u8()? {
+            0 => RoomLevel::Nothing,
+            1 => RoomLevel::Trims,
+            2 => RoomLevel::Copies,
+            3 => RoomLevel::Appends,
+            _ => return Err(fields.malformed("the level of room is unknown")),
+        };
+        // Unknown flags are ignored, so that later versions can add some.
+        let flags = fields.u8()?;
+        Ok(Resources {
+            level,
+            lacks_key_memory: flags & Resources::LACKS_KEY_MEMORY != 0,
+            append_bytes: Some(fields.u64()?).filter(|bytes| *bytes != u64::MAX),
+            first_needed: fields.slot()?,
+        })
+    }
 }
 
 /// Adds the frame of `alive` to the end of `out`.
@@ -309,7 +365,8 @@ pub(crate) fn encode_alive(
     encoder: &mut FrameEncoder,
     out: &mut Vec<u8>,
 ) {
-    let Alive { line, heard_line, heard_bytes, extents, covered, held, time_of_day_ms } = alive;
+    let Alive { line, heard_line, heard_bytes, extents, covered, held, time_of_day_ms, resources } =
+        alive;
     assert!(extents.len() <= MEMBERS_MAX, "{} members", extents.len());
     let start = FrameEncoder::begin(out);
     [line, heard_line, heard_bytes, time_of_day_ms]
@@ -321,8 +378,11 @@ pub(crate) fn encode_alive(
         extent.write(out);
     }
     out.put_u64(covered.0);
-    if *held > Epoch(0) {
+    if *held > Epoch(0) || resources.is_some() {
         out.put_u32(held.0);
+    }
+    if let Some(resources) = resources {
+        resources.write(out);
     }
     encoder.finish(FrameKind::Alive, group, start..out.len(), PayloadStamp::NONE, out);
 }
@@ -353,7 +413,9 @@ pub fn decode_alive(frame: &Frame<'_>) -> Result<Alive, WireError> {
     }
     let covered = fields.slot()?;
     let held = Epoch(if fields.end().is_ok() { 0 } else { fields.u32()? });
-    let alive = Alive { line, heard_line, heard_bytes, extents, covered, held, time_of_day_ms };
+    let resources = if fields.end().is_ok() { None } else { Some(Resources::read(&mut fields)?) };
+    let alive =
+        Alive { line, heard_line, heard_bytes, extents, covered, held, time_of_day_ms, resources };
     fields.end()?;
     Ok(alive)
 }

@@ -340,6 +340,9 @@ impl<V: Value> Core<V> {
             ) {
                 return;
             }
+            if self.replica.acceptor.declines_chosen(ballot, &value) {
+                return self.replica.catch_up.cancel();
+            }
             self.learn_next(slot, ballot, value, fx);
         }
         self.replica.catch_up.note_answer(peer, &self.replica.acceptor, &self.replica.view, fx);

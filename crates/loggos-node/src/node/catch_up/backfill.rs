@@ -148,7 +148,7 @@ impl Backfill {
                     return log.note_unavailable(first);
                 }
             }
-            None if self.unwritten.is_some() || !log.has_room() => return,
+            None if self.unwritten.is_some() || !log.takes_any_entry() => return,
             None => {}
         }
         let deadline = now + self.answer_timeout;
@@ -190,6 +190,11 @@ impl Backfill {
         log: &mut Log,
     ) {
         let Some((_, layout)) = self.layout.take().filter(|(of, _)| *of == slot) else { return };
+        if !log.takes_any_entry() {
+            // The rest is requested again when there is room.
+            self.asked = None;
+            return;
+        }
         let (commands, logs) = stated_counts(value.value());
         let layout_bytes_max = layout_bytes_max(commands, logs);
         let entry = Entry { slot, ballot, chosen: applied, batch: value, layout_bytes_max };

@@ -283,7 +283,10 @@ impl Snapshots {
                 is_fresh = true;
             }
             let sent = self.sent.as_mut().expect("it was just made");
-            sent.until = now + STATE_KEPT;
+            // A member that keeps asking for a newer state must not keep this one alive.
+            if is_fresh || slot != Slot::NONE {
+                sent.until = now + STATE_KEPT;
+            }
             if sent.bytes.is_none() {
                 sent.bytes = applier.encode_snapshot_slice(self.chunk_bytes);
             }
@@ -460,8 +463,10 @@ impl Snapshots {
             self.stage = Stage::Idle;
         } else if state.prepare(now, source, own.accepted, self.answer_timeout, peers)
             && own.is_founded
-            && !log.is_writing_checkpoint()
         {
+            if log.is_writing_checkpoint() {
+                return log.make_way_for_snapshot();
+            }
             state.layouts.merge(own.applier.layouts());
             self.write(log);
         }

@@ -18,12 +18,25 @@ use super::peer_durability::PeerDurability;
 use super::send_queue::SendQueue;
 use crate::wire::hello::{decode_hello_reply, encode_hello};
 use crate::wire::{
-    Alive, FrameDecoder, FrameEncoder, Hello, HelloReply, WireError, encode_alive, encode_message,
+    Alive, FrameDecoder, FrameEncoder, Hello, HelloReply, Resources, WireError, encode_alive,
+    encode_message,
 };
 
+/// Extra keepalives are not added to a send queue of this size.
+const NEWS_QUEUED_BYTES_MAX: usize = 16 << 10;
 /// The least and the most time that a dial or a handshake gets.
 const HANDSHAKE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const HANDSHAKE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
+
+/// What a keepalive reports about this node.
+#[derive(Clone, Copy)]
+pub(crate) struct OwnReport<'a> {
+    pub(crate) group: GroupId,
+    pub(crate) durability: &'a PeerDurability,
+    pub(crate) holdings: Holdings,
+    /// This node's and the peer's. `None` for a peer that could not decode them.
+    pub(crate) resources: Option<(&'a Resources, &'a Resources)>,
+}
 
 /// The timeouts of the connections to peers.
 #[derive(Clone, Copy, Debug)]
@@ -81,6 +94,8 @@ pub(crate) struct PeerConnection {
     keepalive_at: Instant,
     /// Bytes that the queue will have sent when the last keepalive has left: one waits at a time.
     keepalive_end: u64,
+    /// The next keepalive has news, so it is not skipped when another one still waits.
+    has_news: bool,
 }
 
 impl PeerConnection {
@@ -101,6 +116,7 @@ impl PeerConnection {
             no_progress_at: None,
             keepalive_at: now,
             keepalive_end: 0,
+            has_news: false,
         });
         let PeerConnection { encoder, queue, .. } = &mut *connection;
         queue.encode(|out| encode_hello(hello, encoder, out));
@@ -187,13 +203,18 @@ impl PeerConnection {
         self.keepalive_at
     }
 
+    /// Makes a keepalive due at once.
+    pub(crate) fn report_now(&mut self, now: Instant) {
+        (self.keepalive_at, self.has_news) = (now, true);
+    }
+
     /// Queues a keepalive, if one is due.
     pub(crate) fn keep_alive(
         &mut self,
         now: Instant,
         timing: Timing,
         received: Received,
-        (group, durability, Holdings { covered, held }): (GroupId, &PeerDurability, Holdings),
+        report: &OwnReport<'_>,
         time_of_day_ms: u64,
     ) {
         if now < self.keepalive_at {
@@ -201,13 +222,28 @@ impl PeerConnection {
         }
         self.keepalive_at = now + timing.keepalive_interval;
         // The data queued before it proves as much as a keepalive would.
-        if self.queue.sent_bytes() < self.keepalive_end {
+        let has_news =
+            std::mem::take(&mut self.has_news) && self.queue.queued_bytes() < NEWS_QUEUED_BYTES_MAX;
+        if !has_news && self.queue.sent_bytes() < self.keepalive_end {
             return;
         }
         let Received { conn: heard_line, bytes: heard_bytes } = received;
+        let OwnReport { group, durability, holdings: Holdings { covered, held }, .. } = *report;
+        let resources = report
+            .resources
+            .and_then(|(own, theirs)| (own.are_short() || theirs.are_short()).then_some(*own));
         let extents = durability.report();
         let line = self.id.0;
-        let alive = Alive { line, heard_line, heard_bytes, extents, covered, held, time_of_day_ms };
+        let alive = Alive {
+            line,
+            heard_line,
+            heard_bytes,
+            extents,
+            covered,
+            held,
+            time_of_day_ms,
+            resources,
+        };
         let PeerConnection { encoder, queue, .. } = self;
         queue.encode(|out| encode_alive(&alive, group, encoder, out));
         self.keepalive_end = self.queue.sent_bytes() + self.queue.queued_bytes() as u64;

@@ -25,8 +25,7 @@ use loggos_io::{CloseReason, ConnId, Io, LookupId, Net, SendPart};
 use loggos_paxos::Message;
 use tracing::{debug, info, warn};
 
-use super::connection::{PeerConnection, Received, Timing};
-use super::member_coverage::Holdings;
+use super::connection::{OwnReport, PeerConnection, Received, Timing};
 use super::peer_durability::PeerDurability;
 use super::peer_events::{PeerEvent, PeerState};
 use super::send_queue::SendQueue;
@@ -263,7 +262,7 @@ impl Outbound {
         io: &mut I,
         timing: Timing,
         received: Received,
-        report: (GroupId, &PeerDurability, Holdings),
+        report: &OwnReport<'_>,
         rng: &mut Rng,
     ) {
         let now = io.now();
@@ -296,6 +295,11 @@ impl Outbound {
         if let Some(current) = &mut self.current {
             current.keep_alive(now, timing, received, report, io.time_of_day_ms());
         }
+    }
+
+    /// Makes a keepalive due at once.
+    pub(crate) fn report_now(&mut self, now: Instant) {
+        self.current.iter_mut().for_each(|current| current.report_now(now));
     }
 
     /// When [`Outbound::tick`] has something to do next.

@@ -17,7 +17,7 @@ use loggos_io::{CloseReason, ConnId, Io, LookupId, Net, SendPart};
 use loggos_paxos::Message;
 use tracing::{debug, info, warn};
 
-use super::connection::{Received, Timing};
+use super::connection::{OwnReport, Received, Timing};
 use super::dial::Outbound;
 use super::member_clocks::MemberClocks;
 use super::member_coverage::{Holdings, MemberCoverage};
@@ -26,7 +26,8 @@ use super::peer_events::{PeerEvent, PeerOrigin, PeerState};
 use crate::node::NodeOptions;
 use crate::node::membership::identity::NodeIdentity;
 use crate::wire::{
-    Alive, FrameDecoder, FrameKind, HelloRole, Standing, WireError, decode_alive, decode_message,
+    Alive, FrameDecoder, FrameKind, HelloRole, Resources, Standing, WireError, decode_alive,
+    decode_message,
 };
 
 /// A connection that a member dialled.
@@ -36,6 +37,8 @@ struct Inbound {
     standing: Standing,
     decoder: FrameDecoder,
     received: Received,
+    /// What it last reported on this connection. `None`: its version reports no resources.
+    resources: Option<Resources>,
 }
 
 /// All connections to and from the other members.
@@ -55,6 +58,7 @@ pub(crate) struct Peers {
     durability: PeerDurability,
     coverage: MemberCoverage,
     clocks: MemberClocks,
+    own_resources: Resources,
 }
 
 impl Peers {
@@ -82,6 +86,7 @@ impl Peers {
             durability,
             coverage,
             clocks,
+            own_resources: Resources::default(),
         }
     }
 
@@ -121,8 +126,7 @@ impl Peers {
 
     /// The highest feature level that the member knows, by its present connection; 0 without one.
     pub(crate) fn feature_level_max(&self, id: NodeId) -> u16 {
-        let is_connected = self.inbound.values().any(|from| from.node == id);
-        self.announced_level(id).filter(|_| is_connected).unwrap_or(0)
+        self.announced_level(id).filter(|_| self.has_inbound(id)).unwrap_or(0)
     }
 
     /// The same by its last connection, if it has had one since this node started.
@@ -154,6 +158,25 @@ impl Peers {
     pub(crate) fn advance(&mut self, extent: Extent, holdings: Holdings) {
         self.durability.advance(extent);
         self.coverage.set_own(holdings);
+    }
+
+    /// What the member has reported on its present connection.
+    pub(crate) fn resources(&self, id: NodeId) -> Option<Resources> {
+        self.inbound.values().find(|from| from.node == id)?.resources
+    }
+
+    /// Whether the member has a connection on which it can send to this node.
+    pub(crate) fn has_inbound(&self, id: NodeId) -> bool {
+        self.inbound.values().any(|from| from.node == id)
+    }
+
+    /// Sets what keepalives report. An urgent change is sent by the next [`Peers::tick`], so it
+    /// arrives before the acknowledgements of the writes that caused it.
+    pub(crate) fn set_own_resources(&mut self, now: Instant, resources: Resources) {
+        if resources.differs_urgently(&self.own_resources) {
+            self.outbound.iter_mut().for_each(|peer| peer.report_now(now));
+        }
+        self.own_resources = resources;
     }
 
     fn peer(&self, id: NodeId) -> Option<&Outbound> {
@@ -267,11 +290,16 @@ impl Peers {
     /// Dials the members that are due, gives up what takes too long, and sends keepalives.
     pub(crate) fn tick<I: Io>(&mut self, io: &mut I) {
         self.closing.drain(..).for_each(|conn| Net::close(io, conn));
-        let Peers { group, timing, rng, inbound, durability, coverage, .. } = self;
+        let Peers { group, timing, rng, inbound, durability, coverage, own_resources, .. } = self;
         for peer in &mut self.outbound {
             let from = inbound.values().find(|inbound| inbound.node == peer.id());
             let received = from.map(|inbound| inbound.received).unwrap_or_default();
-            peer.tick(io, *timing, received, (*group, &*durability, coverage.own()), rng);
+            let resources = from
+                .and_then(|from| from.resources.as_ref())
+                .map(|theirs| (&*own_resources, theirs));
+            let report =
+                OwnReport { group: *group, durability, holdings: coverage.own(), resources };
+            peer.tick(io, *timing, received, &report, rng);
         }
     }
 
@@ -306,7 +334,12 @@ impl Peers {
         }
         let received = Received::default();
         self.announced_levels.insert(node, feature_level_max);
-        self.inbound.insert(conn, Inbound { node, standing, decoder, received });
+        let resources = (feature_level_max >= Resources::FEATURE_LEVEL).then(Resources::default);
+        let inbound = Inbound { node, standing, decoder, received, resources };
+        self.inbound.insert(conn, inbound);
+        if self.own_resources.are_short() {
+            self.peer_mut(node).report_now(now);
+        }
         self.peer_mut(node).on_inbound(now);
         replaced
     }
@@ -464,6 +497,8 @@ impl Inbound {
             if frame.kind == FrameKind::Alive {
                 let reported = decode_alive(&frame)?;
                 self.received.conn = reported.line;
+                self.resources = self.resources.map(|_| reported.resources.unwrap_or_default());
+                events.push(PeerEvent::Reported);
                 *alive = Some(reported);
                 continue;
             }

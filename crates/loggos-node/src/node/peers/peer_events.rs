@@ -15,6 +15,8 @@ pub(crate) enum PeerEvent {
     Disconnected(NodeId),
     /// The connection on which the peer sent has ended.
     Lost(NodeId),
+    /// A keepalive has arrived, which may have changed what is known of the peer's resources.
+    Reported,
     /// A peer says that this node was removed from the cluster.
     Removed,
     /// A message has arrived.

@@ -49,7 +49,33 @@ impl Node {
     /// waiting does not change. Otherwise the client sockets are not read: back-pressure.
     #[inline]
     pub(crate) fn has_append_room(&self) -> bool {
-        !self.takes_appends() || self.proposer.appends.has_room() || self.core.can_propose()
+        let appends = &self.proposer.appends;
+        let open_bytes = || (!appends.is_empty()).then(|| appends.open_bytes());
+        !self.takes_appends()
+            || ((appends.has_room() || self.core.can_propose())
+                && !self.room.must_wait(&self.core, &self.log, open_bytes))
+    }
+
+    /// The rejection of a command for which there is no disk space. Clients retry if only this
+    /// leader is full, because it is about to transfer its leadership.
+    #[cold]
+    fn no_room(&self) -> Rejection {
+        if self.room.others_have_room(&self.core) {
+            Rejection::Overloaded
+        } else {
+            Rejection::DiskFull
+        }
+    }
+
+    /// Reports whether this node's key spaces have used their share of its memory.
+    #[inline]
+    pub(crate) fn set_lacks_key_memory(&mut self, lacks: bool) {
+        self.room.set_lacks_own_key_memory(lacks);
+    }
+
+    /// Whether no accept quorum has memory for more keys.
+    pub(crate) fn quorum_lacks_key_memory(&self) -> bool {
+        self.room.lacks_key_memory()
     }
 
     pub fn leads(&self) -> bool {
@@ -94,8 +120,8 @@ impl Node {
             return Err(self.not_leader());
         }
         let may_use_reserve = frees_space && self.log.has_reserve();
-        if !self.log.has_room() && !may_use_reserve {
-            return Err(Rejection::DiskFull);
+        if !self.log.admits_appends() && !may_use_reserve {
+            return Err(self.no_room());
         }
         if !self.proposer.appends.has_room_for(command) {
             return self.submit_to_next_batch(now, handle, command);
@@ -142,8 +168,8 @@ impl Node {
         if self.role != Role::Leader {
             return Err(self.not_leader());
         }
-        if !self.log.has_room() {
-            return Err(Rejection::DiskFull);
+        if !self.log.admits_appends() {
+            return Err(self.no_room());
         }
         let pool = self.options.pool.clone();
         let is_proposed = self.proposer.appends.is_empty()

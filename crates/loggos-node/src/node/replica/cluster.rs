@@ -145,7 +145,7 @@ impl Node {
         match &step {
             ChangeStep::Done => {}
             ChangeStep::Transfer(to) => self.step(now, Input::TransferTo(*to)),
-            _ if !self.log.has_room() && !self.log.has_reserve() => {
+            _ if !self.log.has_reserve() => {
                 return Err(Rejection::DiskFull);
             }
             ChangeStep::Propose(next) => {
@@ -160,7 +160,8 @@ impl Node {
 
     /// Only a later entry makes it durable that an epoch has begun, so an idle leader proposes one.
     fn establish_epoch(&mut self, now: Instant) {
-        if self.core.next_slot() == self.core.chosen().next() {
+        // Callers repeat this while they wait, which must not use up the reserves of full disks.
+        if self.core.next_slot() == self.core.chosen().next() && self.log.has_room_for_copies() {
             self.propose_value(now, Batch::noop());
         }
     }

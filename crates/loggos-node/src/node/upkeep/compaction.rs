@@ -224,7 +224,7 @@ impl Compaction {
 
     /// The highest slot that must go for the log to be within this excess.
     fn last_slot_over(&self, excess: u64, live_bytes: u64, log: &Log) -> Slot {
-        let slack = if log.has_room() { self.slack_bytes } else { self.slack_bytes_min };
+        let slack = if log.is_space_short() { self.slack_bytes_min } else { self.slack_bytes };
         let has_overhead = live_bytes >= self.overhead_live_bytes_min;
         let needed = live_bytes + if has_overhead { self.overhead_bytes } else { 0 };
         let allowed = ((needed / 4 + slack / 2).saturating_mul(excess) / 4).saturating_add(needed);

@@ -264,7 +264,15 @@ impl Cluster {
             };
             let is_of_tier = detail == loggos_protocol::tier::ERROR_DETAIL;
             let misread_at = self.store.misread_at(reply.node).filter(|_| is_of_tier);
-            let context = RefusalContext { group, has_log, was_first, followers_max, misread_at };
+            let had_no_room = self.nodes.iter().any(refusals::had_no_room);
+            let context = RefusalContext {
+                group,
+                has_log,
+                was_first,
+                followers_max,
+                misread_at,
+                had_no_room,
+            };
             let has_cause = refusals::check(&reply, code, &self.nodes[reply.node], &context)?;
             self.coverage.add(Check::RefusalJustified, u64::from(has_cause));
         }

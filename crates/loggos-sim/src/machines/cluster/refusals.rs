@@ -44,6 +44,14 @@ pub(super) struct RefusalContext {
     pub followers_max: usize,
     /// For an error that blames the store: when the store last gave the node a bad response.
     pub misread_at: Option<Time>,
+    /// Whether [`had_no_room`] holds for any node. A leader also refuses for its quorum.
+    pub had_no_room: bool,
+}
+
+/// Whether the node's disk was ever full. Without another open file the log has no room either.
+pub(super) fn had_no_room(node: &SimNode) -> bool {
+    let (disk, causes) = (node.disk(), [counts::FULL, counts::FULL_RESERVED, counts::NO_FILE]);
+    disk.was_limited() || causes.iter().any(|cause| disk.counters().get(cause) > 0)
 }
 
 /// Checks the error code of a reply from this node. Returns whether there was something to check.
@@ -70,14 +78,10 @@ pub(super) fn check(
         return Ok(false);
     }
     let disk = node.disk();
-    // Without another open file the log has no room either.
-    let causes = [counts::FULL, counts::FULL_RESERVED, counts::NO_FILE];
-    let had_no_room =
-        disk.was_limited() || causes.iter().any(|cause| disk.counters().get(cause) > 0);
     let has_cause = match code {
         ErrorCode::NotLeader => tenure.leads_since.is_none_or(|since| since >= reply.since),
         ErrorCode::OutcomeUnknown => tenure.lost_at.is_some_and(|at| at >= reply.since),
-        ErrorCode::DiskFull => had_no_room,
+        ErrorCode::DiskFull => context.had_no_room,
         ErrorCode::Corrupted => {
             node.disk_health().is_damaged()
                 || error_count(disk) > 0

@@ -1,0 +1,221 @@
+//! How much more the log can take: the part of [`Log`] that admission relies on.
+//!
+//! On a full disk, the last segment is the *reserve*. It is spent in this order, so that a trim
+//! always finds room:
+//!
+//! | up to | may be used by |
+//! |---|---|
+//! | a quarter | slots that were chosen without this replica |
+//! | half | copies of segment compaction |
+//! | all but a sixteenth | large values that were already proposed |
+//! | all of it | small values, such as trims |
+//!
+//! Sizes are in the bytes of [`entry_cost`].
+
+use loggos_base::limits::{BLOCK_SIZE, KIB};
+
+use crate::format::footer::{ROW_SIZE, TRAILER_SIZE};
+use crate::{Log, layout_bytes_worst};
+
+/// On a full disk, commands that free space are taken while an entry of this size fits.
+pub const RESERVED_ENTRY_BYTES: usize = 16 * KIB;
+
+/// The bytes of a segment that an entry takes, with its part of the index footer.
+pub fn entry_cost(entry_size: usize, layout_bytes_max: u32) -> u64 {
+    (entry_size + ROW_SIZE) as u64 + u64::from(layout_bytes_max)
+}
+
+/// What a log has room for. Each level includes the ones before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RoomLevel {
+    Nothing,
+    /// Small commands that free space.
+    Trims,
+    /// The copies of segment compaction.
+    Copies,
+    #[default]
+    Appends,
+}
+
+/// The room of all members of the group, as far as the node knows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GroupRoom {
+    /// The highest level that an accept quorum has.
+    pub quorum: RoomLevel,
+    pub has_full_member: bool,
+}
+
+/// What still fits a log whose disk is full or nearly full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RoomLeft {
+    /// Any entries of this total fit the segments that exist.
+    pub bytes: u64,
+    /// Large entries must leave this much to small ones.
+    pub kept_bytes: u64,
+    /// Entries of this total, and one more of any size, leave the reserve untouched.
+    pub append_bytes: u64,
+    /// An estimate that includes the segments for which the disk still has space.
+    pub eventual_bytes: u64,
+    /// The share of slots that were chosen without this replica.
+    pub learn_bytes: u64,
+}
+
+impl Log {
+    /// Whether the largest entry would fit. False when the disk is full and only the reserve is
+    /// left, or no space is left for checkpoints; true again when there is room.
+    #[inline]
+    pub fn has_room(&self) -> bool {
+        (!self.allocator.is_full() || self.has_more_than_reserve())
+            && !self.reserve.is_insufficient()
+    }
+
+    fn has_more_than_reserve(&self) -> bool {
+        let (spares, size) = (self.whole_spares(), self.shared.options.entry_bytes_max);
+        spares > 1 || (spares == 1 && self.shared.index.active_fits(size, layout_bytes_worst(size)))
+    }
+
+    /// Whether both this log and an accept quorum have room for appends.
+    #[inline]
+    pub fn admits_appends(&self) -> bool {
+        self.group_room.quorum == RoomLevel::Appends && self.has_room()
+    }
+
+    /// Whether a small entry would fit here and on an accept quorum, even if the disks are full.
+    pub fn has_reserve(&self) -> bool {
+        self.group_room.quorum >= RoomLevel::Trims && self.has_own_reserve()
+    }
+
+    fn has_own_reserve(&self) -> bool {
+        let size = RESERVED_ENTRY_BYTES.min(self.shared.options.entry_bytes_max);
+        !self.allocator.is_full() || self.fits_segments(size, layout_bytes_worst(size))
+    }
+
+    /// Whether relocated records may be appended here and on an accept quorum. They may use a part
+    /// of the reserve, because one old record must not keep a disk full.
+    pub fn has_room_for_copies(&self) -> bool {
+        self.group_room.quorum >= RoomLevel::Copies && self.has_own_room_for_copies()
+    }
+
+    fn has_own_room_for_copies(&self) -> bool {
+        if self.has_room() || self.whole_spares() > 0 {
+            return true;
+        }
+        let options = &self.shared.options;
+        let is_half_free = self.active_bytes_left() * 2 > options.segment_bytes;
+        let fits = |left: RoomLeft| left.bytes >= left.kept_bytes + options.entry_bytes_max as u64;
+        (is_half_free || self.shared.hole.is_some()) && self.room_left().is_none_or(fits)
+    }
+
+    /// What this log has room for, regardless of the other members.
+    pub fn room_level(&self) -> RoomLevel {
+        if self.has_room() {
+            RoomLevel::Appends
+        } else if self.has_own_room_for_copies() {
+            RoomLevel::Copies
+        } else if self.has_own_reserve() {
+            RoomLevel::Trims
+        } else {
+            RoomLevel::Nothing
+        }
+    }
+
+    /// Whether any member's disk is full, so that work which frees space should not wait.
+    pub fn is_space_short(&self) -> bool {
+        self.group_room.has_full_member || !self.has_room()
+    }
+
+    /// Reports the room of the group's members.
+    pub fn set_group_room(&mut self, room: GroupRoom) {
+        self.group_room = room;
+    }
+
+    /// Whether entries must be limited to the segments that exist. An entry that waits for a
+    /// segment holds up every checkpoint, and so prevents the log from freeing one.
+    #[inline]
+    pub fn is_nearly_full(&self) -> bool {
+        self.allocator.is_nearly_full() || self.reserve.is_short()
+    }
+
+    /// What still fits. `None` unless the disk is nearly full.
+    pub fn room_left(&self) -> Option<RoomLeft> {
+        if !self.is_nearly_full() {
+            return None;
+        }
+        let (options, number) = (&self.shared.options, self.shared.index.active().number);
+        let whole = options.segment_bytes - (BLOCK_SIZE + TRAILER_SIZE) as u64;
+        let size = options.entry_bytes_max;
+        let largest = entry_cost(size, layout_bytes_worst(size));
+        // Moving on to a segment wastes less than one entry at the end of the previous one.
+        let gain = whole.saturating_sub(largest);
+        let (active, spares) = (self.active_bytes_left(), self.whole_spares());
+        let next = match self.shared.hole {
+            _ if spares > 0 => whole,
+            Some(hole) if hole.segment > number => {
+                hole.from.saturating_sub(BLOCK_SIZE as u64).min(whole)
+            }
+            _ => 0,
+        };
+        let bytes = (active + spares * gain).max(next);
+        let before_reserve = spares.checked_sub(1).map_or(0, |others| active + others * gain);
+        let segments = spares.max(self.allocator.last_possible_segment().saturating_sub(number));
+        Some(RoomLeft {
+            bytes,
+            kept_bytes: (options.segment_bytes / 16).min(gain),
+            append_bytes: before_reserve.saturating_sub(largest),
+            eventual_bytes: bytes
+                .max(segments.saturating_mul(gain.max(whole / 2)).saturating_add(active)),
+            learn_bytes: bytes.saturating_sub(whole / 4 * 3),
+        })
+    }
+
+    /// Whether an entry of any size can be appended without touching the reserve of a full disk,
+    /// and without waiting for a segment that may never exist.
+    pub fn takes_any_entry(&self) -> bool {
+        let size = self.shared.options.entry_bytes_max;
+        let largest = entry_cost(size, layout_bytes_worst(size));
+        self.has_room() && self.room_left().is_none_or(|left| left.bytes >= largest)
+    }
+
+    /// The bytes of all entries that were appended since the log was opened.
+    pub fn appended_bytes(&self) -> u64 {
+        self.writer.appended_bytes()
+    }
+
+    /// Whether the group depends on this log's reserve, which is running out.
+    #[inline]
+    pub(crate) fn needs_last_blocks(&self) -> bool {
+        let is_low = |left: RoomLeft| left.bytes < self.shared.options.segment_bytes / 4;
+        self.group_room.quorum < RoomLevel::Appends && self.room_left().is_some_and(is_low)
+    }
+
+    /// Whether an entry of this size fits the segments that exist.
+    pub(crate) fn fits_segments(&self, size: usize, layout_bytes_max: u32) -> bool {
+        let (index, last) = (&self.shared.index, self.allocator.last_segment());
+        let active = index.active();
+        if last > active.number && self.shared.hole.is_none() {
+            return true;
+        }
+        let (segment, offset) = if index.active_fits(size, layout_bytes_max) {
+            (active.number, active.tail)
+        } else {
+            (active.number + 1, BLOCK_SIZE as u64)
+        };
+        segment <= last && offset + size as u64 <= self.shared.writable_end(segment)
+    }
+
+    /// How many segments after the active one have all their disk space.
+    fn whole_spares(&self) -> u64 {
+        let last = self.allocator.last_secured_segment() - u64::from(self.shared.hole.is_some());
+        last.saturating_sub(self.shared.index.active().number)
+    }
+
+    fn active_bytes_left(&self) -> u64 {
+        let (index, active) = (&self.shared.index, self.shared.index.active());
+        if active.number > self.allocator.last_secured_segment() {
+            return 0;
+        }
+        let allocated = self.shared.writable_end(active.number).saturating_sub(active.tail);
+        let layout_bytes_max = layout_bytes_worst(self.shared.options.entry_bytes_max);
+        index.active_bytes_left(layout_bytes_max).min(allocated)
+    }
+}

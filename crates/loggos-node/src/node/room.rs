@@ -1,0 +1,201 @@
+//! Admission by the disk space and memory of an accept quorum, since members need not be alike.
+//!
+//! Each member reports its [`Resources`] in keepalives. From these reports the node derives what
+//! the leader may admit, and passes the limits on to the log and the core.
+//!
+//! A full member falls behind, and cannot replay its way to the trim that would free its disk. It
+//! skips there with a snapshot instead ([`QuorumRoom::snapshot_source`]).
+//!
+//! Guarantee: unless a member fails or another program takes its space meanwhile, admitted appends
+//! fit an accept quorum without its reserves.
+
+use loggos_base::{Batch, Instant, NodeId, Slot};
+use loggos_log::{GroupRoom, Log, RESERVED_ENTRY_BYTES, RoomLevel, entry_cost, layout_bytes_max};
+use loggos_paxos::{Core, DiskRoom};
+use loggos_state::stated_counts;
+
+use super::NodeIdentity;
+use super::peers::links::Peers;
+use crate::wire::Resources;
+
+/// The room of a group's members, as one of them sees it.
+#[derive(Debug, Default)]
+pub(super) struct QuorumRoom {
+    /// This member, and the others that answer.
+    members: Vec<(NodeId, Resources)>,
+    /// Some member is short of something, or a new report has arrived.
+    needs_update: bool,
+    /// The quorum has room until [`Log::appended_bytes`] reaches this. `None`: requests need not
+    /// wait, because there is plenty of room, or none at all.
+    append_limit: Option<u64>,
+    lacks_own_key_memory: bool,
+    lacks_key_memory: bool,
+}
+
+impl QuorumRoom {
+    pub(super) fn note_report(&mut self) {
+        self.needs_update = true;
+    }
+
+    #[inline]
+    pub(super) fn set_lacks_own_key_memory(&mut self, lacks: bool) {
+        self.needs_update |= std::mem::replace(&mut self.lacks_own_key_memory, lacks) != lacks;
+    }
+
+    #[inline]
+    pub(super) fn needs_update(&self, log: &Log) -> bool {
+        self.needs_update || log.is_nearly_full()
+    }
+
+    /// Publishes this member's resources, and applies the limits that follow from all reports.
+    #[cold]
+    pub(super) fn update(
+        &mut self,
+        now: Instant,
+        first_needed: Slot,
+        core: &mut Core<Batch>,
+        log: &mut Log,
+        peers: &mut Peers,
+    ) {
+        let (left, config) = (log.room_left(), core.config());
+        let ample = (config.retained_bytes_max + 2 * config.window_bytes_max) as u64;
+        let own = Resources {
+            level: log.room_level(),
+            append_bytes: left.map(|left| left.append_bytes).filter(|bytes| *bytes < ample),
+            lacks_key_memory: self.lacks_own_key_memory,
+            first_needed,
+        };
+        peers.set_own_resources(now, own);
+        self.collect(now, own, core, peers);
+
+        // Without a quorum of members that answer, the lack of room is not the problem.
+        let quorum = self.of_quorum(core, |of| of.level).unwrap_or_default();
+        self.lacks_key_memory = self.of_quorum(core, |of| !of.lacks_key_memory) == Some(false);
+        let has_full_member = self.members.iter().any(|(_, of)| of.level < RoomLevel::Appends);
+        log.set_group_room(GroupRoom { quorum, has_full_member });
+
+        let bytes = self.of_quorum(core, |of| {
+            (of.level == RoomLevel::Appends).then(|| of.append_bytes.unwrap_or(u64::MAX))
+        });
+        let bytes = bytes.flatten().filter(|bytes| *bytes != u64::MAX);
+        let bytes = bytes.into_iter().chain(left.map(|left| left.append_bytes)).min();
+        self.append_limit =
+            bytes.filter(|_| log.admits_appends()).map(|bytes| log.appended_bytes() + bytes);
+
+        let is_full = |id| peers.resources(id).is_some_and(|of| of.level < RoomLevel::Appends);
+        let has_room = |id| self.find(id).is_some_and(|of| of.level == RoomLevel::Appends);
+        let has_any_full = has_full_member || config.members.iter().any(|id| is_full(*id));
+        let needs_reserves = has_any_full && !core.is_accept_quorum(has_room);
+        core.set_full_peers(is_full, needs_reserves);
+        core.set_disk_room(left.map(|left| DiskRoom {
+            cost,
+            bytes: left.bytes,
+            kept_bytes: left.kept_bytes,
+            small_size_max: RESERVED_ENTRY_BYTES,
+            recovery_bytes: left.eventual_bytes,
+            learn_bytes: left.learn_bytes,
+        }));
+        let is_short = |(_, of): &(NodeId, Resources)| of.are_short();
+        self.needs_update = left.is_some() || has_any_full || self.members.iter().any(is_short);
+    }
+
+    /// Collects the reports, less the proposals that are still on their way to each member.
+    fn collect(&mut self, now: Instant, own: Resources, core: &Core<Batch>, peers: &Peers) {
+        let config = core.config();
+        let answers = |id: &NodeId| {
+            peers.has_inbound(*id) && peers.answers(*id, now, config.election_timeout)
+        };
+        let others = config.members.iter().copied().filter(answers).map(|id| {
+            let mut resources = peers.resources(id).unwrap_or_else(|| {
+                // An older version only reports a full disk, and only to the leader.
+                let is_full = core.has_reported_full_disk(id);
+                let level = if is_full { RoomLevel::Copies } else { RoomLevel::Appends };
+                Resources { level, ..Resources::default() }
+            });
+            if let Some(bytes) = resources.append_bytes.as_mut().filter(|bytes| **bytes > 0) {
+                *bytes = bytes.saturating_sub(core.unacknowledged_by(id).map(cost).sum());
+            }
+            (id, resources)
+        });
+        self.members.clear();
+        self.members.extend(others.chain([(config.id, own)]));
+    }
+
+    fn find(&self, id: NodeId) -> Option<&Resources> {
+        self.members.iter().find(|(member, _)| *member == id).map(|(_, resources)| resources)
+    }
+
+    /// The greatest value that every member of some accept quorum reaches.
+    fn of_quorum<T: Ord>(&self, core: &Core<Batch>, value: impl Fn(&Resources) -> T) -> Option<T> {
+        let is_reached = |least: &T| {
+            core.is_accept_quorum(|id| self.find(id).is_some_and(|of| value(of) >= *least))
+        };
+        self.members.iter().map(|(_, of)| value(of)).filter(is_reached).max()
+    }
+
+    /// Whether requests must wait until the members have reported what the proposals in flight have
+    /// left of their room. `open_bytes` returns the size of the open batch, unless that is empty.
+    #[inline]
+    pub(super) fn must_wait(
+        &self,
+        core: &Core<Batch>,
+        log: &Log,
+        open_bytes: impl FnOnce() -> Option<usize>,
+    ) -> bool {
+        self.append_limit.is_some_and(|limit| is_over(limit, open_bytes(), core, log))
+    }
+
+    /// Whether an accept quorum without this member has room for appends.
+    pub(super) fn others_have_room(&self, core: &Core<Batch>) -> bool {
+        let has_room =
+            |of: &Resources| of.level == RoomLevel::Appends && of.append_bytes != Some(0);
+        core.is_accept_quorum(|id| id != core.id() && self.find(id).is_some_and(has_room))
+    }
+
+    /// Whether every accept quorum has a member whose memory for keys is used up.
+    pub(super) fn lacks_key_memory(&self) -> bool {
+        self.lacks_key_memory
+    }
+
+    /// Whom a member that has no room to catch up should ask for a snapshot, if that would help.
+    ///
+    /// It helps if the newer state frees segments. It also helps if the others need this member for
+    /// a quorum, because it may be too far behind to accept their trim. That snapshot frees
+    /// nothing, so it is taken only if the disk `has_space` besides the reserve for checkpoints.
+    #[cold]
+    pub(super) fn snapshot_source(
+        &self,
+        identity: &NodeIdentity,
+        core: &Core<Batch>,
+        log: &Log,
+        has_space: impl FnOnce() -> bool,
+    ) -> Option<NodeId> {
+        if log.has_room() {
+            return None;
+        }
+        let keeps_records = |id| {
+            let known = identity.configuration.as_ref().and_then(|known| known.member(id));
+            known.is_none_or(|member| !member.is_witness)
+        };
+        let others = self.members.iter().filter(|(id, _)| *id != core.id() && keeps_records(*id));
+        let (source, newest) =
+            others.max_by_key(|(id, of)| (core.leader() == Some(*id), of.first_needed))?;
+        let is_needed = !core.is_accept_quorum(|id| id != core.id() && self.find(id).is_some());
+        let helps = log.would_free_segments(newest.first_needed)
+            || (is_needed && core.leader() == Some(*source) && has_space());
+        helps.then_some(*source)
+    }
+}
+
+#[cold]
+fn is_over(limit: u64, open_bytes: Option<usize>, core: &Core<Batch>, log: &Log) -> bool {
+    // A member that has room has it for one entry of any size, so one request at a time may pass.
+    let is_idle = open_bytes.is_none() && core.next_slot() == core.chosen().next();
+    let admitted = log.appended_bytes() + open_bytes.unwrap_or(0) as u64;
+    log.has_room() && admitted >= limit && !(is_idle && log.takes_any_entry())
+}
+
+fn cost(value: &Batch) -> u64 {
+    let (commands, logs) = stated_counts(value.value());
+    entry_cost(value.entry_size(), layout_bytes_max(commands, logs))
+}
