@@ -246,7 +246,7 @@ impl TierChange {
     /// Whether `command` changes the tier for more than the log that it names.
     #[cold]
     pub(crate) fn affects_all_logs(command: &Command<'_>) -> bool {
-        matches!(TierChange::of(command), Some(TierChange::Configure(_) | TierChange::Commit(_)))
+        !matches!(TierChange::of(command), None | Some(TierChange::SetLocalRetention(_)))
     }
 
     /// The change that `command` makes to the tier, if any.

@@ -36,7 +36,7 @@ use loggos_base::{Checksum, Configuration, RunningChecksum};
 use loggos_protocol::kv::Reader;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
-const VERSION: u16 = Parts::Tier as u16;
+const VERSION: u16 = Parts::Lineage as u16;
 /// The oldest version that is still read. No log of it was relocated; the rest is the same.
 const VERSION_OLDEST: u16 = 3;
 const CHECKSUM_SIZE: usize = 4;
@@ -63,6 +63,8 @@ pub(super) enum Parts {
     Producers = 8,
     /// Any state with a tier.
     Tier = 9,
+    /// A state whose tier has a lineage, which needs feature level 7.
+    Lineage = 10,
 }
 
 impl Parts {
@@ -206,7 +208,8 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Checksum);
         }
         match version {
-            VERSION => head.parts = Parts::Tier,
+            VERSION => head.parts = Parts::Lineage,
+            version if version == Parts::Tier as u16 => head.parts = Parts::Tier,
             version if version == Parts::Producers as u16 => head.parts = Parts::Producers,
             VERSION_OLDEST..VERSION => {
                 head.parts =
@@ -227,7 +230,10 @@ impl<'a> Decoder<'a> {
     }
 
     /// Has `decode` take a part that is in the encoding of key spaces.
-    pub(super) fn take_with<T>(&mut self, decode: fn(&mut Reader<'_>) -> Option<T>) -> Option<T> {
+    pub(super) fn take_with<T>(
+        &mut self,
+        decode: impl FnOnce(&mut Reader<'_>) -> Option<T>,
+    ) -> Option<T> {
         let mut from = Reader::new(self.rest);
         let decoded = decode(&mut from);
         self.rest = from.rest();

@@ -201,8 +201,8 @@ impl StateMachine {
 
     /// The version in which the state is encoded.
     pub(super) fn parts(&self) -> Parts {
-        if self.tier.is_some() {
-            return Parts::Tier;
+        if let Some(tier) = &self.tier {
+            return tier.parts();
         }
         let level = self.feature_level();
         if level >= ProducerBatch::FEATURE_LEVEL || self.producers.count() > 0 {
@@ -250,11 +250,13 @@ impl StateMachine {
         let hash = StateHash::decode(&mut from, applied)?;
         let has_tokens = from.parts() >= Parts::Tokens;
         let tokens = if has_tokens { Tokens::decode(&mut from)? } else { Tokens::default() };
-        let tier = (from.parts() == Parts::Tier)
-            .then(|| from.take_with(Tier::decode).ok_or(DecodeError::Wrong("its tier is cut off")))
+        let parts = from.parts();
+        let tier = (parts >= Parts::Tier)
+            .then(|| from.take_with(|from| Tier::decode(from, parts)))
+            .map(|tier| tier.ok_or(DecodeError::Wrong("its tier is cut off")))
             .transpose()?;
         let (has_keys, mut producers) = match from.parts() {
-            Parts::Producers | Parts::Tier => {
+            Parts::Producers | Parts::Tier | Parts::Lineage => {
                 (from.flag()?, Producers::decode(&mut from, time_ms)?)
             }
             parts => (parts == Parts::Keys, Producers::default()),

@@ -1,4 +1,4 @@
-//! The replicated state of a group's tier: its settings, and the root of its manifest.
+//! The replicated state of a group's tier: its settings, its lineage and its manifest's root.
 //!
 //! The manifest lives in the store, and its root is opaque here, so this state does not grow with
 //! the tiered data. Each log's first local position is in [`super::kept_records`].
@@ -19,7 +19,7 @@ use loggos_protocol::tier::{LocalRetention, TierSettings, URL_BYTES_MAX};
 
 use super::logs::Logs;
 use super::outcome::{AppendRejection, CommandOutcome, TierOutcome};
-use super::snapshot::COUNTER_MAX;
+use super::snapshot::{COUNTER_MAX, Parts};
 use super::tier_change::{
     TierChange, TierCommit, put_retention, put_settings, take_log, take_retention, take_settings,
 };
@@ -33,6 +33,7 @@ pub struct Tier {
     settings: TierSettings,
     version: u64,
     root: Bytes,
+    lineage: Bytes,
     own_retentions: BTreeMap<LogId, LocalRetention>,
 }
 
@@ -41,7 +42,7 @@ impl Tier {
         &self.settings
     }
 
-    /// Rises with each commit, and when the URL changes.
+    /// Rises with each commit and each new lineage, and when the URL changes.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -49,6 +50,11 @@ impl Tier {
     /// The root of the manifest. It is empty while there are no objects.
     pub fn root(&self) -> &Bytes {
         &self.root
+    }
+
+    /// The leaders' record of their writes to the store. It is empty below feature level 7.
+    pub fn lineage(&self) -> &Bytes {
+        &self.lineage
     }
 
     /// The local retention of a log that does not follow the cluster's.
@@ -65,13 +71,16 @@ impl Tier {
     ) -> CommandOutcome {
         CommandOutcome::Tier(match (tier, change) {
             (none @ None, TierChange::Configure(settings)) => {
-                let (root, own_retentions) = (Bytes::new(), BTreeMap::new());
-                *none = Some(Tier { settings, version: 0, root, own_retentions });
+                let (root, lineage, own_retentions) = Default::default();
+                *none = Some(Tier { settings, version: 0, root, lineage, own_retentions });
                 TierOutcome::Done
             }
             (None, _) => TierOutcome::NoTier,
             (Some(tier), TierChange::Configure(settings)) => tier.configure(settings),
             (Some(tier), TierChange::Commit(commit)) => tier.commit(slot, commit, logs),
+            (Some(tier), TierChange::SetLineage { base_version, version, lineage }) => {
+                tier.set_lineage(base_version, version, lineage)
+            }
             (Some(_), TierChange::SetLocalRetention(_)) if logs.tail(log).is_none() => {
                 return CommandOutcome::Rejected(AppendRejection::NoSuchLog(log));
             }
@@ -89,6 +98,7 @@ impl Tier {
             }
             // An upload to the old store may be under way.
             self.version += 1;
+            self.lineage.clear();
         }
         self.settings = settings;
         TierOutcome::Done
@@ -103,6 +113,21 @@ impl Tier {
         TierOutcome::Done
     }
 
+    fn set_lineage(&mut self, base_version: u64, version: u64, lineage: Bytes) -> TierOutcome {
+        if base_version != self.version {
+            return TierOutcome::Stale;
+        }
+        // A take-over derives the version from names in the store, which anybody may have chosen.
+        (self.version, self.lineage) =
+            (version.min(COUNTER_MAX / 2).max(base_version + 1), lineage);
+        TierOutcome::Done
+    }
+
+    /// The oldest version of the encoded state that can hold this tier.
+    pub(super) fn parts(&self) -> Parts {
+        if self.lineage.is_empty() { Parts::Tier } else { Parts::Lineage }
+    }
+
     pub(super) fn set_own_retention(&mut self, log: LogId, local: Option<LocalRetention>) {
         match local {
             Some(local) => self.own_retentions.insert(log, local),
@@ -111,13 +136,19 @@ impl Tier {
     }
 
     pub(super) fn encoded_bytes_max(&self) -> usize {
-        2 * URL_BYTES_MAX + self.root.len() + self.own_retentions.len() * OWN_RETENTION_BYTES_MAX
+        2 * URL_BYTES_MAX
+            + self.root.len()
+            + self.lineage.len()
+            + self.own_retentions.len() * OWN_RETENTION_BYTES_MAX
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_settings(&self.settings, out);
         self.version.put(out);
         self.root.put(out);
+        if self.parts() == Parts::Lineage {
+            self.lineage.put(out);
+        }
         (self.own_retentions.len() as u64).put(out);
         for (log, local) in &self.own_retentions {
             u64::from(log.0).put(out);
@@ -125,11 +156,18 @@ impl Tier {
         }
     }
 
-    pub(super) fn decode(from: &mut Reader<'_>) -> Option<Tier> {
+    pub(super) fn decode(from: &mut Reader<'_>, parts: Parts) -> Option<Tier> {
         let settings = take_settings(from)?;
         let version = u64::take(from).filter(|version| *version <= COUNTER_MAX)?;
         let root = Bytes::take(from)?;
+        let lineage = if parts == Parts::Lineage { Bytes::take(from)? } else { Bytes::new() };
         let rows = (0..u64::take(from)?).map(|_| Some((take_log(from)?, take_retention(from)?)));
-        Some(Tier { settings, version, root, own_retentions: rows.collect::<Option<_>>()? })
+        Some(Tier {
+            settings,
+            version,
+            root,
+            lineage,
+            own_retentions: rows.collect::<Option<_>>()?,
+        })
     }
 }

@@ -17,6 +17,12 @@ pub enum TierChange {
     /// For the log of its command.
     SetLocalRetention(Option<LocalRetention>),
     Commit(TierCommit),
+    /// From feature level 7 on. Like a commit, it takes effect only on `base_version`.
+    SetLineage {
+        base_version: u64,
+        version: u64,
+        lineage: Bytes,
+    },
 }
 
 /// Makes an upload count: replaces the root of the manifest, and drops the local records.
@@ -89,6 +95,12 @@ impl TierChange {
                 root.put(out);
                 evictions.put(out);
             }
+            TierChange::SetLineage { base_version, version, lineage } => {
+                out.push(4);
+                base_version.put(out);
+                version.put(out);
+                lineage.put(out);
+            }
         }
         block
     }
@@ -104,6 +116,11 @@ impl TierChange {
                 root: Encoded::take(from)?,
                 evictions: Encoded::take(from)?,
             }),
+            4 => TierChange::SetLineage {
+                base_version: Encoded::take(from)?,
+                version: Encoded::take(from)?,
+                lineage: Encoded::take(from)?,
+            },
             _ => return None,
         };
         from.rest().is_empty().then_some(change)
