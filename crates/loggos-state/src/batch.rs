@@ -99,6 +99,7 @@ pub enum CommandKind {
     /// Begins the next epoch; the block holds its [`Configuration`]. It is alone in its batch.
     Configure = 10,
     /// Lets a log that never had a record begin at the position in the block (u64), for a restore.
+    /// With an empty block, it is [`Command::backdate`].
     StartAt = 11,
     /// Creates the token in its block, behind the hash of its secret. From feature level 1 on.
     CreateToken = 12,
@@ -172,6 +173,16 @@ impl<'a> Command<'a> {
         ProducerBatch::split(FenceGuard::split(self.block).1).1
     }
 
+    /// The feature level from which [`Command::backdate`] may be proposed.
+    pub const BACKDATE_FEATURE_LEVEL: u16 = 7;
+
+    /// As the first command of a batch, it gives the batch's records the batch's own timestamp,
+    /// even if the group's time is later. A restore needs this, because the cluster keeps
+    /// committing its own commands at the present time.
+    pub fn backdate() -> Command<'a> {
+        Command::new(CommandKind::StartAt, LogId(0), &[])
+    }
+
     /// What it says, if it is a relocation.
     pub fn relocation(&self) -> Option<Relocation<'a>> {
         let block = (self.kind == CommandKind::Relocate).then_some(self.block);
@@ -213,6 +224,7 @@ impl<'a> Command<'a> {
             CommandKind::CreateLog => self.block.len() >= LogConfig::ENCODED_SIZE_MIN,
             CommandKind::Found => Founding::decode(self.block).is_some(),
             CommandKind::Configure => Configuration::decode(self.block).is_some(),
+            CommandKind::StartAt if self.block.is_empty() => true,
             CommandKind::Trim | CommandKind::StartAt => self.block.len() == size_of::<Position>(),
             CommandKind::SetRetention => {
                 self.block.len() == Retention::ENCODED_SIZE || TierChange::of(self).is_some()
@@ -526,6 +538,17 @@ impl<'a> BatchView<'a> {
             return Err(BatchError::Inconsistent);
         }
         Ok(view)
+    }
+
+    /// Whether it begins with [`Command::backdate`].
+    #[inline]
+    pub fn is_backdated(&self) -> bool {
+        self.body.first() == Some(&(CommandKind::StartAt as u8)) && self.begins_with_empty_block()
+    }
+
+    #[cold]
+    fn begins_with_empty_block(&self) -> bool {
+        self.commands().next().is_some_and(|command| command.block.is_empty())
     }
 
     /// Whether its commands are relocations.

@@ -277,12 +277,13 @@ impl KeptRecords {
         self.logs.get(&log).map_or(&[], |kept| &kept.points)
     }
 
-    /// Lowers the timestamps of all points to `limit_ms` at most.
-    pub(super) fn limit_timestamps(&mut self, limit_ms: u64) {
-        for point in self.logs.values_mut().flat_map(|kept| &mut kept.points) {
+    /// Lowers the timestamps of the log's points to `limit_ms` at most.
+    pub(super) fn limit_timestamps(&mut self, log: LogId, limit_ms: u64) {
+        let Some(kept) = self.logs.get_mut(&log) else { return };
+        for point in &mut kept.points {
             point.timestamp_ms = point.timestamp_ms.min(limit_ms);
         }
-        for local in self.logs.values_mut().flat_map(|kept| &mut kept.local) {
+        if let Some(local) = &mut kept.local {
             local.timestamp_ms = local.timestamp_ms.min(limit_ms);
         }
     }

@@ -15,6 +15,8 @@
 #[macro_use]
 extern crate loggos_mutants;
 
+#[cfg(test)]
+mod backdating_tests;
 mod batch;
 mod encoding;
 mod hash;

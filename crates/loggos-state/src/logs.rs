@@ -381,10 +381,16 @@ impl Logs {
     /// For retention, records with a later timestamp count as having arrived at `limit_ms`.
     pub(super) fn limit_timestamps(&mut self, limit_ms: u64) {
         for log in self.ids() {
-            let state = self.tails.get_mut(log).expect("it was just listed");
-            state.timestamp_ms = state.timestamp_ms.min(limit_ms);
+            self.limit_timestamps_of(log, limit_ms);
         }
-        self.kept.limit_timestamps(limit_ms);
+    }
+
+    /// The same for one log, if it exists.
+    pub(super) fn limit_timestamps_of(&mut self, log: LogId, limit_ms: u64) {
+        if let Some(state) = self.tails.get_mut(log) {
+            state.timestamp_ms = state.timestamp_ms.min(limit_ms);
+            self.kept.limit_timestamps(log, limit_ms);
+        }
     }
 
     /// The kept record at `position` did not arrive before this time.

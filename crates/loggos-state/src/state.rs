@@ -319,6 +319,7 @@ impl StateMachine {
             self.producers.sweep(self.time_ms);
         }
         self.timestamp_ms = self.timestamp_ms.max(batch.timestamp_ms());
+        let group_ms = batch.is_backdated().then(|| self.backdate(&batch));
         self.keys.begin_slot(self.feature_level());
         let mut layout = SlotLayout::default();
         for (index, command) in batch.commands().enumerate() {
@@ -339,7 +340,24 @@ impl StateMachine {
         } else if !layout.spans.is_empty() && self.timestamp_ms > batch.timestamp_ms() {
             layout.timestamp_ms = self.timestamp_ms;
         }
+        if let Some(group_ms) = group_ms {
+            self.timestamp_ms = group_ms;
+        }
         Ok(layout)
+    }
+
+    /// Takes on the time of a backdated batch, and returns the time to go back to afterwards.
+    #[cold]
+    fn backdate(&mut self, batch: &BatchView<'_>) -> u64 {
+        for append in batch.commands().filter(|command| command.kind == CommandKind::Append) {
+            // A log's timestamps fall where the source's time was reset. A repeated append has no
+            // effect, and must not make the records after it look older to the retention.
+            let tail = self.logs.tail(append.log);
+            if append.conditions.if_tail.is_none_or(|expected| Some(expected) == tail) {
+                self.logs.limit_timestamps_of(append.log, batch.timestamp_ms());
+            }
+        }
+        std::mem::replace(&mut self.timestamp_ms, batch.timestamp_ms())
     }
 
     /// Checks a command against its token. A log that does not exist is refused later.
@@ -422,6 +440,7 @@ impl StateMachine {
                 }
                 CommandOutcome::Configured(self.epoch())
             }
+            CommandKind::StartAt if command.block.is_empty() => CommandOutcome::Started(false),
             CommandKind::StartAt => {
                 let first = u64::from_le_bytes(command.block.try_into().expect("parsed"));
                 CommandOutcome::Started(self.logs.start_at(command.log, Position(first)))

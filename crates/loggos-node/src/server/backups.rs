@@ -5,7 +5,7 @@
 //! applying it twice has no further effect.
 
 use loggos_base::limits::{RESTORE_AHEAD_MS_MAX, RESTORE_VALUES_MAX};
-use loggos_base::{GroupId, LogConfig, LogId, SessionId, TokenId};
+use loggos_base::{GroupId, LogConfig, LogId, SessionId, Token, TokenId};
 use loggos_io::ConnId;
 use loggos_state::{BatchView, Command, CommandKind, StoredToken};
 
@@ -46,8 +46,7 @@ pub(super) struct RestoreLimits {
     pub group_count: u16,
     pub bytes_max: usize,
     pub time_of_day_ms: u64,
-    /// The feature level permits access tokens.
-    pub keeps_tokens: bool,
+    pub feature_level: u16,
 }
 
 impl RestoreLimits {
@@ -92,10 +91,14 @@ impl RestoreLimits {
                 log.validate().is_ok()
                     && GroupId::of_log_name(&log.name, self.group_count) == self.group
             }),
+            CommandKind::StartAt if command.block.is_empty() => {
+                self.feature_level >= Command::BACKDATE_FEATURE_LEVEL
+            }
             CommandKind::StartAt => has_log,
             CommandKind::CreateToken => {
                 let stored = StoredToken::decode(command.block);
-                self.keeps_tokens && stored.is_some_and(|stored| stored.token.validate().is_ok())
+                self.feature_level >= Token::FEATURE_LEVEL
+                    && stored.is_some_and(|stored| stored.token.validate().is_ok())
             }
             _ => false,
         }
@@ -114,7 +117,7 @@ mod tests {
         group_count: 1,
         bytes_max: 4096,
         time_of_day_ms: 0,
-        keeps_tokens: false,
+        feature_level: 0,
     };
 
     fn request(command: Command<'_>, timestamp_ms: u64) -> Vec<u8> {
@@ -140,6 +143,14 @@ mod tests {
             request(Command { kind: CommandKind::DeleteLog, records: 0, ..plain }, 5),
         ] {
             assert!(LIMITS.check(&bad).is_err());
+        }
+    }
+
+    #[test]
+    fn backdating_needs_its_feature_level() {
+        for (feature_level, passes) in [(6, false), (7, true)] {
+            let limits = RestoreLimits { feature_level, ..LIMITS };
+            assert_eq!(limits.check(&request(Command::backdate(), 5)).is_ok(), passes);
         }
     }
 

@@ -365,7 +365,7 @@ impl Server {
                     group_count: self.node.identity().group_count,
                     bytes_max: self.node.options().append_bytes_max,
                     time_of_day_ms: io.time_of_day_ms(),
-                    keeps_tokens: self.node.feature_level() >= Token::FEATURE_LEVEL,
+                    feature_level: self.node.feature_level(),
                 };
                 self.node.restore(now, handle, &limits.check(values)?)
             }
