@@ -21,6 +21,7 @@ use crate::appends::AppendRequest;
 use crate::block_headers::BlockHeaders;
 use crate::callers::{Job, QueuedAppend};
 use crate::connection::{ReadRequest, SubmitError, block_size};
+use crate::detour::{has_time_to_retry, set_clears_cache};
 use crate::driver::{Driver, SESSION_CLOSE_MAX};
 use crate::error::{AppendError, ClientError, ProduceError, ReadError};
 use crate::find_time::find_time;
@@ -632,8 +633,7 @@ impl Client {
                 result => return Ok(result?),
             };
             let pause = backoff.get_or_insert_with(|| Backoff::new(self.inner.seed())).next();
-            // A timeout in the next attempt would hide the cause.
-            if Instant::now() + pause + 2 * called_at.elapsed() >= deadline {
+            if !has_time_to_retry(called_at, pause, deadline) {
                 return Err(error);
             }
             sleep(pause).await;
@@ -794,6 +794,26 @@ impl Client {
         reply_of(self.perform(operation, self.deadline()).await)
     }
 
+    /// As [`Client::ask`], but retries while the tier's store is slow or unavailable.
+    pub(crate) async fn ask_store(
+        &self,
+        mut operation: Operation,
+    ) -> Result<(Reply, String), ClientError> {
+        let (deadline, mut backoff) = (self.deadline(), Backoff::new(self.inner.seed()));
+        loop {
+            let (called_at, pause) = (Instant::now(), backoff.next());
+            let outcome = self.perform(&operation, deadline).await;
+            let is_outage =
+                matches!(outcome, Ok((Reply::Failed { code: ErrorCode::Unavailable, .. }, _)));
+            if !is_outage || !has_time_to_retry(called_at, pause, deadline) {
+                return reply_of(outcome);
+            }
+            // The next attempt waits for the downloads that this one has started.
+            set_clears_cache(&mut operation, false);
+            sleep(pause).await;
+        }
+    }
+
     /// Finds a node, sends, and decides what a failure permits. Returns the answer and who gave
     /// it.
     async fn perform(
@@ -842,7 +862,8 @@ impl Client {
             match session.call(operation.clone(), deadline).await {
                 // The store has failed, and not the leader. Leaving it would disturb appends.
                 Ok(failed) if failed.is_store_failure(session.welcome.node) => {
-                    return Ok((failed, session.target.clone()));
+                    let detour = link.detour(&session.welcome, operation, &failed, deadline);
+                    return Ok(Box::pin(detour).await.unwrap_or((failed, session.target.clone())));
                 }
                 Ok(Reply::Failed { code, leader, detail, text }) if may_retry(operation, code) => {
                     if code == ErrorCode::OutcomeUnknown && operation.has_effect() {

@@ -7,10 +7,12 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use loggos_protocol::{ErrorCode, LogId, Position, ReadLevel};
+use loggos_protocol::{ErrorCode, LogId, Position, ReadLevel, Welcome};
 
+use crate::connection::ReadRequest;
 use crate::error::ClientError;
 use crate::link::{Backoff, Link};
+use crate::options::ReadOptions;
 use crate::records::{Record, RecordBatch, Walker};
 use crate::session::{Flow, Operation, Reply, ReplyTo, Session};
 
@@ -199,7 +201,13 @@ impl Follower {
                 Ok(Some(ref failed @ Reply::Failed { code, ref text, .. }))
                     if failed.is_store_failure(stream.session.welcome.node) =>
                 {
+                    let session = stream.session.clone();
                     self.stream = None;
+                    if let Some(batch) = self.read_elsewhere(&session.welcome, failed).await {
+                        self.fetch_from = batch.next();
+                        self.backoff.reset();
+                        return Ok(batch);
+                    }
                     let retry_at = Instant::now() + self.backoff.next();
                     if code == ErrorCode::Corrupted
                         || retry_at >= *store_deadline.get_or_insert(deadline)
@@ -221,6 +229,18 @@ impl Follower {
                     Err(why) => self.leave(why, deadline).await?,
                 },
             }
+        }
+    }
+
+    /// The next records from another member, after the store has failed at the one that is `known`.
+    async fn read_elsewhere(&self, known: &Welcome, failure: &Reply) -> Option<RecordBatch> {
+        let ReadOptions { records_max, bytes_max, .. } = ReadOptions::default();
+        let (log, from, level) = (self.log, self.fetch_from, ReadLevel::Local);
+        let read =
+            Operation::Read(ReadRequest { log, from, records_max, bytes_max, level, wait_ms: 0 });
+        match Box::pin(self.link.detour(known, &read, failure, self.deadline())).await? {
+            (Reply::Records(batch), _) if batch.first() == from => Some(batch),
+            _ => None,
         }
     }
 

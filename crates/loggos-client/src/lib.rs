@@ -59,6 +59,7 @@ mod cluster_status;
 #[doc(hidden)]
 pub mod copy;
 #[cfg(feature = "tokio")]
+mod detour;
 mod driver;
 #[cfg(feature = "tokio")]
 mod find_time;

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use loggos_protocol::{NodeId, RefuseReason, Welcome};
 
 use crate::addresses::AddressBook;
+use crate::detour::Detours;
 use crate::error::ClientError;
 use crate::handshake::OpenError;
 use crate::options::ClientOptions;
@@ -120,6 +121,7 @@ pub(crate) struct Link {
     /// searches.
     current: StdMutex<Current>,
     search: Mutex<Search>,
+    pub(crate) detours: Detours,
 }
 
 impl Link {
@@ -140,7 +142,14 @@ impl Link {
             last_failure: "no node has been tried yet".to_owned(),
         };
         let current = StdMutex::default();
-        Link { options, addresses, destination, current, search: Mutex::new(search) }
+        Link {
+            options,
+            addresses,
+            destination,
+            current,
+            search: Mutex::new(search),
+            detours: Detours::default(),
+        }
     }
 
     /// The connection that stands, or a new one.

@@ -175,7 +175,9 @@ impl Tier {
         clears_cache: bool,
     ) -> Result<Verified, ClientError> {
         let request = TierRequest::Verify { log: log.0, from: from.0, clears_cache };
-        match self.client.of_log(log).tier().ask(request).await? {
+        let client = self.client.of_log(log);
+        require_support(&client.status().await?)?;
+        match client.ask_store(Operation::Tier(Box::new(request))).await? {
             (Reply::Tier(TierReply::Verified(verified)), _) => Ok(verified),
             (other, target) => Err(bad_answer(target, &other)),
         }

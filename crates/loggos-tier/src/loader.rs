@@ -41,6 +41,8 @@ pub(crate) struct Loader {
     blocks: RefCell<Cache<Download<Arc<RecordBlock>>>>,
     /// Only verifications use it.
     windows: RefCell<Cache<Download<Bytes>>>,
+    /// The blocks that one step of a verification was still waiting for at its deadline.
+    unverified: RefCell<Vec<(Entry, Download<Arc<RecordBlock>>)>>,
 }
 
 /// The cached download, unless it has failed.
@@ -85,7 +87,14 @@ impl Loader {
         let pages = RefCell::new(Cache::new(cache_bytes / 4));
         let windows = RefCell::new(Cache::new(cache_bytes / 8));
         let blocks = RefCell::new(Cache::new(cache_bytes / 8 * 5));
-        Loader { objects: Rc::new(objects), spawned, pages, blocks, windows }
+        Loader {
+            objects: Rc::new(objects),
+            spawned,
+            pages,
+            blocks,
+            windows,
+            unverified: RefCell::default(),
+        }
     }
 
     pub(crate) fn cached_bytes(&self) -> usize {
@@ -96,6 +105,13 @@ impl Loader {
     pub(crate) fn begin_verification(&self) {
         self.windows.borrow_mut().clear();
         self.pages.borrow_mut().clear();
+        self.unverified.take();
+    }
+
+    /// Lets these downloads go on for the next step of a verification. If each step started them
+    /// again, a store that is slower than the deadline could never be verified.
+    pub(crate) fn keep_unverified(&self, downloads: Vec<(Entry, Download<Arc<RecordBlock>>)>) {
+        self.unverified.replace(downloads);
     }
 
     fn spawn<T: Clone + 'static>(
@@ -148,6 +164,10 @@ impl Loader {
 
     /// Does not use the blocks that reads have cached.
     pub(crate) fn block_to_verify(&self, entry: Entry) -> Download<Arc<RecordBlock>> {
+        let mut unverified = self.unverified.borrow_mut();
+        if let Some(index) = unverified.iter().position(|(kept, _)| kept.at == entry.at) {
+            return unverified.swap_remove(index).1;
+        }
         let Location { object, offset, size, .. } = entry.at;
         if size > SMALL_BLOCK_BYTES_MAX {
             return self.fetch(&[entry]).remove(0);

@@ -173,11 +173,16 @@ impl Reader {
         };
         let entries = prefix(&entries, VERIFIED_BYTES_MAX, BLOCKS_MAX);
         // Large blocks get a request each, so that a slow store completes some before the deadline.
-        let downloads =
-            Vec::from_iter(entries.iter().map(|entry| self.loader.block_to_verify(*entry)));
-        for (entry, download) in entries.iter().zip(downloads) {
+        let downloads = Vec::from_iter(
+            entries.iter().map(|entry| (*entry, self.loader.block_to_verify(*entry))),
+        );
+        for (index, (entry, download)) in downloads.iter().enumerate() {
             let (first, after) = (entry.start.1.max(from), entry.end.1);
-            match self.wait(entry.at, download).await {
+            let block = self.wait(entry.at, download.clone()).await;
+            if download.peek().is_none() {
+                self.loader.keep_unverified(downloads[index..].to_vec());
+            }
+            match block {
                 Ok(_) => {
                     verified.records += after.0 - first.0;
                     verified.bytes += u64::from(entry.at.size);
