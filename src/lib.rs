@@ -16,6 +16,7 @@ mod buckets;
 pub mod cli;
 #[deprecated(note = "use the crate `loggos-client`; see docs/upgrading.md")]
 pub mod client;
+mod directory;
 mod migrate;
 mod tier;
 

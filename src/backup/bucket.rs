@@ -4,16 +4,16 @@ use std::io;
 
 use bytes::Bytes;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, ObjectStoreScheme, PutMode, parse_url_opts};
+use object_store::{ObjectStore, ObjectStoreExt, ObjectStoreScheme, PutMode};
 use tokio::runtime::{Builder, Runtime};
 
+use crate::buckets::client::{BucketClient, Tuning};
 use crate::buckets::errors::with_cause;
 
 pub(crate) struct Bucket {
-    store: Box<dyn ObjectStore>,
+    client: Box<BucketClient>,
     /// Its URL, without the prefix.
     origin: String,
-    prefix: Path,
     runtime: Runtime,
 }
 
@@ -24,21 +24,23 @@ fn origin_of(url: &str) -> String {
 impl Bucket {
     /// Credentials and endpoints come from each provider's usual variables.
     pub(super) fn at(url: &str) -> io::Result<Bucket> {
-        let origin = origin_of(url);
-        let url = url.parse().map_err(io::Error::other)?;
-        let options = crate::buckets::prepare(&url)?;
-        let (store, prefix) = parse_url_opts(&url, options).map_err(with_cause)?;
         Ok(Bucket {
-            store,
-            origin,
-            prefix,
+            client: Box::new(BucketClient::at(url, Tuning::default())?),
+            origin: origin_of(url),
             runtime: Builder::new_current_thread().enable_all().build()?,
         })
     }
 
+    fn send<T>(
+        &self,
+        request: impl AsyncFn(&dyn ObjectStore) -> object_store::Result<T>,
+    ) -> object_store::Result<T> {
+        self.runtime.block_on(self.client.send(request))
+    }
+
     pub(super) fn get(&self, name: &str) -> io::Result<Bytes> {
-        let path = self.prefix.clone().join(name);
-        match self.runtime.block_on(async { self.store.get(&path).await?.bytes().await }) {
+        let path = self.client.path(name);
+        match self.send(async |store| store.get(&path).await?.bytes().await) {
             Err(error @ object_store::Error::PermissionDenied { .. }) => {
                 Err(io::Error::other(format!(
                     "{error}; check the credentials, and that they may read objects and list the \
@@ -57,14 +59,17 @@ impl Bucket {
 
     pub(super) fn copy(&self, prefix: Path, source: &str, name: &str) -> io::Result<()> {
         let from = source.split('/').fold(prefix, Path::join);
-        let to = self.prefix.clone().join(name);
-        self.runtime.block_on(self.store.copy(&from, &to)).map_err(with_cause)
+        let to = self.client.path(name);
+        self.send(async |store| store.copy(&from, &to).await).map_err(with_cause)
     }
 
     pub(super) fn put(&self, name: &str, bytes: Bytes, replaces: bool) -> io::Result<()> {
         let mode = if replaces { PutMode::Overwrite } else { PutMode::Create };
-        let path = self.prefix.clone().join(name);
-        let request = self.store.put_opts(&path, bytes.into(), mode.into());
-        self.runtime.block_on(request).map(drop).map_err(with_cause)
+        let path = self.client.path(name);
+        self.send(async |store| {
+            store.put_opts(&path, bytes.clone().into(), mode.clone().into()).await
+        })
+        .map(drop)
+        .map_err(with_cause)
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Guarantee: objects are written atomically, and are durable when the write returns.
 
+use std::cell::OnceCell;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, fchown};
@@ -13,6 +14,7 @@ use rustix::fs::{Advice, fadvise};
 #[cfg(feature = "object-storage")]
 use super::bucket::Bucket;
 use super::error::BackupError;
+use crate::directory::{Directory, Volatility};
 
 /// The object that holds the number of the last point.
 pub(super) const LATEST: &str = "latest";
@@ -26,9 +28,25 @@ pub(super) enum Existing {
 }
 
 pub(crate) enum Store {
-    Folder(PathBuf),
+    Folder(Folder),
     #[cfg(feature = "object-storage")]
     Bucket(Bucket),
+}
+
+/// It stays open from its first use on. Otherwise, if a share were unmounted for a while, a point
+/// could list objects that lie below the mount point.
+pub(crate) struct Folder {
+    path: PathBuf,
+    opened: OnceCell<Directory>,
+}
+
+impl Folder {
+    fn open(&self) -> io::Result<&Directory> {
+        if let Some(directory) = self.opened.get() {
+            return Ok(directory);
+        }
+        Directory::open(&self.path).map(|directory| self.opened.get_or_init(|| directory))
+    }
 }
 
 fn failed(name: &str) -> impl FnOnce(io::Error) -> BackupError {
@@ -44,7 +62,7 @@ impl Store {
                 let why = "expected a directory, or a URL such as s3://bucket/prefix";
                 return Err(failed(&format!("{place:?}"))(io::Error::other(why)));
             }
-            return Ok(Store::Folder(place.into()));
+            return Ok(Store::Folder(Folder { path: place.into(), opened: OnceCell::new() }));
         }
         #[cfg(feature = "object-storage")]
         let opened = Bucket::at(place).map(Store::Bucket);
@@ -56,16 +74,31 @@ impl Store {
     /// The folder, which must exist before anything is written.
     pub(crate) fn folder(&self) -> Option<&Path> {
         match self {
-            Store::Folder(folder) => Some(folder),
+            Store::Folder(folder) => Some(&folder.path),
             #[cfg(feature = "object-storage")]
             Store::Bucket(_) => None,
+        }
+    }
+
+    /// Why the set will not last in its folder, which must exist.
+    pub(crate) fn volatility(&self) -> Result<Option<Volatility>, BackupError> {
+        match self {
+            Store::Folder(folder) => folder
+                .open()
+                .map(Directory::volatility)
+                .map_err(failed(&folder.path.to_string_lossy())),
+            #[cfg(feature = "object-storage")]
+            Store::Bucket(_) => Ok(None),
         }
     }
 
     /// The object, if there is one.
     pub(super) fn get(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
         let found = match self {
-            Store::Folder(folder) => std::fs::read(folder.join(name)).map(Bytes::from),
+            Store::Folder(folder) => folder
+                .open()
+                .and_then(|directory| std::fs::read(directory.path().join(name)))
+                .map(Bytes::from),
             #[cfg(feature = "object-storage")]
             Store::Bucket(bucket) => bucket.get(name),
         };
@@ -125,11 +158,12 @@ fn folder_of(url: &str) -> Option<&Path> {
 }
 
 fn write_file(
-    folder: &Path,
+    folder: &Folder,
     name: &str,
     mut content: impl Read,
     existing: Existing,
 ) -> io::Result<()> {
+    let folder = &folder.open()?.path();
     let mut temporary = tempfile::NamedTempFile::new_in(folder)?;
     if let Ok(latest) = folder.join(LATEST).metadata() {
         // After a backup by root, the set's owner must still be able to read it. Other users, and
@@ -145,4 +179,24 @@ fn write_file(
         Existing::Replace => temporary.persist(folder.join(name))?,
     };
     File::open(folder)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_set_stays_in_one_directory_when_its_path_leads_elsewhere() {
+        let scratch = tempfile::tempdir().unwrap();
+        let [mount, share] = ["mount", "share"].map(|name| scratch.path().join(name));
+        fs::create_dir(&mount).unwrap();
+        let store = Store::at(mount.to_str().unwrap()).unwrap();
+        assert_eq!(store.get(LATEST).unwrap(), None);
+        fs::rename(&mount, &share).unwrap();
+        fs::create_dir(&mount).unwrap();
+        store.put("object", "records".into(), Existing::Keep).unwrap();
+        assert!(share.join("object").exists() && !mount.join("object").exists());
+    }
 }

@@ -18,3 +18,26 @@ pub(crate) fn with_cause(error: object_store::Error) -> io::Error {
     }
     io::Error::new(error.kind(), format!("{error}: {cause}"))
 }
+
+/// Whether the store wants a checksum with every write, as a bucket with Object Lock does.
+pub(super) fn demands_checksum(error: &object_store::Error) -> bool {
+    let cause = innermost_cause(error).to_lowercase();
+    cause.contains("400 bad request")
+        && ["content-md5", "x-amz-checksum"].iter().any(|header| cause.contains(header))
+}
+
+/// Whether the request will keep failing until an operator steps in. `object_store` exposes the
+/// status only as text.
+pub(crate) fn is_permanent(error: &object_store::Error) -> bool {
+    const REFUSALS: [&str; 4] = [
+        "400 Bad Request",
+        "405 Method Not Allowed",
+        "501 Not Implemented",
+        "redirect without LOCATION",
+    ];
+    // S3 also answers 400 when a request was slow or was damaged on its way.
+    const TRANSIENT: [&str; 4] = ["RequestTimeout", "IncompleteBody", "BadDigest", "Mismatch"];
+    let cause = innermost_cause(error);
+    let mentions = |texts: &[&str]| texts.iter().any(|text| cause.contains(text));
+    mentions(&REFUSALS) && !mentions(&TRANSIENT)
+}

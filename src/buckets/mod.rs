@@ -3,11 +3,13 @@
 
 mod aws;
 #[cfg(feature = "object-storage")]
+pub(crate) mod client;
+#[cfg(feature = "object-storage")]
 pub(crate) mod errors;
 
 /// The options of `object_store` for the bucket at `url`.
 #[cfg(feature = "object-storage")]
-pub(crate) fn prepare(url: &reqwest::Url) -> std::io::Result<aws::Options> {
+fn prepare(url: &reqwest::Url) -> std::io::Result<aws::Options> {
     use object_store::ObjectStoreScheme;
 
     let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
@@ -19,6 +21,10 @@ pub(crate) fn prepare(url: &reqwest::Url) -> std::io::Result<aws::Options> {
     let (mut options, others): (aws::Options, _) = variables.partition(|(name, _)| is_option(name));
     if matches!(ObjectStoreScheme::parse(url), Ok((ObjectStoreScheme::AmazonS3, _))) {
         aws::complete(&mut options, std::env::home_dir().as_deref())?;
+    }
+    let endpoint = options.get("azure_storage_endpoint").or(options.get("azure_endpoint"));
+    if endpoint.is_some_and(|url| url.starts_with("http://")) {
+        options.entry("azure_allow_http".to_owned()).or_insert_with(|| "true".to_owned());
     }
     // Loading the system's certificates delays the first request, and fails if there are none.
     if url.scheme() == "s3" && aws::needs_no_tls(&options, &others) {

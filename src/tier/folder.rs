@@ -1,80 +1,203 @@
 //! A tier in a directory that all nodes share. Every build has it.
 //!
-//! Guarantee: a write returns only once the file and its name are flushed, because the local
-//! records are dropped next.
+//! Guarantees:
+//!
+//! - A write returns only once the file and its name are flushed, because the local records are
+//!   dropped next.
+//! - Objects are written and deleted only in the directory in which the owner's mark was last read,
+//!   and never below a mount point whose share is gone.
+//!
+//! Each request opens the directory, checks it, and works relative to that handle. No handle
+//! outlives its request, so a share can be unmounted, and is found again when it returns.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_tier::{Pending, PutMode, Store};
 use rustix::fs::{Advice, fadvise};
+use tracing::warn;
+
+use crate::directory::{Directory, DirectoryId, Volatility};
 
 /// A network file system may hang for ever.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The object that marks a directory as a tier.
+const OWNER: &str = "owner";
+const TEMPORARY_PREFIX: &str = ".tmp";
 
-pub(super) struct Folder(pub PathBuf);
+pub(super) struct Folder(Arc<Root>);
 
 impl Folder {
+    pub(super) fn at(path: PathBuf) -> Folder {
+        Folder(Arc::new(Root { path, marked: Mutex::new(None) }))
+    }
+
     fn blocking<T: Send + 'static>(
         &self,
         name: &str,
-        call: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+        call: impl FnOnce(&Root, &str) -> io::Result<T> + Send + 'static,
     ) -> Pending<'static, io::Result<T>> {
-        let path = self.0.join(name);
+        let (root, name) = (self.0.clone(), name.to_owned());
         Box::pin(async move {
-            tokio::time::timeout(TIMEOUT, tokio::task::spawn_blocking(move || call(&path)))
-                .await??
+            let running = tokio::task::spawn_blocking(move || call(&root, &name));
+            tokio::time::timeout(TIMEOUT, running).await??
         })
     }
 }
 
 impl Store for Folder {
     fn put(&self, name: &str, bytes: Bytes, mode: PutMode) -> Pending<'_, io::Result<()>> {
-        self.blocking(name, move |path| write(path, &bytes, mode))
+        self.blocking(name, move |root, name| {
+            let directory = match (name, mode) {
+                (OWNER, PutMode::Create) => root.create()?,
+                (OWNER, _) => Directory::open(&root.path)?,
+                _ => root.open_marked()?,
+            };
+            write(&directory, name, &bytes, mode)
+        })
     }
 
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Pending<'_, io::Result<Bytes>> {
-        self.blocking(name, move |path| {
-            let Some(Range { start, end }) = range else { return Ok(fs::read(path)?.into()) };
-            let (mut file, mut bytes) =
-                (File::open(path)?, Vec::with_capacity((end - start) as usize));
-            file.seek(SeekFrom::Start(start))?;
-            file.take(end - start).read_to_end(&mut bytes)?;
-            Ok(bytes.into())
+        self.blocking(name, move |root, name| match name {
+            OWNER => root.read_mark(range),
+            _ => root.look_up(name, |path| read(path, range)),
+        })
+    }
+
+    fn get_tail(&self, name: &str, bytes: u64) -> Pending<'_, io::Result<(u64, Bytes)>> {
+        self.blocking(name, move |root, name| {
+            root.look_up(name, |path| {
+                let size = path.metadata()?.len();
+                Ok((size, read(path, Some(size.saturating_sub(bytes)..size))?))
+            })
         })
     }
 
     fn list(&self, folder: &str) -> Pending<'_, io::Result<Vec<String>>> {
-        self.blocking(folder, |path| match fs::read_dir(path) {
+        self.blocking(folder, |root, folder| match root.look_up(folder, list) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            files => files?.map(|file| Ok(file?.file_name().to_string_lossy().into())).collect(),
+            names => names,
         })
     }
 
     fn delete(&self, name: &str) -> Pending<'_, io::Result<()>> {
-        self.blocking(name, |path| fs::remove_file(path))
+        self.blocking(name, |root, name| {
+            let directory = root.open_marked()?;
+            fs::remove_file(directory.path().join(name))
+        })
     }
 }
 
-fn write(path: &Path, bytes: &[u8], mode: PutMode) -> io::Result<()> {
-    let folder = path.parent().expect("an object is in the tier's directory");
-    // Only one level, so that a mistyped path or a missing mount is an error.
-    if let Err(error) = fs::create_dir(folder)
-        && !folder.is_dir()
-    {
-        return Err(error);
+/// Tells the tier's directory from any other that its path may lead to.
+struct Root {
+    path: PathBuf,
+    /// Where the last read of the mark found it.
+    marked: Mutex<Option<DirectoryId>>,
+}
+
+fn unmounted() -> io::Error {
+    io::Error::other("the directory has changed or its owner is missing; check that it is mounted")
+}
+
+impl Root {
+    fn marked(&self) -> MutexGuard<'_, Option<DirectoryId>> {
+        self.marked.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    /// Prepares the directory of a new tier.
+    fn create(&self) -> io::Result<Directory> {
+        // Only one level, so that a mistyped path or a missing mount is an error.
+        if let Err(error) = fs::create_dir(&self.path)
+            && !self.path.is_dir()
+        {
+            return Err(error);
+        }
+        let directory = Directory::open(&self.path)?;
+        if let Some(risk @ Volatility::Memory) = directory.volatility() {
+            return Err(io::Error::new(
+                ErrorKind::PermissionDenied,
+                format!("the directory {risk}"),
+            ));
+        }
+        File::open(directory.path().join(".."))?.sync_all()?;
+        Ok(directory)
+    }
+
+    fn read_mark(&self, range: Option<Range<u64>>) -> io::Result<Bytes> {
+        let found = Directory::open(&self.path)
+            .and_then(|directory| Ok((read(&directory.path().join(OWNER), range)?, directory)));
+        let (mark, directory) = found.inspect_err(|_| *self.marked() = None)?;
+        let id = directory.id()?;
+        let is_new = self.marked().replace(id) != Some(id);
+        if is_new && let Some(risk) = directory.volatility() {
+            warn!(path = %self.path.display(), "the tier's directory {risk}");
+        }
+        Ok(mark)
+    }
+
+    /// Opens the directory for a change.
+    fn open_marked(&self) -> io::Result<Directory> {
+        let directory = match Directory::open(&self.path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Err(unmounted()),
+            opened => opened?,
+        };
+        let id = directory.id()?;
+        let is_same = self.marked().is_none_or(|marked| marked == id);
+        if is_same && has_mark(&directory) { Ok(directory) } else { Err(unmounted()) }
+    }
+
+    /// A name is not reported as missing if the mark has disappeared with it.
+    fn look_up<T>(&self, name: &str, call: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+        let was_marked = self.marked().is_some();
+        let is_suspect = |error: &io::Error| was_marked && error.kind() == ErrorKind::NotFound;
+        let directory = match Directory::open(&self.path) {
+            Err(error) if is_suspect(&error) => return Err(unmounted()),
+            opened => opened?,
+        };
+        match call(&directory.path().join(name)) {
+            Err(error) if is_suspect(&error) && !has_mark(&directory) => Err(unmounted()),
+            found => found,
+        }
+    }
+}
+
+fn has_mark(directory: &Directory) -> bool {
+    directory.path().join(OWNER).exists()
+}
+
+fn read(path: &Path, range: Option<Range<u64>>) -> io::Result<Bytes> {
+    let Some(Range { start, end }) = range else { return Ok(fs::read(path)?.into()) };
+    let (mut file, mut bytes) = (File::open(path)?, Vec::with_capacity((end - start) as usize));
+    file.seek(SeekFrom::Start(start))?;
+    file.take(end - start).read_to_end(&mut bytes)?;
+    Ok(bytes.into())
+}
+
+fn list(folder: &Path) -> io::Result<Vec<String>> {
+    let names = fs::read_dir(folder)?.map(|file| Ok(file?.file_name().to_string_lossy().into()));
+    let mut names = names.collect::<io::Result<Vec<String>>>()?;
+    names.retain(|name| !name.starts_with(TEMPORARY_PREFIX));
+    Ok(names)
+}
+
+fn write(directory: &Directory, name: &str, bytes: &[u8], mode: PutMode) -> io::Result<()> {
+    let path = &directory.path().join(name);
+    let folder = path.parent().expect("an object is in the tier's directory");
+    fs::create_dir_all(folder)?;
     if mode == PutMode::Unique {
-        // Under its own name, a file that a crash leaves behind is collected like any orphan.
-        fill(&File::create_new(path)?, bytes)?;
+        // Under its own name, a file that a crash leaves behind is collected like any orphan. An
+        // attempt that has timed out may get here after its retry, so it must not truncate.
+        fill(&File::options().write(true).create(true).truncate(false).open(path)?, bytes)?;
     } else {
-        let readable = Permissions::from_mode(0o666);
-        let temporary = tempfile::Builder::new().permissions(readable).tempfile_in(folder)?;
+        let mut builder = tempfile::Builder::new();
+        builder.prefix(TEMPORARY_PREFIX).permissions(Permissions::from_mode(0o666));
+        let temporary = builder.tempfile_in(folder)?;
         fill(temporary.as_file(), bytes)?;
         match mode {
             PutMode::Replace => temporary.persist(path)?,
@@ -82,7 +205,8 @@ fn write(path: &Path, bytes: &[u8], mode: PutMode) -> io::Result<()> {
         };
     }
     // Another write may have created the folder, and not yet flushed its name.
-    folder.ancestors().take(2).try_for_each(|folder| File::open(folder)?.sync_all())
+    let depth = name.split('/').count();
+    folder.ancestors().take(depth).try_for_each(|folder| File::open(folder)?.sync_all())
 }
 
 fn fill(mut file: &File, bytes: &[u8]) -> io::Result<()> {
@@ -90,4 +214,60 @@ fn fill(mut file: &File, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()?;
     // So that it is read back from the disk.
     Ok(fadvise(file, 0, None, Advice::DontNeed)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OBJECT: &str = "group/object";
+
+    fn make_tier(path: &Path, owner: &str) {
+        fs::create_dir_all(path).unwrap();
+        fs::write(path.join(OWNER), owner).unwrap();
+    }
+
+    #[tokio::test]
+    async fn nothing_changes_below_a_mount_point_and_the_share_is_found_again() {
+        let scratch = tempfile::tempdir().unwrap();
+        let [mount, share] = ["mount", "share"].map(|name| scratch.path().join(name));
+        make_tier(&mount, "ours");
+        let folder = Folder::at(mount.clone());
+        folder.get(OWNER, None).await.unwrap();
+        let changes_fail = async || {
+            for mode in [PutMode::Unique, PutMode::Create, PutMode::Replace] {
+                folder.put(OBJECT, "x".into(), mode).await.unwrap_err();
+            }
+            assert_eq!(folder.delete(OBJECT).await.unwrap_err().kind(), ErrorKind::Other);
+            assert!(!mount.join("group").exists());
+        };
+
+        fs::rename(&mount, &share).unwrap();
+        changes_fail().await;
+        fs::create_dir(&mount).unwrap();
+        changes_fail().await;
+        assert_eq!(folder.get(OBJECT, None).await.unwrap_err().kind(), ErrorKind::Other);
+        folder.list("group").await.unwrap_err();
+        make_tier(&mount, "theirs");
+        changes_fail().await;
+
+        // A share may return with another device and inode.
+        make_tier(&mount, "ours");
+        folder.get(OWNER, None).await.unwrap();
+        folder.put(OBJECT, "x".into(), PutMode::Unique).await.unwrap();
+        assert_eq!(folder.list("group").await.unwrap(), ["object"]);
+    }
+
+    #[tokio::test]
+    async fn a_retry_completes_a_torn_object() {
+        let scratch = tempfile::tempdir().unwrap();
+        make_tier(scratch.path(), "ours");
+        let folder = Folder::at(scratch.path().into());
+        for written in ["rec", "records"] {
+            folder.put(OBJECT, written.into(), PutMode::Unique).await.unwrap();
+        }
+        let refused = folder.put(OBJECT, "other".into(), PutMode::Create).await;
+        assert_eq!(refused.unwrap_err().kind(), ErrorKind::AlreadyExists);
+        assert_eq!(folder.get(OBJECT, None).await.unwrap(), "records");
+    }
 }

@@ -19,7 +19,7 @@ pub(crate) struct Host;
 impl Environment for Host {
     fn open(&self, url: &str) -> io::Result<Rc<dyn Store>> {
         match url.strip_prefix("file://") {
-            Some(path) => Ok(Rc::new(folder::Folder(path.into()))),
+            Some(path) => Ok(Rc::new(folder::Folder::at(path.into()))),
             #[cfg(feature = "object-storage")]
             None => Ok(Rc::new(bucket::Bucket::at(url)?)),
             #[cfg(not(feature = "object-storage"))]
