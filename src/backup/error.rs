@@ -15,8 +15,18 @@ pub(crate) enum BackupError {
     OtherCluster(String),
     #[error("the set has no such point")]
     NoPoint,
-    #[error("the cluster has been used: restore to a new one, or finish a restore with --resume")]
-    Used,
+    #[error(
+        "the cluster has been used, see {0}: restore to a new one, or finish an interrupted \
+         restore with --resume"
+    )]
+    Used(String),
+    #[error("the cluster has been used: it is the one that wrote this data; restore to a new one")]
+    SameCluster,
+    #[error(
+        "{0}; make room, or have the cluster tier as it goes with `loggos cluster set --tier URL \
+         --local-retention-bytes BYTES`, and check `loggos tier status`"
+    )]
+    DiskFull(String),
     #[error("the log {0:?} is not what was restored: has another client written to the cluster?")]
     Differs(String),
     #[error("the log {0:?} has no record at position {1}, below its tail")]
@@ -39,8 +49,13 @@ pub(crate) enum BackupError {
     #[error("the cluster has no room for the log {0:?}: restore to one with more groups")]
     NoRoom(String),
     #[error(
-        "the nodes wrote an audit record when the feature level was raised, so restored records \
-         would lose their timestamps: restore to a new cluster that runs this version"
+        "at its feature level, this cluster cannot keep the timestamps of the records; upgrade \
+         its nodes and run `loggos cluster upgrade --finalize`"
+    )]
+    TimestampsNeedUpgrade,
+    #[error(
+        "restored records have lost their timestamps, because the cluster committed something \
+         else before them: restore to a new cluster that runs this version"
     )]
     TimestampsLost,
     #[error("all logs were written, but Kafka's topics and offsets cannot be checked: {0}")]

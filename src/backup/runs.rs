@@ -41,7 +41,7 @@ pub(super) trait RunSource {
 
 /// Hands `take` the runs of all sources, in the order of their timestamps.
 pub(super) fn merge(
-    sources: &mut [impl RunSource],
+    sources: &mut [Box<dyn RunSource + '_>],
     mut take: impl FnMut(Run) -> Result<(), BackupError>,
 ) -> Result<(), BackupError> {
     let mut heads = Heads::default();

@@ -2,7 +2,7 @@
 
 pub(crate) mod abandon;
 pub(crate) mod append;
-mod confirm;
+pub(crate) mod confirm;
 pub(crate) mod keys;
 pub(crate) mod locks;
 pub(crate) mod logs;

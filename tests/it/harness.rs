@@ -14,6 +14,7 @@ pub(crate) mod seccomp;
 pub(crate) mod secure;
 pub(crate) mod segments;
 mod settings;
+mod tier;
 mod turns;
 
 use std::fs::File;

@@ -4,19 +4,23 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use loggos_base::LogId;
+use loggos_client::blocking::Client;
 use serde::Serialize;
 use serde_json::json;
 
 use super::status::write_rows;
 use crate::backup::{
-    BackupError, Contents, Point, RestorePlan, RestoreTarget, Store, load_points, take_point,
+    BackupError, Contents, Point, RestorePlan, RestoreTarget, Selection, Store, load_points,
+    take_point,
 };
 use crate::cli::args::{BackupArgs, RestoreArgs, TargetArgs};
+use crate::cli::client::confirm;
 use crate::cli::client::logs::utc;
 use crate::cli::client::targets::connect;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::node::format::make_folder;
 use crate::cli::output::Output;
+use crate::directory::Volatility;
 
 /// Between two lines that say how far it is.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -100,6 +104,12 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CliError> {
     let client = connect(&args.target)?;
     if let Some(folder) = store.folder() {
         make_folder(folder).map_err(|error| CliError::usage(format!("{}: {error}", args.to)))?;
+        if let Some(risk) = store.volatility().map_err(failed)? {
+            note!("warning: {} {risk}", args.to);
+            if risk == Volatility::Memory && confirm::is_interactive() {
+                confirm::ask("Back up to it anyway?")?;
+            }
+        }
     }
     let take = |in_store: Option<&mut dyn FnMut(u64)>| {
         take_point(&client, &store, args.attempts, progress("copied", args.bytes_per_s), in_store)
@@ -131,16 +141,14 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     let store = Store::at(&args.from).map_err(CliError::usage)?;
     let points = load_points(&store, args.point).map_err(failed)?;
     let until_ms = args.until.map(|time| time.to_ms(crate::cli::args::now_ms()));
-    let plan = RestorePlan::new(&store, &points, until_ms, args.bump_revision).map_err(failed)?;
+    let selection =
+        Selection::new(&store, &points, until_ms, args.bump_revision).map_err(failed)?;
+    let plan = selection.plan();
     let plan = if args.without_tokens { plan.without_tokens() } else { plan };
-    let target = (!args.check).then(|| {
-        let (target, credentials) = (args.target.clone(), args.credentials.clone());
-        let client = connect(&TargetArgs { target, timeout: args.timeout, credentials })?;
-        RestoreTarget::new(client, &plan, args.resume).map_err(failed)
-    });
-    let target = target.transpose()?;
+    let target =
+        connect_to_target(args)?.map(|client| check_target(client, &plan, args)).transpose()?;
     let contents = plan.verify(progress("verified", u64::MAX)).map_err(failed)?;
-    if let Some(until_ms) = until_ms.filter(|_| plan.is_too_early(&contents)) {
+    if let Some(until_ms) = until_ms.filter(|_| selection.is_too_early(&contents)) {
         return Err(CliError::failed(format!(
             "--until {} would restore nothing: the set has no record or key of that time; its \
              points are from {} to {}",
@@ -150,28 +158,56 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
         )));
     }
     let verb = if args.check { "would restore" } else { "restoring" };
-    note!("{verb} {}", describe(plan.last_point(), until_ms, &contents));
-    warn_of(&plan.omissions());
+    note!("{verb} {}", describe(selection.last_point(), until_ms, &contents));
+    warn_of(&selection.omissions());
+    let mut output = write_plan(target, &plan, &contents, "the set")?;
+    report(&mut output, &points, &contents, args.json)?;
+    output.flush()
+}
+
+/// `None` with `--check`.
+fn connect_to_target(args: &RestoreArgs) -> Result<Option<Client>, CliError> {
+    let (target, credentials) = (args.target.clone(), args.credentials.clone());
+    let target = TargetArgs { target, timeout: args.timeout, credentials };
+    (!args.check).then(|| connect(&target)).transpose()
+}
+
+fn check_target(
+    client: Client,
+    plan: &RestorePlan<'_>,
+    args: &RestoreArgs,
+) -> Result<RestoreTarget, CliError> {
+    RestoreTarget::new(client, plan, args.resume, args.timeout.saturating_mul(2)).map_err(failed)
+}
+
+/// Restores the plan if there is a target. Returns the output for the report.
+fn write_plan(
+    target: Option<RestoreTarget>,
+    plan: &RestorePlan<'_>,
+    contents: &Contents,
+    source: &str,
+) -> Result<Output, CliError> {
     if let misdated @ 1.. = contents.misdated_records {
         warn_of(&[format!(
             "{misdated} records are dated in the future, by this host's clock. They are restored \
-             with the present time, and so are the records after them"
+             with the present time, and below feature level 7 so are the records after them"
         )]);
+        if target.is_some() && confirm::is_interactive() {
+            confirm::ask("Restore them with other timestamps?")?;
+        }
     }
     let mut output = Output::stdout();
     if let Some(target) = target {
-        let on_read = progress("restored", u64::MAX);
-        target.restore(&plan, &contents, on_read).map_err(|error| {
+        target.restore(plan, contents, progress("restored", u64::MAX)).map_err(|error| {
             let advice = match error {
                 BackupError::NoRoom(_) | BackupError::TimestampsLost | BackupError::Kafka(_) => "",
                 _ => ": run the command again with --resume",
             };
-            CliError::unknown(format!("{error}; the set may be partly restored{advice}"))
+            CliError::unknown(format!("{error}; {source} may be partly restored{advice}"))
         })?;
-        output.set_effect("the set was restored".to_owned());
+        output.set_effect(format!("{source} was restored"));
     }
-    report(&mut output, &points, &contents, args.json)?;
-    output.flush()
+    Ok(output)
 }
 
 /// Says what a restore is about to write.

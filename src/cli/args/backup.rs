@@ -47,7 +47,8 @@ const RESTORE_EXAMPLES: &str = "Examples:
   loggos restore --from /mnt/backups/orders --check
   loggos restore --from /mnt/backups/orders --target 10.0.1.1:7400 --until 2026-01-31T12:00:00Z
 
-The cluster must be founded and unused, and can be any size. Exits with 1 if the set is damaged.";
+The cluster must be founded and hold no user data. It can be any size, and can have a tier.
+Exits with 1 if the set is damaged.";
 
 /// The flags of `loggos restore`.
 #[derive(Debug, Args)]

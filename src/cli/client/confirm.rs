@@ -9,7 +9,7 @@ use crate::cli::error::CliError;
 
 /// Whether somebody can see a question and answer it. A background job would be stopped as soon as
 /// it read from its terminal.
-pub(super) fn is_interactive() -> bool {
+pub(crate) fn is_interactive() -> bool {
     io::stderr().is_terminal() && tcgetpgrp(io::stdin()).is_ok_and(|group| group == getpgrp())
 }
 
@@ -17,7 +17,7 @@ pub(super) fn is_interactive() -> bool {
 ///
 /// # Errors
 /// Exit 3 unless the answer is yes.
-pub(super) fn ask(question: &str) -> Result<(), CliError> {
+pub(crate) fn ask(question: &str) -> Result<(), CliError> {
     note!("loggos: {question} [y/N]");
     let mut answer = String::new();
     let read = io::stdin().read_line(&mut answer);

@@ -3,6 +3,7 @@
 //! `LOGGOS_TEST_STORE=s3://BUCKET/NEW-PREFIX` puts the first test's set there.
 
 mod keys;
+mod targets;
 mod trims;
 
 use std::collections::BTreeMap;

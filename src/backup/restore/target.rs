@@ -1,0 +1,253 @@
+//! Writes a verified plan to a cluster.
+//!
+//! The restore builds batches itself, so that each carries the timestamp of its records. Every
+//! append specifies its position, so duplicates have no effect and a restore can be resumed.
+//! Fencing tokens and retention are set last, because they would reject or trim the appends. Keys
+//! come after the records, because changing a key moves its group's timestamp to the present.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use loggos_base::records::push_record_parts;
+use loggos_base::{FenceToken, GroupId, LogConfig, LogId, Position, Retention};
+use loggos_client::blocking::Client;
+use loggos_client::kv::DEFAULT_SPACE;
+use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel, Token};
+use loggos_kafka::groups::rewind_offsets;
+use loggos_state::{Command, CommandKind};
+
+use super::KAFKA_CATALOG;
+use super::plan::{Contents, RestorePlan};
+use super::vacancy::check_vacant;
+use super::writer::GroupWriter;
+use crate::backup::error::BackupError;
+use crate::backup::keys::{advance_unused_default, restore_space, set_revision_floor};
+use crate::backup::runs::{Run, is_misdated};
+use crate::backup::tokens::SavedToken;
+
+/// The feature level at which a group holds more than 65,536 logs.
+const MANY_LOGS_FEATURE_LEVEL: u16 = 1;
+const REWIND_ATTEMPTS: usize = 5;
+/// How long raising the feature level may take.
+const UPGRADE_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// A cluster that may be restored to.
+pub(crate) struct RestoreTarget {
+    client: Client,
+    groups: Vec<GroupWriter>,
+    patience: Duration,
+}
+
+impl RestoreTarget {
+    /// Checks that the cluster holds no user data, or with `resumes` only a part of the plan. On
+    /// full disks, the restore waits for `patience` after the tier has last advanced.
+    pub(crate) fn new(
+        client: Client,
+        plan: &RestorePlan<'_>,
+        resumes: bool,
+        patience: Duration,
+    ) -> Result<RestoreTarget, BackupError> {
+        client.block_on(async |client| check_vacant(client, plan, resumes).await)?;
+        for group in (0..client.group_count()?).map(GroupId) {
+            let status = client.of_group(group).status()?;
+            let backdates = status.feature_level >= Command::BACKDATE_FEATURE_LEVEL;
+            if !backdates && status.timestamp_ms > 0 && !resumes {
+                return Err(BackupError::TimestampsNeedUpgrade);
+            }
+        }
+        Ok(RestoreTarget { client, groups: Vec::new(), patience })
+    }
+
+    /// Writes the plan. `contents`: what [`RestorePlan::verify`] has returned.
+    pub(crate) fn restore(
+        mut self,
+        plan: &RestorePlan<'_>,
+        contents: &Contents,
+        on_read: impl FnMut(u64),
+    ) -> Result<(), BackupError> {
+        let logs = &contents.logs;
+        self.client.block_on(async |to| to.raise_to_founders_level().await)?;
+        let has_misdated = contents.misdated_records > 0;
+        for group in (0..self.client.group_count()?).map(GroupId) {
+            self.groups.push(GroupWriter::new(
+                self.client.of_group(group),
+                has_misdated,
+                self.patience,
+            )?);
+        }
+        self.prepare_existing_logs(logs)?;
+        let made = match self.create_logs(logs) {
+            Err(BackupError::NoRoom(_)) => {
+                // This cannot be undone, so it waits until a group is full.
+                self.raise_feature_level(MANY_LOGS_FEATURE_LEVEL)?;
+                self.create_logs(logs)?
+            }
+            made => made?,
+        };
+        let id_of = |log: u32| LogId(made[&log].log);
+        for log in logs.iter().filter(|log| log.first > 0) {
+            self.push_plain(CommandKind::StartAt, id_of(log.log), &log.first.to_le_bytes())?;
+        }
+        // One record before each tail: it tells a restore that was cut short from other appends.
+        let from = |log: &LogStatus| made[&log.log].tail.saturating_sub(1).max(log.first);
+        let mut tails = logs.iter().map(|log| (log.log, from(log))).collect();
+        plan.for_each_run(&mut tails, on_read, |mut run| {
+            let log = &made[&run.log];
+            self.skip_written(&mut run, log, has_misdated)?;
+            if run.records == 0 {
+                return Ok(());
+            }
+            if is_misdated(run.timestamp_ms, plan.now_ms) {
+                run.timestamp_ms = plan.now_ms;
+            }
+            self.writer_of(id_of(run.log)).push_run(id_of(run.log), &run)
+        })?;
+        let written = self.flush_and_find(logs, BackupError::Differs)?;
+        if let Some(log) = logs.iter().find(|log| written[&log.log].tail != log.tail) {
+            return Err(BackupError::Differs(log.name.clone()));
+        }
+        self.groups.iter().try_for_each(GroupWriter::check_timestamps)?;
+        for (space, store) in &plan.key_spaces {
+            let keys = space.read_keys(store)?;
+            self.client
+                .block_on(async |to| restore_space(to, space, &keys, plan.revision_min).await)?;
+        }
+        if !plan.has_key_space(DEFAULT_SPACE) {
+            self.client.block_on(async |to| advance_unused_default(to, plan.revision_min).await)?;
+        }
+        self.client.block_on(async |to| set_revision_floor(to, plan.revision_min).await)?;
+        self.restore_tokens(plan.access_tokens)?;
+        for log in logs {
+            let client = self.client.of_log(id_of(log.log));
+            if log.fence > 0 {
+                client.fence(FenceToken(log.fence))?;
+            }
+            if log.retention != written[&log.log].retention {
+                client.set_retention(log.retention)?;
+            }
+        }
+        if logs.iter().any(|log| log.name == KAFKA_CATALOG) {
+            // This appends to the restored logs, so `--resume` could not repeat it.
+            let rewind = || self.client.block_on(async |to| rewind_offsets(to).await);
+            let rewound = (1..REWIND_ATTEMPTS).fold(rewind(), |last, _| last.or_else(|_| rewind()));
+            rewound.map_err(|error| BackupError::Kafka(error.to_string()))?;
+        }
+        self.client.close();
+        Ok(())
+    }
+
+    /// Logs that were created ahead of the restore must neither reject nor trim its records.
+    fn prepare_existing_logs(&self, logs: &[LogStatus]) -> Result<(), BackupError> {
+        let planned: BTreeMap<_, _> = logs.iter().map(|log| (&log.name, log)).collect();
+        for found in self.client.list_logs(ReadLevel::ReadIndex)? {
+            let Some(log) = planned.get(&found.name) else { continue };
+            let id = LogId(found.log);
+            if found.tail == 0 && found.log != 0 && found.record_bytes_max != log.record_bytes_max {
+                // The limit is fixed when a log is created.
+                self.client.delete_log(id)?;
+            } else if found.tail == 0 && found.retention != Retention::default() {
+                self.client.of_log(id).set_retention(Retention::default())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the logs that do not exist yet, and returns all of them by their numbers in the set.
+    fn create_logs(&mut self, logs: &[LogStatus]) -> Result<BTreeMap<u32, LogStatus>, BackupError> {
+        for log in logs.iter().filter(|log| log.log != 0) {
+            let config =
+                LogConfig { record_bytes_max: log.record_bytes_max, ..LogConfig::named(&log.name) };
+            let group = GroupId::of_log_name(&log.name, self.groups.len() as u16);
+            self.push_plain(
+                CommandKind::CreateLog,
+                LogId::of_group(group, LogId(0)),
+                &config.encode(),
+            )?;
+        }
+        self.flush_and_find(logs, BackupError::NoRoom)
+    }
+
+    /// Creates the access tokens in every group.
+    fn restore_tokens(&mut self, tokens: &[SavedToken]) -> Result<(), BackupError> {
+        if tokens.is_empty() {
+            return Ok(());
+        }
+        self.raise_feature_level(Token::FEATURE_LEVEL)?;
+        for group in &mut self.groups {
+            for SavedToken(stored) in tokens {
+                group.push(&Command::new(CommandKind::CreateToken, LogId(0), &stored.encode()))?;
+            }
+            group.send()?;
+        }
+        let found = self.client.block_on(async |client| client.export_tokens().await)?;
+        match tokens.iter().find(|SavedToken(stored)| !found.contains(stored)) {
+            Some(SavedToken(other)) => Err(BackupError::TokenDiffers(other.token.name.clone())),
+            None => Ok(()),
+        }
+    }
+
+    fn raise_feature_level(&self, level: u16) -> Result<(), BackupError> {
+        let options = ChangeOptions { if_epoch: None, wait: UPGRADE_TIME_MAX };
+        self.client.change_members(
+            &[MemberChange::RaiseFeatureLevel(level)],
+            options,
+            |_, _| {},
+        )?;
+        Ok(())
+    }
+
+    /// Takes off the run what the log has already, which must be the same.
+    fn skip_written(
+        &self,
+        run: &mut Run,
+        log: &LogStatus,
+        has_misdated: bool,
+    ) -> Result<(), BackupError> {
+        if (log.first..log.tail).contains(&run.first) {
+            let client = self.client.of_log(LogId(log.log));
+            let (read, mut block) = (client.read(Position(run.first), Default::default())?, vec![]);
+            read.iter()
+                .take(1)
+                .for_each(|record| push_record_parts(&mut block, &record.as_record()));
+            if !run.block.starts_with(&block) {
+                return Err(BackupError::Differs(log.name.clone()));
+            }
+            let is_redated =
+                read.iter().take(1).any(|record| record.timestamp_ms != run.timestamp_ms);
+            if is_redated && !has_misdated {
+                return Err(BackupError::TimestampsLost);
+            }
+        }
+        run.skip_to(log.tail);
+        Ok(())
+    }
+
+    fn push_plain(
+        &mut self,
+        kind: CommandKind,
+        log: LogId,
+        block: &[u8],
+    ) -> Result<(), BackupError> {
+        self.writer_of(log).push(&Command::new(kind, log.within_group(), block))
+    }
+
+    fn writer_of(&mut self, log: LogId) -> &mut GroupWriter {
+        &mut self.groups[usize::from(log.group().0)]
+    }
+
+    /// Sends what is left. Returns how these logs are in the cluster, by their numbers in the set.
+    /// `missing` makes the error for a log that is not there.
+    fn flush_and_find(
+        &mut self,
+        logs: &[LogStatus],
+        missing: fn(String) -> BackupError,
+    ) -> Result<BTreeMap<u32, LogStatus>, BackupError> {
+        self.groups.iter_mut().try_for_each(GroupWriter::send)?;
+        let listed = self.client.list_logs(ReadLevel::ReadIndex)?;
+        let find = |log: &LogStatus| match listed.binary_search_by(|of| of.name.cmp(&log.name)) {
+            Ok(at) => Ok((log.log, listed[at].clone())),
+            Err(_) => Err(missing(log.name.clone())),
+        };
+        logs.iter().map(find).collect()
+    }
+}

@@ -1,0 +1,91 @@
+//! Restores to clusters that hold no user data, but are not untouched.
+
+use super::*;
+use crate::apis::kafka::client::Kafka;
+use crate::harness::free_ports;
+use crate::harness::http::wait_until_ready;
+
+/// A cluster with two logs, and its backup.
+fn backed_up() -> (Cluster, String) {
+    let source = started(1, "2");
+    let (set, orders) = (folder(&source), create(&source.client(), "orders"));
+    for number in 0..3 {
+        append(&source, number..number + 1);
+        orders.append(&["a record of some length"]).unwrap();
+    }
+    backup(&source, &set);
+    (source, set)
+}
+
+fn assert_restored(source: &Cluster, target: &Cluster) {
+    let restored = contents(target);
+    for (name, log) in contents(source) {
+        assert!(restored[&name] == log, "{name} differs");
+    }
+}
+
+#[test]
+fn a_configured_cluster_without_user_data_keeps_every_timestamp() {
+    let (source, set) = backed_up();
+    let mut target = started(3, "2");
+    target.set_quick_tier(target.dir.path().join("tier").display()).unwrap();
+    let narrow = LogConfig { record_bytes_max: 8, ..LogConfig::named("orders") };
+    target.client().create_log(&narrow).unwrap();
+    for line in [
+        "log create unrelated",
+        "log set default --retention-records 1",
+        "token create reader",
+        "kv put probe 1",
+        "kv del probe",
+    ] {
+        target.command(line).unwrap();
+    }
+    assert_eq!(restore(&target, &set, &[]), Some(0));
+    assert_restored(&source, &target);
+    target.wait_until_all_tiered("default");
+    (0..3).for_each(|index| target.kill_node(index));
+    (0..3).for_each(|index| target.start_node(index));
+    assert_restored(&source, &target);
+}
+
+#[test]
+fn gateways_that_were_only_probed_do_not_make_a_cluster_used() {
+    secure::choose(None);
+    let [(source, broker), (target, new_broker)] = [(); 2].map(|()| {
+        let (mut cluster, ports) = (Cluster::formatted(1), free_ports(2));
+        let [http, broker] = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
+        cluster.start_node_with(0, &["--http", &http, "--kafka", &broker]);
+        wait_until_ready(&http);
+        (cluster, broker)
+    });
+    Kafka::connect(&broker).create_topic("clicks", 1);
+    backup(&source, &folder(&source));
+    let mut kafka = Kafka::connect(&new_broker);
+    kafka.fetch("clicks", 0).unwrap_err();
+    assert_eq!(restore(&target, &folder(&source), &[]), Some(0));
+    wait_for("the topic is served", || kafka.fetch("clicks", 0).ok());
+}
+
+#[test]
+fn user_data_is_named_and_left_alone() {
+    let ((_source, set), target) = (backed_up(), Cluster::start(1));
+    let refusal = || messages(&command(&target, &["restore", "--from", &set]), 3);
+    target.command("kv put colour blue --space settings").unwrap();
+    assert!(refusal().contains("the key space \"settings\""));
+    create(&target.client(), "theirs").append(&["x"]).unwrap();
+    assert!(refusal().contains("the log \"theirs\""));
+    assert!(!contents(&target).contains_key("orders"));
+}
+
+#[test]
+fn a_cluster_that_would_replace_timestamps_is_refused_until_it_is_upgraded() {
+    let ((source, set), target) = (backed_up(), Cluster::start_at_level_0(1));
+    target.set_quick_tier(target.dir.path().join("tier").display()).unwrap();
+    for flags in ["", " --resume"] {
+        let refusal = target.command(&format!("restore --from {set}{flags}")).unwrap_err();
+        assert!(refusal.contains("upgrade --finalize"), "{refusal}");
+    }
+    target.command("cluster upgrade --finalize").unwrap();
+    assert_eq!(restore(&target, &set, &[]), Some(0));
+    assert_restored(&source, &target);
+}
