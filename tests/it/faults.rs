@@ -1,11 +1,15 @@
 //! Clusters whose processes, disks or networks fail.
 
+#[cfg(feature = "object-storage")]
+mod buckets;
 mod clocks;
 mod crashes;
 mod forged;
 mod full_disks;
+#[cfg(feature = "sim")]
 mod fuzz_corpus;
 mod lagging;
+mod mounts;
 mod names;
 mod partitions;
 mod pauses;

@@ -32,6 +32,7 @@ use loggos::paxos::{
     Role, SnapshotMessage, Value,
 };
 use loggos::server::{Server, run};
+#[cfg(feature = "sim")]
 use loggos::sim::fuzz::{ClientRun, LogRun, ServerRun, drive_client, drive_server, recover_log};
 use loggos::state_machine::{
     BATCH_HEADER_SIZE, BatchBuilder, BatchView, Command, CommandKind, StateEncoding, StateMachine,

@@ -1,0 +1,58 @@
+//! Directories of tiers and backups that are not where, or not what, they should be.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use loggos_client::Position;
+use loggos_sys::uring::host::filesystem_of;
+
+use crate::harness::{Cluster, loggos, run, skip};
+
+#[test]
+fn a_tier_in_memory_is_refused_and_a_backup_there_warns() {
+    let memory = tempfile::tempdir_in("/dev/shm").ok();
+    let Some(memory) = memory.filter(|dir| filesystem_of(dir.path()).unwrap().in_memory) else {
+        return skip("this host has no tmpfs at /dev/shm");
+    };
+    let (cluster, path) = (Cluster::start(1), memory.path().to_str().unwrap());
+    let refusal = cluster.set_quick_tier(path).unwrap_err();
+    assert!(refusal.contains("is in memory"), "{refusal}");
+    assert_eq!(fs::read_dir(path).unwrap().count(), 0);
+
+    let backup = run(&["backup", "--to", path, "--target", &cluster.targets()]);
+    let warns = String::from_utf8_lossy(&backup.stderr).contains("is in memory");
+    assert!(backup.status.success() && warns, "{backup:?}");
+    cluster.command("backup --to memory:///set").unwrap_err();
+}
+
+#[test]
+fn tiered_records_are_served_by_the_only_member_that_has_the_share() {
+    let mut cluster = Cluster::formatted(3);
+    let scratch = cluster.dir.path().to_owned();
+    let host = |index: usize| scratch.join(format!("host-{index}"));
+    fs::create_dir(scratch.join("share")).unwrap();
+    for index in 0..3 {
+        fs::create_dir(host(index)).unwrap();
+        symlink(scratch.join("share"), host(index).join("mount")).unwrap();
+        let mut program = loggos();
+        program.current_dir(host(index));
+        cluster.spawn(index, program, &[]);
+    }
+    cluster.set_quick_tier("/proc/self/cwd/mount").unwrap();
+    cluster.client().append(&["one", "two"]).unwrap();
+    cluster.wait_until_all_tiered("default");
+    // Without uploads, the leader has no reason to hand over.
+    cluster.command("cluster set --local-retention-age none").unwrap();
+
+    let leader = cluster.wait_for_leader();
+    for index in [leader, (leader + 1) % 3] {
+        fs::remove_file(host(index).join("mount")).unwrap();
+    }
+    let report = cluster.command("tier verify --log default").unwrap();
+    assert!(report.contains("intact records: 2,"), "{report}");
+    assert_eq!(cluster.command("read").unwrap(), "one\ntwo\n");
+    let first = cluster.client().block_on(async |client| client.follow(Position(0)).next().await);
+    assert_eq!(first.unwrap().bytes, "one");
+    let report = cluster.command(&format!("backup --to {}/set", scratch.display())).unwrap();
+    assert!(report.contains(" 2 new records"), "{report}");
+}
