@@ -6,7 +6,7 @@ mod deprecated_client;
 mod etcd;
 mod examples;
 mod http;
-mod kafka;
+pub(crate) mod kafka;
 mod keys;
 mod large_appends;
 mod limits;

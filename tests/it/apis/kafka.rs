@@ -3,7 +3,7 @@
 mod admin;
 mod bench;
 mod brokers;
-pub(super) mod client;
+pub(crate) mod client;
 mod groups;
 mod records;
 mod security;

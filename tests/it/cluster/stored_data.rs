@@ -6,9 +6,11 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::harness::{Cluster, run, scratch_dir, wait_for};
+use crate::apis::kafka::client::{Kafka, batch, record};
+use crate::harness::{Cluster, free_ports, loggos, run, scratch_dir, secure, wait_for};
 
-const RELEASES: [&str; 1] = ["023e4e8"];
+const RELEASES: [&str; 2] = ["023e4e8", "7e09f597"];
+const RELEASES_WITH_TIERS: [&str; 1] = ["7e09f597"];
 
 fn unpack(release: &str) -> TempDir {
     let archive = format!("{}/tests/data/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
@@ -19,13 +21,16 @@ fn unpack(release: &str) -> TempDir {
 }
 
 /// Serves the directory of a cluster of one, on a free port.
-fn serve(data: &Path) -> Cluster {
+fn serve(data: &Path, flags: &[&str]) -> Cluster {
     let inspected = run(&["inspect", data.to_str().unwrap()]);
     assert!(inspected.status.success(), "{inspected:?}");
     let mut cluster = Cluster::blank(1);
     cluster.nodes[0].data = data.to_owned();
     let address = cluster.targets();
-    cluster.start_node_with(0, &["--listen", &address]);
+    // The path of the stored tier is relative to the working directory.
+    let mut program = loggos();
+    program.current_dir(data.parent().unwrap());
+    cluster.spawn(0, program, &[&["--listen", &address], flags].concat());
     cluster.wait_for_leader();
     cluster
 }
@@ -61,7 +66,7 @@ fn check_logs(cluster: &Cluster) {
 fn directory_of_a_killed_node_opens_whole() {
     for release in RELEASES {
         let dir = unpack(release);
-        let cluster = serve(&dir.path().join("crashed"));
+        let cluster = serve(&dir.path().join("crashed"), &[]);
         check_logs(&cluster);
         assert!(ask(&cluster, "kv get colour").contains("blue"));
         assert!(ask(&cluster, "token list").contains("reader"));
@@ -73,7 +78,7 @@ fn directory_of_a_killed_node_opens_whole() {
 #[test]
 fn slots_that_were_fetched_after_a_snapshot_are_found() {
     let dir = unpack("023e4e8");
-    let cluster = serve(&dir.path().join("replaced"));
+    let cluster = serve(&dir.path().join("replaced"), &[]);
     assert_eq!(ask(&cluster, "read --from 12"), lines(1..=100));
     assert!(cluster.nodes[0].log().contains("fetched after the last checkpoint"));
 }
@@ -88,5 +93,57 @@ fn backup_restores_whole() {
             run(&["restore", "--from", set.to_str().unwrap(), "--target", &cluster.targets()]);
         assert!(restored.status.success(), "{restored:?}");
         check_logs(&cluster);
+    }
+}
+
+fn check_tiered_logs(cluster: &Cluster, broker: &str) {
+    for log in ["default", "kafka/clicks/0"] {
+        assert_eq!(ask(cluster, &format!("read --log {log}")), lines(1..=110));
+    }
+    assert_eq!(json(cluster, "kafka groups readers")["partitions"][0]["offset"], 100);
+    let mut kafka = Kafka::connect(broker);
+    let (end, batches) = wait_for("the topic is served", || {
+        kafka.fetch("clicks", 0).ok().filter(|(_, batches)| !batches.is_empty())
+    });
+    assert_eq!(end, 110);
+    assert!(["user", "kind"].iter().all(|part| String::from_utf8_lossy(&batches).contains(part)));
+    assert_eq!(kafka.produce("clicks", 0, &batch(None, &[record(b"111")])), Ok(110));
+}
+
+#[test]
+fn tier_and_topics_work_before_and_after_the_upgrade_is_finalized() {
+    secure::choose(None);
+    for release in RELEASES_WITH_TIERS {
+        let (dir, broker) = (unpack(release), format!("127.0.0.1:{}", free_ports(1)[0]));
+        let cluster = serve(&dir.path().join("tiered"), &["--kafka", &broker]);
+        let level = || cluster.client().status().unwrap().feature_level;
+        let wait_until_intact = |records: u64| {
+            wait_for("the records are tiered", || {
+                (json(&cluster, "tier verify")["records"] == records).then_some(())
+            });
+        };
+        let stored_level = level();
+        wait_until_intact(200);
+        check_tiered_logs(&cluster, &broker);
+        ask(&cluster, "cluster set --local-retention-age 1s");
+        wait_until_intact(221);
+        assert_eq!(level(), stored_level, "the cluster can still roll back");
+
+        ask(&cluster, "cluster upgrade --finalize");
+        cluster.client().append(&["111"]).unwrap();
+        wait_until_intact(222);
+        assert_eq!(ask(&cluster, "read"), lines(1..=111));
+    }
+}
+
+#[test]
+fn backup_with_tiered_objects_and_topics_restores_whole() {
+    secure::choose(None);
+    for release in RELEASES_WITH_TIERS {
+        let (dir, broker) = (unpack(release), format!("127.0.0.1:{}", free_ports(1)[0]));
+        let mut cluster = Cluster::formatted(1);
+        cluster.start_node_with(0, &["--kafka", &broker]);
+        cluster.command(&format!("restore --from {}/tiered-backup", dir.path().display())).unwrap();
+        check_tiered_logs(&cluster, &broker);
     }
 }
