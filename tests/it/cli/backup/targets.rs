@@ -4,6 +4,7 @@ use super::*;
 use crate::apis::kafka::client::Kafka;
 use crate::harness::free_ports;
 use crate::harness::http::wait_until_ready;
+use crate::harness::loop_disk::LoopDisk;
 
 /// A cluster with two logs, and its backup.
 fn backed_up() -> (Cluster, String) {
@@ -88,4 +89,39 @@ fn a_cluster_that_would_replace_timestamps_is_refused_until_it_is_upgraded() {
     target.command("cluster upgrade --finalize").unwrap();
     assert_eq!(restore(&target, &set, &[]), Some(0));
     assert_restored(&source, &target);
+}
+
+/// `LOGGOS_RESTORE_DISK_MB` sets the size of each disk.
+#[test]
+fn a_backup_of_four_times_the_disks_is_tiered_as_it_is_restored() {
+    let disk_mb = harness::number::<u64>("LOGGOS_RESTORE_DISK_MB").unwrap_or(80);
+    let disks: Result<Vec<_>, _> = (0..3).map(|_| LoopDisk::new(disk_mb * 1_000_000)).collect();
+    let disks = match disks {
+        Ok(disks) => disks,
+        Err(why) => {
+            return harness::skip(&format!("this host permits no small file systems ({why})"));
+        }
+    };
+    let (source, records) = (Cluster::start(1), 4 * disk_mb);
+    // It stays local, as a catalog does, and must not keep the first segment in place.
+    create(&source.client(), "pinned").append(&["x"]).unwrap();
+    append(&source, 0..records);
+    backup(&source, &folder(&source));
+
+    let data = disks.iter().map(|disk| disk.mount().join("node")).collect();
+    let mut target = Cluster::formatted_on(data, &["--segment-bytes", "4M"]);
+    (0..3).for_each(|index| target.start_node(index));
+    let tier = target.dir.path().join("tier");
+    target
+        .command(&format!("cluster set --tier {} --local-retention-bytes 8M", tier.display()))
+        .unwrap();
+    create(&target.client(), "pinned");
+    target.command("log set pinned --local-retention-age none").unwrap();
+    assert_eq!(restore(&target, &folder(&source), &[]), Some(0));
+    let clients = [source.client(), target.client()];
+    for position in (0..records).map(Position) {
+        let read =
+            |client: &Client| client.read(position, ReadOptions::default()).unwrap().iter().next();
+        assert!(read(&clients[0]) == read(&clients[1]), "record {position} differs");
+    }
 }
