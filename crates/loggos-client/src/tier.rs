@@ -11,10 +11,12 @@
 //! # Ok(()) }
 //! ```
 
+mod maintenance;
 mod reports;
 
 pub use loggos_protocol::tier::{
-    LocalRetention, TierCounters, TierProgress, TierSettings, TierStatus, TieredLog, Verified,
+    LocalRetention, MaintenanceReport, TierCounters, TierProgress, TierSettings, TierStatus,
+    TieredLog, Verified,
 };
 
 use loggos_protocol::tier::{FEATURE_LEVEL, TierReply, TierRequest, URL_IN_USE};
@@ -87,8 +89,7 @@ impl Tier {
     /// cluster, or the URL would change while the tier holds records.
     pub async fn configure(&self, settings: &TierSettings) -> Result<(), ClientError> {
         settings.validate().map_err(refused)?;
-        let groups = (0..self.client.group_count().await?).map(GroupId);
-        let groups = Vec::from_iter(groups.map(|group| self.client.of_group(group).tier()));
+        let groups = self.groups().await?;
         let mut is_new = false;
         for group in &groups {
             let status = group.status().await?;
@@ -108,6 +109,11 @@ impl Tier {
         Ok(())
     }
 
+    async fn groups(&self) -> Result<Vec<Tier>, ClientError> {
+        let groups = (0..self.client.group_count().await?).map(GroupId);
+        Ok(groups.map(|group| self.client.of_group(group).tier()).collect())
+    }
+
     async fn claim(&self, url: &str) -> Result<(), ClientError> {
         self.ask(TierRequest::Claim { url: url.to_owned(), takes_over: false }).await?;
         for member in self.client.status().await?.members {
@@ -116,17 +122,6 @@ impl Tier {
             }
         }
         Ok(())
-    }
-
-    /// Marks the tier as this cluster's after `loggos recover` has given the cluster a new id. The
-    /// old cluster must be gone for good, because this one deletes objects that it does not know.
-    ///
-    /// # Errors
-    /// [`ClientError`], also when the cluster has no tier.
-    pub async fn take_over(&self) -> Result<(), ClientError> {
-        let settings = self.status().await?.settings;
-        let url = settings.ok_or_else(|| refused("the cluster has no tier"))?.url;
-        self.ask(TierRequest::Claim { url, takes_over: true }).await.map(drop)
     }
 
     /// Gives a log its own local retention, or with `None` the cluster's again. Records that are

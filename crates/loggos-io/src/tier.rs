@@ -4,14 +4,19 @@
 //! everything that it needs from the replicated state, so the worker never looks at a replica.
 //! `loggos-tier` has the worker.
 
+mod lineage;
+mod upkeep;
+
 use std::fmt;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_base::{ClusterId, GroupId, LogId, Position};
 use loggos_protocol::tier::{TierCounters, Verified};
+
+pub use lineage::{HeadInfo, Lineage, Origin, WriterId};
+pub use upkeep::{CopiedLog, Inventory, ManifestChange, NewHead, StoreState, StoredLog, Upload};
 
 /// Runs jobs outside the group's thread. Every job completes exactly once, in any order, and its
 /// completion ends the thread's sleep.
@@ -39,20 +44,10 @@ pub struct TierJob {
 
 #[derive(Clone, Debug)]
 pub enum TierTask {
-    /// Marks the store as the cluster's.
-    Claim {
-        takes_over: bool,
-    },
+    /// Marks the store as the cluster's, unless it has a mark.
+    Claim,
     /// Checks that the store has the cluster's mark.
     Check,
-    /// Stores `blocks`, which are sorted by log and position. Ends in [`TierOutput::Uploaded`].
-    Upload {
-        view: Arc<TierView>,
-        nonce: u64,
-        blocks: Vec<RecordBlock>,
-        /// The objects with records are sent at even intervals within this time.
-        spread: Duration,
-    },
     /// Reads from the start of `range`. Ends in [`TierOutput::Records`].
     Read {
         range: TieredRange,
@@ -64,15 +59,30 @@ pub enum TierTask {
         range: TieredRange,
         clears_cache: bool,
     },
-    /// Deletes nothing itself. Ends in [`TierOutput::Garbage`].
-    FindGarbage(Arc<TierView>),
-    Delete(Vec<ObjectId>),
+    /// Reads who uses the store, ignoring lower heads. Ends in [`TierOutput::Inspected`].
+    Inspect {
+        head_number: u64,
+        lists_objects: bool,
+    },
+    /// Ends in [`TierOutput::Uploaded`].
+    Upload(Box<Upload>),
+    /// Stops the deletions of every cluster that uses the store.
+    MarkFork,
+    /// Replaces the store's owner and clears the mark of a fork. Ends in [`TierOutput::TakenOver`].
+    Takeover {
+        view: Arc<TierView>,
+        is_dry_run: bool,
+    },
+    /// Deletes nothing itself. Ends in [`TierOutput::Inventory`].
+    FindGarbage(Arc<TierView>, WriterId),
+    Delete(Vec<ObjectId>, WriterId),
 }
 
 impl TierTask {
     /// Whether it is the leader's background work, for which no client waits.
     pub fn is_upkeep(&self) -> bool {
-        matches!(self, TierTask::Upload { .. } | TierTask::FindGarbage(_) | TierTask::Delete(_))
+        use TierTask::{Check, Claim, Read, Verify};
+        !matches!(self, Claim | Check | Read { .. } | Verify { .. })
     }
 }
 
@@ -82,16 +92,14 @@ pub type TierResult = Result<TierOutput, TierError>;
 pub enum TierOutput {
     Done,
     /// The next root of the manifest. Everything that it adds has been read back.
-    Uploaded(Bytes),
+    Uploaded(Bytes, StoreState),
+    Inspected(StoreState),
+    /// The versions that are newer than the view's manifest.
+    TakenOver(RangeInclusive<u64>),
     /// Consecutive blocks, of which the first holds the start of the range.
     Records(Vec<Arc<RecordBlock>>),
     Verified(Verified),
-    Garbage {
-        /// No present or future state refers to these.
-        objects: Vec<ObjectId>,
-        /// Committing this root on top of the view's version would turn more objects into garbage.
-        root: Option<Bytes>,
-    },
+    Inventory(Inventory),
 }
 
 /// The tiered records of a log, from some position to the first local one. Never empty.
@@ -110,6 +118,9 @@ pub struct TierView {
     /// The first retained position of each log that has tiered records, sorted by log. They may
     /// come from a later state than the root.
     pub firsts: Vec<(LogId, Position)>,
+    /// The first local position of each of those logs. Only a rebuild needs them.
+    pub ends: Vec<Position>,
+    pub lineage: Lineage,
 }
 
 impl TierView {
@@ -125,10 +136,32 @@ impl TierView {
 pub struct ObjectId {
     /// The only version of the manifest that can introduce this object.
     pub version: u64,
-    /// Random, and different for each attempt to upload that version.
+    /// Differs for each attempt to upload that version, and begins with a [`WriterId`].
     pub nonce: u64,
     /// 0 for the upload's part of the manifest, and from 1 for its records.
     pub part: u32,
+}
+
+impl ObjectId {
+    /// Reads the numbers with which the last component of an object's name begins.
+    pub fn parse(name: &str) -> Option<ObjectId> {
+        let mut fields = name.split(['-', '.']);
+        Some(ObjectId {
+            version: fields.next()?.parse().ok()?,
+            nonce: u64::from_str_radix(fields.next()?, 16).ok()?,
+            part: fields.next()?.parse().ok()?,
+        })
+    }
+
+    /// The last component of the object's name, with this extension.
+    pub fn name_with(self, extension: &str) -> String {
+        format!("{:012}-{:016x}-{}.{extension}", self.version, self.nonce, self.part)
+    }
+
+    /// The last component of the name of an index or an object of records.
+    pub fn file_name(self) -> String {
+        self.name_with(if self.part == 0 { "index" } else { "records" })
+    }
 }
 
 /// Records that arrived together: either uncompressed ones, or one compressed block.
@@ -180,7 +213,7 @@ pub enum TierErrorKind {
     Unavailable,
     Missing,
     Damaged,
-    /// The store is not marked as this cluster's.
+    /// The store belongs to another cluster, or to another history of this one.
     NotOwned,
 }
 

@@ -408,12 +408,24 @@ mutants! {
     WrongObjectServed = 14 "wrong-object-served",
     /// An upload is committed without being read back.
     UploadNotReadBack = 14 "upload-not-read-back",
-    /// The objects of a failed upload are taken for those of the upload that got their version.
+    /// An earlier leader's unused objects are kept, although the log has announced them.
     FailedUploadKept = 14 "failed-upload-kept",
     /// A leader holds appends back while it cannot upload.
     AppendsWaitForStore = 14 "appends-wait-for-store",
     /// A round that was collected during an upload is committed although that upload has failed.
     RoundFollowsFailedUpload = 14 "round-follows-failed-upload",
+    /// Every object that the manifest does not refer to counts as garbage.
+    UnknownObjectDeleted = 14 "unknown-object-deleted",
+    /// A copy of a cluster that runs at new addresses writes to the tier.
+    MovedCopyWrites = 14 "moved-copy-writes",
+    /// A cluster that finds a foreign head does not stop the other one's deletions.
+    ForkNotMarked = 14 "fork-not-marked",
+    /// A leader marks a fork without checking that it still leads.
+    ForkMarkedByDeposed = 14 "fork-marked-by-deposed",
+    /// A take-over does not wait to see whether the head still moves.
+    LiveTierTakenOver = 14 "live-tier-taken-over",
+    /// A lost index stays lost.
+    IndexNotRebuilt = 14 "index-not-rebuilt",
 }
 
 impl Mutant {

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 /// The feature level required for tiering.
 pub const FEATURE_LEVEL: u16 = 6;
+/// The feature level from which a tier is protected from copies of its cluster, and can be restored
+/// without any disk.
+pub const HEADS_FEATURE_LEVEL: u16 = 7;
 /// The longest URL of a tier, in bytes.
 pub const URL_BYTES_MAX: usize = 1024;
 /// The longest flush interval or grace period, in milliseconds: one year.
@@ -132,6 +135,51 @@ pub enum TierRequest {
     },
     /// Returns the root of the manifest, with which a backup finds the objects.
     ManifestRoot,
+    /// Has the leader start a task, and returns a [`MaintenanceReport`]. Repeat the request at
+    /// least once a second until the task is done.
+    Maintain {
+        /// A random number that identifies this run of the task.
+        id: u64,
+        /// The task to start.
+        task: TierMaintenance,
+    },
+    /// Returns the names of some unknown objects that the leader's last search has found.
+    UnknownObjects {
+        /// Only names that sort after this one.
+        after: Option<String>,
+    },
+    /// Has the leader delete these unknown objects after a grace period.
+    DeleteUnknown(Vec<String>),
+}
+
+/// A task for the leader of one group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum TierMaintenance {
+    /// Checks that no other cluster writes to the store, and that it holds this cluster's objects.
+    CheckTakeover,
+    /// After the same checks, makes this cluster the one that writes to the store.
+    Takeover,
+    /// Builds the manifest again from the objects that hold records.
+    Rebuild,
+    /// Compares the store with the manifest. A take-over and a rebuild also end with that.
+    Search,
+}
+
+/// The state of a [`TierMaintenance`] task.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct MaintenanceReport {
+    /// Whether the task has ended.
+    pub is_done: bool,
+    /// How much longer a take-over watches the store for another cluster's writes.
+    pub watch_ms: u64,
+    /// See [`TierProgress::unknown_objects`].
+    pub unknown_objects: u64,
+    /// Set if the store lacks retained records.
+    pub loss: Option<String>,
 }
 
 impl TierRequest {
@@ -139,6 +187,8 @@ impl TierRequest {
     pub const KIND: u8 = 7;
     /// The most logs in one [`TierRequest::Logs`].
     pub const LOGS_MAX: usize = 512;
+    /// The most names in one [`TierReply::Objects`] or [`TierRequest::DeleteUnknown`].
+    pub const OBJECTS_MAX: usize = 64;
 }
 
 /// The reply to a [`TierRequest`] that returns something. The others get
@@ -155,6 +205,10 @@ pub enum TierReply {
     Verified(Verified),
     /// The reply to [`TierRequest::ManifestRoot`].
     ManifestRoot(Vec<u8>),
+    /// The reply to [`TierRequest::Maintain`].
+    Maintenance(MaintenanceReport),
+    /// The reply to [`TierRequest::UnknownObjects`]: names within the group's folder, sorted.
+    Objects(Vec<String>),
 }
 
 /// Distinguishes a [`TierReply`] from the status of a node.
@@ -186,6 +240,8 @@ pub struct TierStatus {
     pub progress: Option<TierProgress>,
     /// Counted since the node started.
     pub counters: TierCounters,
+    /// Set while this replica cannot reach the store, or knows of unreadable records in it.
+    pub problem: Option<String>,
 }
 
 /// How far a group's leader is with uploads and deletions.
@@ -201,7 +257,9 @@ pub struct TierProgress {
     pub lag_ms: u64,
     /// Objects that wait for the end of their grace period.
     pub garbage_objects: u64,
-    /// Why the last upload or deletion failed, until one succeeds.
+    /// Unused objects that are kept, because nothing proves that this cluster has created them.
+    pub unknown_objects: u64,
+    /// Why uploads or deletions have stopped, or which object the store has lost.
     pub error: Option<String>,
 }
 

@@ -50,6 +50,7 @@ use crate::parts::time::Time;
 use loggos_base::{Ballot, Checksum, GroupId, Instant, LogId, NodeId, Position, Slot};
 use loggos_io::ConnId;
 use loggos_node::node::{AppliedSlot, Node, RecoveredState, Watermarks};
+use loggos_protocol::tier::TierStatus;
 use loggos_state::configuration_of;
 
 /// A property that does not hold.
@@ -342,16 +343,23 @@ impl Checker {
     /// Checks that the leader, whose time of day is `now_ms`, has no work left for the tier.
     ///
     /// # Errors
-    /// Records that are due, or an orphan.
+    /// Records that are due, an orphan, or an error in the leader's `status`.
     pub(super) fn check_tier_at_rest(
         &self,
         plan: &Plan,
         bucket: &Bucket,
         now_ms: u64,
+        status: &TierStatus,
     ) -> Result<(), String> {
         local_retention::check((&self.model, &self.values, &self.agreement), plan, now_ms)?;
-        let orphan = self.tier.find_orphan(&self.model, bucket);
-        orphan.map_or(Ok(()), |name| Err(format!("{name} is an orphan")))
+        let progress = status.progress.clone().unwrap_or_default();
+        self.tier.check_at_rest(&self.model, bucket, progress.unknown_objects)?;
+        progress.error.or(status.problem.clone()).map_or(Ok(()), Err)
+    }
+
+    /// The positions from a log's first one to its first local one.
+    pub(super) fn tiered(&self, log: LogId) -> Option<std::ops::Range<Position>> {
+        self.model.tiered(log)
     }
 
     /// How many retained records are not in the tier.

@@ -23,6 +23,7 @@
 pub(super) mod batch;
 pub(crate) mod compressed;
 mod copies;
+pub(crate) mod heads;
 mod keys;
 pub(crate) mod objects;
 mod producers;
@@ -424,6 +425,11 @@ impl Model {
                     Some(local) => tier.own_retentions.insert(*log, local),
                     None => tier.own_retentions.remove(log),
                 };
+            }
+            (Some(tier), TierCommand::SetLineage { base_version, version, lineage })
+                if *base_version == tier.version =>
+            {
+                (tier.version, tier.lineage) = (*version, lineage.to_vec());
             }
             (Some(tier), TierCommand::Commit { base_version, root, evictions })
                 if *base_version == tier.version =>

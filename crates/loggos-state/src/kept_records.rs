@@ -367,7 +367,7 @@ impl KeptRecords {
         }
         let (is_tiered, is_relocated) = (stated & TIERED_BIT != 0, stated & RELOCATED_BIT != 0);
         if (is_relocated && first == tail)
-            || (is_tiered && !(is_relocated && from.parts() == Parts::Tier))
+            || (is_tiered && !(is_relocated && from.parts() >= Parts::Tier))
         {
             return wrong("a log's moved records do not fit the rest of the state");
         }

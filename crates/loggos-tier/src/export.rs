@@ -1,18 +1,91 @@
-//! Finds and decodes whole objects of records, for backups that copy them out of the tier.
+//! Finds and decodes whole objects of records, for backups and restores that copy them out of
+//! the tier.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use loggos_base::GroupId;
-use loggos_io::tier::{ObjectId, RecordBlock, TierError, TierView};
+use loggos_base::{ClusterId, GroupId};
+use loggos_io::tier::{
+    CopiedLog, ObjectId, RecordBlock, StoredLog, TierError, TierErrorKind, TierView,
+};
 
 use crate::format::Flaw;
 use crate::format::block::decode_block;
+use crate::format::head::{decode_copies, decode_logs};
 use crate::format::object::{open_chunk, read_footer};
+use crate::heads::{Heads, read_attachment};
 use crate::manifest::Root;
-use crate::objects::Objects;
+use crate::objects::{Objects, is_gap, reread};
 use crate::store::Store;
+
+/// A group, as its highest head describes it.
+#[derive(Clone, Debug)]
+pub struct StoredGroup {
+    pub cluster: ClusterId,
+    pub group_count: u16,
+    /// Sorted by number. The `tiered_end` of a catalog includes its copies.
+    pub logs: Vec<StoredLog>,
+    /// Each log's positions rise in this order.
+    pub objects: Vec<ObjectId>,
+    /// The records of the gateways' catalogs, by log and position. They follow or overlap any
+    /// records of the same logs in `objects`.
+    pub copies: Vec<RecordBlock>,
+}
+
+/// Reads everything that a restore needs besides the objects of records. Writes nothing.
+pub async fn read_stored_group(
+    store: Rc<dyn Store>,
+    url: &str,
+    group: GroupId,
+) -> Result<StoredGroup, TierError> {
+    let objects = Objects { store, url: url.to_owned(), group, counters: Rc::default() };
+    // A running cluster may replace the head meanwhile.
+    reread(|| read_group(&objects)).await
+}
+
+async fn read_group(objects: &Objects) -> Result<StoredGroup, TierError> {
+    let Objects { store, url, group, .. } = objects;
+    let head = Heads::read(objects, 0).await?.top.ok_or_else(|| TierError {
+        kind: TierErrorKind::Missing,
+        text: format!(
+            "{url} has no head for group {}: it is not a tier, or its cluster never reached \
+             feature level 7",
+            group.0
+        ),
+    })?;
+    let mut logs = read_attachment(objects, head.logs, decode_logs).await?;
+    let tiered = logs.iter().filter(|log| log.first < log.tiered_end);
+    let firsts = tiered.map(|log| (log.log, log.first)).collect();
+    let view = TierView { root: head.root, firsts, ..TierView::default() };
+    let mut copies = Vec::new();
+    if let Some(attachment) = head.copies {
+        for copy in read_attachment(objects, attachment, decode_copies).await? {
+            if let Ok(index) = logs.binary_search_by_key(&copy.log, |log| log.log) {
+                copies.extend(add_copy(&mut logs[index], copy));
+            }
+        }
+    }
+    let objects = find_record_objects(store.clone(), url, *group, &view).await?;
+    Ok(StoredGroup { cluster: head.cluster, group_count: head.group_count, logs, objects, copies })
+}
+
+/// Extends a log by its copy, which may be older than its description. Returns the blocks to use.
+fn add_copy(
+    log: &mut StoredLog,
+    CopiedLog { positions, blocks, .. }: CopiedLog,
+) -> Vec<RecordBlock> {
+    let copied_from = blocks.first().map_or(positions.end, |block| block.first);
+    if log.first == log.tiered_end && copied_from <= positions.start {
+        // A catalog trims itself after a snapshot, which the copy may lack.
+        (log.first, log.tiered_end) = (positions.start, positions.end);
+    } else if (copied_from..positions.end).contains(&log.tiered_end) {
+        log.tiered_end = positions.end;
+    } else {
+        return Vec::new();
+    }
+    blocks
+}
 
 /// The objects with the records that `view` retains. Each log's positions rise in this order.
 pub async fn find_record_objects(
@@ -26,7 +99,7 @@ pub async fn find_record_objects(
     for top in Root::decode(&view.root)?.0 {
         top.add_references(&objects, view, &mut referenced).await?;
     }
-    Ok(referenced.into_iter().filter(|object| object.part > 0).collect())
+    Ok(referenced.into_iter().filter(|object| object.part > 0 && !is_gap(*object)).collect())
 }
 
 /// Verifies an object of records, and returns its blocks by log and position.

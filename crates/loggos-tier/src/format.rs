@@ -2,6 +2,7 @@
 
 pub(crate) mod block;
 pub(crate) mod entry;
+pub(crate) mod head;
 pub(crate) mod object;
 
 use loggos_protocol::kv::{Encoded, Reader};

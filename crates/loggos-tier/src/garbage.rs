@@ -1,42 +1,134 @@
-//! Finds the objects that nothing refers to, by walking the manifest and listing the store.
+//! Compares the store with the manifest, and deletes the objects that the group no longer needs.
 //!
-//! Guarantee: no later state refers to an object that is reported, however old the view is, and
-//! whether or not this node still leads. No clock is involved:
+//! Guarantee: no later state of this group refers to an object that is reported as garbage, however
+//! old the view is, and whether or not this node still leads. No clock is involved:
 //!
 //! - An object enters the manifest in the version in its name, or never. Objects of later versions
 //!   than the view's are not reported.
 //! - Later versions refer only to their own objects, and to objects that the view's root reaches.
 //! - Trims and deletions of logs are never undone.
+//!
+//! A rebuild is the one exception. It may find an object that the last rebuild missed, or prefer a
+//! failed attempt to the committed upload of the same version. So objects of records are kept while
+//! the manifest has a gap, or refers to another attempt at their version.
+//!
+//! This argument covers one history, but a copy of the disks starts a second one. So garbage also
+//! needs evidence that this history created it, and [`crate::heads`] protects the common past.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
+use futures_util::future::try_join3;
 use futures_util::{StreamExt, stream};
-use loggos_io::tier::{ObjectId, TierError, TierOutput, TierView};
+use loggos_base::ClusterId;
+use loggos_io::tier::{Inventory, ObjectId, Origin, TierError, TierErrorKind, TierView, WriterId};
 
+use crate::heads::{self, Heads};
 use crate::manifest::Root;
-use crate::objects::Objects;
+use crate::objects::{Objects, is_gap, reread};
+use crate::owner;
 
 /// The most deletions in flight.
 const DELETES_MAX: usize = 16;
+/// The store is checked for a fork again after this many deletions.
+const DELETES_PER_CHECK: usize = 256;
+/// The most objects that are requested because the listing lacks them.
+const PROBES_MAX: usize = 8;
 
-/// Fails if any needed index cannot be read, because the objects behind it would look like orphans.
-pub(crate) async fn find(objects: &Objects, view: &TierView) -> Result<TierOutput, TierError> {
+/// The versions and nonces of the uploads that a committed manifest has referred to. This is the
+/// only evidence for objects whose writer the log does not record.
+pub(crate) type CommittedUploads = RefCell<BTreeSet<(u64, u64)>>;
+
+/// `writer` is this process. Fails if any needed index cannot be read, because the objects behind
+/// it would look unused.
+pub(crate) async fn find(
+    objects: &Objects,
+    view: &TierView,
+    writer: WriterId,
+    committed: &CommittedUploads,
+) -> Result<Inventory, TierError> {
     let (root, mut pruned) = (Root::decode(&view.root)?, Root(Vec::new()));
     let mut referenced = BTreeSet::new();
     for top in &root.0 {
         let has_records = top.add_references(objects, view, &mut referenced).await?;
         pruned.0.extend(has_records.then_some(top));
     }
-    let mut listed = objects.list().await?;
-    // A failed upload becomes garbage only when its version has been taken.
-    let has_undecided = listed.iter().any(|object| object.version == view.version + 1);
-    listed.retain(|object| object.version <= view.version && !referenced.contains(object));
-    let root = (has_undecided || pruned.0.len() < root.0.len()).then(|| pruned.encode());
-    Ok(TierOutput::Garbage { objects: listed, root })
+    let listed = BTreeSet::from_iter(objects.list().await?);
+    let unlisted = Vec::from_iter(referenced.difference(&listed).filter(|of| of.part > 0).copied());
+    let mut found =
+        Inventory { loss: find_loss(objects, &unlisted).await?, ..Inventory::default() };
+
+    let upload = |object: &ObjectId| (object.version, object.nonce);
+    let mut committed = committed.borrow_mut();
+    committed.retain(|&(version, nonce)| {
+        let next = listed.range(ObjectId { version, nonce, part: 0 }..).next();
+        next.is_some_and(|object| upload(object) == (version, nonce))
+    });
+    let is_recorded = |object: &ObjectId| view.lineage.origin(*object) == Origin::Own;
+    committed.extend(referenced.iter().filter(|object| !is_recorded(object)).map(upload));
+
+    let last_gap = unlisted.iter().rfind(|object| is_gap(**object)).map_or(0, |gap| gap.version);
+    let may_stand_in = |object: &ObjectId| {
+        let later = referenced.range(ObjectId { nonce: 0, part: 0, ..*object }..);
+        let mut same_version = later.take_while(|other| other.version == object.version);
+        let is_twin = same_version.any(|other| other.part > 0 && other.nonce != object.nonce);
+        let is_foreign = view.lineage.origin(*object) == Origin::Foreign;
+        object.part > 0 && !is_foreign && (object.version < last_gap || is_twin)
+    };
+    let mut has_undecided = false;
+    for object in listed.difference(&referenced).filter(|object| !may_stand_in(object)) {
+        let is_own = is_recorded(object)
+            || WriterId::of_nonce(object.nonce) == writer
+            || committed.contains(&upload(object));
+        if object.version > view.version {
+            // A failed upload becomes garbage only when its version has been taken.
+            has_undecided |= object.version == view.version + 1;
+            found.is_overtaken |= object.version > view.version + 1 && !is_own;
+        } else if is_own {
+            found.garbage.push(*object);
+        } else {
+            found.unknown.push(*object);
+        }
+    }
+    let takes_version = has_undecided && !found.is_overtaken;
+    found.root = (takes_version || pruned.0.len() < root.0.len()).then(|| pruned.encode());
+    Ok(found)
 }
 
-/// An object that cannot be deleted does not keep the others. Returns the first error.
-pub(crate) async fn delete(objects: &Objects, garbage: Vec<ObjectId>) -> Result<(), TierError> {
-    let deletions = stream::iter(garbage).map(|object| objects.delete(object));
-    deletions.buffer_unordered(DELETES_MAX).fold(Ok(()), async |all, one| all.and(one)).await
+/// A listing may be incomplete, so an object counts as lost only if it cannot be read either.
+async fn find_loss(objects: &Objects, unlisted: &[ObjectId]) -> Result<Option<String>, TierError> {
+    for object in unlisted.iter().take(PROBES_MAX) {
+        let name = objects.name(*object);
+        match reread(|| objects.get(&name, Some(0..1))).await {
+            Err(error) if error.kind == TierErrorKind::Missing => return Ok(Some(error.text)),
+            other => drop(other?),
+        }
+    }
+    Ok(None)
+}
+
+/// Stops once a fork is marked or somebody other than `writer` has added a head. An object that
+/// cannot be deleted does not keep the others. Returns the first error.
+pub(crate) async fn delete(
+    objects: &Objects,
+    cluster: ClusterId,
+    writer: WriterId,
+    garbage: &[ObjectId],
+) -> Result<(), TierError> {
+    let mut result = Ok(());
+    for batch in garbage.chunks(DELETES_PER_CHECK) {
+        let (owned, marked) = (owner::check(objects, cluster), heads::is_fork_marked(objects));
+        let ((), is_marked, heads) = try_join3(owned, marked, Heads::read(objects, 0)).await?;
+        let is_deposed = heads.top.as_ref().is_some_and(|top| top.info.writer != writer);
+        if is_marked || heads.is_fork_marked || is_deposed {
+            return Err(heads.overtaken());
+        }
+        let delete = async |object: &ObjectId| objects.delete(&objects.name(*object)).await;
+        let deletions = stream::iter(batch).map(|object| delete(object));
+        result = deletions
+            .buffer_unordered(DELETES_MAX)
+            .fold(result, async |all, one| all.and(one))
+            .await;
+    }
+    result
 }

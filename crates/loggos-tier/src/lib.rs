@@ -20,19 +20,23 @@ mod cache;
 mod export;
 mod format;
 mod garbage;
+mod heads;
 mod limits;
 mod loader;
 mod manifest;
 mod objects;
 mod owner;
 mod reader;
+mod rebuild;
 mod store;
+mod take_over;
 #[cfg(test)]
 mod tests;
 mod upload;
 mod worker;
+mod writer;
 
-pub use export::{decode_record_object, find_record_objects};
+pub use export::{StoredGroup, decode_record_object, find_record_objects, read_stored_group};
 pub use limits::TierLimits;
 pub use objects::{object_name, parse_object_name};
 pub use store::{Environment, Pending, PutMode, Store};

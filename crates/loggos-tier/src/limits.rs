@@ -21,6 +21,9 @@ pub struct TierLimits {
     /// How long a client's request waits for the store. Clients close a connection that is silent
     /// for 4 s. The download goes on, so a retry benefits from it.
     pub request_timeout: Duration,
+    /// How often an upload repeats a failed request, and the pause before the first repetition.
+    pub retries_max: u32,
+    pub retry_pause: Duration,
 }
 
 impl Default for TierLimits {
@@ -33,6 +36,8 @@ impl Default for TierLimits {
             cache_bytes: 128 * MIB,
             read_ahead_bytes: 24 * MIB,
             request_timeout: Duration::from_secs(3),
+            retries_max: 8,
+            retry_pause: Duration::from_millis(100),
         }
     }
 }

@@ -19,11 +19,13 @@ use futures_util::future::try_join_all;
 use loggos_io::tier::{ObjectId, TierError, TierErrorKind, TierView};
 use loggos_protocol::kv::{Encoded, Reader};
 
-use crate::format::Flaw;
 use crate::format::entry::{Entry, Location, decode_page};
 use crate::format::object::{ObjectWriter, open_chunk, read_footer};
 use crate::limits::TierLimits;
-use crate::objects::Objects;
+use crate::objects::{Objects, reread};
+
+/// No merge reaches this level, so such an index stays in the root until its records are trimmed.
+const UNMERGED_LEVEL: u64 = 100;
 
 /// An index that the root lists.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +35,7 @@ pub(crate) struct TopIndex {
 }
 
 impl TopIndex {
-    /// If not, the index need not be read. So deleting its logs gets a tier past a lost index.
+    /// If not, the index need not be read.
     fn may_have_retained(&self, view: &TierView) -> bool {
         let at = view.firsts.partition_point(|(log, _)| *log < self.footer.start.0);
         view.firsts.get(at).is_some_and(|first| *first < self.footer.end)
@@ -66,11 +68,20 @@ impl TopIndex {
     }
 }
 
-/// The oldest index comes first, and levels never rise towards the end.
+/// The oldest index comes first. Levels never rise towards the end, except to [`UNMERGED_LEVEL`].
 #[derive(Debug)]
 pub(crate) struct Root(pub Vec<TopIndex>);
 
 impl Root {
+    pub(crate) fn of_rebuilt(footer: Entry) -> Root {
+        Root(vec![TopIndex { level: UNMERGED_LEVEL, footer }])
+    }
+
+    /// The manifest refers to no object of a later version.
+    pub(crate) fn last_version(&self) -> u64 {
+        self.0.last().map_or(0, |top| top.footer.at.object.version)
+    }
+
     pub(crate) fn decode(bytes: &[u8]) -> Result<Root, TierError> {
         let (from, mut indexes) = (&mut Reader::new(bytes), Vec::new());
         while !from.rest().is_empty() {
@@ -105,16 +116,24 @@ impl Root {
     }
 }
 
-/// A whole index, as it is stored.
+/// A whole index.
 struct Index<'a> {
     objects: &'a Objects,
     object: ObjectId,
-    bytes: Bytes,
+    /// The content of each page. The checksums have been verified.
+    pages: Vec<(Location, Bytes)>,
 }
 
 impl<'a> Index<'a> {
     async fn load(objects: &'a Objects, object: ObjectId) -> Result<Index<'a>, TierError> {
-        Ok(Index { objects, object, bytes: objects.get(&objects.name(object), None).await? })
+        let read = || async {
+            let bytes = objects.get(&objects.name(object), None).await?;
+            let open = |page: &Entry| Ok((page.at, open_chunk(page.at, 0, &bytes)?));
+            read_footer(object, &bytes)
+                .and_then(|pages| pages.iter().map(open).collect())
+                .map_err(|flaw| objects.damaged(object, flaw))
+        };
+        Ok(Index { objects, object, pages: reread(read).await? })
     }
 
     /// Calls `visit` for each page, with the entries that have retained records.
@@ -123,15 +142,13 @@ impl<'a> Index<'a> {
         view: &TierView,
         mut visit: impl FnMut(Location, &[Entry]),
     ) -> Result<(), TierError> {
-        let mut visit_page = |page: &Entry| -> Result<(), Flaw> {
-            let mut entries = decode_page(&open_chunk(page.at, 0, &self.bytes)?)?;
+        for (at, page) in &self.pages {
+            let mut entries =
+                decode_page(page).map_err(|flaw| self.objects.damaged(self.object, flaw))?;
             entries.retain(|entry| view.retains(entry.end.0, entry.end.1));
-            visit(page.at, &entries);
-            Ok(())
-        };
-        read_footer(self.object, &self.bytes)
-            .and_then(|pages| pages.iter().try_for_each(&mut visit_page))
-            .map_err(|flaw| self.objects.damaged(self.object, flaw))
+            visit(*at, &entries);
+        }
+        Ok(())
     }
 }
 
@@ -144,10 +161,18 @@ pub(crate) async fn extend(
     (object, mut entries): (ObjectId, Vec<Entry>),
 ) -> Result<(Bytes, Root), TierError> {
     let mut root = Root::decode(&view.root)?;
-    let (inputs, level) = root.carry(limits.merge_width);
-    let inputs = inputs.iter().filter(|input| input.may_have_retained(view));
-    let inputs = inputs.map(|input| Index::load(objects, input.footer.at.object));
-    let inputs = try_join_all(inputs).await?;
+    let (mut absorbed, mut level) = root.carry(limits.merge_width);
+    absorbed.retain(|top| top.may_have_retained(view));
+    let inputs = absorbed.iter().map(|top| Index::load(objects, top.footer.at.object));
+    let inputs = match try_join_all(inputs).await {
+        // A lost index must not stop uploads. The next search for garbage has it rebuilt.
+        Err(error) if error.kind != TierErrorKind::Unavailable => {
+            root.0.extend(absorbed.iter().map(|top| TopIndex { level: UNMERGED_LEVEL, ..*top }));
+            level = 0;
+            Vec::new()
+        }
+        inputs => inputs?,
+    };
     let mut count = entries.len();
     for input in &inputs {
         input.visit_retained(view, |_, page| count += page.len())?;

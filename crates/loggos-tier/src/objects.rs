@@ -15,29 +15,43 @@ use loggos_protocol::tier::TierCounters;
 use crate::format::Flaw;
 use crate::store::{PutMode, Store};
 
+/// How often a read must fail before its object counts as lost.
+pub(crate) const READ_ATTEMPTS: usize = 4;
+
 fn folder(group: GroupId) -> String {
     format!("group-{:04}", group.0)
 }
 
-fn file_name(ObjectId { version, nonce, part }: ObjectId) -> String {
-    let kind = if part == 0 { "index" } else { "records" };
-    format!("{version:012}-{nonce:016x}-{part}.{kind}")
-}
-
 /// The name of an object under the tier's prefix.
 pub fn object_name(group: GroupId, object: ObjectId) -> String {
-    format!("{}/{}", folder(group), file_name(object))
+    format!("{}/{}", folder(group), object.file_name())
 }
 
 /// The object whose name has this last component. Other files in the store are left alone.
 pub fn parse_object_name(name: &str) -> Option<ObjectId> {
-    let mut fields = name.split(['-', '.']);
-    let object = ObjectId {
-        version: fields.next()?.parse().ok()?,
-        nonce: u64::from_str_radix(fields.next()?, 16).ok()?,
-        part: fields.next()?.parse().ok()?,
-    };
-    (file_name(object) == name).then_some(object)
+    ObjectId::parse(name).filter(|object| object.file_name() == name)
+}
+
+/// Stands for the objects that the rebuild of this version has not found. It never exists.
+pub(crate) fn gap(version: u64) -> ObjectId {
+    ObjectId { version, nonce: 0, part: u32::MAX }
+}
+
+pub(crate) fn is_gap(object: ObjectId) -> bool {
+    object == gap(object.version)
+}
+
+/// Repeats a read that finds its object missing or damaged, because a single read may be wrong.
+pub(crate) async fn reread<T, F: Future<Output = Result<T, TierError>>>(
+    read: impl Fn() -> F,
+) -> Result<T, TierError> {
+    for _ in 1..READ_ATTEMPTS {
+        match read().await {
+            Err(error) if error.kind != TierErrorKind::Unavailable => {}
+            result => return result,
+        }
+    }
+    read().await
 }
 
 pub(crate) struct Objects {
@@ -60,8 +74,51 @@ impl Objects {
         self.error(TierErrorKind::Damaged, &self.name(object), format!("is damaged: {flaw}"))
     }
 
-    fn failed(&self, name: &str, verb: &str, error: &io::Error) -> TierError {
+    pub(crate) fn failed(&self, name: &str, verb: &str, error: &io::Error) -> TierError {
         self.error(TierErrorKind::Unavailable, name, format!("cannot be {verb}: {error}"))
+    }
+
+    pub(crate) fn read_failed(&self, name: &str, error: &io::Error) -> TierError {
+        if error.kind() != io::ErrorKind::NotFound {
+            self.failed(name, "read", error)
+        } else if name.rsplit('/').next().and_then(parse_object_name).is_some_and(is_gap) {
+            let what = "lacked objects when its index was rebuilt (if you can put them back, run \
+                        `loggos tier rebuild` afterwards)";
+            self.error(TierErrorKind::Missing, &folder(self.group), what)
+        } else {
+            self.error(TierErrorKind::Missing, name, "is missing")
+        }
+    }
+
+    pub(crate) async fn request_put(
+        &self,
+        name: &str,
+        bytes: Bytes,
+        mode: PutMode,
+    ) -> io::Result<()> {
+        self.counters.borrow_mut().puts += 1;
+        let size = bytes.len() as u64;
+        self.store.put(name, bytes, mode).await?;
+        self.counters.borrow_mut().uploaded_bytes += size;
+        Ok(())
+    }
+
+    pub(crate) async fn request_get(
+        &self,
+        name: &str,
+        range: Option<Range<u64>>,
+    ) -> io::Result<Bytes> {
+        self.counters.borrow_mut().gets += 1;
+        let bytes = self.store.get(name, range).await?;
+        self.counters.borrow_mut().downloaded_bytes += bytes.len() as u64;
+        Ok(bytes)
+    }
+
+    pub(crate) async fn request_tail(&self, name: &str, bytes: u64) -> io::Result<(u64, Bytes)> {
+        self.counters.borrow_mut().gets += 1;
+        let (size, tail) = self.store.get_tail(name, bytes).await?;
+        self.counters.borrow_mut().downloaded_bytes += tail.len() as u64;
+        Ok((size, tail))
     }
 
     pub(crate) async fn put(
@@ -70,12 +127,8 @@ impl Objects {
         bytes: Bytes,
         mode: PutMode,
     ) -> Result<(), TierError> {
-        self.counters.borrow_mut().puts += 1;
-        let size = bytes.len() as u64;
-        let written = self.store.put(name, bytes, mode).await;
-        written.map_err(|error| self.failed(name, "written", &error))?;
-        self.counters.borrow_mut().uploaded_bytes += size;
-        Ok(())
+        let written = self.request_put(name, bytes, mode).await;
+        written.map_err(|error| self.failed(name, "written", &error))
     }
 
     pub(crate) async fn get(
@@ -83,29 +136,32 @@ impl Objects {
         name: &str,
         range: Option<Range<u64>>,
     ) -> Result<Bytes, TierError> {
-        self.counters.borrow_mut().gets += 1;
-        let bytes = self.store.get(name, range).await.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => self.error(TierErrorKind::Missing, name, "is missing"),
-            _ => self.failed(name, "read", &error),
-        })?;
-        self.counters.borrow_mut().downloaded_bytes += bytes.len() as u64;
-        Ok(bytes)
+        self.request_get(name, range).await.map_err(|error| self.read_failed(name, &error))
     }
 
-    pub(crate) async fn list(&self) -> Result<Vec<ObjectId>, TierError> {
+    pub(crate) async fn get_if_present(&self, name: &str) -> Result<Option<Bytes>, TierError> {
+        match self.get(name, None).await {
+            Err(error) if error.kind == TierErrorKind::Missing => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    pub(crate) async fn list_folder(&self, folder: &str) -> Result<Vec<String>, TierError> {
         self.counters.borrow_mut().lists += 1;
-        let folder = folder(self.group);
-        let names = self.store.list(&folder).await;
-        let names = names.map_err(|error| self.failed(&folder, "listed", &error))?;
+        self.store.list(folder).await.map_err(|error| self.failed(folder, "listed", &error))
+    }
+
+    /// The group's indexes and objects of records.
+    pub(crate) async fn list(&self) -> Result<Vec<ObjectId>, TierError> {
+        let names = self.list_folder(&folder(self.group)).await?;
         Ok(names.iter().filter_map(|name| parse_object_name(name)).collect())
     }
 
-    pub(crate) async fn delete(&self, object: ObjectId) -> Result<(), TierError> {
+    pub(crate) async fn delete(&self, name: &str) -> Result<(), TierError> {
         self.counters.borrow_mut().deletes += 1;
-        let name = self.name(object);
-        match self.store.delete(&name).await {
+        match self.store.delete(name).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(self.failed(&name, "deleted", &error))
+                Err(self.failed(name, "deleted", &error))
             }
             _ => Ok(()),
         }

@@ -1,9 +1,9 @@
-//! The object that marks a store as one cluster's tier. Two clusters in one store would delete each
-//! other's objects as orphans.
+//! The object that marks a store as one cluster's tier.
 //!
-//! Only an operator's request writes the mark, and every upload and deletion checks it first. So a
-//! node whose shared directory is not mounted stores nothing there. And a cluster that
-//! `loggos recover` made from a copy of a disk, which has a new id, can only read.
+//! Only an operator's request writes the mark. Deletions check it first, and uploads check it both
+//! before and after writing, so a node whose shared directory is not mounted commits nothing. A
+//! cluster that `loggos recover` has made has a new id, and can only read. A plain copy of the
+//! disks has the same id, and is detected by [`crate::heads`].
 
 use loggos_base::ClusterId;
 use loggos_io::tier::{TierError, TierErrorKind};
@@ -16,23 +16,22 @@ const MISSING: &str = "is missing: every node must reach the same store under th
 /// How much of a foreign mark an error quotes.
 const QUOTED_BYTES_MAX: usize = 64;
 
-async fn read(objects: &Objects) -> Result<Option<String>, TierError> {
-    match objects.get(NAME, None).await {
-        Ok(bytes) => {
-            let text = bytes[..bytes.len().min(QUOTED_BYTES_MAX)].trim_ascii();
-            Ok(Some(text.escape_ascii().to_string()))
-        }
-        Err(error) if error.kind == TierErrorKind::Missing => Ok(None),
-        Err(error) => Err(error),
-    }
+pub(crate) async fn read(objects: &Objects) -> Result<Option<String>, TierError> {
+    Ok(objects.get_if_present(NAME).await?.map(|bytes| {
+        bytes[..bytes.len().min(QUOTED_BYTES_MAX)].trim_ascii().escape_ascii().to_string()
+    }))
 }
 
 pub(crate) async fn check(objects: &Objects, cluster: ClusterId) -> Result<(), TierError> {
-    let what = match read(objects).await? {
+    compare(objects, cluster, read(objects).await?)
+}
+
+fn compare(objects: &Objects, cluster: ClusterId, owner: Option<String>) -> Result<(), TierError> {
+    let what = match owner {
         Some(owner) if owner == cluster.to_string() => return Ok(()),
         Some(owner) => format!(
             "names another cluster, {owner}: each cluster needs its own prefix (after `loggos \
-             recover`, run `loggos tier take-over`)"
+             recover`, run `loggos tier take-over` once the old cluster is gone for good)"
         ),
         None => MISSING.to_owned(),
     };
@@ -48,19 +47,24 @@ pub(crate) async fn check_present(objects: &Objects) -> Result<(), TierError> {
         .ok_or_else(|| objects.error(TierErrorKind::Unavailable, NAME, MISSING))
 }
 
-pub(crate) async fn claim(
-    objects: &Objects,
-    cluster: ClusterId,
-    takes_over: bool,
-) -> Result<(), TierError> {
-    if takes_over || read(objects).await?.is_none() {
-        let mode = if takes_over { PutMode::Replace } else { PutMode::Create };
-        // If another claim came first, the check says whose.
-        if let Err(error) = objects.put(NAME, format!("{cluster}\n").into(), mode).await
-            && (takes_over || read(objects).await?.is_none())
-        {
-            return Err(error);
+/// Takes a single request if the store is already marked.
+pub(crate) async fn claim(objects: &Objects, cluster: ClusterId) -> Result<(), TierError> {
+    let mut owner = read(objects).await?;
+    if owner.is_none() {
+        let written = objects.put(NAME, format!("{cluster}\n").into(), PutMode::Create).await;
+        owner = read(objects).await?;
+        // If another claim came first, the comparison says whose.
+        if owner.is_none() {
+            written?;
         }
     }
+    compare(objects, cluster, owner)
+}
+
+pub(crate) async fn replace(objects: &Objects, cluster: ClusterId) -> Result<(), TierError> {
+    if check(objects, cluster).await.is_ok() {
+        return Ok(());
+    }
+    objects.put(NAME, format!("{cluster}\n").into(), PutMode::Replace).await?;
     check(objects, cluster).await
 }

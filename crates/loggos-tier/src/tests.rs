@@ -1,6 +1,8 @@
 //! Tests of the worker's jobs.
 
 mod fixture;
+mod forks;
+mod rebuilds;
 
 use std::time::Duration;
 
@@ -50,7 +52,7 @@ fn retained_records_survive_merges_trims_and_stale_collections() {
             }
         }
         tier.logs.clear();
-        (0..2).for_each(|_| tier.collect(tier.view()).unwrap());
+        (0..2).for_each(|_| _ = tier.collect(tier.view()).unwrap());
         assert_eq!((tier.names(), tier.root.len()), (vec![], 0), "seed {seed}");
     }
 }
@@ -181,12 +183,32 @@ fn another_cluster_can_only_read_until_it_takes_over() {
     tier.upload(&[0], true).unwrap();
     tier.cluster = ClusterId(2);
     let errors = [
-        tier.run(TierTask::Claim { takes_over: false }).map(drop),
-        tier.run(TierTask::Delete(Vec::new())).map(drop),
+        tier.run(TierTask::Claim).map(drop),
+        tier.run(TierTask::Delete(vec![crate::objects::gap(1)], tier.writer)).map(drop),
         tier.upload(&[0], true),
     ];
     assert_eq!(errors.map(|error| error.unwrap_err().kind), [TierErrorKind::NotOwned; 3]);
     tier.read_all().unwrap();
-    tier.run(TierTask::Claim { takes_over: true }).unwrap();
+    tier.run(TierTask::Takeover { view: tier.view(), is_dry_run: false }).unwrap();
     tier.upload(&[0], true).unwrap();
+}
+
+#[test]
+fn only_the_refused_objects_of_an_upload_are_sent_again() {
+    let tier = &mut Fixture::new(TierLimits { object_bytes: 1, ..tiny() });
+    tier.restart();
+    tier.store.throttled_writes.set(3);
+    tier.upload(&[0, 1, 2, 3], true).unwrap();
+    assert_eq!((tier.names().len(), tier.worker.counters().puts), (5, 5 + 3));
+    assert_eq!(tier.store.pauses.take().len(), 3);
+}
+
+#[test]
+fn an_upload_fails_if_the_store_changes_meanwhile() {
+    for has_heads in [false, true] {
+        let tier = &mut Fixture::new(tiny());
+        tier.has_heads = has_heads;
+        tier.store.loses_owner.set(true);
+        assert_eq!(tier.upload(&[0], true).unwrap_err().kind, TierErrorKind::NotOwned);
+    }
 }

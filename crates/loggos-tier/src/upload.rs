@@ -1,27 +1,63 @@
-//! Stores the records of one round, and the index that adds them to the manifest.
+//! Stores the records of one round, the index that adds them to the manifest, and the next head.
 //!
-//! Guarantee: when it returns a root, every new object has been read back. Until a chosen command
-//! carries that root, the objects are orphans and nothing depends on them.
+//! Guarantee: when it returns a root, every new object has been read back, the store still belongs
+//! to the cluster, and from feature level 7 on the highest head names that root. So the store alone
+//! can restore every record that leaves the disks. Until a chosen command carries the root, the
+//! group does not depend on the objects.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
-use loggos_io::tier::{ObjectId, RecordBlock, TierError, TierView};
+use loggos_base::ClusterId;
+use loggos_io::tier::{
+    ManifestChange, ObjectId, RecordBlock, TierError, TierOutput, TierResult, TierView, Upload,
+};
 
+use crate::format::head::Head;
 use crate::format::object::ObjectWriter;
-use crate::limits::TierLimits;
-use crate::manifest;
-use crate::objects::Objects;
-use crate::store::{Environment, PutMode};
+use crate::heads::Heads;
+use crate::rebuild::rebuild;
+use crate::writer::Writer;
+use crate::{manifest, owner};
 
 pub(crate) async fn upload(
-    objects: &Objects,
-    limits: &TierLimits,
-    (view, nonce): (&TierView, u64),
+    writer: &Writer<'_>,
+    cluster: ClusterId,
+    Upload { view, nonce, change, head }: Upload,
+) -> TierResult {
+    let heads = Heads::read_own(writer.objects, cluster, &view.lineage).await?;
+    let next_root = async {
+        match change {
+            ManifestChange::None => Ok(view.root.clone()),
+            ManifestChange::Add { blocks, spread } => {
+                add(writer, &view, nonce, blocks, spread).await
+            }
+            ManifestChange::Rebuild { accepts_gaps } => {
+                rebuild(writer, &view, nonce, accepts_gaps).await
+            }
+        }
+    };
+    let Some(head) = head else {
+        let root = next_root.await?;
+        owner::check(writer.objects, cluster).await?;
+        return Ok(TierOutput::Uploaded(root, heads.state()));
+    };
+    let (root, head) = try_join(next_root, heads.prepare(writer, cluster, nonce, head)).await?;
+    let head = Head { root, ..head };
+    let state = heads.advance(writer, &head, &view.lineage).await?;
+    Ok(TierOutput::Uploaded(head.root, state))
+}
+
+async fn add(
+    writer: &Writer<'_>,
+    view: &TierView,
+    nonce: u64,
     blocks: Vec<RecordBlock>,
-    (environment, spread): (&dyn Environment, Duration),
+    spread: Duration,
 ) -> Result<Bytes, TierError> {
+    let Writer { objects, environment, limits } = *writer;
+    let store = async |object, bytes| writer.store(&objects.name(object), bytes).await;
     let id = |part: usize| ObjectId { version: view.version + 1, nonce, part: part as u32 };
     let mut bytes_left: usize = blocks.iter().map(|block| block.data.len()).sum();
     let (mut blocks, mut entries, mut parts) = (blocks.into_iter(), Vec::new(), Vec::new());
@@ -38,7 +74,7 @@ pub(crate) async fn upload(
         }
         let sealed = writer.seal();
         entries.extend(sealed.entries);
-        parts.push(store(objects, object, sealed.bytes));
+        parts.push(store(object, sealed.bytes));
     }
     let (index, root) = manifest::extend(objects, limits, view, (id(0), entries)).await?;
     let interval = spread / parts.len().max(1) as u32;
@@ -49,20 +85,6 @@ pub(crate) async fn upload(
         }
         part.await
     });
-    try_join(try_join_all(staggered), store(objects, id(0), index)).await?;
+    try_join(try_join_all(staggered), store(id(0), index)).await?;
     Ok(root.encode())
-}
-
-async fn store(objects: &Objects, object: ObjectId, bytes: Bytes) -> Result<(), TierError> {
-    let (name, written) = (objects.name(object), digest(&bytes));
-    objects.put(&name, bytes, PutMode::Unique).await?;
-    if digest(&objects.get(&name, None).await?) != written {
-        return Err(objects.damaged(object, "the data read back differs from the data written"));
-    }
-    Ok(())
-}
-
-/// Not a CRC: over chunks that end in their own CRC, it would not depend on their content.
-fn digest(bytes: &[u8]) -> u64 {
-    twox_hash::XxHash3_64::oneshot(bytes)
 }

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, join, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use loggos_io::tier::{JobId, TierError, TierErrorKind, TierJob, TierOutput, TierResult, TierTask};
@@ -16,7 +16,8 @@ use crate::loader::{Loader, Spawned};
 use crate::objects::Objects;
 use crate::reader::{Reader, TIMED_OUT};
 use crate::store::{Environment, Pending};
-use crate::{garbage, owner, upload};
+use crate::writer::Writer;
+use crate::{garbage, heads, owner, take_over, upload};
 
 pub struct Worker {
     environment: Rc<dyn Environment>,
@@ -28,6 +29,7 @@ pub struct Worker {
     /// Downloads and read-aheads, which may outlive their jobs.
     background: FuturesUnordered<Pending<'static, ()>>,
     spawned: Spawned,
+    committed: Rc<garbage::CommittedUploads>,
 }
 
 impl Worker {
@@ -41,6 +43,7 @@ impl Worker {
             jobs: FuturesUnordered::new(),
             background: FuturesUnordered::new(),
             spawned: Spawned::default(),
+            committed: Rc::default(),
         }
     }
 
@@ -54,7 +57,8 @@ impl Worker {
     pub fn submit(&mut self, job: TierJob) {
         let (id, loader) = (job.id, self.loader_for(&job));
         let (environment, limits) = (self.environment.clone(), self.limits);
-        let running = async move { run(loader?, &*environment, &limits, job).await };
+        let committed = self.committed.clone();
+        let running = async move { run(loader?, &*environment, &limits, &committed, job).await };
         self.jobs.push(running.map(move |result| (id, result)).boxed_local());
     }
 
@@ -100,23 +104,22 @@ async fn run(
     loader: Rc<Loader>,
     environment: &dyn Environment,
     limits: &TierLimits,
+    committed: &garbage::CommittedUploads,
     TierJob { cluster, task, .. }: TierJob,
 ) -> TierResult {
     let objects = &*loader.objects.clone();
     let deadline = || environment.sleep(limits.request_timeout);
-    if task.is_upkeep() {
-        owner::check(objects, cluster).await?;
-    }
     match task {
-        TierTask::Claim { takes_over } => {
-            in_time(objects, deadline(), owner::claim(objects, cluster, takes_over)).await
+        TierTask::Claim => {
+            // It outlives the deadline, so that a retry finds the mark even in a slow store.
+            let shared = loader.objects.clone();
+            let (claim, result) =
+                async move { owner::claim(&shared, cluster).await }.remote_handle();
+            let result = result.shared();
+            loader.spawned.borrow_mut().push(join(claim, result.clone()).map(drop).boxed_local());
+            in_time(objects, deadline(), result).await
         }
         TierTask::Check => in_time(objects, deadline(), owner::check(objects, cluster)).await,
-        TierTask::Upload { view, nonce, blocks, spread } => {
-            upload::upload(objects, limits, (&view, nonce), blocks, (environment, spread))
-                .await
-                .map(TierOutput::Uploaded)
-        }
         TierTask::Read { range, records_max, bytes_max } => {
             let reader = Reader::new(loader, range, deadline())?;
             let blocks = reader.read((records_max, bytes_max), limits.read_ahead_bytes).await;
@@ -128,9 +131,34 @@ async fn run(
             }
             Reader::new(loader, range, deadline())?.verify().await.map(TierOutput::Verified)
         }
-        TierTask::FindGarbage(view) => garbage::find(objects, &view).await,
-        TierTask::Delete(unused) => {
-            garbage::delete(objects, unused).await.map(|()| TierOutput::Done)
+        TierTask::Inspect { head_number, lists_objects } => {
+            let mut store = heads::inspect(objects, cluster, head_number).await?;
+            if lists_objects {
+                let versions = objects.list().await?.into_iter().map(|object| object.version);
+                store.newest_version = versions.max().unwrap_or(0);
+            }
+            Ok(TierOutput::Inspected(store))
+        }
+        TierTask::Upload(job) => {
+            upload::upload(&Writer { objects, environment, limits }, cluster, *job).await
+        }
+        TierTask::MarkFork => heads::mark_fork(objects).await.map(|()| TierOutput::Done),
+        TierTask::Takeover { view, is_dry_run } => {
+            let versions = take_over::check(objects, cluster, &view).await?;
+            if !is_dry_run {
+                take_over::complete(objects, cluster).await?;
+            }
+            Ok(TierOutput::TakenOver(versions))
+        }
+        TierTask::FindGarbage(view, writer) => {
+            owner::check(objects, cluster).await?;
+            let found = garbage::find(objects, &view, writer, committed).await;
+            // If the store has gone away meanwhile, its objects are not lost.
+            owner::check(objects, cluster).await?;
+            found.map(TierOutput::Inventory)
+        }
+        TierTask::Delete(unused, writer) => {
+            garbage::delete(objects, cluster, writer, &unused).await.map(|()| TierOutput::Done)
         }
     }
 }

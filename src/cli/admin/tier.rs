@@ -1,5 +1,6 @@
 //! `loggos tier`, and the parts of `cluster set` and `log set` that change the tier's settings.
 
+mod maintenance;
 mod status;
 mod verify;
 
@@ -18,12 +19,9 @@ pub(crate) fn run(command: &TierCommand) -> Result<(), CliError> {
     match command {
         TierCommand::Status(args) => status::run(args),
         TierCommand::Verify(args) => verify::run(args),
-        TierCommand::Claim { target } => {
-            let taken = connect(target)?.block_on(async |client| client.tier().take_over().await);
-            taken.map_err(|error| CliError::operation(&error))?;
-            note!("The tier belongs to this cluster now. Check it with `loggos tier verify`.");
-            Ok(())
-        }
+        TierCommand::Claim { target } => maintenance::take_over(&connect(target)?),
+        TierCommand::Rebuild { target } => maintenance::rebuild(&connect(target)?),
+        TierCommand::Clean { delete, target } => maintenance::clean(&connect(target)?, *delete),
     }
 }
 

@@ -22,10 +22,25 @@ pub(crate) enum TierCommand {
     /// Has the nodes read and check every tiered record; exits with 3 if an object is missing or
     /// damaged
     Verify(TierArgs),
-    /// Lets a cluster write to its tier again after `loggos recover`. The old cluster must be gone
-    /// for good: this one deletes the objects that it does not know
+    /// Lets a cluster write to its tier again after `loggos recover`, `serve --addresses` or a
+    /// fork. Every other copy of the cluster must be gone for good; refused while one is writing
     #[command(name = "take-over")]
     Claim {
+        #[command(flatten)]
+        target: TargetArgs,
+    },
+    /// Builds the tier's index again from the objects that hold records; exits with 3 if some are
+    /// missing. Leaders also do this by themselves when they find an index lost
+    Rebuild {
+        #[command(flatten)]
+        target: TargetArgs,
+    },
+    /// Lists the unused objects that are kept because this cluster has no record of creating them
+    Clean {
+        /// Delete the listed objects after the grace period. They may hold the last copy of records
+        /// that were lost in a recovery, or that belong to another copy of the cluster
+        #[arg(long)]
+        delete: bool,
         #[command(flatten)]
         target: TargetArgs,
     },

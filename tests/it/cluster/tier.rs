@@ -1,5 +1,8 @@
 //! Tiering with real processes and a shared directory.
 
+mod copies;
+mod losses;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -33,6 +36,49 @@ fn restart(cluster: &mut Cluster) {
     cluster.kill_node(0);
     cluster.start_node(0);
     cluster.wait_for_leader();
+}
+
+/// The error that the leader reports for the tier.
+fn problem(cluster: &Cluster) -> Option<String> {
+    cluster.client().block_on(async |client| client.tier().status().await).ok()?.progress?.error
+}
+
+fn wait_for_problem(cluster: &Cluster, part: &str) {
+    wait_for(part, || problem(cluster).filter(|text| text.contains(part)));
+}
+
+/// A cluster that tiers its log `default` at once. Each record is its own position.
+struct Tiered {
+    cluster: Cluster,
+    store: tempfile::TempDir,
+    records: u64,
+}
+
+impl Tiered {
+    fn new(cluster: Cluster) -> Tiered {
+        let mut tiered = Tiered { cluster, store: scratch_dir(), records: 0 };
+        set_tier(&tiered.cluster, tiered.store.path(), "--local-retention-age none").unwrap();
+        tiered.cluster.command("log set default --local-retention-bytes 1").unwrap();
+        tiered.add(1);
+        tiered
+    }
+
+    /// Appends records, each with an upload of its own.
+    fn add(&mut self, count: u64) {
+        for _ in 0..count {
+            self.cluster.client().append(&[self.records.to_string()]).unwrap();
+            self.records += 1;
+            wait_until_tiered(&self.cluster, LogId(0), self.records);
+        }
+    }
+
+    fn check_after_restart(&mut self) {
+        restart(&mut self.cluster);
+        let expected = Vec::from_iter((0..self.records).map(|record| record.to_string()));
+        assert_eq!(self.cluster.command("read").unwrap().trim(), expected.join("\n"));
+        let report = self.cluster.command("tier verify").unwrap();
+        assert!(report.contains(&format!("intact records: {},", self.records)), "{report}");
+    }
 }
 
 #[test]

@@ -30,6 +30,7 @@ pub(super) struct QuorumRoom {
     append_limit: Option<u64>,
     lacks_own_key_memory: bool,
     lacks_key_memory: bool,
+    lacks_store: bool,
 }
 
 impl QuorumRoom {
@@ -40,6 +41,23 @@ impl QuorumRoom {
     #[inline]
     pub(super) fn set_lacks_own_key_memory(&mut self, lacks: bool) {
         self.needs_update |= std::mem::replace(&mut self.lacks_own_key_memory, lacks) != lacks;
+    }
+
+    /// Returns whether that is a change.
+    pub(super) fn set_lacks_store(&mut self, lacks: bool) -> bool {
+        let has_changed = std::mem::replace(&mut self.lacks_store, lacks) != lacks;
+        self.needs_update |= has_changed;
+        has_changed
+    }
+
+    pub(super) fn lacks_store(&self) -> bool {
+        self.lacks_store
+    }
+
+    /// The members that answer, can use the tier's store, and have room for appends.
+    pub(super) fn members_with_store(&self) -> impl Iterator<Item = NodeId> {
+        let is_fit = |of: &Resources| !of.lacks_store && of.level == RoomLevel::Appends;
+        self.members.iter().filter(move |(_, of)| is_fit(of)).map(|(id, _)| *id)
     }
 
     #[inline]
@@ -63,6 +81,7 @@ impl QuorumRoom {
             level: log.room_level(),
             append_bytes: left.map(|left| left.append_bytes).filter(|bytes| *bytes < ample),
             lacks_key_memory: self.lacks_own_key_memory,
+            lacks_store: self.lacks_store,
             first_needed,
         };
         peers.set_own_resources(now, own);

@@ -1,15 +1,17 @@
 //! Tiering: the leader moves the records that are beyond their local retention to an object store.
 //!
-//! Owned by the proposer. It repeats four steps:
+//! Owned by the proposer. As long as [`upkeep`] lets it write, it repeats five steps:
 //!
 //! 1. A [`survey`] of all logs finds those with records to move.
 //! 2. A [`round`] collects such records from the oldest slots, sorted by log.
-//! 3. The worker uploads them with a new index, and reads everything back.
-//! 4. One command replaces the root of the manifest and advances the logs' first local positions.
+//! 3. One command announces the upload, so that the log knows its objects and its head.
+//! 4. The worker uploads the records with a new index and a head, and reads everything back.
+//! 5. One command replaces the root of the manifest and advances the logs' first local positions.
 //!
-//! During the last two steps of a full round, it already collects the [`next_round`].
+//! During the last two steps of a full round, it already collects the [`next_round`]. Below feature
+//! level 7, there are no announcements and no heads.
 //!
-//! Only the command frees slots, and every replica then reclaims segments as after a trim. So a
+//! Only the last step frees slots, and every replica then reclaims segments as after a trim. So a
 //! crash or a new leader between any two steps leaves nothing but orphans, which [`garbage`]
 //! removes. Records that are trimmed within their local retention are never uploaded.
 //!
@@ -17,25 +19,33 @@
 //! round that was not full, the next one waits for a round's worth of appends or for the flush
 //! interval, so the number of requests follows bytes.
 
+mod catalog_copies;
+mod custody;
+mod draft;
 mod garbage;
 mod link;
+mod maintenance;
+mod monitor;
 mod next_round;
 mod pace;
 mod round;
 mod scan;
 mod survey;
+mod take_over;
+mod upkeep;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use loggos_base::Instant;
 use loggos_base::limits::{KIB, MIB};
-use loggos_base::rng::Rng;
+use loggos_base::{ClusterId, Instant};
 use loggos_io::Io;
-use loggos_io::tier::{TierOutput, TierResult, TierTask, TierView};
+use loggos_io::tier::{
+    Lineage, ManifestChange, NewHead, TierOutput, TierResult, TierTask, TierView, Upload,
+};
 use loggos_log::Log;
-use loggos_protocol::tier::TierProgress;
+use loggos_protocol::tier::{HEADS_FEATURE_LEVEL, TierProgress};
 use loggos_state::{
     BATCH_HEADER_SIZE, Eviction, StateMachine, Tier, TierChange, TierCommit, command_size_max,
 };
@@ -44,13 +54,18 @@ use tracing::{debug, warn};
 use super::NodeOptions;
 use super::apply::cache::SlotCache;
 use super::catch_up::log_reader::LogReader;
-use garbage::GarbageCollector;
-pub(crate) use link::{JobOwner, TierLink};
+use catalog_copies::CatalogCopies;
+use custody::Action;
+pub(crate) use custody::unrecorded_hold;
+use draft::Draft;
+pub(crate) use link::{JobOwner, Submitted, TierLink};
+use monitor::StoreMonitor;
 use next_round::NextRound;
 use pace::Pace;
 use round::Round;
 use scan::{Scan, ScanStep};
 use survey::{DueLog, Findings, Survey};
+use upkeep::Upkeep;
 
 /// The largest commit. It fits beside the commands of a batch that clients have filled.
 const COMMIT_BYTES_MAX: usize = 768 * KIB;
@@ -60,6 +75,10 @@ const ROOT_GROWTH_BYTES_MAX: usize = 80;
 const SURVEY_PAUSE_PER_LOG: Duration = Duration::from_micros(10);
 /// After failures the pause doubles at most this often.
 const BACKOFF_DOUBLINGS_MAX: u32 = 4;
+/// An idle leader adds this many heads in each grace period, and more in a long one. A take-over
+/// waits for several of these intervals.
+const HEADS_PER_GRACE: u32 = 4;
+const HEAD_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// The sizes in which a leader moves records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,11 +87,17 @@ pub struct TieringOptions {
     pub round_bytes: usize,
     /// A block ends once it has this many bytes. Reading one record downloads its block.
     pub block_bytes: usize,
+    /// The feature level from which the tier has heads. Only the simulator changes it.
+    pub heads_feature_level: u16,
 }
 
 impl Default for TieringOptions {
     fn default() -> TieringOptions {
-        TieringOptions { round_bytes: 64 * MIB, block_bytes: 512 * KIB }
+        TieringOptions {
+            round_bytes: 64 * MIB,
+            block_bytes: 512 * KIB,
+            heads_feature_level: HEADS_FEATURE_LEVEL,
+        }
     }
 }
 
@@ -85,9 +110,25 @@ pub(crate) struct TieringContext<'a> {
     pub log: &'a mut Log,
     pub reader: &'a mut LogReader,
     pub link: &'a mut TierLink,
+    /// Whether the feature level permits heads and a lineage.
+    pub has_heads: bool,
 }
 
 impl TieringContext<'_> {
+    fn cluster(&self) -> ClusterId {
+        self.options.identity.founding.as_ref().expect("a blank node has no tier").cluster
+    }
+
+    fn grace(&self) -> Duration {
+        Duration::from_millis(self.tier.settings().grace_ms)
+    }
+
+    fn head_interval(&self) -> Duration {
+        (self.grace() / HEADS_PER_GRACE)
+            .min(HEAD_INTERVAL_MAX)
+            .max(self.options.paxos.election_timeout)
+    }
+
     fn submit(&mut self, owner: JobOwner, task: TierTask) {
         self.link.submit(self.options, owner, &self.tier.settings().url, task);
     }
@@ -99,19 +140,43 @@ enum Step {
     Idle,
     Surveying(Survey),
     Scanning(Arc<TierView>, Vec<DueLog>, Box<Scan>),
-    /// The commit still lacks its root.
-    Uploading(TierCommit),
-    /// Waits until the manifest has left `base_version`. The block is taken when it is proposed.
+    Describing(Box<Draft>),
+    /// Waits for a job that [`Upkeep`] has asked for.
+    Checking,
+    Uploading {
+        /// It still lacks its root. A head alone needs no commit.
+        commit: Option<TierCommit>,
+        is_rebuild: bool,
+        began_at: Instant,
+    },
+    /// Waits until the tier has left `base_version`. The block is taken when it is proposed.
     Committing {
         base_version: u64,
         block: Option<Vec<u8>>,
+        command: Proposed,
     },
 }
 
+/// The kind of command that the leader waits for.
+enum Proposed {
+    Commit,
+    Lineage,
+    /// The draft's view is the one that the command produces.
+    Announcement(Box<Draft>),
+}
+
+/// A step, and when it continues unless it waits for a completion.
+type Next = (Step, Option<Instant>);
+
 impl Step {
     fn commit(commit: TierCommit) -> Step {
-        let base_version = commit.base_version;
-        Step::Committing { base_version, block: Some(TierChange::Commit(commit).encode()) }
+        let (base_version, block) = (commit.base_version, TierChange::Commit(commit).encode());
+        Step::Committing { base_version, block: Some(block), command: Proposed::Commit }
+    }
+
+    fn record(base_version: u64, version: u64, lineage: &Lineage, command: Proposed) -> Step {
+        let change = TierChange::SetLineage { base_version, version, lineage: lineage.encode() };
+        Step::Committing { base_version, block: Some(change.encode()), command }
     }
 }
 
@@ -120,7 +185,6 @@ pub(crate) struct Tiering {
     pub(crate) options: TieringOptions,
     /// The shortest pause between surveys that find nothing to do.
     interval: Duration,
-    nonces: Rng,
     step: Step,
     next_round: Option<NextRound>,
     /// When the step continues, unless it waits for a completion.
@@ -138,7 +202,10 @@ pub(crate) struct Tiering {
     drains_as_of: Option<Instant>,
     failures: u32,
     progress: TierProgress,
-    pub(crate) garbage: GarbageCollector,
+    copies: CatalogCopies,
+    pub(crate) upkeep: Upkeep,
+    /// Unlike the rest, it also runs while this replica does not lead.
+    pub(crate) monitor: StoreMonitor,
 }
 
 impl Tiering {
@@ -146,7 +213,6 @@ impl Tiering {
         Tiering {
             options: TieringOptions::default(),
             interval: options.paxos.election_timeout / 2,
-            nonces: Rng::new(options.seed ^ u64::from(options.identity.node.0).rotate_right(16)),
             step: Step::Idle,
             next_round: None,
             resume_at: Some(Instant::default()),
@@ -158,14 +224,16 @@ impl Tiering {
             drains_as_of: None,
             failures: 0,
             progress: TierProgress::default(),
-            garbage: GarbageCollector::default(),
+            copies: CatalogCopies::default(),
+            upkeep: Upkeep::new(options),
+            monitor: StoreMonitor::default(),
         }
     }
 
     pub(crate) fn progress(&self, now: Instant) -> TierProgress {
         let mut progress = self.progress.clone();
         progress.lag_ms = self.behind_since.map_or(0, |since| now.since(since).as_millis() as u64);
-        self.garbage.report(&mut progress);
+        self.upkeep.report(&mut progress);
         progress
     }
 
@@ -178,15 +246,16 @@ impl Tiering {
     /// of a round. It counts if this replica leads again before anybody else has committed.
     pub(crate) fn stop(&mut self, reader: &mut LogReader) {
         reader.end_scan();
-        self.next_round = None;
-        if !matches!(self.step, Step::Uploading(_)) {
+        (self.next_round, self.copies) = (None, CatalogCopies::default());
+        self.upkeep.stop();
+        if !matches!(self.step, Step::Uploading { .. } | Step::Checking) {
             (self.step, self.resume_at) = (Step::Idle, Some(Instant::default()));
         }
         (self.behind_since, self.drains_as_of, self.progress.error) = (None, None, None);
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        [self.resume_at, self.garbage.next_deadline()].into_iter().flatten().min()
+        self.resume_at
     }
 
     /// The block of the command that is to be proposed now, if there is one and its size `fits`.
@@ -199,7 +268,6 @@ impl Tiering {
     /// Takes one short step. To be called in every turn of a leader whose group has a tier.
     pub(crate) fn advance<I: Io>(&mut self, io: &mut I, at: &mut TieringContext<'_>) {
         let now = io.now();
-        self.garbage.delete_expired(now, at);
         if self.resume_at.is_some_and(|resume_at| now < resume_at) {
             return;
         }
@@ -207,7 +275,7 @@ impl Tiering {
         (self.step, self.resume_at) = match std::mem::take(&mut self.step) {
             Step::Idle => (Step::Surveying(Survey::begin(now_ms, at)), Some(now)),
             Step::Surveying(mut survey) => match survey.advance(at) {
-                Some(findings) => self.begin_round(now, findings, at),
+                Some(findings) => self.end_survey(now, findings, at),
                 None => (Step::Surveying(survey), Some(now)),
             },
             Step::Scanning(view, due, mut scan) => match scan.advance(io, at) {
@@ -216,9 +284,19 @@ impl Tiering {
                     self.end_round(now, (view, due, scan.round), obstacle, at)
                 }
             },
-            Step::Committing { base_version, .. } if base_version != at.tier.version() => {
-                self.note_success();
-                (Step::Idle, Some(now))
+            Step::Describing(mut draft) => match draft.describe(io, &mut self.copies, at) {
+                ScanStep::Continue(resume_at) => (Step::Describing(draft), resume_at),
+                ScanStep::Done(_) => self.announce(now, draft, at),
+            },
+            Step::Committing { base_version, command, .. } if base_version != at.tier.version() => {
+                match command {
+                    Proposed::Announcement(draft) => self.upload(now, *draft, at),
+                    Proposed::Lineage => (Step::Idle, Some(now)),
+                    Proposed::Commit => {
+                        self.note_success();
+                        (Step::Idle, Some(now))
+                    }
+                }
             }
             // The disk has filled up since the round began. A smaller one fits its reserve.
             Step::Committing { block: Some(block), .. }
@@ -227,20 +305,55 @@ impl Tiering {
                 self.drains_as_of = None;
                 (Step::Idle, Some(now))
             }
-            waiting @ (Step::Uploading(_) | Step::Committing { .. }) => {
+            waiting @ (Step::Checking | Step::Uploading { .. } | Step::Committing { .. }) => {
                 (waiting, self.next_round.as_mut().and_then(|next| next.advance(io, at)))
             }
         };
     }
 
+    fn end_survey(
+        &mut self,
+        now: Instant,
+        Findings { view, due, local_bytes, tiered_bytes }: Findings,
+        at: &mut TieringContext<'_>,
+    ) -> Next {
+        (self.progress.local_bytes, self.progress.tiered_bytes) = (local_bytes, tiered_bytes);
+        self.behind_since = (!due.is_empty()).then(|| self.behind_since.unwrap_or(now));
+        let view = Arc::new(view);
+        let next = match self.upkeep.next_action(now, &view, at) {
+            Some(Action::Submit(task)) => {
+                at.submit(JobOwner::Step, task);
+                (Step::Checking, None)
+            }
+            Some(Action::Record { lineage, version }) => {
+                (Step::record(view.version, version, &lineage, Proposed::Lineage), Some(now))
+            }
+            Some(Action::Wait) => {
+                self.progress.error = None;
+                self.pause(now, at)
+            }
+            None => match self.upkeep.due_change(now, at) {
+                Some(change) => (Step::Describing(Draft::new(view, change, at)), Some(now)),
+                None => return self.begin_round(now, view, due, at),
+            },
+        };
+        self.next_round = None;
+        at.reader.end_scan();
+        next
+    }
+
+    fn pause(&self, now: Instant, at: &TieringContext<'_>) -> Next {
+        let pause = SURVEY_PAUSE_PER_LOG * at.machine.logs().count() as u32;
+        (Step::Idle, Some(now + pause.max(self.interval)))
+    }
+
     fn begin_round(
         &mut self,
         now: Instant,
-        Findings { view, mut due, local_bytes, tiered_bytes }: Findings,
+        view: Arc<TierView>,
+        mut due: Vec<DueLog>,
         at: &mut TieringContext<'_>,
-    ) -> (Step, Option<Instant>) {
-        (self.progress.local_bytes, self.progress.tiered_bytes) = (local_bytes, tiered_bytes);
-        let view = Arc::new(view);
+    ) -> Next {
         let logs_max = evictions_max(at, &view.root);
         let begun = self.next_round.take().and_then(|next| next.confirm(&view.root, &due));
         let begun = begun.filter(|scan| scan.round.log_count() <= logs_max);
@@ -249,32 +362,28 @@ impl Tiering {
         }
         // An upload takes the version too, unless uploads keep failing and leave ever more objects.
         let expects_upload = !due.is_empty() && self.failures == 0;
-        if let Some(root) = self.garbage.take_root(view.version).filter(|_| !expects_upload) {
+        if let Some(root) = self.upkeep.garbage.take_root(&view.root).filter(|_| !expects_upload) {
             let commit = TierCommit { base_version: view.version, root, evictions: Vec::new() };
             if due.is_empty() {
-                self.garbage.search_soon();
+                self.upkeep.garbage.search_soon();
             }
             return (Step::commit(commit), Some(now));
         }
-        self.garbage.search_if_due(now, &view, at);
+        self.upkeep.collect_garbage(now, &view, at);
         if due.is_empty() {
             self.note_success();
-            self.behind_since = None;
-        } else {
-            self.behind_since.get_or_insert(now);
         }
         let flush_interval = Duration::from_millis(at.tier.settings().flush_ms);
         let waits_for_more = self.drained_at.is_some_and(|at| now < at + flush_interval)
             && self.applied_bytes < self.options.round_bytes
-            && at.log.has_room();
+            && !at.log.is_space_short();
         if due.is_empty() || waits_for_more {
-            let pause = SURVEY_PAUSE_PER_LOG * at.machine.logs().count() as u32;
-            return (Step::Idle, Some(now + pause.max(self.interval)));
+            return self.pause(now, at);
         }
         // A round that has already begun lacks the records that have become due since.
         self.drains_as_of = (due.len() <= logs_max && begun.is_none()).then_some(now);
         let has_caught_up = self.drained_at.is_some() || self.behind_since == Some(now);
-        self.pace = if !at.log.has_room() {
+        self.pace = if at.log.is_space_short() {
             Pace::default()
         } else if has_caught_up {
             Pace::new(self.applied_bytes, now.since(self.began_at), self.options.round_bytes)
@@ -299,23 +408,23 @@ impl Tiering {
         (view, due, round): (Arc<TierView>, Vec<DueLog>, Round),
         obstacle: Option<String>,
         at: &mut TieringContext<'_>,
-    ) -> (Step, Option<Instant>) {
+    ) -> Next {
         let is_full = round.is_full();
         self.drains_as_of.take_if(|_| is_full || obstacle.is_some());
         let spread = self.pace.spread(round.bytes());
         let (blocks, evictions) = round.finish();
         debug!(logs = evictions.len(), blocks = blocks.len(), "a round of tiering is collected");
-        let commit = TierCommit { base_version: view.version, root: view.root.clone(), evictions };
         if !blocks.is_empty() {
-            let nonce = self.nonces.next_u64();
-            at.submit(JobOwner::Upload, TierTask::Upload { view, nonce, blocks, spread });
+            let mut draft = Draft::new(view, ManifestChange::Add { blocks, spread }, at);
+            draft.evictions = evictions;
             // While the store is failing, the next round would most likely be collected in vain.
             if is_full && self.failures == 0 {
-                self.next_round =
-                    NextRound::begin(due, &commit.evictions, self.options, at.machine);
+                draft.backlog = due;
             }
-            (Step::Uploading(commit), self.next_round.is_some().then_some(now))
-        } else if !commit.evictions.is_empty() {
+            (Step::Describing(draft), Some(now))
+        } else if !evictions.is_empty() {
+            let commit =
+                TierCommit { base_version: view.version, root: view.root.clone(), evictions };
             (Step::commit(commit), Some(now))
         } else if let Some(obstacle) = obstacle {
             self.fail(now, obstacle)
@@ -325,17 +434,71 @@ impl Tiering {
         }
     }
 
-    pub(crate) fn on_uploaded(&mut self, now: Instant, result: TierResult) {
+    fn announce(
+        &mut self,
+        now: Instant,
+        mut draft: Box<Draft>,
+        at: &mut TieringContext<'_>,
+    ) -> Next {
+        let lineage = self.upkeep.custody.announce(now, &draft.view, draft.adds_objects(), at);
+        let Some(lineage) = lineage else { return self.upload(now, *draft, at) };
+        let (base, view) = (draft.view.version, Arc::make_mut(&mut draft.view));
+        (view.version, view.lineage) = (base + 1, lineage.clone());
+        (Step::record(base, base + 1, &lineage, Proposed::Announcement(draft)), Some(now))
+    }
+
+    fn upload(&mut self, now: Instant, draft: Draft, at: &mut TieringContext<'_>) -> Next {
+        let adds_objects = draft.adds_objects();
+        let Draft { view, change, evictions, backlog, logs, .. } = draft;
+        // A command of an earlier leader may have taken the version.
+        if view.version != at.tier.version() || view.lineage != Lineage::decode(at.tier.lineage()) {
+            self.drains_as_of = None;
+            return (Step::Idle, Some(now));
+        }
+        let head = at.has_heads.then(|| NewHead {
+            info: self.upkeep.next_head(now, at),
+            group_count: at.options.identity.group_count,
+            logs,
+            copies: self.copies.copies(),
+        });
+        self.next_round = NextRound::begin(backlog, &evictions, self.options, at.machine);
+        let commit = TierCommit { base_version: view.version, root: Bytes::new(), evictions };
+        let is_rebuild = matches!(change, ManifestChange::Rebuild { .. });
+        let nonce = self.upkeep.custody.next_nonce(now);
+        at.submit(JobOwner::Step, TierTask::Upload(Box::new(Upload { view, nonce, change, head })));
+        let step =
+            Step::Uploading { commit: adds_objects.then_some(commit), is_rebuild, began_at: now };
+        (step, self.next_round.is_some().then_some(now))
+    }
+
+    /// The job that the step waits for has ended.
+    pub(crate) fn on_completed(&mut self, now: Instant, result: TierResult) {
+        if let Step::Uploading { .. } = self.step {
+            self.monitor.on_written(now, &result);
+        }
+        if let Step::Uploading { is_rebuild: true, began_at, .. } = self.step {
+            self.upkeep.garbage.on_rebuilt(began_at..now, result.as_ref().err());
+        }
         (self.step, self.resume_at) = match (std::mem::take(&mut self.step), result) {
-            (Step::Uploading(commit), Ok(TierOutput::Uploaded(root))) => {
+            (Step::Uploading { commit, began_at, .. }, Ok(TierOutput::Uploaded(root, store))) => {
+                self.upkeep.custody.on_written(now, store);
+                self.upkeep.head_at = began_at;
                 if let Some(next) = &mut self.next_round {
                     next.base_root = Some(root.clone());
                 }
-                // The proposer takes it in the next turn, which must not wait for an event.
-                (Step::commit(TierCommit { root, ..commit }), Some(now + Duration::from_nanos(1)))
+                let step =
+                    commit.map_or(Step::Idle, |commit| Step::commit(TierCommit { root, ..commit }));
+                // The proposer takes a commit in the next turn, which must not wait for an event.
+                (step, Some(now + Duration::from_nanos(1)))
             }
-            (_, Err(error)) => self.fail(now, error.text),
-            _ => unreachable!("the step waits for its upload, which returns a root"),
+            (_, Ok(output)) => {
+                self.upkeep.on_completed(now, output);
+                (Step::Idle, Some(now))
+            }
+            (_, Err(error)) => {
+                self.upkeep.on_failed(&error.text);
+                self.fail(now, error.text)
+            }
         };
     }
 
@@ -346,7 +509,7 @@ impl Tiering {
         }
     }
 
-    fn fail(&mut self, now: Instant, error: String) -> (Step, Option<Instant>) {
+    fn fail(&mut self, now: Instant, error: String) -> Next {
         self.failures += 1;
         if self.failures.is_power_of_two() {
             warn!(failures = self.failures, error, "records cannot be tiered, and stay on disk");

@@ -314,6 +314,8 @@ pub struct Resources {
     pub append_bytes: Option<u64>,
     /// Its key spaces have used their share of its memory.
     pub lacks_key_memory: bool,
+    /// It cannot use the tier's store.
+    pub lacks_store: bool,
     /// The first slot with a record that its state retains.
     pub first_needed: Slot,
 }
@@ -321,6 +323,7 @@ pub struct Resources {
 impl Resources {
     pub(crate) const FEATURE_LEVEL: u16 = 7;
     const LACKS_KEY_MEMORY: u8 = 1;
+    const LACKS_STORE: u8 = 2;
 
     #[inline]
     pub(crate) fn are_short(&self) -> bool {
@@ -334,7 +337,8 @@ impl Resources {
 
     fn write(&self, out: &mut Vec<u8>) {
         out.put_u8(self.level as u8);
-        out.put_u8(if self.lacks_key_memory { Resources::LACKS_KEY_MEMORY } else { 0 });
+        let memory = if self.lacks_key_memory { Resources::LACKS_KEY_MEMORY } else { 0 };
+        out.put_u8(memory | if self.lacks_store { Resources::LACKS_STORE } else { 0 });
         out.put_u64(self.append_bytes.unwrap_or(u64::MAX));
         out.put_u64(self.first_needed.0);
     }
@@ -352,6 +356,7 @@ impl Resources {
         Ok(Resources {
             level,
             lacks_key_memory: flags & Resources::LACKS_KEY_MEMORY != 0,
+            lacks_store: flags & Resources::LACKS_STORE != 0,
             append_bytes: Some(fields.u64()?).filter(|bytes| *bytes != u64::MAX),
             first_needed: fields.slot()?,
         })

@@ -5,7 +5,11 @@
 //!   position exactly once, with the chosen bytes and timestamp.
 //! - No object is ever replaced with other bytes, so each chunk needs to be read only once.
 //! - No object is deleted while it is needed, or within the grace period after a commit needed it.
-//! - At rest, every object leads to a retained record.
+//! - Records leave the disks only once a head describes them, and a single history marks no fork.
+//! - At rest, lost indexes have been rebuilt, and the highest head describes the tier.
+//! - At rest, every object leads to a retained record, with the two exceptions that safe deletion
+//!   requires: another attempt at a version that is still needed, which a rebuild could choose, and
+//!   objects from before the lineage, which the leader must report as unknown.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,6 +23,7 @@ use loggos_tier::{object_name, parse_object_name};
 use super::Violation;
 use super::values::Values;
 use crate::model::batch::{Command, TierCommand};
+use crate::model::heads::{Head, read_heads};
 use crate::model::objects::{Chunk, Entry, Key, read_root};
 use crate::model::{Model, Step};
 use crate::parts::bucket::{Bucket, StoreRequest};
@@ -47,11 +52,24 @@ pub(super) struct TierObjects {
     reached: BTreeMap<ObjectId, Vec<Key>>,
     /// The last commit up to which each object was needed.
     needed_at: BTreeMap<ObjectId, Time>,
+    /// The version with which the lineage began.
+    lineage_from: Option<u64>,
 }
 
 /// Whether any record below this end of a block is retained.
 fn is_retained(model: &Model, (log, end): Key) -> bool {
     model.tiered(log).is_some_and(|tiered| tiered.start < end)
+}
+
+/// Whether a restore from this head would find every tiered record.
+fn describes(head: &Head, model: &Model) -> bool {
+    let has_log = |log| {
+        let tiered = model.tiered(log).expect("it is listed");
+        let covers = |held: &Range<_>| held.start <= tiered.start && held.end == tiered.end;
+        tiered.is_empty() || head.tiered.get(&log).is_some_and(covers)
+    };
+    model.tier().is_some_and(|tier| tier.root == head.root)
+        && model.listing().all(|(log, _)| has_log(log))
 }
 
 impl TierObjects {
@@ -67,6 +85,8 @@ impl TierObjects {
         truth: &Truth<'_>,
         coverage: &mut Coverage,
     ) -> Result<(), Violation> {
+        let with_lineage = truth.model.tier().filter(|tier| !tier.lineage.is_empty());
+        self.lineage_from = self.lineage_from.or(with_lineage.map(|tier| tier.version));
         for step in steps {
             let Command::Tier(TierCommand::Commit { base_version, .. }) = step.command else {
                 continue;
@@ -99,10 +119,18 @@ impl TierObjects {
     }
 
     fn check_manifest(&mut self, truth: &Truth<'_>, coverage: &mut Coverage) -> Result<(), String> {
-        let root = read_root(&truth.model.tier().expect("a commit has counted").root)?;
+        let tier = truth.model.tier().expect("a commit has counted");
+        let root = read_root(&tier.root)?;
         let (before, mut found) = (std::mem::take(&mut self.reached), Vec::new());
         self.top = root.iter().map(|entry| entry.chunk.object).collect();
         root.iter().try_for_each(|entry| self.visit(entry, &mut found, truth, coverage))?;
+        let adds_objects = self.top.iter().any(|index| index.version == tier.version);
+        if adds_objects && !tier.lineage.is_empty() {
+            if !read_heads(truth.bucket, self.group).any(|head| describes(&head, truth.model)) {
+                return Err("no head describes it".to_owned());
+            }
+            coverage.hit(Check::HeadChecked);
+        }
         // The deletion of any other one would have been reported.
         let new = self.reached.keys().filter(|object| !before.contains_key(object));
         new.chain(&self.top).try_for_each(|object| self.load(*object, truth).map(drop))?;
@@ -129,7 +157,8 @@ impl TierObjects {
 
     fn load<'a>(&self, object: ObjectId, truth: &Truth<'a>) -> Result<&'a [u8], String> {
         let name = object_name(self.group, object);
-        Ok(truth.bucket.object(&name).ok_or_else(|| format!("{name} is missing"))?)
+        let found = truth.bucket.object(&name).or(truth.bucket.lost_object(&name));
+        Ok(found.ok_or_else(|| format!("{name} is missing"))?)
     }
 
     /// Adds the retained blocks that a read can find through this entry to `found`.
@@ -225,6 +254,15 @@ impl TierObjects {
             StoreRequest::Put(name, new) if archive.object(name).is_some_and(|old| old != new) => {
                 bad(name, "written again with other bytes")
             }
+            StoreRequest::Put(name, _) if name.ends_with("/fork") => {
+                bad(name, "written without a fork")
+            }
+            // Each commit and the check at rest show that a complete head remains.
+            StoreRequest::Delete(name)
+                if name.starts_with(&format!("heads-{:04}/", self.group.0)) =>
+            {
+                Ok(())
+            }
             StoreRequest::Delete(name) => {
                 coverage.hit(Check::DeletionChecked);
                 let object = name.rsplit('/').next().and_then(parse_object_name);
@@ -245,12 +283,36 @@ impl TierObjects {
         }
     }
 
-    /// An object that leads to no retained record, if there is one.
-    pub(super) fn find_orphan(&self, model: &Model, bucket: &Bucket) -> Option<String> {
-        let is_needed =
-            |name| parse_object_name(name).is_some_and(|of| self.has_records(&of, model));
+    /// The leader reports `unknown_objects`.
+    pub(super) fn check_at_rest(
+        &self,
+        model: &Model,
+        bucket: &Bucket,
+        unknown_objects: u64,
+    ) -> Result<(), String> {
+        let name = |object: &ObjectId| object_name(self.group, *object);
+        let needed = Vec::from_iter(self.reached.keys().filter(|of| self.has_records(of, model)));
+        if let Some(lost) = needed.iter().find(|object| bucket.object(&name(object)).is_none()) {
+            return Err(format!("{} is lost, and has not been rebuilt", name(lost)));
+        }
+        let top = read_heads(bucket, self.group).next();
+        if self.lineage_from.is_some() && !top.is_some_and(|head| describes(&head, model)) {
+            return Err("the highest head does not describe the tier".to_owned());
+        }
+        let is_kept = |object: &ObjectId| {
+            needed.iter().filter(|other| other.version == object.version).any(|other| {
+                *other == object || other.nonce != object.nonce && other.part.min(object.part) > 0
+            })
+        };
         let folder = format!("group-{:04}", self.group.0);
-        let orphan = bucket.names(&folder).find(|name| !is_needed(name))?;
-        Some(format!("{folder}/{orphan}"))
+        let unused = bucket.names(&folder).filter_map(parse_object_name).filter(|of| !is_kept(of));
+        for (count, object) in (1..).zip(unused) {
+            if count > unknown_objects
+                || self.lineage_from.is_some_and(|from| object.version > from)
+            {
+                return Err(format!("{} is an orphan", name(&object)));
+            }
+        }
+        Ok(())
     }
 }

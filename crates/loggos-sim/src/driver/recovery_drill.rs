@@ -22,18 +22,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use loggos_base::rng::Rng;
-use loggos_base::{Abandonment, ClusterId, Founding, GroupId, Instant, LogId, Position};
-use loggos_log::{DataDir, ReadLimits};
+use loggos_base::{Abandonment, ClusterId, Founding, GroupId, LogId, Position};
+use loggos_log::DataDir;
 use loggos_node::node::{Gaps, Node, NodeFailure};
-use loggos_node::server::Server;
-use loggos_node::wire::status::ResourceStatus;
 use loggos_state::KeptRun;
 
 use crate::checks::{Checker, Violation};
 use crate::machines::cluster::{Cluster, Phase};
 use crate::machines::lone_node::{LoneNode, ReadRecord};
 use crate::machines::node::{SimNode, new_pool, open_unaudited};
-use crate::machines::sim_io::SimIo;
 use crate::parts::coverage::Check;
 use crate::parts::fault_class::Fault;
 use crate::parts::time::Time;
@@ -104,7 +101,7 @@ impl RecoveryDrill {
 }
 
 /// Whether a node may have accepted a command that it would stop at.
-fn has_newer_leader(cluster: &Cluster) -> bool {
+pub(super) fn has_newer_leader(cluster: &Cluster) -> bool {
     cluster.plan().faults.has(Fault::NewerCommand)
 }
 
@@ -114,16 +111,16 @@ fn positions(gaps: &[(LogId, Range<u64>)]) -> BTreeSet<(LogId, Position)> {
 }
 
 /// The node after `loggos recover`, and what that command has reported.
-struct Survivor {
-    lone: LoneNode,
+pub(super) struct Survivor {
+    pub lone: LoneNode,
     gaps: Gaps,
-    tails: BTreeMap<LogId, Position>,
+    pub tails: BTreeMap<LogId, Position>,
     runs: BTreeMap<LogId, Vec<KeptRun>>,
 }
 
 impl Survivor {
     /// Does what the command does, and starts the node. `None` where the command refuses.
-    fn recover(node: &SimNode, plan: &Plan) -> Result<Option<Survivor>, String> {
+    pub(super) fn recover(node: &SimNode, plan: &Plan) -> Result<Option<Survivor>, String> {
         let mut io = node.copy_io();
         let opened = open_unaudited(&mut io, plan, GROUP, new_pool());
         let mut stopped = match opened.and_then(|node| node.check().map(|()| node)) {
@@ -148,15 +145,8 @@ impl Survivor {
             .map_err(|error| error.to_string())?;
 
         io.disk.kill(&mut Rng::new(plan.seed));
-        let mut io = SimIo::new(io.disk, io.port, Instant(1));
-        // Every read must succeed at once, even beside those of a compaction and of tiering.
-        let mut plan = plan.clone();
-        plan.environment.limits.reads.reads_max = ReadLimits::default().reads_max;
-        let started = open_unaudited(&mut io, &plan, GROUP, new_pool());
-        let started = started.map_err(|failure| format!("it does not start: {failure}"))?;
-        let pool = started.options().pool.clone();
-        let server = Server::new(started, pool, Instant(1), ResourceStatus::default);
-        Ok(Some(Survivor { lone: LoneNode::new(server, io), gaps, tails, runs }))
+        let lone = LoneNode::start(io.disk, io.port, plan, |_| {})?;
+        Ok(Some(Survivor { lone, gaps, tails, runs }))
     }
 
     /// The reported records that are still kept.
@@ -193,10 +183,14 @@ impl Survivor {
         is_reached.then_some(()).ok_or_else(|| format!("it does not {what}"))
     }
 
-    fn check(&mut self, checker: &Checker) -> Result<(), String> {
+    pub(super) fn wait_until_alone(&mut self) -> Result<(), String> {
         self.wait_until("lead alone", |node| {
             node.leads() && node.identity().member_ids().len() == 1
-        })?;
+        })
+    }
+
+    fn check(&mut self, checker: &Checker) -> Result<(), String> {
+        self.wait_until_alone()?;
         self.update_gaps()?;
         let status = self.lone.node().report().status(self.lone.now()).damage;
         let named = status.lost.iter().map(|lost| lost.first..lost.last + 1);
@@ -221,7 +215,12 @@ impl Survivor {
         Ok(())
     }
 
-    fn check_read(&mut self, checker: &Checker, log: LogId, from: Position) -> Result<(), String> {
+    pub(super) fn check_read(
+        &mut self,
+        checker: &Checker,
+        log: LogId,
+        from: Position,
+    ) -> Result<(), String> {
         let read = self.lone.read(log, from);
         let first = self.lone.node().machine().logs().first(log);
         if first.is_none_or(|first| from < first) {

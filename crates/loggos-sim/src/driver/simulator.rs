@@ -15,6 +15,7 @@ use super::operator::{self, Operator};
 use super::phases::{Phases, Standstill};
 use super::recovery_drill::RecoveryDrill;
 use super::scenarios::Scenario;
+use super::take_over_drill::TakeoverDrill;
 use super::tier_operator::TierOperator;
 use crate::checks::Violation;
 use crate::machines::cluster::{Cluster, Phase, SimEvent};
@@ -35,6 +36,7 @@ pub(crate) struct Simulator {
     tier_operator: TierOperator,
     faults: Faults,
     drill: RecoveryDrill,
+    take_over_drill: TakeoverDrill,
     scenario: Scenario,
     phases: Phases,
     standstill: Standstill,
@@ -50,6 +52,7 @@ impl Simulator {
             operator: Operator::new(cluster.plan()),
             tier_operator: TierOperator::new(cluster.plan()),
             drill: RecoveryDrill::new(cluster.plan()),
+            take_over_drill: TakeoverDrill::new(cluster.plan()),
             cluster,
             founding,
             faults,
@@ -256,6 +259,7 @@ impl Simulator {
             cluster.node(node).check_stops_after_failure()?;
             cluster.observe_node(node)?;
             self.drill.after_turn(cluster, node)?;
+            self.take_over_drill.after_turn(cluster, node)?;
             if self.founding.after_turn(cluster, node)? {
                 self.begin();
             }

@@ -21,6 +21,8 @@ const URL: &str = "file:///simulated";
 const ASK_INTERVAL: Duration = Duration::from_millis(50);
 /// Once a group has its tier, a retention changes in one interval of so many.
 const CHANGE_ONE_IN: u64 = 12;
+/// A tier without heads is upgraded in one interval of so many.
+const FINALIZE_ONE_IN: u64 = 100;
 /// No connection waits for the result.
 pub(crate) const NOBODY: RequestHandle = RequestHandle { conn: ConnId(u64::MAX), request: 0 };
 
@@ -70,8 +72,10 @@ impl TierOperator {
         if !node.leads() || node.identity().is_blank() {
             return;
         }
-        if self.plan.raises_level && node.feature_level() < FEATURE_LEVEL {
-            let raise = MemberChange::RaiseFeatureLevel(FEATURE_LEVEL);
+        let finalizes = node.machine().tier().is_some() && self.rng.below(FINALIZE_ONE_IN) == 0;
+        let level = if finalizes { self.plan.options.heads_feature_level } else { FEATURE_LEVEL };
+        if self.plan.raises_level && node.feature_level() < level {
+            let raise = MemberChange::RaiseFeatureLevel(level);
             if let Ok(ChangeStep::Propose(next)) = node.change_members(clock, &raise, None) {
                 cluster.epochs_mut(group).note_proposed(next);
             }

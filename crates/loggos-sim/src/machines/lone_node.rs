@@ -2,22 +2,28 @@
 
 use std::time::Duration;
 
-use loggos_base::{Instant, LogId, Position};
+use bytes::Bytes;
+use loggos_base::rng::Rng;
+use loggos_base::{GroupId, Instant, LogId, Position};
 use loggos_client::{ClientConnection, Incoming, ReadRequest, Response, SubmitError};
 use loggos_io::{ConnId, Event, Wait};
-use loggos_node::node::Node;
+use loggos_log::ReadLimits;
+use loggos_node::node::{Node, NodeOptions};
 use loggos_node::server::Server;
+use loggos_node::wire::status::ResourceStatus;
 use loggos_node::wire::{ErrorCode, ReadLevel, RequestId};
 use loggos_protocol::{LOST_HEADER, Records};
+use loggos_testkit::disk::SimDisk;
 
-use super::network::{Chunk, NetCommand};
+use super::network::{Chunk, NetCommand, Port};
+use super::node::{new_pool, open_adjusted};
 use super::sim_io::SimIo;
 use super::single_node::address;
-use super::tier_worker::{Call, TierWorker};
+use super::tier_worker::{Call, Responder, TierWorker};
 use crate::parts::bucket::Bucket;
 use crate::parts::record::Record;
 use crate::parts::time::Time;
-use crate::plan::TierPlan;
+use crate::plan::{Plan, TierPlan};
 
 /// Between two turns at least.
 const STEP_NS_MIN: u64 = 1000;
@@ -52,6 +58,8 @@ pub(crate) struct LoneNode {
     client: ClientConnection<()>,
     reply: Option<Reply>,
     tier_worker: Option<TierWorker>,
+    /// The worker's pauses, each of which ends in the first turn after its time.
+    timers: Vec<(u64, Responder)>,
 }
 
 impl LoneNode {
@@ -69,9 +77,50 @@ impl LoneNode {
             client,
             reply: None,
             tier_worker: None,
+            timers: Vec::new(),
             bucket: Bucket::default(),
             is_tier_paused: false,
         }
+    }
+
+    /// Starts the first group on this disk.
+    pub(crate) fn start(
+        disk: SimDisk,
+        port: Port,
+        plan: &Plan,
+        adjust: impl FnOnce(&mut NodeOptions),
+    ) -> Result<LoneNode, String> {
+        let mut io = SimIo::new(disk, port, Instant(1));
+        // Every read must succeed at once, even beside those of a compaction and of tiering.
+        let mut plan = plan.clone();
+        plan.environment.limits.reads.reads_max = ReadLimits::default().reads_max;
+        let node = open_adjusted(&mut io, &plan, GroupId(0), new_pool(), adjust);
+        let node = node.map_err(|failure| format!("it does not start: {failure}"))?;
+        let pool = node.options().pool.clone();
+        Ok(LoneNode::new(Server::new(node, pool, Instant(1), ResourceStatus::default), io))
+    }
+
+    /// Starts a node on a snapshot of this one's disk and store, and waits until it leads. It has
+    /// not used its store by then.
+    pub(crate) fn start_copy(
+        &self,
+        plan: &Plan,
+        rng: &mut Rng,
+        new_address: Option<&str>,
+    ) -> Result<LoneNode, String> {
+        let (disk, port) = (self.io.disk.after_power_cut(), Port::new(self.io.port.host));
+        let mut copy = LoneNode::start(disk, port, plan, |options| {
+            options.seed = rng.next_u64();
+            options.new_addresses.extend(new_address.map(|at| (options.identity.node, at.into())));
+        })?;
+        copy.connect_tier(&plan.tier);
+        (copy.bucket, copy.is_tier_paused) = (self.bucket.clone(), true);
+        let applied = self.node().machine().applied();
+        let leads = copy.run_until(REPLY_WITHIN, |copy| {
+            copy.node().leads() && copy.node().machine().applied() >= applied
+        });
+        copy.is_tier_paused = false;
+        leads.then_some(copy).ok_or_else(|| "a copy of its disk does not lead".to_owned())
     }
 
     /// Connects the node to a store that answers at once.
@@ -122,11 +171,17 @@ impl LoneNode {
             return false;
         };
         let output = worker.run();
-        let is_busy = output.has_results || !output.calls.is_empty();
+        let mut is_busy = output.has_results || !output.calls.is_empty();
         for (call, responder) in output.calls {
-            if let Call::Request(request) = call {
-                responder.respond(self.bucket.execute(&request));
+            match call {
+                Call::Request(request) => _ = responder.respond(self.bucket.execute(&request)),
+                Call::Sleep(span) => {
+                    self.timers.push((self.now + span.as_nanos() as u64, responder))
+                }
             }
+        }
+        for (_, responder) in self.timers.extract_if(.., |(ends_at, _)| *ends_at <= self.now) {
+            is_busy |= responder.respond(Ok(Bytes::new()));
         }
         is_busy
     }

@@ -12,7 +12,9 @@ mod wrong_disk;
 
 pub(crate) use disk_health::{DiskHealth, corruption_flags, error_count, file_of_group};
 pub(crate) use process::{GroupServer, Process, StopProgress};
-pub(crate) use startup::{CLUSTER, draw_incarnation, format_request, new_pool, open_unaudited};
+pub(crate) use startup::{
+    CLUSTER, draw_incarnation, format_request, new_pool, open_adjusted, open_unaudited,
+};
 pub(crate) use turns::Turns;
 pub(crate) use wrong_disk::{OwnDisk, WrongDisk};
 

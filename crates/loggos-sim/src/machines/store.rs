@@ -1,8 +1,9 @@
 //! The simulated object store: decides when a request takes effect, and how it is answered.
 //!
-//! The cluster owns it and carries the requests and responses. The store never loses or damages an
-//! object that has been read back intact, since no protocol could survive that.
+//! The cluster owns it and carries the requests and responses. Apart from indexes, the store never
+//! loses or damages an object that has been read back intact, since no protocol could survive that.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -53,6 +54,8 @@ pub(crate) struct SimStore {
     misread_at: Vec<Option<Time>>,
     /// Changes that were decided, and have not taken effect yet.
     pending_changes: usize,
+    /// The objects whose write has failed, but takes effect.
+    late_puts: BTreeSet<String>,
 }
 
 impl SimStore {
@@ -67,6 +70,7 @@ impl SimStore {
             slow_until: None,
             misread_at: vec![None; plan.nodes],
             pending_changes: 0,
+            late_puts: BTreeSet::new(),
         }
     }
 
@@ -113,7 +117,7 @@ impl SimStore {
     pub(crate) fn apply(&mut self, change: &StoreRequest) {
         self.pending_changes -= 1;
         _ = self.bucket.execute(change);
-        if let StoreRequest::Put(..) = change {
+        if let StoreRequest::Put(..) | StoreRequest::Create(..) = change {
             _ = self.archive.execute(change);
         }
     }
@@ -140,7 +144,9 @@ impl SimStore {
             _ => {
                 let right = self.bucket.execute(&request);
                 let wrong = fault.and_then(|fault| self.falsify(&request, fault));
-                if right.is_err() || wrong.is_some() {
+                let is_of_records =
+                    matches!(&request, StoreRequest::Get(name, _) if name.starts_with("group-"));
+                if is_of_records && (right.is_err() || wrong.is_some()) {
                     self.misread_at[node] = Some(now);
                 }
                 (Vec::new(), wrong.unwrap_or(right))
@@ -162,9 +168,18 @@ impl SimStore {
         }
         let classes: &[Fault] = match request {
             _ if self.rng.below(4) == 0 => &OUTAGES,
-            StoreRequest::Put(..) => &[StoreFailsWithEffect, StoreRepeats, StoreDamagesWrite],
+            // A retry must not look as if the node had sent other bytes.
+            StoreRequest::Put(name, _) if self.late_puts.contains(name) => {
+                &[StoreFailsWithEffect, StoreRepeats]
+            }
+            StoreRequest::Put(..) | StoreRequest::Create(..) => {
+                &[StoreFailsWithEffect, StoreRepeats, StoreDamagesWrite]
+            }
             StoreRequest::Delete(_) => &[StoreFailsWithEffect, StoreRepeats],
             StoreRequest::List(_) => &[StoreListsStale],
+            StoreRequest::Get(name, _) if name.ends_with(".index") && self.rng.below(8) == 0 => {
+                &[StoreLosesIndex]
+            }
             StoreRequest::Get(..) => {
                 &[StoreFlipsBit, StoreTruncates, StoreHidesObject, StoreMixesObjects]
             }
@@ -195,17 +210,25 @@ impl SimStore {
         let late = self.rng.between(Duration::ZERO, Duration::from_millis(late_ms_max));
         let changes = match (fault, request) {
             (Some(Fault::StoreFailsWithEffect), request) => {
+                if let StoreRequest::Put(name, _) = &request {
+                    self.late_puts.insert(name.clone());
+                }
                 return (vec![(late, request)], Err(ErrorKind::TimedOut));
             }
             (_, StoreRequest::Delete(name)) if self.bucket.object(&name).is_none() => {
                 return (Vec::new(), Err(ErrorKind::NotFound));
             }
+            (_, StoreRequest::Create(name, _)) if self.bucket.object(&name).is_some() => {
+                return (Vec::new(), Err(ErrorKind::AlreadyExists));
+            }
             (Some(Fault::StoreRepeats), request) => {
                 vec![(Duration::ZERO, request.clone()), (late, request)]
             }
-            (Some(Fault::StoreDamagesWrite), StoreRequest::Put(name, bytes)) => {
-                let size = self.draw_index(bytes.len()).unwrap_or(0);
-                vec![(Duration::ZERO, StoreRequest::Put(name, bytes.slice(..size)))]
+            (Some(Fault::StoreDamagesWrite), mut request) => {
+                if let StoreRequest::Put(_, bytes) | StoreRequest::Create(_, bytes) = &mut request {
+                    bytes.truncate(self.draw_index(bytes.len()).unwrap_or(0));
+                }
+                vec![(Duration::ZERO, request)]
             }
             (_, request) => vec![(Duration::ZERO, request)],
         };
@@ -216,6 +239,10 @@ impl SimStore {
     fn falsify(&mut self, request: &StoreRequest, fault: Fault) -> Option<StoreResponse> {
         let body = self.bucket.execute(request).ok()?;
         Some(match (fault, request) {
+            (Fault::StoreLosesIndex, StoreRequest::Get(name, _)) => {
+                self.bucket.lose(name);
+                Err(ErrorKind::NotFound)
+            }
             (Fault::StoreHidesObject, _) => Err(ErrorKind::NotFound),
             (Fault::StoreTruncates, _) => Ok(body.slice(..self.draw_index(body.len())?)),
             (Fault::StoreFlipsBit, _) => {

@@ -74,8 +74,9 @@ impl Outbox {
 
 impl Store for Outbox {
     fn put(&self, name: &str, bytes: Bytes, mode: PutMode) -> Pending<'_, io::Result<()>> {
-        assert_eq!(mode, PutMode::Unique, "only the operator marks the store");
-        self.call(Call::Request(StoreRequest::Put(name.to_owned(), bytes)), drop)
+        let request =
+            if mode == PutMode::Create { StoreRequest::Create } else { StoreRequest::Put };
+        self.call(Call::Request(request(name.to_owned(), bytes)), drop)
     }
 
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Pending<'_, io::Result<Bytes>> {
@@ -185,7 +186,7 @@ impl TierWorker {
             {
                 self.reads.retain(|read| *read != id);
                 output.has_results = true;
-                output.has_uploaded |= matches!(result, Ok(TierOutput::Uploaded(_)));
+                output.has_uploaded |= matches!(result, Ok(TierOutput::Uploaded(..)));
                 queues.results.push_back((id, result));
             }
             queues.counters = self.worker.counters();

@@ -65,6 +65,7 @@ pub(crate) enum TierCommand<'a> {
     Configure(TierSettings),
     SetLocalRetention(LogId, Option<LocalRetention>),
     Commit { base_version: u64, root: &'a [u8], evictions: Vec<Eviction> },
+    SetLineage { base_version: u64, version: u64, lineage: &'a [u8] },
 }
 
 /// The records of a log below `end` have moved to the tier.
@@ -246,6 +247,11 @@ fn read_tier_command<'a>(log: LogId, block: &mut Bytes<'a>) -> Result<TierComman
             let evictions = (0..count).map(|_| read_eviction(block)).collect::<Result<_, _>>()?;
             TierCommand::Commit { base_version, root, evictions }
         }
+        4 => TierCommand::SetLineage {
+            base_version: block.varint()?,
+            version: block.varint()?,
+            lineage: block.sized()?,
+        },
         other => return Err(format!("change {other} of the tier")),
     })
 }

@@ -52,6 +52,16 @@ pub(crate) fn read_root(root: &[u8]) -> Result<Vec<Entry>, String> {
     Ok(entries)
 }
 
+pub(super) fn read_chunk(chunk: &[u8]) -> Result<Vec<u8>, String> {
+    let bytes = &mut Bytes(chunk);
+    let content = bytes.take(chunk.len().saturating_sub(8))?;
+    match bytes.number(4)? as usize {
+        0 => Ok(content.to_vec()),
+        size if size > content.len() * 256 => Err("LZ4 cannot compress that well".to_owned()),
+        size => lz4_flex::block::decompress(content, size).map_err(|error| error.to_string()),
+    }
+}
+
 impl Chunk {
     pub(crate) fn is_page(&self) -> bool {
         self.object.part == 0
@@ -60,12 +70,7 @@ impl Chunk {
     fn content(&self, object: &[u8]) -> Result<Vec<u8>, String> {
         let bytes = &mut Bytes(object);
         bytes.take(self.offset)?;
-        let content = bytes.take(self.size.saturating_sub(8))?;
-        let (plain_size, _checksum) = (bytes.number(4)? as usize, bytes.number(4)?);
-        if plain_size == 0 {
-            return Ok(content.to_vec());
-        }
-        lz4_flex::block::decompress(content, plain_size).map_err(|error| error.to_string())
+        read_chunk(bytes.take(self.size)?)
     }
 
     pub(crate) fn read_page(&self, object: &[u8]) -> Result<Vec<Entry>, String> {

@@ -49,7 +49,7 @@ pub(super) struct FoundLog {
 pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     let bytes = &mut Bytes(state);
     let version = match (bytes.take(4)?, bytes.number(2)?) {
-        (b"LgM1", version @ (4 | 6..=9)) => version,
+        (b"LgM1", version @ (4 | 6..=10)) => version,
         _ => return Err("it does not start as a state does".to_owned()),
     };
     let size = bytes.number(2)?;
@@ -61,7 +61,7 @@ pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     bytes.take(hashes * 16)?;
     // The table of tokens, which is empty.
     bytes.take(if version >= 6 { 12 } else { 0 })?;
-    let tier = (version >= 9).then(|| Tier::read(bytes)).transpose()?;
+    let tier = (version >= 9).then(|| Tier::read(bytes, version >= 10)).transpose()?;
     let (has_keys, mut parts) = match version {
         8.. => (bytes.number(1)? == 1, super::producers::read_digest(bytes)?),
         _ => (version >= 6, 0),

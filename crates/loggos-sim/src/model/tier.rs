@@ -17,18 +17,28 @@ pub(crate) struct Tier {
     pub settings: TierSettings,
     pub version: u64,
     pub root: Vec<u8>,
+    pub lineage: Vec<u8>,
     pub own_retentions: BTreeMap<LogId, LocalRetention>,
 }
 
 impl Tier {
     pub(super) fn new(settings: TierSettings) -> Tier {
-        Tier { settings, version: 0, root: Vec::new(), own_retentions: BTreeMap::new() }
+        Tier {
+            settings,
+            version: 0,
+            root: Vec::new(),
+            lineage: Vec::new(),
+            own_retentions: BTreeMap::new(),
+        }
     }
 
-    /// The settings, the version, the root, and a list of logs with their own local retention.
-    pub(super) fn read(bytes: &mut Bytes<'_>) -> Result<Tier, String> {
+    /// The settings, the version, the root, any lineage, and the logs' own local retentions.
+    pub(super) fn read(bytes: &mut Bytes<'_>, has_lineage: bool) -> Result<Tier, String> {
         let mut tier = Tier::new(read_settings(bytes)?);
         (tier.version, tier.root) = (bytes.varint()?, bytes.sized()?.to_vec());
+        if has_lineage {
+            tier.lineage = bytes.sized()?.to_vec();
+        }
         for _ in 0..bytes.varint()? {
             tier.own_retentions.insert(LogId(bytes.varint()? as u32), read_local_retention(bytes)?);
         }
@@ -42,7 +52,12 @@ impl Tier {
         let TierSettings { url, local, flush_ms, grace_ms, .. } = &self.settings;
         let settings =
             digest(&[trace::digest(url.as_bytes()), limits(local), *flush_ms, *grace_ms]);
-        let head = digest(&[settings, self.version, trace::digest(&self.root)]);
+        let head = digest(&[
+            settings,
+            self.version,
+            trace::digest(&self.root),
+            trace::digest(&self.lineage),
+        ]);
         let own = self.own_retentions.iter();
         own.fold(head, |sum, (log, local)| digest(&[sum, log.0.into(), limits(local)]))
     }

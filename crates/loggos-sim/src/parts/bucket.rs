@@ -11,6 +11,8 @@ use bytes::Bytes;
 #[derive(Clone, Debug)]
 pub(crate) enum StoreRequest {
     Put(String, Bytes),
+    /// Fails if the object exists.
+    Create(String, Bytes),
     Get(String, Option<Range<u64>>),
     List(String),
     Delete(String),
@@ -18,7 +20,7 @@ pub(crate) enum StoreRequest {
 
 impl StoreRequest {
     pub(crate) fn is_change(&self) -> bool {
-        matches!(self, StoreRequest::Put(..) | StoreRequest::Delete(_))
+        matches!(self, StoreRequest::Put(..) | StoreRequest::Create(..) | StoreRequest::Delete(_))
     }
 }
 
@@ -28,11 +30,21 @@ pub(crate) type StoreResponse = Result<Bytes, ErrorKind>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Bucket {
     objects: BTreeMap<String, Bytes>,
+    /// The objects that a fault has removed. Only the checks still see them.
+    lost: BTreeMap<String, Bytes>,
 }
 
 impl Bucket {
     pub(crate) fn object(&self, name: &str) -> Option<&Bytes> {
         self.objects.get(name)
+    }
+
+    pub(crate) fn lose(&mut self, name: &str) {
+        self.lost.extend(self.objects.remove_entry(name));
+    }
+
+    pub(crate) fn lost_object(&self, name: &str) -> Option<&Bytes> {
+        self.lost.get(name)
     }
 
     /// The last components of the names in `folder`.
@@ -49,7 +61,10 @@ impl Bucket {
 
     pub(crate) fn execute(&mut self, request: &StoreRequest) -> StoreResponse {
         match request {
-            StoreRequest::Put(name, bytes) => {
+            StoreRequest::Create(name, _) if self.objects.contains_key(name) => {
+                Err(ErrorKind::AlreadyExists)
+            }
+            StoreRequest::Put(name, bytes) | StoreRequest::Create(name, bytes) => {
                 self.objects.insert(name.clone(), bytes.clone());
                 Ok(Bytes::new())
             }

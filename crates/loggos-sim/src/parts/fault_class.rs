@@ -145,6 +145,7 @@ named! {
         StoreHidesObject = "store reports an object as missing",
         StoreMixesObjects = "store returns another object",
         StoreDamagesWrite = "store acknowledges a truncated object",
+        StoreLosesIndex = "store loses an index",
     }
 }
 

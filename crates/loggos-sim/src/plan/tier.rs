@@ -8,6 +8,7 @@ use std::time::Duration;
 use loggos_base::limits::{KIB, MIB};
 use loggos_base::rng::Rng;
 use loggos_node::node::TieringOptions;
+use loggos_protocol::tier::HEADS_FEATURE_LEVEL;
 use loggos_tier::TierLimits;
 
 use super::{Stream, pick};
@@ -17,7 +18,7 @@ use crate::parts::fault_class::{Fault, FaultSet};
 const TIERED_PERCENT: u64 = 50;
 
 /// The classes that need a tier.
-pub(super) const CLASSES: [Fault; 14] = [
+pub(super) const CLASSES: [Fault; 15] = [
     Fault::Tiered,
     Fault::TieringStruck,
     Fault::StoreSlow,
@@ -32,6 +33,7 @@ pub(super) const CLASSES: [Fault; 14] = [
     Fault::StoreHidesObject,
     Fault::StoreMixesObjects,
     Fault::StoreDamagesWrite,
+    Fault::StoreLosesIndex,
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +56,7 @@ pub struct TierPlan {
 impl TierPlan {
     pub(crate) fn draw(seed: u64) -> TierPlan {
         let rng = &mut Stream::Tier.rng(seed);
+        let more = &mut Rng::new(Stream::Tier.seed(seed, 5));
         TierPlan {
             limits: TierLimits {
                 object_bytes: pick(rng, &[KIB, 8 * KIB, 64 * KIB]),
@@ -63,10 +66,13 @@ impl TierPlan {
                 cache_bytes: pick(rng, &[8 * KIB, 64 * KIB, MIB]),
                 read_ahead_bytes: pick(rng, &[0, 2 * KIB, 16 * KIB]),
                 request_timeout: pick(rng, &[250, 1000].map(Duration::from_millis)),
+                retries_max: pick(more, &[0, 1, 4]),
+                retry_pause: Duration::from_millis(10),
             },
             options: TieringOptions {
                 round_bytes: pick(rng, &[4 * KIB, 32 * KIB, 128 * KIB]),
                 block_bytes: pick(rng, &[100, KIB, 16 * KIB]),
+                heads_feature_level: pick(more, &[0, 0, 0, HEADS_FEATURE_LEVEL]),
             },
             flush_ms: pick(rng, &[1, 200, 1000]),
             grace_ms: pick(rng, &[1, 200, 1000]),

@@ -22,14 +22,14 @@ pub(crate) fn encode_block(block: &RecordBlock, out: &mut Vec<u8>) {
 
 /// Decodes the block that `entry` refers to.
 pub(crate) fn decode_block(entry: &Entry, bytes: &Bytes) -> Result<RecordBlock, Flaw> {
-    let block = parse(bytes).ok_or("a block of records is invalid")?;
+    let block = parse_block(bytes).ok_or("a block of records is invalid")?;
     if entry.start != (block.log, block.first) || entry.end != (block.log, block.end()) {
         return Err("a block holds other records than the manifest says");
     }
     Ok(block)
 }
 
-fn parse(bytes: &Bytes) -> Option<RecordBlock> {
+pub(super) fn parse_block(bytes: &Bytes) -> Option<RecordBlock> {
     let from = &mut Reader::new(bytes);
     let (log, first, count) = (LogId(take(from)?), Position(take(from)?), take::<usize>(from)?);
     let mut arrivals = Vec::with_capacity(count.min(bytes.len() / 3));

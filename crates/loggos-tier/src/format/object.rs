@@ -135,8 +135,33 @@ pub(crate) fn open_chunk(at: Location, base: u32, bytes: &Bytes) -> Result<Bytes
 
 /// The entries for the chunks of a whole object.
 pub(crate) fn read_footer(object: ObjectId, bytes: &Bytes) -> Result<Vec<Entry>, Flaw> {
-    let size = bytes.strip_suffix(MAGIC).and_then(<[u8]>::last_chunk).ok_or(TRUNCATED)?;
-    let size = u32::from_le_bytes(*size);
-    let offset = bytes.len().checked_sub(TRAILER_SIZE + size as usize).ok_or(TRUNCATED)? as u32;
-    decode_page(&open_chunk(Location { object, offset, size, decoded_size: 0 }, 0, bytes)?)
+    read_footer_in_tail(object, bytes.len() as u64, bytes)
+}
+
+/// The size of the footer and the trailer of the object that ends with `tail`.
+pub(crate) fn footer_bytes(tail: &[u8]) -> Option<usize> {
+    Some(u32::from_le_bytes(*tail.strip_suffix(MAGIC)?.last_chunk()?) as usize + TRAILER_SIZE)
+}
+
+/// As [`read_footer`], for an object of `object_size` bytes that ends with `tail`.
+pub(crate) fn read_footer_in_tail(
+    object: ObjectId,
+    object_size: u64,
+    tail: &Bytes,
+) -> Result<Vec<Entry>, Flaw> {
+    let bytes = footer_bytes(tail).filter(|bytes| *bytes <= tail.len()).ok_or(TRUNCATED)?;
+    let offset = object_size.checked_sub(bytes as u64).ok_or(TRUNCATED)? as u32;
+    let at = Location { object, offset, size: (bytes - TRAILER_SIZE) as u32, decoded_size: 0 };
+    decode_page(&open_chunk(at, offset, &tail.slice(tail.len() - bytes..))?)
+}
+
+/// An object that consists of one chunk, without a footer.
+pub(crate) fn seal_single(object: ObjectId, content: &[u8]) -> Bytes {
+    let mut writer = ObjectWriter::new(object, content.len() + TRAILER_SIZE);
+    writer.write_chunk(content.len(), |out| out.extend_from_slice(content));
+    writer.bytes.into()
+}
+
+pub(crate) fn open_single(object: ObjectId, bytes: &Bytes) -> Result<Bytes, Flaw> {
+    open_chunk(Location { object, offset: 0, size: bytes.len() as u32, decoded_size: 0 }, 0, bytes)
 }

@@ -23,12 +23,25 @@ pub(super) struct Memory {
     /// Reads never end, and deadlines pass at once.
     pub hangs: Cell<bool>,
     pub truncates_writes: Cell<bool>,
+    /// So many of the next writes are refused.
+    pub throttled_writes: Cell<u32>,
+    /// The object `owner` disappears with the next write.
+    pub loses_owner: Cell<bool>,
     /// Pauses of less than a second, which end at once.
     pub pauses: RefCell<Vec<Duration>>,
 }
 
 impl Store for Memory {
-    fn put(&self, name: &str, bytes: Bytes, _: PutMode) -> Pending<'_, io::Result<()>> {
+    fn put(&self, name: &str, bytes: Bytes, mode: PutMode) -> Pending<'_, io::Result<()>> {
+        if self.throttled_writes.replace(self.throttled_writes.get().saturating_sub(1)) > 0 {
+            return Box::pin(ready(Err(io::Error::other("SlowDown"))));
+        }
+        if mode != PutMode::Replace && self.objects.borrow().contains_key(name) {
+            return Box::pin(ready(Err(ErrorKind::AlreadyExists.into())));
+        }
+        if self.loses_owner.get() {
+            self.objects.borrow_mut().remove("owner");
+        }
         let bytes = bytes.slice(..bytes.len() - usize::from(self.truncates_writes.get()));
         self.objects.borrow_mut().insert(name.to_owned(), bytes);
         Box::pin(ready(Ok(())))
@@ -88,6 +101,10 @@ pub(super) struct Fixture {
     /// The tiered records of each log.
     pub logs: BTreeMap<u32, Range<u64>>,
     pub spread: Duration,
+    /// Uploads are announced, and write a head.
+    pub has_heads: bool,
+    pub lineage: Lineage,
+    pub writer: WriterId,
     limits: TierLimits,
     version: u64,
     nonce: u64,
@@ -105,12 +122,28 @@ impl Fixture {
             root,
             logs,
             spread: Duration::ZERO,
+            has_heads: false,
+            lineage: Lineage::default(),
+            writer: WriterId(1),
             limits,
             version: 0,
             nonce: 0,
         };
-        fixture.run(TierTask::Claim { takes_over: false }).unwrap();
+        fixture.run(TierTask::Claim).unwrap();
         fixture
+    }
+
+    /// Another process with the same replicated state and the same store.
+    pub(super) fn copy(&self) -> Fixture {
+        Fixture {
+            store: self.store.clone(),
+            worker: Worker::new(Rc::new(self.store.clone()), self.limits),
+            root: self.root.clone(),
+            logs: self.logs.clone(),
+            lineage: self.lineage.clone(),
+            writer: WriterId(self.writer.0 + 1),
+            ..*self
+        }
     }
 
     pub(super) fn restart(&mut self) {
@@ -132,8 +165,10 @@ impl Fixture {
 
     pub(super) fn view(&self) -> Arc<TierView> {
         let tiered = self.logs.iter().filter(|(_, of)| !of.is_empty());
-        let firsts = tiered.map(|(log, of)| (LogId(*log), Position(of.start))).collect();
-        Arc::new(TierView { version: self.version, root: self.root.clone(), firsts })
+        let (firsts, ends) =
+            tiered.map(|(log, of)| ((LogId(*log), Position(of.start)), Position(of.end))).unzip();
+        let (root, lineage) = (self.root.clone(), self.lineage.clone());
+        Arc::new(TierView { version: self.version, root, firsts, ends, lineage })
     }
 
     /// Uploads a block of three records for each mention of a log.
@@ -144,14 +179,36 @@ impl Fixture {
             tiered.end += 3;
             block(*log, tiered.end - 3..tiered.end)
         }));
-        self.nonce += 1;
-        let upload =
-            TierTask::Upload { view: self.view(), nonce: self.nonce, blocks, spread: self.spread };
-        let TierOutput::Uploaded(root) = self.run(upload)? else { panic!() };
+        self.change(ManifestChange::Add { blocks, spread: self.spread }, commits)?;
         if commits {
-            (self.version, self.root, self.logs) = (self.version + 1, root, after);
+            self.logs = after;
         }
         Ok(())
+    }
+
+    pub(super) fn change(
+        &mut self,
+        change: ManifestChange,
+        commits: bool,
+    ) -> Result<(), TierError> {
+        self.nonce += 1000;
+        let nonce = self.writer.nonce(self.nonce);
+        let head = self.has_heads.then(|| self.announce(nonce));
+        let upload = TierTask::Upload(Box::new(Upload { view: self.view(), nonce, change, head }));
+        let TierOutput::Uploaded(root, _) = self.run(upload)? else { panic!() };
+        if commits {
+            (self.version, self.root) = (self.version + 1, root);
+        }
+        Ok(())
+    }
+
+    fn announce(&mut self, value: u64) -> NewHead {
+        self.version += 1;
+        self.lineage.cluster = Some(self.cluster);
+        self.lineage.choose_head(value, None);
+        self.lineage.set_writer(self.version + 1, self.writer);
+        let info = HeadInfo { value, writer: self.writer, ..HeadInfo::default() };
+        NewHead { info, group_count: 1, logs: Vec::new(), copies: None }
     }
 
     pub(super) fn range(&self, log: u32, from: u64) -> TieredRange {
@@ -176,16 +233,23 @@ impl Fixture {
     }
 
     /// Deletes the garbage of `view` without a grace period.
-    pub(super) fn collect(&mut self, view: Arc<TierView>) -> Result<(), TierError> {
-        let found = self.run(TierTask::FindGarbage(view.clone()))?;
-        let TierOutput::Garbage { objects, root } = found else { panic!() };
-        if let Some(root) = root.filter(|_| view.version == self.version) {
+    pub(super) fn collect(&mut self, view: Arc<TierView>) -> Result<Inventory, TierError> {
+        let found = self.run(TierTask::FindGarbage(view.clone(), self.writer))?;
+        let TierOutput::Inventory(found) = found else { panic!() };
+        if let Some(root) = found.root.clone().filter(|_| view.version == self.version) {
             (self.version, self.root) = (self.version + 1, root);
         }
-        self.run(TierTask::Delete(objects)).map(drop)
+        self.run(TierTask::Delete(found.garbage.clone(), self.writer)).map(|_| found)
     }
 
+    /// The indexes and the objects of records.
     pub(super) fn names(&self) -> Vec<String> {
-        self.store.objects.borrow().keys().filter(|name| *name != "owner").cloned().collect()
+        self.store
+            .objects
+            .borrow()
+            .keys()
+            .filter(|name| name.starts_with("group-"))
+            .cloned()
+            .collect()
     }
 }

@@ -64,7 +64,12 @@ pub(super) fn size(bytes: u64) -> String {
     loggos_loadgen::report::bytes(bytes as f64)
 }
 
-fn time(ms: u64) -> String {
+pub(super) fn describe_unknown(count: u64) -> Option<String> {
+    (count > 0)
+        .then(|| format!("unknown objects that are kept: {count} (`loggos tier clean` lists them)"))
+}
+
+pub(super) fn time(ms: u64) -> String {
     humantime::format_duration(Duration::from_millis(ms)).to_string()
 }
 
@@ -104,7 +109,7 @@ fn describe_replicas(replicas: &[TierStatus]) -> String {
     let head =
         ["group", "node", "requests", "errors", "cache hits", "local", "tiered", "lag", "garbage"];
     let (mut rows, mut errors) = (vec![head.map(str::to_owned)], String::new());
-    for TierStatus { group, node, counters, progress, .. } in replicas {
+    for TierStatus { group, node, counters, progress, problem, .. } in replicas {
         let blocks = counters.cache_hits + counters.cache_misses;
         let progress = progress.as_ref();
         let cells = [
@@ -119,7 +124,9 @@ fn describe_replicas(replicas: &[TierStatus]) -> String {
             progress.map(|of| of.garbage_objects.to_string()),
         ];
         rows.push(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
-        if let Some(error) = progress.and_then(|of| of.error.as_ref()) {
+        let unknown = progress.and_then(|of| describe_unknown(of.unknown_objects));
+        let error = progress.and_then(|of| of.error.as_ref()).or(problem.as_ref());
+        for error in error.into_iter().chain(&unknown) {
             // The store chooses part of this text.
             errors += &format!(
                 "\ngroup {group}, node {node}: {}\n",

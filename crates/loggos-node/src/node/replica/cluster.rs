@@ -175,7 +175,8 @@ impl Node {
         }
         self.compare_addresses_at = now + self.options.paxos.election_timeout;
         let is_in_force = !identity.is_blank() && identity.epoch() == self.machine().epoch();
-        if !self.may_propose() || !is_in_force || !self.log.has_reserve() {
+        if self.awaits_tier_hold() || !self.may_propose() || !is_in_force || !self.log.has_reserve()
+        {
             return;
         }
         let (current, progress) =
@@ -219,6 +220,21 @@ impl Node {
         {
             info!(level, "raising the feature level, because the log needs a paged index");
         }
+    }
+
+    /// A member that cannot use the tier's store does not ask for the leadership.
+    pub(super) fn update_priority(&mut self) {
+        let options = &self.options;
+        let priority = if self.room.lacks_store() {
+            0
+        } else if options.spreads_leaders {
+            u8::from(
+                options.identity.preferred_leader(options.group) == Some(options.identity.node),
+            )
+        } else {
+            options.paxos.priority
+        };
+        self.core.set_priority(priority);
     }
 
     fn propose_configuration(&mut self, now: Instant, next: &Configuration) -> bool {
@@ -318,10 +334,7 @@ impl Node {
         self.checkpoints.set_members(identity.node, &members);
         self.log.set_has_peers(members.len() > 1);
         self.member_file.on_members_changed(identity);
-        if self.options.spreads_leaders {
-            let is_preferred = identity.preferred_leader(group) == Some(identity.node);
-            self.core.set_priority(u8::from(is_preferred));
-        }
+        self.update_priority();
     }
 
     /// Writes the members to the data directory, if a start needs that.

@@ -1,12 +1,16 @@
 //! Connects a replica to its tier: runs the leader's tiering, and routes the worker's results.
 
-use loggos_base::{Instant, LogId, Position};
+use loggos_base::{Instant, LogId, NodeId, Position};
 use loggos_io::Io;
 use loggos_io::tier::{TierPort, TierTask, TieredRange};
-use loggos_protocol::tier::TierStatus;
+use loggos_paxos::Input;
+use loggos_protocol::tier::{MaintenanceReport, TierMaintenance, TierStatus};
+use tracing::warn;
 
 use super::Node;
-use crate::node::tiering::{JobOwner, TierLink, TieringContext, TieringOptions};
+use crate::node::tiering::{
+    JobOwner, Submitted, TierLink, Tiering, TieringContext, TieringOptions, unrecorded_hold,
+};
 use crate::node::{Rejection, Reply};
 
 /// The most operators' requests that wait for the store.
@@ -56,7 +60,36 @@ impl Node {
         status.has_objects = tier.is_some_and(|tier| !tier.root().is_empty());
         status.progress = self.runs_tiering().then(|| self.proposer.tiering.progress(now));
         status.counters = self.tier.as_ref().map(TierLink::counters).unwrap_or_default();
+        status.problem = self.proposer.tiering.monitor.problem().cloned();
         status
+    }
+
+    /// Starts an operator's task, or reports on the one with this id. See [`TierMaintenance`].
+    ///
+    /// # Errors
+    /// The outer error when this replica does not lead, and the inner one when the task has failed.
+    pub fn maintain_tier(
+        &mut self,
+        now: Instant,
+        id: Option<u64>,
+        task: TierMaintenance,
+    ) -> Result<Result<MaintenanceReport, String>, Rejection> {
+        Ok(self.leading_tiering()?.upkeep.maintenance.poll(now, id, task))
+    }
+
+    pub(crate) fn leading_tiering(&mut self) -> Result<&mut Tiering, Rejection> {
+        if self.runs_tiering() { Ok(&mut self.proposer.tiering) } else { Err(self.not_leader()) }
+    }
+
+    fn has_tier_heads(&self) -> bool {
+        self.feature_level() >= self.proposer.tiering.options.heads_feature_level
+    }
+
+    /// New addresses are recorded only after the hold on the tier. Otherwise a restart in between
+    /// would forget that this cluster may be a copy.
+    pub(super) fn awaits_tier_hold(&self) -> bool {
+        let tier = self.machine().tier().filter(|_| self.runs_tiering() && self.has_tier_heads());
+        tier.is_some_and(|tier| unrecorded_hold(&self.options, tier).is_some())
     }
 
     #[inline]
@@ -69,21 +102,31 @@ impl Node {
 
     #[inline]
     pub(super) fn has_tier_work(&self) -> bool {
-        self.tier.as_ref().is_some_and(|link| !link.is_idle() || self.runs_tiering())
+        self.tier.as_ref().is_some_and(|link| !link.is_idle() || self.machine().tier().is_some())
     }
 
     #[inline(never)]
     pub(super) fn advance_tier<I: Io>(&mut self, io: &mut I) {
         let (now, runs_tiering) = (io.now(), self.runs_tiering());
+        let has_heads = self.has_tier_heads();
+        let uses_store = !self.identity().is_blank() && !self.identity().is_witness();
         let Node { tier: Some(link), proposer, replies, applier, log, log_reader, options, .. } =
             self
         else {
             return;
         };
-        while let Some((owner, result)) = link.poll() {
+        let tiering = &mut proposer.tiering;
+        while let Some((Submitted { owner, from }, result)) = link.poll() {
+            from.into_iter().for_each(|from| tiering.monitor.on_read(from, &result));
             match owner {
-                JobOwner::Upload => proposer.tiering.on_uploaded(now, result),
-                JobOwner::Garbage => proposer.tiering.garbage.on_completed(now, result),
+                JobOwner::Step => tiering.on_completed(now, result),
+                JobOwner::Garbage => tiering.upkeep.on_garbage_job(now, result),
+                JobOwner::Monitor => {
+                    // If the damage is in an index, the search has it rebuilt.
+                    if tiering.monitor.on_probed(now, from, result) {
+                        tiering.upkeep.garbage.search_soon();
+                    }
+                }
                 JobOwner::Read(number) => {
                     replies.push(Reply::TierRead { number, result: Box::new(result) })
                 }
@@ -93,7 +136,7 @@ impl Node {
             }
         }
         let (machine, cache) = (applier.machine(), applier.cache());
-        if let Some(tier) = machine.tier().filter(|_| runs_tiering) {
+        if let Some(tier) = machine.tier().filter(|_| uses_store || runs_tiering) {
             let at = &mut TieringContext {
                 options,
                 machine,
@@ -102,8 +145,29 @@ impl Node {
                 log,
                 reader: log_reader,
                 link,
+                has_heads,
             };
-            proposer.tiering.advance(io, at);
+            tiering.monitor.probe_if_due(now, at);
+            if runs_tiering {
+                tiering.advance(io, at);
+            }
+        }
+        if self.room.set_lacks_store(self.proposer.tiering.monitor.lacks_store()) {
+            self.update_priority();
+        }
+        if runs_tiering && self.proposer.tiering.monitor.take_transfer() {
+            self.transfer_to_member_with_store(now);
+        }
+    }
+
+    fn transfer_to_member_with_store(&mut self, now: Instant) {
+        let members = self.identity().newest_configuration();
+        let may_lead = |id: &NodeId| members.member(*id).is_some_and(|member| member.may_lead());
+        let target =
+            self.room.members_with_store().filter(|id| *id != self.core.id()).find(may_lead);
+        if let Some(to) = target.filter(|_| self.room.lacks_store()) {
+            warn!(%to, "transferring the leadership, because this node cannot use the tier's store");
+            self.step(now, Input::TransferTo(to));
         }
     }
 }

@@ -1,119 +1,259 @@
-//! Decides when the leader searches the store for garbage, and when it deletes what it found.
+//! Decides when the leader searches the store, and when it deletes the garbage that it found.
 //!
-//! The worker reports only objects that no later state refers to (`garbage.rs` in `loggos-tier`).
-//! The grace period is for reads and backups that began earlier, and for replicas that lag. It
-//! starts anew after a restart, so it is never cut short.
+//! The worker reports only objects that this group has created and that no later state refers to
+//! (`garbage.rs` in `loggos-tier`). The grace period is for reads and backups that began earlier,
+//! for replicas that lag, and for another copy of the cluster to mark a fork. It starts after this
+//! leader's first head, and anew with each leader, so it is never cut short.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_base::Instant;
 use loggos_base::limits::KIB;
-use loggos_io::tier::{ObjectId, TierOutput, TierResult, TierTask, TierView};
-use loggos_protocol::tier::TierProgress;
+use loggos_io::tier::{
+    Inventory, ObjectId, TierError, TierErrorKind, TierOutput, TierResult, TierTask, TierView,
+    WriterId,
+};
+use loggos_protocol::tier::{MaintenanceReport, TierProgress};
 use tracing::warn;
 
 use super::{JobOwner, TieringContext};
 
-/// The most objects that wait for their deletion, in about 4 MiB. Later searches find the others.
+/// The most objects that wait for their deletion, in about 4 MiB, and the most unknown objects that
+/// can be listed. Later searches find the others.
 const WAITING_MAX: usize = 64 * KIB;
-/// The longest pause after a failed search. The status shows its error until a search succeeds.
+/// The longest pause after a search that failed or found a loss. The status shows the problem until
+/// a later search finds none.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Uploads wait for a rebuild, so one that cannot succeed pauses this many times as long as it ran.
+const REBUILD_PAUSE_FACTOR: u32 = 20;
+/// However short the grace period is, another copy gets this many heads to notice the fork.
+const GRACE_HEADS_MIN: u32 = 3;
+/// Each new leader waits again, so without this limit a period of months could never be corrected.
+const SHORTENING_DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The grace period in force. A shorter one applies only once the old one has passed, so that a
+/// copy of the cluster cannot take away the original's time to object.
+#[derive(Debug, Default)]
+pub(super) struct GracePeriod {
+    length: Duration,
+    shortened_at: Option<Instant>,
+}
+
+impl GracePeriod {
+    /// An earlier leader has announced this period in its head.
+    pub(super) fn inherit(&mut self, length: Duration) {
+        self.length = self.length.max(length);
+    }
+
+    pub(super) fn update(&mut self, now: Instant, at: &TieringContext<'_>) -> Duration {
+        let wanted = at.grace().max(at.head_interval() * GRACE_HEADS_MIN);
+        let waited = now.since(*self.shortened_at.get_or_insert(now));
+        if wanted >= self.length || waited >= self.length.min(SHORTENING_DELAY_MAX) {
+            *self = GracePeriod { length: wanted, shortened_at: None };
+        }
+        self.length
+    }
+}
+
+#[derive(Debug)]
+enum Job {
+    Search(Arc<TierView>),
+    Deletion,
+    /// Its result is ignored.
+    Outdated,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct GarbageCollector {
+    job: Option<Job>,
     /// Garbage, with the time at which it was first found.
     waiting: BTreeMap<ObjectId, Instant>,
-    /// The earliest of those times.
-    oldest: Option<Instant>,
-    grace: Duration,
     searched_at: Option<Instant>,
-    /// The version of the last search, and the root that it suggested in its place.
-    searched_version: u64,
-    root: Option<Bytes>,
-    is_searching: bool,
-    is_deleting: bool,
-    search_error: Option<String>,
+    /// The root of the last search, and the root that it suggested in its place.
+    roots: Option<(Bytes, Bytes)>,
+    /// The first of the `unknown_count` objects that the group cannot account for, sorted.
+    unknown: Vec<ObjectId>,
+    unknown_count: u64,
+    needs_rebuild: bool,
+    /// When the rebuild may be repeated, and why it failed.
+    failed_rebuild: Option<(Instant, String)>,
+    /// Why the last search failed, or which records the search found lost.
+    problem: Option<String>,
     delete_error: Option<String>,
 }
 
 impl GarbageCollector {
     pub(super) fn report(&self, progress: &mut TierProgress) {
         progress.garbage_objects = self.waiting.len() as u64;
-        let own = self.search_error.as_ref().or(self.delete_error.as_ref());
+        progress.unknown_objects = self.unknown_count;
+        let own = self.problem.as_ref().or(self.delete_error.as_ref());
         progress.error = progress.error.take().or(own.cloned());
     }
 
-    fn is_busy(&self) -> bool {
-        self.is_searching || self.is_deleting
+    /// Forgets all findings, including those of the job under way.
+    pub(super) fn reset(&mut self) {
+        let job = self.job.take().map(|_| Job::Outdated);
+        *self = GarbageCollector { job, ..GarbageCollector::default() };
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.oldest.filter(|_| !self.is_busy()).map(|found| found + self.grace)
+    /// Starts all grace periods again.
+    pub(super) fn postpone_deletions(&mut self, now: Instant) {
+        self.waiting.values_mut().for_each(|found_at| *found_at = now);
     }
 
-    /// A root whose commit on top of `version` would free more objects.
-    pub(super) fn take_root(&mut self, version: u64) -> Option<Bytes> {
-        self.root.take().filter(|_| version == self.searched_version)
+    /// A root whose commit in place of `present` would free more objects.
+    pub(super) fn take_root(&mut self, present: &Bytes) -> Option<Bytes> {
+        self.roots.take().filter(|(searched, _)| searched == present).map(|(_, root)| root)
     }
 
-    pub(super) fn search_soon(&mut self) {
+    /// Makes the next result come from a search that begins after this call.
+    pub(crate) fn search_soon(&mut self) {
         self.searched_at = None;
+        if let Some(job @ Job::Search(_)) = &mut self.job {
+            *job = Job::Outdated;
+        }
     }
 
-    /// Searches twice in each grace period, and sooner after a failure.
+    pub(super) fn request_rebuild(&mut self) {
+        self.needs_rebuild = true;
+    }
+
+    /// A rebuild must not choose an object that is being deleted, so it waits for the job.
+    pub(super) fn is_rebuild_due(&self) -> bool {
+        self.needs_rebuild && self.job.is_none()
+    }
+
+    /// After a failure, a later search asks for a rebuild again.
+    pub(super) fn on_rebuilt(&mut self, time: Range<Instant>, error: Option<&TierError>) {
+        let Some(error) = error else { return self.reset() };
+        let is_outage = error.kind == TierErrorKind::Unavailable;
+        let pause = time.end.since(time.start) * if is_outage { 1 } else { REBUILD_PAUSE_FACTOR };
+        (self.needs_rebuild, self.failed_rebuild) =
+            (false, Some((time.end + pause, error.text.clone())));
+    }
+
+    /// Searches twice in each grace period, and sooner after a problem.
     pub(super) fn search_if_due(
         &mut self,
         now: Instant,
         view: &Arc<TierView>,
+        writer: WriterId,
         at: &mut TieringContext<'_>,
     ) {
-        let pause_max = if self.search_error.is_some() { RETRY_PAUSE_MAX } else { Duration::MAX };
-        let pause = pause_max.min(self.grace / 2);
-        if !self.is_busy() && self.searched_at.is_none_or(|at| at + pause <= now) {
-            (self.is_searching, self.searched_at) = (true, Some(now));
-            (self.searched_version, self.root) = (view.version, None);
-            at.submit(JobOwner::Garbage, TierTask::FindGarbage(view.clone()));
+        let pause_max = if self.problem.is_some() { RETRY_PAUSE_MAX } else { Duration::MAX };
+        let pause = pause_max.min(at.grace() / 2);
+        if self.job.is_none() && self.searched_at.is_none_or(|at| at + pause <= now) {
+            (self.job, self.searched_at) = (Some(Job::Search(view.clone())), Some(now));
+            self.roots = None;
+            at.submit(JobOwner::Garbage, TierTask::FindGarbage(view.clone(), writer));
         }
     }
 
-    pub(super) fn delete_expired(&mut self, now: Instant, at: &mut TieringContext<'_>) {
-        self.grace = Duration::from_millis(at.tier.settings().grace_ms);
-        if self.next_deadline().is_none_or(|deadline| now < deadline) {
+    /// Deletes the garbage whose grace period had ended when the last head was begun.
+    pub(super) fn delete_expired(
+        &mut self,
+        head_at: Instant,
+        grace: Duration,
+        writer: WriterId,
+        at: &mut TieringContext<'_>,
+    ) {
+        if self.job.is_some() {
             return;
         }
         let mut expired = Vec::new();
-        self.waiting.retain(|object, found| {
-            let waits = now < *found + self.grace;
+        self.waiting.retain(|object, found_at| {
+            let waits = head_at.since(*found_at) < grace;
             expired.extend((!waits).then_some(*object));
             waits
         });
-        (self.oldest, self.is_deleting) = (self.waiting.values().min().copied(), true);
-        at.submit(JobOwner::Garbage, TierTask::Delete(expired));
+        if !expired.is_empty() {
+            self.job = Some(Job::Deletion);
+            at.submit(JobOwner::Garbage, TierTask::Delete(expired, writer));
+        }
     }
 
-    /// An object whose deletion has failed is found again by a later search.
-    pub(crate) fn on_completed(&mut self, now: Instant, result: TierResult) {
-        let error = if self.is_searching { &mut self.search_error } else { &mut self.delete_error };
-        (self.is_searching, self.is_deleting, *error) = (false, false, None);
-        match result {
-            Ok(TierOutput::Garbage { objects, root }) => {
-                self.delete_error.take_if(|_| objects.is_empty());
-                for object in objects.into_iter().take(WAITING_MAX) {
-                    if self.waiting.len() < WAITING_MAX {
-                        self.waiting.entry(object).or_insert(now);
-                        self.oldest.get_or_insert(now);
-                    }
-                }
-                self.root = root;
+    pub(crate) fn unknown(&self) -> &[ObjectId] {
+        &self.unknown
+    }
+
+    /// Treats these unknown objects as garbage. Returns `false`, and does nothing, unless the last
+    /// search has found them all.
+    pub(super) fn discard(&mut self, now: Instant, objects: &[ObjectId]) -> bool {
+        let are_unknown = objects.iter().all(|object| self.unknown.binary_search(object).is_ok());
+        for object in objects.iter().filter(|_| are_unknown) {
+            self.waiting.entry(*object).or_insert(now);
+        }
+        are_unknown
+    }
+
+    /// Returns the outcome of a search, unless a rebuild follows. An object whose deletion has
+    /// failed is found again by a later search.
+    pub(super) fn on_completed(
+        &mut self,
+        now: Instant,
+        result: TierResult,
+    ) -> Option<Result<MaintenanceReport, String>> {
+        match (self.job.take()?, result) {
+            (Job::Search(view), Ok(TierOutput::Inventory(found))) => {
+                return Some(Ok(self.on_searched(now, &view, found)));
             }
-            Ok(_) => {}
-            Err(failure) => {
-                warn!(%failure, "unused objects stay in the tier for now");
-                *error = Some(failure.text);
+            (Job::Search(_), Err(error)) => {
+                warn!(%error, "the tier cannot be searched for unused objects");
+                let is_lost = matches!(error.kind, TierErrorKind::Missing | TierErrorKind::Damaged);
+                let failed = self.failed_rebuild.as_ref();
+                self.needs_rebuild |=
+                    is_lost && failed.is_none_or(|(retry_at, _)| *retry_at <= now);
+                let problem = self.problem.insert(match failed {
+                    Some((_, why)) if is_lost => format!("{error}, and cannot be rebuilt: {why}"),
+                    _ => error.text,
+                });
+                return (!self.needs_rebuild).then(|| Err(problem.clone()));
+            }
+            (Job::Deletion, result) => {
+                self.delete_error = result.err().map(|error| error.text);
+                if let Some(error) = &self.delete_error {
+                    warn!(error, "unused objects stay in the tier for now");
+                }
+            }
+            _ => {}
+        }
+        None
+    }
+
+    fn on_searched(
+        &mut self,
+        now: Instant,
+        view: &TierView,
+        found: Inventory,
+    ) -> MaintenanceReport {
+        let Inventory { mut garbage, mut unknown, root, loss, is_overtaken } = found;
+        // Without heads, this is the only sign that another copy of the cluster needs the objects.
+        if is_overtaken && view.lineage.cluster.is_none() {
+            garbage.clear();
+        }
+        self.delete_error.take_if(|_| garbage.is_empty());
+        self.waiting.retain(|object, _| {
+            garbage.binary_search(object).is_ok() || unknown.binary_search(object).is_ok()
+        });
+        for object in garbage.into_iter().take(WAITING_MAX) {
+            if self.waiting.len() < WAITING_MAX {
+                self.waiting.entry(object).or_insert(now);
             }
         }
+        self.unknown_count = unknown.len() as u64;
+        unknown.truncate(WAITING_MAX);
+        unknown.shrink_to_fit();
+        (self.unknown, self.failed_rebuild) = (unknown, None);
+        self.roots = root.map(|root| (view.root.clone(), root));
+        self.problem = loss.map(|loss| {
+            format!("{loss}: `loggos tier verify` lists the records that cannot be read")
+        });
+        let mut report = MaintenanceReport::default();
+        (report.unknown_objects, report.loss) = (self.unknown_count, self.problem.clone());
+        report
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use loggos_base::{LogId, Position};
 use loggos_io::tier::{JobId, TierJob, TierPort, TierResult, TierTask};
 use loggos_protocol::tier::TierCounters;
 
@@ -9,17 +10,25 @@ use crate::node::{NodeOptions, RequestHandle};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum JobOwner {
-    Upload,
+    /// The step that the leader's tiering is waiting for.
+    Step,
     Garbage,
+    Monitor,
     /// A read of records, by the number that the server gave it.
     Read(u64),
     /// A client's request about the tier.
     Request(RequestHandle),
 }
 
+pub(crate) struct Submitted {
+    pub owner: JobOwner,
+    /// The first record that the job reads, if it reads any.
+    pub from: Option<(LogId, Position)>,
+}
+
 pub(crate) struct TierLink {
     port: Box<dyn TierPort>,
-    owners: BTreeMap<JobId, JobOwner>,
+    owners: BTreeMap<JobId, Submitted>,
     last: JobId,
 }
 
@@ -34,7 +43,7 @@ impl TierLink {
 
     /// How many jobs of [`JobOwner::Request`] are under way.
     pub(crate) fn requests(&self) -> usize {
-        self.owners.values().filter(|owner| matches!(owner, JobOwner::Request(_))).count()
+        self.owners.values().filter(|job| matches!(job.owner, JobOwner::Request(_))).count()
     }
 
     pub(crate) fn submit(
@@ -46,7 +55,13 @@ impl TierLink {
     ) {
         let cluster = node.identity.founding.as_ref().expect("a blank node has no jobs").cluster;
         self.last.0 += 1;
-        self.owners.insert(self.last, owner);
+        let from = match &task {
+            TierTask::Read { range, .. } | TierTask::Verify { range, .. } => {
+                Some((range.log, range.positions.start))
+            }
+            _ => None,
+        };
+        self.owners.insert(self.last, Submitted { owner, from });
         let (id, url, group) = (self.last, url.to_owned(), node.group);
         self.port.submit(TierJob { id, url, cluster, group, task });
     }
@@ -56,7 +71,7 @@ impl TierLink {
         self.owners.is_empty()
     }
 
-    pub(crate) fn poll(&mut self) -> Option<(JobOwner, TierResult)> {
+    pub(crate) fn poll(&mut self) -> Option<(Submitted, TierResult)> {
         let (id, result) = self.port.poll()?;
         Some((self.owners.remove(&id).expect("a job completes once"), result))
     }

@@ -1,13 +1,13 @@
 //! Goes through all logs, a slice in each turn, and decides which records are due for the tier.
 
 use loggos_base::{LogId, Slot};
-use loggos_io::tier::TierView;
+use loggos_io::tier::{Lineage, TierView};
 use loggos_protocol::tier::{LocalRetention, is_catalog};
 use loggos_state::{Eviction, KeptRun, TierSplit};
 
 use super::TieringContext;
 
-const LOGS_PER_TURN_MAX: usize = 512;
+pub(super) const LOGS_PER_TURN_MAX: usize = 512;
 
 /// A log whose first local records are due. A record moves if it meets any of the three limits.
 #[derive(Clone, Copy, Debug)]
@@ -67,7 +67,8 @@ impl Survey {
         let bytes = at.tier.settings().local.bytes;
         let horizon = bytes.map_or(Slot::NONE, |bytes| at.log.last_slot_beyond(bytes / groups));
         let (version, root) = (at.tier.version(), at.tier.root().clone());
-        let view = TierView { version, root, firsts: Vec::new() };
+        let lineage = Lineage::decode(at.tier.lineage());
+        let view = TierView { version, root, lineage, ..TierView::default() };
         let findings = Findings { view, ..Findings::default() };
         Survey { logs: at.machine.logs().ids().into_iter(), now_ms, horizon, findings }
     }
@@ -83,6 +84,7 @@ impl Survey {
             self.findings.tiered_bytes += placed.tiered_bytes;
             if placed.first < placed.first_local {
                 self.findings.view.firsts.push((log, placed.first));
+                self.findings.view.ends.push(placed.first_local);
             }
             self.findings.due.extend(self.due(log, placed, at));
         }

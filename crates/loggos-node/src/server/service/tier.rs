@@ -2,9 +2,10 @@
 
 use loggos_base::{Action, LogId, Position, Token};
 use loggos_io::Io;
-use loggos_io::tier::{TierOutput, TierResult, TierTask};
+use loggos_io::tier::{ObjectId, TierOutput, TierResult, TierTask};
 use loggos_protocol::tier::{
-    FEATURE_LEVEL, TierEnvelope, TierReply, TierRequest, TieredLog, Verified, check_url,
+    FEATURE_LEVEL, HEADS_FEATURE_LEVEL, MaintenanceReport, TierEnvelope, TierMaintenance,
+    TierReply, TierRequest, TieredLog, Verified, check_url,
 };
 use loggos_state::{Command, TierChange};
 use serde_json::json;
@@ -21,6 +22,10 @@ use crate::wire::{ErrorCode, ReadLevel, RequestId, Response};
 
 fn unknown_request() -> RequestError {
     RequestError::new(ErrorCode::Unsupported, "this node does not know that request about the tier")
+}
+
+fn refusal(text: String) -> RequestError {
+    RequestError::new(ErrorCode::BadRequest, text)
 }
 
 impl Server {
@@ -68,16 +73,25 @@ impl Server {
                 check_url(&url).map_err(invalid_argument)?;
                 self.node.start_tier_job(owner, Some(&url), TierTask::Check)?;
             }
-            TierRequest::Claim { url, takes_over } => {
+            TierRequest::Claim { url, takes_over: false } => {
                 check_url(&url).map_err(invalid_argument)?;
-                if takes_over {
-                    if self.node.machine().tier().is_none_or(|tier| tier.settings().url != url) {
-                        return Err(invalid_argument("a cluster can take over only its own tier"));
-                    }
-                    self.audit_tier(caller, &AuditEntry::new("take-over-tier", &url, json!(null)))?;
-                }
-                self.node.start_tier_job(owner, Some(&url), TierTask::Claim { takes_over })?;
+                self.node.start_tier_job(owner, Some(&url), TierTask::Claim)?;
             }
+            TierRequest::Claim { url, takes_over: true } => self.take_over_tier(caller, &url)?,
+            TierRequest::Maintain { id, task } => {
+                let report = self.maintain_tier(caller, Some(id), task)?;
+                self.respond_tier(caller.handle, TierReply::Maintenance(report));
+            }
+            TierRequest::UnknownObjects { after } => {
+                self.tier_url()?;
+                let after = after.as_deref().and_then(ObjectId::parse);
+                let unknown = self.node.leading_tiering()?.upkeep.garbage.unknown();
+                let rest = &unknown[unknown.partition_point(|object| Some(*object) <= after)..];
+                let names = rest.iter().take(TierRequest::OBJECTS_MAX).map(|of| of.file_name());
+                let reply = TierReply::Objects(names.collect());
+                self.respond_tier(caller.handle, reply);
+            }
+            TierRequest::DeleteUnknown(names) => self.delete_unknown_objects(caller, &names)?,
             TierRequest::Configure(settings) => {
                 settings.validate().map_err(invalid_argument)?;
                 let entry = AuditEntry::new("set-tier", &settings.url, json!(settings));
@@ -108,6 +122,61 @@ impl Server {
             }
             _ => return Err(unknown_request()),
         }
+        Ok(())
+    }
+
+    fn tier_url(&self) -> Result<String, RequestError> {
+        let url = self.node.machine().tier().map(|tier| tier.settings().url.clone());
+        url.ok_or_else(|| invalid_argument("the cluster has no tier"))
+    }
+
+    fn maintain_tier(
+        &mut self,
+        caller: Caller,
+        id: Option<u64>,
+        task: TierMaintenance,
+    ) -> Result<MaintenanceReport, RequestError> {
+        let url = self.tier_url()?;
+        let action = match task {
+            _ if !self.node.leading_tiering()?.upkeep.maintenance.would_start(id) => None,
+            TierMaintenance::Takeover => Some("take-over-tier"),
+            TierMaintenance::Rebuild => Some("rebuild-tier"),
+            _ => None,
+        };
+        if let Some(action) = action {
+            self.audit_tier(caller, &AuditEntry::new(action, &url, json!(null)))?;
+        }
+        self.node.maintain_tier(caller.now, id, task)?.map_err(refusal)
+    }
+
+    /// The take-over of an older client, which polls it by retrying after an error.
+    fn take_over_tier(&mut self, caller: Caller, url: &str) -> Result<(), RequestError> {
+        if self.tier_url()? != url {
+            return Err(invalid_argument("a cluster can take over only its own tier"));
+        }
+        let report = self.maintain_tier(caller, None, TierMaintenance::Takeover)?;
+        if !report.is_done {
+            let seconds = report.watch_ms.div_ceil(1000).max(1);
+            let text = format!("the take-over needs at least {seconds} s more: try again");
+            return Err(RequestError::new(ErrorCode::Overloaded, text));
+        }
+        self.on_tier_result(caller.handle, Ok(TierOutput::Done));
+        Ok(())
+    }
+
+    fn delete_unknown_objects(
+        &mut self,
+        caller: Caller,
+        names: &[String],
+    ) -> Result<(), RequestError> {
+        // Without heads, the objects could belong to a copy of the cluster that is still running.
+        check_level(&self.node, "deleting unknown objects", HEADS_FEATURE_LEVEL)?;
+        let objects: Option<Vec<_>> = names.iter().map(|name| ObjectId::parse(name)).collect();
+        let objects = objects.ok_or_else(|| invalid_argument("an object's name is invalid"))?;
+        let details = json!({"objects": names.len(), "first": names.first()});
+        self.audit_tier(caller, &AuditEntry::new("clean-tier", &self.tier_url()?, details))?;
+        self.node.leading_tiering()?.upkeep.discard(caller.now, &objects).map_err(refusal)?;
+        self.on_tier_result(caller.handle, Ok(TierOutput::Done));
         Ok(())
     }
 

@@ -295,9 +295,15 @@ fn check_tier(cluster: &Cluster) -> Result<(), String> {
     }
     for (_, process) in undamaged_running(cluster) {
         let groups = process.groups().iter().zip(cluster.checkers());
-        for (_, checker) in groups.filter(|(group, _)| group.node().leads()) {
+        for (group, checker) in groups.filter(|(group, _)| group.node().leads()) {
             let now_ms = process.io().time_of_day_ms();
-            checker.check_tier_at_rest(cluster.plan(), cluster.store().bucket(), now_ms)?;
+            let status = group.node().tier_status(process.io().now());
+            checker.check_tier_at_rest(
+                cluster.plan(),
+                cluster.store().bucket(),
+                now_ms,
+                &status,
+            )?;
         }
     }
     Ok(())

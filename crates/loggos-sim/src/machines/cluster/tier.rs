@@ -117,7 +117,8 @@ impl Cluster {
 
 fn step_of(request: &StoreRequest) -> Option<TierStep> {
     match request {
-        StoreRequest::Put(..) => Some(TierStep::PutSent),
+        StoreRequest::Put(..) | StoreRequest::Create(..) => Some(TierStep::PutSent),
+        StoreRequest::List(name) | StoreRequest::Delete(name) if name.starts_with("heads-") => None,
         StoreRequest::List(_) => Some(TierStep::ListSent),
         StoreRequest::Delete(_) => Some(TierStep::DeleteSent),
         StoreRequest::Get(..) => None,

@@ -37,7 +37,7 @@ struct OpenConnection {
 /// A host's end of the network: it numbers the connections and collects the commands.
 #[derive(Debug)]
 pub(crate) struct Port {
-    host: HostId,
+    pub(crate) host: HostId,
     connections: u64,
     lookups: u64,
     commands: Vec<NetCommand>,

@@ -80,9 +80,22 @@ pub(crate) fn open_unaudited(
     group: GroupId,
     pool: BlockPool,
 ) -> Result<Node, NodeFailure> {
+    open_adjusted(io, plan, group, pool, |_| {})
+}
+
+/// As [`open_unaudited`], with changes to the plan's options.
+pub(crate) fn open_adjusted(
+    io: &mut SimIo,
+    plan: &Plan,
+    group: GroupId,
+    pool: BlockPool,
+    adjust: impl FnOnce(&mut NodeOptions),
+) -> Result<Node, NodeFailure> {
     let identity = DataDir::open(io).map_err(NodeFailure::Founding)?;
+    let mut options = NodeOptions { audit: false, ..options(plan, identity, group, 0, pool) };
+    adjust(&mut options);
     io.group = group;
-    Node::open(io, NodeOptions { audit: false, ..options(plan, identity, group, 0, pool) })
+    Node::open(io, options)
 }
 
 pub(crate) fn new_pool() -> BlockPool {

@@ -1,0 +1,204 @@
+//! What a group's log records about its own writes to the store.
+//!
+//! A copy of a cluster's disks has the same cluster id and the same past as the original. Only the
+//! random values that each log has chosen since then tell the two apart. The leader replaces the
+//! whole lineage with one command, and the state machine keeps it as opaque bytes.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use loggos_base::ClusterId;
+use loggos_protocol::kv::{Encoded, Reader};
+
+use super::ObjectId;
+
+/// The objects of older writers are recognized only by the manifest. With these limits, a lineage
+/// takes less than 3 KiB, so it fits the reserve of a full disk.
+const WRITERS_MAX: usize = 192;
+const HEAD_VALUES_MAX: usize = 32;
+const SET_ASIDE_MAX: usize = 32;
+/// The low bits of a nonce distinguish the uploads of one writer.
+const UPLOAD_BITS: u32 = 24;
+
+/// A random id of the process that uploads. It forms the upper bits of its objects' nonces.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WriterId(pub u64);
+
+impl WriterId {
+    pub fn of_nonce(nonce: u64) -> WriterId {
+        WriterId(nonce >> UPLOAD_BITS)
+    }
+
+    /// The nonce of this writer that ends in the low bits of `upload`.
+    pub fn nonce(self, upload: u64) -> u64 {
+        self.0 << UPLOAD_BITS | upload & ((1 << UPLOAD_BITS) - 1)
+    }
+}
+
+/// Who created an object, according to the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Own,
+    /// The object belongs to another history of the cluster.
+    Foreign,
+    /// The log names no writer for the object's version.
+    Unrecorded,
+}
+
+/// The default is the lineage of a tier below feature level 7.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lineage {
+    /// The cluster that may write. It differs from the present one after `loggos recover`.
+    pub cluster: Option<ClusterId>,
+    /// The cluster has started at new addresses, and no operator has confirmed that it is no copy.
+    pub is_held: bool,
+    /// A digest of the addresses that caused the last hold.
+    pub addresses: u64,
+    /// The number of the last head that a leader has recognized in the store.
+    pub head_number: u64,
+    /// The value of that head, followed by the values that the log has chosen since.
+    pub head_values: Vec<u64>,
+    /// The heads up to this number describe the tier before a take-over, and are never deleted.
+    pub inherited_head: u64,
+    /// Each writer, with the first version that it may upload. Sorted by version.
+    pub writers: Vec<(u64, WriterId)>,
+    /// The versions that take-overs have skipped.
+    pub set_aside: Vec<RangeInclusive<u64>>,
+}
+
+/// The highest head in the store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HeadInfo {
+    pub number: u64,
+    /// Random, and chosen by a log before the head was written.
+    pub value: u64,
+    pub writer: WriterId,
+    /// Its writer deletes no object sooner than this after finding it unused.
+    pub grace_ms: u64,
+    /// Its writer adds a head at this interval, even when it has nothing to upload.
+    pub interval_ms: u64,
+}
+
+impl Lineage {
+    pub fn origin(&self, object: ObjectId) -> Origin {
+        if self.set_aside.iter().any(|versions| versions.contains(&object.version)) {
+            return Origin::Foreign;
+        }
+        let earlier = self.writers.partition_point(|(first, _)| *first <= object.version);
+        match self.writers[..earlier].last() {
+            None => Origin::Unrecorded,
+            Some((_, writer)) if *writer == WriterId::of_nonce(object.nonce) => Origin::Own,
+            Some(_) => Origin::Foreign,
+        }
+    }
+
+    /// Whether this log has chosen the head. A `false` proves a fork only if the lineage is newer
+    /// than the read of the head.
+    pub fn has_chosen(&self, head: &HeadInfo) -> bool {
+        self.head_values.contains(&head.value)
+    }
+
+    /// Records the value of the next head. If the store's present head is the group's own, the
+    /// values before it are dropped, because no leader can put them on top any more.
+    pub fn choose_head(&mut self, value: u64, present: Option<&HeadInfo>) {
+        if let Some(head) = present
+            && let Some(index) = self.head_values.iter().position(|own| *own == head.value)
+        {
+            self.head_values.drain(..index);
+            self.head_number = self.head_number.max(head.number);
+        }
+        if self.head_values.len() >= HEAD_VALUES_MAX {
+            self.head_values.remove(1);
+        }
+        self.head_values.push(value);
+    }
+
+    pub fn is_writer(&self, writer: WriterId) -> bool {
+        self.writers.last().is_some_and(|(_, last)| *last == writer)
+    }
+
+    /// Records that only `writer` uploads from this version on.
+    pub fn set_writer(&mut self, first_version: u64, writer: WriterId) {
+        if !self.is_writer(writer) {
+            self.writers.push((first_version, writer));
+            self.writers.drain(..self.writers.len().saturating_sub(WRITERS_MAX));
+        }
+    }
+
+    /// Continues after the head of another history, whose objects have these `versions`.
+    pub fn inherit(&mut self, head: Option<&HeadInfo>, versions: RangeInclusive<u64>) {
+        if let Some(head) = head {
+            (self.head_number, self.inherited_head) = (head.number, head.number);
+            self.head_values = vec![head.value];
+        }
+        self.set_aside.extend((!versions.is_empty()).then_some(versions));
+        self.set_aside.drain(..self.set_aside.len().saturating_sub(SET_ASIDE_MAX));
+    }
+
+    pub fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        self.cluster.map(|id| Bytes::copy_from_slice(&id.0.to_le_bytes())).put(&mut out);
+        self.is_held.put(&mut out);
+        for number in [self.addresses, self.head_number, self.inherited_head] {
+            number.put(&mut out);
+        }
+        self.head_values.put(&mut out);
+        let writers = self.writers.iter().flat_map(|(first, writer)| [*first, writer.0]);
+        Vec::from_iter(writers).put(&mut out);
+        let set_aside = self.set_aside.iter().flat_map(|range| [*range.start(), *range.end()]);
+        Vec::from_iter(set_aside).put(&mut out);
+        out.into()
+    }
+
+    /// Invalid bytes give a lineage that permits no write until an operator takes the tier over.
+    pub fn decode(bytes: &[u8]) -> Lineage {
+        Lineage::parse(&mut Reader::new(bytes))
+            .unwrap_or_else(|| Lineage { is_held: !bytes.is_empty(), ..Lineage::default() })
+    }
+
+    fn parse(from: &mut Reader<'_>) -> Option<Lineage> {
+        let cluster = match <Option<Bytes> as Encoded>::take(from)? {
+            Some(id) => Some(ClusterId(u128::from_le_bytes(id[..].try_into().ok()?))),
+            None => None,
+        };
+        Some(Lineage {
+            cluster,
+            is_held: Encoded::take(from)?,
+            addresses: Encoded::take(from)?,
+            head_number: Encoded::take(from)?,
+            inherited_head: Encoded::take(from)?,
+            head_values: Encoded::take(from)?,
+            writers: take_pairs(from, |first, writer| (first, WriterId(writer)))?,
+            set_aside: take_pairs(from, RangeInclusive::new)?,
+        })
+    }
+}
+
+fn take_pairs<T>(from: &mut Reader<'_>, make: fn(u64, u64) -> T) -> Option<Vec<T>> {
+    Some(Vec::<u64>::take(from)?.chunks_exact(2).map(|pair| make(pair[0], pair[1])).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_history_stays_small_and_keeps_the_last_recognized_head() {
+        let mut lineage = Lineage { cluster: Some(ClusterId(u128::MAX)), ..Lineage::default() };
+        let (head, start) = (HeadInfo { number: 5, value: 7, ..HeadInfo::default() }, 1 << 30);
+        (start - 99..start).for_each(|version| lineage.inherit(Some(&head), version..=version));
+        let nonce = |version: u64| !(version << UPLOAD_BITS);
+        for version in start..start + 1000 {
+            lineage.choose_head(!version, Some(&head));
+            lineage.set_writer(version, WriterId::of_nonce(nonce(version)));
+        }
+        assert!(lineage.has_chosen(&head) && lineage.encode().len() < 3 * 1024);
+        assert_eq!(Lineage::decode(&lineage.encode()), lineage);
+
+        let origin = |version, nonce| lineage.origin(ObjectId { version, nonce, part: 1 });
+        assert_eq!(origin(start + 900, nonce(start + 900)), Origin::Own);
+        assert_eq!(origin(start + 901, nonce(start + 900)), Origin::Foreign);
+        assert_eq!(origin(start, nonce(start)), Origin::Unrecorded);
+        assert_eq!(origin(start - 1, 0), Origin::Foreign);
+    }
+}

@@ -1,0 +1,132 @@
+//! The leader's copies of the gateways' catalogs: Kafka's topics and offsets, and S2's basins.
+//!
+//! Those logs stay on the disks, yet a restore from the store needs them. So the heads carry a
+//! copy, which is refreshed once per head interval by reading only the new records.
+
+use std::collections::BTreeMap;
+
+use loggos_base::limits::MIB;
+use loggos_base::{Instant, LogId, Position, Slot};
+use loggos_io::Io;
+use loggos_io::tier::CopiedLog;
+use tracing::warn;
+
+use super::round::Round;
+use super::scan::{Scan, ScanStep};
+use super::survey::DueLog;
+use super::{TieringContext, TieringOptions};
+
+/// The most bytes in all copies. Beyond it, the largest logs are left out.
+const COPIED_BYTES_MAX: u64 = 64 * MIB as u64;
+
+struct Catalog {
+    copy: CopiedLog,
+    /// The next record to copy.
+    next: Position,
+    /// That record was not appended before this slot.
+    next_slot: Slot,
+}
+
+impl Catalog {
+    fn is_complete(&self) -> bool {
+        self.next >= self.copy.positions.end
+    }
+
+    /// The run with the next record, unless that record has left the disk.
+    fn due(&self, at: &TieringContext<'_>) -> Option<DueLog> {
+        let log = self.copy.log;
+        let mut run =
+            at.machine.logs().runs(log).find(|run| (run.first..run.end).contains(&self.next))?;
+        (run.first, run.end) = (self.next, run.end.min(self.copy.positions.end));
+        run.slot = run.slot.max(self.next_slot);
+        let (lowest_slot, through_slot) = (run.slot, Slot::MAX);
+        Some(DueLog {
+            log,
+            run,
+            first_ms: 0,
+            lowest_slot,
+            through_slot,
+            before_ms: 0,
+            excess_bytes: 0,
+        })
+    }
+}
+
+#[derive(Default)]
+pub(super) struct CatalogCopies {
+    catalogs: BTreeMap<LogId, Catalog>,
+    /// When the last refresh began, and the last applied slot then.
+    began: Option<(Instant, Slot)>,
+    scan: Option<Scan>,
+}
+
+impl CatalogCopies {
+    /// Begins to bring the copies of these logs up to date, unless that was done recently.
+    pub(super) fn refresh(&mut self, now: Instant, logs: &[LogId], at: &TieringContext<'_>) {
+        let is_recent = self.began.is_some_and(|(began_at, _)| now < began_at + at.head_interval());
+        if is_recent && self.is_complete() && self.catalogs.keys().eq(logs) {
+            return;
+        }
+        let (state, mut room) = (at.machine.logs(), COPIED_BYTES_MAX);
+        let find = |log: &LogId| Some((*log, state.tier_split(*log)?, state.tail(*log)?));
+        let mut logs = Vec::from_iter(logs.iter().filter_map(find));
+        logs.sort_by_key(|(_, split, _)| split.local_bytes);
+        let mut old = std::mem::take(&mut self.catalogs);
+        let old_slot = self.began.replace((now, at.machine.applied())).map(|(_, slot)| slot);
+        for (log, split, tail) in logs {
+            if split.local_bytes > room {
+                warn!(log = state.name(log), "the log is too large to be copied to the tier");
+                continue;
+            }
+            room -= split.local_bytes;
+            let (mut blocks, next, next_slot) = match old.remove(&log).zip(old_slot) {
+                Some((old, slot)) if old.is_complete() => (old.copy.blocks, old.next, slot.next()),
+                Some((old, _)) => (old.copy.blocks, old.next, old.next_slot),
+                None => Default::default(),
+            };
+            blocks.retain(|block| block.end() > split.first_local);
+            let copy = CopiedLog { log, positions: split.first..tail, blocks };
+            self.catalogs
+                .insert(log, Catalog { copy, next: split.first_local.max(next), next_slot });
+        }
+        self.begin_scan(at);
+    }
+
+    fn begin_scan(&mut self, at: &TieringContext<'_>) {
+        let incomplete = self.catalogs.values().filter(|catalog| !catalog.is_complete());
+        let due = Vec::from_iter(incomplete.filter_map(|catalog| catalog.due(at)));
+        let options = TieringOptions { round_bytes: usize::MAX, ..TieringOptions::default() };
+        self.scan = (!due.is_empty()).then(|| Scan::new(Round::new(due, options, at.machine)));
+    }
+
+    pub(super) fn advance<I: Io>(&mut self, io: &mut I, at: &mut TieringContext<'_>) -> ScanStep {
+        let Some(mut scan) = self.scan.take() else { return ScanStep::Done(None) };
+        let step = scan.advance(io, at);
+        if matches!(step, ScanStep::Continue(_)) {
+            self.scan = Some(scan);
+            return step;
+        }
+        let (blocks, _) = scan.round.finish();
+        if blocks.is_empty() {
+            return step;
+        }
+        for block in blocks {
+            let catalog = self.catalogs.get_mut(&block.log).expect("the round has no other logs");
+            catalog.next = block.end();
+            catalog.copy.blocks.push(block);
+        }
+        // A round collects only one run of each log.
+        self.begin_scan(at);
+        ScanStep::Continue(Some(io.now()))
+    }
+
+    fn is_complete(&self) -> bool {
+        self.catalogs.values().all(Catalog::is_complete)
+    }
+
+    /// Returns `None` if a trim or a damaged slot has interrupted the last refresh. A part of a
+    /// catalog must not replace the whole one in the store.
+    pub(super) fn copies(&self) -> Option<Vec<CopiedLog>> {
+        self.is_complete().then(|| self.catalogs.values().map(|of| of.copy.clone()).collect())
+    }
+}

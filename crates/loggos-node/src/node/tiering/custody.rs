@@ -1,0 +1,289 @@
+//! Decides whether this leader may write to the store.
+//!
+//! A copy of the cluster's disks believes that the tier is its own. Three rules keep it from
+//! destroying the original's records:
+//!
+//! - A cluster that has been recovered, or started at new addresses, writes nothing until an
+//!   operator confirms it with a take-over.
+//! - A leader writes only on top of a head that its own log has chosen, and keeps adding heads
+//!   while it is idle. So only one of two copies can go on.
+//! - The other copy marks the fork, which stops all deletions. It has a grace period to do so.
+//!
+//! A deposed leader also finds heads that it does not know. So a leader marks a fork only once the
+//! log has chosen a value that it proposed after reading the head.
+
+use std::time::Duration;
+
+use loggos_base::rng::Rng;
+use loggos_base::{Checksum, Instant};
+use loggos_io::tier::{HeadInfo, Lineage, StoreState, TierTask, TierView, WriterId};
+use loggos_state::Tier;
+
+use super::TieringContext;
+use crate::node::NodeOptions;
+
+/// A leader that may not write reads the store's state at least this often.
+const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+const MOVED: &str = "the tier is read-only, because the cluster was started with --addresses and \
+    may be a copy: run `loggos tier take-over` only if the cluster at the old addresses is gone \
+    for good";
+const RECOVERED: &str = "the tier is read-only after `loggos recover`: run `loggos tier take-over` \
+    only if the old cluster is gone for good";
+const FORKED: &str = "the tier is read-only, because another copy of this cluster has written to \
+    it, or these disks were rolled back: stop one copy for good, and run `loggos tier take-over` \
+    on the other";
+const MARKED: &str = "nothing is deleted from the tier, because another copy of this cluster also \
+    uses it: stop one copy for good, and run `loggos tier take-over` on the other";
+const MOVED_WITHOUT_HEADS: &str = "nothing is deleted from the tier, because the cluster was \
+    started with --addresses and may be a copy: if it is none, restart it without that flag";
+
+/// What the leader must do before it may write.
+pub(super) enum Action {
+    Submit(TierTask),
+    /// Proposes this lineage, which moves the tier on to `version`.
+    Record {
+        lineage: Lineage,
+        version: u64,
+    },
+    Wait,
+}
+
+impl Action {
+    fn record(view: &TierView, lineage: Lineage) -> Action {
+        Action::Record { lineage, version: view.version + 1 }
+    }
+}
+
+/// The digest of the addresses that the operator has given, if the log must still record that the
+/// tier is held because of them.
+pub(crate) fn unrecorded_hold(options: &NodeOptions, tier: &Tier) -> Option<u64> {
+    if options.new_addresses.is_empty() {
+        return None;
+    }
+    let addresses = options.addresses();
+    // The cluster may have moved before its feature level was raised.
+    let is_adopted = tier.lineage().is_empty() && !tier.root().is_empty();
+    let text = String::from_iter(addresses.iter().map(|(node, at)| format!("{node}={at},")));
+    let digest = u64::from(Checksum::of(text.as_bytes()).0) + 1;
+    let is_new = digest != Lineage::decode(tier.lineage()).addresses;
+    (is_new && (is_adopted || addresses != options.identity.members)).then_some(digest)
+}
+
+/// What the present leadership has learned about the store.
+#[derive(Default)]
+struct Knowledge {
+    url: String,
+    /// `None` until it has been read, and after any failure.
+    store: Option<StoreState>,
+    /// When the last inspection began.
+    inspected_at: Instant,
+    /// The highest head, and when it was first seen.
+    head: Option<(HeadInfo, Instant)>,
+    /// A value that was proposed after `store` had been read.
+    barrier: Option<u64>,
+    /// When the last upload or head succeeded.
+    written_at: Option<Instant>,
+    /// Why the leader may not write, or may not delete.
+    obstacle: Option<String>,
+}
+
+pub(super) struct Custody {
+    random: Rng,
+    pub writer: WriterId,
+    /// The last value that this process has proposed for a head.
+    value: u64,
+    known: Knowledge,
+}
+
+impl Custody {
+    pub(super) fn new(options: &NodeOptions) -> Custody {
+        let mut random =
+            Rng::new(options.seed ^ u64::from(options.identity.node.0).rotate_right(16));
+        let (writer, value) = (WriterId::of_nonce(random.next_u64()), random.next_u64());
+        Custody { random, writer, value, known: Knowledge::default() }
+    }
+
+    pub(super) fn stop(&mut self) {
+        self.known = Knowledge::default();
+    }
+
+    pub(super) fn obstacle(&self) -> Option<&String> {
+        self.known.obstacle.as_ref()
+    }
+
+    pub(super) fn store(&self) -> Option<&StoreState> {
+        self.known.store.as_ref()
+    }
+
+    /// Makes the leader read the store's state before it does anything else.
+    pub(super) fn forget_store(&mut self) {
+        self.known.store = None;
+    }
+
+    pub(super) fn on_inspected(&mut self, now: Instant, store: StoreState) {
+        if self.known.head.map(|(head, _)| head) != store.head {
+            self.known.head = store.head.map(|head| (head, now));
+        }
+        (self.known.store, self.known.barrier) = (Some(store), None);
+    }
+
+    pub(super) fn on_written(&mut self, now: Instant, store: StoreState) {
+        self.on_inspected(now, store);
+        self.known.written_at = Some(now);
+    }
+
+    /// For how long the highest head is known not to have changed.
+    pub(super) fn head_age(&self) -> Duration {
+        self.known
+            .head
+            .map_or(Duration::ZERO, |(_, seen_at)| self.known.inspected_at.since(seen_at))
+    }
+
+    pub(super) fn is_head_due(&self, now: Instant, at: &TieringContext<'_>) -> bool {
+        let announced_ms = self.known.head.map_or(u64::MAX, |(head, _)| head.interval_ms);
+        let interval = at.head_interval().min(Duration::from_millis(announced_ms));
+        self.known.written_at.is_none_or(|written_at| written_at + interval <= now)
+    }
+
+    /// Records a hold, and reads the store's state if it is unknown.
+    pub(super) fn prepare(
+        &mut self,
+        now: Instant,
+        view: &TierView,
+        at: &TieringContext<'_>,
+    ) -> Option<Action> {
+        if self.known.url != at.tier.settings().url {
+            self.known = Knowledge { url: at.tier.settings().url.clone(), ..Knowledge::default() };
+        }
+        if let Some(addresses) = unrecorded_hold(at.options, at.tier).filter(|_| at.has_heads) {
+            let held = Lineage { is_held: true, addresses, ..view.lineage.clone() };
+            return Some(Action::record(view, held));
+        }
+        let is_outdated = |store: &StoreState| {
+            store.head.is_some_and(|head| head.number < view.lineage.head_number)
+        };
+        self.store().is_none_or(is_outdated).then(|| self.inspect(now, view))
+    }
+
+    /// Reads the store's state again if the last read is older than `interval`.
+    pub(super) fn recheck(&mut self, now: Instant, view: &TierView, interval: Duration) -> Action {
+        if now < self.known.inspected_at + interval {
+            Action::Wait
+        } else {
+            self.inspect(now, view)
+        }
+    }
+
+    fn inspect(&mut self, now: Instant, TierView { lineage, .. }: &TierView) -> Action {
+        self.known.inspected_at = now;
+        let lists_objects = lineage.cluster.is_none();
+        Action::Submit(TierTask::Inspect { head_number: lineage.head_number, lists_objects })
+    }
+
+    /// Why the tier is read-only, if it is. [`Custody::prepare`] has returned `None`.
+    pub(super) fn refusal(&self, view: &TierView, at: &TieringContext<'_>) -> Option<&str> {
+        let store = self.store()?;
+        if view.lineage.cluster.is_some_and(|cluster| cluster != at.cluster()) {
+            Some(RECOVERED)
+        } else if view.lineage.is_held {
+            Some(MOVED)
+        } else if let Some(error) = &store.not_owned {
+            Some(&error.text)
+        } else {
+            is_forked(store, view).then_some(FORKED)
+        }
+    }
+
+    /// Returns `None` if the leader may write. [`Custody::prepare`] has returned `None`.
+    pub(super) fn guard(
+        &mut self,
+        now: Instant,
+        view: &TierView,
+        at: &TieringContext<'_>,
+    ) -> Option<Action> {
+        let (lineage, store) = (&view.lineage, self.store().expect("it has been read"));
+        let Some(refusal) = self.refusal(view, at).map(str::to_owned) else {
+            let has_moved = !at.has_heads && !at.options.new_addresses.is_empty();
+            let marked = store.is_fork_marked.then_some(MARKED);
+            self.set_obstacle(marked.or(has_moved.then_some(MOVED_WITHOUT_HEADS)).map(Into::into));
+            return None;
+        };
+        let is_confirmed = !lineage.is_held
+            && lineage.cluster.map_or(store.not_owned.is_none(), |id| id == at.cluster());
+        if at.has_heads && is_confirmed && has_foreign_head(store, view) && !store.is_fork_marked {
+            if self.known.barrier.is_none_or(|value| lineage.head_values.last() != Some(&value)) {
+                let lineage = self.choose_head(now, lineage.clone());
+                self.known.barrier = Some(self.value);
+                return Some(Action::record(view, lineage));
+            }
+            self.set_obstacle(Some(refusal));
+            return Some(Action::Submit(TierTask::MarkFork));
+        }
+        self.set_obstacle(Some(refusal));
+        self.known.written_at = None;
+        Some(self.recheck(now, view, at.head_interval().min(RECHECK_INTERVAL_MAX)))
+    }
+
+    fn set_obstacle(&mut self, obstacle: Option<String>) {
+        if let Some(text) = obstacle.as_ref().filter(|_| obstacle != self.known.obstacle) {
+            tracing::warn!("{text}");
+        }
+        self.known.obstacle = obstacle;
+    }
+
+    /// The lineage that the log must choose before the next head is written.
+    ///
+    /// On a full disk, the value of the last head is used again. Otherwise idle heads and failing
+    /// uploads would use up the reserve that the commit of an upload needs.
+    pub(super) fn announce(
+        &mut self,
+        now: Instant,
+        view: &TierView,
+        adds_objects: bool,
+        at: &TieringContext<'_>,
+    ) -> Option<Lineage> {
+        let (mut lineage, is_full) = (view.lineage.clone(), !at.log.admits_appends());
+        let is_announced =
+            lineage.is_writer(self.writer) && lineage.head_values.last() == Some(&self.value);
+        if !at.has_heads || is_full && is_announced {
+            return None;
+        }
+        lineage.cluster = Some(at.cluster());
+        if adds_objects || is_full {
+            // The announcement itself takes the next version.
+            lineage.set_writer(view.version + 2, self.writer);
+        }
+        Some(self.choose_head(now, lineage))
+    }
+
+    fn choose_head(&mut self, now: Instant, mut lineage: Lineage) -> Lineage {
+        self.value = self.draw(now);
+        lineage.choose_head(self.value, self.store().and_then(|store| store.head.as_ref()));
+        lineage
+    }
+
+    /// The head that was last announced. The worker gives it its number.
+    pub(super) fn next_head(&self, grace: Duration, at: &TieringContext<'_>) -> HeadInfo {
+        let [grace_ms, interval_ms] = [grace, at.head_interval()].map(|of| of.as_millis() as u64);
+        HeadInfo { number: 0, value: self.value, writer: self.writer, grace_ms, interval_ms }
+    }
+
+    pub(super) fn next_nonce(&mut self, now: Instant) -> u64 {
+        self.writer.nonce(self.draw(now))
+    }
+
+    /// Mixes in the time, because a snapshot of a virtual machine copies the generator too.
+    fn draw(&mut self, now: Instant) -> u64 {
+        Rng::new(self.random.next_u64() ^ now.0).next_u64()
+    }
+}
+
+fn has_foreign_head(store: &StoreState, view: &TierView) -> bool {
+    store.head.is_some_and(|head| !view.lineage.has_chosen(&head))
+}
+
+/// Without heads, a fork shows only in uploads that are ahead of this group's.
+pub(super) fn is_forked(store: &StoreState, view: &TierView) -> bool {
+    has_foreign_head(store, view) || store.newest_version > view.version + 1
+}

@@ -1,0 +1,83 @@
+//! An upload before it is sent: its records, and the description of the logs for its head.
+
+use std::sync::Arc;
+
+use loggos_base::LogId;
+use loggos_io::Io;
+use loggos_io::tier::{ManifestChange, StoredLog, TierView};
+use loggos_protocol::tier::is_catalog;
+use loggos_state::Eviction;
+
+use super::TieringContext;
+use super::catalog_copies::CatalogCopies;
+use super::scan::ScanStep;
+use super::survey::{DueLog, LOGS_PER_TURN_MAX};
+
+pub(super) struct Draft {
+    pub view: Arc<TierView>,
+    pub change: ManifestChange,
+    /// Sorted by log.
+    pub evictions: Vec<Eviction>,
+    /// The logs of a full round, from which the next round is collected during the upload.
+    pub backlog: Vec<DueLog>,
+    /// The logs as they will be after the commit.
+    pub logs: Vec<StoredLog>,
+    undescribed: std::vec::IntoIter<LogId>,
+    catalogs: Vec<LogId>,
+}
+
+impl Draft {
+    pub(super) fn new(
+        view: Arc<TierView>,
+        change: ManifestChange,
+        at: &TieringContext<'_>,
+    ) -> Box<Draft> {
+        Box::new(Draft {
+            view,
+            change,
+            evictions: Vec::new(),
+            backlog: Vec::new(),
+            logs: Vec::new(),
+            undescribed: at.machine.logs().ids().into_iter(),
+            catalogs: Vec::new(),
+        })
+    }
+
+    pub(super) fn adds_objects(&self) -> bool {
+        !matches!(self.change, ManifestChange::None)
+    }
+
+    /// Describes a slice of the logs in each turn, and then refreshes the copies of the catalogs.
+    pub(super) fn describe<I: Io>(
+        &mut self,
+        io: &mut I,
+        copies: &mut CatalogCopies,
+        at: &mut TieringContext<'_>,
+    ) -> ScanStep {
+        if !at.has_heads {
+            return ScanStep::Done(None);
+        }
+        if self.undescribed.len() == 0 {
+            return copies.advance(io, at);
+        }
+        let logs = at.machine.logs();
+        for log in self.undescribed.by_ref().take(LOGS_PER_TURN_MAX) {
+            let Some((state, split)) = logs.get(log).zip(logs.tier_split(log)) else { continue };
+            let evicted = self.evictions.binary_search_by_key(&log, |eviction| eviction.log);
+            let uploaded_end = evicted.map(|index| self.evictions[index].end).unwrap_or_default();
+            self.catalogs.extend(is_catalog(&state.config.name).then_some(log));
+            self.logs.push(StoredLog {
+                log,
+                config: state.config.clone(),
+                fence: state.fence,
+                first: split.first,
+                tiered_end: split.first_local.max(uploaded_end),
+                tail: state.tail,
+            });
+        }
+        if self.undescribed.len() == 0 {
+            copies.refresh(io.now(), &self.catalogs, at);
+        }
+        ScanStep::Continue(Some(io.now()))
+    }
+}

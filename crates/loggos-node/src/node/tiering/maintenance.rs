@@ -1,0 +1,111 @@
+//! The task that an operator has given the leader: a take-over, a rebuild or a search of the store.
+//!
+//! A task may take minutes, so the client polls it by its id. A new leader does not know the id,
+//! and starts the task again.
+
+use std::time::Duration;
+
+use loggos_base::Instant;
+use loggos_protocol::tier::{MaintenanceReport, TierMaintenance};
+
+use super::take_over::Takeover;
+
+/// A task's client counts as gone once it has not asked for this long.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3);
+
+pub(super) enum Stage {
+    TakingOver(Takeover),
+    /// The first step after a take-over, and of the other tasks.
+    Starting(TierMaintenance),
+    /// Waits for a search of the store to succeed, which may need a rebuild first.
+    Searching(TierMaintenance),
+    Ended(Result<MaintenanceReport, String>),
+}
+
+struct Task {
+    id: Option<u64>,
+    stage: Stage,
+    /// `None` if the leader has started it by itself.
+    polled_at: Option<Instant>,
+}
+
+#[derive(Default)]
+pub(crate) struct Maintenance {
+    task: Option<Task>,
+}
+
+impl Maintenance {
+    /// Whether [`Maintenance::poll`] would start a new task for this id.
+    pub(crate) fn would_start(&self, id: Option<u64>) -> bool {
+        self.task.as_ref().is_none_or(|task| task.id != id && matches!(task.stage, Stage::Ended(_)))
+    }
+
+    /// Starts the task unless one is under way, and reports on it. Older clients have no `id`, so
+    /// the result of their task is returned only once.
+    pub(crate) fn poll(
+        &mut self,
+        now: Instant,
+        id: Option<u64>,
+        asked: TierMaintenance,
+    ) -> Result<MaintenanceReport, String> {
+        if self.would_start(id) {
+            self.task = None;
+        }
+        let task = self.task.get_or_insert_with(|| {
+            let stage = match asked {
+                TierMaintenance::CheckTakeover => Stage::TakingOver(Takeover::new(true)),
+                TierMaintenance::Takeover => Stage::TakingOver(Takeover::new(false)),
+                _ => Stage::Starting(asked),
+            };
+            Task { id, stage, polled_at: None }
+        });
+        if task.id == id {
+            task.polled_at = Some(now);
+        }
+        let mut report = MaintenanceReport::default();
+        match &task.stage {
+            Stage::TakingOver(take_over) => {
+                report.watch_ms = take_over.remaining.as_millis() as u64
+            }
+            Stage::Starting(_) | Stage::Searching(_) => {}
+            Stage::Ended(result) => {
+                let result = result.clone();
+                self.task.take_if(|task| task.id.is_none());
+                return result;
+            }
+        }
+        Ok(report)
+    }
+
+    /// Starts a take-over for which no client waits, unless there is a task.
+    pub(super) fn follow_take_over(&mut self) {
+        let stage = Stage::TakingOver(Takeover::new(false));
+        self.task.get_or_insert(Task { id: None, stage, polled_at: None });
+    }
+
+    /// Drops a result that nobody has fetched, and a take-over whose command was interrupted.
+    pub(super) fn drop_abandoned(&mut self, now: Instant) {
+        let is_long_ago = |polled_at: Instant| polled_at + ABANDONED_AFTER < now;
+        self.task.take_if(|task| match &task.stage {
+            Stage::TakingOver(take_over) => {
+                take_over.is_watching() && task.polled_at.is_some_and(is_long_ago)
+            }
+            Stage::Ended(_) => task.polled_at.is_none_or(is_long_ago),
+            Stage::Starting(_) | Stage::Searching(_) => false,
+        });
+    }
+
+    pub(super) fn stage(&mut self) -> Option<&mut Stage> {
+        self.task.as_mut().map(|task| &mut task.stage)
+    }
+
+    /// Ends the task that is under way, if there is one.
+    pub(super) fn end(&mut self, result: Result<MaintenanceReport, String>) {
+        if let Some(stage) = self.stage().filter(|stage| !matches!(stage, Stage::Ended(_))) {
+            *stage = Stage::Ended(result.map(|mut report| {
+                report.is_done = true;
+                report
+            }));
+        }
+    }
+}

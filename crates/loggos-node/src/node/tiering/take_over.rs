@@ -1,0 +1,108 @@
+//! The leader's side of `loggos tier take-over`: it watches the head until the cluster that wrote
+//! it has evidently stopped, has the store checked and marked, and records the result in the log.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_base::Instant;
+use loggos_io::tier::{HeadInfo, Lineage, TierTask, TierView};
+
+use super::TieringContext;
+use super::custody::{Action, Custody, is_forked};
+
+/// The other cluster counts as stopped once it has missed this many heads, and had time to elect a
+/// new leader.
+const MISSED_HEADS: u32 = 3;
+const ELECTION_TIME: Duration = Duration::from_secs(3);
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+
+const STILL_IN_USE: &str = "another cluster is still writing to this tier, and would lose records: \
+    a copy for staging or for a drill must not take the tier over";
+const NEEDS_LEVEL: &str = "the tier has newer objects than this cluster knows, and setting them \
+    aside needs feature level 7: run `loggos cluster upgrade --finalize` first";
+
+#[derive(Default)]
+enum Stage {
+    #[default]
+    New,
+    /// Waits for a fresh read of the store's state.
+    Inspecting,
+    Watching(Option<HeadInfo>),
+    /// The store has been checked, and has these versions that are newer than the manifest.
+    Checked(Option<HeadInfo>, RangeInclusive<u64>),
+    Recording,
+}
+
+#[derive(Default)]
+pub(super) struct Takeover {
+    /// It ends after the checks.
+    pub is_dry_run: bool,
+    stage: Stage,
+    /// How much longer the head must stay unchanged.
+    pub remaining: Duration,
+}
+
+impl Takeover {
+    pub(super) fn new(is_dry_run: bool) -> Takeover {
+        Takeover { is_dry_run, ..Takeover::default() }
+    }
+
+    /// Whether it can be cancelled without leaving anything half done.
+    pub(super) fn is_watching(&self) -> bool {
+        !self.remaining.is_zero()
+    }
+
+    pub(super) fn on_checked(&mut self, versions: RangeInclusive<u64>) {
+        if let Stage::Watching(head) = self.stage {
+            self.stage = Stage::Checked(head, versions);
+        }
+    }
+
+    /// Returns the next action, or `None` at the end. The store's state is known.
+    pub(super) fn advance(
+        &mut self,
+        now: Instant,
+        view: &Arc<TierView>,
+        custody: &mut Custody,
+        at: &TieringContext<'_>,
+    ) -> Result<Option<Action>, &'static str> {
+        let store = custody.store().expect("it has been read");
+        // A cluster that may write already only clears the mark of a fork.
+        let is_read_only = custody.refusal(view, at).is_some();
+        Ok(Some(match &self.stage {
+            Stage::New => {
+                self.stage = Stage::Inspecting;
+                custody.recheck(now, view, Duration::ZERO)
+            }
+            Stage::Watching(head) if is_read_only && *head != store.head => {
+                return Err(STILL_IN_USE);
+            }
+            Stage::Inspecting if !at.has_heads && is_forked(store, view) => {
+                return Err(NEEDS_LEVEL);
+            }
+            Stage::Inspecting | Stage::Watching(_) => {
+                self.stage = Stage::Watching(store.head);
+                let silence = store.head.filter(|_| is_read_only).map_or(Duration::ZERO, |head| {
+                    Duration::from_millis(head.interval_ms) * MISSED_HEADS + ELECTION_TIME
+                });
+                self.remaining = silence.saturating_sub(custody.head_age());
+                if self.is_watching() {
+                    custody.recheck(now, view, WATCH_INTERVAL)
+                } else {
+                    let is_dry_run = self.is_dry_run;
+                    Action::Submit(TierTask::Takeover { view: view.clone(), is_dry_run })
+                }
+            }
+            Stage::Checked(head, versions) if is_read_only && at.has_heads && !self.is_dry_run => {
+                let cluster = Some(at.cluster());
+                let mut lineage = Lineage { cluster, is_held: false, ..view.lineage.clone() };
+                lineage.inherit(head.as_ref(), versions.clone());
+                let version = view.version.max(*versions.end()).saturating_add(1);
+                self.stage = Stage::Recording;
+                Action::Record { lineage, version }
+            }
+            Stage::Checked(..) | Stage::Recording => return Ok(None),
+        }))
+    }
+}

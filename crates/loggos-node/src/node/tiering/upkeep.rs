@@ -1,0 +1,183 @@
+//! The leader's work for the store apart from moving records: it combines the right to write, the
+//! idle heads, the garbage and the operator's task, and says what must happen before a round.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_base::Instant;
+use loggos_io::tier::{HeadInfo, ManifestChange, ObjectId, TierOutput, TierResult, TierView};
+use loggos_protocol::tier::{MaintenanceReport, TierMaintenance, TierProgress};
+
+use super::TieringContext;
+use super::custody::{Action, Custody};
+use super::garbage::{GarbageCollector, GracePeriod};
+use super::maintenance::{Maintenance, Stage};
+use crate::node::NodeOptions;
+
+pub(crate) struct Upkeep {
+    pub(super) custody: Custody,
+    pub(crate) garbage: GarbageCollector,
+    pub(crate) maintenance: Maintenance,
+    grace: GracePeriod,
+    /// When the last head that has succeeded was begun.
+    pub(super) head_at: Instant,
+}
+
+impl Upkeep {
+    pub(super) fn new(options: &NodeOptions) -> Upkeep {
+        Upkeep {
+            custody: Custody::new(options),
+            garbage: GarbageCollector::default(),
+            maintenance: Maintenance::default(),
+            grace: GracePeriod::default(),
+            head_at: Instant::default(),
+        }
+    }
+
+    pub(super) fn stop(&mut self) {
+        self.custody.stop();
+        self.garbage.reset();
+        self.maintenance = Maintenance::default();
+    }
+
+    pub(super) fn report(&self, progress: &mut TierProgress) {
+        self.garbage.report(progress);
+        progress.error = progress.error.take().or(self.custody.obstacle().cloned());
+    }
+
+    /// Returns `None` if the leader may write to the store.
+    pub(super) fn next_action(
+        &mut self,
+        now: Instant,
+        view: &Arc<TierView>,
+        at: &TieringContext<'_>,
+    ) -> Option<Action> {
+        self.maintenance.drop_abandoned(now);
+        let action = self.custody.prepare(now, view, at).or_else(|| self.take_over(now, view, at));
+        if action.is_some() {
+            return action;
+        }
+        let action = self.custody.guard(now, view, at);
+        if let Some(obstacle) = self.custody.obstacle() {
+            self.garbage.postpone_deletions(now);
+            if action.is_some() {
+                self.garbage.reset();
+                self.maintenance.end(Err(obstacle.clone()));
+            }
+        }
+        action
+    }
+
+    fn take_over(
+        &mut self,
+        now: Instant,
+        view: &Arc<TierView>,
+        at: &TieringContext<'_>,
+    ) -> Option<Action> {
+        // Older clients ask only one group. The others learn of it from the store's owner.
+        let store = self.custody.store()?;
+        let has_old_head = store.head_cluster.is_some_and(|cluster| cluster != at.cluster());
+        let is_pending = view.lineage.cluster != Some(at.cluster()) && !view.lineage.is_held;
+        if store.not_owned.is_none() && has_old_head && is_pending && at.has_heads {
+            self.maintenance.follow_take_over();
+        }
+        let stage = self.maintenance.stage()?;
+        let Stage::TakingOver(take_over) = stage else { return None };
+        match take_over.advance(now, view, &mut self.custody, at) {
+            Ok(Some(action)) => return Some(action),
+            Ok(None) if take_over.is_dry_run => {
+                self.maintenance.end(Ok(MaintenanceReport::default()))
+            }
+            Ok(None) => {
+                *stage = Stage::Starting(TierMaintenance::Takeover);
+                self.garbage.reset();
+                self.custody.stop();
+                return self.custody.prepare(now, view, at);
+            }
+            Err(refusal) => self.maintenance.end(Err(refusal.to_owned())),
+        }
+        None
+    }
+
+    /// A job that [`Upkeep::next_action`] asked for has succeeded.
+    pub(super) fn on_completed(&mut self, now: Instant, output: TierOutput) {
+        match (output, self.maintenance.stage()) {
+            (TierOutput::Inspected(store), _) => {
+                if let Some(head) = store.head.filter(|head| head.writer != self.custody.writer) {
+                    self.grace.inherit(Duration::from_millis(head.grace_ms));
+                }
+                self.custody.on_inspected(now, store);
+            }
+            (TierOutput::TakenOver(versions), Some(Stage::TakingOver(take_over))) => {
+                take_over.on_checked(versions);
+            }
+            _ => self.custody.forget_store(),
+        }
+    }
+
+    /// Such a job, an upload or a head has failed.
+    pub(super) fn on_failed(&mut self, error: &str) {
+        self.custody.forget_store();
+        self.maintenance.end(Err(error.to_owned()));
+    }
+
+    /// The head or the rebuild that must come before the next round. The leader may write.
+    pub(super) fn due_change(
+        &mut self,
+        now: Instant,
+        at: &TieringContext<'_>,
+    ) -> Option<ManifestChange> {
+        if let Some(stage) = self.maintenance.stage()
+            && let Stage::Starting(task) = *stage
+        {
+            *stage = Stage::Searching(task);
+            self.garbage.search_soon();
+            if task == TierMaintenance::Rebuild {
+                self.garbage.request_rebuild();
+            }
+        }
+        if self.garbage.is_rebuild_due() {
+            let accepts_gaps = matches!(
+                self.maintenance.stage(),
+                Some(Stage::Searching(TierMaintenance::Rebuild | TierMaintenance::Takeover))
+            );
+            return Some(ManifestChange::Rebuild { accepts_gaps });
+        }
+        self.custody.is_head_due(now, at).then_some(ManifestChange::None)
+    }
+
+    pub(super) fn next_head(&mut self, now: Instant, at: &TieringContext<'_>) -> HeadInfo {
+        self.custody.next_head(self.grace.update(now, at), at)
+    }
+
+    /// Starts a deletion or a search if one is due. The leader has written a head recently.
+    pub(super) fn collect_garbage(
+        &mut self,
+        now: Instant,
+        view: &Arc<TierView>,
+        at: &mut TieringContext<'_>,
+    ) {
+        let (grace, writer) = (self.grace.update(now, at), self.custody.writer);
+        self.garbage.delete_expired(self.head_at, grace, writer, at);
+        self.garbage.search_if_due(now, view, writer, at);
+    }
+
+    pub(crate) fn on_garbage_job(&mut self, now: Instant, result: TierResult) {
+        if let Some(outcome) = self.garbage.on_completed(now, result)
+            && let Some(Stage::Searching(_)) = self.maintenance.stage()
+        {
+            self.maintenance.end(outcome);
+        }
+    }
+
+    /// Has these unknown objects deleted after a grace period.
+    pub(crate) fn discard(&mut self, now: Instant, objects: &[ObjectId]) -> Result<(), String> {
+        match self.custody.obstacle() {
+            Some(obstacle) => Err(obstacle.clone()),
+            None if self.garbage.discard(now, objects) => Ok(()),
+            None => {
+                Err("the leader has not found all of these objects unknown: list them again".into())
+            }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! A head, and the two objects to which it refers: the list of the group's logs, and the copies of
+//! the gateways' catalogs. Each of them is a single chunk.
+
+use bytes::Bytes;
+use loggos_base::{ClusterId, FenceToken, LogConfig, LogId, Position};
+use loggos_io::tier::{CopiedLog, HeadInfo, ObjectId, StoredLog, WriterId};
+use loggos_protocol::kv::{Encoded, Reader};
+
+use super::block::{encode_block, parse_block};
+use super::{put_all, take};
+
+const FORMAT: u64 = 1;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Head {
+    pub info: HeadInfo,
+    pub cluster: ClusterId,
+    pub group_count: u16,
+    pub root: Bytes,
+    pub logs: Attachment,
+    pub copies: Option<Attachment>,
+}
+
+/// An object beside the heads. Consecutive heads share it until its content changes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Attachment {
+    /// Its version is the number of the first head that refers to it.
+    pub object: ObjectId,
+    pub digest: u64,
+}
+
+impl Encoded for Attachment {
+    fn put(&self, out: &mut Vec<u8>) {
+        let ObjectId { version, nonce, part } = self.object;
+        put_all([version, nonce, part.into(), self.digest], out);
+    }
+
+    fn take(from: &mut Reader<'_>) -> Option<Attachment> {
+        let object = ObjectId { version: take(from)?, nonce: take(from)?, part: take(from)? };
+        Some(Attachment { object, digest: take(from)? })
+    }
+}
+
+impl Head {
+    pub(crate) fn refers_to(&self, object: ObjectId) -> bool {
+        self.logs.object == object || self.copies.is_some_and(|copies| copies.object == object)
+    }
+}
+
+impl Encoded for Head {
+    fn put(&self, out: &mut Vec<u8>) {
+        let HeadInfo { number, value, writer, grace_ms, interval_ms } = self.info;
+        put_all([FORMAT, number, value, writer.0, grace_ms, interval_ms], out);
+        let ClusterId(cluster) = self.cluster;
+        put_all([(cluster >> 64) as u64, cluster as u64, self.group_count.into()], out);
+        self.root.put(out);
+        self.logs.put(out);
+        self.copies.put(out);
+    }
+
+    fn take(from: &mut Reader<'_>) -> Option<Head> {
+        u64::take(from).filter(|format| *format == FORMAT)?;
+        let (number, value, writer) = (take(from)?, take(from)?, WriterId(take(from)?));
+        let (grace_ms, interval_ms) = (take(from)?, take(from)?);
+        Some(Head {
+            info: HeadInfo { number, value, writer, grace_ms, interval_ms },
+            cluster: ClusterId(take::<u128>(from)? << 64 | take::<u128>(from)?),
+            group_count: take(from)?,
+            root: Encoded::take(from)?,
+            logs: Encoded::take(from)?,
+            copies: Encoded::take(from)?,
+        })
+    }
+}
+
+pub(crate) fn encode_logs(logs: &[StoredLog]) -> Vec<u8> {
+    let mut out = Vec::new();
+    (logs.len() as u64).put(&mut out);
+    for StoredLog { log, config, fence, first, tiered_end, tail } in logs {
+        put_all([log.0.into(), fence.0, first.0, tiered_end.0, tail.0], &mut out);
+        Bytes::from(config.encode()).put(&mut out);
+    }
+    out
+}
+
+pub(crate) fn decode_logs(bytes: &[u8]) -> Option<Vec<StoredLog>> {
+    take_list(&mut Reader::new(bytes), |from| {
+        Some(StoredLog {
+            log: LogId(take(from)?),
+            fence: FenceToken(take(from)?),
+            first: Position(take(from)?),
+            tiered_end: Position(take(from)?),
+            tail: Position(take(from)?),
+            config: LogConfig::decode(&Bytes::take(from)?)?,
+        })
+    })
+}
+
+pub(crate) fn encode_copies(copies: &[CopiedLog]) -> Vec<u8> {
+    let mut out = Vec::new();
+    (copies.len() as u64).put(&mut out);
+    for CopiedLog { log, positions, blocks } in copies {
+        put_all([log.0.into(), positions.start.0, positions.end.0, blocks.len() as u64], &mut out);
+        for block in blocks {
+            let mut encoded = Vec::new();
+            encode_block(block, &mut encoded);
+            Bytes::from(encoded).put(&mut out);
+        }
+    }
+    out
+}
+
+pub(crate) fn decode_copies(bytes: &[u8]) -> Option<Vec<CopiedLog>> {
+    take_list(&mut Reader::new(bytes), |from| {
+        Some(CopiedLog {
+            log: LogId(take(from)?),
+            positions: Position(take(from)?)..Position(take(from)?),
+            blocks: take_list(from, |from| parse_block(&Bytes::take(from)?))?,
+        })
+    })
+}
+
+fn take_list<T>(from: &mut Reader<'_>, item: fn(&mut Reader<'_>) -> Option<T>) -> Option<Vec<T>> {
+    (0..u64::take(from)?).map(|_| item(from)).collect()
+}

@@ -1,0 +1,251 @@
+//! The heads of a group: numbered objects that show which history of the cluster uses the store,
+//! and that describe the tier for a restore.
+//!
+//! Each head carries a random value that the group's log has chosen. Heads are only created, never
+//! replaced, so of two clusters with a common past only one can write the next number. The other
+//! finds a value that it does not know, and leaves the mark of a fork.
+//!
+//! Guarantee: [`Heads::advance`] succeeds only if its head is intact and the highest in the store.
+
+use bytes::Bytes;
+use futures_util::future::{join, join_all, try_join, try_join3};
+use loggos_base::ClusterId;
+use loggos_io::tier::{HeadInfo, Lineage, NewHead, ObjectId, StoreState, TierError, TierErrorKind};
+use loggos_protocol::kv::Encoded;
+
+use crate::format::head::{Attachment, Head, encode_copies, encode_logs};
+use crate::format::object::{open_single, seal_single};
+use crate::objects::{Objects, READ_ATTEMPTS};
+use crate::owner;
+use crate::store::PutMode;
+use crate::writer::{Writer, digest};
+
+/// The extensions of the objects in the folder, by their part.
+const KINDS: [&str; 3] = ["head", "logs", "copies"];
+const LOGS_PART: u32 = 1;
+const COPIES_PART: u32 = 2;
+const FORK_MARK: &str = "fork";
+const FORK_TEXT: &[u8] = b"Two copies of one cluster use this tier. See `loggos tier status`.\n";
+/// Readers that have just listed the folder still find this many of the latest heads.
+const KEPT_HEADS: u64 = 4;
+/// Old heads are deleted in batches, so that most uploads do not wait for that.
+const DELETIONS_MIN: usize = 8;
+const DELETIONS_MAX: usize = 32;
+
+fn head_id(number: u64) -> ObjectId {
+    ObjectId { version: number, nonce: 0, part: 0 }
+}
+
+fn file_name(object: ObjectId) -> String {
+    object.name_with(KINDS.get(object.part as usize).unwrap_or(&""))
+}
+
+fn folder(objects: &Objects) -> String {
+    format!("heads-{:04}", objects.group.0)
+}
+
+fn name(objects: &Objects, object: ObjectId) -> String {
+    format!("{}/{}", folder(objects), file_name(object))
+}
+
+fn mark_name(objects: &Objects) -> String {
+    format!("{}/{FORK_MARK}", folder(objects))
+}
+
+/// The objects in the folder by number, and whether the mark of a fork is listed too.
+async fn list(objects: &Objects) -> Result<(Vec<ObjectId>, bool), TierError> {
+    let names = objects.list_folder(&folder(objects)).await?;
+    let parse = |name: &String| ObjectId::parse(name).filter(|object| file_name(*object) == *name);
+    let mut listed = Vec::from_iter(names.iter().filter_map(parse));
+    listed.sort_unstable();
+    Ok((listed, names.iter().any(|name| name == FORK_MARK)))
+}
+
+fn head_numbers(listed: &[ObjectId]) -> impl DoubleEndedIterator<Item = u64> {
+    listed.iter().filter(|object| **object == head_id(object.version)).map(|head| head.version)
+}
+
+/// Returns `None` if the stored head is damaged. A single bad read does not show that.
+async fn read_head(objects: &Objects, number: u64) -> Result<Option<Head>, TierError> {
+    let (name, mut reads) = (name(objects, head_id(number)), Vec::new());
+    let unusable = |why| objects.error(TierErrorKind::Unavailable, &name, why);
+    for _ in 0..READ_ATTEMPTS {
+        let bytes = objects.get_if_present(&name).await?;
+        let bytes = bytes.ok_or_else(|| unusable("is listed, but cannot be found"))?;
+        if let Ok(content) = open_single(head_id(number), &bytes) {
+            let head = Head::decode(&content);
+            return head.map(Some).ok_or_else(|| unusable("was written by a newer version"));
+        }
+        reads.push(bytes);
+    }
+    reads.dedup();
+    if reads.len() == 1 { Ok(None) } else { Err(unusable("differs from one read to the next")) }
+}
+
+pub(crate) async fn read_attachment<T>(
+    objects: &Objects,
+    Attachment { object, .. }: Attachment,
+    decode: fn(&[u8]) -> Option<T>,
+) -> Result<T, TierError> {
+    let name = name(objects, object);
+    open_single(object, &objects.get(&name, None).await?)
+        .and_then(|content| decode(&content).ok_or("its content is invalid"))
+        .map_err(|flaw| objects.error(TierErrorKind::Damaged, &name, format!("is damaged: {flaw}")))
+}
+
+pub(crate) async fn is_fork_marked(objects: &Objects) -> Result<bool, TierError> {
+    Ok(objects.get_if_present(&mark_name(objects)).await?.is_some())
+}
+
+pub(crate) async fn mark_fork(objects: &Objects) -> Result<(), TierError> {
+    owner::check_present(objects).await?;
+    objects.put(&mark_name(objects), FORK_TEXT.into(), PutMode::Replace).await
+}
+
+pub(crate) async fn clear_fork_mark(objects: &Objects) -> Result<(), TierError> {
+    if is_fork_marked(objects).await? { objects.delete(&mark_name(objects)).await } else { Ok(()) }
+}
+
+/// Reads who uses the store. Heads below the number `from` are ignored.
+pub(crate) async fn inspect(
+    objects: &Objects,
+    cluster: ClusterId,
+    from: u64,
+) -> Result<StoreState, TierError> {
+    match join(owner::check(objects, cluster), Heads::read(objects, from)).await {
+        (Err(error), _) if error.kind != TierErrorKind::NotOwned => Err(error),
+        (Err(error), Err(_)) => Err(error),
+        (owned, heads) => Ok(StoreState { not_owned: owned.err(), ..heads?.state() }),
+    }
+}
+
+/// The folder of a group's heads at one moment.
+pub(crate) struct Heads<'a> {
+    objects: &'a Objects,
+    listed: Vec<ObjectId>,
+    next_number: u64,
+    /// The highest head that is intact.
+    pub top: Option<Head>,
+    pub is_fork_marked: bool,
+}
+
+impl<'a> Heads<'a> {
+    /// Ignores the heads below the number `from`. The log has forgotten their values, so after an
+    /// incomplete listing they would look like a fork.
+    pub(crate) async fn read(objects: &'a Objects, from: u64) -> Result<Heads<'a>, TierError> {
+        let (listed, lists_mark) = list(objects).await?;
+        let mut top = None;
+        for number in head_numbers(&listed).rev().take_while(|number| *number >= from) {
+            top = read_head(objects, number).await?;
+            if top.is_some() {
+                break;
+            }
+        }
+        let next_number = head_numbers(&listed).fold(from, u64::max).saturating_add(1);
+        let is_fork_marked = lists_mark && is_fork_marked(objects).await?;
+        Ok(Heads { objects, listed, next_number, top, is_fork_marked })
+    }
+
+    /// Fails unless the store belongs to this cluster, and to this history of it.
+    pub(crate) async fn read_own(
+        objects: &'a Objects,
+        cluster: ClusterId,
+        lineage: &Lineage,
+    ) -> Result<Heads<'a>, TierError> {
+        let read = Heads::read(objects, lineage.head_number);
+        let (owned, heads) = join(owner::check(objects, cluster), read).await;
+        let heads = owned.and(heads)?;
+        match &heads.top {
+            Some(top) if !lineage.has_chosen(&top.info) => Err(heads.overtaken()),
+            _ => Ok(heads),
+        }
+    }
+
+    pub(crate) fn state(&self) -> StoreState {
+        let (head, head_cluster) = self.top.as_ref().map(|top| (top.info, top.cluster)).unzip();
+        StoreState {
+            head,
+            head_cluster,
+            is_fork_marked: self.is_fork_marked,
+            ..StoreState::default()
+        }
+    }
+
+    pub(crate) fn overtaken(&self) -> TierError {
+        let what = "has been changed by another leader or another cluster";
+        self.objects.error(TierErrorKind::NotOwned, &folder(self.objects), what)
+    }
+
+    /// Stores the attachments of the next head, and returns that head without its root.
+    pub(crate) async fn prepare(
+        &self,
+        writer: &Writer<'_>,
+        cluster: ClusterId,
+        nonce: u64,
+        NewHead { info, group_count, logs, copies }: NewHead,
+    ) -> Result<Head, TierError> {
+        let attach = async |part: u32, content: Vec<u8>, previous: Option<Attachment>| {
+            let digest = digest(&content);
+            let is_same =
+                |old: &Attachment| old.digest == digest && self.listed.contains(&old.object);
+            if let Some(previous) = previous.filter(is_same) {
+                return Ok::<_, TierError>(previous);
+            }
+            let object = ObjectId { version: self.next_number, nonce, part };
+            let (name, bytes) = (name(self.objects, object), seal_single(object, &content));
+            writer.store(&name, bytes).await?;
+            Ok(Attachment { object, digest })
+        };
+        let top = self.top.as_ref();
+        let logs = attach(LOGS_PART, encode_logs(&logs), top.map(|top| top.logs));
+        let copies = async {
+            let previous = top.and_then(|top| top.copies);
+            match copies {
+                None => Ok(previous),
+                Some(copies) if copies.is_empty() => Ok(None),
+                Some(copies) => {
+                    attach(COPIES_PART, encode_copies(&copies), previous).await.map(Some)
+                }
+            }
+        };
+        let (logs, copies) = try_join(logs, copies).await?;
+        let info = HeadInfo { number: self.next_number, ..info };
+        Ok(Head { info, cluster, group_count, root: Bytes::new(), logs, copies })
+    }
+
+    /// Creates the head that [`Heads::prepare`] has returned, and checks the store's owner again.
+    pub(crate) async fn advance(
+        &self,
+        writer: &Writer<'_>,
+        head: &Head,
+        lineage: &Lineage,
+    ) -> Result<StoreState, TierError> {
+        let (objects, object, mut content) = (self.objects, head_id(head.info.number), Vec::new());
+        head.put(&mut content);
+        let (name, bytes) = (name(objects, object), seal_single(object, &content));
+        writer.put(&name, &bytes, PutMode::Create).await?;
+        let owned = owner::check(objects, head.cluster);
+        let (stored, (listed, _), ()) = try_join3(writer.get(&name), list(objects), owned).await?;
+        // After a long pause, the number may have been used and deleted again.
+        if stored != bytes || head_numbers(&listed).any(|number| number > head.info.number) {
+            return Err(self.overtaken());
+        }
+        self.delete_old(head, lineage).await;
+        Ok(StoreState { head: Some(head.info), head_cluster: Some(head.cluster), ..self.state() })
+    }
+
+    /// Failures are ignored, because the next head tries again.
+    async fn delete_old(&self, newest: &Head, lineage: &Lineage) {
+        let Some(previous) = &self.top else { return };
+        let numbers = lineage.inherited_head + 1..=newest.info.number.saturating_sub(KEPT_HEADS);
+        let old = self.listed.iter().copied().filter(|object| {
+            numbers.contains(&object.version)
+                && !newest.refers_to(*object)
+                && !previous.refers_to(*object)
+        });
+        let names = Vec::from_iter(old.take(DELETIONS_MAX).map(|old| name(self.objects, old)));
+        if names.len() >= DELETIONS_MIN {
+            join_all(names.iter().map(|name| self.objects.delete(name))).await;
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Writes single objects and reads them back. Each request is retried with a growing pause, so a
+//! store that throttles or drops some requests does not fail a whole upload.
+
+use std::io::{self, ErrorKind};
+
+use bytes::Bytes;
+use loggos_io::tier::{TierError, TierErrorKind};
+
+use crate::limits::TierLimits;
+use crate::objects::Objects;
+use crate::store::{Environment, PutMode};
+
+/// The pause doubles after each of the first retries.
+const PAUSE_DOUBLINGS_MAX: u32 = 4;
+
+pub(crate) struct Writer<'a> {
+    pub objects: &'a Objects,
+    pub environment: &'a dyn Environment,
+    pub limits: &'a TierLimits,
+}
+
+impl Writer<'_> {
+    /// Writes an object under a name that nobody else uses, and compares the stored bytes.
+    pub(crate) async fn store(&self, name: &str, bytes: Bytes) -> Result<(), TierError> {
+        self.put(name, &bytes, PutMode::Unique).await?;
+        let written = digest(&bytes);
+        drop(bytes);
+        if digest(&self.get(name).await?) != written {
+            let what = "is damaged: the data read back differs from the data written";
+            return Err(self.objects.error(TierErrorKind::Damaged, name, what));
+        }
+        Ok(())
+    }
+
+    /// Also succeeds if the object exists, since a failed attempt may have created it. The caller
+    /// must therefore read it back.
+    pub(crate) async fn put(
+        &self,
+        name: &str,
+        bytes: &Bytes,
+        mode: PutMode,
+    ) -> Result<(), TierError> {
+        match self.retry(name, || self.objects.request_put(name, bytes.clone(), mode)).await {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+                Err(self.objects.failed(name, "written", &error))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) async fn get(&self, name: &str) -> Result<Bytes, TierError> {
+        let read = self.retry(name, || self.objects.request_get(name, None)).await;
+        read.map_err(|error| self.objects.read_failed(name, &error))
+    }
+
+    pub(crate) async fn retry<T, F: Future<Output = io::Result<T>>>(
+        &self,
+        name: &str,
+        request: impl Fn() -> F,
+    ) -> io::Result<T> {
+        for retry in 0..self.limits.retries_max {
+            match request().await {
+                Err(error) if is_transient(&error) => {}
+                result => return result,
+            }
+            // The objects of an upload were refused together, and must not return together.
+            let percent = 50 + (digest(name.as_bytes()).rotate_left(retry * 7) % 100) as u32;
+            let pause = self.limits.retry_pause * (1 << retry.min(PAUSE_DOUBLINGS_MAX));
+            self.environment.sleep(pause * percent / 100).await;
+        }
+        request().await
+    }
+}
+
+fn is_transient(error: &io::Error) -> bool {
+    use ErrorKind::{AlreadyExists, NotFound, PermissionDenied, ReadOnlyFilesystem};
+    use ErrorKind::{QuotaExceeded, StorageFull};
+    !matches!(
+        error.kind(),
+        AlreadyExists
+            | NotFound
+            | PermissionDenied
+            | QuotaExceeded
+            | ReadOnlyFilesystem
+            | StorageFull
+    )
+}
+
+/// Not a CRC: over chunks that end in their own CRC, it would not depend on their content.
+pub(crate) fn digest(bytes: &[u8]) -> u64 {
+    twox_hash::XxHash3_64::oneshot(bytes)
+}

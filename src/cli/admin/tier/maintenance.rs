@@ -1,0 +1,72 @@
+//! `loggos tier take-over`, `loggos tier rebuild` and `loggos tier clean`.
+
+use std::time::Duration;
+
+use loggos_base::GroupId;
+use loggos_client::blocking::Client;
+use loggos_tier::{object_name, parse_object_name};
+
+use super::status::{describe_unknown, time};
+use super::{current_settings, no_tier};
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+
+pub(super) fn take_over(client: &Client) -> Result<(), CliError> {
+    let mut is_first = true;
+    let on_watching = |remaining: Duration| {
+        if std::mem::take(&mut is_first) {
+            let seconds = remaining.as_secs() + 1;
+            note!(
+                "Watching the tier for {seconds} s, to be sure that no other cluster writes to it."
+            );
+        }
+    };
+    let taken = client.block_on(async |client| client.tier().take_over_with(on_watching).await);
+    let report = taken.map_err(|error| CliError::operation(&error))?;
+    note!("The tier belongs to this cluster now. Check it with `loggos tier verify`.");
+    if let Some(unknown) = describe_unknown(report.unknown_objects) {
+        warning!("{unknown}; they may hold the last copy of records that this cluster lacks");
+    }
+    if let Some(loss) = report.loss {
+        warning!("{loss}");
+    }
+    Ok(())
+}
+
+pub(super) fn rebuild(client: &Client) -> Result<(), CliError> {
+    let rebuilt = client.block_on(async |client| client.tier().rebuild().await);
+    if let Some(loss) = rebuilt.map_err(|error| CliError::operation(&error))?.loss {
+        return Err(CliError::failed(loss));
+    }
+    note!("The index is rebuilt, and lists every tiered record.");
+    Ok(())
+}
+
+pub(super) fn clean(client: &Client, deletes: bool) -> Result<(), CliError> {
+    let settings = current_settings(client)?.ok_or_else(no_tier)?;
+    let (mut output, mut found) = (Output::stdout(), Vec::new());
+    for group in (0..client.group_count().map_err(CliError::failed)?).map(GroupId) {
+        let names = client.block_on(async |of| of.of_group(group).tier().unknown_objects().await);
+        let names = names.map_err(CliError::failed)?;
+        for object in names.iter().filter_map(|name| parse_object_name(name)) {
+            output
+                .write(format!("{}/{}\n", settings.url, object_name(group, object)).as_bytes())?;
+        }
+        found.extend((!names.is_empty()).then_some((group, names)));
+    }
+    output.flush()?;
+    if found.is_empty() {
+        note!("The tier has no unknown objects.");
+    } else if !deletes {
+        note!("These objects may hold the last copy of records. `--delete` removes them.");
+    } else {
+        for (group, names) in found {
+            client
+                .block_on(async |of| of.of_group(group).tier().delete_unknown_objects(&names).await)
+                .map_err(|error| CliError::operation(&error))?;
+        }
+        let grace = time(settings.grace_ms);
+        note!("These objects will be deleted after {grace}, unless a leader changes before then.");
+    }
+    Ok(())
+}

@@ -1,0 +1,94 @@
+//! The store loses indexes and objects, or a survivor refers to indexes that are long gone.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use loggos_client::LogId;
+
+use super::{Tiered, objects, problem, set_tier, wait_for_problem, wait_until_tiered};
+use crate::harness::{Cluster, loggos, run, scratch_dir, wait_for};
+
+fn objects_of_kind(tiered: &Tiered, extension: &str) -> Vec<PathBuf> {
+    let mut found = objects(tiered.store.path());
+    found.retain(|path| path.extension().is_some_and(|of| of == extension));
+    found.sort();
+    found
+}
+
+#[test]
+fn lost_indexes_are_rebuilt_without_an_operator() {
+    let mut tiered = Tiered::new(Cluster::start(1));
+    tiered.add(2);
+    objects_of_kind(&tiered, "index").iter().for_each(|index| fs::remove_file(index).unwrap());
+    tiered.add(1);
+    wait_for("every record is readable", || tiered.cluster.command("tier verify").ok());
+    tiered.check_after_restart();
+}
+
+#[test]
+fn a_lost_object_is_reported_until_it_is_put_back() {
+    let mut tiered = Tiered::new(Cluster::start(1));
+    tiered.add(2);
+    let object = objects_of_kind(&tiered, "records").remove(1);
+    let hidden = object.with_extension("hidden");
+    fs::rename(&object, &hidden).unwrap();
+    wait_for_problem(&tiered.cluster, &format!("{} is missing", object.display()));
+    assert!(tiered.cluster.command("tier rebuild").unwrap_err().contains("lacked objects"));
+    tiered.add(1);
+
+    fs::rename(&hidden, &object).unwrap();
+    tiered.cluster.command("tier rebuild").unwrap();
+    assert_eq!(problem(&tiered.cluster), None);
+    tiered.check_after_restart();
+}
+
+#[test]
+fn a_lagging_survivor_reads_its_records_and_keeps_the_newer_objects() {
+    let mut tiered = Tiered::new(Cluster::start(3));
+    tiered.add(2);
+    tiered.cluster.wait_until_equal();
+    tiered.cluster.kill_node(0);
+    let (known, index) = (tiered.records, objects_of_kind(&tiered, "index").remove(0));
+    tiered.add(6);
+    wait_for("the survivor's index is deleted", || (!index.exists()).then_some(()));
+    (1..3).for_each(|node| tiered.cluster.kill_node(node));
+    tiered.cluster.nodes.truncate(1);
+    let newest = objects_of_kind(&tiered, "records").pop().unwrap();
+
+    let data = tiered.cluster.nodes[0].data.to_str().unwrap();
+    assert!(run(&["recover", "--data", data, "--abandon-members", "2,3"]).status.success());
+    tiered.cluster.start_node(0);
+    tiered.cluster.command("tier take-over").unwrap();
+    tiered.records = known;
+    tiered.check_after_restart();
+    // It reuses positions, so a rebuild must not mix its records with those that were set aside.
+    tiered.add(2);
+    let expected = tiered.cluster.command("read --json").unwrap();
+    tiered.cluster.command("tier rebuild").unwrap();
+    tiered.check_after_restart();
+    assert_eq!(tiered.cluster.command("read --json").unwrap(), expected);
+    assert!(tiered.cluster.command("tier clean").unwrap().contains(newest.to_str().unwrap()));
+}
+
+#[test]
+fn a_leader_that_loses_its_mount_reports_it_and_gives_way() {
+    let (mut cluster, share) = (Cluster::formatted_with(3, &["--groups", "2"]), scratch_dir());
+    let hosts = [0, 1, 2].map(|index| {
+        let (host, mut program) = (scratch_dir(), loggos());
+        symlink(share.path(), host.path().join("mount")).unwrap();
+        program.current_dir(host.path());
+        cluster.spawn(index, program, &[]);
+        host
+    });
+    set_tier(&cluster, Path::new("/proc/self/cwd/mount"), "--local-retention-age 1s").unwrap();
+    let wait_for_preferred = || wait_for("node 1 leads", || cluster.leader().filter(|at| *at == 0));
+    wait_for_preferred();
+    fs::remove_file(hosts[0].path().join("mount")).unwrap();
+    cluster.client().append(&["record"]).unwrap();
+    wait_until_tiered(&cluster, LogId(0), 1);
+    assert!(cluster.command("tier status").unwrap().contains("group 0, node 1: "));
+
+    symlink(share.path(), hosts[0].path().join("mount")).unwrap();
+    wait_for_preferred();
+}
