@@ -26,6 +26,14 @@ groups:
           summary: "Node {{ $labels.node }} has no space for its log"
           description: Trim logs or set a retention, or make the disk larger. It heals by itself then.
 
+      - alert: LoggosDataInDanger
+        expr: loggos_danger{kind=~"catalog|cut_off|disk_stalled|memory_full|records_lost|tier"} > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Data is lost, unreadable or endangered: {{ $labels.kind }}"
+          description: "`loggos status` describes each danger."
+
       - alert: LoggosDiskFilling
         expr: loggos_disk_free_bytes / loggos_disk_bytes < 0.1
         for: 10m

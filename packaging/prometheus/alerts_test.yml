@@ -19,6 +19,7 @@ tests:
       - { series: 'loggos_clock_jump_seconds{node="1",group="0"}', values: 86400x400 }
       - { series: 'loggos_limit_used{node="1",group="0",limit="logs"}', values: 80x400 }
       - { series: 'loggos_limit_max{node="1",group="0",limit="logs"}', values: 100x400 }
+      - { series: 'loggos_danger{kind="catalog"}', values: 1x400 }
       # These are sound.
       - { series: 'loggos_time_ahead_seconds{node="1",group="0"}', values: 0x400 }
       - { series: 'loggos_limit_used{node="1",group="0",limit="sessions"}', values: 79x400 }
@@ -30,7 +31,7 @@ tests:
     promql_expr_test:
       - expr: count(count by (alertname) (ALERTS{alertstate="firing"}) == 1)
         eval_time: 390m
-        exp_samples: [{ value: 12 }]
+        exp_samples: [{ value: 13 }]
 
   - interval: 1m
     input_series:

@@ -6,6 +6,7 @@ mod deprecated_client;
 mod etcd;
 mod examples;
 mod http;
+mod internal_logs;
 pub(crate) mod kafka;
 mod keys;
 mod large_appends;

@@ -70,6 +70,8 @@ mod founding;
 #[cfg(feature = "tokio")]
 mod handshake;
 #[cfg(feature = "tokio")]
+pub mod health;
+#[cfg(feature = "tokio")]
 mod inbox;
 #[cfg(feature = "tokio")]
 pub mod kv;

@@ -4,7 +4,7 @@
 //! [`crate::ClusterStatus`] includes this for each group. It is computed from the members' replies.
 //! A member that does not reply counts as failed, even if its peers can still reach it.
 
-use loggos_protocol::{MemberRole, NodeStatus, RoleStatus};
+use loggos_protocol::{LimitStatus, MemberRole, NodeStatus, RoleStatus};
 use serde::Serialize;
 
 /// The overall health of a group.
@@ -14,9 +14,9 @@ pub enum QuorumState {
     /// No member that answers is part of a founded cluster.
     #[default]
     Blank,
-    /// Every member has a vote.
+    /// Every member has a vote, and can store appends.
     Healthy,
-    /// A majority can vote, but some members cannot vote or do not reply.
+    /// A majority can vote, but some members cannot vote, cannot store appends or do not reply.
     Degraded,
     /// A majority replies, but too few members can vote, because the others lost their votes to log
     /// damage. Only a leader can restore votes, and if there is none, none can be elected.
@@ -49,7 +49,7 @@ pub struct QuorumStatus {
     pub voting: usize,
     /// How many votes a leader needs: the larger of the two quorums.
     pub majority: usize,
-    /// How many more members can fail, in the worst case, with a leader election still possible.
+    /// How many more members can fail, in the worst case, before elections or appends stop.
     pub failures_survivable: usize,
     /// The members that do not answer: start them.
     pub to_start: Vec<u16>,
@@ -67,6 +67,26 @@ fn is_refused(node: u16, answers: &[&NodeStatus]) -> bool {
     others.iter().filter(refuses).count() * 2 > others.len()
 }
 
+/// A member that its leader has not heard for this long is not merely reconnecting.
+const CUT_OFF_MS: u64 = 2000;
+
+/// Whether the member answers this client, but does not take part with the group's leader.
+pub(crate) fn is_cut_off(status: &NodeStatus, answers: &[&NodeStatus]) -> bool {
+    let leaders =
+        answers.iter().filter(|of| of.group == status.group && of.role == RoleStatus::Leader);
+    let Some(leader) = leaders.max_by_key(|of| of.ballot.round) else { return false };
+    leader.members.iter().filter(|member| member.id == status.node).any(|member| {
+        let silence_ms = member.last_contact_ms.unwrap_or(leader.resources.uptime_ms);
+        silence_ms.min(status.resources.uptime_ms) >= CUT_OFF_MS
+            && (!member.connected || status.leader != Some(leader.node))
+    })
+}
+
+/// The limit of this name, if the member has reached it.
+pub(crate) fn reached_limit<'a>(status: &'a NodeStatus, name: &str) -> Option<&'a LimitStatus> {
+    status.limits.iter().find(|limit| limit.name == name && limit.used >= limit.max)
+}
+
 impl QuorumStatus {
     /// `members`: every member, with what it answered.
     pub(crate) fn of(members: &[(u16, Option<&NodeStatus>)]) -> QuorumStatus {
@@ -82,7 +102,10 @@ impl QuorumStatus {
         let silent = members.iter().filter(|(_, status)| status.is_none());
         let larger = newest.map_or(0, |of| of.accept_quorum.max(of.prepare_quorum));
         let majority = larger.max(members.len() / 2 + 1);
+        let accept_quorum = newest.map(|of| of.accept_quorum).filter(|size| *size > 0);
         let (mut voting, mut to_repair) = (0, Vec::new());
+        // A member with a full disk still helps to elect a leader.
+        let (mut electing, mut storing) = (0_usize, 0_usize);
         for status in &answers {
             if status.role == RoleStatus::Blank || is_refused(status.node, &answers) {
                 continue;
@@ -91,12 +114,16 @@ impl QuorumStatus {
                 to_repair.push(status.node);
             } else {
                 voting += 1;
+                let takes_part = reached_limit(status, LimitStatus::DISK_WAIT_MS).is_none()
+                    && !is_cut_off(status, &answers);
+                electing += usize::from(takes_part);
+                storing += usize::from(takes_part && !status.disk_full);
             }
         }
         let is_blank = |status: &&NodeStatus| status.role == RoleStatus::Blank;
         let state = if !answers.is_empty() && answers.iter().all(is_blank) {
             QuorumState::Blank
-        } else if voting == members.len() {
+        } else if storing == members.len() {
             QuorumState::Healthy
         } else if voting >= majority {
             QuorumState::Degraded
@@ -110,7 +137,9 @@ impl QuorumStatus {
             members: members.len(),
             voting,
             majority,
-            failures_survivable: voting.saturating_sub(majority),
+            failures_survivable: electing
+                .saturating_sub(majority)
+                .min(storing.saturating_sub(accept_quorum.unwrap_or(majority))),
             to_start: silent.map(|(node, _)| *node).collect(),
             to_repair,
         }

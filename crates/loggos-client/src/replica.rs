@@ -8,15 +8,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use loggos_protocol::internal_logs::SNAPSHOT_HEADER;
 
 use crate::{
     AppendError, AppendOptions, Client, ClientError, NewRecord, Position, ReadLevel, ReadOptions,
     Record,
 };
 
-/// Marks a part of a snapshot: `COVERED EFFECTS PARTS`, and from the second part on the position of
-/// the first.
-const SNAPSHOT_HEADER: &str = "loggos-snapshot";
 /// A snapshot is cut into records of this size.
 const PART_BYTES: usize = 512 * 1024;
 

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use loggos_client::health::ClusterHealth;
 use loggos_client::tier::TierStatus;
 use loggos_client::{Client, ClientOptions, ClusterStatus, Compression, LogId};
 use loggos_kafka::groups::report::{self, GroupReport};
@@ -51,6 +52,7 @@ pub(crate) struct App {
     log_numbers: Mutex<HashMap<String, LogId>>,
     status: tokio::sync::Mutex<KnownStatus>,
     kafka_groups: tokio::sync::Mutex<Option<(Instant, Arc<[GroupReport]>)>>,
+    health: tokio::sync::Mutex<Option<(Arc<ClusterStatus>, Arc<ClusterHealth>)>>,
     tier_reports: tokio::sync::Mutex<Option<(Instant, Arc<[TierStatus]>)>>,
     cluster_id: OnceCell<u64>,
     request_permits: Arc<Semaphore>,
@@ -82,6 +84,7 @@ impl App {
             log_numbers: Mutex::default(),
             status: tokio::sync::Mutex::default(),
             kafka_groups: tokio::sync::Mutex::default(),
+            health: tokio::sync::Mutex::default(),
             tier_reports: tokio::sync::Mutex::default(),
             cluster_id: OnceCell::new(),
             request_permits: Arc::new(Semaphore::new(factor * REQUESTS_MAX)),
@@ -119,6 +122,17 @@ impl App {
         let is_founded = status.first.newest().is_none_or(|node| node.cluster_id.is_some());
         *known = is_founded.then(|| (Instant::now(), status.clone()));
         Ok(status)
+    }
+
+    /// The status with its dangers, which are looked for once for each new status.
+    pub(crate) async fn cluster_health(&self) -> Result<Arc<ClusterHealth>, ApiError> {
+        let status = self.cluster_status().await?;
+        let mut known = self.health.lock().await;
+        if let Some((_, health)) = known.as_ref().filter(|(of, _)| Arc::ptr_eq(of, &status)) {
+            return Ok(health.clone());
+        }
+        let health = self.observer().await?.health(ClusterStatus::clone(&status)).await;
+        Ok(known.insert((status, Arc::new(health))).1.clone())
     }
 
     /// What the replicas reported about the tier a moment ago. Concurrent callers share one round.

@@ -8,6 +8,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
+use loggos_client::health::ClusterHealth;
 use loggos_client::{
     ChangeOptions, Client, ClusterStatus, Epoch, GroupId, LogId, MemberChange, MemberRole, NodeId,
     ReadLevel,
@@ -40,8 +41,8 @@ const EVENT_INTERVAL: Duration = Duration::from_secs(1);
     get, path = "/api/v1/cluster/status", tag = "cluster",
     responses((status = 200, description = "OK", body = Object)),
 ))]
-pub(crate) async fn status(State(app): State<Arc<App>>) -> Result<Json<ClusterStatus>, ApiError> {
-    Ok(Json(Arc::unwrap_or_clone(app.cluster_status().await?)))
+pub(crate) async fn status(State(app): State<Arc<App>>) -> Result<Json<ClusterHealth>, ApiError> {
+    Ok(Json(Arc::unwrap_or_clone(app.cluster_health().await?)))
 }
 
 /// Streams the status every second as Server-Sent Events.
@@ -58,7 +59,7 @@ pub(crate) async fn events(caller: Caller) -> Result<Response, ApiError> {
     tokio::spawn(async move {
         while let Ok(room) = pieces.reserve().await {
             let status = match caller.check_again().await {
-                Ok(()) => caller.app.cluster_status().await,
+                Ok(()) => caller.app.cluster_health().await,
                 Err(error) => Err(error),
             };
             let data = status.map_or_else(|error| error.to_json(), |status| json!(*status));

@@ -8,6 +8,7 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use loggos_client::{
     Client, FenceToken, LogConfig, LogId, LogStatus, Position, ReadLevel, Retention,
 };
+use loggos_protocol::internal_logs::require_ordinary;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::body::{JsonReply, SortedJson};
@@ -358,6 +359,7 @@ pub(crate) async fn trim(
     if before.is_some() == all {
         return Err(ApiError::bad_request("give either `before` or `\"all\": true`"));
     }
+    require_ordinary(&name, "trimmed").map_err(ApiError::bad_request)?;
     let before = before.map(Position);
     let trim = |log: Client| async move {
         match before {
@@ -418,6 +420,7 @@ pub(crate) async fn raise_fence(
 ) -> JsonReply<Fenced> {
     let FenceBody { token } = read_json(&headers, body).await?;
     let token = token.ok_or_else(|| ApiError::bad_request("token must be at least 1"))?;
+    require_ordinary(&name, "fenced").map_err(ApiError::bad_request)?;
     let tail = caller.with_log(&name, |log| async move { log.fence(token).await }).await?;
     Ok(SortedJson(Fenced { tail: tail.0, fence: token.0 }))
 }

@@ -3,6 +3,7 @@
 //! An embedded gateway reports only its own node, so that a scrape of every node counts nothing
 //! twice; a standalone gateway reports all members.
 
+mod dangers;
 mod kafka_groups;
 mod nodes;
 mod samples;
@@ -23,6 +24,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::app::App;
 use crate::caller::Caller;
 use crate::error::{ApiCode, ApiError};
+use dangers::Dangers;
 use nodes::Nodes;
 use tier::TierReports;
 
@@ -51,6 +53,8 @@ pub(crate) async fn scrape(caller: Caller) -> Result<Response, ApiError> {
         let visible = groups.iter().filter_map(|group| group.visible_to(caller.token()));
         kafka_groups::register(&mut registry, visible.collect());
     }
+    let answered = Vec::from_iter(nodes.iter().filter_map(|(_, status)| status.as_ref()));
+    registry.register_collector(Box::new(Dangers::find(app, &answered, &tier).await));
     registry.register_collector(Box::new(Nodes(nodes)));
     registry.register_collector(Box::new(TierReports(tier)));
     if let Some(expiry) = app.options.https.as_ref().and_then(|https| https.certificates.expiry()) {

@@ -17,6 +17,7 @@ use loggos_client::{
     AppendOptions, Client, ClientError, FenceToken, Headers, NewRecord, Position, ReadOptions,
     Record, RecordBatch,
 };
+use loggos_protocol::internal_logs::require_ordinary;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -259,6 +260,7 @@ pub(crate) async fn append(
     } else {
         vec![NewRecord::new(body)]
     };
+    require_ordinary(&name, "appended to").map_err(ApiError::bad_request)?;
     let options = AppendOptions { if_tail: query.if_tail.map(Position), fence: query.fence };
     let records = &records;
     let append = |log: Client| async move { log.append_if(options, records).await };

@@ -6,7 +6,7 @@
 //! - A replica declines a value that does not fit, instead of queueing it for the disk.
 //! - A leader sends a full peer only the values that cannot be chosen without it (`replication`).
 //! - A value that no accept quorum can store blocks every later slot. Its leader steps down, and
-//!   the next one replaces it with a no-op, if phase 1 proves that it was never chosen (`recovery`).
+//!   the next one replaces it with a no-op, if phase 1 proves it was never chosen (`recovery`).
 
 use super::Value;
 

@@ -44,6 +44,8 @@ mod frame;
 mod guard;
 mod handshake;
 mod ids;
+#[doc(hidden)]
+pub mod internal_logs;
 mod kind;
 pub mod kv;
 mod limits;

@@ -219,6 +219,9 @@ pub struct LimitStatus {
 }
 
 impl LimitStatus {
+    /// How long the disk has completed no operation. Listed only while that limit is exceeded.
+    pub const DISK_WAIT_MS: &str = "disk_wait_ms";
+
     /// Whether at least 80% is in use.
     pub fn is_near(&self) -> bool {
         u128::from(self.used) * 5 >= u128::from(self.max) * 4

@@ -152,7 +152,10 @@ impl SimDisk {
 
     /// Room that files take, in bytes.
     pub fn used_bytes(&self) -> u64 {
-        self.files.values().map(|file| file.reserved).sum()
+        self.files
+            .values()
+            .map(|file| file.reserved.saturating_sub(file.hole.end - file.hole.start))
+            .sum()
     }
 
     /// Changes how long a read takes, at least and at most.

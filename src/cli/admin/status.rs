@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
+use loggos_client::health::Danger;
 use loggos_client::{
     ClusterStatus, GroupStatus, MemberReport, NodeStatus, QuorumState, QuorumStatus,
 };
@@ -22,13 +23,16 @@ use crate::cli::output::Output;
 pub(crate) fn run(args: &StatusArgs) -> Result<(), CliError> {
     let client = connect_to_blank(&args.target)?;
     let status = client.cluster_status().map_err(CliError::usage)?;
+    let health = client.block_on(async |client| client.health(status).await);
+    let (status, dangers) = (&health.status, describe_dangers(&health.dangers));
     let mut output = Output::stdout();
     if args.json {
-        output.json(&status)?;
+        output.json(&health)?;
     } else if args.stages {
         status.all_groups().iter().try_for_each(|group| output.write(stages(group).as_bytes()))?;
     } else {
-        output.write(table(&status).as_bytes())?;
+        output.write(table(status).as_bytes())?;
+        dangers.iter().try_for_each(|danger| output.line(&format!("\ndanger: {danger}")))?;
     }
     output.flush()?;
     let Some(wanted) = args.check else { return Ok(()) };
@@ -36,7 +40,20 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), CliError> {
         check(group, wanted).map_err(|why| {
             CliError::new(Exit::Found, format!("the check has failed{}: {why}", of_group(group)))
         })
-    })
+    })?;
+    if wanted == StatusCheck::Healthy && !dangers.is_empty() {
+        return Err(CliError::new(
+            Exit::Found,
+            format!("the check has failed: {}", dangers.join("; ")),
+        ));
+    }
+    Ok(())
+}
+
+/// A danger that several groups of a node share is described once.
+fn describe_dangers(dangers: &[Danger]) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    dangers.iter().map(Danger::to_string).filter(|text| seen.insert(text.clone())).collect()
 }
 
 /// Fails with the reason if the group is not as `--check` requires.
@@ -201,6 +218,12 @@ fn quorum_steps(group: &GroupStatus) -> Vec<String> {
     let mut steps = Vec::new();
     if !to_start.is_empty() {
         steps.push(format!("start node {}", list(to_start)));
+    }
+    let full =
+        group.nodes.iter().filter(|node| node.status.as_ref().is_some_and(|of| of.disk_full));
+    let full = Vec::from_iter(full.map(|node| node.node));
+    if !full.is_empty() {
+        steps.push(format!("trim logs, or free space on node {}", list(&full)));
     }
     if !to_repair.is_empty() {
         let nodes = list(to_repair);

@@ -203,7 +203,8 @@ impl ReadArgs {
 /// How much of a log is kept.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct RetentionArgs {
-    /// Keep records for this long: 90s, 30m, 12h, 7d, or none for no limit [default: none]
+    /// Keep records for this long: 90s, 30m, 12h, 7d, or none for no limit. A bare number means
+    /// seconds [default: none]
     #[arg(long, value_name = "TIME", value_parser = age)]
     pub(crate) retention_age: Option<Limit>,
     /// Keep this many bytes of the newest records: 500M, 10G, or none for no limit [default: none]
@@ -289,6 +290,9 @@ pub(crate) enum LogCommand {
         /// Let the cluster's local retention apply to the log again
         #[arg(long, conflicts_with_all = ["local_retention_age", "local_retention_bytes"])]
         inherit_local_retention: bool,
+        /// Do not ask for confirmation at a terminal
+        #[arg(long)]
+        yes: bool,
         /// Print a JSON object
         #[arg(long)]
         json: bool,
@@ -315,6 +319,9 @@ pub(crate) enum LogCommand {
     Delete {
         /// The name of the log
         name: String,
+        /// Do not ask for confirmation at a terminal
+        #[arg(long)]
+        yes: bool,
         /// Which cluster to connect to.
         #[command(flatten)]
         target: TargetArgs,
@@ -438,7 +445,8 @@ pub(crate) struct StatusArgs {
     #[arg(long)]
     pub stages: bool,
     /// Exit with 1 unless every group has a leader and a quorum that can store appends. With
-    /// `healthy`, every member must also answer, and every voter must be able to vote
+    /// `healthy`, every member must also answer, every voter must be able to vote, and no danger
+    /// may be listed
     #[arg(long, value_enum, value_name = "WHAT")]
     #[arg(num_args = 0..=1, default_missing_value = "available")]
     pub check: Option<StatusCheck>,

@@ -12,6 +12,7 @@ use loggos_base::records::RECORD_PREFIX_SIZE;
 use loggos_base::{FenceToken, LogId, Position};
 use loggos_client::blocking::Client;
 use loggos_client::{AppendError, AppendOptions, Appended, AsRecord, NewRecord};
+use loggos_protocol::internal_logs::require_ordinary;
 use serde_json::json;
 
 use super::targets::{connect, select_log};
@@ -26,6 +27,7 @@ const INPUT_BYTES: usize = 256 * 1024;
 
 /// Appends what the flags or standard input give.
 pub(crate) fn run(args: &AppendArgs) -> Result<(), CliError> {
+    require_ordinary(&args.log.name, "appended to").map_err(CliError::failed)?;
     let client = select_log(connect(&args.target)?, &args.log)?;
     client.set_compression(args.compression).map_err(CliError::failed)?;
     let result = append(args, &client);

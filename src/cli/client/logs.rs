@@ -2,14 +2,17 @@
 
 use loggos_base::{FenceToken, LogId, Position};
 use loggos_client::blocking::Client;
-use loggos_client::{ClientError, LogConfig, LogStatus, ReadLevel, ReadOptions, TrimError};
+use loggos_client::{
+    ClientError, LogConfig, LogStatus, ReadLevel, ReadOptions, Retention, TrimError,
+};
 use loggos_loadgen::report::bytes;
+use loggos_protocol::internal_logs::{is_internal, require_ordinary};
 use serde_json::{Value, json};
 use time::UtcDateTime;
 
 use super::append::describe;
-use super::confirm;
 use super::targets::{connect, connect_to_stay, find_log, select_log};
+use super::{confirm, retention};
 use crate::cli::admin::tier::set_local_retention;
 use crate::cli::args::{FenceArgs, LogArgs, LogCommand, RetentionArgs, TrimArgs};
 use crate::cli::error::CliError;
@@ -17,6 +20,7 @@ use crate::cli::output::Output;
 
 /// Trims a log, and prints from which position on it is kept.
 pub(crate) fn trim(args: &TrimArgs) -> Result<(), CliError> {
+    require_ordinary(&args.log.name, "trimmed").map_err(CliError::failed)?;
     let mut output = Output::stdout();
     let client = select_log(connect(&args.target)?, &args.log)?;
     let fence = args.fence.map(FenceToken);
@@ -81,22 +85,30 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             let log = client.create_log(&config).map_err(|error| CliError::operation(&error))?;
             match check_settings(&client, name, *record_bytes_max, retention) {
                 Err(error) if !strict => warning!("{error}"),
+                Ok(()) if config.retention != Retention::default() => {
+                    let limits = retention::describe(config.retention);
+                    note!("loggos: the log {name:?} has a retention of {limits}");
+                }
                 checked => checked?,
             }
             output.set_effect(format!("there is a log {:?} now", config.name));
             output.line(&log.to_string())?;
         }
-        LogCommand::Set { name, target, retention, local, inherit_local_retention, json } => {
+        LogCommand::Set { name, target, retention, local, inherit_local_retention, yes, json } => {
             let sets_local = *inherit_local_retention || !local.is_empty();
             if retention.is_empty() && !sets_local {
                 warning!("no setting was given, so the log stays as it is");
             }
             let client = connect(target)?;
             let found = find_log(&client, name)?;
+            let (is_given, retention) = (!retention.is_empty(), retention.apply(found.retention));
+            if is_given && retention != Retention::default() {
+                require_ordinary(name, "given a retention").map_err(CliError::failed)?;
+                retention::announce(&client.of_log(LogId(found.log)), &found, retention, *yes)?;
+            }
             if sets_local {
                 set_local_retention(&client, LogId(found.log), local)?;
             }
-            let retention = retention.apply(found.retention);
             let set = client.of_log(LogId(found.log)).set_retention(retention);
             set.map_err(|error| CliError::operation(&error))?;
             output.set_effect(format!("the retention of the log {name:?} was changed"));
@@ -115,9 +127,16 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
         }
         LogCommand::Fence(args) => fence(&mut output, args)?,
         LogCommand::Abandon(args) => super::abandon::run(&mut output, args)?,
-        LogCommand::Delete { name, target } => {
+        LogCommand::Delete { name, yes, target } => {
             let client = connect(target)?;
             let found = find_log(&client, name)?;
+            let held = found.tail - found.first;
+            // The cluster refuses to delete the log `default`, or an internal log that is intact.
+            let may_succeed = found.log != 0 && !is_internal(name);
+            if held > 0 && may_succeed && !yes && confirm::is_interactive() {
+                let records = retention::counted(held, "record");
+                confirm::ask(&format!("Delete the log {name:?} with its {records}?"))?;
+            }
             let deleted = client.delete_log(LogId(found.log));
             deleted.map_err(|error| CliError::operation(&error))?;
         }
@@ -206,7 +225,11 @@ fn details(log: &LogStatus, ages: &Ages) -> String {
     let time = |ms: Option<u64>| ms.map_or("-".to_owned(), utc);
     let (size, oldest, newest) =
         (bytes(log.bytes as f64), time(ages.oldest_ms), time(ages.newest_ms));
-    format!("\nsize           {size}\noldest record  {oldest}\nnewest record  {newest}\n")
+    let retention = retention::describe(log.retention);
+    format!(
+        "\nsize           {size}\noldest record  {oldest}\nnewest record  {newest}\n\
+         retention      {retention}\n"
+    )
 }
 
 /// Formats milliseconds since 1970 as in RFC 3339, or as the number if that has no such year.
@@ -220,6 +243,7 @@ pub(crate) fn utc(ms: u64) -> String {
 
 /// Raises the fence of a log, and prints its tail from then on.
 fn fence(output: &mut Output, args: &FenceArgs) -> Result<(), CliError> {
+    require_ordinary(&args.log.name, "fenced").map_err(CliError::failed)?;
     let client = select_log(connect(&args.target)?, &args.log)?;
     let token = FenceToken(args.token);
     let tail = client.fence(token).map_err(|error| describe(&error))?;

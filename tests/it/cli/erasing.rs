@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use crate::harness::http::{Gateways, Reply, get, send};
-use crate::harness::{loggos, secure, skip};
+use crate::harness::{loggos, secure, skip, wait_for};
 
 /// A timestamp that is mistaken for a position.
 const FAR: u64 = 1_798_291_200_000;
@@ -121,6 +121,52 @@ fn a_person_at_a_terminal_is_asked_first() {
         let screen = String::from_utf8_lossy(&output.stdout);
         assert_eq!(screen.contains("[y/N]"), !answer.is_empty(), "{line}: {screen}");
         assert_eq!((output.status.code(), fixture.counts()), (Some(exit), counts), "{line}");
+    }
+}
+
+#[test]
+fn a_retention_is_spelled_out_with_what_it_deletes() {
+    let fixture = Fixture::start();
+    let cluster = &fixture.0.cluster;
+    let set = |flags: &str| {
+        let mut command = loggos();
+        command.args(["log", "set", "default", "--target", &cluster.targets()]);
+        let output = command.args(flags.split(' ')).stdin(Stdio::null()).output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    let shown = || cluster.command("log show default").expect("it exists");
+    assert!(shown().contains("retention      none"));
+    assert!(set("--retention-age 7001").contains("7001 seconds deletes 0 of the 3 records"));
+    assert!(set("--retention-age 7d --retention-records 1").contains("deletes 2 of the 3 records"));
+    assert!(shown().contains("retention      7 days or 1 record"));
+    wait_for("the retention is enforced", || (fixture.counts().0 == 1).then_some(()));
+    std::thread::sleep(std::time::Duration::from_millis(1100));
+    assert!(set("--retention-age 1").contains("1 second or 1 record deletes 1 of the 1 record "));
+}
+
+#[test]
+fn a_lower_retention_and_a_deletion_need_confirmation_at_a_terminal() {
+    if !Command::new("script").arg("--version").output().is_ok_and(|of| of.status.success()) {
+        return skip("it needs `script` from util-linux");
+    }
+    let fixture = Fixture::start();
+    fixture.post("logs", json!({"name": "orders"})).ok();
+    fixture.post("logs/orders/records", json!({"records": [{"value": ""}]})).ok();
+    for (line, answer, exit, age_s) in [
+        ("log set orders --retention-age 7", "n\n", 3, Some(json!(null))),
+        ("log set orders --retention-age 7000", "y\n", 0, Some(json!(7000))),
+        ("log set orders --retention-age 8000", "", 0, Some(json!(8000))),
+        ("log set orders --retention-age 6000 --yes", "", 0, Some(json!(6000))),
+        ("log delete orders", "\n", 3, Some(json!(6000))),
+        ("log delete orders", "y\n", 0, None),
+    ] {
+        let output = fixture.at_terminal(line, answer);
+        let screen = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(screen.contains("[y/N]"), !answer.is_empty(), "{line}: {screen}");
+        let log = get(&fixture.0.http, "/api/v1/logs/orders");
+        let found = (log.status == 200).then(|| log.json()["retention"]["age_s"].clone());
+        assert_eq!((output.status.code(), found), (Some(exit), age_s), "{line}");
     }
 }
 

@@ -4,6 +4,8 @@
 //!
 //! Needs root and loop devices, for small file systems.
 
+mod unequal;
+
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
@@ -33,13 +35,18 @@ struct OnSmallDisks {
 
 impl OnSmallDisks {
     fn start(nodes: usize, bytes: u64) -> Option<OnSmallDisks> {
-        let made: Result<Vec<LoopDisk>, _> = (0..nodes).map(|_| LoopDisk::new(bytes)).collect();
+        let mut small = OnSmallDisks::formatted(&vec![bytes; nodes])?;
+        (0..nodes).for_each(|index| small.cluster.start_node(index));
+        small.cluster.wait_for_leader();
+        Some(small)
+    }
+
+    fn formatted(sizes: &[u64]) -> Option<OnSmallDisks> {
+        let made: Result<Vec<LoopDisk>, _> = sizes.iter().copied().map(LoopDisk::new).collect();
         let skip = |why| harness::skip(&format!("this host permits no small file systems ({why})"));
         let disks = made.map_err(skip).ok()?;
         let data = disks.iter().map(|disk| disk.mount().join("node")).collect();
-        let mut cluster = Cluster::formatted_on(data, &["--segment-bytes", "4194304"]);
-        (0..nodes).for_each(|index| cluster.start_node(index));
-        cluster.wait_for_leader();
+        let cluster = Cluster::formatted_on(data, &["--segment-bytes", "4194304"]);
         Some(OnSmallDisks { cluster, disks })
     }
 
@@ -56,13 +63,14 @@ impl OnSmallDisks {
         }
     }
 
-    /// Appends until every node is full. Returns how many appends were taken.
+    /// Appends until a majority is full. Returns how many appends were taken.
     fn fill(&self) -> u64 {
         let (client, mut appended) = (self.cluster.client(), 0);
-        wait_for("no disk has room", || {
+        wait_for("no quorum has room", || {
             // A leader with a full disk transfers the leadership while another member has room.
             appended += u64::from(client.append(&[record(appended)]).is_ok());
-            self.cluster.nodes.iter().all(is_full).then_some(())
+            let nodes = &self.cluster.nodes;
+            (nodes.iter().filter(|node| is_full(node)).count() > nodes.len() / 2).then_some(())
         });
         appended
     }

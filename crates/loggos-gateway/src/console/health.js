@@ -62,6 +62,13 @@ export function problems(cluster) {
   }
   const ofTier = cluster.tier && tierProblem(cluster.tier);
   if (ofTier) found.set(ofTier, "warn");
+  // The other kinds are described above.
+  const kinds = ["catalog", "clock_jump", "cut_off", "disk_stalled", "memory_full"];
+  for (const { kind, node, text } of cluster.dangers ?? []) {
+    if (kinds.includes(kind) || (kind === "tier" && !ofTier)) {
+      found.set(`${node == null ? "Danger" : `Node ${node}`}: ${text}`, "bad");
+    }
+  }
   const all = [...found].map(([text, level]) => ({ level, text }));
   return all.sort((a, b) => a.level.localeCompare(b.level));
 }

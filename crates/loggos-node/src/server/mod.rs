@@ -15,6 +15,7 @@ mod client_hello;
 mod clients;
 mod commands;
 mod error;
+mod internal_logs;
 mod key_memory;
 mod keys;
 mod limits;

@@ -123,3 +123,40 @@ fn start_after_a_torn_write_needs_no_free_space() {
     }
     assert!(torn_starts > 3, "{torn_starts} starts have found a torn write");
 }
+
+#[test]
+fn a_few_free_blocks_replace_a_spent_reserve_across_power_cuts() {
+    let is_sparse =
+        |lone: &LoneNode| lone.io.disk.file_names().iter().any(|name| name.contains("/sparse-"));
+    for seed in 0..30 {
+        let mut lone = LoneNode::leading(start(1));
+        (0..60).for_each(|_| lone.append(&RECORD).expect("there is room"));
+        lone.run(1);
+        take_free_space(&mut lone);
+        fill(&mut lone);
+        let tail = lone.node().watermarks().tail;
+        let trim = |lone: &mut LoneNode, before| {
+            lone.ask(|client| client.trim((), LogId(0), before, None))
+        };
+        let refused = (0..APPENDS_MAX).find_map(|_| trim(&mut lone, Position(0)).err());
+        assert_eq!(refused, Some(ErrorCode::DiskFull), "useless trims have spent the reserve");
+
+        // Less than a segment. The power fails at each step of making use of it.
+        let capacity = lone.io.disk.used_bytes() + 48 * KIB as u64;
+        lone.io.disk.set_capacity(capacity);
+        lone.run_until(Duration::from_secs(2), is_sparse);
+        lone.run_until(Duration::from_micros(100 * seed), |_| false);
+        for _ in 0..2 {
+            lone.io.disk.power_loss(&mut Rng::new(seed));
+            lone = LoneNode::leading(restart(lone.io.disk, 0));
+            lone.run(2);
+            trim(&mut lone, Position(0)).expect("there are blocks for it");
+        }
+        assert!(is_sparse(&lone), "seed {seed}");
+        trim(&mut lone, Position(tail.0 - 1)).expect("it frees space");
+        lone.run(10);
+        assert!(!is_sparse(&lone), "seed {seed}");
+        (0..20).for_each(|_| lone.append(&RECORD).expect("there is room again"));
+        assert_eq!(lone.node().watermarks().tail, tail.plus(20));
+    }
+}

@@ -106,6 +106,8 @@ pub(super) struct Content {
     length_durable: u64,
     /// Blocks that the file system has given it, in bytes from the start.
     pub reserved: u64,
+    /// The part of those that takes no space yet, in a file whose first write was at its end.
+    pub hole: std::ops::Range<u64>,
     /// Blocks that cannot be read until they are written again.
     unreadable: BTreeSet<u64>,
 }
@@ -289,6 +291,7 @@ impl Content {
             if !keep {
                 self.length = self.length_durable;
                 self.reserved = self.length;
+                self.hole = self.hole.start.min(self.length)..self.hole.end.min(self.length);
                 let end = self.length.div_ceil(BLOCK_SIZE as u64);
                 self.blocks.split_off(&end);
             }

@@ -381,7 +381,7 @@ impl SimDisk {
         if is_late {
             self.flush_now(inode, self.done, true, None)?;
         }
-        self.reserve(inode, write.offset + write.length as u64, fault)?;
+        self.reserve(inode, write.offset..write.offset + write.length as u64, fault)?;
         self.counters.hit(counts::WRITES);
         let bytes = write.bytes();
         let (stored, told) = self.store(inode, write.offset, &bytes, order, fault);
@@ -445,19 +445,27 @@ impl SimDisk {
         }
     }
 
-    /// Finds room for the file up to `end`.
+    /// Finds room for this range of the file. A hole is filled from its beginning.
     pub(super) fn reserve(
         &mut self,
         inode: Inode,
-        end: u64,
+        std::ops::Range { start, end }: std::ops::Range<u64>,
         fault: Option<OpFault>,
     ) -> io::Result<()> {
-        let more = end.saturating_sub(self.files[&inode].reserved);
+        let file = &self.files[&inode];
+        let is_sparse = file.reserved == 0 && start > BLOCK_SIZE as u64;
+        let (mut hole, reserved) =
+            if is_sparse { (0..start, start) } else { (file.hole.clone(), file.reserved) };
+        let filled =
+            if start < hole.end { end.min(hole.end).saturating_sub(hole.start) } else { 0 };
+        let more = end.saturating_sub(reserved) + filled;
         let full = more > 0 && self.used_bytes().saturating_add(more) > self.options.capacity_bytes;
         if full || fault == Some(OpFault::Full) {
             self.counters.hit(if more > 0 { counts::FULL } else { counts::FULL_RESERVED });
             return Err(enospc());
         }
+        hole.start += filled;
+        self.files.get_mut(&inode).expect("it was found above").hole = hole;
         Ok(())
     }
 
@@ -471,7 +479,7 @@ impl SimDisk {
         if fault == Some(OpFault::Error) {
             return Err(eio());
         }
-        self.reserve(inode, length, fault)?;
+        self.reserve(inode, 0..length, fault)?;
         let file = self.files.get_mut(&inode).expect("an open file stands");
         if keeps_size {
             file.reserved = file.reserved.max(length);
@@ -611,7 +619,7 @@ impl SimDisk {
         match (op, inode) {
             (Op::Write(write), Some(inode)) => {
                 let end = write.offset + write.length as u64;
-                if self.reserve(inode, end, None).is_err() {
+                if self.reserve(inode, write.offset..end, None).is_err() {
                     return;
                 }
                 let origin = self.origin_of(order);
@@ -643,7 +651,7 @@ impl SimDisk {
         match (&operation.op, operation.inode) {
             (Op::Write(write), Some(inode)) => {
                 let end = write.offset + write.length as u64;
-                if self.reserve(inode, end, None).is_ok() {
+                if self.reserve(inode, write.offset..end, None).is_ok() {
                     let file = self.files.get_mut(&inode).expect("an open file stands");
                     file.in_flight(write.offset, &write.bytes(), operation.order);
                 }

@@ -66,7 +66,7 @@ impl Storage for SimDisk {
             return Err(io::Error::from_raw_os_error(libc::EBADF));
         }
         let fault = self.draw_fault(OpKind::Write);
-        self.reserve(inode, offset + length as u64, fault)?;
+        self.reserve(inode, offset..offset + length as u64, fault)?;
         self.counters.hit(counts::WRITES);
         let order = self.next_order;
         self.next_order += 1;

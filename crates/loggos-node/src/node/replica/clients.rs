@@ -87,7 +87,7 @@ impl Node {
         Rejection::NotLeader { hint: self.core.leader() }
     }
 
-    fn takes_appends(&self) -> bool {
+    pub(crate) fn takes_appends(&self) -> bool {
         self.role == Role::Leader || self.transfers.awaits_successor()
     }
 

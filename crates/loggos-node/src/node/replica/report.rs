@@ -3,7 +3,7 @@
 use loggos_base::{Batch, FEATURE_LEVEL_MAX, Instant, LogId, NodeId};
 use loggos_log::{Log, LogStats};
 use loggos_paxos::{Core, Role};
-use loggos_protocol::ClockStatus;
+use loggos_protocol::{ClockStatus, LimitStatus};
 
 use super::kept_slots::KeptSlots;
 use crate::node::apply::applier::Applier;
@@ -84,7 +84,7 @@ impl NodeReport<'_> {
             feature_level_max: FEATURE_LEVEL_MAX,
             timestamp_ms: machine.timestamp_ms(),
             clock: self.clock_status(now),
-            limits: machine.limits(),
+            limits: machine.limits().into_iter().chain(self.disk_wait(now)).collect(),
             key_spaces: machine.keys().largest(),
             etcd_url: self.options.etcd_url.clone(),
             next_node: known.next_node().map(|node| node.0),
@@ -156,6 +156,17 @@ impl NodeReport<'_> {
             return ClockStatus { log_ahead_ms: status.log_ahead_ms, ..ClockStatus::default() };
         }
         status
+    }
+
+    fn disk_wait(&self, now: Instant) -> Option<LimitStatus> {
+        let (silence, timeout) =
+            (self.log.disk_silence(now), self.core.config().disk_stall_timeout);
+        (silence >= timeout).then(|| LimitStatus {
+            name: LimitStatus::DISK_WAIT_MS.to_owned(),
+            key_space: None,
+            used: silence.as_millis() as u64,
+            max: timeout.as_millis() as u64,
+        })
     }
 
     fn space_held_status(&self) -> Option<SpaceHeldStatus> {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use loggos_base::sectors::entry_size;
 use loggos_base::{AppendConditions, Instant, LogId, Position};
 use loggos_log::RESERVED_ENTRY_BYTES;
+use loggos_protocol::internal_logs::is_internal;
 use loggos_state::{BATCH_HEADER_SIZE, Command, CommandKind, Logs, command_size_max};
 
 use crate::node::RequestHandle;
@@ -74,6 +75,10 @@ impl RetentionSchedule {
             if looked_at == LOGS_PER_TURN_MAX || trims == trims_max || is_full {
                 self.next = log;
                 return trims;
+            }
+            // An older version may have accepted a retention for a gateway's catalog.
+            if logs.name(log).is_some_and(is_internal) {
+                continue;
             }
             let Some(before) = logs.expired(log, now_ms(log)) else { continue };
             // The log's own token: whoever has fenced it wants its retention, too.

@@ -23,6 +23,7 @@ use crate::server::commands::{
     no_room_for_log, outcome_response,
 };
 use crate::server::error::RequestError;
+use crate::server::internal_logs::{locks_gateway_out, protect_internal_logs};
 use crate::server::keys::{check_change, check_query, respond};
 use crate::server::log_numbers::NO_LOG;
 use crate::server::read_index::AwaitingReadIndex;
@@ -239,6 +240,7 @@ impl Server {
         if is_reserved {
             return Err(invalid_argument("an audit log is not created, fenced or deleted by hand"));
         }
+        protect_internal_logs(node, request)?;
         authorizer.audit((node, clients), caller, request)
     }
 
@@ -303,6 +305,10 @@ impl Server {
         let token = principal.token();
         let submitted = match *request {
             Request::Append { log, conditions, records, block, .. } => {
+                // It is refused in its turn, as one to an audit log is.
+                let is_refused =
+                    locks_gateway_out(&self.node, self.numbers.for_append(log), conditions.fence);
+                let log = if is_refused { NO_LOG } else { log };
                 let append = Command { conditions, token, ..Command::append(log, records, block) };
                 return self.append(caller, append);
             }

@@ -1,0 +1,51 @@
+//! The logs in which the gateways keep their own state: Kafka's topics, brokers and consumer
+//! groups, and S2's basins and streams.
+//!
+//! They are listed and backed up like other logs, but only their gateway knows which of their
+//! records are still needed. Nodes, the command line and the HTTP API refuse to destroy them.
+
+pub use crate::tier::is_catalog as is_internal;
+
+/// S2's basins and streams.
+pub const S2_CATALOG: &str = "s2/catalog";
+/// The common prefix of Kafka's internal logs.
+pub const KAFKA_PREFIX: &str = "loggos/kafka/";
+/// Kafka's topics.
+pub const KAFKA_TOPICS: &str = "loggos/kafka/topics";
+/// The settings of Kafka's brokers.
+pub const KAFKA_BROKER_SETTINGS: &str = "loggos/kafka/broker-settings";
+/// The registered brokers. The id of their cluster follows.
+pub const KAFKA_BROKERS_PREFIX: &str = "loggos/kafka/brokers/";
+/// Marks a part of a replicated state machine's snapshot: `COVERED EFFECTS PARTS`, and from the
+/// second part on the position of the first.
+pub const SNAPSHOT_HEADER: &str = "loggos-snapshot";
+
+/// Whether the log is unusable after a trim unless it holds a snapshot of the trimmed records.
+pub fn needs_snapshot(name: &str) -> bool {
+    matches!(name, KAFKA_TOPICS | KAFKA_BROKER_SETTINGS) || name.starts_with(KAFKA_BROKERS_PREFIX)
+}
+
+/// The position before which a snapshot covers all records, from its [`SNAPSHOT_HEADER`].
+pub fn covered_by_snapshot(header: &[u8]) -> Option<u64> {
+    str::from_utf8(header).ok()?.split(' ').next()?.parse().ok()
+}
+
+/// The highest fence of this log that does not lock its gateway out.
+pub fn fence_max(name: &str) -> u64 {
+    match name {
+        S2_CATALOG => 1,
+        _ if needs_snapshot(name) => 0,
+        _ => u64::MAX,
+    }
+}
+
+/// The error for a change to an internal log. `action` completes "it cannot be".
+pub fn refusal(name: &str, action: &str) -> String {
+    let owner = if name == S2_CATALOG { "S2" } else { "Kafka" };
+    format!("the log {name:?} is internal to the {owner} gateway, so it cannot be {action}")
+}
+
+/// Fails with the [`refusal`] if the log is internal.
+pub fn require_ordinary(name: &str, action: &str) -> Result<(), String> {
+    if is_internal(name) { Err(refusal(name, action)) } else { Ok(()) }
+}
