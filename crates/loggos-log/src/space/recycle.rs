@@ -38,6 +38,9 @@ const INTERVALS_PER_SEGMENT_MAX: u64 = 256;
 /// At each check a busy log removes this part of the files over its bound. A removal holds commits
 /// up, and a compaction can free hundreds of segments at once.
 const EXCESS_PARTS: u64 = 64;
+/// A log that grows by less in one interval removes them all. With small segments, a trickle of
+/// commands would otherwise add files as fast as they are removed.
+const PACED_BYTES_MIN: u64 = 256 * KIB as u64;
 /// The most bytes of a footer in one read.
 const FOOTER_READ_BYTES: usize = 256 * KIB;
 /// The most reads of one step.
@@ -92,7 +95,8 @@ impl DeadSegments {
         let is_busy = grown >= options.segment_bytes / INTERVALS_PER_SEGMENT_MAX;
         let keeps = self.numbers.is_empty() || (is_busy && has_free_space(options, disk));
         let excess = self.count().saturating_sub(options.recycle_bytes_max / options.segment_bytes);
-        let kept = if keeps { self.count() - excess.div_ceil(EXCESS_PARTS) } else { 0 };
+        let parts = if grown >= PACED_BYTES_MIN { EXCESS_PARTS } else { 1 };
+        let kept = if keeps { self.count() - excess.div_ceil(parts) } else { 0 };
         self.numbers.split_off(kept as usize)
     }
 }
