@@ -13,6 +13,7 @@ mod leadership;
 mod life;
 mod members;
 mod outages;
+mod paused_gateways;
 mod permissions;
 mod producers;
 mod relays;

@@ -33,7 +33,7 @@ use loggos::wire::status::RoleStatus;
 use loggos_client::blocking::Client;
 use loggos_client::{ClientConnection, Incoming, Welcome};
 use loggos_client::{ClientOptions, ReadLevel, ReadOptions, RefuseReason};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 pub(crate) use secure::{inherit, spawn};
 pub(crate) use settings::{number, scaled, skip};
@@ -158,6 +158,14 @@ impl NodeProcess {
     /// SIGSTOP: it does nothing more, and its sockets stand.
     pub(crate) fn stop(&self) {
         self.signal(Signal::STOP);
+    }
+
+    /// Like [`NodeProcess::stop`], but returns only once every thread has stopped.
+    pub(crate) fn stop_and_wait(&self) {
+        self.stop();
+        let id = Pid::from_raw(self.process_id() as i32).expect("a process has a number");
+        let stopped = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
+        wait_for("the node has stopped", || waitid(WaitId::Pid(id), stopped).unwrap());
     }
 
     /// SIGCONT: it goes on where it was stopped.

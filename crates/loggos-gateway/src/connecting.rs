@@ -37,6 +37,7 @@ impl Connecting {
         tokio::spawn(async move {
             while !sender.is_closed() {
                 let attempt = Client::connect(targets.clone(), options.clone()).await;
+                attempt.iter().for_each(Client::withdraw_cancelled_appends);
                 drop(sender.send_replace(attempt.clone()));
                 if let Ok(client) = attempt {
                     tokio::select! {

@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
 
+mod abandoned;
 mod accounts;
 mod activity;
 mod app;

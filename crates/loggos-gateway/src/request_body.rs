@@ -1,11 +1,16 @@
-//! Finishes reading the body of an HTTP/2 request that was answered early.
+//! Handles the end of a request's body.
 //!
-//! Dropping the body would reset the stream. That is legal, but curl 7 then reports a framing error
-//! instead of the response, which usually explains a refusal.
+//! A request may have waited in the socket of a paused gateway until its client gave up. The HTTP
+//! library notices the disconnection or reset behind it only while the handler waits. So the end
+//! of a body is reported one poll late, and such a request is dropped before it has any effect.
+//!
+//! The body of an HTTP/2 request that was answered early is read to its end. Dropping it would
+//! reset the stream. That is legal, but curl 7 then reports a framing error instead of the
+//! response, which usually explains a refusal.
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,12 +26,13 @@ pub(crate) struct RequestBody {
     /// `None` only while this is being dropped.
     body: Option<Incoming>,
     is_http2: bool,
+    has_ended: bool,
 }
 
 impl RequestBody {
     pub(crate) fn wrap(request: Request<Incoming>) -> Request<RequestBody> {
         let is_http2 = request.version() == Version::HTTP_2;
-        request.map(|body| RequestBody { body: Some(body), is_http2 })
+        request.map(|body| RequestBody { body: Some(body), is_http2, has_ended: false })
     }
 }
 
@@ -38,7 +44,15 @@ impl Body for RequestBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        self.body.as_mut().map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(context))
+        let RequestBody { body: Some(body), has_ended: false, .. } = &mut *self else {
+            return Poll::Ready(None);
+        };
+        if let Some(frame) = ready!(Pin::new(body).poll_frame(context)) {
+            return Poll::Ready(Some(frame));
+        }
+        self.has_ended = true;
+        context.waker().wake_by_ref();
+        Poll::Pending
     }
 
     fn is_end_stream(&self) -> bool {

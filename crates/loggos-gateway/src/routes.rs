@@ -10,6 +10,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 
+use crate::abandoned::finish_once_begun;
 use crate::app::App;
 use crate::body::Permit;
 use crate::caller::Caller;
@@ -156,10 +157,7 @@ async fn admit(
         response
     };
     if has_steps {
-        // A client that leaves must not stop a change half way.
-        return Ok(tokio::spawn(answer)
-            .await
-            .unwrap_or_else(|_| StatusCode::GATEWAY_TIMEOUT.into_response()));
+        return Ok(finish_once_begun(answer).await);
     }
     Ok(answer.await)
 }

@@ -197,7 +197,9 @@ async fn serve(
 async fn accept(listener: &tokio::net::TcpListener) -> io::Result<TcpStream> {
     let (stream, _) = listener.accept().await?;
     stream.set_nodelay(true)?;
-    Ok(stream)
+    // tokio assumes that an accepted socket is readable, and learns only later that its client has
+    // already left. A newly registered one reports both together, as `request_body.rs` needs.
+    TcpStream::from_std(stream.into_std()?)
 }
 
 /// A connection, and the task that serves it.

@@ -135,9 +135,16 @@ impl Session {
                 Some(Err(error)) => Err(error),
                 Some(Ok(first)) => {
                     let inputs = self.gather(first);
-                    match self.grant.admit(&stream.key, &inputs).await {
-                        Ok(()) => service.sequencers.append(stream.clone(), inputs).await,
-                        Err(error) => Err(error),
+                    let grant = &self.grant;
+                    let append = async {
+                        grant.admit(&stream.key, &inputs).await?;
+                        service.sequencers.append(stream.clone(), inputs).await
+                    };
+                    // A client that has left may have sent these batches again elsewhere.
+                    tokio::select! {
+                        biased;
+                        () = frames.closed() => return,
+                        outcome = append => outcome,
                     }
                 }
             };

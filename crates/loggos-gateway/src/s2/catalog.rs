@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use super::error::{S2Error, S2Result};
+use crate::abandoned::set_begun;
 use crate::app::App;
 use crate::limits::OPERATION_TIME_MAX;
 
@@ -332,8 +333,12 @@ impl Catalog {
         let encode = |change| serde_json::to_vec(change).expect("it has no map");
         let records: Vec<Vec<u8>> = changes.iter().map(encode).collect();
         let options = AppendOptions { if_tail: Some(next), fence: Some(FENCE) };
+        let had_begun = set_begun(true);
         match client.append_if(options, &records).await {
-            Err(AppendError::TailMoved { .. }) => return Ok(false),
+            Err(AppendError::TailMoved { .. }) => {
+                set_begun(had_begun);
+                return Ok(false);
+            }
             appended => appended?,
         };
         changes.into_iter().for_each(|change| self.cached().apply(change));

@@ -192,7 +192,9 @@ impl Sequencer {
         // It is put back only if the end of the stream is known then.
         let Some(mut tenure) = self.tenure.take() else { return Ok(None) };
         let mut round = Round::new(tenure.end.clone(), tenure.timestamping, now_ms());
-        let outcomes = jobs.iter().map(|job| round.add(&job.inputs)).collect();
+        // While the stream was being taken, a client may have left and retried elsewhere.
+        let add = |job: &Job| round.add(if job.reply.is_closed() { &[] } else { &job.inputs });
+        let outcomes = jobs.iter().map(add).collect();
         let (records, end, effects) = round.finish();
         if records.is_empty() {
             // A refusal is an answer too: it must not rest on an outdated end.
