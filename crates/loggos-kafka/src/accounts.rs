@@ -7,12 +7,14 @@ use std::time::Duration;
 use loggos_client::meters::Meters;
 pub(crate) use loggos_client::meters::Usage;
 use loggos_client::{Client, ClientError, ClientOptions, Compression, Quota, Secret, Token};
+use loggos_protocol::GROUPS_MAX;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::budget::Budgets;
 use crate::metrics::METRICS;
 use crate::options::KafkaOptions;
+use crate::pacer::Pacer;
 
 /// An unknown secret is rejected after this delay, which slows guessing down.
 const REFUSAL_DELAY: Duration = Duration::from_millis(250);
@@ -34,13 +36,21 @@ pub(crate) struct Account {
     /// Has a permit for each connection that the quota allows.
     pub(crate) connections: Arc<Semaphore>,
     meters: Meters,
+    pub(crate) written_bytes: Pacer,
+    /// A node counts each batch as a request.
+    pub(crate) written_batches: Pacer,
 }
 
 impl Account {
     fn new(token: Token, secret: Option<Secret>, default: Quota, budgets: Budgets) -> Account {
         let meters = Meters::new(&token, default);
         let connections = meters.quota.connections.unwrap_or(u64::MAX).min(u32::MAX.into());
+        // Without tokens, each group limits the gateway as a whole, by its address.
+        let (quota, byte_meters) =
+            if secret.is_some() { (meters.quota, 1) } else { (default, GROUPS_MAX) };
         Account {
+            written_bytes: Pacer::new(quota.write_bytes_per_s, byte_meters),
+            written_batches: Pacer::new(quota.requests_per_s, GROUPS_MAX),
             token,
             secret,
             client: OnceCell::new(),

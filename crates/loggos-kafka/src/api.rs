@@ -25,6 +25,7 @@ mod metadata;
 mod offset_commit;
 mod offset_delete;
 mod offset_fetch;
+mod offset_for_leader_epoch;
 mod operations;
 mod produce;
 mod resource;
@@ -96,7 +97,7 @@ macro_rules! apis {
 
 apis! {
     // Versions 0 to 2 are rejected, but librdkafka does not compress unless they are listed.
-    Produce = 0, 0..=9, 9;
+    Produce = 0, 0..=10, 9;
     Fetch = 1, 4..=12, 12;
     ListOffsets = 2, 0..=7, 6, list_offsets::ListOffsets;
     Metadata = 3, 0..=12, 9, metadata::Metadata;
@@ -115,6 +116,7 @@ apis! {
     DeleteTopics = 20, 1..=5, 4, delete_topics::DeleteTopics;
     DeleteRecords = 21, 0..=2, 2, delete_records::DeleteRecords;
     InitProducerId = 22, 0..=4, 2, init_producer_id::InitProducerId;
+    OffsetForLeaderEpoch = 23, 2..=4, 4, offset_for_leader_epoch::OffsetForLeaderEpoch;
     DescribeConfigs = 32, 1..=4, 4, describe_configs::DescribeConfigs;
     AlterConfigs = 33, 0..=2, 2, alter_configs::AlterConfigs;
     SaslAuthenticate = 36, 0..=2, 2, SaslAuthenticate;
@@ -123,6 +125,25 @@ apis! {
     IncrementalAlterConfigs = 44, 0..=1, 1, alter_configs::IncrementalAlterConfigs;
     OffsetDelete = 47, 0..=0, NEVER, offset_delete::OffsetDelete;
     DescribeCluster = 60, 0..=0, 0, describe_cluster::DescribeCluster;
+}
+
+impl Key {
+    /// Whether a late copy of the request could undo what its client has done since.
+    pub(crate) fn may_undo_later_requests(self) -> bool {
+        use Key::*;
+        matches!(
+            self,
+            OffsetCommit
+                | OffsetDelete
+                | DeleteGroups
+                | CreateTopics
+                | CreatePartitions
+                | DeleteTopics
+                | DeleteRecords
+                | AlterConfigs
+                | IncrementalAlterConfigs
+        )
+    }
 }
 
 /// A request whose header has been read.

@@ -1,15 +1,18 @@
 //! The gateways that serve Kafka's protocol, and which of them clients should use for a group.
 //!
-//! Any gateway can serve any partition, so an outdated answer costs only time. No gateway registers
-//! before the cluster's first Kafka client arrives, because `restore` needs an unused cluster.
+//! Any gateway can read any partition, but only the holder of a group's leader epoch appends. No
+//! gateway registers before the cluster's first Kafka client arrives, because `restore` needs an
+//! unused cluster.
 
 mod cluster;
+mod epochs;
 mod leaders;
 mod registry;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use loggos_client::{Client, GroupId};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -17,6 +20,7 @@ use tokio::time::{sleep, timeout};
 pub(crate) use self::cluster::{Broker, Cluster};
 pub(crate) use self::leaders::GroupView;
 use self::registry::Registry;
+use crate::leadership::{Claim, Leadership};
 use crate::options::KafkaOptions;
 use crate::settings::Settings;
 use crate::table::Table;
@@ -27,6 +31,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const START_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long the cluster's first client waits for the gateways of the other nodes to register.
 const GATHER_TIME_MAX: Duration = Duration::from_millis(750);
+/// How long a starting gateway waits for the feature level to rise. It tries again later.
+const RAISE_TIME_MAX: Duration = Duration::from_secs(2);
 const ROLL_CALL_PAUSE: Duration = Duration::from_secs(1);
 /// How long a gateway may take to answer a roll call. That of a running node is gone only if the
 /// node was restarted without it.
@@ -38,6 +44,8 @@ const STANDALONE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Brokers {
     own: Broker,
     registry: OnceLock<Registry>,
+    /// By group.
+    leaderships: OnceLock<Vec<Arc<Leadership>>>,
     groups: watch::Sender<Vec<GroupView>>,
     is_ready: watch::Sender<bool>,
     /// Signals that a client has asked for brokers.
@@ -51,6 +59,7 @@ impl Brokers {
         let brokers = Arc::new(Brokers {
             own: Broker::new(options.own_node, options.advertised.clone()),
             registry: OnceLock::new(),
+            leaderships: OnceLock::new(),
             groups: watch::Sender::default(),
             is_ready: watch::Sender::default(),
             demand: Notify::new(),
@@ -69,6 +78,38 @@ impl Brokers {
     pub(crate) fn leader_of(&self, group: GroupId) -> Option<Broker> {
         let brokers = self.registry.get().filter(|_| *self.is_ready.borrow())?.brokers();
         cluster::choose(&brokers, group, self.groups.borrow().get(usize::from(group.0))?).cloned()
+    }
+
+    /// This broker's part in leading a group, or `None` while the group's state is unknown.
+    pub(crate) fn leadership(&self, group: GroupId) -> Option<&Arc<Leadership>> {
+        self.leaderships.get()?.get(usize::from(group.0))
+    }
+
+    /// The latest epoch of a group that this gateway knows of.
+    pub(crate) fn claim_of(&self, group: GroupId) -> Option<Claim> {
+        self.leadership(group)?.latest()
+    }
+
+    /// Whether the group's feature level is known to be too low for epochs.
+    pub(crate) fn lacks_epochs(&self, group: GroupId) -> bool {
+        let views = self.groups.borrow();
+        views
+            .get(usize::from(group.0))
+            .is_some_and(|view| !view.members.is_empty() && !view.has_epochs)
+    }
+
+    /// Waits while this gateway is starting, or is about to take the group over.
+    pub(crate) async fn settle(&self, group: GroupId) {
+        if self.lacks_epochs(group) || self.leadership(group).is_some_and(|own| own.is_held()) {
+            return;
+        }
+        self.on_demand().await;
+        let is_named = self.leader_of(group).is_some_and(|leader| leader.id == self.own.id);
+        if let Some(leadership) =
+            self.leadership(group).filter(|_| is_named && !self.lacks_epochs(group))
+        {
+            leadership.wait_until_held().await;
+        }
     }
 
     /// Must precede each answer that names a broker. It makes the gateways register, and has dead
@@ -94,14 +135,29 @@ impl Brokers {
         };
         let registry = self.registry.get_or_init(|| registry);
         self.groups.send_replace(vec![GroupView::default(); group_count.into()]);
+        let clients = || (0..group_count).map(|group| client.of_group(GroupId(group)));
+        let new = |client| Arc::new(Leadership::new(client, group_count, self.own.id));
+        let leaderships = self.leaderships.get_or_init(|| clients().map(new).collect());
         let take_part = async {
             let mut rows = registry.table.subscribe();
             tokio::select! {
                 () = self.demand.notified() => {}
                 _ = rows.wait_for(|rows| !rows.is_empty()) => {}
             }
-            let tracking = leaders::track(&client, &self.groups);
-            tokio::join!(tracking, registry.stay_registered(), self.supervise(registry));
+            let tracking = async {
+                _ = timeout(RAISE_TIME_MAX, client.enable_guards()).await;
+                leaders::track(&client, &self.groups).await;
+            };
+            let mut maintained = Vec::new();
+            for (client, leadership) in clients().zip(leaderships) {
+                maintained.push(epochs::maintain(&self, registry, client, leadership));
+            }
+            tokio::join!(
+                tracking,
+                join_all(maintained),
+                registry.stay_registered(),
+                self.supervise(registry)
+            );
         };
         tokio::join!(registry.table.keep_following(), take_part);
     }

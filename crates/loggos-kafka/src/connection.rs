@@ -2,6 +2,9 @@
 //!
 //! Consecutive Produce requests overlap: the next one starts before the previous one is durable.
 //! Any other request waits for the earlier responses, and runs alone.
+//!
+//! A client that times out disconnects, and retries on another connection. Its old request could
+//! then undo newer ones, so no change begins once the end of its connection has arrived.
 
 mod frames;
 mod login;
@@ -77,9 +80,10 @@ async fn run(
         () = displaced => return Ok(()),
         () = &mut stop => return Ok(()),
     };
-    let (first_batches, rotation, checked_at) = Default::default();
+    let (first_batches, rotation, checked_at, stale_since) = Default::default();
     let (responses, queue) = Responses::new();
-    let connection = Connection { reader, responses, caller, first_batches, rotation, checked_at };
+    let connection =
+        Connection { reader, responses, caller, first_batches, rotation, checked_at, stale_since };
     let receive = async {
         tokio::select! {
             biased;
@@ -109,6 +113,8 @@ struct Connection {
     rotation: Rotation,
     /// When the caller's token was last found valid.
     checked_at: Option<Instant>,
+    /// The arrival of a request that was too old for its epoch. So are those queued behind it.
+    stale_since: Option<Instant>,
 }
 
 impl Connection {
@@ -117,6 +123,7 @@ impl Connection {
             let frame = self.reader.next(&self.caller.account.budgets.requests);
             let (frame, memory) =
                 timeout(IDLE_TIME_MAX, frame).await.or(Err(Closed::Disconnected))??;
+            let received_at = self.stale_since.take().unwrap_or_else(Instant::now);
             let mut request = Request::parse(frame)?;
             METRICS.requests.get_or_create(&[("api", request.api.name)]).inc();
             self.caller.client_id = std::mem::take(&mut request.client_id);
@@ -124,10 +131,7 @@ impl Connection {
             self.caller.account.charge(Usage::Requests, 1).await;
             self.check_token(request.api.key).await?;
             if request.api.key == Key::Produce {
-                self.produce(request).await?;
-                drop(memory);
-                // The next request is not read, and so takes no memory, until this one is paid for.
-                self.caller.account.charge(Usage::WriteBytes, 0).await;
+                self.produce(request, memory, received_at).await?;
             } else {
                 self.responses.drained().await;
                 Box::pin(self.serve_alone(request, &memory)).await?;
@@ -147,11 +151,27 @@ impl Connection {
         Ok(())
     }
 
-    async fn produce(&mut self, mut request: Request) -> Result<(), Closed> {
+    async fn produce(
+        &mut self,
+        mut request: Request,
+        memory: Reservation,
+        received_at: Instant,
+    ) -> Result<(), Closed> {
         let (produce, out) = (Produce::decode(&mut request.body)?, request.response());
         let turn = self.responses.take_turn(produce.batch_count()).await;
-        let started = produce.start(&self.caller, &mut self.first_batches).await?;
+        let wants_response = produce.wants_response;
+        let mut started = tokio::select! {
+            biased;
+            () = self.reader.closed(), if wants_response => return Err(Closed::Disconnected),
+            started = produce.start(&self.caller, &mut self.first_batches, received_at) => started?,
+        };
+        self.stale_since = (started.is_stale && self.reader.has_more()).then_some(received_at);
+        started.throttle.has_delayed_others = self.reader.has_more();
+        let throttle = started.throttle;
         self.responses.push(Response::Produce(started), out, turn);
+        drop((request, memory));
+        // The next request is not read, and so takes no memory, until this one is paid for.
+        throttle.wait_until_paid().await;
         Ok(())
     }
 
@@ -161,6 +181,9 @@ impl Connection {
         held: &Reservation,
     ) -> Result<(), Closed> {
         let (key, mut out) = (request.api.key, request.response());
+        if key.may_undo_later_requests() && self.reader.closed().now_or_never().is_some() {
+            return Err(Closed::Disconnected);
+        }
         let serve = async {
             if key == Key::Fetch {
                 let fetch = Fetch::decode(&mut request.body)?;

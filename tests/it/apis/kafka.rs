@@ -5,6 +5,8 @@ mod bench;
 mod brokers;
 pub(crate) mod client;
 mod groups;
+mod leader_epochs;
+mod quotas;
 mod records;
 mod security;
 mod topics;

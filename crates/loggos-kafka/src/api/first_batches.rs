@@ -1,6 +1,7 @@
 //! Keeps a producer's first batch for a partition ahead of its later ones.
 //!
-//! A log accepts any sequence from a producer that it does not know. If the first batch failed
+//! Below feature level 7, a log accepts any sequence from a producer that it does not know. At any
+//! level, it does so for a producer that seems to have been forgotten. If the first batch failed
 //! while a pipelined second one succeeded, the retry of the first could never be appended in its
 //! place. So the second batch waits for the outcome of the first.
 
@@ -48,7 +49,7 @@ impl FirstBatches {
                 *entry = None;
                 return Ok(None);
             }
-            if batch.first_sequence != *sequence {
+            if batch.first_sequence != *sequence && batch.first_sequence != 0 {
                 let why = "a producer's first batch failed, and must be sent before the next one";
                 return Err(Code::NotLeaderOrFollower.because(why));
             }

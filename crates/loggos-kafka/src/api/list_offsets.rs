@@ -15,7 +15,7 @@ use crate::topics::log_name;
 use crate::wire::{Decoded, Reader, Writer};
 use search::{Found, Search};
 
-const LATEST: i64 = -1;
+pub(super) const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const HIGHEST_TIMESTAMP: i64 = -3;
 
@@ -23,9 +23,11 @@ const CONCURRENCY: usize = 32;
 /// Below the clients' default timeout, so that they keep the results so far and ask for the rest.
 const TIME_MAX: Duration = Duration::from_secs(20);
 
+/// For each topic, the index and the wanted timestamp of each partition.
+pub(super) type Wanted = Vec<(String, Vec<(i32, i64)>)>;
+
 pub(super) struct ListOffsets {
-    /// The index and the wanted timestamp of each partition.
-    topics: Vec<(String, Vec<(i32, i64)>)>,
+    topics: Wanted,
 }
 
 impl Call for ListOffsets {
@@ -44,18 +46,7 @@ impl Call for ListOffsets {
     }
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
-        let deadline = Instant::now() + TIME_MAX;
-        let mut results = Vec::new();
-        for (name, partitions) in &self.topics {
-            for wave in partitions.chunks(CONCURRENCY) {
-                let find = |&(index, time)| timeout_at(deadline, find(caller, name, index, time));
-                for result in join_all(Vec::from_iter(wave.iter().map(find))).await {
-                    let result = result.or(Err(Code::NotLeaderOrFollower));
-                    results.push(result.and_then(|found| found.map_err(|failure| failure.code)));
-                }
-            }
-        }
-        let mut results = results.into_iter();
+        let mut results = find_all(caller, &self.topics).await.into_iter();
         out.since(2, Writer::throttle_time);
         out.structs(self.topics, |out, (name, partitions)| {
             out.string(&name);
@@ -68,10 +59,25 @@ impl Call for ListOffsets {
                 }
                 out.i64(found.map_or(-1, |found| found.timestamp_ms));
                 out.i64(found.map_or(-1, |found| found.offset as i64));
-                out.since(4, |out| out.i32(-1)); // There are no leader epochs.
+                out.since(4, |out| out.i32(-1)); // Records have no leader epoch.
             });
         });
     }
+}
+
+pub(super) async fn find_all(caller: &Caller, topics: &Wanted) -> Vec<Result<Option<Found>, Code>> {
+    let deadline = Instant::now() + TIME_MAX;
+    let mut results = Vec::new();
+    for (name, partitions) in topics {
+        for wave in partitions.chunks(CONCURRENCY) {
+            let find = |&(index, time)| timeout_at(deadline, find(caller, name, index, time));
+            for result in join_all(Vec::from_iter(wave.iter().map(find))).await {
+                let result = result.or(Err(Code::NotLeaderOrFollower));
+                results.push(result.and_then(|found| found.map_err(|failure| failure.code)));
+            }
+        }
+    }
+    results
 }
 
 async fn find(

@@ -13,7 +13,7 @@ use super::call::Call;
 use super::describe_cluster::{cluster_id, write_brokers};
 use super::operations;
 use super::topic_changes::Changes;
-use crate::brokers::{Cluster, GroupView};
+use crate::brokers::{Brokers, Cluster, GroupView};
 use crate::caller::Caller;
 use crate::error::Code;
 use crate::topics::{Topic, check_name};
@@ -97,7 +97,7 @@ impl Call for Metadata {
             let is_internal = false;
             out.since(1, |out| out.bool(is_internal));
             match topic {
-                Ok(topic) => write_partitions(out, topic, &cluster),
+                Ok(topic) => write_partitions(out, topic, &cluster, &caller.app.brokers),
                 Err(_) => out.empty_array(),
             }
             let wanted = topic.as_ref().ok().filter(|_| self.wants_topic_operations);
@@ -156,7 +156,7 @@ async fn create_missing(caller: &Caller, found: &mut Found) {
     }
 }
 
-fn write_partitions(out: &mut Writer, topic: &Topic, cluster: &Cluster) {
+fn write_partitions(out: &mut Writer, topic: &Topic, cluster: &Cluster, brokers: &Brokers) {
     let unknown = GroupView::default();
     out.structs(topic.logs.iter().zip(0..topic.partitions), |out, (log, index)| {
         let group = cluster.groups.get(usize::from(log.group().0)).unwrap_or(&unknown);
@@ -169,8 +169,7 @@ fn write_partitions(out: &mut Writer, topic: &Topic, cluster: &Cluster) {
         out.i16(if group.leader.is_some() { Code::None } else { Code::LeaderNotAvailable });
         out.i32(index);
         out.i32(group.leader.unwrap_or(-1));
-        let no_leader_epoch = -1;
-        out.since(7, |out| out.i32(no_leader_epoch));
+        out.since(7, |out| out.i32(brokers.claim_of(log.group()).map_or(-1, |claim| claim.epoch)));
         out.array(replicas, Writer::i32);
         out.array(in_sync, Writer::i32);
         out.since(5, |out| out.array(offline, Writer::i32));

@@ -1,19 +1,30 @@
 //! Produce: appends each batch atomically, and acknowledges it once it is durable on a quorum.
 
+mod throttle;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use loggos_client::{Action, AppendError, ClientError, ProduceError};
+use futures_util::future::Either;
+use loggos_client::{Action, AppendError, ClientError, GroupId, ProduceError};
 use loggos_protocol::LARGE_APPEND_BYTES_MAX;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
+use self::throttle::Throttle;
+use super::describe_cluster::write_brokers;
 use super::first_batches::{FirstBatches, Verdict};
-use crate::accounts::Usage;
+use crate::accounts::Account;
+use crate::app::App;
+use crate::brokers::Broker;
 use crate::caller::{Caller, partition_failure};
 use crate::error::{Code, Failure};
+use crate::leadership::Permit;
 use crate::metrics::METRICS;
+use crate::pacer::Turn;
 use crate::records::{Batch, Rules};
 use crate::wire::{Decoded, Reader, Writer};
 
@@ -21,6 +32,10 @@ use crate::wire::{Decoded, Reader, Writer};
 const INFLATED_BYTES_MAX: usize = 128 << 20;
 /// Kafka ignores the timeout unless it waits for replicas, so some clients send a tiny one.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// How long a request waits for its broker to start, or to begin an epoch.
+const TAKE_OVER_TIME_MAX: Duration = Duration::from_secs(5);
+/// At least what a node counts against a quota for an append, besides its records.
+const APPEND_OVERHEAD_BYTES: usize = 128;
 
 /// A value for each partition of each topic.
 type ByPartition<T> = Vec<(String, Vec<(i32, T)>)>;
@@ -28,7 +43,7 @@ type ByPartition<T> = Vec<(String, Vec<(i32, T)>)>;
 pub(crate) struct Produce {
     /// Why all of the request's batches are rejected.
     refusal: Option<Failure>,
-    wants_response: bool,
+    pub(crate) wants_response: bool,
     timeout: Duration,
     topics: ByPartition<Bytes>,
 }
@@ -71,8 +86,20 @@ impl Produce {
         self,
         caller: &Caller,
         first_batches: &mut FirstBatches,
+        received_at: Instant,
     ) -> Result<StartedProduce, Failure> {
-        let mut appender = Appender { caller, inflated_bytes: 0, has_producers: None };
+        let began_at = Instant::now();
+        let mut appender = Appender {
+            caller,
+            began_at,
+            // A client that expects no response never retries.
+            received_at: self.wants_response.then_some(received_at),
+            quota_deadline: self.wants_response.then(|| began_at + self.timeout * 3 / 4),
+            throttle: Throttle::default(),
+            is_stale: false,
+            inflated_bytes: 0,
+            has_producers: None,
+        };
         let mut topics = Vec::with_capacity(self.topics.len());
         for (name, partitions) in self.topics {
             let mut started = Vec::with_capacity(partitions.len());
@@ -90,19 +117,71 @@ impl Produce {
             topics.push((name, started));
         }
         let deadline = Instant::now() + self.timeout;
-        Ok(StartedProduce { wants_response: self.wants_response, deadline, topics })
+        let (Appender { throttle, is_stale, .. }, app) = (appender, caller.app.clone());
+        Ok(StartedProduce {
+            app,
+            throttle,
+            is_stale,
+            wants_response: self.wants_response,
+            deadline,
+            topics,
+        })
     }
 }
 
 /// Translates and queues the batches of one request.
 struct Appender<'a> {
     caller: &'a Caller,
+    began_at: Instant,
+    received_at: Option<Instant>,
+    /// Batches that still wait for their quota by then are refused, before the client times out.
+    quota_deadline: Option<Instant>,
+    throttle: Throttle,
+    is_stale: bool,
     inflated_bytes: usize,
     /// Whether the feature level permits producers, once a batch has needed it.
     has_producers: Option<Result<(), Failure>>,
 }
 
 impl Appender<'_> {
+    /// Fails unless this broker leads the group. Returns `None` if the group has no epochs yet.
+    async fn admit(
+        &mut self,
+        group: GroupId,
+        is_idempotent: bool,
+    ) -> Result<Option<Permit>, Failure> {
+        let brokers = &self.caller.app.brokers;
+        _ = timeout_at(self.began_at + TAKE_OVER_TIME_MAX, brokers.settle(group)).await;
+        let leadership = brokers.leadership(group);
+        let received_at = self.received_at.filter(|_| !is_idempotent);
+        let permit = leadership.and_then(|leadership| leadership.admit(received_at));
+        if permit.is_some() || brokers.lacks_epochs(group) {
+            return Ok(permit);
+        }
+        self.is_stale |= leadership.is_some_and(|leadership| leadership.is_held());
+        Err(Code::NotLeaderOrFollower.because("the request did not reach the partition's leader"))
+    }
+
+    /// Waits for the batch's turn in the quotas of requests and of bytes.
+    async fn pace<'a>(
+        &mut self,
+        account: &'a Account,
+        group: GroupId,
+    ) -> Result<[Option<Turn<'a>>; 2], Failure> {
+        let turns = async {
+            [account.written_batches.turn(group).await, account.written_bytes.turn(group).await]
+        };
+        let Some(deadline) = self.quota_deadline else { return Ok(turns.await) };
+        let began_at = Instant::now();
+        let turns = timeout_at(deadline, turns).await;
+        if !matches!(turns, Ok([None, None])) {
+            self.throttle.waited += began_at.elapsed();
+        }
+        // Every client retries after this code, and knows that the batch was not appended.
+        let why = "the quota does not cover this batch within the request's timeout";
+        turns.map_err(|_| Code::NotLeaderOrFollower.because(why))
+    }
+
     async fn queue(
         &mut self,
         name: &str,
@@ -134,7 +213,8 @@ impl Appender<'_> {
         if app.may_compress.load(Ordering::Relaxed) {
             account.compress(app.options.compression).await;
         }
-        account.charge(Usage::WriteBytes, 0).await;
+        let permit = self.admit(log.group(), producer.is_some()).await?;
+        let turns = self.pace(account, log.group()).await?;
         let mut memory = account.budgets.appends.reserve(LARGE_APPEND_BYTES_MAX).await;
         let now_ms = || UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
         let append_time_ms = topic.uses_append_time().then(now_ms);
@@ -142,16 +222,29 @@ impl Appender<'_> {
         self.inflated_bytes += block.as_ref().map_or(batch.inflated_max(), |of| of.inflated_bytes);
         let block = block?;
         memory.shrink_to(block.bytes.capacity());
-        account.count(Usage::WriteBytes, block.bytes.len());
+        for (turn, amount) in turns.into_iter().zip([1, block.bytes.len() + APPEND_OVERHEAD_BYTES])
+        {
+            let paid_at = turn.and_then(|mut turn| turn.charge(amount));
+            self.throttle.paid_at = self.throttle.paid_at.max(paid_at);
+        }
         let (client, records) = (client.of_log(log), block.records);
-        let queued = client.queue_block(block.bytes.into(), records, block.conditions, producer);
-        let queued = queued.await;
+        let (bytes, options) = (block.bytes.into(), block.conditions);
+        let queued = match permit {
+            Some(permit) => {
+                Either::Left(permit.queue(client, (bytes, records), options, producer).await)
+            }
+            None => Either::Right(client.queue_block(bytes, records, options, producer).await),
+        };
         Ok(tokio::spawn(async move {
             let outcome = queued.await;
             drop(memory);
             // These outcomes show that the log knows the producer.
             if let Some(verdict) = verdict {
-                verdict.send_replace(!matches!(outcome, Err(ProduceError::Append(_))));
+                use ProduceError::{AlreadyAppended, SequenceGap, StaleEpoch};
+                verdict.send_replace(matches!(
+                    outcome,
+                    Ok(_) | Err(AlreadyAppended | SequenceGap | StaleEpoch)
+                ));
             }
             let offset = outcome.map_err(failure)?.0 as i64;
             METRICS.produced_records.inc_by(records.into());
@@ -162,6 +255,7 @@ impl Appender<'_> {
 
 fn failure(error: ProduceError) -> Failure {
     let code = match error {
+        ProduceError::GuardFailed | ProduceError::UnknownProducer => Code::NotLeaderOrFollower,
         ProduceError::StaleEpoch => Code::InvalidProducerEpoch,
         ProduceError::SequenceGap => Code::OutOfOrderSequenceNumber,
         ProduceError::AlreadyAppended => Code::DuplicateSequenceNumber,
@@ -181,6 +275,10 @@ fn failure(error: ProduceError) -> Failure {
 
 /// A request whose batches are queued.
 pub(crate) struct StartedProduce {
+    app: Arc<App>,
+    pub(crate) throttle: Throttle,
+    /// A batch was refused because the request is older than this broker's epoch.
+    pub(crate) is_stale: bool,
     wants_response: bool,
     deadline: Instant,
     topics: ByPartition<Result<Appending, Failure>>,
@@ -220,13 +318,39 @@ impl StartedProduce {
             }
             topics.push((name, outcomes));
         }
+        let mut leaders = BTreeMap::new();
         out.structs(topics, |out, (name, outcomes)| {
             out.string(&name);
-            out.structs(outcomes, write_outcome);
+            out.structs(outcomes, |out, (index, outcome)| {
+                let is_redirect =
+                    out.version >= 10 && Code::of(&outcome) == Code::NotLeaderOrFollower;
+                write_outcome(out, (index, outcome));
+                if is_redirect
+                    && let Some((leader, epoch)) = current_leader(&self.app, &name, index)
+                {
+                    out.first_tagged_field(|out| {
+                        out.i32(leader.id);
+                        out.i32(epoch);
+                        out.tags();
+                    });
+                    leaders.insert(leader.id, leader);
+                }
+            });
         });
-        out.since(1, Writer::throttle_time);
+        out.since(1, |out| out.i32(self.throttle.time_ms()));
+        if !leaders.is_empty() {
+            let leaders = Vec::from_iter(leaders.into_values());
+            out.first_tagged_field(|out| write_brokers(out, &leaders, 0));
+        }
         Ok(self.wants_response)
     }
+}
+
+/// The broker that is named for a partition and its epoch, if it has taken over.
+fn current_leader(app: &App, topic: &str, index: i32) -> Option<(Broker, i32)> {
+    let group = app.topics.cached(topic)?.logs.get(usize::try_from(index).ok()?)?.group();
+    let (named, claim) = (app.brokers.leader_of(group)?, app.brokers.claim_of(group)?);
+    (named.id == claim.broker).then_some((named, claim.epoch))
 }
 
 async fn outcome(

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use loggos_client::{Client, GroupId, MemberRole, NodeStatus, ReadLevel};
+use loggos_client::{Client, FenceGuard, GroupId, MemberRole, NodeStatus, ReadLevel};
 use loggos_protocol::MemberStatus;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -23,10 +23,12 @@ pub(crate) struct GroupView {
     /// The members that keep all records.
     pub replicas: Vec<i32>,
     pub down: Vec<i32>,
+    /// The feature level permits leader epochs.
+    pub has_epochs: bool,
 }
 
 impl GroupView {
-    fn of(status: &NodeStatus) -> GroupView {
+    pub(super) fn of(status: &NodeStatus) -> GroupView {
         let ids = |is_wanted: &dyn Fn(&MemberStatus) -> bool| {
             status.members.iter().filter(|of| is_wanted(of)).map(|of| of.id.into()).collect()
         };
@@ -41,6 +43,7 @@ impl GroupView {
             members: ids(&|_| true),
             replicas: ids(&|member| member.role != MemberRole::Witness),
             down: ids(&|member| !member.connected || is_silent(member)),
+            has_epochs: status.feature_level >= FenceGuard::FEATURE_LEVEL,
         }
     }
 }

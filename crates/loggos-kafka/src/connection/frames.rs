@@ -153,10 +153,16 @@ impl FrameReader {
         self.returned = Some(frame);
     }
 
+    /// Whether a part of the next frame has been read.
+    pub(super) fn has_more(&self) -> bool {
+        !self.buffer.is_empty()
+    }
+
     /// Completes if the client disconnects. Reads a little ahead to notice that.
     pub(super) async fn closed(&mut self) {
         while self.buffer.len() < SMALL_REQUEST_BYTES_MAX {
-            if self.fill().await.is_err() {
+            // A spent budget must not hide an end that has already arrived.
+            if tokio::task::unconstrained(self.fill()).await.is_err() {
                 return;
             }
         }

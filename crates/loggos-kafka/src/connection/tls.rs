@@ -21,6 +21,9 @@ pub(super) async fn open(
     options: Option<&TlsOptions>,
 ) -> io::Result<(Box<dyn Socket>, Option<Secret>)> {
     let refusal = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
+    // tokio assumes that an accepted socket is readable, and learns only later that its client has
+    // already left. A newly registered one reports both together.
+    let stream = TcpStream::from_std(stream.into_std()?)?;
     stream.set_nodelay(true)?;
     let Some(options) = options else { return Ok((Box::new(stream), None)) };
     let mut first = [0];

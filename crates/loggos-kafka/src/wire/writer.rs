@@ -14,12 +14,20 @@ pub struct Writer {
     /// The version of the message.
     pub version: i16,
     is_flexible: bool,
+    /// The encoded field with tag 0 of the structure that is being written.
+    tagged: Option<Bytes>,
 }
 
 impl Writer {
     /// Starts an empty message. A flexible message has compact lengths and tags.
     pub fn new(version: i16, is_flexible: bool) -> Writer {
-        Writer { chunks: Vec::new(), bytes: Vec::with_capacity(128), version, is_flexible }
+        Writer {
+            chunks: Vec::new(),
+            bytes: Vec::with_capacity(128),
+            version,
+            is_flexible,
+            tagged: None,
+        }
     }
 
     /// The number of bytes written so far.
@@ -45,7 +53,7 @@ impl Writer {
         }
     }
 
-    /// Writes a throttle time of zero. Quotas delay the response instead.
+    /// Writes a throttle time of zero. Only Produce reports another.
     pub fn throttle_time(&mut self) {
         self.i32(0);
     }
@@ -84,7 +92,10 @@ impl Writer {
         if !self.is_flexible {
             return self.i32(length.map_or(-1, |length| length as i32));
         }
-        let mut value = length.map_or(0, |length| length + 1);
+        self.varint(length.map_or(0, |length| length + 1));
+    }
+
+    fn varint(&mut self, mut value: usize) {
         while value >= 0x80 {
             self.bytes.push(value as u8 | 0x80);
             value >>= 7;
@@ -158,10 +169,21 @@ impl Writer {
         });
     }
 
-    /// Writes the empty list of tagged fields that ends a structure in a flexible message.
+    /// Gives the current structure a field with tag 0. It must follow all of the other fields.
+    pub(crate) fn first_tagged_field(&mut self, write: impl FnOnce(&mut Writer)) {
+        let mut field = Writer::new(self.version, self.is_flexible);
+        write(&mut field);
+        self.tagged = Some(field.into_bytes());
+    }
+
+    /// Writes the list of tagged fields that ends a structure in a flexible message.
     pub fn tags(&mut self) {
-        if self.is_flexible {
-            self.bytes.push(0);
+        if !self.is_flexible {
+            return;
         }
+        let Some(field) = self.tagged.take() else { return self.varint(0) };
+        let (count, tag) = (1, 0);
+        [count, tag, field.len()].into_iter().for_each(|number| self.varint(number));
+        self.bytes.extend_from_slice(&field);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use super::client::{Kafka, batch, record, start};
+use super::client::{Kafka, batch, produce_at_leader, record, start};
 use crate::apis::http::Gateway;
 use crate::harness::{Cluster, free_ports, loggos, secure, wait_for};
 
@@ -54,5 +54,8 @@ fn standalone_gateways_agree_on_a_leader_and_replace_a_dead_one() {
     gateways.retain(|(_, address, _)| *address != leader);
     let (kafka, address, _) = &mut gateways[0];
     wait_for("the other takes over", || route(kafka).filter(|now| *now == (address.clone(), 1)));
-    assert_eq!(kafka.produce("t", 0, &batch(None, &[record(b"x")])), Ok(0));
+    assert_eq!(
+        produce_at_leader(std::slice::from_ref(address), &batch(None, &[record(b"x")])),
+        Ok(0)
+    );
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_client::ProducerBatch;
+use loggos_kafka::Code;
 use loggos_kafka::records::{BatchWriter, KafkaRecord};
 use loggos_kafka::wire::{Decoded, Reader, Writer};
 
@@ -20,6 +21,14 @@ pub(super) fn start(nodes: usize, flags: &[&str]) -> (Cluster, Vec<String>) {
         cluster.start_node_with(index, &[&["--kafka", address], flags].concat());
     }
     (cluster, brokers)
+}
+
+/// Produces to partition 0 of `t` as a client does, at whichever of these brokers leads.
+pub(super) fn produce_at_leader(brokers: &[String], batch: &[u8]) -> Result<i64, i16> {
+    wait_for("a broker leads", || {
+        let mut outcomes = brokers.iter().map(|at| Kafka::connect(at).produce("t", 0, batch));
+        outcomes.find(|outcome| *outcome != Err(Code::NotLeaderOrFollower.into()))
+    })
 }
 
 pub(crate) fn record(value: &[u8]) -> KafkaRecord<'_> {

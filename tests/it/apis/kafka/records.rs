@@ -6,7 +6,7 @@ use loggos_client::{
 use loggos_kafka::Code;
 use loggos_kafka::records::KafkaRecord;
 
-use super::client::{Kafka, batch, record, start};
+use super::client::{Kafka, batch, produce_at_leader, record, start};
 use crate::harness::wait_for;
 
 #[test]
@@ -40,10 +40,10 @@ fn records_cross_between_kafka_and_the_native_api() {
 
 #[test]
 fn retries_and_waiting_fetches_survive_a_failover() {
-    let (mut cluster, brokers) = start(3, &[]);
+    let (mut cluster, mut brokers) = start(3, &[]);
     let leader = cluster.wait_for_leader();
-    let [mut first, mut second, mut consumer] =
-        [0, 1, 2].map(|step| Kafka::connect(&brokers[(leader + step) % 3]));
+    let [mut first, mut consumer] =
+        [0, 2].map(|step| Kafka::connect(&brokers[(leader + step) % 3]));
     first.create_topic("t", 1);
     let numbered = |epoch, first_sequence| {
         batch(Some(ProducerBatch { producer: 9, epoch, first_sequence }), &[record(b"x")])
@@ -54,11 +54,18 @@ fn retries_and_waiting_fetches_survive_a_failover() {
     // The client's own timeout is shorter, so the fetch has to be woken.
     consumer.send_fetch("t", &[5], 60_000, 1000);
     cluster.kill_node(leader);
+    brokers.remove(leader);
     for sequence in 0..6 {
-        assert_eq!(second.produce("t", 0, &numbered(1, sequence)), Ok(sequence.into()));
+        assert_eq!(produce_at_leader(&brokers, &numbered(1, sequence)), Ok(sequence.into()));
     }
-    assert_eq!(second.produce("t", 0, &numbered(1, 7)), Err(Code::OutOfOrderSequenceNumber.into()));
-    assert_eq!(second.produce("t", 0, &numbered(0, 6)), Err(Code::InvalidProducerEpoch.into()));
+    assert_eq!(
+        produce_at_leader(&brokers, &numbered(1, 7)),
+        Err(Code::OutOfOrderSequenceNumber.into())
+    );
+    assert_eq!(
+        produce_at_leader(&brokers, &numbered(0, 6)),
+        Err(Code::InvalidProducerEpoch.into())
+    );
     let (end, records) = consumer.fetched().remove(0).unwrap();
     assert_eq!((end, &records[8..]), (6, &batch(None, &[record(b"x")])[8..]));
 }

@@ -84,6 +84,21 @@ def create_topic(call, topic):
             call(failing, Error.UNKNOWN_TOPIC_OR_PART, resources=[resource | {"resourceName": "missing"}])
 
 
+def connect_to_leader(client: Round, topic: str) -> None:
+    """Checks on the way that another broker refuses batches, and names the leader."""
+    metadata = client.call("Metadata", topics=[{"name": topic}])
+    leader = find(metadata, "leaderId")[1]
+    client.connect(client.cluster.kafka[leader % 3 + 1])
+    data = [{"name": topic, "partitionData": [{"index": 1, "records": batch(b"")}]}]
+
+    def is_redirected() -> bool:
+        refusal = client.call("Produce", Error.NOT_LEADER_FOR_PARTITION, acks=-1, topicData=data)
+        return client.versions["Produce"] < 10 or find(refusal, "leaderId") == find(refusal, "nodeId") == [leader]
+
+    wait_for(is_redirected, 30)
+    client.connect(client.cluster.kafka[leader])
+
+
 def use_records(call, topic):
     def at(partition, **values):
         partitions = [{"index": partition, "partition": partition, "partitionIndex": partition, **values}]
@@ -99,9 +114,10 @@ def use_records(call, topic):
     assert find(call("DeleteRecords", **at(1, offset=1)), "lowWatermark") == [1]
     for timestamp, offset in {-2: 1, -1: 3, 77: 1, 78: -1}.items():
         assert find(call("ListOffsets", **at(1, timestamp=timestamp)), "offset") == [offset]
+    assert find(call("OffsetForLeaderEpoch", **at(1, leaderEpoch=1)), "endOffset") == [3]
     call("Fetch", Error.OFFSET_OUT_OF_RANGE, **at(1, fetchOffset=9))
     for api, field in {"Produce": "baseOffset", "Fetch": "highWatermark", "ListOffsets": "offset",
-                       "DeleteRecords": "lowWatermark"}.items():
+                       "DeleteRecords": "lowWatermark", "OffsetForLeaderEpoch": "endOffset"}.items():
         assert find(call(api, Error.UNKNOWN_TOPIC_OR_PART, **at(2, records=batch(b""))), field) == [-1]
 
 
@@ -141,6 +157,7 @@ def use_group(call, name, versions):
 def test_every_version(secure, codec, number):
     client, name = Round(secure, codec, number), unique("versions")
     create_topic(client.call, name)
+    connect_to_leader(client, name)
     use_records(client.call, name)
     client.connect("{host}:{port}".format(**client.call("FindCoordinator", key=name)))
     use_group(client.call, name, client.versions)

@@ -16,8 +16,8 @@ use crate::store_errors;
 const WINDOW_BYTES: u64 = 16 << 20;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Found {
-    pub(super) offset: u64,
+pub(crate) struct Found {
+    pub(crate) offset: u64,
     pub(super) timestamp_ms: i64,
 }
 

@@ -1,0 +1,34 @@
+//! The time that a quota costs one request, and how much of it the client is told.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use crate::metrics::METRICS;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Throttle {
+    /// How long the request's batches have waited for their turns.
+    pub(super) waited: Duration,
+    /// When the last of them will be paid for.
+    pub(super) paid_at: Option<Instant>,
+    /// Further requests have been waiting behind this one.
+    pub(crate) has_delayed_others: bool,
+}
+
+impl Throttle {
+    /// A client sends nothing for this long, and Java's also extends the timeouts of its requests
+    /// in flight. Past waiting counts only for their sake, or the client would pay for it twice.
+    pub(super) fn time_ms(self) -> i32 {
+        let debt = self.paid_at.map_or(Duration::ZERO, |at| at.duration_since(Instant::now()));
+        let time = if self.has_delayed_others { self.waited + debt } else { debt };
+        time.as_millis().try_into().unwrap_or(i32::MAX)
+    }
+
+    pub(crate) async fn wait_until_paid(self) {
+        if let Some(paid_at) = self.paid_at {
+            METRICS.throttles.inc();
+            sleep_until(paid_at).await;
+        }
+    }
+}

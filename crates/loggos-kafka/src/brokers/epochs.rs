@@ -1,0 +1,78 @@
+//! Takes over the groups for which this broker is named, and tracks the epochs of the others.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use loggos_client::{Client, ClientError};
+use tokio::time::Instant;
+
+use super::cluster::choose;
+use super::registry::Registry;
+use super::{Brokers, GroupView};
+use crate::leadership::Leadership;
+
+/// How often an epoch is read although its broker is still the named one.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const TICK: Duration = Duration::from_millis(100);
+/// The start of 2026, in seconds since 1970.
+const EPOCHS_BEGIN_S: u64 = 1_767_225_600;
+
+/// Clients ignore a leader whose epoch is lower than one that they have seen. Epochs therefore keep
+/// up with the clock, so that they also rise across a restore or a recovery. A clock that is
+/// decades ahead is ignored, because it would use them up.
+fn epoch_min() -> i32 {
+    let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    now_s.checked_sub(EPOCHS_BEGIN_S).filter(|seconds| *seconds < 1 << 30).unwrap_or(0) as i32
+}
+
+/// Looks after the group of `client`, until the runtime ends.
+pub(super) async fn maintain(
+    brokers: &Brokers,
+    registry: &Registry,
+    client: Client,
+    leadership: &Leadership,
+) {
+    let (group, mut views) = (client.log().group(), brokers.groups.subscribe());
+    let mut checked_at = Instant::now();
+    loop {
+        let has_epochs = views.borrow_and_update()[usize::from(group.0)].has_epochs;
+        let named = brokers.leader_of(group).map(|broker| broker.id);
+        let (is_named, is_due) =
+            (named == Some(brokers.own.id), checked_at.elapsed() >= CHECK_INTERVAL);
+        let has_moved = named.is_some() && named != leadership.latest().map(|claim| claim.broker);
+        let result = match has_epochs {
+            true if is_named && !leadership.is_held() => {
+                take_over_if_named(brokers.own.id, registry, &client, leadership).await
+            }
+            true if is_due || has_moved => leadership.refresh().await.map(drop),
+            false if is_due && is_named => client.enable_guards().await.map(drop),
+            _ => Ok(()),
+        };
+        if let Err(error) = result {
+            tracing::debug!(%group, %error, "cannot update a Kafka leader epoch");
+        }
+        if is_due {
+            checked_at = Instant::now();
+        }
+        tokio::time::sleep(TICK).await;
+        _ = views.changed().await;
+    }
+}
+
+/// Asks the cluster first: after a pause, the cached views would depose the rightful leader.
+async fn take_over_if_named(
+    own: i32,
+    registry: &Registry,
+    client: &Client,
+    leadership: &Leadership,
+) -> Result<(), ClientError> {
+    leadership.refresh().await?;
+    let view = GroupView::of(&client.status().await?);
+    if view.leader != Some(own) {
+        registry.table.read().await?;
+    }
+    if choose(&registry.brokers(), client.log().group(), &view).is_some_and(|named| named.id == own)
+    {
+        leadership.take_over(epoch_min()).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,52 @@
+//! Passes batches on no faster than their quota allows, in the order in which they ask.
+//!
+//! Nodes enforce quotas too, but by not reading. A batch that waits there times out with an unknown
+//! outcome, and its retry duplicates it. A batch that waits here can still be refused cleanly.
+
+use std::time::Duration;
+
+use loggos_client::GroupId;
+use loggos_protocol::Meter;
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::{Instant, sleep_until};
+
+use crate::metrics::METRICS;
+
+#[derive(Debug)]
+pub(crate) struct Pacer {
+    created_at: Instant,
+    /// One for each group, one for all groups, or none without a limit.
+    meters: Vec<Mutex<Meter>>,
+}
+
+/// The right to send the next batch.
+pub(crate) struct Turn<'a> {
+    created_at: Instant,
+    meter: MutexGuard<'a, Meter>,
+}
+
+impl Pacer {
+    pub(crate) fn new(per_s: Option<u64>, meters: usize) -> Pacer {
+        let meters = (0..per_s.map_or(0, |_| meters)).map(|_| Mutex::new(Meter::new(per_s, 0)));
+        Pacer { created_at: Instant::now(), meters: meters.collect() }
+    }
+
+    /// Waits until all earlier batches are paid for. Returns `None` if there is no limit.
+    pub(crate) async fn turn(&self, group: GroupId) -> Option<Turn<'_>> {
+        let meter = self.meters[usize::from(group.0).checked_rem(self.meters.len())?].lock().await;
+        let mut turn = Turn { created_at: self.created_at, meter };
+        if let Some(paid_at) = turn.charge(0) {
+            METRICS.throttles.inc();
+            sleep_until(paid_at).await;
+        }
+        Some(turn)
+    }
+}
+
+impl Turn<'_> {
+    /// Returns when the debt will be paid, if there is one.
+    pub(crate) fn charge(&mut self, amount: usize) -> Option<Instant> {
+        let now_ns = self.created_at.elapsed().as_nanos() as u64;
+        Some(self.created_at + Duration::from_nanos(self.meter.charge(amount as u64, now_ns)?))
+    }
+}

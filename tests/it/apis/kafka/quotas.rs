@@ -1,0 +1,51 @@
+//! A quota slows a producer down, but leaves no batch with an unknown outcome.
+
+use loggos_client::ReadLevel;
+use loggos_kafka::Code;
+use loggos_kafka::wire::Writer;
+
+use super::client::{Kafka, batch, record, start};
+use crate::harness::Cluster;
+
+const PARTITIONS: i32 = 12;
+const LIMIT: [&str; 2] = ["--limit-write-bytes-per-s", "50000"];
+
+/// Sends a second of the quota to each partition. Returns their codes, and the throttle time.
+fn produce(kafka: &mut Kafka, timeout_ms: i32) -> (Vec<i16>, i32) {
+    let batch = batch(None, &[record(&vec![7; 50_000])]);
+    for partitions in [PARTITIONS, 0] {
+        kafka.send(0, 3, |out| {
+            out.nullable_string(None);
+            out.i16(-1_i16);
+            out.i32(timeout_ms);
+            out.array(["t"], Writer::string);
+            out.structs(0..partitions, |out, index| {
+                out.i32(index);
+                out.bytes(&batch);
+            });
+        });
+    }
+    let mut response = kafka.receive().unwrap();
+    _ = (response.i32(), response.string());
+    let codes = response.structs(|of| Ok((of.i32()?, of.i16()?, of.i64()?, of.i64()?).1));
+    (codes.unwrap(), response.i32().unwrap())
+}
+
+fn check_throttling(cluster: &Cluster, broker: &str) {
+    let mut kafka = Kafka::connect(broker);
+    kafka.create_topic("t", PARTITIONS);
+    let (codes, throttle_ms) = produce(&mut kafka, 6000);
+    assert!(throttle_ms >= 1000, "the request behind it has waited longer than {throttle_ms} ms");
+    let (client, refused) = (cluster.client(), Code::NotLeaderOrFollower.into());
+    assert!(codes.contains(&0) && codes.contains(&refused), "{codes:?}");
+    for (index, code) in codes.into_iter().enumerate() {
+        let log = client.find_log(&format!("kafka/t/{index}"), ReadLevel::ReadIndex).unwrap();
+        assert!([(0, 1), (refused, 0)].contains(&(code, log.unwrap().tail)), "{index}: {code}");
+    }
+}
+
+#[test]
+fn request_over_the_quota_is_answered_with_a_throttle_time() {
+    let (cluster, brokers) = start(1, &LIMIT);
+    check_throttling(&cluster, &brokers[0]);
+}
