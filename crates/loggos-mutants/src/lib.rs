@@ -378,6 +378,12 @@ mutants! {
     ProducerSequenceUnwrapped = 12 "producer-sequence-unwrapped",
     /// A replica that starts from a checkpoint or a snapshot has no producers.
     ProducersLostAtRestart = 12 "producers-lost-at-restart",
+    /// A broker's appends are not conditional on its leader epoch.
+    LeaderEpochIgnored = 12 "leader-epoch-ignored",
+    /// A broker that takes over again serves the requests that have waited through its pause.
+    OldRequestInNewEpoch = 12 "old-request-in-new-epoch",
+    /// A broker lets an unknown producer begin at any sequence.
+    FirstSequenceUnchecked = 12 "first-sequence-unchecked",
     // ---- consumer groups ----
     /// A coordinator replies before its records are durable.
     GroupReplyBeforeDurable = 13 "group-reply-before-durable",

@@ -368,6 +368,12 @@ impl Model {
 
     /// Applies an append whose number comes next. Returns its result, and whether that is new.
     fn append_in_turn(&mut self, append: &Append<'_>) -> (Decision, bool) {
+        let fence = append.guard.and_then(|guard| self.logs.get(&guard.log)).map(|log| log.fence);
+        if self.has_log(append.log)
+            && let Some(refusal) = self.producers.check_guard(append, fence)
+        {
+            return (refusal, false);
+        }
         let Some(batch) = append.producer.filter(|_| self.has_log(append.log)) else {
             return (self.append_now(append), true);
         };

@@ -339,6 +339,7 @@ fn draw_faults(rng: &mut Rng) -> FaultSet {
         Fault::LeaderDiskSlow,
         Fault::AllDisksFull,
         Fault::MembersChanged,
+        Fault::GatewayPaused,
     ];
     let own_streams = own_streams.into_iter().chain(environment::classes()).chain(tier::CLASSES);
     for fault in own_streams.fold(FaultSet::all(), FaultSet::without).iter() {

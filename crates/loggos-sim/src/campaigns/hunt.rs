@@ -121,6 +121,9 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::AssignmentNotStored
         | Mutant::SilentConsumerKept
         | Mutant::StaticMemberUnfenced => Some(Focus::ConsumerGroups),
+        Mutant::LeaderEpochIgnored
+        | Mutant::OldRequestInNewEpoch
+        | Mutant::FirstSequenceUnchecked => Some(Focus::PausedGateways),
         Mutant::CutForgottenEarly => Some(Focus::LostVotes),
         Mutant::StopWithoutTransfer => Some(Focus::Stops),
         Mutant::ReleaseOfLaterLeases => Some(Focus::Transfers),

@@ -6,6 +6,7 @@
 //! so a task learns of an event up to that much later. The same seed gives the same run.
 
 mod backups;
+mod brokers;
 mod consumer_groups;
 mod keys;
 mod network;
@@ -19,6 +20,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use self::brokers::Brokers;
 use self::consumer_groups::GroupWorld;
 use self::network::{HostNet, SimTransport};
 use self::workload::{Report, Reports};
@@ -112,6 +114,8 @@ pub(crate) struct LibraryClients {
     clients: Vec<LibraryClient>,
     /// Present if the clients also run a consumer group.
     consumers: Option<GroupWorld>,
+    /// Present if the clients are also gateways that get paused.
+    brokers: Option<Arc<Brokers>>,
     /// Notified when a task has reported something or uses the network.
     wake: Arc<Notify>,
 }
@@ -132,7 +136,8 @@ impl LibraryClients {
             LibraryClient { setup, host, reports, operations: Vec::new() }
         });
         let consumers = plan.environment.has_consumer_group.then(GroupWorld::default);
-        LibraryClients { clients: clients.collect(), consumers, wake }
+        let brokers = plan.faults.has(Fault::GatewayPaused).then(Arc::default);
+        LibraryClients { clients: clients.collect(), brokers, consumers, wake }
     }
 
     pub(crate) fn on_event(&self, index: usize, event: Event<Chunk>) {
@@ -157,10 +162,14 @@ impl LibraryClients {
         for client in &self.clients {
             let mut setup = ClientSetup { began: Some(began), ..client.setup.clone() };
             let (reports, consumers) = (client.reports.clone(), self.consumers.clone());
+            let brokers = self.brokers.clone();
             tokio::spawn(async move {
                 let client = workload::connect(&mut setup, &reports).await;
                 if let Some(world) = consumers {
                     tokio::spawn(consumer_groups::run(client.clone(), setup.clone(), world));
+                }
+                if let Some(brokers) = brokers {
+                    tokio::spawn(brokers.run(client.clone(), setup.clone(), reports.clone()));
                 }
                 if setup.uses_keys {
                     keys::start(&client, &setup, &reports).await;
@@ -203,6 +212,7 @@ impl LibraryClients {
         coverage: &mut Coverage,
     ) -> Result<bool, Violation> {
         self.consumers.iter().try_for_each(|world| world.report(coverage))?;
+        self.brokers.iter().for_each(|brokers| brokers.report(coverage));
         let client = &mut self.clients[index];
         let id = u32::from(client.setup.id);
         let reports = client.reports.take();

@@ -8,9 +8,9 @@
 
 use loggos_base::records::{HeaderList, RecordParts};
 use loggos_base::{FenceToken, LogId, Position, Sequence, SessionId, Slot};
-use loggos_protocol::ProducerBatch;
 use loggos_protocol::kv::SpaceRequest;
 use loggos_protocol::tier::{LocalRetention, TierSettings};
+use loggos_protocol::{FenceGuard, ProducerBatch};
 
 const MAGIC: &[u8] = b"LGB1";
 /// Takes the place of a retention in a command that changes the tier.
@@ -113,6 +113,7 @@ pub(crate) struct Append<'a> {
     pub if_tail: Option<Position>,
     /// The token that it shows.
     pub fence: FenceToken,
+    pub guard: Option<FenceGuard>,
     pub producer: Option<ProducerBatch>,
     pub records: Vec<RecordParts<'a>>,
 }
@@ -177,6 +178,15 @@ pub(crate) fn read(value: &[u8]) -> Result<([u64; 2], Vec<Command<'_>>), String>
 /// The three limits of a retention.
 pub(super) fn read_retention(bytes: &mut Bytes<'_>) -> Result<[u64; 3], String> {
     Ok([bytes.number(8)?, bytes.number(8)?, bytes.number(8)?])
+}
+
+/// An append's first header, if any: u16 flag, u16 0x6001, u32 log, u64 token.
+pub(super) fn read_guard(block: &mut Bytes<'_>) -> Result<Option<FenceGuard>, String> {
+    let [flag, 0, 1, 0x60, ..] = *block.0 else { return Ok(None) };
+    let log = LogId((block.number(8)? >> 32) as u32);
+    let mut guard = FenceGuard::new(log, FenceToken(block.number(8)?));
+    guard.checks_first_sequence = flag == 1;
+    Ok(Some(guard))
 }
 
 /// The header before an append's records, if any: u16 epoch, u16 0x6000, u32 sequence, u64 id.
@@ -267,11 +277,20 @@ fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
     bytes.take(size.next_multiple_of(8) - size)?;
     let command = match kind {
         1 => {
-            let producer = read_producer(&mut block)?;
+            let (guard, producer) = (read_guard(&mut block)?, read_producer(&mut block)?);
             let records = (0..records).map(|_| read_record(&mut block));
             let records = records.collect::<Result<Vec<_>, String>>()?;
-            let append =
-                Append { log, session, sequence, unanswered, if_tail, fence, producer, records };
+            let append = Append {
+                log,
+                session,
+                sequence,
+                unanswered,
+                if_tail,
+                fence,
+                guard,
+                producer,
+                records,
+            };
             Command::Append(append)
         }
         2 => {

@@ -3,7 +3,7 @@
 
 use loggos_base::records::CompressedBlock;
 
-use super::batch::{Bytes, read_producer};
+use super::batch::{Bytes, read_guard, read_producer};
 
 const APPEND: u8 = 1;
 const RELOCATE: u8 = 9;
@@ -20,7 +20,12 @@ pub(crate) fn decompress(value: &[u8]) -> Result<Option<Vec<u8>>, String> {
         let block_at = plain.len();
         let mut block = Bytes(&commands.take(size.next_multiple_of(8))?[..size]);
         let records_at = match kind {
-            APPEND => read_producer(&mut Bytes(block.0))?.map_or(0, |_| 16),
+            APPEND => {
+                let mut records = Bytes(block.0);
+                read_guard(&mut records)?;
+                read_producer(&mut records)?;
+                size - records.0.len()
+            }
             RELOCATE => 20 + Bytes(block.0.get(16..).unwrap_or_default()).number(4)? as usize,
             _ => size,
         };

@@ -11,15 +11,15 @@
 
 use std::collections::BTreeMap;
 
-use loggos_base::{LogId, Position};
+use loggos_base::{FenceToken, LogId, Position};
 use loggos_node::wire::ErrorCode;
 use loggos_protocol::ProducerBatch;
 use loggos_protocol::ProducerRejection::{
-    self, AlreadyAppended, SequenceGap, StaleEpoch, TooManyProducers,
+    self, AlreadyAppended, GuardFailed, SequenceGap, StaleEpoch, TooManyProducers, UnknownProducer,
 };
 use loggos_state::ProducerLimits;
 
-use super::batch::Bytes;
+use super::batch::{Append, Bytes};
 use super::{Decision, digest, refused};
 
 const SEQUENCES: u64 = 1 << 31;
@@ -52,6 +52,25 @@ impl Producers {
 
     pub(super) fn delete_log(&mut self, log: LogId) {
         self.known.retain(|(of, _), _| *of != log);
+    }
+
+    /// The rejection of an append by its guard, whose log has this `fence`.
+    pub(super) fn check_guard(
+        &self,
+        append: &Append<'_>,
+        fence: Option<FenceToken>,
+    ) -> Option<Decision> {
+        let guard = append.guard?;
+        let later =
+            append.producer.filter(|batch| guard.checks_first_sequence && batch.first_sequence > 0);
+        let why = if fence != Some(guard.token) {
+            GuardFailed
+        } else if self.known.contains_key(&(append.log, later?.producer)) {
+            return None;
+        } else {
+            UnknownProducer
+        };
+        Some(refused(ErrorCode::BadRequest, why as u64))
     }
 
     /// The result of a batch, unless it is to be appended.

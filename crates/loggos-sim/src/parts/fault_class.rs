@@ -146,6 +146,7 @@ named! {
         StoreMixesObjects = "store returns another object",
         StoreDamagesWrite = "store acknowledges a truncated object",
         StoreLosesIndex = "store loses an index",
+        GatewayPaused = "gateway paused with requests waiting",
     }
 }
 

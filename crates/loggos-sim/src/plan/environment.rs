@@ -87,6 +87,8 @@ const MEMBERS_ONE_IN: u64 = 8;
 const REPLACEMENT_ONE_IN: u64 = 16;
 /// The same for a consumer group.
 const CONSUMER_GROUPS_ONE_IN: u64 = 20;
+/// The same for paused gateways.
+const PAUSED_GATEWAYS_ONE_IN: u64 = 25;
 
 const MANY_LOGS: usize = 40;
 /// With light traffic, the longest pause between two appends, as a multiple of the time after which
@@ -135,6 +137,7 @@ impl Default for Environment {
                 extended_keys_feature_level: 0,
                 compression_feature_level: 0,
                 producers_feature_level: 0,
+                guards_feature_level: 0,
                 ..ServerLimits::default()
             },
             // A state of some KiB is sent in many chunks, any of which may be lost.
@@ -221,7 +224,8 @@ pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
     let changes = (members.below(MEMBERS_ONE_IN) == 0).then_some(Focus::Members);
     let replaces = (members.below(REPLACEMENT_ONE_IN) == 0).then_some(Focus::Replacement);
     let consumes = (members.below(CONSUMER_GROUPS_ONE_IN) == 0).then_some(Focus::ConsumerGroups);
-    let given = limits.focus.or(changes).or(replaces).or(consumes);
+    let pauses = (members.below(PAUSED_GATEWAYS_ONE_IN) == 0).then_some(Focus::PausedGateways);
+    let given = limits.focus.or(changes).or(replaces).or(consumes).or(pauses);
     if rng.below(2) > 0 && given.is_none() {
         return add_classes(plan, draw_classes(rng), limits);
     }

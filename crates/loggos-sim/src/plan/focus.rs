@@ -24,10 +24,11 @@ const OPERATIONS_MAX: u64 = 10_000;
 named! {
     /// What a plan is about.
     Focus {
-        // The first three are drawn apart from the others, and more often.
+        // These are drawn apart from the others, and more often.
         Members = "members",
         Replacement = "replacement",
         ConsumerGroups = "consumer-groups",
+        PausedGateways = "paused-gateways",
         // Never drawn, because a plan with any focus may have a tier.
         Tiering = "tiering",
         WrongDisks = "wrong-disks",
@@ -59,7 +60,7 @@ impl Focus {
         use Focus::*;
         let twice = [Transfers, ReadErrors];
         let thrice = [RuinedDisks, LyingDisks, Recoveries, Stops, WrongDisks, Scans];
-        pick(rng, &[&Focus::ALL[4..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
+        pick(rng, &[&Focus::ALL[5..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
     }
 
     /// Draws one of those whose events are the rarest, or none.
@@ -79,6 +80,7 @@ impl Focus {
             Focus::Members => &[MembersChanged],
             Focus::Replacement => &[MembersChanged, LogTrimmed],
             Focus::ConsumerGroups => &[Kill, PowerCutAll, Pause, PartitionIsolate, ConnectionReset],
+            Focus::PausedGateways => &[GatewayPaused, Kill, Pause, PartitionIsolate],
             Focus::Tiering => &[TieringStruck, LogTrimmed, LogsManaged, Kill, PartitionIsolate],
             Focus::OldCopies => &[DiskOldCopy],
             Focus::LostVotes => &[PowerCutAllBitRot],
@@ -138,7 +140,15 @@ impl Focus {
                 shape_small_segments(plan);
                 (plan.strike_every, plan.environment.replaces_founders) = (timeout * 2, true);
             }
-            Focus::ConsumerGroups => shape_consumer_group(plan, limits),
+            Focus::ConsumerGroups => {
+                shape_gateways(plan, limits);
+                plan.environment.has_consumer_group = true;
+            }
+            Focus::PausedGateways => {
+                shape_gateways(plan, limits);
+                // The order of each client's records is checked only in plans with sessions.
+                plan.workload.session_timeout.get_or_insert(SAFETY);
+            }
             Focus::Tiering => shape_tiering(plan, rng),
             Focus::OldCopies => plan.nodes = 5,
             Focus::Recoveries => (plan.nodes, plan.groups) = (5, 1),
@@ -250,13 +260,12 @@ fn shape_quick_cluster(plan: &mut Plan, rng: &mut Rng) {
     };
 }
 
-/// Three gateways compete for a consumer group, and have time for a rebalance between two strikes.
-fn shape_consumer_group(plan: &mut Plan, limits: &Limits) {
+/// Three gateways compete, and have time for a rebalance between two strikes.
+fn shape_gateways(plan: &mut Plan, limits: &Limits) {
     (plan.nodes, plan.clients, plan.library_clients) = (3, 1, limits.clients_max.min(3));
     plan.strike_every = plan.core.election_timeout * 10;
     plan.session_limits = Default::default();
     (plan.groups, plan.safety) = (1, SAFETY * 2 / 3);
-    plan.environment.has_consumer_group = true;
 }
 
 /// Segments are reclaimed soon after a commit, and compaction competes for the same records.

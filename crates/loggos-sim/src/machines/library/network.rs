@@ -75,6 +75,8 @@ struct State {
     lookups: BTreeMap<LookupId, Lookup>,
     /// Behind a NAT: the only target that can be dialled. Other attempts get no answer.
     forwarded: Option<String>,
+    /// Commands are held back.
+    is_paused: bool,
 }
 
 /// The network as one host sees it.
@@ -95,6 +97,7 @@ impl HostNet {
             ends: BTreeMap::new(),
             lookups: BTreeMap::new(),
             forwarded: None,
+            is_paused: false,
         };
         HostNet { state: Mutex::new(state), wake }
     }
@@ -108,7 +111,15 @@ impl HostNet {
         self.lock().forwarded = target;
     }
 
+    pub(super) fn set_paused(&self, is_paused: bool) {
+        self.lock().is_paused = is_paused;
+        self.wake.notify_one();
+    }
+
     pub(super) fn take_commands(&self) -> Vec<NetCommand> {
+        if self.lock().is_paused {
+            return Vec::new();
+        }
         let commands = std::mem::take(&mut self.lock().commands);
         let command = |ask| match ask {
             Command::LookUp(lookup, name) => NetCommand::LookUp(lookup, name),
