@@ -297,6 +297,10 @@ mutants! {
     RelocatedTimestampLost = 4 "relocated-timestamp-lost",
     /// A leader never compacts its log.
     NeverCompacts = 4 "never-compacts",
+    /// A leader admits appends by its own room, and the others spend their reserves on them.
+    AdmittedByOwnRoom = 4 "admitted-by-own-room",
+    /// A full member waits for room to replay its way to the trim that would give it room.
+    FullMemberTakesNoSnapshot = 4 "full-member-takes-no-snapshot",
     /// A checkpoint has the changes of slots that were applied while it was encoded.
     CheckpointSeesLaterSlots = 4 "checkpoint-sees-later-slots",
     /// A checkpoint says that it is of the slot after the one that it was taken at.

@@ -5,6 +5,7 @@
 
 mod environment;
 mod focus;
+mod host;
 mod replica;
 pub(super) mod scenario;
 mod stream;
@@ -186,7 +187,10 @@ impl Plan {
             tier: TierPlan::draw(seed),
         };
         plan.widen_network();
-        match scenario::class_of(seed).filter(|_| limits.focus.is_none()) {
+        match scenario::class_of(seed, limits.faults).filter(|_| limits.focus.is_none()) {
+            _ if limits.repeated.has(Fault::UnequalDisks) => {
+                scenario::shape(&mut plan, Fault::UnequalDisks, limits);
+            }
             _ if limits.repeated != FaultSet::NONE => {
                 (plan.drawn, plan.faults) = (limits.repeated, limits.repeated);
                 plan.strike_every = REPEATED_EVERY;
@@ -197,6 +201,9 @@ impl Plan {
             Some(class) => scenario::shape(&mut plan, class, limits),
             None => {
                 environment::shape(&mut plan, limits);
+                let of_hosts = host::draw_class(seed);
+                plan.drawn = plan.drawn.union(of_hosts);
+                plan.faults = plan.faults.union(of_hosts.intersection(limits.faults));
                 let of_tier = tier::draw_classes(seed, limits.focus == Some(Focus::Tiering));
                 plan.drawn = plan.drawn.union(of_tier);
                 plan.faults = plan.faults.union(of_tier.intersection(limits.faults));
@@ -338,6 +345,9 @@ fn draw_faults(rng: &mut Rng) -> FaultSet {
         Fault::ShortLivedClients,
         Fault::LeaderDiskSlow,
         Fault::AllDisksFull,
+        Fault::UnequalHosts,
+        Fault::UnequalDisks,
+        Fault::RecordsIndexed,
         Fault::MembersChanged,
         Fault::GatewayPaused,
     ];

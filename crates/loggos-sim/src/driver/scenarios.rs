@@ -10,8 +10,12 @@
 //!   The liveness phase, with space available again, requires that appends resume.
 //! - *The leader dies when a replica far behind returns* ([`Fault::SecondFailure`]): see
 //!   `second_failure`.
+//! - *Disks of unequal size fill up* ([`Fault::UnequalDisks`]): see `unequal_disks`.
+//! - *Small logs are read through record indexes* ([`Fault::RecordsIndexed`]): the feature level is
+//!   raised so that the nodes build them. The usual checks cover what the reads return.
 
 mod second_failure;
+mod unequal_disks;
 
 use std::time::Duration;
 
@@ -22,10 +26,13 @@ use crate::parts::fault_class::Fault;
 use crate::parts::history::{Kind, Operation};
 use crate::parts::time::Time;
 use crate::plan::scenario;
-use loggos_base::Instant;
+use loggos_base::{Instant, MemberChange};
+use loggos_log::SUMMARY_FEATURE_LEVEL;
+use loggos_node::node::ChangeStep;
 use loggos_node::wire::ReadLevel;
 use loggos_paxos::Role;
 use second_failure::SecondFailure;
+use unequal_disks::UnequalDisks;
 
 /// After so many election timeouts appends are as fast as before.
 const QUICK_TIMEOUTS: u32 = 3;
@@ -61,13 +68,15 @@ pub(crate) enum Scenario {
         elections: u64,
     },
     SecondFailure(SecondFailure),
+    UnequalDisks(UnequalDisks),
 }
 
 impl Scenario {
     /// The scenario of the cluster's plan.
     pub(crate) fn new(cluster: &mut Cluster) -> Scenario {
         let plan = cluster.plan();
-        let class = scenario::class_of(plan.seed).filter(|class| plan.faults.has(*class));
+        let classes = [Some(Fault::UnequalDisks), scenario::class_of(plan.seed, plan.faults)];
+        let class = classes.into_iter().flatten().find(|class| plan.faults.has(*class));
         let first = scenario::begins_after(plan);
         cluster.after(first, SimEvent::Scenario);
         class.map_or(Scenario::None, Scenario::Pending)
@@ -87,6 +96,13 @@ impl Scenario {
             Scenario::Pending(Fault::SecondFailure) => {
                 Scenario::SecondFailure(SecondFailure::default().step(cluster)?)
             }
+            Scenario::Pending(Fault::UnequalDisks) => {
+                Scenario::UnequalDisks(UnequalDisks::begin(cluster))
+            }
+            Scenario::UnequalDisks(scene) => {
+                scene.step(cluster)?.map_or_else(|| end(cluster), Scenario::UnequalDisks)
+            }
+            Scenario::Pending(Fault::RecordsIndexed) => permit_record_indexes(cluster),
             Scenario::Pending(_) => fill_disks(cluster),
             Scenario::SlowDisk { node, since } => check_slow_leader(cluster, node, since)?,
             Scenario::FillingDisks { looks } => await_full_disks(cluster, looks + 1),
@@ -103,6 +119,29 @@ impl Scenario {
 fn end(cluster: &mut Cluster) -> Scenario {
     cluster.after(Duration::ZERO, SimEvent::Phase);
     Scenario::None
+}
+
+/// Asks the leader to raise the feature level, until it has.
+fn permit_record_indexes(cluster: &mut Cluster) -> Scenario {
+    if let Some(leader) = cluster.leader() {
+        let now = cluster.now();
+        let clock = cluster.node(leader).clock_time(now);
+        let node =
+            cluster.node_mut(leader).process_mut().expect("it leads").group_mut(0).node_mut();
+        if node.feature_level() >= SUMMARY_FEATURE_LEVEL {
+            cluster.hit(Fault::RecordsIndexed);
+            return Scenario::None;
+        }
+        let raise = MemberChange::RaiseFeatureLevel(SUMMARY_FEATURE_LEVEL);
+        if !node.identity().is_blank()
+            && let Ok(ChangeStep::Propose(next)) = node.change_members(clock, &raise, None)
+        {
+            cluster.epochs_mut(0).note_proposed(next);
+        }
+        cluster.schedule_turn(leader, now);
+    }
+    cluster.after(cluster.plan().core.heartbeat_interval, SimEvent::Scenario);
+    Scenario::Pending(Fault::RecordsIndexed)
 }
 
 // ---- a slow leader ------------------------------------------------------------------------------

@@ -287,7 +287,8 @@ impl Simulator {
     /// The output of a turn leaves now, or at the end of the turn if that takes a while.
     fn end_turn(&mut self, node: usize) -> Result<(), Violation> {
         let cluster = &mut self.cluster;
-        let takes = self.faults.targeted.draw_turn_time(cluster.plan());
+        let takes = self.faults.targeted.draw_turn_time(cluster.plan())
+            / cluster.plan().host(node).cpu_speed;
         let has_stopped = cluster.node(node).process().is_some_and(|process| process.has_stopped());
         if takes.is_zero() || has_stopped {
             return cluster.send_output(node);

@@ -84,7 +84,8 @@ impl SimNode {
         let faults = DiskFaults { slow_factor: plan.disk_slow_factor, ..DiskFaults::NONE };
         let drift_ppm_max = u64::from(plan.core.clock_drift_ppm_max);
         let assumed = Assumed { drift_ppm_max, lease: plan.core.lease };
-        let options = DiskOptions { timing: plan.disk_timing, faults, ..DiskOptions::default() };
+        let options =
+            DiskOptions { timing: plan.host(index).disk_timing, faults, ..DiskOptions::default() };
         let mut disk = SimDisk::new(Stream::Disk.seed(plan.seed, index), options);
         DataDir::format(&mut disk, &format_request(plan, id, draw_incarnation(rng)))
             .expect("an empty disk without faults is formatted");

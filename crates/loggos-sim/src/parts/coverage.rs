@@ -266,6 +266,7 @@ named! {
         StopTransferChecked = "leader that stopped found to have tried every possible successor",
         SlowLeaderChecked = "slow leader found to have been succeeded, and appends to be fast",
         LagShrunk = "follower far behind found to catch up under load",
+        UnequalDisksChecked = "full members found to get their room back after a trim",
         FullDisksChecked = "full disks found to keep their leader and to serve reads",
         ScrubChecked = "scrub of a damaged disk found to be right",
         NewerChecked = "world ended before a slot that nobody knows",

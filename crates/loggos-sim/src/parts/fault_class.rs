@@ -147,6 +147,9 @@ named! {
         StoreDamagesWrite = "store acknowledges a truncated object",
         StoreLosesIndex = "store loses an index",
         GatewayPaused = "gateway paused with requests waiting",
+        UnequalHosts = "nodes differ in memory and speed",
+        UnequalDisks = "disks of unequal size fill up",
+        RecordsIndexed = "small logs are read through record indexes",
     }
 }
 

@@ -58,6 +58,7 @@ const CLASSES: &[(Fault, u64)] = &[
 
 /// Of these, the ones that hold during the whole run, and are counted once.
 pub(crate) const CONSTANT_FAULTS: &[Fault] = &[
+    Fault::UnequalHosts,
     Fault::TinyLimits,
     Fault::LinkNarrow,
     Fault::FarApart,

@@ -6,14 +6,23 @@
 use std::time::Duration;
 
 use loggos_base::limits::{BLOCK_SIZE, KIB};
+use loggos_base::rng::Rng;
 use loggos_log::segment_bytes_min;
 use loggos_testkit::disk::DiskTiming;
 
-use super::{Limits, Plan, Stream, Workload};
+use super::{Limits, Plan, Stream, Workload, pick};
 use crate::parts::fault_class::{Fault, FaultSet};
 
 /// One seed in so many is a scenario of each class.
 const SEEDS_PER_SCENARIO: u64 = 8;
+/// Of the other seeds, one in so many has each of the rarer scenarios.
+const SEEDS_PER_RARE_SCENARIO: u64 = 14;
+/// How long unequal disks may take to fill up, and to have room again once trims begin. A member
+/// may have to wait ten seconds for a newer snapshot, more than once.
+pub(crate) const FILLING_MAX: Duration = Duration::from_secs(10);
+pub(crate) const HEALING_MAX: Duration = Duration::from_secs(30);
+/// For how long small logs are written and read.
+const INDEXED_READS_SPAN: Duration = Duration::from_secs(4);
 /// How many times longer the disk of a slow leader takes.
 const SLOW_FACTOR: u32 = 100;
 /// Blocks of a segment beyond the least, so that segments are made faster than they are filled.
@@ -54,12 +63,16 @@ const PROGRESS_TIMEOUTS: u32 = 6;
 const PROGRESS_BESIDES: Duration = Duration::from_secs(1);
 
 /// The scenario of a seed, named by its fault class.
-pub(crate) fn class_of(seed: u64) -> Option<Fault> {
+pub(crate) fn class_of(seed: u64, permitted: FaultSet) -> Option<Fault> {
     match Stream::Scenario.rng(seed).below(SEEDS_PER_SCENARIO) {
         0 => Some(Fault::LeaderDiskSlow),
         1 => Some(Fault::AllDisksFull),
         2 => Some(Fault::SecondFailure),
-        _ => None,
+        _ => {
+            let drawn = Stream::RareScenario.rng(seed).below(SEEDS_PER_RARE_SCENARIO);
+            let class = [Fault::UnequalDisks, Fault::RecordsIndexed].get(drawn as usize).copied();
+            class.filter(|class| permitted.has(*class))
+        }
     }
 }
 
@@ -96,6 +109,8 @@ fn duration(plan: &Plan, class: Fault) -> Duration {
             plan.core.election_timeout * TRANSFERRED_TIMEOUTS * 2 + TRANSFERRED_BESIDES
         }
         Fault::SecondFailure => AWAY_MAX + progress_bound(plan) + CATCH_UP_MAX,
+        Fault::UnequalDisks => FILLING_MAX * 2 + HEALING_MAX,
+        Fault::RecordsIndexed => INDEXED_READS_SPAN,
         _ => full_disks_watch(plan) * (FULL_AFTER_WATCHES + 2),
     }
 }
@@ -109,7 +124,6 @@ pub(super) fn shape(plan: &mut Plan, class: Fault, limits: &Limits) {
     plan.groups = 1;
     plan.clients = plan.clients.max(2);
     plan.drawn = FaultSet::NONE.with(class);
-    plan.faults = plan.drawn;
     (plan.net.loss_ppm, plan.net.refuse_ppm) = (0, 0);
     plan.net.latency_max = plan.net.latency_max.min(Duration::from_millis(5));
     let range = (Duration::from_micros(500), Duration::from_micros(1000));
@@ -154,9 +168,14 @@ pub(super) fn shape(plan: &mut Plan, class: Fault, limits: &Limits) {
         plan.core.fetch_slots_max = plan.core.fetch_slots_max.max(FETCH_SLOTS_MIN);
         (plan.workload.records_max, plan.workload.think_max) = (1, Duration::from_millis(20));
     }
-    if class == Fault::SecondFailure {
-        shape_second_failure(plan);
+    let rng = &mut Rng::new(Stream::RareScenario.seed(plan.seed, 1));
+    match class {
+        Fault::SecondFailure => shape_second_failure(plan),
+        Fault::UnequalDisks => shape_unequal_disks(plan, rng),
+        Fault::RecordsIndexed => shape_record_indexes(plan, rng),
+        _ => {}
     }
+    plan.faults = plan.drawn.intersection(limits.faults);
     plan.safety = begins_after(plan) + duration(plan, class) + plan.core.election_timeout;
 }
 
@@ -191,4 +210,43 @@ fn shape_second_failure(plan: &mut Plan) {
         plan.clients = plan.clients.min(BUSY_CLIENTS_MAX);
         plan.workload.think_max = Duration::ZERO;
     }
+}
+
+/// A few dozen appends fill a segment, and only trims free one.
+fn shape_unequal_disks(plan: &mut Plan, rng: &mut Rng) {
+    plan.drawn = plan.drawn.with(Fault::UnequalHosts);
+    plan.library_clients = 0;
+    plan.log.entry_bytes_max = 4 * BLOCK_SIZE;
+    set_segments(plan, pick(rng, &[60, 100]));
+    let log = &mut plan.log;
+    (log.spare_segments, log.preallocated_segments) = (2, 0);
+    log.checkpoint_bytes_min = Some(pick(rng, &[1, 4, 1000]) * log.segment_bytes);
+    plan.core.fetch_slots_max = plan.core.fetch_slots_max.max(FETCH_SLOTS_MIN);
+    plan.workload = Workload {
+        inflight: pick(rng, &[2, 8]),
+        append_percent: 90,
+        records_max: 1,
+        record_bytes_max: 8000,
+        think_max: Duration::from_millis(40),
+        ..plan.workload.clone()
+    };
+}
+
+/// Small logs share small segments, and are read from the disk while nodes crash.
+fn shape_record_indexes(plan: &mut Plan, rng: &mut Rng) {
+    let crashes = [Fault::Kill, Fault::PowerCut, Fault::PowerCutAtRename];
+    plan.drawn = crashes.into_iter().fold(plan.drawn, FaultSet::with);
+    plan.strike_every = INDEXED_READS_SPAN / 2;
+    plan.log.entry_bytes_max = 4 * BLOCK_SIZE;
+    set_segments(plan, pick(rng, &[6, 30]));
+    // With few cached footers, even logs of this size are worth an index.
+    plan.environment.limits.reads.footers_cached_max = pick(rng, &[1, 2]);
+    plan.cache_bytes_max = 4 * KIB;
+    plan.workload = Workload {
+        logs: 5,
+        records_max: plan.workload.records_max.min(3),
+        record_bytes_max: plan.workload.record_bytes_max.min(200),
+        think_max: Duration::from_millis(40),
+        ..plan.workload.clone()
+    };
 }

@@ -47,6 +47,10 @@ pub(crate) enum Stream {
     Drill = 10 << 40,
     /// The tier's sizes. Its fault classes, its store, its operator and its strikes follow.
     Tier = 20 << 40,
+    /// Whether the nodes differ. How each one does follows.
+    Unequal = 31 << 40,
+    /// Whether a seed without a scenario runs one of the rarer ones, and its sizes.
+    RareScenario = 32 << 40,
     /// The first client's workload; the others follow.
     Client = 0x100,
     /// The first node's disk; the others follow.

@@ -12,12 +12,19 @@ fn expect_clean(seed: u64) -> Report {
     clean(run(seed, &Limits::default()))
 }
 
-/// Replays a seed that found its bug without a tier.
+/// The limits under which a seed has equal nodes, and none of the rarer scenarios.
+fn equal_nodes() -> Limits {
+    let classes = [Fault::UnequalHosts, Fault::UnequalDisks, Fault::RecordsIndexed];
+    Limits {
+        faults: classes.into_iter().fold(FaultSet::all(), FaultSet::without),
+        ..Limits::default()
+    }
+}
+
+/// Replays a seed that found its bug with equal nodes and without a tier.
 fn expect_fixed(seed: u64) -> Report {
-    clean(run(
-        seed,
-        &Limits { faults: FaultSet::all().without(Fault::Tiered), ..Limits::default() },
-    ))
+    let limits = equal_nodes();
+    clean(run(seed, &Limits { faults: limits.faults.without(Fault::Tiered), ..limits }))
 }
 
 fn clean(report: Report) -> Report {
@@ -34,6 +41,28 @@ fn first_seeds_hold() {
     for seed in 0..24 {
         expect_clean(seed);
     }
+}
+
+/// Runs the first three ordinary seeds that draw this class. They must be among the first 200.
+fn fresh_seeds_with(class: Fault) -> Coverage {
+    let seeds = (0..200).filter(|seed| Plan::draw(*seed, &Limits::default()).faults.has(class));
+    let (seeds, mut coverage) = (Vec::from_iter(seeds.take(3)), Coverage::default());
+    assert_eq!(seeds.len(), 3, "{}", class.name());
+    seeds.into_iter().for_each(|seed| coverage.merge(&expect_clean(seed).coverage));
+    coverage
+}
+
+#[test]
+fn fresh_seeds_read_through_record_indexes() {
+    let coverage = fresh_seeds_with(Fault::RecordsIndexed);
+    assert!(coverage.get(Branch::ReadByRecordIndex) > 10, "{coverage:?}");
+}
+
+#[test]
+fn fresh_seeds_fill_unequal_disks() {
+    let coverage = fresh_seeds_with(Fault::UnequalDisks);
+    assert_eq!(coverage.get(Check::UnequalDisksChecked), 3, "{coverage:?}");
+    assert!(coverage.get(Branch::AnswerDiskFull) > 0, "{coverage:?}");
 }
 
 /// Appends in flight filled the room above a replica's gap, and the scenario required an append all
@@ -176,7 +205,7 @@ fn nodes_that_were_away_get_snapshots() {
 fn scenario(seeds: std::ops::Range<u64>, change: impl Fn(&mut Plan)) -> Coverage {
     let mut coverage = Coverage::default();
     for seed in seeds {
-        let mut plan = Plan::draw(seed, &Limits::default());
+        let mut plan = Plan::draw(seed, &equal_nodes());
         change(&mut plan);
         coverage.merge(&clean(run_plan(plan)).coverage);
     }
@@ -284,7 +313,7 @@ fn member_that_has_accepted_its_removal_is_no_survivor() {
 /// their refusals, and waited for sixteen timeouts before it asked for a newer snapshot.
 #[test]
 fn snapshot_whose_slots_are_gone_is_replaced() {
-    expect_clean(9_610_167);
+    clean(run(9_610_167, &equal_nodes()));
 }
 
 #[test]

@@ -143,7 +143,9 @@ fn options(
     options.logs_max = plan.environment.limits.logs_max;
     options.session_limits = plan.session_limits;
     options.state_hash_interval = STATE_HASH_INTERVAL;
-    options.cache_bytes_max = plan.cache_bytes_max;
+    let host = plan.host(usize::from(id.0) - 1);
+    options.cache_bytes_max = host.cache_bytes_max;
+    options.log.reads.footers_cached_max = host.footers_cached_max;
     // Two appends of the largest size always fit one batch.
     options.append_bytes_max = log.entry_bytes_max / 2;
     options.audit = true;
