@@ -1,8 +1,8 @@
 //! Tests of backdated batches, through the state machine.
 
-use loggos_base::{AppendConditions, BlockPool, LogId, Position};
+use loggos_base::{AppendConditions, BlockPool, LogId, Position, Slot};
 
-use crate::{BatchBuilder, Command, StateMachine, visit_all_records};
+use crate::{BatchBuilder, Command, Eviction, StateMachine, visit_all_records};
 
 const LOG: LogId = LogId(0);
 
@@ -41,4 +41,16 @@ fn a_repeated_batch_does_not_age_later_records() {
     append(machine, 1, 900, true);
     assert_eq!(append(machine, 0, 100, true), None);
     assert_eq!(machine.logs().timestamp_ms_min(LOG, Position(1)), 900);
+}
+
+#[test]
+fn newer_slots_of_other_logs_do_not_keep_backdated_records_from_the_tier() {
+    let machine = &mut StateMachine::new();
+    append(machine, 0, 100, true);
+    append(machine, 1, 200, true);
+    let eviction =
+        Eviction { log: LOG, end: Position(1), bytes: 5, rest_from: Slot(2), rest_ms: 900 };
+    let mut logs = machine.logs().clone();
+    logs.evict(Slot(3), &eviction);
+    assert_eq!(logs.tier_split(LOG).unwrap().first_local_ms, 200);
 }

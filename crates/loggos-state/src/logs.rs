@@ -418,8 +418,16 @@ impl Logs {
 
     /// How a log is divided between the tier and the disk.
     pub fn tier_split(&self, log: LogId) -> Option<TierSplit> {
-        let LogTail { tail, bytes, .. } = *self.tails.get(log)?;
-        self.kept.tier_split(log, LogEnd { tail, bytes })
+        let LogTail { tail, bytes, timestamp_ms, .. } = *self.tails.get(log)?;
+        let mut split = self.kept.tier_split(log, LogEnd { tail, bytes })?;
+        if split.first_local < tail {
+            // An eviction infers this time from earlier slots, which may be newer than a backdated
+            // record. The log's own later records correct it.
+            let later = self.kept.points(log).iter().find(|point| point.first >= split.first_local);
+            let later_ms = later.map_or(timestamp_ms, |point| point.timestamp_ms);
+            split.first_local_ms = split.first_local_ms.min(later_ms);
+        }
+        Some(split)
     }
 
     /// A command in `slot` has moved records to the tier. Their log may be gone by now.
