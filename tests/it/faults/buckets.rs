@@ -2,7 +2,9 @@
 
 mod server;
 
+use std::collections::BTreeMap;
 use std::process::Command;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use loggos_base::rng::Rng;
@@ -112,4 +114,25 @@ fn a_store_that_is_slower_than_a_request_is_verified_and_backed_up() {
     node.verify(2);
     let set = node.cluster.dir.path().join("set");
     node.cluster.command(&format!("backup --timeout 60 --to {}", set.display())).unwrap();
+}
+
+#[test]
+fn a_throttled_upload_keeps_the_objects_that_succeeded() {
+    let (node, attempts) = (WithBucket::start(), Mutex::new(BTreeMap::<String, u32>::new()));
+    // The second object of every upload is refused more often than one request is retried.
+    node.server.intercept(move |request| {
+        if request.method != "PUT" || !request.key.ends_with("-2.records") {
+            return None;
+        }
+        let mut attempts = attempts.lock().unwrap();
+        let count = attempts.entry(request.key.clone()).or_default();
+        *count += 1;
+        (*count <= 5).then_some((503, "SlowDown"))
+    });
+    node.append(20);
+    node.cluster.command(&format!("cluster set --tier {TIER} --local-retention-age none")).unwrap();
+    node.cluster.command("log set default --local-retention-bytes 1").unwrap();
+    node.cluster.wait_until_all_tiered("default");
+    node.verify(20);
+    assert!(node.server.record_bytes() < 21 * 800_000, "no record is stored twice");
 }

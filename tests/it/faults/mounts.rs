@@ -41,7 +41,7 @@ fn tiered_records_are_served_by_the_only_member_that_has_the_share() {
     cluster.set_quick_tier("/proc/self/cwd/mount").unwrap();
     cluster.client().append(&["one", "two"]).unwrap();
     cluster.wait_until_all_tiered("default");
-    // Without uploads, the leader has no reason to hand over.
+    // Without uploads, the leader has no reason to step down.
     cluster.command("cluster set --local-retention-age none").unwrap();
 
     let leader = cluster.wait_for_leader();

@@ -42,8 +42,8 @@ impl Request {
 }
 
 /// An HTTP status and a message.
-pub(super) type Refusal = (u16, &'static str);
-type Hook = Arc<dyn Fn(&Request) -> Option<Refusal> + Send + Sync>;
+pub(super) type Rejection = (u16, &'static str);
+type Hook = Arc<dyn Fn(&Request) -> Option<Rejection> + Send + Sync>;
 
 #[derive(Default)]
 struct State {
@@ -70,7 +70,7 @@ impl State {
     }
 
     /// Returns the status, a further header line if any, and the body.
-    fn answer(&self, request: &Request) -> Result<(u16, String, Vec<u8>), Refusal> {
+    fn answer(&self, request: &Request) -> Result<(u16, String, Vec<u8>), Rejection> {
         let (mut objects, key) = (self.objects.lock().unwrap(), &request.key);
         let body = match (request.method.as_str(), request.parameter("prefix")) {
             ("PUT", _) if request.headers.contains_key("x-amz-copy-source") => {
@@ -139,7 +139,7 @@ impl S3Server {
     /// Calls `hook` before every request from now on.
     pub(super) fn intercept(
         &self,
-        hook: impl Fn(&Request) -> Option<Refusal> + Send + Sync + 'static,
+        hook: impl Fn(&Request) -> Option<Rejection> + Send + Sync + 'static,
     ) {
         *self.state.hook.write().unwrap() = Some(Arc::new(hook));
     }
