@@ -2,6 +2,7 @@
 
 use loggos_client::kv::KvError;
 use loggos_client::{AppendError, ClientError};
+use loggos_io::tier::TierError;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
@@ -63,6 +64,10 @@ pub(crate) enum BackupError {
     /// The store cannot copy the tier's objects. Reading through the nodes may still work.
     #[error("{0}")]
     TierCopy(String),
+    #[error("{0} is the cluster's own tier: restore to a new cluster with another tier, or none")]
+    OwnTier(String),
+    #[error(transparent)]
+    Tier(#[from] TierError),
     #[error(transparent)]
     Keys(#[from] KvError),
     #[error(transparent)]

@@ -25,6 +25,6 @@ mod tokens;
 
 pub(crate) use error::BackupError;
 pub(crate) use point::{Point, load_points};
-pub(crate) use restore::{Contents, RestorePlan, RestoreTarget, Selection};
+pub(crate) use restore::{Contents, RestorePlan, RestoreTarget, Selection, StoredTier};
 pub(crate) use store::Store;
 pub(crate) use take::take_point;

@@ -1,17 +1,20 @@
 //! Restores to a cluster without user data, which may have different members and a different group
 //! count.
 //!
-//! A [`selection`] of a set's points gives a [`plan`]. Once that is verified and the cluster has
-//! passed the [`vacancy`] check, the [`target`] applies it through a [`writer`] for each group.
+//! A [`selection`] of a set's points, or a [`stored_tier`], gives a [`plan`]. Once that is verified
+//! and the cluster has passed the [`vacancy`] check, the [`target`] applies it through a [`writer`]
+//! for each group.
 
 mod plan;
 mod selection;
+mod stored_tier;
 mod target;
 mod vacancy;
 mod writer;
 
 pub(crate) use plan::{Contents, RestorePlan};
 pub(crate) use selection::Selection;
+pub(crate) use stored_tier::StoredTier;
 pub(crate) use target::RestoreTarget;
 
 const KAFKA_CATALOG: &str = "loggos/kafka/topics";

@@ -1,14 +1,47 @@
 //! Merges the runs of records that a restore reads from several objects.
 
 use loggos_base::limits::{APPEND_RECORDS_MAX, KIB, RESTORE_AHEAD_MS_MAX};
-use loggos_base::records::Records;
+use loggos_base::records::{CompressedBlock, Records};
+use loggos_base::{GroupId, LogId};
 use loggos_client::copy::Heads;
 pub(super) use loggos_client::copy::Run;
+use loggos_io::tier::RecordBlock;
 
 use super::error::BackupError;
 
 /// The largest run with more than one record. Those that are read through the nodes keep to it too.
 const RUN_BYTES_MAX: usize = 512 * KIB;
+
+/// The runs in a block of a tier. They may be compressed.
+pub(super) fn runs_of(group: GroupId, block: &RecordBlock) -> impl Iterator<Item = Run> {
+    block.iter().map(move |(first, arrival, data)| Run {
+        timestamp_ms: arrival.timestamp_ms,
+        log: LogId::of_group(group, block.log).0,
+        first: first.0,
+        records: arrival.records,
+        block: block.data.slice_ref(data),
+    })
+}
+
+/// Leaves an uncompressed run as it is. Returns `None` if the run is invalid.
+pub(super) fn decompress(run: &mut Run) -> Option<()> {
+    if CompressedBlock::begins(&run.block) {
+        let mut plain = Vec::new();
+        CompressedBlock::parse(&run.block).ok()?.decompress(&mut plain).ok()?;
+        run.block = plain.into();
+    }
+    Some(())
+}
+
+/// Drops the records from `end` on from an uncompressed run that begins before it.
+pub(super) fn truncate(run: &mut Run, end: u64) {
+    if end < run.end() {
+        run.records = (end - run.first) as u32;
+        let kept = Records::new(&run.block).map_while(Result::ok).take(run.records as usize);
+        let bytes = kept.map(|record| record.framed().len()).sum();
+        run.block.truncate(bytes);
+    }
+}
 
 /// Shortens an uncompressed run to what a restore can append at once, and returns the rest.
 pub(super) fn split_off_excess(run: &mut Run) -> Option<Run> {

@@ -7,7 +7,7 @@ mod copy;
 mod merge;
 
 use bytes::Bytes;
-use loggos_base::{GroupId, LogId};
+use loggos_base::GroupId;
 use loggos_tier::{decode_record_object, parse_object_name};
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ pub(super) use self::copy::TierCopy;
 pub(super) use self::merge::TieredRuns;
 use super::error::BackupError;
 use super::object::Object;
-use super::runs::Run;
+use super::runs::{Run, runs_of};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct TieredObject {
@@ -35,15 +35,6 @@ fn name_in_set(point: usize, name_in_tier: &str) -> String {
 fn decode(name: &str, group: GroupId, bytes: &Bytes) -> Result<Vec<Run>, BackupError> {
     let id = name.rsplit('_').next().and_then(parse_object_name);
     let blocks = id.and_then(|id| decode_record_object(id, bytes).ok());
-    let mut runs = Vec::new();
-    for block in blocks.ok_or_else(|| BackupError::damaged(name, "has invalid records"))? {
-        runs.extend(block.iter().map(|(first, arrival, data)| Run {
-            timestamp_ms: arrival.timestamp_ms,
-            log: LogId::of_group(group, block.log).0,
-            first: first.0,
-            records: arrival.records,
-            block: block.data.slice_ref(data),
-        }));
-    }
-    Ok(runs)
+    let blocks = blocks.ok_or_else(|| BackupError::damaged(name, "has invalid records"))?;
+    Ok(blocks.iter().flat_map(|block| runs_of(group, block)).collect())
 }

@@ -55,7 +55,7 @@ pub(crate) struct BucketClient {
 }
 
 impl BucketClient {
-    /// Sends no request.
+    /// Reads the configuration, but sends no request.
     pub(crate) fn at(url: &str, tuning: Tuning) -> io::Result<BucketClient> {
         let url = url.parse().map_err(io::Error::other)?;
         let (_, prefix) = ObjectStoreScheme::parse(&url).map_err(io::Error::other)?;

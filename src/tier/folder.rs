@@ -23,12 +23,11 @@ use loggos_tier::{Pending, PutMode, Store};
 use rustix::fs::{Advice, fadvise};
 use tracing::warn;
 
+use super::OWNER;
 use crate::directory::{Directory, DirectoryId, Volatility};
 
 /// A network file system may hang for ever.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The object that marks a directory as a tier.
-const OWNER: &str = "owner";
 const TEMPORARY_PREFIX: &str = ".tmp";
 
 pub(super) struct Folder(Arc<Root>);

@@ -13,6 +13,9 @@ use loggos_tier::{Environment, Pending, Store};
 
 pub(crate) use threads::TierThreads;
 
+/// The object that marks a store as a tier.
+pub(crate) const OWNER: &str = "owner";
+
 /// Real stores and real time. It must be used within a tokio runtime.
 pub(crate) struct Host;
 

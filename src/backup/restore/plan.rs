@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use loggos_base::limits::RECORD_BYTES_MAX;
 use loggos_base::records::Records;
-use loggos_client::LogStatus;
+use loggos_client::{LogConfig, LogStatus};
+use loggos_protocol::internal_logs::{KAFKA_BROKERS_PREFIX, fence_max, is_internal};
 use serde::Serialize;
 
 use crate::backup::error::BackupError;
@@ -14,9 +15,18 @@ use crate::backup::store::Store;
 use crate::backup::take::now_ms;
 use crate::backup::tokens::SavedToken;
 
-/// The logs with the addresses of a cluster's Kafka brokers. They mean nothing to another cluster,
-/// whose gateways would delete them in the middle of the restore.
-const KAFKA_REGISTRY_PREFIX: &str = "loggos/kafka/brokers/";
+/// The logs with the addresses and leader epochs of a cluster's Kafka brokers. The new cluster's
+/// gateways keep their own, and would change or delete these in the middle of the restore.
+const BROKER_PREFIXES: [&str; 2] = [KAFKA_BROKERS_PREFIX, "loggos/kafka/leaders/"];
+
+/// Drops the settings that would ruin an internal log. Earlier versions accepted them.
+fn without_harmful_settings(log: LogStatus) -> LogStatus {
+    if !is_internal(&log.name) {
+        return log;
+    }
+    let LogConfig { record_bytes_max, retention, .. } = LogConfig::named(&log.name);
+    LogStatus { record_bytes_max, retention, fence: log.fence.min(fence_max(&log.name)), ..log }
+}
 
 /// Where the records of a restore come from.
 pub(super) trait Source {
@@ -78,10 +88,11 @@ impl<'a> RestorePlan<'a> {
         source: &'a dyn Source,
         logs: impl Iterator<Item = LogStatus>,
     ) -> RestorePlan<'a> {
-        let logs = logs.filter(|log| !log.name.starts_with(KAFKA_REGISTRY_PREFIX));
+        let logs =
+            logs.filter(|log| !BROKER_PREFIXES.iter().any(|prefix| log.name.starts_with(prefix)));
         RestorePlan {
             source,
-            logs: logs.map(|log| (log.log, log)).collect(),
+            logs: logs.map(|log| (log.log, without_harmful_settings(log))).collect(),
             key_spaces: Vec::new(),
             revision_min: now_ms() * 1000,
             access_tokens: &[],

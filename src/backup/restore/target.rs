@@ -31,31 +31,42 @@ const REWIND_ATTEMPTS: usize = 5;
 /// How long raising the feature level may take.
 const UPGRADE_TIME_MAX: Duration = Duration::from_secs(30);
 
+/// Whether every group can backdate its batches, or has no time of its own yet.
+fn can_keep_timestamps(client: &Client) -> Result<bool, BackupError> {
+    for group in (0..client.group_count()?).map(GroupId) {
+        let status = client.of_group(group).status()?;
+        if status.feature_level < Command::BACKDATE_FEATURE_LEVEL && status.timestamp_ms > 0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// A cluster that may be restored to.
 pub(crate) struct RestoreTarget {
     client: Client,
     groups: Vec<GroupWriter>,
-    patience: Duration,
+    stall_timeout: Duration,
 }
 
 impl RestoreTarget {
     /// Checks that the cluster holds no user data, or with `resumes` only a part of the plan. On
-    /// full disks, the restore waits for `patience` after the tier has last advanced.
+    /// full disks, the restore waits for `stall_timeout` after the tier has last advanced.
     pub(crate) fn new(
         client: Client,
         plan: &RestorePlan<'_>,
         resumes: bool,
-        patience: Duration,
+        stall_timeout: Duration,
     ) -> Result<RestoreTarget, BackupError> {
         client.block_on(async |client| check_vacant(client, plan, resumes).await)?;
-        for group in (0..client.group_count()?).map(GroupId) {
-            let status = client.of_group(group).status()?;
-            let backdates = status.feature_level >= Command::BACKDATE_FEATURE_LEVEL;
-            if !backdates && status.timestamp_ms > 0 && !resumes {
+        if !resumes && !can_keep_timestamps(&client)? {
+            // A new cluster stays at level 0 until it needs a feature.
+            client.block_on(async |client| client.raise_to_founders_level().await)?;
+            if !can_keep_timestamps(&client)? {
                 return Err(BackupError::TimestampsNeedUpgrade);
             }
         }
-        Ok(RestoreTarget { client, groups: Vec::new(), patience })
+        Ok(RestoreTarget { client, groups: Vec::new(), stall_timeout })
     }
 
     /// Writes the plan. `contents`: what [`RestorePlan::verify`] has returned.
@@ -72,7 +83,7 @@ impl RestoreTarget {
             self.groups.push(GroupWriter::new(
                 self.client.of_group(group),
                 has_misdated,
-                self.patience,
+                self.stall_timeout,
             )?);
         }
         self.prepare_existing_logs(logs)?;

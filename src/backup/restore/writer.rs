@@ -34,7 +34,7 @@ pub(super) struct GroupWriter {
     /// The log, position and timestamp of the last run.
     last_run: Option<(LogId, Position, u64)>,
     /// How long to wait for a tier that makes no room on full disks.
-    patience: Duration,
+    stall_timeout: Duration,
 }
 
 impl GroupWriter {
@@ -42,7 +42,7 @@ impl GroupWriter {
     pub(super) fn new(
         client: Client,
         has_misdated: bool,
-        patience: Duration,
+        stall_timeout: Duration,
     ) -> Result<GroupWriter, BackupError> {
         let status = client.status()?;
         Ok(GroupWriter {
@@ -55,7 +55,7 @@ impl GroupWriter {
             group_ms: status.timestamp_ms,
             has_misdated,
             last_run: None,
-            patience,
+            stall_timeout,
         })
     }
 
@@ -120,7 +120,7 @@ impl GroupWriter {
                 Err(ClientError::Server { code: ErrorCode::DiskFull, text }) => {
                     BackupError::DiskFull(text)
                 }
-                // A leader with a full disk hands over, and a request may be repeated safely.
+                // A full leader steps down, and a request may be repeated safely.
                 Err(error @ ClientError::OutcomeUnknown { .. }) => error.into(),
                 sent => return Ok(sent?),
             };
@@ -128,7 +128,7 @@ impl GroupWriter {
                 Ok(Some(bytes)) if bytes > tiered_bytes => {
                     (tiered_bytes, advanced_at) = (bytes, Instant::now());
                 }
-                Ok(Some(_)) if advanced_at.elapsed() < self.patience => {}
+                Ok(Some(_)) if advanced_at.elapsed() < self.stall_timeout => {}
                 _ => return Err(error),
             }
             std::thread::sleep(FULL_DISK_PAUSE);

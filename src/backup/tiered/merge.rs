@@ -8,12 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_base::GroupId;
 use loggos_base::limits::MIB;
-use loggos_base::records::CompressedBlock;
 
 use super::{TieredObject, decode};
 use crate::backup::error::BackupError;
 use crate::backup::object::Object;
-use crate::backup::runs::{Run, RunSource, split_off_excess};
+use crate::backup::runs::{Run, RunSource, decompress, split_off_excess};
 use crate::backup::store::Store;
 
 /// The most bytes of records in memory for one group: four uploads.
@@ -45,13 +44,8 @@ impl<'a> TieredRuns<'a> {
             decode(&object.name, GroupId(object.group), &object.read(self.store)?)
         };
         let Some((index, mut run)) = self.merge.pop(load)? else { return Ok(None) };
-        if CompressedBlock::begins(&run.block) {
-            let (name, mut plain) = (&self.objects[index].name, Vec::new());
-            let block = CompressedBlock::parse(&run.block).ok();
-            let done = block.and_then(|block| block.decompress(&mut plain).ok());
-            done.ok_or_else(|| BackupError::damaged(name, "has invalid records"))?;
-            run.block = plain.into();
-        }
+        let name = &self.objects[index].name;
+        decompress(&mut run).ok_or_else(|| BackupError::damaged(name, "has invalid records"))?;
         Ok(Some(run))
     }
 }

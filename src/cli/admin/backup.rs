@@ -1,10 +1,13 @@
 //! `loggos backup` and `loggos restore`: progress, reports and exit codes around `backup/`.
 
+mod from_tier;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use loggos_base::LogId;
 use loggos_client::blocking::Client;
+use loggos_io::tier::{TierError, TierErrorKind};
 use serde::Serialize;
 use serde_json::json;
 
@@ -51,6 +54,7 @@ fn warn_of(omissions: &[String]) {
 fn failed(error: BackupError) -> CliError {
     let exit = match error {
         BackupError::Damaged { .. } | BackupError::MissingRecord(..) => Exit::Found,
+        BackupError::Tier(TierError { kind: TierErrorKind::Damaged, .. }) => Exit::Found,
         BackupError::NewerVersion(_) => Exit::NewerVersion,
         _ => Exit::Failed,
     };
@@ -138,7 +142,11 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CliError> {
 
 /// Verifies a set, and restores it unless that is all that was asked for.
 pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
-    let store = Store::at(&args.from).map_err(CliError::usage)?;
+    if let Some(url) = &args.from_tier {
+        return from_tier::restore(url, args);
+    }
+    let store =
+        Store::at(args.from.as_ref().expect("clap requires a source")).map_err(CliError::usage)?;
     let points = load_points(&store, args.point).map_err(failed)?;
     let until_ms = args.until.map(|time| time.to_ms(crate::cli::args::now_ms()));
     let selection =
@@ -165,7 +173,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     output.flush()
 }
 
-/// `None` with `--check`.
+/// With `--check`, there is no target.
 fn connect_to_target(args: &RestoreArgs) -> Result<Option<Client>, CliError> {
     let (target, credentials) = (args.target.clone(), args.credentials.clone());
     let target = TargetArgs { target, timeout: args.timeout, credentials };

@@ -46,6 +46,7 @@ pub(crate) struct BackupArgs {
 const RESTORE_EXAMPLES: &str = "Examples:
   loggos restore --from /mnt/backups/orders --check
   loggos restore --from /mnt/backups/orders --target 10.0.1.1:7400 --until 2026-01-31T12:00:00Z
+  loggos restore --from-tier s3://logs/shop --target 10.0.1.1:7400
 
 The cluster must be founded and hold no user data. It can be any size, and can have a tier.
 Exits with 1 if the set is damaged.";
@@ -55,8 +56,16 @@ Exits with 1 if the set is damaged.";
 #[command(after_help = RESTORE_EXAMPLES)]
 pub(crate) struct RestoreArgs {
     /// The backup set written by `loggos backup`
-    #[arg(long, value_name = "DIR|URL")]
-    pub from: String,
+    #[arg(long, value_name = "DIR|URL", required_unless_present = "from_tier")]
+    pub from: Option<String>,
+    /// Restore the logs and the tiered records of a lost cluster from its tier, which is only read
+    #[arg(long, value_name = "URL", value_parser = super::tier::url,
+          conflicts_with_all = ["from", "point", "until", "bump_revision", "without_tokens"])]
+    pub from_tier: Option<String>,
+    /// With --from-tier, put empty records with the header loggos-lost in the place of those whose
+    /// objects are missing or damaged [default: list them and restore nothing]
+    #[arg(long, conflicts_with = "from")]
+    pub allow_gaps: bool,
     /// Comma-separated addresses of nodes in the new cluster
     #[arg(
         long,
@@ -68,7 +77,7 @@ pub(crate) struct RestoreArgs {
     /// The timeout for each request in seconds, including retries
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
     pub timeout: Duration,
-    /// Only verify the set, and show its points and what would be restored
+    /// Only verify the set or the tier, and show what would be restored
     #[arg(long, conflicts_with_all = ["target", "resume"])]
     pub check: bool,
     /// Restore this point [default: the last one]

@@ -94,7 +94,7 @@ impl TierSettingsArgs {
 }
 
 /// Also takes an absolute path, and ignores a trailing slash and the case of the scheme.
-fn url(text: &str) -> Result<String, &'static str> {
+pub(super) fn url(text: &str) -> Result<String, &'static str> {
     let text = text.trim().trim_end_matches('/');
     let url = match text.split_once("://") {
         _ if text.starts_with('/') => format!("file://{text}"),

@@ -2,6 +2,7 @@
 //!
 //! `LOGGOS_TEST_STORE=s3://BUCKET/NEW-PREFIX` puts the first test's set there.
 
+mod from_tier;
 mod keys;
 mod targets;
 mod trims;

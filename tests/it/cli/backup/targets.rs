@@ -1,10 +1,16 @@
 //! Restores to clusters that hold no user data, but are not untouched.
 
+use std::io::Write;
+use std::net::TcpStream;
+
 use super::*;
 use crate::apis::kafka::client::Kafka;
 use crate::harness::free_ports;
 use crate::harness::http::wait_until_ready;
 use crate::harness::loop_disk::LoopDisk;
+
+/// Kafka's Metadata request in version 1, for no topics.
+const METADATA_REQUEST: [u8; 18] = [0, 0, 0, 14, 0, 3, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
 
 /// A cluster with two logs, and its backup.
 fn backed_up() -> (Cluster, String) {
@@ -57,6 +63,11 @@ fn gateways_that_were_only_probed_do_not_make_a_cluster_used() {
         let [http, broker] = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
         cluster.start_node_with(0, &["--http", &http, "--kafka", &broker]);
         wait_until_ready(&http);
+        let mut probe = wait_for("the Kafka port is open", || TcpStream::connect(&broker).ok());
+        probe.write_all(&METADATA_REQUEST).unwrap();
+        wait_for("the broker registers", || {
+            contents(&cluster).into_keys().find(|name| name.starts_with("loggos/kafka/brokers/"))
+        });
         (cluster, broker)
     });
     Kafka::connect(&broker).create_topic("clicks", 1);
@@ -65,6 +76,27 @@ fn gateways_that_were_only_probed_do_not_make_a_cluster_used() {
     kafka.fetch("clicks", 0).unwrap_err();
     assert_eq!(restore(&target, &folder(&source), &[]), Some(0));
     wait_for("the topic is served", || kafka.fetch("clicks", 0).ok());
+}
+
+#[test]
+fn a_touched_cluster_that_has_used_no_feature_yet_needs_no_upgrade() {
+    let ((source, set), target) = (backed_up(), Cluster::start(1));
+    create(&target.client(), "orders");
+    assert_eq!(target.client().status().unwrap().feature_level, 0);
+    assert_eq!(restore(&target, &set, &[]), Some(0));
+    assert_restored(&source, &target);
+}
+
+#[test]
+fn an_internal_log_loses_the_retention_and_fence_that_an_earlier_version_allowed() {
+    let ((_source, set), target) = (backed_up(), Cluster::start(1));
+    let mut point = first_point(&set);
+    let catalog = json!({"log": 9, "name": "s2/catalog", "fence": 5, "retention": {"age_s": 7}});
+    point["logs"].as_array_mut().unwrap().push(catalog);
+    replace_first_point(&set, &point);
+    assert_eq!(restore(&target, &set, &[]), Some(0));
+    let (catalog, _) = &contents(&target)["s2/catalog"];
+    assert_eq!((catalog.fence, catalog.retention.age_s), (1, None));
 }
 
 #[test]

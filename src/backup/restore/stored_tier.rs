@@ -1,0 +1,165 @@
+//! The tier of a cluster whose disks are lost, as the source of a restore.
+//!
+//! Guarantees: the store is only read. Records that it has lost become placeholders only in the
+//! ranges that [`StoredTier::freeze_gaps`] has reported.
+
+mod reader;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::io;
+use std::rc::Rc;
+
+use loggos_base::{GroupId, LogId};
+use loggos_client::LogStatus;
+use loggos_client::blocking::Client;
+use loggos_io::tier::{ObjectId, RecordBlock, StoredLog};
+use loggos_protocol::Token;
+use loggos_protocol::tier;
+use loggos_tier::{
+    Environment, Store, StoredGroup, decode_record_object, object_name, read_stored_group,
+};
+use serde::Serialize;
+use tokio::runtime::{Builder, Runtime};
+
+use self::reader::StoredRuns;
+use super::plan::{RestorePlan, Source};
+use crate::backup::error::BackupError;
+use crate::backup::runs::RunSource;
+use crate::tier::{Host, OWNER};
+
+/// Positions of a log whose objects are missing or damaged.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(crate) struct Gap {
+    pub log: String,
+    pub first: u64,
+    pub end: u64,
+}
+
+pub(crate) struct StoredTier {
+    url: String,
+    store: Rc<dyn Store>,
+    runtime: Runtime,
+    pub cluster_id: String,
+    groups: Vec<StoredGroup>,
+    gaps: RefCell<BTreeSet<Gap>>,
+    are_gaps_frozen: Cell<bool>,
+}
+
+impl StoredTier {
+    /// Reads the description of every group.
+    pub(crate) fn open(url: &str) -> Result<StoredTier, BackupError> {
+        let failed = |source| BackupError::Store { name: url.to_owned(), source };
+        let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
+        let store = runtime.block_on(async { Host.open(url) }).map_err(failed)?;
+        // Once a directory's mark has been read, a lost mount is not mistaken for lost objects. The
+        // restore itself does not need the mark.
+        _ = runtime.block_on(store.get(OWNER, None));
+        let read = |group| runtime.block_on(read_stored_group(store.clone(), url, GroupId(group)));
+        let mut groups = vec![read(0)?];
+        for group in 1..groups[0].group_count {
+            groups.push(read(group)?);
+        }
+        // As in a backup, the new cluster starts its own audit log.
+        for group in &mut groups {
+            group.logs.retain(|log| !log.config.name.starts_with(Token::AUDIT_PREFIX));
+        }
+        // Only group 0 has the log `default`.
+        for group in &mut groups[1..] {
+            group.logs.retain(|log| log.log != LogId(0));
+        }
+        let (cluster_id, (gaps, are_gaps_frozen)) =
+            (groups[0].cluster.to_string(), Default::default());
+        Ok(StoredTier {
+            url: url.to_owned(),
+            store,
+            runtime,
+            cluster_id,
+            groups,
+            gaps,
+            are_gaps_frozen,
+        })
+    }
+
+    /// Every log, with the number that clients knew it by.
+    pub(crate) fn logs(&self) -> impl Iterator<Item = (u32, &StoredLog)> {
+        self.groups.iter().zip(0..).flat_map(|(stored, group)| {
+            stored.logs.iter().map(move |log| (LogId::of_group(GroupId(group), log.log).0, log))
+        })
+    }
+
+    pub(crate) fn plan(&self) -> RestorePlan<'_> {
+        let logs = self.logs().map(|(log, stored)| LogStatus {
+            log,
+            name: stored.config.name.clone(),
+            first: stored.first.0,
+            tail: stored.tiered_end.0,
+            fence: stored.fence.0,
+            record_bytes_max: stored.config.record_bytes_max,
+            retention: stored.config.retention,
+            ..LogStatus::default()
+        });
+        RestorePlan::new(self, logs)
+    }
+
+    /// The gaps that the verification of a plan has found. From now on, any other gap is an error.
+    pub(crate) fn freeze_gaps(&self) -> Vec<Gap> {
+        self.are_gaps_frozen.set(true);
+        self.gaps.borrow().iter().cloned().collect()
+    }
+
+    /// Fails if the cluster has this tier, since it would then write to the only copy.
+    pub(crate) fn check_foreign_to(&self, client: &Client) -> Result<(), BackupError> {
+        let directory = |url: &str| std::fs::canonicalize(url.strip_prefix("file://")?).ok();
+        let is_source = |url: &str| {
+            url.trim_end_matches('/') == self.url
+                || directory(url).is_some_and(|own| Some(own) == directory(&self.url))
+        };
+        for group in (0..client.group_count()?).map(GroupId) {
+            let client = client.of_group(group);
+            if client.status()?.feature_level >= tier::FEATURE_LEVEL {
+                let status = client.block_on(async |client| client.tier().status().await)?;
+                if status.settings.is_some_and(|settings| is_source(&settings.url)) {
+                    return Err(BackupError::OwnTier(self.url.clone()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A missing or damaged object has no blocks, so the logs that need it get gaps.
+    fn read_blocks(
+        &self,
+        group: GroupId,
+        object: ObjectId,
+    ) -> Result<Vec<RecordBlock>, BackupError> {
+        let name = object_name(group, object);
+        match self.runtime.block_on(self.store.get(&name, None)) {
+            Ok(bytes) => Ok(decode_record_object(object, &bytes).unwrap_or_default()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            Err(source) => Err(BackupError::Store { name: format!("{}/{name}", self.url), source }),
+        }
+    }
+
+    fn note_gap(&self, gap: Gap) -> Result<(), BackupError> {
+        let mut gaps = self.gaps.borrow_mut();
+        if self.are_gaps_frozen.get() && !gaps.contains(&gap) {
+            return Err(BackupError::MissingRecord(gap.log, gap.first));
+        }
+        gaps.insert(gap);
+        Ok(())
+    }
+}
+
+impl Source for StoredTier {
+    fn cluster_id(&self) -> &str {
+        &self.cluster_id
+    }
+
+    fn readers(&self) -> Vec<Box<dyn RunSource + '_>> {
+        let groups = self.groups.iter().zip(0..);
+        groups
+            .map(|(stored, group)| Box::new(StoredRuns::new(self, GroupId(group), stored)) as _)
+            .collect()
+    }
+}

@@ -1,0 +1,87 @@
+//! `loggos restore --from-tier`: its checks, and the report of where each log ends.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::json;
+
+use super::{check_target, connect_to_target, failed, progress, write_plan};
+use crate::backup::{Contents, StoredTier};
+use crate::cli::admin::status::write_rows;
+use crate::cli::args::RestoreArgs;
+use crate::cli::error::{CliError, Exit};
+
+#[derive(Serialize)]
+struct LogReport<'a> {
+    name: &'a str,
+    first: u64,
+    tail: u64,
+    /// The old cluster had at least reached this position.
+    last_known_tail: u64,
+}
+
+pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
+    let tier = StoredTier::open(url).map_err(failed)?;
+    let plan = tier.plan();
+    let target = connect_to_target(args)?.map(|client| {
+        tier.check_foreign_to(&client).map_err(failed)?;
+        check_target(client, &plan, args)
+    });
+    let target = target.transpose()?;
+    let contents = plan.verify(progress("verified", u64::MAX)).map_err(failed)?;
+    let gaps = tier.freeze_gaps();
+    for gap in &gaps {
+        note!("warning: the log {:?} lacks positions {} to {}", gap.log, gap.first, gap.end - 1);
+    }
+    if !gaps.is_empty() && !args.allow_gaps {
+        let text = "objects of the tier are missing or damaged: bring them back, or add \
+                    --allow-gaps to restore all other records";
+        return Err(CliError::new(Exit::Found, text));
+    }
+    let verb = if args.check { "would restore" } else { "restoring" };
+    let (records, logs) = (contents.records(), log_reports(&tier, &contents));
+    note!(
+        "{verb} the tier of cluster {}: {records} records in {} logs",
+        tier.cluster_id,
+        logs.len()
+    );
+    let untiered: u64 = logs.iter().map(|log| log.last_known_tail - log.tail).sum();
+    note!(
+        "warning: a tier has no keys or access tokens, and none of the records that were still on \
+         the disks (at least {untiered}); new records will reuse their positions"
+    );
+    let mut output = write_plan(target, &plan, &contents, "the tier")?;
+    if args.json {
+        output.json(&json!({ "cluster_id": tier.cluster_id, "logs": logs, "gaps": gaps }))?;
+    } else {
+        output.write(table(&logs).as_bytes())?;
+    }
+    output.flush()
+}
+
+fn log_reports<'a>(tier: &StoredTier, contents: &'a Contents) -> Vec<LogReport<'a>> {
+    let stored: BTreeMap<_, _> = tier.logs().collect();
+    let mut logs = Vec::from_iter(contents.logs.iter().map(|log| LogReport {
+        name: &log.name,
+        first: log.first,
+        tail: log.tail,
+        last_known_tail: stored[&log.log].tail.0.max(log.tail),
+    }));
+    logs.sort_by_key(|log| log.name);
+    logs
+}
+
+fn table(logs: &[LogReport<'_>]) -> String {
+    let mut rows = vec![["log", "first", "tail", "last known tail"].map(str::to_owned)];
+    rows.extend(logs.iter().map(|log| {
+        [
+            log.name.to_owned(),
+            log.first.to_string(),
+            log.tail.to_string(),
+            log.last_known_tail.to_string(),
+        ]
+    }));
+    let mut text = String::new();
+    write_rows(&rows, &mut text);
+    text
+}
