@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use loggos_client::{Client, ClientError};
+use loggos_client::{Client, ClientError, Quota};
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::sleep;
 
@@ -35,8 +35,11 @@ pub(crate) struct App {
 
 impl App {
     /// Connects to the cluster, and starts the background tasks.
-    pub(crate) async fn start(options: KafkaOptions) -> Result<Arc<App>, ClientError> {
+    pub(crate) async fn start(mut options: KafkaOptions) -> Result<Arc<App>, ClientError> {
         let client = Client::connect(&options.targets, options.client.clone()).await?;
+        if options.own_node.is_none() {
+            options.quota = options.quota.or(default_quota(&client).await?);
+        }
         let tails = Tails::connect(&options).await?;
         let brokers = Brokers::start(client.clone(), &options);
         let app = Arc::new(App {
@@ -70,4 +73,15 @@ impl App {
         let enable = || Box::pin(self.client.enable_producers());
         self.has_producers.get_or_try_init(enable).await.copied()
     }
+}
+
+/// The rates to which the nodes limit a writer without a quota of its own.
+async fn default_quota(client: &Client) -> Result<Quota, ClientError> {
+    let limits = client.status().await?.limits;
+    let rate = |name: &str| limits.iter().find(|limit| limit.name == name).map(|limit| limit.max);
+    Ok(Quota {
+        requests_per_s: rate("client_requests_per_s"),
+        write_bytes_per_s: rate("client_write_bytes_per_s"),
+        ..Quota::default()
+    })
 }

@@ -1,11 +1,14 @@
 //! A quota slows a producer down, but leaves no batch with an unknown outcome.
 
+use std::process::Stdio;
+
 use loggos_client::ReadLevel;
 use loggos_kafka::Code;
 use loggos_kafka::wire::Writer;
 
 use super::client::{Kafka, batch, record, start};
-use crate::harness::Cluster;
+use crate::apis::http::Gateway;
+use crate::harness::{Cluster, free_ports, loggos, secure};
 
 const PARTITIONS: i32 = 12;
 const LIMIT: [&str; 2] = ["--limit-write-bytes-per-s", "50000"];
@@ -48,4 +51,15 @@ fn check_throttling(cluster: &Cluster, broker: &str) {
 fn request_over_the_quota_is_answered_with_a_throttle_time() {
     let (cluster, brokers) = start(1, &LIMIT);
     check_throttling(&cluster, &brokers[0]);
+}
+
+#[test]
+fn standalone_gateway_learns_the_quota_from_the_nodes() {
+    secure::choose(None);
+    let (mut cluster, ports) = (Cluster::formatted(1), free_ports(2));
+    cluster.start_node_with(0, &LIMIT);
+    let [kafka, http] = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
+    let args = ["gateway", "--target", &cluster.targets(), "--kafka", &kafka, "--http", &http];
+    let _gateway = Gateway(loggos().args(args).stderr(Stdio::null()).spawn().unwrap());
+    check_throttling(&cluster, &kafka);
 }

@@ -9,7 +9,7 @@ use loggos_base::{
 };
 use loggos_io::{ConnId, Io};
 use loggos_protocol::tier::TierRequest;
-use loggos_protocol::{ClockStatus, has_block_header};
+use loggos_protocol::{ClockStatus, LimitStatus, has_block_header};
 use loggos_state::{Command, CommandKind, CommandOutcome, LogState};
 
 use super::Server;
@@ -595,6 +595,15 @@ impl Server {
         let activity = self.activity();
         let mut status = self.node.report().status(now);
         status.limits.extend(self.key_memory.as_ref().map(|memory| memory.status()));
+        // Standalone gateways pace their clients by these. Usage is per client, so none is listed.
+        let quota = self.authorizer.options().quota;
+        for (name, rate) in [
+            ("client_requests_per_s", quota.requests_per_s),
+            ("client_write_bytes_per_s", quota.write_bytes_per_s),
+        ] {
+            let limit = |max| LimitStatus { name: name.to_owned(), max, ..LimitStatus::default() };
+            status.limits.extend(rate.map(limit));
+        }
         NodeStatus { resources, failures, security, activity, ..status }
     }
 
