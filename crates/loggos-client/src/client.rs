@@ -343,7 +343,7 @@ impl Client {
             .await
     }
 
-    /// Like [`Client::queue_block`], but fails with [`ProduceError::GuardFailed`] unless the `guard`
+    /// Like [`Client::queue_block`], but fails with [`ProduceError::GuardFailed`] unless `guard`
     /// holds when the append is applied. The cluster needs [`FenceGuard::FEATURE_LEVEL`].
     pub async fn queue_guarded_block(
         &self,
@@ -381,7 +381,7 @@ impl Client {
     }
 
     /// Makes this client and all its handles stop sending and retrying an append once its future or
-    /// its [`QueuedAppend`] is dropped. Use this in a proxy, whose own client may have timed out and
+    /// its [`QueuedAppend`] is dropped. Use this in a proxy, whose client may have timed out and
     /// written newer records elsewhere. The outcome remains unknown: an attempt may already be on
     /// its way, or share a request with appends that must be retried.
     pub fn withdraw_cancelled_appends(&self) {

@@ -47,7 +47,7 @@ pub(crate) struct Driver {
     /// A node has pointed elsewhere since the last append that ended.
     redirected: bool,
     last_failure: String,
-    /// See [`super::Client::withdraw_cancelled_appends`].
+    /// Whether appends are given up once their callers have left.
     withdraws_cancelled: Arc<AtomicBool>,
 }
 

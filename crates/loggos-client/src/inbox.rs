@@ -14,10 +14,10 @@ use tokio::time::{Instant, timeout_at};
 struct State<T> {
     capacity: usize,
     admitted: VecDeque<T>,
-    /// Items beyond the capacity, by ticket. Each belongs to a call that is still in progress, and
+    /// Items beyond the capacity, by number. Each belongs to a call that is still in progress, and
     /// that is woken when the sender beside its item is dropped.
     waiting: BTreeMap<u64, (T, oneshot::Sender<()>)>,
-    next_ticket: u64,
+    next_number: u64,
     /// Either end has been dropped.
     is_closed: bool,
 }
@@ -45,7 +45,7 @@ pub(crate) enum SendError {
 
 pub(crate) fn channel<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     let (admitted, waiting) = Default::default();
-    let state = State { capacity, admitted, waiting, next_ticket: 0, is_closed: false };
+    let state = State { capacity, admitted, waiting, next_number: 0, is_closed: false };
     let shared = Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() });
     (Sender(shared.clone()), Receiver(shared))
 }
@@ -56,7 +56,7 @@ pub(crate) struct Sender<T>(Arc<Shared<T>>);
 impl<T> Sender<T> {
     /// Waits until the item is within the capacity. If cancelled before that, it removes the item.
     pub(crate) async fn send(&self, item: T, deadline: Instant) -> Result<(), SendError> {
-        let (place, admitted) = {
+        let (waiter, admitted) = {
             let mut state = self.0.state();
             if state.is_closed {
                 return Err(SendError::Closed);
@@ -67,13 +67,13 @@ impl<T> Sender<T> {
                 self.0.changed.notify_one();
                 return Ok(());
             }
-            let (ticket, (wake, admitted)) = (state.next_ticket, oneshot::channel());
-            state.next_ticket += 1;
-            state.waiting.insert(ticket, (item, wake));
-            (Place { shared: &self.0, ticket }, admitted)
+            let (number, (wake, admitted)) = (state.next_number, oneshot::channel());
+            state.next_number += 1;
+            state.waiting.insert(number, (item, wake));
+            (Waiter { shared: &self.0, number }, admitted)
         };
         _ = timeout_at(deadline, admitted).await;
-        if place.leave() { Err(SendError::Full) } else { Ok(()) }
+        if waiter.leave() { Err(SendError::Full) } else { Ok(()) }
     }
 }
 
@@ -84,19 +84,19 @@ impl<T> Drop for Sender<T> {
     }
 }
 
-struct Place<'a, T> {
+struct Waiter<'a, T> {
     shared: &'a Shared<T>,
-    ticket: u64,
+    number: u64,
 }
 
-impl<T> Place<'_, T> {
+impl<T> Waiter<'_, T> {
     /// Removes the item if it is still waiting, and returns whether it was.
     fn leave(&self) -> bool {
-        self.shared.state().waiting.remove(&self.ticket).is_some()
+        self.shared.state().waiting.remove(&self.number).is_some()
     }
 }
 
-impl<T> Drop for Place<'_, T> {
+impl<T> Drop for Waiter<'_, T> {
     fn drop(&mut self) {
         self.leave();
     }

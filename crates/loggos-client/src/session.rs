@@ -342,7 +342,7 @@ impl Session {
         self.answer(call, deadline).await
     }
 
-    /// As [`Session::reserve`], but fails once `deadline` has passed, even if there is room: a process
+    /// As [`Session::reserve`], but fails once `deadline` has passed, even with room: a process
     /// that wakes from a pause must not send requests whose time is over.
     pub(crate) async fn reserve_by(&self, deadline: Instant) -> Result<Submission<'_>, NoAnswer> {
         match timeout_at(deadline, self.reserve()).await {

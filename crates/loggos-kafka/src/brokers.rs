@@ -44,7 +44,7 @@ const STANDALONE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Brokers {
     own: Broker,
     registry: OnceLock<Registry>,
-    /// By group.
+    /// One for each group, once their number is known.
     leaderships: OnceLock<Vec<Arc<Leadership>>>,
     groups: watch::Sender<Vec<GroupView>>,
     is_ready: watch::Sender<bool>,

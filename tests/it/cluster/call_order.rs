@@ -35,7 +35,7 @@ fn check_order(exactly_once: bool) {
                 let calls = stream::iter(0..2 * width.max(500)).map(&append).buffered(width);
                 results.extend(calls.collect::<Vec<_>>().await);
             }
-            // The next calls are redirected, and every third one is cancelled. A transfer that fails
+            // The next calls are redirected, and every third is cancelled. A transfer that fails
             // on a busy machine leaves only the cancellations.
             _ = client.transfer_leadership(successor).await;
             let cancel_some = async |call| match call % 3 {
