@@ -4,17 +4,16 @@
 //! takes a separate connection, because appends must stay with the leader.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use loggos_protocol::tier::TierRequest;
 use loggos_protocol::{ErrorCode, NodeId, Welcome};
-use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use crate::link::Link;
 use crate::member_status::member_session;
-use crate::session::{Operation, Reply, Session};
+use crate::session::{Operation, Reply};
 
 /// How long the other members may take together. A download goes on after this time, so a retry
 /// benefits from it.
@@ -26,14 +25,6 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
 /// would hide the store's error. The last attempt began at `called_at`.
 pub(crate) fn has_time_to_retry(called_at: Instant, pause: Duration, deadline: Instant) -> bool {
     Instant::now() + pause + (2 * called_at.elapsed()).min(ANSWER_TIME_MAX) < deadline
-}
-
-/// A link's connections to the members that do not lead.
-#[derive(Debug, Default)]
-pub(crate) struct Detours {
-    sessions: Mutex<Vec<Arc<Session>>>,
-    /// The member to ask first: the last one that had the records, or else the next in turn.
-    first: AtomicUsize,
 }
 
 impl Link {

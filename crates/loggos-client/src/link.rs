@@ -4,6 +4,7 @@
 //! randomised exponential backoff after each failed round. The routes [race](Race), and the first
 //! to answer wins. A leader that the client cannot reach is reached through another member.
 
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex as StdMutex, MutexGuard};
 use std::time::Duration;
 
@@ -13,7 +14,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use loggos_protocol::{NodeId, RefuseReason, Welcome};
 
 use crate::addresses::AddressBook;
-use crate::detour::Detours;
 use crate::error::ClientError;
 use crate::handshake::OpenError;
 use crate::options::ClientOptions;
@@ -109,6 +109,14 @@ impl Search {
             _ => None,
         }
     }
+}
+
+/// A link's connections to the members that do not lead.
+#[derive(Debug, Default)]
+pub(crate) struct Detours {
+    pub(crate) sessions: Mutex<Vec<Arc<Session>>>,
+    /// The member to ask first: the last one that had the records, or else the next in turn.
+    pub(crate) first: AtomicUsize,
 }
 
 /// The client's way to one group of its cluster.
