@@ -33,6 +33,9 @@ const GAUGES: &[(&str, &str, Gauge)] = &[
     ("tier_garbage_objects", "Objects that wait for the end of their grace period", |s| {
         Some(s.progress.as_ref()?.garbage_objects as f64)
     }),
+    ("tier_unknown_objects", "Unused objects that the cluster has no record of creating", |s| {
+        Some(s.progress.as_ref()?.unknown_objects as f64)
+    }),
     ("tier_flush_interval_seconds", "How long records may wait to share an upload", |s| {
         Some(s.settings.as_ref()?.flush_ms as f64 / 1e3)
     }),
