@@ -64,7 +64,7 @@ pub enum TierTask {
         head_number: u64,
         lists_objects: bool,
     },
-    /// Ends in [`TierOutput::Uploaded`].
+    /// Writes objects and a head. Ends in [`TierOutput::Uploaded`].
     Upload(Box<Upload>),
     /// Stops the deletions of every cluster that uses the store.
     MarkFork,

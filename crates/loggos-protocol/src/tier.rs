@@ -176,7 +176,7 @@ pub struct MaintenanceReport {
     pub is_done: bool,
     /// How much longer a take-over watches the store for another cluster's writes.
     pub watch_ms: u64,
-    /// See [`TierProgress::unknown_objects`].
+    /// The number of [unknown objects](TierProgress::unknown_objects) in the store.
     pub unknown_objects: u64,
     /// Set if the store lacks retained records.
     pub loss: Option<String>,

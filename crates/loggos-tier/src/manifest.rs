@@ -116,7 +116,7 @@ impl Root {
     }
 }
 
-/// A whole index.
+/// An index that has been downloaded whole.
 struct Index<'a> {
     objects: &'a Objects,
     object: ObjectId,

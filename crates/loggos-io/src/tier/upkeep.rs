@@ -55,7 +55,7 @@ pub struct NewHead {
     /// The worker sets the number.
     pub info: HeadInfo,
     pub group_count: u16,
-    /// Sorted by number.
+    /// All logs of the group, sorted by number.
     pub logs: Vec<StoredLog>,
     /// With `None`, the head keeps the copies of its predecessor.
     pub copies: Option<Vec<CopiedLog>>,

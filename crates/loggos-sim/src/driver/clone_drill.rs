@@ -15,7 +15,6 @@ use loggos_base::{AppendConditions, LogConfig, LogId, Position};
 use loggos_protocol::tier::LocalRetention;
 use loggos_state::{Command, TierChange};
 
-use super::take_over_drill::{poll_take_over, take_over};
 use super::tier_operator::NOBODY;
 use crate::checks::Violation;
 use crate::machines::lone_node::{LoneNode, ReadRecord};
@@ -84,7 +83,7 @@ impl Original {
         let checked = self.run_beside_copy(plan, rng)?;
         self.lone = self.lone.start_copy(plan, rng, None)?;
         self.check_records()?;
-        take_over(&mut self.lone)?;
+        self.lone.take_over()?;
         self.append(rng)?;
         self.wait_for_upload()?;
         self.check_records().map(|()| checked)
@@ -110,7 +109,7 @@ impl Original {
                 12 => takes_over = true,
                 _ => {}
             }
-            takes_over = takes_over && poll_take_over(&mut copy).is_none();
+            takes_over = takes_over && copy.poll_take_over().is_none();
             copy.run_until(step, |_| false);
             if address.is_some() && copy.bucket != self.lone.bucket {
                 return Err("a copy at a new address has changed the store".to_owned());

@@ -13,14 +13,12 @@ use std::time::Duration;
 
 use loggos_base::Position;
 use loggos_base::rng::Rng;
-use loggos_protocol::tier::TierMaintenance;
 use loggos_tier::parse_object_name;
 
 use super::clone_drill;
 use super::recovery_drill::{Survivor, has_newer_leader};
 use crate::checks::{Checker, Violation};
 use crate::machines::cluster::{Cluster, Phase};
-use crate::machines::lone_node::LoneNode;
 use crate::parts::coverage::Check;
 use crate::parts::time::Time;
 use crate::plan::{Plan, Stream};
@@ -28,8 +26,6 @@ use crate::plan::{Plan, Stream};
 const NAME: &str = "take-over";
 /// The drill takes place in one of so many runs with a tier.
 const DRAWN_ONE_IN: u64 = 2;
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const POLLS_MAX: usize = 300;
 /// Each log is read at so many positions at most, evenly spread.
 const READS_MAX: u64 = 12;
 
@@ -105,7 +101,7 @@ fn check_take_over(survivor: &mut Survivor, cluster: &Cluster) -> Result<(), Str
         return Err("the survivor has changed the store before its take-over".to_owned());
     }
     let version = survivor.lone.node().machine().tier().expect("it had one").version();
-    take_over(&mut survivor.lone)?;
+    survivor.lone.take_over()?;
     check_tiered_records(survivor, &cluster.checkers()[0])?;
 
     let grace = Duration::from_millis(plan.tier.grace_ms);
@@ -127,21 +123,4 @@ fn check_tiered_records(survivor: &mut Survivor, checker: &Checker) -> Result<()
         }
     }
     Ok(())
-}
-
-/// Asks for a take-over as `loggos tier take-over` does, and returns its result once there is one.
-pub(super) fn poll_take_over(lone: &mut LoneNode) -> Option<Result<(), String>> {
-    let now = lone.now();
-    match lone.server.node_mut().maintain_tier(now, None, TierMaintenance::Takeover).ok()? {
-        Ok(report) => report.is_done.then_some(Ok(())),
-        Err(error) => Some(Err(format!("the take-over fails: {error}"))),
-    }
-}
-
-pub(super) fn take_over(lone: &mut LoneNode) -> Result<(), String> {
-    let result = (0..POLLS_MAX).find_map(|_| {
-        lone.run_until(POLL_INTERVAL, |_| false);
-        poll_take_over(lone)
-    });
-    result.unwrap_or_else(|| Err("the take-over does not end".to_owned()))
 }

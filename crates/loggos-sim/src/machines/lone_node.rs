@@ -12,6 +12,7 @@ use loggos_node::node::{Node, NodeOptions};
 use loggos_node::server::Server;
 use loggos_node::wire::status::ResourceStatus;
 use loggos_node::wire::{ErrorCode, ReadLevel, RequestId};
+use loggos_protocol::tier::TierMaintenance;
 use loggos_protocol::{LOST_HEADER, Records};
 use loggos_testkit::disk::SimDisk;
 
@@ -29,6 +30,8 @@ use crate::plan::{Plan, TierPlan};
 const STEP_NS_MIN: u64 = 1000;
 /// A request is answered by then.
 const REPLY_WITHIN: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLLS_MAX: usize = 300;
 
 /// A record that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -225,6 +228,24 @@ impl LoneNode {
         self.submit(submit);
         self.run_until(REPLY_WITHIN, |lone| lone.reply.is_some());
         self.reply.take().expect("every request is answered")
+    }
+
+    /// Asks for a take-over of the tier, and returns its result once there is one.
+    pub(crate) fn poll_take_over(&mut self) -> Option<Result<(), String>> {
+        let now = self.now();
+        match self.server.node_mut().maintain_tier(now, None, TierMaintenance::Takeover).ok()? {
+            Ok(report) => report.is_done.then_some(Ok(())),
+            Err(error) => Some(Err(format!("the take-over fails: {error}"))),
+        }
+    }
+
+    /// Polls a take-over to its end, as `loggos tier take-over` does.
+    pub(crate) fn take_over(&mut self) -> Result<(), String> {
+        let result = (0..POLLS_MAX).find_map(|_| {
+            self.run_until(POLL_INTERVAL, |_| false);
+            self.poll_take_over()
+        });
+        result.unwrap_or_else(|| Err("the take-over does not end".to_owned()))
     }
 
     /// Reads some records of a log, from the node's own disk or its tier.

@@ -166,7 +166,7 @@ impl Node {
         let target =
             self.room.members_with_store().filter(|id| *id != self.core.id()).find(may_lead);
         if let Some(to) = target.filter(|_| self.room.lacks_store()) {
-            warn!(%to, "transferring the leadership, because this node cannot use the tier's store");
+            warn!(%to, "transferring the leadership, because this node cannot use the tier");
             self.step(now, Input::TransferTo(to));
         }
     }

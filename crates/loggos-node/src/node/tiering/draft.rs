@@ -16,7 +16,7 @@ use super::survey::{DueLog, LOGS_PER_TURN_MAX};
 pub(super) struct Draft {
     pub view: Arc<TierView>,
     pub change: ManifestChange,
-    /// Sorted by log.
+    /// The records that its commit frees, sorted by log.
     pub evictions: Vec<Eviction>,
     /// The logs of a full round, from which the next round is collected during the upload.
     pub backlog: Vec<DueLog>,
