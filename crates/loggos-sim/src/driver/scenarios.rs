@@ -218,8 +218,14 @@ fn await_full_disks(cluster: &mut Cluster, looks: u32) -> Scenario {
     let running = cluster.nodes().iter().filter_map(|node| node.process());
     let all_full =
         running.flat_map(|process| process.groups()).all(|group| !group.node().log().has_room());
+    // Appends stop when a quorum is full, so the last disk may never fill. Its node then leads.
+    let leads_or_is_full = |node: usize| {
+        let process = cluster.node(node).process();
+        cluster.leader() == Some(node)
+            || process.is_some_and(|of| !of.group(0).node().log().has_room())
+    };
     let plan = cluster.plan();
-    if all_full {
+    if all_full || (looks == scenario::FULL_LOOKS_MAX && (0..plan.nodes).all(leads_or_is_full)) {
         let elections = cluster.coverage().get(Branch::Elected);
         cluster.after(scenario::full_disks_watch(plan), SimEvent::Scenario);
         return Scenario::FullDisks { since: cluster.now(), elections };
