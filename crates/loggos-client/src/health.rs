@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::cluster_status::ClusterStatus;
 use crate::quorum_status::{is_cut_off, reached_limit};
 
-/// What is wrong.
+/// The cause of a [`Danger`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum DangerKind {
@@ -42,7 +42,7 @@ pub enum DangerKind {
 }
 
 impl DangerKind {
-    /// Every kind.
+    /// Every kind that this version knows.
     pub const ALL: &[DangerKind] = &[
         DangerKind::DiskFull,
         DangerKind::DiskStalled,
@@ -79,11 +79,11 @@ impl Serialize for DangerKind {
     }
 }
 
-/// One finding.
+/// A sign that data is lost, unreadable or endangered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Danger {
-    /// What is wrong.
+    /// The cause, for programs and metrics.
     pub kind: DangerKind,
     /// The member, unless the finding concerns the whole cluster.
     pub node: Option<u16>,
@@ -194,7 +194,7 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use loggos_protocol::tier::TierProgress;
-    use loggos_protocol::{MemberStatus, SnapshotStatus, StateDiffers};
+    use loggos_protocol::{MemberStatus, SnapshotStatus};
 
     use super::*;
     use crate::{QuorumState, QuorumStatus};
@@ -244,7 +244,9 @@ mod tests {
         expect(&[CopiesMissing], 1, |of| of[1].damage.unrepaired_slots = 1);
         expect(&[CopiesMissing], 1, |of| of[1].snapshot = Some(SnapshotStatus::default()));
         expect(&[RecordsLost], 1, |of| of[0].damage.lost.push(LostRecords::default()));
-        expect(&[StateDiffers], 1, |of| of[0].state.differs.push(StateDiffers::default()));
+        expect(&[StateDiffers], 1, |of| {
+            of[0].state.differs.push(loggos_protocol::StateDiffers::default())
+        });
         expect(&[ClockJump], 1, |of| of[0].clock.jump_ms = 9000);
         expect(&[], 1, |of| (of[0].clock.jump_ms, of[0].clock.jump_at_start) = (9000, true));
     }

@@ -10,7 +10,7 @@ pub use crate::tier::is_catalog as is_internal;
 pub const S2_CATALOG: &str = "s2/catalog";
 /// The common prefix of Kafka's internal logs.
 pub const KAFKA_PREFIX: &str = "loggos/kafka/";
-/// Kafka's topics.
+/// Kafka's topics and their settings.
 pub const KAFKA_TOPICS: &str = "loggos/kafka/topics";
 /// The settings of Kafka's brokers.
 pub const KAFKA_BROKER_SETTINGS: &str = "loggos/kafka/broker-settings";
