@@ -124,7 +124,7 @@ pub(crate) async fn delete(
             return Err(heads.overtaken());
         }
         let delete = async |object: &ObjectId| objects.delete(&objects.name(*object)).await;
-        let deletions = stream::iter(batch).map(|object| delete(object));
+        let deletions = stream::iter(batch).map(delete);
         result = deletions
             .buffer_unordered(DELETES_MAX)
             .fold(result, async |all, one| all.and(one))

@@ -138,7 +138,7 @@ impl TieringContext<'_> {
 enum Step {
     #[default]
     Idle,
-    Surveying(Survey),
+    Surveying(Box<Survey>),
     Scanning(Arc<TierView>, Vec<DueLog>, Box<Scan>),
     Describing(Box<Draft>),
     /// Waits for a job that [`Upkeep`] has asked for.
@@ -273,7 +273,7 @@ impl Tiering {
         }
         let now_ms = io.time_of_day_ms();
         (self.step, self.resume_at) = match std::mem::take(&mut self.step) {
-            Step::Idle => (Step::Surveying(Survey::begin(now_ms, at)), Some(now)),
+            Step::Idle => (Step::Surveying(Box::new(Survey::begin(now_ms, at))), Some(now)),
             Step::Surveying(mut survey) => match survey.advance(at) {
                 Some(findings) => self.end_survey(now, findings, at),
                 None => (Step::Surveying(survey), Some(now)),
