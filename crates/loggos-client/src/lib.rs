@@ -60,6 +60,7 @@ mod cluster_status;
 pub mod copy;
 #[cfg(feature = "tokio")]
 mod detour;
+#[cfg(feature = "tokio")]
 mod driver;
 #[cfg(feature = "tokio")]
 mod find_time;
