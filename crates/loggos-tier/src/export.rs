@@ -7,16 +7,18 @@ use std::rc::Rc;
 use bytes::Bytes;
 use loggos_base::{ClusterId, GroupId};
 use loggos_io::tier::{
-    CopiedLog, ObjectId, RecordBlock, StoredLog, TierError, TierErrorKind, TierView,
+    CopiedLog, Lineage, ObjectId, RecordBlock, StoredLog, TierError, TierErrorKind, TierView,
 };
 
 use crate::format::Flaw;
 use crate::format::block::decode_block;
-use crate::format::head::{decode_copies, decode_logs};
+use crate::format::entry::Entry;
+use crate::format::head::decode_copies;
 use crate::format::object::{open_chunk, read_footer};
-use crate::heads::{Heads, read_attachment};
+use crate::heads::{read_attachment, read_newest_usable};
 use crate::manifest::Root;
 use crate::objects::{Objects, is_gap, reread};
+use crate::rebuild;
 use crate::store::Store;
 
 /// A group, as its highest head describes it.
@@ -31,6 +33,8 @@ pub struct StoredGroup {
     /// The records of the gateways' catalogs, by log and position. They follow or overlap any
     /// records of the same logs in `objects`.
     pub copies: Vec<RecordBlock>,
+    /// The reasons why this description may be incomplete.
+    pub damage: Vec<String>,
 }
 
 /// Reads everything that a restore needs besides the objects of records. Writes nothing.
@@ -46,28 +50,41 @@ pub async fn read_stored_group(
 
 async fn read_group(objects: &Objects) -> Result<StoredGroup, TierError> {
     let Objects { store, url, group, .. } = objects;
-    let head = Heads::read(objects, 0).await?.top.ok_or_else(|| TierError {
-        kind: TierErrorKind::Missing,
-        text: format!(
-            "{url} has no head for group {}: it is not a tier, or its cluster never reached \
+    let mut damage = Vec::new();
+    let (head, mut logs) =
+        read_newest_usable(objects, &mut damage).await?.ok_or_else(|| TierError {
+            kind: TierErrorKind::Missing,
+            text: format!(
+                "{url} has no head for group {}: it is not a tier, or its cluster never reached \
              feature level 7",
-            group.0
-        ),
-    })?;
-    let mut logs = read_attachment(objects, head.logs, decode_logs).await?;
+                group.0
+            ),
+        })?;
     let tiered = logs.iter().filter(|log| log.first < log.tiered_end);
-    let firsts = tiered.map(|log| (log.log, log.first)).collect();
-    let view = TierView { root: head.root, firsts, ..TierView::default() };
+    let (firsts, ends) = tiered.map(|log| ((log.log, log.first), log.tiered_end)).unzip();
+    let lineage = Lineage::decode(&head.lineage);
+    let view = TierView { version: 0, root: head.root, firsts, ends, lineage };
     let mut copies = Vec::new();
     if let Some(attachment) = head.copies {
-        for copy in read_attachment(objects, attachment, decode_copies).await? {
-            if let Ok(index) = logs.binary_search_by_key(&copy.log, |log| log.log) {
-                copies.extend(add_copy(&mut logs[index], copy));
+        match read_attachment(objects, attachment, decode_copies).await {
+            Err(error) if error.kind != TierErrorKind::Unavailable => {
+                damage.push(format!("{error}, so the catalogs of Kafka and S2 are left out"));
+            }
+            found => {
+                for copy in found? {
+                    if let Ok(index) = logs.binary_search_by_key(&copy.log, |log| log.log) {
+                        copies.extend(add_copy(&mut logs[index], copy));
+                    }
+                }
             }
         }
     }
-    let objects = find_record_objects(store.clone(), url, *group, &view).await?;
-    Ok(StoredGroup { cluster: head.cluster, group_count: head.group_count, logs, objects, copies })
+    let objects = match rebuild::find_objects(objects, &view).await? {
+        Some(found) => found,
+        None => find_record_objects(store.clone(), url, *group, &view).await?,
+    };
+    let (cluster, group_count) = (head.cluster, head.group_count);
+    Ok(StoredGroup { cluster, group_count, logs, objects, copies, damage })
 }
 
 /// Extends a log by its copy, which may be older than its description. Returns the blocks to use.
@@ -106,4 +123,10 @@ pub async fn find_record_objects(
 pub fn decode_record_object(object: ObjectId, bytes: &Bytes) -> Result<Vec<RecordBlock>, Flaw> {
     let entries = read_footer(object, bytes)?;
     entries.iter().map(|entry| decode_block(entry, &open_chunk(entry.at, 0, bytes)?)).collect()
+}
+
+/// As [`decode_record_object`], but leaves out damaged blocks. Without its footer, none is found.
+pub fn decode_intact_blocks(object: ObjectId, bytes: &Bytes) -> Vec<RecordBlock> {
+    let decode = |entry: &Entry| decode_block(entry, &open_chunk(entry.at, 0, bytes)?);
+    read_footer(object, bytes).unwrap_or_default().iter().flat_map(decode).collect()
 }

@@ -10,10 +10,12 @@
 use bytes::Bytes;
 use futures_util::future::{join, join_all, try_join, try_join3};
 use loggos_base::ClusterId;
-use loggos_io::tier::{HeadInfo, Lineage, NewHead, ObjectId, StoreState, TierError, TierErrorKind};
+use loggos_io::tier::{
+    HeadInfo, Lineage, NewHead, ObjectId, StoreState, StoredLog, TierError, TierErrorKind,
+};
 use loggos_protocol::kv::Encoded;
 
-use crate::format::head::{Attachment, Head, encode_copies, encode_logs};
+use crate::format::head::{Attachment, Head, decode_logs, encode_copies, encode_logs};
 use crate::format::object::{open_single, seal_single};
 use crate::objects::{Objects, READ_ATTEMPTS};
 use crate::owner;
@@ -40,21 +42,17 @@ fn file_name(object: ObjectId) -> String {
     object.name_with(KINDS.get(object.part as usize).unwrap_or(&""))
 }
 
-fn folder(objects: &Objects) -> String {
-    format!("heads-{:04}", objects.group.0)
-}
-
 fn name(objects: &Objects, object: ObjectId) -> String {
-    format!("{}/{}", folder(objects), file_name(object))
+    format!("{}/{}", objects.heads_folder(), file_name(object))
 }
 
 fn mark_name(objects: &Objects) -> String {
-    format!("{}/{FORK_MARK}", folder(objects))
+    format!("{}/{FORK_MARK}", objects.heads_folder())
 }
 
 /// The objects in the folder by number, and whether the mark of a fork is listed too.
 async fn list(objects: &Objects) -> Result<(Vec<ObjectId>, bool), TierError> {
-    let names = objects.list_folder(&folder(objects)).await?;
+    let names = objects.list_folder(&objects.heads_folder()).await?;
     let parse = |name: &String| ObjectId::parse(name).filter(|object| file_name(*object) == *name);
     let mut listed = Vec::from_iter(names.iter().filter_map(parse));
     listed.sort_unstable();
@@ -82,6 +80,38 @@ async fn read_head(objects: &Objects, number: u64) -> Result<Option<Head>, TierE
     if reads.len() == 1 { Ok(None) } else { Err(unusable("differs from one read to the next")) }
 }
 
+/// The highest head that can be read together with its list of logs. Adds the reason to `damage`
+/// if there is a higher one.
+pub(crate) async fn read_newest_usable(
+    objects: &Objects,
+    damage: &mut Vec<String>,
+) -> Result<Option<(Head, Vec<StoredLog>)>, TierError> {
+    let mut skipped = None;
+    for number in head_numbers(&list(objects).await?.0).rev() {
+        let found = match read_head(objects, number).await? {
+            Some(head) => {
+                read_attachment(objects, head.logs, decode_logs).await.map(|logs| (head, logs))
+            }
+            None => Err(objects.error(
+                TierErrorKind::Damaged,
+                &name(objects, head_id(number)),
+                "is damaged",
+            )),
+        };
+        match found {
+            Ok(found) => {
+                damage.extend(
+                    skipped.map(|why| format!("{why}, so the newest records may be left out")),
+                );
+                return Ok(Some(found));
+            }
+            Err(error) if error.kind == TierErrorKind::Unavailable => return Err(error),
+            Err(error) => skipped = skipped.or(Some(error)),
+        }
+    }
+    skipped.map_or(Ok(None), Err)
+}
+
 pub(crate) async fn read_attachment<T>(
     objects: &Objects,
     Attachment { object, .. }: Attachment,
@@ -106,7 +136,7 @@ pub(crate) async fn clear_fork_mark(objects: &Objects) -> Result<(), TierError> 
     if is_fork_marked(objects).await? { objects.delete(&mark_name(objects)).await } else { Ok(()) }
 }
 
-/// Reads who uses the store. Heads below the number `from` are ignored.
+/// Reads who uses the store. The group has seen the head with the number `from` in it.
 pub(crate) async fn inspect(
     objects: &Objects,
     cluster: ClusterId,
@@ -115,7 +145,13 @@ pub(crate) async fn inspect(
     match join(owner::check(objects, cluster), Heads::read(objects, from)).await {
         (Err(error), _) if error.kind != TierErrorKind::NotOwned => Err(error),
         (Err(error), Err(_)) => Err(error),
-        (owned, heads) => Ok(StoreState { not_owned: owned.err(), ..heads?.state() }),
+        (owned, heads) => {
+            let heads = heads?;
+            let is_behind = heads.is_behind(from);
+            let state = if is_behind { Heads::read(objects, 0).await? } else { heads }.state();
+            let has_other_owner = owned.is_err() && owner::is_other(objects, cluster).await?;
+            Ok(StoreState { not_owned: owned.err(), has_other_owner, is_behind, ..state })
+        }
     }
 }
 
@@ -155,10 +191,18 @@ impl<'a> Heads<'a> {
         let read = Heads::read(objects, lineage.head_number);
         let (owned, heads) = join(owner::check(objects, cluster), read).await;
         let heads = owned.and(heads)?;
+        if heads.is_behind(lineage.head_number) {
+            let what = "lacks the latest heads of this cluster";
+            return Err(objects.error(TierErrorKind::Unavailable, &objects.heads_folder(), what));
+        }
         match &heads.top {
             Some(top) if !lineage.has_chosen(&top.info) => Err(heads.overtaken()),
             _ => Ok(heads),
         }
+    }
+
+    fn is_behind(&self, seen_number: u64) -> bool {
+        head_numbers(&self.listed).next_back().unwrap_or(0) < seen_number
     }
 
     pub(crate) fn state(&self) -> StoreState {
@@ -173,10 +217,10 @@ impl<'a> Heads<'a> {
 
     pub(crate) fn overtaken(&self) -> TierError {
         let what = "has been changed by another leader or another cluster";
-        self.objects.error(TierErrorKind::NotOwned, &folder(self.objects), what)
+        self.objects.error(TierErrorKind::NotOwned, &self.objects.heads_folder(), what)
     }
 
-    /// Stores the attachments of the next head, and returns that head without its root.
+    /// Stores the attachments of the next head, and returns that head without root and lineage.
     pub(crate) async fn prepare(
         &self,
         writer: &Writer<'_>,
@@ -210,7 +254,15 @@ impl<'a> Heads<'a> {
         };
         let (logs, copies) = try_join(logs, copies).await?;
         let info = HeadInfo { number: self.next_number, ..info };
-        Ok(Head { info, cluster, group_count, root: Bytes::new(), logs, copies })
+        Ok(Head {
+            info,
+            cluster,
+            group_count,
+            root: Bytes::new(),
+            logs,
+            copies,
+            lineage: Bytes::new(),
+        })
     }
 
     /// Creates the head that [`Heads::prepare`] has returned, and checks the store's owner again.

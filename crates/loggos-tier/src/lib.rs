@@ -36,7 +36,9 @@ mod upload;
 mod worker;
 mod writer;
 
-pub use export::{StoredGroup, decode_record_object, find_record_objects, read_stored_group};
+pub use export::{
+    StoredGroup, decode_intact_blocks, decode_record_object, find_record_objects, read_stored_group,
+};
 pub use limits::TierLimits;
 pub use objects::{object_name, parse_object_name};
 pub use store::{Environment, Pending, PutMode, Store};

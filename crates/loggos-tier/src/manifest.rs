@@ -77,6 +77,34 @@ impl Root {
         Root(vec![TopIndex { level: UNMERGED_LEVEL, footer }])
     }
 
+    /// Calls `visit` for the retained blocks in the indexes that can be read. Returns whether all
+    /// of them can.
+    pub(crate) async fn visit_readable(
+        &self,
+        objects: &Objects,
+        view: &TierView,
+        mut visit: impl FnMut(&Entry),
+    ) -> Result<bool, TierError> {
+        let needed = self.0.iter().filter(|top| top.may_have_retained(view));
+        let mut unread = Vec::from_iter(needed.map(|top| top.footer.at.object));
+        let (mut seen, mut is_complete) = (BTreeSet::new(), true);
+        while let Some(object) = unread.pop() {
+            match Index::load(objects, object).await {
+                Err(error) if error.kind != TierErrorKind::Unavailable => is_complete = false,
+                index => index?.visit_retained(view, |_, entries| {
+                    for entry in entries {
+                        if !entry.at.is_page() {
+                            visit(entry);
+                        } else if seen.insert(entry.at.object) {
+                            unread.push(entry.at.object);
+                        }
+                    }
+                })?,
+            }
+        }
+        Ok(is_complete)
+    }
+
     /// The manifest refers to no object of a later version.
     pub(crate) fn last_version(&self) -> u64 {
         self.0.last().map_or(0, |top| top.footer.at.object.version)

@@ -66,6 +66,10 @@ impl Objects {
         object_name(self.group, object)
     }
 
+    pub(crate) fn heads_folder(&self) -> String {
+        format!("heads-{:04}", self.group.0)
+    }
+
     pub(crate) fn error(&self, kind: TierErrorKind, name: &str, what: impl Display) -> TierError {
         TierError { kind, text: format!("{}/{name} {what}", self.url.trim_end_matches('/')) }
     }

@@ -5,6 +5,7 @@
 //! cluster that `loggos recover` has made has a new id, and can only read. A plain copy of the
 //! disks has the same id, and is detected by [`crate::heads`].
 
+use futures_util::future::try_join;
 use loggos_base::ClusterId;
 use loggos_io::tier::{TierError, TierErrorKind};
 
@@ -24,6 +25,13 @@ pub(crate) async fn read(objects: &Objects) -> Result<Option<String>, TierError>
 
 pub(crate) async fn check(objects: &Objects, cluster: ClusterId) -> Result<(), TierError> {
     compare(objects, cluster, read(objects).await?)
+}
+
+/// Whether the mark names another cluster. It has no checksum, so it is read twice.
+pub(crate) async fn is_other(objects: &Objects, cluster: ClusterId) -> Result<bool, TierError> {
+    let (own, (first, second)) =
+        (cluster.to_string(), try_join(read(objects), read(objects)).await?);
+    Ok(first == second && first.is_some_and(|owner| owner != own && owner.len() == own.len()))
 }
 
 fn compare(objects: &Objects, cluster: ClusterId, owner: Option<String>) -> Result<(), TierError> {
@@ -51,6 +59,12 @@ pub(crate) async fn check_present(objects: &Objects) -> Result<(), TierError> {
 pub(crate) async fn claim(objects: &Objects, cluster: ClusterId) -> Result<(), TierError> {
     let mut owner = read(objects).await?;
     if owner.is_none() {
+        let (listed, heads) =
+            try_join(objects.list(), objects.list_folder(&objects.heads_folder())).await?;
+        if !listed.is_empty() || !heads.is_empty() {
+            let what = "is missing, but the store holds the tier of a cluster: use an empty prefix";
+            return Err(objects.error(TierErrorKind::NotOwned, NAME, what));
+        }
         let written = objects.put(NAME, format!("{cluster}\n").into(), PutMode::Create).await;
         owner = read(objects).await?;
         // If another claim came first, the comparison says whose.

@@ -12,90 +12,72 @@
 //!   the status report as a loss. Only an operator can accept gaps.
 
 mod conflicts;
+mod footers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::pin::pin;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
-use loggos_base::limits::KIB;
+use futures_util::TryStreamExt;
 use loggos_base::{LogId, Position};
 use loggos_io::tier::{ObjectId, Origin, TierError, TierErrorKind, TierView, WriterId};
 
 use crate::format::entry::{Entry, Location};
-use crate::format::object::{ObjectWriter, footer_bytes, read_footer_in_tail};
+use crate::format::object::ObjectWriter;
 use crate::manifest::Root;
-use crate::objects::{READ_ATTEMPTS, gap, is_gap, reread};
+use crate::objects::{Objects, gap, is_gap};
 use crate::writer::Writer;
 
-/// The most footers that are requested at once.
-const READS_MAX: usize = 16;
-/// This much of an object's end holds the footer, unless the object has thousands of blocks.
-const TAIL_BYTES: u64 = 64 * KIB as u64;
 /// An index is not written before it has this many entries, whatever the limit for merges is.
 const INDEX_ENTRIES_MIN: usize = 64;
 
-/// Stores the new indexes as the version after the view's, and returns their root.
+/// Stores the new indexes as the version after the view's, and returns their root. A manifest that
+/// is intact and has no gaps is kept.
 pub(crate) async fn rebuild(
     writer: &Writer<'_>,
     view: &TierView,
     nonce: u64,
     accepts_gaps: bool,
 ) -> Result<Bytes, TierError> {
-    // A single listing may be incomplete.
-    let mut listed = BTreeSet::new();
-    for _ in 0..READ_ATTEMPTS {
-        listed.extend(writer.objects.list().await?);
-    }
-    let last_version = Root::decode(&view.root)?.last_version();
-    let candidates = listed.into_iter().rev().filter(|object| {
-        let is_foreign = view.lineage.origin(*object) == Origin::Foreign;
-        object.part > 0 && object.version <= last_version && !is_foreign
-    });
-    let footers = stream::iter(candidates).map(|object| read_entries(writer, object));
-    let (mut footers, mut same_version) = (footers.buffered(READS_MAX), Vec::<Entry>::new());
-    let mut selection = Selection::new(view);
-    let mut indexes =
-        Indexes { writer, version: view.version + 1, nonce, accepts_gaps, pages: Vec::new() };
-    while let Some(entries) = footers.next().await.transpose()? {
-        let version = |entries: &[Entry]| entries.first().map(|entry| entry.at.object.version);
-        if !entries.is_empty() && version(&entries) != version(&same_version) {
-            selection.add_version(std::mem::take(&mut same_version));
-        }
-        same_version.extend(entries);
+    let Some(candidates) = footers::candidates(writer.objects, view).await? else {
+        return Ok(view.root.clone());
+    };
+    let mut footers = pin!(footers::read(writer.objects, view, candidates, Some(writer)));
+    let (mut selection, version) = (Selection::new(view), view.version + 1);
+    let mut indexes = Indexes { writer, version, nonce, accepts_gaps, pages: Vec::new() };
+    while let Some(entries) = footers.try_next().await? {
+        selection.add_object(entries);
         if selection.chosen.len() >= writer.limits.merged_entries_max.max(INDEX_ENTRIES_MIN) {
             indexes.write(std::mem::take(&mut selection.chosen)).await?;
         }
     }
-    selection.add_version(same_version);
     let (mut entries, rivals) = selection.finish();
     entries.append(&mut indexes.pages);
     if entries.is_empty() {
         return Ok(Bytes::new());
     }
     let footer = indexes.write(entries).await?;
-    conflicts::check(writer.objects, view, footer, &rivals).await?;
+    conflicts::check(writer.objects, view, &[footer], &rivals).await?;
     Ok(Root::of_rebuilt(footer).encode())
 }
 
-/// The entries in an object's footer. An object that is missing or damaged has none.
-async fn read_entries(writer: &Writer<'_>, object: ObjectId) -> Result<Vec<Entry>, TierError> {
-    let (objects, name) = (writer.objects, writer.objects.name(object));
-    let get_tail = async |bytes| {
-        let tail = writer.retry(&name, || objects.request_tail(&name, bytes)).await;
-        tail.map_err(|error| objects.read_failed(&name, &error))
-    };
-    let read = || async {
-        let (mut size, mut tail) = get_tail(TAIL_BYTES).await?;
-        if let Some(bytes) = footer_bytes(&tail).filter(|bytes| *bytes > tail.len()) {
-            (size, tail) = get_tail(bytes as u64).await?;
-        }
-        read_footer_in_tail(object, size, &tail).map_err(|flaw| objects.damaged(object, flaw))
-    };
-    match reread(read).await {
-        Err(error) if error.kind != TierErrorKind::Unavailable => Ok(Vec::new()),
-        result => result,
+/// The objects that a rebuild would refer to, or `None` if it would keep the manifest. For a
+/// restore, which must not write to the store.
+pub(crate) async fn find_objects(
+    objects: &Objects,
+    view: &TierView,
+) -> Result<Option<Vec<ObjectId>>, TierError> {
+    let Some(candidates) = footers::candidates(objects, view).await? else { return Ok(None) };
+    let mut footers = pin!(footers::read(objects, view, candidates, None));
+    let mut selection = Selection::new(view);
+    while let Some(entries) = footers.try_next().await? {
+        selection.add_object(entries);
     }
+    let (entries, rivals) = selection.finish();
+    conflicts::check(objects, view, &entries, &rivals).await?;
+    let chosen = BTreeSet::from_iter(entries.iter().map(|entry| entry.at.object));
+    Ok(Some(chosen.into_iter().filter(|object| !is_gap(*object)).collect()))
 }
 
 /// Decides which blocks enter the manifest.
@@ -103,6 +85,8 @@ struct Selection<'a> {
     view: &'a TierView,
     /// For each log, the tiered records that have no entry yet.
     wanted: BTreeMap<LogId, Range<Position>>,
+    /// The blocks of the version that is being read.
+    undecided: Vec<Entry>,
     /// The entries that are not yet in an index.
     chosen: Vec<Entry>,
     /// Blocks of unknown origin that were left out. They must agree with the chosen ones.
@@ -113,7 +97,7 @@ impl<'a> Selection<'a> {
     fn new(view: &'a TierView) -> Selection<'a> {
         let logs = view.firsts.iter().zip(&view.ends);
         let wanted = logs.map(|((log, first), end)| (*log, *first..*end)).collect();
-        Selection { view, wanted, chosen: Vec::new(), rivals: Vec::new() }
+        Selection { view, wanted, undecided: Vec::new(), chosen: Vec::new(), rivals: Vec::new() }
     }
 
     /// How many wanted records a block would add.
@@ -122,9 +106,18 @@ impl<'a> Selection<'a> {
         wanted.map_or(0, |wanted| end.0.saturating_sub(wanted.start.max(*start).0))
     }
 
-    /// Takes the blocks of all attempts at one version. No attempt adds more records than the one
-    /// that was committed.
-    fn add_version(&mut self, mut entries: Vec<Entry>) {
+    /// Takes the footer of the next object. Versions must fall.
+    fn add_object(&mut self, entries: Vec<Entry>) {
+        let version = |entries: &[Entry]| entries.first().map(|entry| entry.at.object.version);
+        if !entries.is_empty() && version(&entries) != version(&self.undecided) {
+            self.decide_version();
+        }
+        self.undecided.extend(entries);
+    }
+
+    /// Chooses among the attempts at one version. None adds more records than the committed one.
+    fn decide_version(&mut self) {
+        let mut entries = std::mem::take(&mut self.undecided);
         entries.retain(|entry| self.view.retains(entry.end.0, entry.end.1));
         entries.sort_unstable_by_key(|entry| (entry.at.object.nonce, entry.start));
         let best = entries
@@ -156,6 +149,7 @@ impl<'a> Selection<'a> {
 
     /// Returns the remaining entries, and the rivals.
     fn finish(mut self) -> (Vec<Entry>, Vec<Entry>) {
+        self.decide_version();
         for (log, positions) in std::mem::take(&mut self.wanted) {
             self.add_gap(log, positions);
         }

@@ -44,7 +44,7 @@ pub(crate) async fn upload(
         return Ok(TierOutput::Uploaded(root, heads.state()));
     };
     let (root, head) = try_join(next_root, heads.prepare(writer, cluster, nonce, head)).await?;
-    let head = Head { root, ..head };
+    let head = Head { root, lineage: view.lineage.encode(), ..head };
     let state = heads.advance(writer, &head, &view.lineage).await?;
     Ok(TierOutput::Uploaded(head.root, state))
 }

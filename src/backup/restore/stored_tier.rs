@@ -17,7 +17,7 @@ use loggos_io::tier::{ObjectId, RecordBlock, StoredLog};
 use loggos_protocol::Token;
 use loggos_protocol::tier;
 use loggos_tier::{
-    Environment, Store, StoredGroup, decode_record_object, object_name, read_stored_group,
+    Environment, Store, StoredGroup, decode_intact_blocks, object_name, read_stored_group,
 };
 use serde::Serialize;
 use tokio::runtime::{Builder, Runtime};
@@ -102,6 +102,11 @@ impl StoredTier {
         RestorePlan::new(self, logs)
     }
 
+    /// The reasons why the description of the tier may be incomplete.
+    pub(crate) fn damage(&self) -> Vec<&String> {
+        self.groups.iter().flat_map(|group| &group.damage).collect()
+    }
+
     /// The gaps that the verification of a plan has found. From now on, any other gap is an error.
     pub(crate) fn freeze_gaps(&self) -> Vec<Gap> {
         self.are_gaps_frozen.set(true);
@@ -127,7 +132,7 @@ impl StoredTier {
         Ok(())
     }
 
-    /// A missing or damaged object has no blocks, so the logs that need it get gaps.
+    /// Leaves out the blocks that are missing or damaged, so the logs that need them get gaps.
     fn read_blocks(
         &self,
         group: GroupId,
@@ -135,7 +140,7 @@ impl StoredTier {
     ) -> Result<Vec<RecordBlock>, BackupError> {
         let name = object_name(group, object);
         match self.runtime.block_on(self.store.get(&name, None)) {
-            Ok(bytes) => Ok(decode_record_object(object, &bytes).unwrap_or_default()),
+            Ok(bytes) => Ok(decode_intact_blocks(object, &bytes)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             Err(source) => Err(BackupError::Store { name: format!("{}/{name}", self.url), source }),
         }

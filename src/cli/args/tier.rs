@@ -29,7 +29,7 @@ pub(crate) enum TierCommand {
         #[command(flatten)]
         target: TargetArgs,
     },
-    /// Builds the tier's index again from the objects that hold records; exits with 3 if some are
+    /// Builds a damaged index again from the objects that hold records; exits with 3 if some are
     /// missing. Leaders also do this by themselves when they find an index lost
     Rebuild {
         #[command(flatten)]

@@ -5,6 +5,7 @@ mod losses;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use loggos_client::{LogConfig, LogId, NewRecord, Position, ReadLevel, ReadOptions};
 
@@ -36,6 +37,12 @@ fn restart(cluster: &mut Cluster) {
     cluster.kill_node(0);
     cluster.start_node(0);
     cluster.wait_for_leader();
+}
+
+/// Replaces the folder `to` with a copy of `from`.
+fn copy_folder(from: &Path, to: &Path) {
+    _ = fs::remove_dir_all(to);
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
 /// The error that the leader reports for the tier.

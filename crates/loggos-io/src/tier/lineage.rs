@@ -127,10 +127,9 @@ impl Lineage {
 
     /// Continues after the head of another history, whose objects have these `versions`.
     pub fn inherit(&mut self, head: Option<&HeadInfo>, versions: RangeInclusive<u64>) {
-        if let Some(head) = head {
-            (self.head_number, self.inherited_head) = (head.number, head.number);
-            self.head_values = vec![head.value];
-        }
+        self.head_number = head.map_or(0, |head| head.number);
+        self.inherited_head = self.head_number;
+        self.head_values = Vec::from_iter(head.map(|head| head.value));
         self.set_aside.extend((!versions.is_empty()).then_some(versions));
         self.set_aside.drain(..self.set_aside.len().saturating_sub(SET_ASIDE_MAX));
     }

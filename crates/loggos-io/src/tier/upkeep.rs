@@ -14,7 +14,11 @@ use super::{HeadInfo, ObjectId, RecordBlock, TierError, TierView};
 pub struct StoreState {
     /// Set if the object `owner` does not name this cluster.
     pub not_owned: Option<TierError>,
+    /// The object `owner` certainly names another cluster.
+    pub has_other_owner: bool,
     pub head: Option<HeadInfo>,
+    /// The store lacks a head that the group has seen in it, so it is an older copy of the tier.
+    pub is_behind: bool,
     /// The cluster that wrote the head.
     pub head_cluster: Option<ClusterId>,
     /// The highest version of any object, or 0 if the objects were not listed.

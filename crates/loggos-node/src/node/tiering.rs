@@ -39,7 +39,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_base::limits::{KIB, MIB};
-use loggos_base::{ClusterId, Instant};
+use loggos_base::{ClusterId, Instant, Slot};
 use loggos_io::Io;
 use loggos_io::tier::{
     Lineage, ManifestChange, NewHead, TierOutput, TierResult, TierTask, TierView, Upload,
@@ -112,6 +112,8 @@ pub(crate) struct TieringContext<'a> {
     pub link: &'a mut TierLink,
     /// Whether the feature level permits heads and a lineage.
     pub has_heads: bool,
+    /// The slot of the leader's next proposal.
+    pub next_slot: Slot,
 }
 
 impl TieringContext<'_> {
@@ -320,7 +322,18 @@ impl Tiering {
         (self.progress.local_bytes, self.progress.tiered_bytes) = (local_bytes, tiered_bytes);
         self.behind_since = (!due.is_empty()).then(|| self.behind_since.unwrap_or(now));
         let view = Arc::new(view);
-        let next = match self.upkeep.next_action(now, &view, at) {
+        // A tier without records must be able to leave a store that is gone.
+        let is_cut_off = self.monitor.lacks_store() || self.upkeep.custody.obstacle().is_some();
+        let action = if is_cut_off && view.firsts.is_empty() && !view.root.is_empty() {
+            Some(Action::Commit(Bytes::new()))
+        } else {
+            self.upkeep.next_action(now, &view, at)
+        };
+        let next = match action {
+            Some(Action::Commit(root)) => {
+                let commit = TierCommit { base_version: view.version, root, evictions: Vec::new() };
+                (Step::commit(commit), Some(now))
+            }
             Some(Action::Submit(task)) => {
                 at.submit(JobOwner::Step, task);
                 (Step::Checking, None)

@@ -19,6 +19,8 @@ pub(crate) struct Head {
     pub root: Bytes,
     pub logs: Attachment,
     pub copies: Option<Attachment>,
+    /// Lets a restore choose among the objects if an index is lost.
+    pub lineage: Bytes,
 }
 
 /// An object beside the heads. Consecutive heads share it until its content changes.
@@ -56,6 +58,7 @@ impl Encoded for Head {
         self.root.put(out);
         self.logs.put(out);
         self.copies.put(out);
+        self.lineage.put(out);
     }
 
     fn take(from: &mut Reader<'_>) -> Option<Head> {
@@ -69,6 +72,7 @@ impl Encoded for Head {
             root: Encoded::take(from)?,
             logs: Encoded::take(from)?,
             copies: Encoded::take(from)?,
+            lineage: Encoded::take(from)?,
         })
     }
 }

@@ -16,16 +16,16 @@ use crate::format::entry::{Entry, Location, decode_page};
 use crate::format::object::open_chunk;
 use crate::objects::{Objects, reread};
 
-/// Fails if one of the `rivals` disagrees with the manifest below `footer` about a retained record.
+/// Fails if one of the `rivals` disagrees with the `chosen` entries about a retained record.
 pub(super) async fn check(
     objects: &Objects,
     view: &TierView,
-    footer: Entry,
+    chosen: &[Entry],
     rivals: &[Entry],
 ) -> Result<(), TierError> {
     for rival in rivals {
         let Some(theirs) = read_block(objects, rival).await? else { continue };
-        let mut unvisited = vec![footer];
+        let mut unvisited = chosen.to_vec();
         while let Some(entry) = unvisited.pop() {
             if entry.end <= rival.start || rival.end <= entry.start {
                 continue;

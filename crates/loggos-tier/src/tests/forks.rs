@@ -75,3 +75,10 @@ fn a_take_over_needs_a_trace_of_the_cluster_in_the_store() {
     tier.run(take_over).unwrap();
     tier.upload(&[0], true).unwrap();
 }
+
+#[test]
+fn a_tier_that_has_lost_its_owner_cannot_be_claimed() {
+    let tier = &mut with_heads();
+    tier.store.objects.borrow_mut().remove("owner");
+    assert!(tier.run(TierTask::Claim).unwrap_err().text.contains("holds the tier of a cluster"));
+}

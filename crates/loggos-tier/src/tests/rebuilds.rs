@@ -81,7 +81,7 @@ fn the_records_of_another_history_are_left_out_or_refused() {
         let (copy, mut other) = (&mut tier.copy(), block(0, 0..3));
         other.data = block(2, 0..3).data;
         let change = ManifestChange::Add { blocks: vec![other], spread: tier.spread };
-        (0..2).for_each(|_| copy.change(ManifestChange::None, true).unwrap());
+        copy.change(ManifestChange::None, true).unwrap();
         copy.change(change, true).unwrap();
         tier.has_heads = has_heads;
         (0..3).for_each(|_| tier.upload(&[0], true).unwrap());
@@ -92,4 +92,22 @@ fn the_records_of_another_history_are_left_out_or_refused() {
             assert!(rebuild(tier).unwrap_err().text.contains("disagree about position 2"));
         }
     }
+}
+
+#[test]
+fn a_rebuild_uses_the_indexes_that_are_left() {
+    let tier = &mut Fixture::new(tiny());
+    (0..2).for_each(|_| tier.upload(&[0], true).unwrap());
+    let (names, root) = (tier.names(), tier.root.clone());
+    let change = ManifestChange::Rebuild { accepts_gaps: true };
+    tier.change(change.clone(), true).unwrap();
+    assert_eq!(tier.root, root, "an intact manifest is kept");
+
+    let mut objects = tier.store.objects.take();
+    let without_trailer = objects[&names[1]].len() - 1;
+    objects.get_mut(&names[1]).unwrap().truncate(without_trailer);
+    objects.remove(&names[2]);
+    tier.store.objects.replace(objects);
+    tier.change(change, true).unwrap();
+    tier.read_all().unwrap();
 }

@@ -33,7 +33,11 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
     for gap in &gaps {
         note!("warning: the log {:?} lacks positions {} to {}", gap.log, gap.first, gap.end - 1);
     }
-    if !gaps.is_empty() && !args.allow_gaps {
+    let damage = tier.damage();
+    for why in &damage {
+        note!("warning: {why}");
+    }
+    if (!gaps.is_empty() || !damage.is_empty()) && !args.allow_gaps {
         let text = "objects of the tier are missing or damaged: bring them back, or add \
                     --allow-gaps to restore all other records";
         return Err(CliError::new(Exit::Found, text));

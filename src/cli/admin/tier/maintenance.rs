@@ -38,7 +38,7 @@ pub(super) fn rebuild(client: &Client) -> Result<(), CliError> {
     if let Some(loss) = rebuilt.map_err(|error| CliError::operation(&error))?.loss {
         return Err(CliError::failed(loss));
     }
-    note!("The index is rebuilt, and lists every tiered record.");
+    note!("The index is intact now, and lists every tiered record.");
     Ok(())
 }
 

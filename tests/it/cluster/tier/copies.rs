@@ -1,18 +1,15 @@
 //! A copy of a cluster's disks runs beside the original, with the same tier.
 
 use std::path::Path;
-use std::process::Command;
 
-use super::{Tiered, objects, restart, wait_for_problem};
+use super::{Tiered, copy_folder, objects, restart, wait_for_problem};
 use crate::harness::{Cluster, run, wait_for};
 
 /// A cluster of one stopped node at a new address, with a copy of this node's directory.
 fn copy_of(cluster: &mut Cluster, index: usize) -> Cluster {
     let copy = Cluster::blank(1);
     cluster.kill_node(index);
-    let [from, to] = [&cluster.nodes[index].data, &copy.nodes[0].data];
-    std::fs::remove_dir_all(to).unwrap();
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+    copy_folder(&cluster.nodes[index].data, &copy.nodes[0].data);
     copy
 }
 
@@ -116,4 +113,19 @@ fn an_upgraded_tier_gets_heads_only_when_the_level_rises() {
     assert!(store.join(heads).exists());
     original.cluster.client().trim_all(None).unwrap();
     wait_for("an adopted object is deleted", || adopted.iter().find(|path| !path.exists()));
+}
+
+#[test]
+fn an_original_without_heads_stops_the_deletions_of_a_finalized_copy() {
+    let mut original = Tiered::new(Cluster::start_at_level_0(1));
+    let mut copy = copy_of(&mut original.cluster, 0);
+    let listen = copy.nodes[0].address.clone();
+    copy.start_node_with(0, &["--listen", &listen]);
+    copy.command(&format!("member set-address 1={listen}")).unwrap();
+    copy.command("cluster upgrade --finalize").unwrap();
+    original.cluster.start_node(0);
+    wait_for_problem(&copy, "nothing is deleted");
+    copy.client().trim_all(None).unwrap();
+    outlast_grace_period(original.store.path());
+    original.check_after_restart();
 }

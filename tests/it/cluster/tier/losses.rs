@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 
 use loggos_client::LogId;
 
-use super::{Tiered, objects, problem, set_tier, wait_for_problem, wait_until_tiered};
+use super::{
+    Tiered, copy_folder, first_local, objects, problem, set_tier, wait_for_problem,
+    wait_until_tiered,
+};
 use crate::harness::{Cluster, loggos, run, scratch_dir, wait_for};
 
 fn objects_of_kind(tiered: &Tiered, extension: &str) -> Vec<PathBuf> {
@@ -34,6 +37,9 @@ fn a_lost_object_is_reported_until_it_is_put_back() {
     let hidden = object.with_extension("hidden");
     fs::rename(&object, &hidden).unwrap();
     wait_for_problem(&tiered.cluster, &format!("{} is missing", object.display()));
+    assert!(tiered.cluster.command("status --check healthy").is_err());
+    objects_of_kind(&tiered, "index").iter().for_each(|index| fs::remove_file(index).unwrap());
+    wait_for_problem(&tiered.cluster, "cannot be rebuilt");
     assert!(tiered.cluster.command("tier rebuild").unwrap_err().contains("lacked objects"));
     tiered.add(1);
 
@@ -65,6 +71,7 @@ fn a_lagging_survivor_reads_its_records_and_keeps_the_newer_objects() {
     // It reuses positions, so a rebuild must not mix its records with those that were set aside.
     tiered.add(2);
     let expected = tiered.cluster.command("read --json").unwrap();
+    objects_of_kind(&tiered, "index").iter().for_each(|index| _ = fs::remove_file(index));
     tiered.cluster.command("tier rebuild").unwrap();
     tiered.check_after_restart();
     assert_eq!(tiered.cluster.command("read --json").unwrap(), expected);
@@ -91,4 +98,38 @@ fn a_leader_that_loses_its_mount_reports_it_and_gives_way() {
 
     symlink(share.path(), hosts[0].path().join("mount")).unwrap();
     wait_for_preferred();
+}
+
+#[test]
+fn an_older_copy_of_the_store_gets_no_records_and_an_empty_tier_can_leave_it() {
+    let (mut tiered, scratch) = (Tiered::new(Cluster::start(1)), scratch_dir());
+    let (store, older) = (tiered.store.path().to_owned(), scratch.path().join("older"));
+    tiered.cluster.kill_node(0);
+    copy_folder(&store, &older);
+    tiered.cluster.start_node(0);
+    tiered.add(3);
+    tiered.cluster.kill_node(0);
+    copy_folder(&older, &store);
+    tiered.cluster.start_node(0);
+    tiered.cluster.client().append(&["local"]).unwrap();
+    wait_for_problem(&tiered.cluster, "the store is an older copy");
+    assert_eq!(first_local(&tiered.cluster, LogId(0)), 4);
+
+    tiered.cluster.command("trim --before 4").unwrap();
+    wait_for("the tier moves", || set_tier(&tiered.cluster, &scratch.path().join("new"), "").ok());
+    wait_until_tiered(&tiered.cluster, LogId(0), 5);
+}
+
+#[test]
+fn a_restore_needs_no_index_and_reports_a_damaged_head() {
+    let (mut tiered, target) = (Tiered::new(Cluster::start(1)), Cluster::start(1));
+    tiered.add(2);
+    tiered.cluster.kill_node(0);
+    objects_of_kind(&tiered, "index").iter().for_each(|index| fs::remove_file(index).unwrap());
+    let store = tiered.store.path();
+    fs::write(store.join("heads-0000/000000999999-0000000000000000-0.head"), "bad").unwrap();
+    let restore = format!("restore --from-tier {}", store.display());
+    assert!(target.command(&restore).unwrap_err().contains("0.head is damaged"));
+    target.command(&format!("{restore} --allow-gaps")).unwrap();
+    assert_eq!(target.command("read").unwrap().trim(), "0\n1\n2");
 }

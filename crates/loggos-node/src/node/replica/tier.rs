@@ -1,6 +1,6 @@
 //! Connects a replica to its tier: runs the leader's tiering, and routes the worker's results.
 
-use loggos_base::{Instant, LogId, NodeId, Position};
+use loggos_base::{Instant, LogId, NodeId, Position, Slot};
 use loggos_io::Io;
 use loggos_io::tier::{TierPort, TierTask, TieredRange};
 use loggos_paxos::Input;
@@ -109,6 +109,7 @@ impl Node {
     pub(super) fn advance_tier<I: Io>(&mut self, io: &mut I) {
         let (now, runs_tiering) = (io.now(), self.runs_tiering());
         let has_heads = self.has_tier_heads();
+        let next_slot = if runs_tiering { self.core.next_slot() } else { Slot::NONE };
         let uses_store = !self.identity().is_blank() && !self.identity().is_witness();
         let Node { tier: Some(link), proposer, replies, applier, log, log_reader, options, .. } =
             self
@@ -146,6 +147,7 @@ impl Node {
                 reader: log_reader,
                 link,
                 has_heads,
+                next_slot,
             };
             tiering.monitor.probe_if_due(now, at);
             if runs_tiering {

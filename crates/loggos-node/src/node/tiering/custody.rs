@@ -10,12 +10,13 @@
 //! - The other copy marks the fork, which stops all deletions. It has a grace period to do so.
 //!
 //! A deposed leader also finds heads that it does not know. So a leader marks a fork only once the
-//! log has chosen a value that it proposed after reading the head.
+//! log has chosen a slot that it proposed after reading the head.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use loggos_base::rng::Rng;
-use loggos_base::{Checksum, Instant};
+use loggos_base::{Checksum, Instant, Slot};
 use loggos_io::tier::{HeadInfo, Lineage, StoreState, TierTask, TierView, WriterId};
 use loggos_state::Tier;
 
@@ -33,6 +34,8 @@ const RECOVERED: &str = "the tier is read-only after `loggos recover`: run `logg
 const FORKED: &str = "the tier is read-only, because another copy of this cluster has written to \
     it, or these disks were rolled back: stop one copy for good, and run `loggos tier take-over` \
     on the other";
+const BEHIND: &str = "the tier is read-only, because the store is an older copy of it: check the \
+    mount or the endpoint, and run `loggos tier take-over` only if the newer objects are lost";
 const MARKED: &str = "nothing is deleted from the tier, because another copy of this cluster also \
     uses it: stop one copy for good, and run `loggos tier take-over` on the other";
 const MOVED_WITHOUT_HEADS: &str = "nothing is deleted from the tier, because the cluster was \
@@ -46,6 +49,8 @@ pub(super) enum Action {
         lineage: Lineage,
         version: u64,
     },
+    /// Commits this root, without moving any records.
+    Commit(Bytes),
     Wait,
 }
 
@@ -70,6 +75,19 @@ pub(crate) fn unrecorded_hold(options: &NodeOptions, tier: &Tier) -> Option<u64>
     (is_new && (is_adopted || addresses != options.identity.members)).then_some(digest)
 }
 
+/// The parts of the store's state that change when any cluster writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Activity {
+    pub head: Option<HeadInfo>,
+    newest_version: u64,
+}
+
+impl Activity {
+    pub(super) fn of(store: &StoreState) -> Activity {
+        Activity { head: store.head, newest_version: store.newest_version }
+    }
+}
+
 /// What the present leadership has learned about the store.
 #[derive(Default)]
 struct Knowledge {
@@ -78,10 +96,10 @@ struct Knowledge {
     store: Option<StoreState>,
     /// When the last inspection began.
     inspected_at: Instant,
-    /// The highest head, and when it was first seen.
-    head: Option<(HeadInfo, Instant)>,
-    /// A value that was proposed after `store` had been read.
-    barrier: Option<u64>,
+    /// The latest writes to the store, and when they were first seen.
+    activity: Option<(Activity, Instant)>,
+    /// A slot that was still unused when `store` had been read.
+    barrier: Option<Slot>,
     /// When the last upload or head succeeded.
     written_at: Option<Instant>,
     /// Why the leader may not write, or may not delete.
@@ -122,8 +140,8 @@ impl Custody {
     }
 
     pub(super) fn on_inspected(&mut self, now: Instant, store: StoreState) {
-        if self.known.head.map(|(head, _)| head) != store.head {
-            self.known.head = store.head.map(|head| (head, now));
+        if self.known.activity.is_none_or(|(known, _)| known != Activity::of(&store)) {
+            self.known.activity = Some((Activity::of(&store), now));
         }
         (self.known.store, self.known.barrier) = (Some(store), None);
     }
@@ -133,15 +151,15 @@ impl Custody {
         self.known.written_at = Some(now);
     }
 
-    /// For how long the highest head is known not to have changed.
-    pub(super) fn head_age(&self) -> Duration {
-        self.known
-            .head
-            .map_or(Duration::ZERO, |(_, seen_at)| self.known.inspected_at.since(seen_at))
+    /// For how long the store is known not to have changed.
+    pub(super) fn silence(&self) -> Duration {
+        let Knowledge { activity, inspected_at, .. } = self.known;
+        activity.map_or(Duration::ZERO, |(_, seen_at)| inspected_at.since(seen_at))
     }
 
     pub(super) fn is_head_due(&self, now: Instant, at: &TieringContext<'_>) -> bool {
-        let announced_ms = self.known.head.map_or(u64::MAX, |(head, _)| head.interval_ms);
+        let head = self.store().and_then(|store| store.head);
+        let announced_ms = head.map_or(u64::MAX, |head| head.interval_ms);
         let interval = at.head_interval().min(Duration::from_millis(announced_ms));
         self.known.written_at.is_none_or(|written_at| written_at + interval <= now)
     }
@@ -161,7 +179,8 @@ impl Custody {
             return Some(Action::record(view, held));
         }
         let is_outdated = |store: &StoreState| {
-            store.head.is_some_and(|head| head.number < view.lineage.head_number)
+            !store.is_behind
+                && store.head.is_some_and(|head| head.number < view.lineage.head_number)
         };
         self.store().is_none_or(is_outdated).then(|| self.inspect(now, view))
     }
@@ -190,6 +209,8 @@ impl Custody {
             Some(MOVED)
         } else if let Some(error) = &store.not_owned {
             Some(&error.text)
+        } else if store.is_behind {
+            Some(BEHIND)
         } else {
             is_forked(store, view).then_some(FORKED)
         }
@@ -209,13 +230,10 @@ impl Custody {
             self.set_obstacle(marked.or(has_moved.then_some(MOVED_WITHOUT_HEADS)).map(Into::into));
             return None;
         };
-        let is_confirmed = !lineage.is_held
-            && lineage.cluster.map_or(store.not_owned.is_none(), |id| id == at.cluster());
-        if at.has_heads && is_confirmed && has_foreign_head(store, view) && !store.is_fork_marked {
-            if self.known.barrier.is_none_or(|value| lineage.head_values.last() != Some(&value)) {
-                let lineage = self.choose_head(now, lineage.clone());
-                self.known.barrier = Some(self.value);
-                return Some(Action::record(view, lineage));
+        let has_rival = store.has_other_owner || is_forked(store, view);
+        if has_rival && !store.is_fork_marked && may_be_original(store, lineage, at.options) {
+            if at.machine.applied() < *self.known.barrier.get_or_insert(at.next_slot) {
+                return Some(Action::Commit(view.root.clone()));
             }
             self.set_obstacle(Some(refusal));
             return Some(Action::Submit(TierTask::MarkFork));
@@ -254,13 +272,9 @@ impl Custody {
             // The announcement itself takes the next version.
             lineage.set_writer(view.version + 2, self.writer);
         }
-        Some(self.choose_head(now, lineage))
-    }
-
-    fn choose_head(&mut self, now: Instant, mut lineage: Lineage) -> Lineage {
         self.value = self.draw(now);
         lineage.choose_head(self.value, self.store().and_then(|store| store.head.as_ref()));
-        lineage
+        Some(lineage)
     }
 
     /// The head that was last announced. The worker gives it its number.
@@ -279,11 +293,19 @@ impl Custody {
     }
 }
 
-fn has_foreign_head(store: &StoreState, view: &TierView) -> bool {
-    store.head.is_some_and(|head| !view.lineage.has_chosen(&head))
+/// Only such a cluster marks a fork. One that was moved or recovered writes nothing.
+fn may_be_original(store: &StoreState, lineage: &Lineage, options: &NodeOptions) -> bool {
+    let is_recovered = match lineage.cluster {
+        Some(cluster) => options.identity.founding.as_ref().is_none_or(|of| of.cluster != cluster),
+        None => store.not_owned.is_some() && !options.paxos.abandonment.abandoned.is_empty(),
+    };
+    let has_moved =
+        lineage.is_held || lineage.cluster.is_none() && !options.new_addresses.is_empty();
+    !is_recovered && !has_moved
 }
 
 /// Without heads, a fork shows only in uploads that are ahead of this group's.
 pub(super) fn is_forked(store: &StoreState, view: &TierView) -> bool {
-    has_foreign_head(store, view) || store.newest_version > view.version + 1
+    let has_foreign_head = store.head.is_some_and(|head| !view.lineage.has_chosen(&head));
+    has_foreign_head && !store.is_behind || store.newest_version > view.version + 1
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use loggos_base::Instant;
 use loggos_io::tier::{HeadInfo, Lineage, TierTask, TierView};
 
-use super::TieringContext;
-use super::custody::{Action, Custody, is_forked};
+use super::custody::{Action, Activity, Custody, is_forked};
+use super::{HEAD_INTERVAL_MAX, TieringContext};
 
 /// The other cluster counts as stopped once it has missed this many heads, and had time to elect a
 /// new leader.
@@ -28,7 +28,7 @@ enum Stage {
     New,
     /// Waits for a fresh read of the store's state.
     Inspecting,
-    Watching(Option<HeadInfo>),
+    Watching(Activity),
     /// The store has been checked, and has these versions that are newer than the manifest.
     Checked(Option<HeadInfo>, RangeInclusive<u64>),
     Recording,
@@ -54,7 +54,7 @@ impl Takeover {
     }
 
     pub(super) fn on_checked(&mut self, versions: RangeInclusive<u64>) {
-        if let Stage::Watching(head) = self.stage {
+        if let Stage::Watching(Activity { head, .. }) = self.stage {
             self.stage = Stage::Checked(head, versions);
         }
     }
@@ -75,18 +75,25 @@ impl Takeover {
                 self.stage = Stage::Inspecting;
                 custody.recheck(now, view, Duration::ZERO)
             }
-            Stage::Watching(head) if is_read_only && *head != store.head => {
+            Stage::Watching(seen) if is_read_only && *seen != Activity::of(store) => {
                 return Err(STILL_IN_USE);
             }
             Stage::Inspecting if !at.has_heads && is_forked(store, view) => {
                 return Err(NEEDS_LEVEL);
             }
             Stage::Inspecting | Stage::Watching(_) => {
-                self.stage = Stage::Watching(store.head);
-                let silence = store.head.filter(|_| is_read_only).map_or(Duration::ZERO, |head| {
-                    Duration::from_millis(head.interval_ms) * MISSED_HEADS + ELECTION_TIME
-                });
-                self.remaining = silence.saturating_sub(custody.head_age());
+                self.stage = Stage::Watching(Activity::of(store));
+                // A cluster without heads shows itself only by uploading.
+                let flush =
+                    Duration::from_millis(at.tier.settings().flush_ms).min(HEAD_INTERVAL_MAX);
+                let interval =
+                    store.head.map_or(flush, |head| Duration::from_millis(head.interval_ms));
+                let silence = if is_read_only {
+                    interval * MISSED_HEADS + ELECTION_TIME
+                } else {
+                    Duration::ZERO
+                };
+                self.remaining = silence.saturating_sub(custody.silence());
                 if self.is_watching() {
                     custody.recheck(now, view, WATCH_INTERVAL)
                 } else {

@@ -163,6 +163,9 @@ impl Upkeep {
     }
 
     pub(crate) fn on_garbage_job(&mut self, now: Instant, result: TierResult) {
+        if matches!(&result, Ok(TierOutput::Inventory(found)) if found.is_overtaken) {
+            self.custody.forget_store();
+        }
         if let Some(outcome) = self.garbage.on_completed(now, result)
             && let Some(Stage::Searching(_)) = self.maintenance.stage()
         {
