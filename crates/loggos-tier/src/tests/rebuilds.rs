@@ -89,7 +89,9 @@ fn the_records_of_another_history_are_left_out_or_refused() {
             rebuild(tier).unwrap();
             tier.read_all().unwrap();
         } else {
-            assert!(rebuild(tier).unwrap_err().text.contains("disagree about position 2"));
+            rebuild(tier).unwrap_err();
+            let forced = tier.change(ManifestChange::Rebuild { accepts_gaps: true }, true);
+            assert!(forced.unwrap_err().text.contains("disagree about position 2"));
         }
     }
 }
