@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use object_store::aws::AmazonS3Builder;
@@ -15,18 +16,24 @@ use object_store::{Error, ObjectStore, ObjectStoreScheme, RetryConfig};
 use reqwest::Url;
 
 use super::aws::Options;
-use super::errors::{demands_checksum, with_cause};
+use super::errors::{demands_checksum, is_throttled, with_cause};
 
 const CHECKSUM: &str = "aws_checksum_algorithm";
 /// These name files with keys, which `object_store` reads only when it builds a client.
 const KEY_FILES: [&str; 3] =
     ["google_application_credentials", "google_service_account", "google_service_account_path"];
+/// How long a command repeats a request that the store throttles.
+const THROTTLED_TIME_MAX: Duration = Duration::from_secs(120);
+const THROTTLED_PAUSE_MIN: Duration = Duration::from_millis(250);
+const THROTTLED_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// How a tier's requests differ from a backup's.
 #[derive(Default)]
 pub(crate) struct Tuning {
     pub retry: RetryConfig,
     pub unsigned_payload: bool,
+    /// The caller must answer in time, so it cannot wait for throttling to end.
+    pub has_deadline: bool,
 }
 
 #[derive(PartialEq)]
@@ -71,6 +78,22 @@ impl BucketClient {
     pub(crate) async fn send<T>(
         &self,
         request: impl AsyncFn(&dyn ObjectStore) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let (began, mut pause) = (Instant::now(), THROTTLED_PAUSE_MIN);
+        loop {
+            let result = self.attempt(&request).await;
+            let may_wait = !self.tuning.has_deadline && began.elapsed() < THROTTLED_TIME_MAX;
+            if !may_wait || !result.as_ref().is_err_and(is_throttled) {
+                return result;
+            }
+            tokio::time::sleep(pause).await;
+            pause = (2 * pause).min(THROTTLED_PAUSE_MAX);
+        }
+    }
+
+    async fn attempt<T>(
+        &self,
+        request: &impl AsyncFn(&dyn ObjectStore) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let store = self.store();
         let error = match request(&*store).await {

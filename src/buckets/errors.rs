@@ -26,6 +26,12 @@ pub(super) fn demands_checksum(error: &object_store::Error) -> bool {
         && ["content-md5", "x-amz-checksum"].iter().any(|header| cause.contains(header))
 }
 
+/// Whether the store asks for fewer requests. A bare 503 may come from a wrong endpoint instead.
+pub(super) fn is_throttled(error: &object_store::Error) -> bool {
+    let cause = innermost_cause(error);
+    ["SlowDown", "ServerBusy", "429 Too Many Requests"].iter().any(|text| cause.contains(text))
+}
+
 /// Whether the request will keep failing until an operator steps in. `object_store` exposes the
 /// status only as text.
 pub(crate) fn is_permanent(error: &object_store::Error) -> bool {

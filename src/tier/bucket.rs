@@ -22,10 +22,10 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    pub(super) fn at(url: &str) -> io::Result<Bucket> {
+    pub(super) fn at(url: &str, has_deadline: bool) -> io::Result<Bucket> {
         let retry = RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() };
         // Every upload is read back, so hashing it for the signature would only cost time.
-        let client = BucketClient::at(url, Tuning { retry, unsigned_payload: true })?;
+        let client = BucketClient::at(url, Tuning { retry, unsigned_payload: true, has_deadline })?;
         Ok(Bucket { client, has_checked_conditions: Cell::new(false) })
     }
 }

@@ -19,12 +19,21 @@ pub(crate) const OWNER: &str = "owner";
 /// Real stores and real time. It must be used within a tokio runtime.
 pub(crate) struct Host;
 
+/// Opens a store for a command, which unlike a node can wait for throttling to end.
+pub(crate) fn open_without_deadline(url: &str) -> io::Result<Rc<dyn Store>> {
+    #[cfg(feature = "object-storage")]
+    if !url.starts_with("file://") {
+        return Ok(Rc::new(bucket::Bucket::at(url, false)?));
+    }
+    Host.open(url)
+}
+
 impl Environment for Host {
     fn open(&self, url: &str) -> io::Result<Rc<dyn Store>> {
         match url.strip_prefix("file://") {
             Some(path) => Ok(Rc::new(folder::Folder::at(path.into()))),
             #[cfg(feature = "object-storage")]
-            None => Ok(Rc::new(bucket::Bucket::at(url)?)),
+            None => Ok(Rc::new(bucket::Bucket::at(url, true)?)),
             #[cfg(not(feature = "object-storage"))]
             None => {
                 Err(io::Error::other("the node needs a build with `--features object-storage`"))

@@ -16,9 +16,7 @@ use loggos_client::blocking::Client;
 use loggos_io::tier::{ObjectId, RecordBlock, StoredLog};
 use loggos_protocol::Token;
 use loggos_protocol::tier;
-use loggos_tier::{
-    Environment, Store, StoredGroup, decode_intact_blocks, object_name, read_stored_group,
-};
+use loggos_tier::{Store, StoredGroup, decode_intact_blocks, object_name, read_stored_group};
 use serde::Serialize;
 use tokio::runtime::{Builder, Runtime};
 
@@ -26,7 +24,7 @@ use self::reader::StoredRuns;
 use super::plan::{RestorePlan, Source};
 use crate::backup::error::BackupError;
 use crate::backup::runs::RunSource;
-use crate::tier::{Host, OWNER};
+use crate::tier::{OWNER, open_without_deadline};
 
 /// Positions of a log whose objects are missing or damaged.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -51,7 +49,7 @@ impl StoredTier {
     pub(crate) fn open(url: &str) -> Result<StoredTier, BackupError> {
         let failed = |source| BackupError::Store { name: url.to_owned(), source };
         let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
-        let store = runtime.block_on(async { Host.open(url) }).map_err(failed)?;
+        let store = runtime.block_on(async { open_without_deadline(url) }).map_err(failed)?;
         // Once a directory's mark has been read, a lost mount is not mistaken for lost objects. The
         // restore itself does not need the mark.
         _ = runtime.block_on(store.get(OWNER, None));
