@@ -6,6 +6,7 @@
 //! for each group.
 
 mod plan;
+mod read_back;
 mod selection;
 mod stored_tier;
 mod target;
@@ -18,3 +19,4 @@ pub(crate) use stored_tier::StoredTier;
 pub(crate) use target::RestoreTarget;
 
 const KAFKA_CATALOG: &str = "loggos/kafka/topics";
+const KAFKA_GROUPS_PREFIX: &str = "loggos/kafka/groups/";

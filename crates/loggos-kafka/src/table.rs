@@ -3,6 +3,7 @@
 //! The topics and the brokers are such tables. Only a write creates the log, so a cluster stays
 //! unused, and can be restored into, until a Kafka client arrives.
 
+mod restore_marker;
 mod rows;
 
 use std::sync::Arc;
@@ -13,9 +14,11 @@ use loggos_client::{
     AppendError, Client, ClientError, ErrorCode, LogConfig, LogId, Position, ReadLevel,
     ReadOptions, Replica, ReplicaError,
 };
+use loggos_protocol::internal_logs::KAFKA_BROKERS_PREFIX;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
+pub use self::restore_marker::{RESTORE_MARKER, require_no_restore};
 use self::rows::{Contents, Swap};
 pub(crate) use self::rows::{Row, Rows, Value};
 
@@ -55,6 +58,7 @@ pub(crate) struct Table<V> {
     reader: Mutex<Reader<V>>,
     reads_begun: AtomicU64,
     has_written: AtomicBool,
+    waits_for_restore: bool,
 }
 
 impl<V: Value> Table<V> {
@@ -67,7 +71,14 @@ impl<V: Value> Table<V> {
             reader: Mutex::new(Reader { replica: None, last: (0, Ok(())) }),
             reads_begun: AtomicU64::new(0),
             has_written: AtomicBool::new(false),
+            // Brokers are not restored.
+            waits_for_restore: !name.starts_with(KAFKA_BROKERS_PREFIX),
         }
+    }
+
+    /// Reads a table once, even during a restore.
+    pub(crate) async fn inspect(client: Client, name: &str) -> Result<Rows<V>, ClientError> {
+        Table { waits_for_restore: false, ..Table::<V>::new(client, name) }.read().await
     }
 
     /// The rows as of the last read.
@@ -98,7 +109,12 @@ impl<V: Value> Table<V> {
 
     async fn catch_up(&self, slot: &mut Option<Replica<Contents<V>>>) -> Result<(), ClientError> {
         if slot.is_none() {
-            let found = self.client.find_log(&self.name, ReadLevel::ReadIndex).await?;
+            let mut found = self.client.find_log(&self.name, ReadLevel::ReadIndex).await?;
+            if self.waits_for_restore && found.is_some() {
+                require_no_restore(&self.client).await?;
+                // A restore may yet fill an empty log.
+                found = found.filter(|status| status.tail > 0);
+            }
             self.log.send_replace(found.map(|status| LogId(status.log)));
             *slot = self.log().map(|log| Replica::new(log, None));
         }
@@ -138,6 +154,9 @@ impl<V: Value> Table<V> {
         let log = match self.log() {
             Some(log) => log,
             None => {
+                if self.waits_for_restore {
+                    require_no_restore(&self.client).await?;
+                }
                 self.client.of_log(self.client.create_log(&LogConfig::named(&self.name)).await?)
             }
         };

@@ -27,7 +27,7 @@ pub(crate) const TOPICS_AT_ONCE: usize = 16;
 /// Reads all topics, sorted by name, without writing to the cluster. After a restore, only the
 /// names of their logs are valid.
 pub(crate) async fn read_all(client: &Client) -> Result<Vec<Arc<Topic>>, ClientError> {
-    Ok(live_topics(&Table::new(client.clone(), CATALOG_LOG).read().await?))
+    Ok(live_topics(&Table::inspect(client.clone(), CATALOG_LOG).await?))
 }
 
 fn live_topics(rows: &Rows<Topic>) -> Vec<Arc<Topic>> {
@@ -40,15 +40,17 @@ pub(crate) struct Topics {
     catalog: Table<Topic>,
     /// Set once the catalog has been read, and restored topics have found their logs.
     loaded: OnceCell<()>,
+    /// Set once the first topics that were read have found their logs.
+    bound: OnceCell<()>,
     first_use: Notify,
 }
 
 impl Topics {
-    /// Nothing happens before the first lookup, because a restore may still be writing the catalog.
+    /// Nothing happens before the first lookup.
     pub(crate) fn start(client: Client) -> Arc<Topics> {
         let catalog = Table::new(client.clone(), CATALOG_LOG);
-        let (loaded, first_use) = Default::default();
-        let topics = Arc::new(Topics { client, catalog, loaded, first_use });
+        let (loaded, bound, first_use) = Default::default();
+        let topics = Arc::new(Topics { client, catalog, loaded, bound, first_use });
         let own = topics.clone();
         tokio::spawn(async move {
             own.first_use.notified().await;
@@ -84,8 +86,11 @@ impl Topics {
     /// A linearizable read of all entries, including those of unfinished changes.
     pub(crate) async fn read(&self) -> Result<Rows<Topic>, ClientError> {
         self.first_use.notify_one();
-        self.catalog.read().await?;
-        self.loaded.get_or_try_init(|| self.bind_restored()).await?;
+        // An empty catalog may yet be restored to.
+        if !self.catalog.read().await?.is_empty() {
+            self.bound.get_or_try_init(|| self.bind_restored()).await?;
+        }
+        _ = self.loaded.set(());
         Ok(self.catalog.cached())
     }
 

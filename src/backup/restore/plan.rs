@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use loggos_base::limits::RECORD_BYTES_MAX;
 use loggos_base::records::Records;
 use loggos_client::{LogConfig, LogStatus};
+use loggos_kafka::RESTORE_MARKER;
 use loggos_protocol::internal_logs::{KAFKA_BROKERS_PREFIX, fence_max, is_internal};
 use serde::Serialize;
 
@@ -90,6 +91,7 @@ impl<'a> RestorePlan<'a> {
     ) -> RestorePlan<'a> {
         let logs =
             logs.filter(|log| !BROKER_PREFIXES.iter().any(|prefix| log.name.starts_with(prefix)));
+        let logs = logs.filter(|log| log.name != RESTORE_MARKER);
         RestorePlan {
             source,
             logs: logs.map(|log| (log.log, without_harmful_settings(log))).collect(),

@@ -13,13 +13,16 @@ use loggos_base::{FenceToken, GroupId, LogConfig, LogId, Position, Retention};
 use loggos_client::blocking::Client;
 use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel, Token};
+use loggos_kafka::RESTORE_MARKER;
 use loggos_kafka::groups::rewind_offsets;
+use loggos_protocol::internal_logs::is_internal;
 use loggos_state::{Command, CommandKind};
 
-use super::KAFKA_CATALOG;
 use super::plan::{Contents, RestorePlan};
+use super::read_back::ExpectedRecords;
 use super::vacancy::check_vacant;
 use super::writer::GroupWriter;
+use super::{KAFKA_CATALOG, KAFKA_GROUPS_PREFIX};
 use crate::backup::error::BackupError;
 use crate::backup::keys::{advance_unused_default, restore_space, set_revision_floor};
 use crate::backup::runs::{Run, is_misdated};
@@ -46,6 +49,7 @@ fn can_keep_timestamps(client: &Client) -> Result<bool, BackupError> {
 pub(crate) struct RestoreTarget {
     client: Client,
     groups: Vec<GroupWriter>,
+    resumes: bool,
     stall_timeout: Duration,
 }
 
@@ -66,7 +70,7 @@ impl RestoreTarget {
                 return Err(BackupError::TimestampsNeedUpgrade);
             }
         }
-        Ok(RestoreTarget { client, groups: Vec::new(), stall_timeout })
+        Ok(RestoreTarget { client, groups: Vec::new(), resumes, stall_timeout })
     }
 
     /// Writes the plan. `contents`: what [`RestorePlan::verify`] has returned.
@@ -86,6 +90,7 @@ impl RestoreTarget {
                 self.stall_timeout,
             )?);
         }
+        self.hold_gateways(logs)?;
         self.prepare_existing_logs(logs)?;
         let made = match self.create_logs(logs) {
             Err(BackupError::NoRoom(_)) => {
@@ -99,24 +104,7 @@ impl RestoreTarget {
         for log in logs.iter().filter(|log| log.first > 0) {
             self.push_plain(CommandKind::StartAt, id_of(log.log), &log.first.to_le_bytes())?;
         }
-        // One record before each tail: it tells a restore that was cut short from other appends.
-        let from = |log: &LogStatus| made[&log.log].tail.saturating_sub(1).max(log.first);
-        let mut tails = logs.iter().map(|log| (log.log, from(log))).collect();
-        plan.for_each_run(&mut tails, on_read, |mut run| {
-            let log = &made[&run.log];
-            self.skip_written(&mut run, log, has_misdated)?;
-            if run.records == 0 {
-                return Ok(());
-            }
-            if is_misdated(run.timestamp_ms, plan.now_ms) {
-                run.timestamp_ms = plan.now_ms;
-            }
-            self.writer_of(id_of(run.log)).push_run(id_of(run.log), &run)
-        })?;
-        let written = self.flush_and_find(logs, BackupError::Differs)?;
-        if let Some(log) = logs.iter().find(|log| written[&log.log].tail != log.tail) {
-            return Err(BackupError::Differs(log.name.clone()));
-        }
+        let written = self.write_records(plan, contents, &made, on_read)?;
         self.groups.iter().try_for_each(GroupWriter::check_timestamps)?;
         for (space, store) in &plan.key_spaces {
             let keys = space.read_keys(store)?;
@@ -130,7 +118,7 @@ impl RestoreTarget {
         self.restore_tokens(plan.access_tokens)?;
         for log in logs {
             let client = self.client.of_log(id_of(log.log));
-            if log.fence > 0 {
+            if log.fence > written[&log.log].fence {
                 client.fence(FenceToken(log.fence))?;
             }
             if log.retention != written[&log.log].retention {
@@ -138,13 +126,86 @@ impl RestoreTarget {
             }
         }
         if logs.iter().any(|log| log.name == KAFKA_CATALOG) {
-            // This appends to the restored logs, so `--resume` could not repeat it.
             let rewind = || self.client.block_on(async |to| rewind_offsets(to).await);
             let rewound = (1..REWIND_ATTEMPTS).fold(rewind(), |last, _| last.or_else(|_| rewind()));
             rewound.map_err(|error| BackupError::Kafka(error.to_string()))?;
         }
+        if let Some(marker) = self.client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex)? {
+            self.client.delete_log(LogId(marker.log))?;
+        }
         self.client.close();
         Ok(())
+    }
+
+    /// Creates the marker that keeps gateways away from the internal logs among `logs`.
+    fn hold_gateways(&mut self, logs: &[LogStatus]) -> Result<(), BackupError> {
+        let internal = Vec::from_iter(logs.iter().filter(|log| is_internal(&log.name)));
+        for log in &internal {
+            let found = self.client.find_log(&log.name, ReadLevel::ReadIndex)?;
+            // Either the marker exists, or a stray `--resume` would lock out working gateways.
+            if found.is_some_and(|found| found.tail > 0) {
+                return Ok(());
+            }
+        }
+        if internal.is_empty() {
+            return Ok(());
+        }
+        self.push_creation(&LogConfig::named(RESTORE_MARKER))?;
+        self.groups.iter_mut().try_for_each(GroupWriter::send)
+    }
+
+    /// Appends the records that the logs in `made` lack, checks the logs, and returns them.
+    fn write_records(
+        &mut self,
+        plan: &RestorePlan<'_>,
+        contents: &Contents,
+        made: &BTreeMap<u32, LogStatus>,
+        on_read: impl FnMut(u64),
+    ) -> Result<BTreeMap<u32, LogStatus>, BackupError> {
+        let (logs, has_misdated) = (&contents.logs, contents.misdated_records > 0);
+        // One record before each tail: it tells a restore that was cut short from other appends.
+        // Internal logs are compared in full.
+        let from = |log: &LogStatus| {
+            if is_internal(&log.name) {
+                log.first
+            } else {
+                made[&log.log].tail.saturating_sub(1).max(log.first)
+            }
+        };
+        let mut internal = BTreeMap::<u32, ExpectedRecords>::new();
+        let mut tails = logs.iter().map(|log| (log.log, from(log))).collect();
+        plan.for_each_run(&mut tails, on_read, |mut run| {
+            let log = &made[&run.log];
+            if is_internal(&log.name) {
+                internal.entry(run.log).or_default().add(&run);
+                if run.end() < log.tail || log.tail >= plan.logs[&run.log].tail {
+                    return Ok(());
+                }
+                run.skip_to(log.tail.saturating_sub(1));
+            }
+            self.skip_written(&mut run, log, has_misdated)?;
+            if run.records == 0 {
+                return Ok(());
+            }
+            if is_misdated(run.timestamp_ms, plan.now_ms) {
+                run.timestamp_ms = plan.now_ms;
+            }
+            self.writer_of(LogId(log.log)).push_run(LogId(log.log), &run)
+        })?;
+        let written = self.flush_and_find(logs, BackupError::Differs)?;
+        for log in logs {
+            let found = &written[&log.log];
+            // An earlier attempt may have appended rewound offsets.
+            let is_rewound =
+                self.resumes && log.name.starts_with(KAFKA_GROUPS_PREFIX) && found.tail > log.tail;
+            if found.tail != log.tail && !is_rewound {
+                return Err(BackupError::Differs(log.name.clone()));
+            }
+            if let Some(expected) = internal.get(&log.log) {
+                expected.check(&self.client.of_log(LogId(found.log)), log)?;
+            }
+        }
+        Ok(written)
     }
 
     /// Logs that were created ahead of the restore must neither reject nor trim its records.
@@ -168,12 +229,7 @@ impl RestoreTarget {
         for log in logs.iter().filter(|log| log.log != 0) {
             let config =
                 LogConfig { record_bytes_max: log.record_bytes_max, ..LogConfig::named(&log.name) };
-            let group = GroupId::of_log_name(&log.name, self.groups.len() as u16);
-            self.push_plain(
-                CommandKind::CreateLog,
-                LogId::of_group(group, LogId(0)),
-                &config.encode(),
-            )?;
+            self.push_creation(&config)?;
         }
         self.flush_and_find(logs, BackupError::NoRoom)
     }
@@ -226,11 +282,20 @@ impl RestoreTarget {
             let is_redated =
                 read.iter().take(1).any(|record| record.timestamp_ms != run.timestamp_ms);
             if is_redated && !has_misdated {
+                // The gateways of two clusters may write identical records.
+                if is_internal(&log.name) {
+                    return Err(BackupError::Differs(log.name.clone()));
+                }
                 return Err(BackupError::TimestampsLost);
             }
         }
         run.skip_to(log.tail);
         Ok(())
+    }
+
+    fn push_creation(&mut self, config: &LogConfig) -> Result<(), BackupError> {
+        let group = GroupId::of_log_name(&config.name, self.groups.len() as u16);
+        self.push_plain(CommandKind::CreateLog, LogId::of_group(group, LogId(0)), &config.encode())
     }
 
     fn push_plain(

@@ -208,7 +208,10 @@ fn write_plan(
     if let Some(target) = target {
         target.restore(plan, contents, progress("restored", u64::MAX)).map_err(|error| {
             let advice = match error {
-                BackupError::NoRoom(_) | BackupError::TimestampsLost | BackupError::Kafka(_) => "",
+                BackupError::NoRoom(_) | BackupError::TimestampsLost => "",
+                BackupError::Differs(_) => {
+                    ": unless an earlier run has finished, restore to a new cluster"
+                }
                 _ => ": run the command again with --resume",
             };
             CliError::unknown(format!("{error}; {source} may be partly restored{advice}"))

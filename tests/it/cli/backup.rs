@@ -3,6 +3,7 @@
 //! `LOGGOS_TEST_STORE=s3://BUCKET/NEW-PREFIX` puts the first test's set there.
 
 mod from_tier;
+mod gateways;
 mod keys;
 mod targets;
 mod trims;

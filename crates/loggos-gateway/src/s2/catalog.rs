@@ -14,6 +14,7 @@ use loggos_client::{
     AppendError, AppendOptions, Client, ClientError, FenceToken, LOST_HEADER, LogConfig, LogId,
     Position, ReadLevel, ReadOptions,
 };
+use loggos_kafka::require_no_restore;
 use s2_api::v1::config::{BasinConfig, StreamConfig};
 use s2_api::v1::error::ErrorCode;
 use s2_common::record::FencingToken;
@@ -279,10 +280,17 @@ impl Catalog {
     }
 
     async fn catch_up(&self, log: &mut CatalogLog) -> S2Result<()> {
-        if log.client.is_none() {
+        // Until the log has a record, a restore may begin to fill it.
+        let is_unread = self.cached().next == Position(0);
+        if is_unread {
             let client = self.app.client().await?;
             let found = client.find_log(LOG_NAME, ReadLevel::ReadIndex).await?;
-            log.client = found.map(|found| client.of_log(LogId(found.log)));
+            log.client = found.as_ref().map(|found| client.of_log(LogId(found.log)));
+            let Some(found) = found else { return Ok(()) };
+            require_no_restore(&client).await?;
+            if found.tail == 0 {
+                return Ok(());
+            }
         }
         while let Some(client) = &log.client {
             let next = self.cached().next;

@@ -12,13 +12,14 @@ use loggos_client::{Client, ReadLevel};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::coordinator::Coordinator;
+use super::coordinator::{Coordinator, Stored};
 use super::messages::{Handle, Reply, Request};
 use super::settings::Settings;
 use super::step::Effects;
 use super::store::{Store, StoreError};
 use crate::error::Code;
 use crate::metrics::METRICS;
+use crate::table::require_no_restore;
 
 /// The most requests in a shard's queue. Further callers wait.
 pub(super) const JOBS_MAX: usize = 1024;
@@ -39,6 +40,12 @@ pub(super) struct Job {
     /// The group and its request, or `None` to list the groups.
     pub request: Option<(String, Request)>,
     pub reply: oneshot::Sender<Result<Reply, Code>>,
+}
+
+impl Job {
+    fn is_read_only(&self) -> bool {
+        matches!(self.request, None | Some((_, Request::Describe | Request::Fetch(..))))
+    }
 }
 
 pub(super) struct Driver {
@@ -86,12 +93,23 @@ impl Driver {
 
     /// Returns `Ok` at once if the shard has no log and no request needs one.
     async fn coordinate_if_used(&mut self, batch: &mut Vec<Job>) -> Result<(), StoreError> {
-        if batch.iter().any(|job| job.request.is_some())
+        if !batch.iter().all(Job::is_read_only)
             || self.client.find_log(&self.log_name, ReadLevel::ReadIndex).await?.is_some()
         {
+            require_no_restore(&self.client).await?;
             self.coordinate(batch).await?;
         }
-        batch.drain(..).for_each(|job| _ = job.reply.send(Ok(Reply::Listed(Vec::new()))));
+        // Monitoring must not create the log, or the cluster could no longer be restored to.
+        let mut empty = Coordinator::new(Stored::default(), self.settings.clone(), self.nonce);
+        for job in batch.drain(..) {
+            match job.request {
+                Some((group, request)) => empty.serve(Handle(0), &group, request),
+                None => empty.list(Handle(0)),
+            }
+            if let Some((_, reply)) = empty.take_effects().replies.pop() {
+                _ = job.reply.send(reply);
+            }
+        }
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::client::{Kafka, batch, record, start};
 use crate::harness::http::try_request;
-use crate::harness::{free_ports, run, scratch_dir, wait_for};
+use crate::harness::{Cluster, free_ports, run, scratch_dir, wait_for};
 
 /// Partition 0 of the topic `t`, in the consumers' format.
 const ASSIGNMENT: &[u8] = b"\0\0\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0\0\0\0\0";
@@ -147,7 +147,13 @@ fn offsets_survive_trims_and_a_restore_but_not_their_topic() {
     let folder = scratch_dir();
     cluster.command(&format!("backup --to {}/set", folder.path().display())).unwrap();
     let (restored, brokers) = start(1, &[]);
+    let (mut monitor, _) = Consumer::at_coordinator(&brokers, "g");
+    assert_eq!(monitor.fetch("t").map(|(offset, _)| offset), Ok(-1), "this leaves it unused");
     restored.command(&format!("restore --from {}/set", folder.path().display())).unwrap();
+    let resumed = Cluster::start(1);
+    for flags in ["", " --resume"] {
+        resumed.command(&format!("restore --from {}/set{flags}", folder.path().display())).unwrap();
+    }
     assert!(restored.command("kafka groups g").unwrap().contains("130"));
     let (mut consumer, _) = Consumer::at_coordinator(&brokers, "g");
     assert_eq!(consumer.fetch("t"), Ok((3, "old".into())), "the restored partition ends at 3");

@@ -1,0 +1,25 @@
+//! Keeps the Kafka and S2 gateways away from internal logs that are only partly restored.
+//!
+//! A restore creates the marker before those logs, and deletes it last. It starts only if they are
+//! empty, so a gateway that has seen a record in a log, and then no marker, need not check again.
+
+use loggos_client::{Client, ClientError, ErrorCode, ReadLevel};
+
+/// The empty log that exists while a restore is unfinished.
+pub const RESTORE_MARKER: &str = "loggos/restore-in-progress";
+
+/// Checks that no restore is running or was interrupted.
+///
+/// # Errors
+/// If the marker exists, or the cluster does not answer.
+pub async fn require_no_restore(client: &Client) -> Result<(), ClientError> {
+    match client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex).await {
+        // A gateway with a narrow token must keep working. The restore notices if it interferes.
+        Ok(None) | Err(ClientError::Server { code: ErrorCode::Denied, .. }) => Ok(()),
+        Ok(Some(_)) => {
+            let why = "a restore is unfinished: wait for it, or run it again with --resume";
+            Err(ClientError::Unavailable { why: why.to_owned() })
+        }
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,60 @@
+//! Restores to a cluster whose gateways are running.
+
+use super::*;
+use crate::apis::kafka::client::Kafka;
+use crate::harness::free_ports;
+use crate::harness::http::{get, send, wait_until_ready};
+
+const MARKER: &str = "loggos/restore-in-progress";
+
+/// Returns the HTTP and Kafka addresses too.
+fn with_gateways() -> (Cluster, String, String) {
+    let (mut cluster, ports) = (Cluster::formatted(1), free_ports(2));
+    let [http, broker] = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
+    cluster.start_node_with(0, &["--http", &http, "--kafka", &broker]);
+    wait_until_ready(&http);
+    (cluster, http, broker)
+}
+
+#[test]
+fn gateways_leave_the_catalogs_alone_until_an_interrupted_restore_has_ended() {
+    secure::choose(None);
+    let (source, http, broker) = with_gateways();
+    Kafka::connect(&broker).create_topic("clicks", 1);
+    assert_eq!(send(&http, "POST /v1/basins", &json!({"basin": "my-basin"})).status, 201);
+    create(&source.client(), "last").append(&["x"]).unwrap();
+    backup(&source, &folder(&source));
+
+    // This log rejects its record, which stops the restore after the catalogs are written.
+    let (target, http, broker) = with_gateways();
+    let obstacle = create(&target.client(), "last");
+    obstacle.fence(FenceToken(1)).unwrap();
+    let mut kafka = Kafka::connect(&broker);
+    kafka.fetch("clicks", 0).unwrap_err();
+    assert_eq!(restore(&target, &folder(&source), &["--resume"]), Some(4));
+    assert_eq!(get(&http, "/v1/basins").status, 503);
+    kafka.fetch("clicks", 0).unwrap_err();
+    let (original, partial) = (contents(&source), contents(&target));
+    assert!(partial.contains_key(MARKER));
+    for catalog in ["s2/catalog", "loggos/kafka/topics"] {
+        assert_eq!(partial[catalog].1, original[catalog].1);
+    }
+
+    obstacle.delete_log(obstacle.log()).unwrap();
+    assert_eq!(restore(&target, &folder(&source), &["--resume"]), Some(0));
+    assert_eq!(get(&http, "/v1/basins").ok()["basins"][0]["name"], "my-basin");
+    wait_for("the topic is served", || kafka.fetch("clicks", 0).ok());
+    assert_eq!(restore(&target, &folder(&source), &["--resume"]), Some(4));
+    assert!(!contents(&target).contains_key(MARKER), "a needless attempt locks nobody out");
+}
+
+#[test]
+fn restore_notices_a_foreign_record_in_a_catalog_of_the_right_length() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    let set = folder(&source);
+    create(&source.client(), "s2/catalog").append(&["a", "b", "c"]).unwrap();
+    backup(&source, &set);
+    create(&target.client(), "s2/catalog").append(&["a", "foreign", "c"]).unwrap();
+    let said = messages(&command(&target, &["restore", "--from", &set, "--resume"]), 4);
+    assert!(said.contains("is not what was restored") && !said.contains("--resume"), "{said}");
+}
