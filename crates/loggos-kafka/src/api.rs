@@ -44,7 +44,7 @@ use crate::wire::{Decoded, Malformed, Reader, Writer};
 pub(crate) use call::Call;
 pub(crate) use fetch::{Fetch, Rotation};
 pub(crate) use first_batches::FirstBatches;
-pub(crate) use produce::{Produce, StartedProduce};
+pub(crate) use produce::{Produce, RefusedPartitions, StartedProduce};
 pub(crate) use sasl::{SaslAuthenticate, SaslHandshake};
 
 /// The first flexible version of a request that has none.

@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::accounts::Usage;
-use crate::api::{Fetch, FirstBatches, Key, Produce, Request, Rotation};
+use crate::api::{Fetch, FirstBatches, Key, Produce, RefusedPartitions, Request, Rotation};
 use crate::app::App;
 use crate::budget::{Reservation, SHARE_BYTES};
 use crate::caller::Caller;
@@ -80,10 +80,18 @@ async fn run(
         () = displaced => return Ok(()),
         () = &mut stop => return Ok(()),
     };
-    let (first_batches, rotation, checked_at, stale_since) = Default::default();
+    let (first_batches, rotation, checked_at, stale_since, refused) = Default::default();
     let (responses, queue) = Responses::new();
-    let connection =
-        Connection { reader, responses, caller, first_batches, rotation, checked_at, stale_since };
+    let connection = Connection {
+        reader,
+        responses,
+        caller,
+        first_batches,
+        rotation,
+        checked_at,
+        stale_since,
+        refused,
+    };
     let receive = async {
         tokio::select! {
             biased;
@@ -115,6 +123,7 @@ struct Connection {
     checked_at: Option<Instant>,
     /// The arrival of a request that was too old for its epoch. So are those queued behind it.
     stale_since: Option<Instant>,
+    refused: RefusedPartitions,
 }
 
 impl Connection {
@@ -133,6 +142,9 @@ impl Connection {
             if request.api.key == Key::Produce {
                 self.produce(request, memory, received_at).await?;
             } else {
+                if !self.reader.has_more() {
+                    self.refused.clear();
+                }
                 self.responses.drained().await;
                 Box::pin(self.serve_alone(request, &memory)).await?;
             }
@@ -160,12 +172,17 @@ impl Connection {
         let (produce, out) = (Produce::decode(&mut request.body)?, request.response());
         let turn = self.responses.take_turn(produce.batch_count()).await;
         let wants_response = produce.wants_response;
+        let start =
+            produce.start(&self.caller, &mut self.first_batches, &mut self.refused, received_at);
         let mut started = tokio::select! {
             biased;
             () = self.reader.closed(), if wants_response => return Err(Closed::Disconnected),
-            started = produce.start(&self.caller, &mut self.first_batches, received_at) => started?,
+            started = start => started?,
         };
         self.stale_since = (started.is_stale && self.reader.has_more()).then_some(received_at);
+        if !self.reader.has_more() {
+            self.refused.clear();
+        }
         started.throttle.has_delayed_others = self.reader.has_more();
         let throttle = started.throttle;
         self.responses.push(Response::Produce(started), out, turn);

@@ -2,7 +2,7 @@
 
 mod throttle;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
@@ -39,6 +39,10 @@ const APPEND_OVERHEAD_BYTES: usize = 128;
 
 /// A value for each partition of each topic.
 type ByPartition<T> = Vec<(String, Vec<(i32, T)>)>;
+
+/// The partitions with a batch that the client must retry. The batches that it has already sent
+/// behind that one are refused too, or they would overtake it.
+pub(crate) type RefusedPartitions = BTreeMap<String, BTreeSet<i32>>;
 
 pub(crate) struct Produce {
     /// Why all of the request's batches are rejected.
@@ -86,6 +90,7 @@ impl Produce {
         self,
         caller: &Caller,
         first_batches: &mut FirstBatches,
+        refused: &mut RefusedPartitions,
         received_at: Instant,
     ) -> Result<StartedProduce, Failure> {
         let began_at = Instant::now();
@@ -104,14 +109,23 @@ impl Produce {
         for (name, partitions) in self.topics {
             let mut started = Vec::with_capacity(partitions.len());
             for (index, bytes) in partitions {
-                let verdict = match Batch::producer_of(&bytes) {
+                let producer = Batch::producer_of(&bytes);
+                let verdict = match producer {
                     Some(producer) => first_batches.admit((&name, index), producer).await?,
                     None => None,
                 };
                 let appending = match &self.refusal {
                     Some(refusal) => Err(refusal.clone()),
+                    None if refused.get(&name).is_some_and(|of| of.contains(&index)) => {
+                        Err(Code::NotLeaderOrFollower.because("an earlier batch must come first"))
+                    }
                     None => appender.queue(&name, index, &bytes, verdict).await,
                 };
+                // Sequences keep the batches of an idempotent producer in order.
+                let is_retried = self.wants_response && producer.is_none();
+                if is_retried && Code::of(&appending) == Code::NotLeaderOrFollower {
+                    refused.entry(name.clone()).or_default().insert(index);
+                }
                 started.push((index, appending));
             }
             topics.push((name, started));
@@ -144,12 +158,16 @@ struct Appender<'a> {
 }
 
 impl Appender<'_> {
-    /// Fails unless this broker leads the group. Returns `None` if the group has no epochs yet.
+    /// Fails unless this broker leads the group. Returns `None` if the batch needs no epoch.
     async fn admit(
         &mut self,
         group: GroupId,
         is_idempotent: bool,
     ) -> Result<Option<Permit>, Failure> {
+        // With `acks=0`, a refused batch would be lost, and there is no retry to overtake it.
+        if self.received_at.is_none() {
+            return Ok(None);
+        }
         let brokers = &self.caller.app.brokers;
         _ = timeout_at(self.began_at + TAKE_OVER_TIME_MAX, brokers.settle(group)).await;
         let leadership = brokers.leadership(group);

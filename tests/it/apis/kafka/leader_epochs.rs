@@ -91,3 +91,16 @@ fn second_batch_waits_for_the_first_unless_that_was_forgotten() {
     kafka.create_topic("t", 1);
     assert_eq!(produce_at_leader(&brokers, &numbered(1, 2)), Ok(0));
 }
+
+#[test]
+fn every_broker_appends_a_batch_that_would_not_be_retried() {
+    let (cluster, brokers) = start(3, &[]);
+    Kafka::connect(&brokers[0]).create_topic("t", 1);
+    assert_eq!(produce_at_leader(&brokers, &plain("first")), Ok(0));
+    for broker in &brokers {
+        let mut kafka = Kafka::connect(broker);
+        kafka.send_produce(0, "t", 0, &plain("unanswered"));
+        kafka.offset_at("t", -1).unwrap();
+    }
+    assert_eq!(stored(&cluster).len(), 4);
+}

@@ -28,6 +28,7 @@ fn produce(kafka: &mut Kafka, timeout_ms: i32) -> (Vec<i16>, i32) {
             });
         });
     }
+    kafka.send_produce(-1, "t", PARTITIONS - 1, &batch);
     let mut response = kafka.receive().unwrap();
     _ = (response.i32(), response.string());
     let codes = response.structs(|of| Ok((of.i32()?, of.i16()?, of.i64()?, of.i64()?).1));
@@ -41,6 +42,8 @@ fn check_throttling(cluster: &Cluster, broker: &str) {
     assert!(throttle_ms >= 1000, "the request behind it has waited longer than {throttle_ms} ms");
     let (client, refused) = (cluster.client(), Code::NotLeaderOrFollower.into());
     assert!(codes.contains(&0) && codes.contains(&refused), "{codes:?}");
+    kafka.receive().unwrap();
+    assert_eq!(kafka.produced(), Err(refused), "a later batch must not overtake a refused one");
     for (index, code) in codes.into_iter().enumerate() {
         let log = client.find_log(&format!("kafka/t/{index}"), ReadLevel::ReadIndex).unwrap();
         assert!([(0, 1), (refused, 0)].contains(&(code, log.unwrap().tail)), "{index}: {code}");
