@@ -66,8 +66,8 @@ pub enum TierTask {
     },
     /// Writes objects and a head. Ends in [`TierOutput::Uploaded`].
     Upload(Box<Upload>),
-    /// Stops the deletions of every cluster that uses the store.
-    MarkFork,
+    /// Stops the deletions of every cluster that uses the store, unless it is an unrelated tier.
+    MarkFork(Arc<TierView>),
     /// Replaces the store's owner and clears the mark of a fork. Ends in [`TierOutput::TakenOver`].
     Takeover {
         view: Arc<TierView>,

@@ -15,7 +15,7 @@ use crate::format::block::decode_block;
 use crate::format::entry::Entry;
 use crate::format::head::decode_copies;
 use crate::format::object::{open_chunk, read_footer};
-use crate::heads::{read_attachment, read_newest_usable};
+use crate::heads::{is_fork_marked, read_attachment, read_newest_usable};
 use crate::manifest::Root;
 use crate::objects::{Objects, is_gap, reread};
 use crate::rebuild;
@@ -60,6 +60,12 @@ async fn read_group(objects: &Objects) -> Result<StoredGroup, TierError> {
                 group.0
             ),
         })?;
+    if is_fork_marked(objects).await? {
+        let group = group.0;
+        damage.push(format!(
+            "two copies of the cluster have used group {group}, and the head may be of either"
+        ));
+    }
     let tiered = logs.iter().filter(|log| log.first < log.tiered_end);
     let (firsts, ends) = tiered.map(|log| ((log.log, log.first), log.tiered_end)).unzip();
     let lineage = Lineage::decode(&head.lineage);

@@ -30,6 +30,8 @@ const FORK_MARK: &str = "fork";
 const FORK_TEXT: &[u8] = b"Two copies of one cluster use this tier. See `loggos tier status`.\n";
 /// Readers that have just listed the folder still find this many of the latest heads.
 const KEPT_HEADS: u64 = 4;
+/// Nothing reads an attachment before a restore, so it is written again after this many heads.
+const REUSES_MAX: u64 = 120;
 /// Old heads are deleted in batches, so that most uploads do not wait for that.
 const DELETIONS_MIN: usize = 8;
 const DELETIONS_MAX: usize = 32;
@@ -230,8 +232,11 @@ impl<'a> Heads<'a> {
     ) -> Result<Head, TierError> {
         let attach = async |part: u32, content: Vec<u8>, previous: Option<Attachment>| {
             let digest = digest(&content);
-            let is_same =
-                |old: &Attachment| old.digest == digest && self.listed.contains(&old.object);
+            let is_same = |old: &Attachment| {
+                old.digest == digest
+                    && self.next_number < old.object.version + REUSES_MAX
+                    && self.listed.contains(&old.object)
+            };
             if let Some(previous) = previous.filter(is_same) {
                 return Ok::<_, TierError>(previous);
             }

@@ -39,7 +39,8 @@ fn compare(objects: &Objects, cluster: ClusterId, owner: Option<String>) -> Resu
         Some(owner) if owner == cluster.to_string() => return Ok(()),
         Some(owner) => format!(
             "names another cluster, {owner}: each cluster needs its own prefix (after `loggos \
-             recover`, run `loggos tier take-over` once the old cluster is gone for good)"
+             recover`, run `loggos tier take-over` once the old cluster is gone for good; after \
+             losing all disks, use `loggos restore --from-tier`)"
         ),
         None => MISSING.to_owned(),
     };

@@ -38,8 +38,8 @@ pub(crate) async fn check(
         || listed.iter().any(is_own_object)
         || has_never_written && owner.is_some();
     if !is_own_store {
-        let what = "is not replaced, because the store holds nothing of this cluster: check the \
-                    mount or the endpoint";
+        let what = "does not name this cluster, and the store holds none of its objects: check \
+                    the mount or the endpoint";
         return Err(objects.error(TierErrorKind::NotOwned, owner::NAME, what));
     }
     let newest = listed.iter().map(|object| object.version).fold(view.version, u64::max);

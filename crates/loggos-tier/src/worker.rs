@@ -142,7 +142,10 @@ async fn run(
         TierTask::Upload(job) => {
             upload::upload(&Writer { objects, environment, limits }, cluster, *job).await
         }
-        TierTask::MarkFork => heads::mark_fork(objects).await.map(|()| TierOutput::Done),
+        TierTask::MarkFork(view) => {
+            take_over::check(objects, cluster, &view).await?;
+            heads::mark_fork(objects).await.map(|()| TierOutput::Done)
+        }
         TierTask::Takeover { view, is_dry_run } => {
             let versions = take_over::check(objects, cluster, &view).await?;
             if !is_dry_run {

@@ -45,7 +45,7 @@ fn only_one_copy_writes_and_a_mark_stops_its_deletions() {
     assert_eq!(original.upload(&[0], true).unwrap_err().kind, TierErrorKind::NotOwned);
     assert_eq!(*original.store.objects.borrow(), before);
 
-    original.run(TierTask::MarkFork).unwrap();
+    original.run(TierTask::MarkFork(original.view())).unwrap();
     copy.logs.clear();
     assert_eq!(copy.collect(copy.view()).unwrap_err().kind, TierErrorKind::NotOwned);
     original.read_all().unwrap();

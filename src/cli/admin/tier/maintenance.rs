@@ -17,7 +17,10 @@ pub(super) fn take_over(client: &Client) -> Result<(), CliError> {
         if std::mem::take(&mut is_first) {
             let seconds = remaining.as_secs() + 1;
             note!(
-                "Watching the tier for {seconds} s, to be sure that no other cluster writes to it."
+                "Watching the tier for {seconds} s, to be sure that no other cluster writes to it. \
+                 A copy that is stopped or read-only is not noticed. If the tier may have newer \
+                 records than this cluster, interrupt this and first save them with `loggos \
+                 restore --from-tier`."
             );
         }
     };

@@ -104,13 +104,17 @@ fn an_upgraded_tier_gets_heads_only_when_the_level_rises() {
     copy.command("cluster upgrade --finalize").unwrap();
     wait_for_problem(&copy, "started with --addresses");
     original.check_after_restart();
-    let (store, heads) = (original.store.path().to_owned(), "heads-0000");
-    assert!(!store.join(heads).exists());
+    wait_for_problem(&original.cluster, "nothing is deleted");
+    copy.kill_node(0);
+    original.cluster.command("tier take-over").unwrap();
+    let store = original.store.path().to_owned();
+    let has_heads = || std::fs::read_dir(store.join("heads-0000")).unwrap().count() > 0;
+    assert!(!has_heads());
 
     let adopted = objects(&store);
     original.cluster.command("cluster upgrade --finalize").unwrap();
     original.add(1);
-    assert!(store.join(heads).exists());
+    assert!(has_heads());
     original.cluster.client().trim_all(None).unwrap();
     wait_for("an adopted object is deleted", || adopted.iter().find(|path| !path.exists()));
 }

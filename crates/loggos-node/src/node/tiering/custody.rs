@@ -12,6 +12,7 @@
 //! A deposed leader also finds heads that it does not know. So a leader marks a fork only once the
 //! log has chosen a slot that it proposed after reading the head.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -36,10 +37,11 @@ const FORKED: &str = "the tier is read-only, because another copy of this cluste
     on the other";
 const BEHIND: &str = "the tier is read-only, because the store is an older copy of it: check the \
     mount or the endpoint, and run `loggos tier take-over` only if the newer objects are lost";
-const MARKED: &str = "nothing is deleted from the tier, because another copy of this cluster also \
-    uses it: stop one copy for good, and run `loggos tier take-over` on the other";
+const MARKED: &str = "nothing is deleted from the tier, because another copy of this cluster may \
+    use it: stop all copies but one for good, and run `loggos tier take-over` on that one";
 const MOVED_WITHOUT_HEADS: &str = "nothing is deleted from the tier, because the cluster was \
-    started with --addresses and may be a copy: if it is none, restart it without that flag";
+    started with --addresses and may be a copy: if it is none, restart it without that flag, \
+    and run `loggos tier take-over`";
 
 /// What the leader must do before it may write.
 pub(super) enum Action {
@@ -220,23 +222,31 @@ impl Custody {
     pub(super) fn guard(
         &mut self,
         now: Instant,
-        view: &TierView,
+        view: &Arc<TierView>,
         at: &TieringContext<'_>,
     ) -> Option<Action> {
         let (lineage, store) = (&view.lineage, self.store().expect("it has been read"));
-        let Some(refusal) = self.refusal(view, at).map(str::to_owned) else {
-            let has_moved = !at.has_heads && !at.options.new_addresses.is_empty();
+        // Without a lineage, only the mark can make a move outlast the next restart.
+        let has_moved = !at.has_heads && !at.options.new_addresses.is_empty();
+        if has_moved && store.not_owned.is_none() && !store.is_fork_marked && !view.root.is_empty()
+        {
+            return Some(Action::Submit(TierTask::MarkFork(view.clone())));
+        }
+        // The barrier's own commit brings the group one version closer to its rival.
+        let was_overtaken = self.known.barrier.is_some() && store.newest_version > view.version;
+        let refusal = self.refusal(view, at).or(was_overtaken.then_some(FORKED));
+        let Some(refusal) = refusal.map(str::to_owned) else {
             let marked = store.is_fork_marked.then_some(MARKED);
-            self.set_obstacle(marked.or(has_moved.then_some(MOVED_WITHOUT_HEADS)).map(Into::into));
+            self.set_obstacle(has_moved.then_some(MOVED_WITHOUT_HEADS).or(marked).map(Into::into));
             return None;
         };
-        let has_rival = store.has_other_owner || is_forked(store, view);
+        let has_rival = store.has_other_owner || is_forked(store, view) || was_overtaken;
         if has_rival && !store.is_fork_marked && may_be_original(store, lineage, at.options) {
             if at.machine.applied() < *self.known.barrier.get_or_insert(at.next_slot) {
                 return Some(Action::Commit(view.root.clone()));
             }
             self.set_obstacle(Some(refusal));
-            return Some(Action::Submit(TierTask::MarkFork));
+            return Some(Action::Submit(TierTask::MarkFork(view.clone())));
         }
         self.set_obstacle(Some(refusal));
         self.known.written_at = None;
