@@ -1,7 +1,7 @@
 //! The public interface of the async client.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -74,7 +74,7 @@ struct GroupEnd {
     /// The driver, which is started by the first append.
     driver: OnceLock<DriverEnd>,
     /// The same for appends without a session.
-    sessionless: OnceLock<inbox::Sender<Job>>,
+    sessionless: Mutex<Option<Arc<inbox::Sender<Job>>>>,
 }
 
 /// The way to a driver, and what tells that it has ended.
@@ -97,7 +97,7 @@ impl Inner {
             let compression = self.compression.subscribe();
             let destination = Destination { transport, cluster, group, token, compression };
             let link = Arc::new(Link::new(addresses, options, destination, self.seed()));
-            GroupEnd { link, driver: OnceLock::new(), sessionless: OnceLock::new() }
+            GroupEnd { link, driver: OnceLock::new(), sessionless: Mutex::default() }
         })
     }
 }
@@ -425,8 +425,11 @@ impl Client {
     }
 
     async fn submit(&self, ask: AppendRequest) -> Result<Position, AppendError> {
-        let jobs =
-            if self.inner.options.exactly_once { self.driver() } else { self.sessionless_driver() };
+        let jobs = if self.inner.options.exactly_once {
+            self.driver()
+        } else {
+            &*self.sessionless_driver()
+        };
         self.queue(jobs, ask, BlockHeaders::NONE).await.await.map_err(|error| match error {
             ProduceError::Append(error) => error,
             other => AppendError::Rejected { code: ErrorCode::BadRequest, text: other.to_string() },
@@ -444,12 +447,16 @@ impl Client {
         &self.end().driver.get_or_init(start).jobs
     }
 
-    fn sessionless_driver(&self) -> &inbox::Sender<Job> {
-        self.end().sessionless.get_or_init(|| {
+    /// Starts the driver again if its runtime has ended. It has no state to lose.
+    fn sessionless_driver(&self) -> Arc<inbox::Sender<Job>> {
+        let mut driver = self.end().sessionless.lock().unwrap_or_else(PoisonError::into_inner);
+        driver.take_if(|jobs| jobs.is_closed());
+        let start = || {
             let (link, (jobs, receiver)) = (self.link().clone(), inbox::channel(JOBS_MAX));
             tokio::spawn(SessionlessDriver::new(link, receiver, self.inner.seed()).run());
-            jobs
-        })
+            Arc::new(jobs)
+        };
+        driver.get_or_insert_with(start).clone()
     }
 
     /// Gives an append its place in the client's order. Callers must not await anything before.

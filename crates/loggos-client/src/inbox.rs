@@ -54,6 +54,10 @@ pub(crate) fn channel<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
 pub(crate) struct Sender<T>(Arc<Shared<T>>);
 
 impl<T> Sender<T> {
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.state().is_closed
+    }
+
     /// Waits until the item is within the capacity. If cancelled before that, it removes the item.
     pub(crate) async fn send(&self, item: T, deadline: Instant) -> Result<(), SendError> {
         let (waiter, admitted) = {

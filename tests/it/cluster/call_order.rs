@@ -61,3 +61,15 @@ fn appends_keep_their_order_in_a_session() {
 fn appends_keep_their_order_without_a_session() {
     check_order(false);
 }
+
+#[test]
+fn a_client_without_a_session_outlives_its_first_runtime() {
+    let cluster = Cluster::start(1);
+    let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
+    let options =
+        ClientOptions { exactly_once: false, operation_timeout: TEST_TIMEOUT, ..secure::options() };
+    let client = runtime().block_on(Client::connect(cluster.addresses(), options)).unwrap();
+    for position in 0..2 {
+        assert_eq!(runtime().block_on(client.append(&["record"])).unwrap().first.0, position);
+    }
+}
