@@ -9,6 +9,7 @@
 mod frames;
 mod login;
 mod responses;
+mod stream;
 mod tls;
 
 use std::net::SocketAddr;

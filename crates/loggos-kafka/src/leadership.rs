@@ -17,12 +17,11 @@ use loggos_client::{
     AppendOptions, Client, ClientError, FenceGuard, FenceToken, GroupId, LogConfig, LogId,
     Position, ProduceError, ProducerBatch, ReadLevel,
 };
+use loggos_protocol::internal_logs::KAFKA_LEADERS_PREFIX;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::newcomers::Newcomers;
-
-const LOG_PREFIX: &str = "loggos/kafka/leaders/";
 
 /// A broker's term as the leader of a group. Of two claims to one epoch, the higher id wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +63,7 @@ impl Leadership {
     /// Creates the state of a `broker` that does not lead the group of `client` yet.
     pub fn new(client: Client, group_count: u16, broker: i32) -> Leadership {
         let log_name = (0..u32::MAX)
-            .map(|number| format!("{LOG_PREFIX}{number}"))
+            .map(|number| format!("{KAFKA_LEADERS_PREFIX}{number}"))
             .find(|name| GroupId::of_log_name(name, group_count) == client.log().group())
             .expect("names are spread over all groups");
         let (state, newcomers) = Default::default();

@@ -16,6 +16,8 @@ pub const KAFKA_TOPICS: &str = "loggos/kafka/topics";
 pub const KAFKA_BROKER_SETTINGS: &str = "loggos/kafka/broker-settings";
 /// The registered brokers. The id of their cluster follows.
 pub const KAFKA_BROKERS_PREFIX: &str = "loggos/kafka/brokers/";
+/// The logs whose fences hold Kafka's leader epochs, in their upper 32 bits.
+pub const KAFKA_LEADERS_PREFIX: &str = "loggos/kafka/leaders/";
 /// Marks a part of a replicated state machine's snapshot: `COVERED EFFECTS PARTS`, and from the
 /// second part on the position of the first.
 pub const SNAPSHOT_HEADER: &str = "loggos-snapshot";
@@ -35,6 +37,8 @@ pub fn fence_max(name: &str) -> u64 {
     match name {
         S2_CATALOG => 1,
         _ if needs_snapshot(name) => 0,
+        // Three quarters of the epochs that Kafka's protocol can express.
+        _ if name.starts_with(KAFKA_LEADERS_PREFIX) => 3 << 61,
         _ => u64::MAX,
     }
 }

@@ -1,7 +1,9 @@
 //! Reads and writes messages, each of which is preceded by its size.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -9,6 +11,7 @@ use loggos_client::ClientError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, sleep};
 
+use super::stream::SharedStream;
 use super::tls::Socket;
 use crate::budget::{Budget, Reservation, SHARE_BYTES};
 use crate::error::Failure;
@@ -74,14 +77,15 @@ pub(super) async fn stalled(held: &Reservation, time_max: Duration) -> Closed {
     }
 }
 
-pub(super) fn split(socket: Box<dyn Socket>) -> (FrameReader, FrameWriter) {
+pub(super) fn split(socket: Box<dyn Socket>, tcp: SharedStream) -> (FrameReader, FrameWriter) {
     let (input, output) = tokio::io::split(socket);
-    let reader = FrameReader { input, buffer: BytesMut::new(), returned: None };
+    let reader = FrameReader { input, tcp, buffer: BytesMut::new(), returned: None };
     (reader, FrameWriter { output, chunks: VecDeque::new() })
 }
 
 pub(super) struct FrameReader {
     input: ReadHalf<Box<dyn Socket>>,
+    tcp: SharedStream,
     /// Starts with the size of the next frame.
     buffer: BytesMut,
     /// A frame that was put back.
@@ -166,7 +170,8 @@ impl FrameReader {
                 return;
             }
         }
-        std::future::pending().await
+        // Unread requests hide the end. Callers poll this before each step of their own work.
+        poll_fn(|_| if self.tcp.has_client_left() { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 }
 

@@ -33,8 +33,8 @@ pub(super) async fn log_in(
     stream: TcpStream,
     peer: SocketAddr,
 ) -> Result<Session, Closed> {
-    let (socket, certificate) = tls::open(stream, app.options.tls.as_ref()).await?;
-    let (mut reader, mut writer) = frames::split(socket);
+    let (socket, tcp, certificate) = tls::open(stream, app.options.tls.as_ref()).await?;
+    let (mut reader, mut writer) = frames::split(socket, tcp);
     let account = match negotiate(&mut reader, &mut writer).await? {
         Some(version) => authenticate(app, version, &mut reader, &mut writer).await?,
         None => app.accounts.find(certificate).await?.ok_or_else(|| Closed::because(NO_TOKEN))?,

@@ -8,6 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
+use super::stream::SharedStream;
 use crate::options::TlsOptions;
 
 /// A connection in plain text, or decrypted.
@@ -15,17 +16,21 @@ pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
-/// Returns the connection, and the secret that the client's certificate stands for.
+/// Returns the connection, its TCP stream, and the secret that the certificate stands for.
 pub(super) async fn open(
     stream: TcpStream,
     options: Option<&TlsOptions>,
-) -> io::Result<(Box<dyn Socket>, Option<Secret>)> {
+) -> io::Result<(Box<dyn Socket>, SharedStream, Option<Secret>)> {
     let refusal = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
     // tokio assumes that an accepted socket is readable, and learns only later that its client has
     // already left. A newly registered one reports both together.
     let stream = TcpStream::from_std(stream.into_std()?)?;
     stream.set_nodelay(true)?;
-    let Some(options) = options else { return Ok((Box::new(stream), None)) };
+    let plain = |stream| {
+        let tcp = SharedStream::new(stream);
+        (Box::new(tcp.clone()) as _, tcp, None)
+    };
+    let Some(options) = options else { return Ok(plain(stream)) };
     let mut first = [0];
     if stream.peek(&mut first).await? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
@@ -34,15 +39,16 @@ pub(super) async fn open(
         if options.is_required || options.verifies_clients {
             return Err(refusal("TLS is required; set security.protocol to SSL or SASL_SSL"));
         }
-        return Ok((Box::new(stream), None));
+        return Ok(plain(stream));
     }
     let certificates = &options.certificates;
     let config = certificates.server_config(Vec::new());
     let config = config.ok_or_else(|| refusal("the gateway has no certificate"))?;
-    let stream = TlsAcceptor::from(config).accept(stream).await.map_err(TlsError::explain)?;
+    let tcp = SharedStream::new(stream);
+    let stream = TlsAcceptor::from(config).accept(tcp.clone()).await.map_err(TlsError::explain)?;
     let client = ClientIdentity::of(stream.get_ref().1, certificates);
     if options.verifies_clients && !client.is_of_cluster {
         return Err(refusal("it presented no certificate of this cluster"));
     }
-    Ok((Box::new(stream), client.name.and_then(|name| Secret::of_certificate(&name).ok())))
+    Ok((Box::new(stream), tcp, client.name.and_then(|name| Secret::of_certificate(&name).ok())))
 }

@@ -66,7 +66,8 @@ fn changes_of_a_client_that_has_left_are_dropped() {
     left[0].create_topic("t", 1);
     assert_eq!(left.each_mut().map(|kafka| kafka.produce("t", 0, &plain("kept"))), [Ok(0), Ok(1)]);
     cluster.nodes[0].stop_and_wait();
-    left[0].send_produce(-1, "t", 0, &plain("old"));
+    // More than the gateway reads ahead.
+    (0..6).for_each(|_| left[0].send_produce(-1, "t", 0, &plain(&"old".repeat(1500))));
     left[1].send(20, 1, |delete_topics| {
         delete_topics.array(["t"], Writer::string);
         delete_topics.i32(30_000);
