@@ -302,7 +302,7 @@ mod tests {
         let text = details(&log, &ages);
         assert!(text.contains("size           12.3 kB\n"), "{text}");
         assert!(text.contains("oldest record  1970-01-01T00:00:00.000Z\n"), "{text}");
-        assert!(text.ends_with("newest record  -\n"), "{text}");
+        assert!(text.ends_with("newest record  -\nretention      none\n"), "{text}");
         let json = ages.add_to(to_json(&log).unwrap());
         assert_eq!((&json["oldest_ms"], &json["newest_ms"]), (&0.into(), &Value::Null));
     }

@@ -17,9 +17,15 @@ pub(super) fn shell(cluster: &Cluster, line: &str) -> Output {
 fn arguments_are_honoured_or_reported() {
     let cluster = Cluster::start(1);
     cluster.wait_for_leader();
+    for line in [
+        "loggos log create a --retention-age 7D --record-bytes-max 1K",
+        "loggos log create a --retention-age 168h --strict; loggos log create a --strict",
+    ] {
+        let output = shell(&cluster, line);
+        let understood = b"loggos: the log \"a\" has a retention of 7 days\n";
+        assert!(output.status.success() && output.stderr == understood, "{line}: {output:?}");
+    }
     for (line, printed) in [
-        ("loggos log create a --retention-age 7D --record-bytes-max 1K", ""),
-        ("loggos log create a --retention-age 168h --strict; loggos log create a --strict", ""),
         (r#"loggos tail --timeout 1e19 --target "$LOGGOS_TARGET, $LOGGOS_TARGET""#, "0\n"),
         ("loggos kv put k -5; loggos kv get k", "-5\n"),
         (r#"loggos kv txn --if 'version("k")=0' --then 'del k' --else 'get "k"'"#, "k=-5\n"),
