@@ -9,6 +9,17 @@ use std::time::Duration;
 pub struct Instant(pub u64);
 
 impl Instant {
+    /// The earliest of these deadlines. One at the end of time counts as none. Every turn calls
+    /// this, and `flatten().min()` may copy the whole array several times.
+    #[inline(always)]
+    pub fn earliest<const COUNT: usize>(deadlines: [Option<Instant>; COUNT]) -> Option<Instant> {
+        let mut earliest = u64::MAX;
+        for deadline in &deadlines {
+            earliest = earliest.min(deadline.map_or(u64::MAX, |at| at.0));
+        }
+        (earliest < u64::MAX).then_some(Instant(earliest))
+    }
+
     /// The time since `earlier`; zero when `earlier` is in fact later.
     pub fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))

@@ -444,7 +444,7 @@ impl Log {
             self.reclaimer.deadline(),
             self.reserve.deadline(),
         ];
-        deadlines.into_iter().flatten().min()
+        Instant::earliest(deadlines)
     }
 
     /// Whether the completion belongs to [`Log::on_disk_event`] of this log.

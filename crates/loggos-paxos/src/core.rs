@@ -420,7 +420,7 @@ impl<V: Value> Core<V> {
             RoleState::Leading(leading) => Some(leading.heartbeat_at),
         };
         let reads = self.replica.read_index.deadline(self.replica.view.config());
-        [role, self.replica.catch_up.deadline(), reads].into_iter().flatten().min()
+        Instant::earliest([role, self.replica.catch_up.deadline(), reads])
     }
 
     /// What the replica is.

@@ -134,7 +134,7 @@ impl Proposer {
         let compaction = self.compaction.next_deadline(machine.applied());
         let tick = self.ticker.due_at_ms(machine.keys()).filter(|_| self.has_room_for_tick(log));
         let tick = tick.map(|due_at_ms| self.log_time.instant_of(due_at_ms));
-        [open, compaction, tick].into_iter().flatten().min()
+        Instant::earliest([open, compaction, tick])
     }
 
     /// When the open batch is proposed although the log is busy: once the accept quorum waits for

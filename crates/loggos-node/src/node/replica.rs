@@ -715,7 +715,7 @@ impl Node {
             self.founding.next_deadline(),
             self.snapshots.next_deadline(),
         ];
-        deadlines.into_iter().flatten().min()
+        Instant::earliest(deadlines)
     }
 
     // ---- checkpoints ------------------------------------------------------------------------

@@ -205,7 +205,7 @@ impl Clients {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let delayed = self.delayed.front().map(|(until, _)| *until);
         let deadlines = [self.admission.next_deadline(), self.accounts.next_deadline(), delayed];
-        deadlines.into_iter().flatten().min()
+        Instant::earliest(deadlines)
     }
 
     /// Whose a connection is; `None` unless it is a client's, and open.

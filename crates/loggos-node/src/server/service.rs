@@ -213,7 +213,7 @@ impl Server {
             self.clients.next_deadline(),
             self.shutdown.deadline(),
         ];
-        let deadline = deadlines.into_iter().flatten().min();
+        let deadline = Instant::earliest(deadlines);
         Wait::AtMost(deadline.map_or(SLEEP_MAX, |deadline| deadline.since(now).min(SLEEP_MAX)))
     }
 
