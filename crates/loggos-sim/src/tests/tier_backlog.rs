@@ -21,6 +21,9 @@ fn uploading() -> LoneNode {
     plan.limits.object_bytes = MIB;
     lone.connect_tier(&plan);
     lone.mark_store();
+    // The leader inspects the store before its first round.
+    lone.set_local_bytes(None);
+    lone.run(1);
     lone.is_tier_paused = true;
     lone.set_local_bytes(Some(1));
     lone.run(3);
