@@ -185,7 +185,8 @@ impl Log {
     #[inline]
     pub(crate) fn needs_last_blocks(&self) -> bool {
         let is_low = |left: RoomLeft| left.bytes < self.shared.options.segment_bytes / 4;
-        self.group_room.quorum < RoomLevel::Appends && self.room_left().is_some_and(is_low)
+        self.group_room.quorum < RoomLevel::Appends
+            && (self.room_left().is_some_and(is_low) || !self.has_own_reserve())
     }
 
     /// Whether an entry of this size fits the segments that exist.
