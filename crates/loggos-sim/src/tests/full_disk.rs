@@ -153,6 +153,8 @@ fn a_few_free_blocks_replace_a_spent_reserve_across_power_cuts() {
             trim(&mut lone, Position(0)).expect("there are blocks for it");
         }
         assert!(is_sparse(&lone), "seed {seed}");
+        // With segments this small, the hole is filled for only one trim at a time.
+        lone.run(2);
         trim(&mut lone, Position(tail.0 - 1)).expect("it frees space");
         lone.run(10);
         assert!(!is_sparse(&lone), "seed {seed}");

@@ -119,7 +119,9 @@ fn tiering_holds_and_replays() {
     assert_eq!(reports[0].trace_hash, reports[1].trace_hash);
     let mut coverage = Coverage::default();
     reports.iter().for_each(|report| coverage.merge(&report.coverage));
-    for check in [Check::TieredRecordChecked, Check::DeletionChecked, Check::TierAtRest] {
+    for check in
+        [Check::TieredRecordChecked, Check::DeletionChecked, Check::TierAtRest, Check::HeadChecked]
+    {
         assert!(coverage.get(check) > 0, "{}: {coverage:?}", check.name());
     }
     for branch in [Branch::MergeReferred, Branch::TierCacheHit, Branch::TierJobFailed] {
