@@ -97,9 +97,10 @@ fn recovered_cluster_refuses_its_former_life_and_grows_again() {
     check_records(&cluster, new, 0..4);
 }
 
-#[test]
-fn survivor_names_the_records_that_it_had_not_fetched_and_grows_again() {
-    const KEPT: std::ops::Range<u64> = 30..90;
+const KEPT: std::ops::Range<u64> = 30..90;
+
+/// Recovers node 1, which was killed just after it had installed a snapshot.
+fn recover_during_backfill() -> (Cluster, Value) {
     let mut cluster = Cluster::formatted_with(3, &["--segment-bytes", "4194304"]);
     (1..3).for_each(|index| cluster.start_node_with(index, &["--held-bytes", "0"]));
     append(&cluster, 0..KEPT.end);
@@ -116,6 +117,16 @@ fn survivor_names_the_records_that_it_had_not_fetched_and_grows_again() {
     (0..3).for_each(|index| cluster.kill_node(index));
 
     let report = recover(&cluster, 0, "--abandon-members 2,3").expect("it fits");
+    (cluster, report)
+}
+
+#[test]
+fn survivor_names_the_records_that_it_had_not_fetched_and_grows_again() {
+    // On a busy machine, the node may have fetched everything before it is killed.
+    let (mut cluster, report) = (0..4)
+        .map(|_| recover_during_backfill())
+        .find(|(_, report)| !report["lost"][0].is_null())
+        .expect("a survivor lacks records");
     let position = |range: &Value, name| range[name].as_u64().expect("a position");
     let lost = report["lost"].as_array().expect("a list").iter();
     let lost = Vec::from_iter(lost.flat_map(|of| position(of, "first")..=position(of, "last")));

@@ -15,7 +15,7 @@ use loggos_client::{Certificates, ClientOptions, Secret, Tls, TlsFiles};
 use super::settings::{number, test_module};
 
 /// They speak to sockets in plain text themselves, or start nodes in ways of their own.
-const ALWAYS_PLAIN: [&str; 19] = [
+const ALWAYS_PLAIN: [&str; 20] = [
     "admission",
     "bad_input",
     "bench",
@@ -27,6 +27,7 @@ const ALWAYS_PLAIN: [&str; 19] = [
     "keys",
     "logging",
     "outputs",
+    "paused_gateways",
     "s2",
     "security",
     "sessions",
