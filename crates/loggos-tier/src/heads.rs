@@ -15,7 +15,7 @@ use loggos_io::tier::{
 };
 use loggos_protocol::kv::Encoded;
 
-use crate::format::head::{Attachment, Head, decode_logs, encode_copies, encode_logs};
+use crate::format::head::{Attachment, Head, LogList, decode_logs, encode_copies, encode_logs};
 use crate::format::object::{open_single, seal_single};
 use crate::objects::{Objects, READ_ATTEMPTS};
 use crate::owner;
@@ -82,6 +82,20 @@ async fn read_head(objects: &Objects, number: u64) -> Result<Option<Head>, TierE
     if reads.len() == 1 { Ok(None) } else { Err(unusable("differs from one read to the next")) }
 }
 
+async fn read_with_logs(
+    objects: &Objects,
+    number: u64,
+) -> Result<(Head, Vec<StoredLog>), TierError> {
+    let name = name(objects, head_id(number));
+    let damaged = || objects.error(TierErrorKind::Damaged, &name, "is damaged");
+    let head = read_head(objects, number).await?.ok_or_else(damaged)?;
+    let logs = match &head.logs {
+        LogList::Inline(list) => decode_logs(list).ok_or_else(damaged)?,
+        LogList::Attached(list) => read_attachment(objects, *list, decode_logs).await?,
+    };
+    Ok((head, logs))
+}
+
 /// The highest head that can be read together with its list of logs. Adds the reason to `damage`
 /// if there is a higher one.
 pub(crate) async fn read_newest_usable(
@@ -90,17 +104,7 @@ pub(crate) async fn read_newest_usable(
 ) -> Result<Option<(Head, Vec<StoredLog>)>, TierError> {
     let mut skipped = None;
     for number in head_numbers(&list(objects).await?.0).rev() {
-        let found = match read_head(objects, number).await? {
-            Some(head) => {
-                read_attachment(objects, head.logs, decode_logs).await.map(|logs| (head, logs))
-            }
-            None => Err(objects.error(
-                TierErrorKind::Damaged,
-                &name(objects, head_id(number)),
-                "is damaged",
-            )),
-        };
-        match found {
+        match read_with_logs(objects, number).await {
             Ok(found) => {
                 damage.extend(
                     skipped.map(|why| format!("{why}, so the newest records may be left out")),
@@ -246,7 +250,14 @@ impl<'a> Heads<'a> {
             Ok(Attachment { object, digest })
         };
         let top = self.top.as_ref();
-        let logs = attach(LOGS_PART, encode_logs(&logs), top.map(|top| top.logs));
+        let logs = async {
+            let list = encode_logs(&logs);
+            if list.len() <= writer.limits.inline_logs_bytes_max {
+                return Ok(LogList::Inline(list.into()));
+            }
+            let previous = top.and_then(|top| top.logs.attachment());
+            attach(LOGS_PART, list, previous).await.map(LogList::Attached)
+        };
         let copies = async {
             let previous = top.and_then(|top| top.copies);
             match copies {

@@ -14,6 +14,8 @@ pub struct TierLimits {
     pub merge_width: usize,
     /// A merge with more entries refers to its inputs instead of copying them.
     pub merged_entries_max: usize,
+    /// A longer list of logs is stored beside its head instead of inside it.
+    pub inline_logs_bytes_max: usize,
     /// The decoded blocks and pages in memory, including those that are being fetched.
     pub cache_bytes: usize,
     /// How far a scan reads ahead.
@@ -33,6 +35,7 @@ impl Default for TierLimits {
             page_entries: 256,
             merge_width: 8,
             merged_entries_max: 128 * KIB,
+            inline_logs_bytes_max: MIB,
             cache_bytes: 128 * MIB,
             read_ahead_bytes: 24 * MIB,
             request_timeout: Duration::from_secs(3),

@@ -1,8 +1,8 @@
 //! The model's own parser of the heads in the store, and of the lists of logs that they name.
 //!
-//! Each of these objects is a single chunk. A head has nine numbers, the root, and the version,
-//! nonce and part of its list. A list has a count, and for each log its number, fence, first
-//! position, end of the tiered records, tail and settings.
+//! Each of these objects is a single chunk. A head has its format, eight more numbers and the root.
+//! Then follows its list, or in format 1 the list's version, nonce and part. A list has a count,
+//! and for each log its number, fence, first position, tiered end, tail and settings.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -32,10 +32,14 @@ fn read_head(bucket: &Bucket, folder: &str, name: &str) -> Result<Head, String> 
         |name: &str| read_chunk(bucket.object(&format!("{folder}/{name}")).ok_or("missing")?);
     let head = load(name)?;
     let head = &mut Bytes(&head);
-    (0..9).try_for_each(|_| head.varint().map(drop))?;
+    let format = head.varint()?;
+    (0..8).try_for_each(|_| head.varint().map(drop))?;
     let root = head.sized()?.to_vec();
-    let list = format!("{:012}-{:016x}-{}.logs", head.varint()?, head.varint()?, head.varint()?);
-    let list = load(&list)?;
+    let list = if format == 1 {
+        load(&format!("{:012}-{:016x}-{}.logs", head.varint()?, head.varint()?, head.varint()?))?
+    } else {
+        head.sized()?.to_vec()
+    };
     let (list, mut tiered) = (&mut Bytes(&list), BTreeMap::new());
     for _ in 0..list.varint()? {
         let (log, _fence) = (LogId(list.varint()? as u32), list.varint()?);

@@ -63,6 +63,7 @@ impl TierPlan {
                 page_entries: pick(rng, &[2, 4, 16]),
                 merge_width: pick(rng, &[2, 2, 3, 8]),
                 merged_entries_max: pick(rng, &[0, 8, 64]),
+                inline_logs_bytes_max: pick(&mut Rng::new(!seed), &[0, 128, MIB]),
                 cache_bytes: pick(rng, &[8 * KIB, 64 * KIB, MIB]),
                 read_ahead_bytes: pick(rng, &[0, 2 * KIB, 16 * KIB]),
                 request_timeout: pick(rng, &[250, 1000].map(Duration::from_millis)),

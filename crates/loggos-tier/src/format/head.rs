@@ -1,5 +1,5 @@
-//! A head, and the two objects to which it refers: the list of the group's logs, and the copies of
-//! the gateways' catalogs. Each of them is a single chunk.
+//! A head, the list of the group's logs, and the copies of the gateways' catalogs. Each object
+//! with one of them is a single chunk.
 
 use bytes::Bytes;
 use loggos_base::{ClusterId, FenceToken, LogConfig, LogId, Position};
@@ -9,7 +9,8 @@ use loggos_protocol::kv::{Encoded, Reader};
 use super::block::{encode_block, parse_block};
 use super::{put_all, take};
 
-const FORMAT: u64 = 1;
+const FORMAT_ATTACHED: u64 = 1;
+const FORMAT_INLINE: u64 = 2;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Head {
@@ -17,10 +18,28 @@ pub(crate) struct Head {
     pub cluster: ClusterId,
     pub group_count: u16,
     pub root: Bytes,
-    pub logs: Attachment,
+    pub logs: LogList,
     pub copies: Option<Attachment>,
     /// Lets a restore choose among the objects if an index is lost.
     pub lineage: Bytes,
+}
+
+/// Where a head keeps the list of its group's logs.
+#[derive(Clone, Debug)]
+pub(crate) enum LogList {
+    /// This saves two requests, and makes the head independent of the others.
+    Inline(Bytes),
+    /// The list is too long to be read and written with every head.
+    Attached(Attachment),
+}
+
+impl LogList {
+    pub(crate) fn attachment(&self) -> Option<Attachment> {
+        match self {
+            LogList::Inline(_) => None,
+            LogList::Attached(attachment) => Some(*attachment),
+        }
+    }
 }
 
 /// An object beside the heads. Consecutive heads share it until its content changes.
@@ -45,24 +64,28 @@ impl Encoded for Attachment {
 
 impl Head {
     pub(crate) fn refers_to(&self, object: ObjectId) -> bool {
-        self.logs.object == object || self.copies.is_some_and(|copies| copies.object == object)
+        [self.logs.attachment(), self.copies].iter().flatten().any(|used| used.object == object)
     }
 }
 
 impl Encoded for Head {
     fn put(&self, out: &mut Vec<u8>) {
         let HeadInfo { number, value, writer, grace_ms, interval_ms } = self.info;
-        put_all([FORMAT, number, value, writer.0, grace_ms, interval_ms], out);
+        let format = if self.logs.attachment().is_some() { FORMAT_ATTACHED } else { FORMAT_INLINE };
+        put_all([format, number, value, writer.0, grace_ms, interval_ms], out);
         let ClusterId(cluster) = self.cluster;
         put_all([(cluster >> 64) as u64, cluster as u64, self.group_count.into()], out);
         self.root.put(out);
-        self.logs.put(out);
+        match &self.logs {
+            LogList::Inline(list) => list.put(out),
+            LogList::Attached(attachment) => attachment.put(out),
+        }
         self.copies.put(out);
         self.lineage.put(out);
     }
 
     fn take(from: &mut Reader<'_>) -> Option<Head> {
-        u64::take(from).filter(|format| *format == FORMAT)?;
+        let format = u64::take(from)?;
         let (number, value, writer) = (take(from)?, take(from)?, WriterId(take(from)?));
         let (grace_ms, interval_ms) = (take(from)?, take(from)?);
         Some(Head {
@@ -70,7 +93,11 @@ impl Encoded for Head {
             cluster: ClusterId(take::<u128>(from)? << 64 | take::<u128>(from)?),
             group_count: take(from)?,
             root: Encoded::take(from)?,
-            logs: Encoded::take(from)?,
+            logs: match format {
+                FORMAT_ATTACHED => LogList::Attached(Encoded::take(from)?),
+                FORMAT_INLINE => LogList::Inline(Encoded::take(from)?),
+                _ => return None,
+            },
             copies: Encoded::take(from)?,
             lineage: Encoded::take(from)?,
         })
