@@ -55,8 +55,8 @@ async fn read_group(objects: &Objects) -> Result<StoredGroup, TierError> {
         read_newest_usable(objects, &mut damage).await?.ok_or_else(|| TierError {
             kind: TierErrorKind::Missing,
             text: format!(
-                "{url} has no head for group {}: it is not a tier, or its cluster never reached \
-             feature level 7",
+                "{url} has no head for group {}: it is not a tier, its cluster never reached \
+                 feature level 7, or the heads were deleted",
                 group.0
             ),
         })?;

@@ -10,10 +10,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
 
+use loggos_base::limits::GROUPS_MAX;
 use loggos_base::{GroupId, LogId};
 use loggos_client::LogStatus;
 use loggos_client::blocking::Client;
-use loggos_io::tier::{ObjectId, RecordBlock, StoredLog};
+use loggos_io::tier::{ObjectId, RecordBlock, StoredLog, TierError, TierErrorKind};
 use loggos_protocol::Token;
 use loggos_protocol::tier;
 use loggos_tier::{Store, StoredGroup, decode_intact_blocks, object_name, read_stored_group};
@@ -54,10 +55,7 @@ impl StoredTier {
         // restore itself does not need the mark.
         _ = runtime.block_on(store.get(OWNER, None));
         let read = |group| runtime.block_on(read_stored_group(store.clone(), url, GroupId(group)));
-        let mut groups = vec![read(0)?];
-        for group in 1..groups[0].group_count {
-            groups.push(read(group)?);
-        }
+        let mut groups = read_groups(read)?;
         // As in a backup, the new cluster starts its own audit log.
         for group in &mut groups {
             group.logs.retain(|log| !log.config.name.starts_with(Token::AUDIT_PREFIX));
@@ -152,6 +150,30 @@ impl StoredTier {
         gaps.insert(gap);
         Ok(())
     }
+}
+
+/// A group that has lost all its heads becomes an empty one, so that the others can be restored.
+fn read_groups(
+    read: impl Fn(u16) -> Result<StoredGroup, TierError>,
+) -> Result<Vec<StoredGroup>, TierError> {
+    let (mut results, mut identity) = (Vec::new(), None);
+    while results.len() < identity.map_or(GROUPS_MAX, |(_, count)| usize::from(count)) {
+        let result = match read(results.len() as u16) {
+            Err(error) if error.kind == TierErrorKind::Unavailable => return Err(error),
+            result => result,
+        };
+        identity =
+            identity.or(result.as_ref().ok().map(|group| (group.cluster, group.group_count)));
+        results.push(result);
+    }
+    let lost = |group: usize, error: TierError| {
+        let damage = vec![format!("all logs of group {group} are left out: {error}")];
+        let ((cluster, group_count), (logs, objects, copies)) =
+            (identity.ok_or(error)?, Default::default());
+        Ok(StoredGroup { cluster, group_count, logs, objects, copies, damage })
+    };
+    let results = results.into_iter().enumerate();
+    results.map(|(group, result)| result.or_else(|error| lost(group, error))).collect()
 }
 
 impl Source for StoredTier {

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use loggos_client::LogId;
+use loggos_client::{GroupId, LogConfig, LogId};
 
 use super::{
     Tiered, copy_folder, first_local, objects, problem, set_tier, wait_for_problem,
@@ -132,4 +132,24 @@ fn a_restore_needs_no_index_and_reports_a_damaged_head() {
     assert!(target.command(&restore).unwrap_err().contains("0.head is damaged"));
     target.command(&format!("{restore} --allow-gaps")).unwrap();
     assert_eq!(target.command("read").unwrap().trim(), "0\n1\n2");
+}
+
+#[test]
+fn a_group_without_heads_does_not_keep_the_others_from_a_restore() {
+    let (mut source, store) = (Cluster::formatted_with(1, &["--groups", "2"]), scratch_dir());
+    source.start_node(0);
+    set_tier(&source, store.path(), "--local-retention-age 1s").unwrap();
+    let mut names = (0..100).map(|number| format!("log-{number}"));
+    let name = names.find(|name| GroupId::of_log_name(name, 2) == GroupId(1)).unwrap();
+    let log = source.client().create_log(&LogConfig::named(&name)).unwrap();
+    source.client().of_log(log).append(&["kept"]).unwrap();
+    wait_until_tiered(&source, log, 1);
+    source.kill_node(0);
+    fs::remove_dir_all(store.path().join("heads-0000")).unwrap();
+
+    let target = Cluster::start(1);
+    let restore = format!("restore --from-tier {}", store.path().display());
+    assert!(target.command(&restore).unwrap_err().contains("all logs of group 0 are left out"));
+    target.command(&format!("{restore} --allow-gaps")).unwrap();
+    assert_eq!(target.command(&format!("read --log {name}")).unwrap().trim(), "kept");
 }
