@@ -222,6 +222,8 @@ mutants! {
     ConditionCheckedByLeaderOnly = 6 "condition-checked-by-leader-only",
     /// A fencing token is checked when the leader takes the append, not when it is applied.
     FenceCheckedByLeaderOnly = 6 "fence-checked-by-leader-only",
+    /// Restored records get the group's time if that is later than their own.
+    RestoreReplacesTimestamps = 6 "restore-replaces-timestamps",
     // ---- log: writing ----
     /// A log write is acknowledged when it has completed, before its flush has.
     LogReplyBeforeFlush = 1 "log-reply-before-flush",

@@ -12,7 +12,8 @@
 //!   closed. Sessions without results may also be evicted for new ones, oldest first.
 //! - An append of a session takes effect when its number comes next. An earlier number gets its
 //!   first result again, until the client has confirmed that result.
-//! - The timestamp of a record is the highest time of day of any batch up to its own.
+//! - The timestamp of a record is the highest time of day of any batch up to its own. In a
+//!   backdated batch, it is that of the batch.
 //! - A log keeps its records from the highest trim position onwards. A position beyond the tail
 //!   counts as the tail. A trim presents a fencing token as an append does.
 //! - An append takes effect if its log exists, has seen no higher fencing token, has the expected
@@ -153,6 +154,10 @@ pub(super) struct Model {
     timestamp_ms: u64,
     /// When each record arrived, by position.
     timestamps: BTreeMap<LogId, Vec<u64>>,
+    /// The timestamp of the last batch, if that is backdated.
+    backdated_ms: Option<u64>,
+    /// The group's time when each backdated record was appended.
+    restored_at_ms: BTreeMap<(LogId, Position), u64>,
     records: u64,
     logs: BTreeMap<LogId, Log>,
     last_log: LogId,
@@ -229,6 +234,7 @@ impl Model {
         let ([time_ms, timestamp_ms], commands) = batch::read(value)?;
         self.time_ms = self.time_ms.max(time_ms);
         self.timestamp_ms = self.timestamp_ms.max(timestamp_ms);
+        self.backdated_ms = (commands.first() == Some(&Command::Backdate)).then_some(timestamp_ms);
         let now = self.time_ms;
         let has_expired = |session: &Session| now > session.used_ms + u64::from(session.timeout_ms);
         let expired = self.sessions.iter().filter(|(_, session)| has_expired(session));
@@ -296,7 +302,7 @@ impl Model {
                 adds = self.change_tier(change)?;
                 Decision::Done
             }
-            Command::Members => Decision::Done,
+            Command::Members | Command::Backdate | Command::EndRestore => Decision::Done,
             Command::Trim { log, fence, before } => self.trim(*log, *fence, *before),
             Command::Relocate(copies) => {
                 adds = self.relocate(copies).map_err(|why| format!("log {}: {why}", copies.log))?;
@@ -411,7 +417,11 @@ impl Model {
             self.given.entry((append.log, slot)).or_insert(first..tail).end = tail;
             self.copies.entry(append.log).or_default().append(slot, tail);
             let timestamps = self.timestamps.entry(append.log).or_default();
-            timestamps.resize(tail.0 as usize, self.timestamp_ms);
+            timestamps.resize(tail.0 as usize, self.backdated_ms.unwrap_or(self.timestamp_ms));
+            if self.backdated_ms.is_some() {
+                let keys = (first.0..tail.0).map(|position| (append.log, Position(position)));
+                self.restored_at_ms.extend(keys.map(|key| (key, self.timestamp_ms)));
+            }
         }
         self.records += u64::from(records);
         Decision::Appended { first, records }
@@ -459,7 +469,10 @@ impl Model {
         if end > log.tail {
             return Err(format!("the log ends at {}", log.tail));
         }
-        if let Some(arrived_ms) = self.timestamp(id, end).filter(|at| *at < rest_ms) {
+        // A restored record arrives later than its timestamp says. `checks/local_retention.rs`
+        // checks that it is tiered by its timestamp all the same.
+        let arrived_ms = self.restored_at_ms.get(&(id, end)).copied().or(self.timestamp(id, end));
+        if let Some(arrived_ms) = arrived_ms.filter(|at| *at < rest_ms) {
             return Err(format!("the next record arrived at {arrived_ms}"));
         }
         self.copies.entry(id).or_default().check(end..end.plus(1), rest_from)?;

@@ -47,6 +47,7 @@ pub(super) struct RestoreLimits {
     pub bytes_max: usize,
     pub time_of_day_ms: u64,
     pub feature_level: u16,
+    pub backdating_feature_level: u16,
 }
 
 impl RestoreLimits {
@@ -92,7 +93,7 @@ impl RestoreLimits {
                     && GroupId::of_log_name(&log.name, self.group_count) == self.group
             }),
             CommandKind::StartAt if command.block.is_empty() => {
-                self.feature_level >= Command::BACKDATE_FEATURE_LEVEL
+                self.feature_level >= self.backdating_feature_level
             }
             CommandKind::StartAt => has_log,
             CommandKind::CreateToken => {
@@ -118,6 +119,7 @@ mod tests {
         bytes_max: 4096,
         time_of_day_ms: 0,
         feature_level: 0,
+        backdating_feature_level: Command::BACKDATE_FEATURE_LEVEL,
     };
 
     fn request(command: Command<'_>, timestamp_ms: u64) -> Vec<u8> {

@@ -45,7 +45,11 @@ impl Replies {
                 Command::DeleteLog(log) => Request::DeleteLog(*log),
                 Command::Trim { log, before, .. } => Request::Trim(*log, *before),
                 Command::SetRetention { log, .. } => Request::SetRetention(*log),
-                Command::Members | Command::Relocate(_) | Command::Tier(_) => continue,
+                Command::Members
+                | Command::Backdate
+                | Command::EndRestore
+                | Command::Relocate(_)
+                | Command::Tier(_) => continue,
                 // Their replies have a check of their own.
                 Command::ChangeKeys(_) | Command::Tick(..) => continue,
             };

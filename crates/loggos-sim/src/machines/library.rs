@@ -11,6 +11,7 @@ mod consumer_groups;
 mod keys;
 mod network;
 mod producer;
+mod restores;
 mod workload;
 
 use std::sync::Arc;
@@ -63,6 +64,8 @@ struct ClientSetup {
     must_follow: bool,
     uses_keys: bool,
     takes_backups: bool,
+    /// It also restores a log, unless the group has room for only a few.
+    restores: bool,
     /// It also runs an idempotent producer, unless its log is fenced.
     produces: bool,
     /// The runtime's time at the begin of the run.
@@ -177,6 +180,9 @@ impl LibraryClients {
                 if setup.takes_backups {
                     tokio::spawn(backups::run(client.clone(), setup.clone(), reports.clone()));
                 }
+                if setup.restores {
+                    tokio::spawn(restores::run(client.clone(), setup.clone(), reports.clone()));
+                }
                 let client = workload::open_log(&client, &setup).await;
                 if setup.produces && !setup.fenced {
                     tokio::spawn(producer::run(client.clone(), setup.clone(), reports.clone()));
@@ -230,6 +236,7 @@ impl LibraryClients {
                 }
                 Report::Keys(call) => history.key_calls.push(*call),
                 Report::Backup(point) => history.backups.push(point),
+                Report::Restored => coverage.hit(Check::RestoreChecked),
                 Report::Trimmed { log, first } => history.told_trims.push((log, first)),
                 Report::Complaint(text) => {
                     return Err(Violation::new("library", format!("client {id}: {text}")));
@@ -303,6 +310,8 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
         // All clients of a run do, or none.
         uses_keys: Rng::new(Stream::Library.seed(plan.seed, 9)).below(3) > 0,
         takes_backups: follows && Rng::new(!seed).below(2) == 0,
+        restores: plan.environment.limits.logs_max > 100
+            && Rng::new(seed.rotate_left(7)).below(2) == 0,
         produces: Rng::new(Stream::Library.seed(plan.seed, 13)).below(3) > 0,
         began: None,
         log: (!is_default).then(|| log_name(log, group, plan.groups as u16)),

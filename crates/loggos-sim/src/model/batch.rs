@@ -41,6 +41,10 @@ pub(crate) enum Command<'a> {
     DeleteLog(LogId),
     /// The founding of the cluster, or a later configuration: see `checks/epochs.rs`.
     Members,
+    /// First in a batch of a restore, whose records keep its timestamp.
+    Backdate,
+    /// Changes nothing, and carries the reply to a restore.
+    EndRestore,
     SetRetention {
         log: LogId,
         /// How much of it is kept: age, bytes, records.
@@ -318,6 +322,8 @@ fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
         8 => Command::SetRetention { log, retention: read_retention(&mut block)? },
         7 => Command::Trim { log, fence, before: Position(block.number(8)?) },
         9 => Command::Relocate(read_relocate(log, &mut block)?),
+        11 if size == 0 => Command::Backdate,
+        11 if block.number(8)? == 0 => Command::EndRestore,
         14 => {
             let request = SpaceRequest::from_block(std::mem::take(&mut block.0));
             Command::ChangeKeys(Box::new(request.ok_or("a change of keys is malformed")?))

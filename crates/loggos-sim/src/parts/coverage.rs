@@ -282,6 +282,7 @@ named! {
         AppendedWithoutStore = "appends found to succeed while the store is down",
         TierAtRest = "tier found caught up and without orphans",
         HeadChecked = "upload found restorable from the store alone",
+        RestoreChecked = "restored records checked with their old timestamps",
         TakeoverDrilled = "lagging survivor found to take its tier over",
         MovedCopyDrilled = "copy at a new address found to leave the tier alone",
         ForkDrilled = "original found intact beside a copy at its address",

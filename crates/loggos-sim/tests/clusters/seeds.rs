@@ -129,6 +129,27 @@ fn tiering_holds_and_replays() {
     }
 }
 
+/// Runs seeds with these limits until each check has been made.
+fn expect_checks(checks: &[Check], limits: &Limits, is_suitable: fn(&Plan) -> bool) {
+    let mut coverage = Coverage::default();
+    let mut plans = (4..100).map(|seed| Plan::draw(seed, limits)).filter(is_suitable);
+    while let Some(missing) = checks.iter().find(|check| coverage.get(**check) == 0) {
+        let plan = plans.next().unwrap_or_else(|| panic!("no seed has: {}", missing.name()));
+        coverage.merge(&clean(run_plan(plan)).coverage);
+    }
+}
+
+#[test]
+fn survivors_and_copies_of_a_cluster_are_drilled() {
+    let checks = [Check::TakeoverDrilled, Check::ForkDrilled, Check::MovedCopyDrilled];
+    expect_checks(&checks, &Limits { focus: Some(Focus::Tiering), ..Limits::default() }, |_| true);
+}
+
+#[test]
+fn ordinary_seeds_restore_logs() {
+    expect_checks(&[Check::RestoreChecked], &Limits::default(), |plan| plan.library_clients > 0);
+}
+
 #[test]
 fn same_seed_gives_same_run() {
     for seed in [3, 11] {

@@ -372,6 +372,7 @@ impl Server {
                     bytes_max: self.node.options().append_bytes_max,
                     time_of_day_ms: io.time_of_day_ms(),
                     feature_level: self.node.feature_level(),
+                    backdating_feature_level: self.limits.backdating_feature_level,
                 };
                 self.node.restore(now, handle, &limits.check(values)?)
             }

@@ -54,6 +54,8 @@ pub(super) enum Report {
     /// A call of a key space has ended.
     Keys(Box<KeyCall>),
     Backup(BackupPoint),
+    /// A request of a restore has succeeded.
+    Restored,
     /// Something that no correct library does.
     Complaint(String),
 }
