@@ -38,4 +38,4 @@ pub use api::check_request;
 pub use error::{Code, Failure};
 pub use options::{KafkaOptions, TlsOptions};
 pub use server::KafkaGateway;
-pub use table::{RESTORE_MARKER, require_no_restore};
+pub use table::require_no_restore;

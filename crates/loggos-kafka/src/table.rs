@@ -18,7 +18,7 @@ use loggos_protocol::internal_logs::KAFKA_BROKERS_PREFIX;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
-pub use self::restore_marker::{RESTORE_MARKER, require_no_restore};
+pub use self::restore_marker::require_no_restore;
 use self::rows::{Contents, Swap};
 pub(crate) use self::rows::{Row, Rows, Value};
 

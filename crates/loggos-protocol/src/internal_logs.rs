@@ -18,6 +18,8 @@ pub const KAFKA_BROKER_SETTINGS: &str = "loggos/kafka/broker-settings";
 pub const KAFKA_BROKERS_PREFIX: &str = "loggos/kafka/brokers/";
 /// The logs whose fences hold Kafka's leader epochs, in their upper 32 bits.
 pub const KAFKA_LEADERS_PREFIX: &str = "loggos/kafka/leaders/";
+/// The empty log that exists while a restore is unfinished.
+pub const RESTORE_MARKER: &str = "loggos/restore-in-progress";
 /// Marks a part of a replicated state machine's snapshot: `COVERED EFFECTS PARTS`, and from the
 /// second part on the position of the first.
 pub const SNAPSHOT_HEADER: &str = "loggos-snapshot";

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use loggos_base::limits::RECORD_BYTES_MAX;
 use loggos_base::records::Records;
 use loggos_client::{LogConfig, LogStatus};
-use loggos_kafka::RESTORE_MARKER;
+use loggos_protocol::internal_logs::RESTORE_MARKER;
 use loggos_protocol::internal_logs::{KAFKA_BROKERS_PREFIX, fence_max, is_internal};
 use serde::Serialize;
 

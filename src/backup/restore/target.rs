@@ -13,8 +13,8 @@ use loggos_base::{FenceToken, GroupId, LogConfig, LogId, Position, Retention};
 use loggos_client::blocking::Client;
 use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel, Token};
-use loggos_kafka::RESTORE_MARKER;
 use loggos_kafka::groups::rewind_offsets;
+use loggos_protocol::internal_logs::RESTORE_MARKER;
 use loggos_protocol::internal_logs::is_internal;
 use loggos_state::{Command, CommandKind};
 

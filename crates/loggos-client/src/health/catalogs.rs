@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use loggos_protocol::internal_logs::{
-    KAFKA_PREFIX, KAFKA_TOPICS, S2_CATALOG, SNAPSHOT_HEADER, covered_by_snapshot, fence_max,
-    needs_snapshot,
+    KAFKA_PREFIX, KAFKA_TOPICS, RESTORE_MARKER, S2_CATALOG, SNAPSHOT_HEADER, covered_by_snapshot,
+    fence_max, needs_snapshot,
 };
 use loggos_protocol::{GroupId, LogId, LogStatus, Position, ReadLevel, Retention};
 use tokio::time::timeout;
@@ -22,6 +22,13 @@ pub(super) async fn dangers(client: &Client) -> Vec<Danger> {
     let mut found = Vec::new();
     // A request that fails or is denied says nothing about the log.
     let check_both = async {
+        if let Ok(Some(marker)) = client.find_log(RESTORE_MARKER, ReadLevel::Local).await {
+            let text = "a restore is unfinished, so Kafka and S2 are unavailable: wait for it, or \
+                        run it again with --resume";
+            let GroupId(group) = LogId(marker.log).group();
+            found.push(Danger { kind: DangerKind::Catalog, node: None, group, text: text.into() });
+            return;
+        }
         _ = check_kafka(client, &mut found).await;
         _ = check_s2(client, &mut found).await;
     };

@@ -4,9 +4,7 @@
 //! empty, so a gateway that has seen a record in a log, and then no marker, need not check again.
 
 use loggos_client::{Client, ClientError, ErrorCode, ReadLevel};
-
-/// The empty log that exists while a restore is unfinished.
-pub const RESTORE_MARKER: &str = "loggos/restore-in-progress";
+use loggos_protocol::internal_logs::RESTORE_MARKER;
 
 /// Checks that no restore is running or was interrupted.
 ///

@@ -36,6 +36,8 @@ fn gateways_leave_the_catalogs_alone_until_an_interrupted_restore_has_ended() {
     kafka.fetch("clicks", 0).unwrap_err();
     let (original, partial) = (contents(&source), contents(&target));
     assert!(partial.contains_key(MARKER));
+    target.command("status --check healthy").unwrap_err();
+    assert!(target.command("status").unwrap().contains("a restore is unfinished"));
     for catalog in ["s2/catalog", "loggos/kafka/topics"] {
         assert_eq!(partial[catalog].1, original[catalog].1);
     }
