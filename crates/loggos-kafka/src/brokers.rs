@@ -33,6 +33,8 @@ const START_TIME_MAX: Duration = Duration::from_secs(3);
 const GATHER_TIME_MAX: Duration = Duration::from_millis(750);
 /// How long a starting gateway waits for the feature level to rise. It tries again later.
 const RAISE_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long Metadata waits for a newly named broker to begin its epoch.
+const CLAIM_TIME_MAX: Duration = Duration::from_millis(500);
 const ROLL_CALL_PAUSE: Duration = Duration::from_secs(1);
 /// How long a gateway may take to answer a roll call. That of a running node is gone only if the
 /// node was restarted without it.
@@ -104,12 +106,29 @@ impl Brokers {
             return;
         }
         self.on_demand().await;
-        let is_named = self.leader_of(group).is_some_and(|leader| leader.id == self.own.id);
-        if let Some(leadership) =
-            self.leadership(group).filter(|_| is_named && !self.lacks_epochs(group))
-        {
-            leadership.wait_until_held().await;
+        let Some(leadership) = self.leadership(group) else { return };
+        let mut views = self.groups.subscribe();
+        let is_named = || self.leader_of(group).is_some_and(|leader| leader.id == self.own.id);
+        while is_named() && !self.lacks_epochs(group) {
+            tokio::select! {
+                () = leadership.wait_until_held() => return,
+                _ = views.changed() => {}
+            }
         }
+    }
+
+    /// Gives newly named brokers a moment to begin their epochs. A producer that arrived earlier
+    /// would have its first batches refused, and the next ones accepted ahead of their retries.
+    pub(crate) async fn wait_for_claims(&self) {
+        let claims = async {
+            for (leadership, group) in self.leaderships.get().into_iter().flatten().zip(0..) {
+                let named = self.leader_of(GroupId(group));
+                if let Some(named) = named.filter(|_| leadership.latest().is_some()) {
+                    leadership.wait_for_claim_of(named.id).await;
+                }
+            }
+        };
+        _ = timeout(CLAIM_TIME_MAX, claims).await;
     }
 
     /// Must precede each answer that names a broker. It makes the gateways register, and has dead

@@ -11,6 +11,7 @@
 mod newcomers;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_client::{
@@ -22,6 +23,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::newcomers::Newcomers;
+
+/// Long enough for a deposed broker to learn which one is named in its place.
+const MOVE_TIME: Duration = Duration::from_secs(2);
 
 /// A broker's term as the leader of a group. Of two claims to one epoch, the higher id wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +51,15 @@ struct State {
     held: Option<(FenceGuard, Instant)>,
     /// Another broker has led, and may have answered the retries of requests that are still here.
     has_rival: bool,
+    deposed_at: Option<Instant>,
+}
+
+impl State {
+    fn end_epoch_if(&mut self, is_over: impl FnOnce(FenceGuard) -> bool) {
+        if self.held.take_if(|(guard, _)| is_over(*guard)).is_some() {
+            (self.has_rival, self.deposed_at) = (true, Some(Instant::now()));
+        }
+    }
 }
 
 /// One broker's part in leading one group.
@@ -78,8 +91,19 @@ impl Leadership {
         self.state.borrow().held.is_some()
     }
 
+    /// Waits for this broker's next epoch, unless it has only just lost one. Its clients are then
+    /// moving to the successor, where new batches would overtake any that waited here.
     pub(crate) async fn wait_until_held(&self) {
-        _ = self.state.subscribe().wait_for(|state| state.held.is_some()).await;
+        let is_settled = |state: &State| {
+            state.held.is_some() || state.deposed_at.is_some_and(|at| at.elapsed() < MOVE_TIME)
+        };
+        _ = self.state.subscribe().wait_for(is_settled).await;
+    }
+
+    /// Waits until `broker` is known to have begun an epoch.
+    pub(crate) async fn wait_for_claim_of(&self, broker: i32) {
+        let has_claimed = |state: &State| state.latest.is_some_and(|claim| claim.broker == broker);
+        _ = self.state.subscribe().wait_for(has_claimed).await;
     }
 
     /// Reads the latest claim, and returns the log that holds it.
@@ -88,8 +112,8 @@ impl Leadership {
         let current = found.map(|log| FenceGuard::new(LogId(log.log), FenceToken(log.fence)));
         self.state.send_modify(|state| {
             state.latest = current.and_then(|guard| Claim::of_fence(guard.token.0));
-            state.has_rival |= state.held.take_if(|(guard, _)| Some(*guard) != current).is_some()
-                || state.latest.is_some_and(|claim| claim.broker != self.broker);
+            state.end_epoch_if(|guard| Some(guard) != current);
+            state.has_rival |= state.latest.is_some_and(|claim| claim.broker != self.broker);
         });
         Ok(current.map(|guard| guard.log))
     }
@@ -126,10 +150,7 @@ impl Leadership {
     }
 
     fn on_deposed(&self, failed: FenceGuard) {
-        self.state.send_modify(|state| {
-            state.held.take_if(|(guard, _)| *guard == failed);
-            state.has_rival = true;
-        });
+        self.state.send_modify(|state| state.end_epoch_if(|guard| guard == failed));
     }
 }
 

@@ -77,6 +77,7 @@ impl Call for Metadata {
         if self.may_create && caller.app.options.creates_topics {
             create_missing(caller, &mut found).await;
         }
+        caller.app.brokers.wait_for_claims().await;
         let cluster = caller.app.brokers.cluster().await;
         // An empty list of topics would be a lie. Clients retry if there are no brokers either.
         let knows_nothing = found.is_empty() && !caller.app.topics.is_loaded();

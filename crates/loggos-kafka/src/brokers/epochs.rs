@@ -12,7 +12,7 @@ use crate::leadership::Leadership;
 
 /// How often an epoch is read although its broker is still the named one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-const TICK: Duration = Duration::from_millis(100);
+const TICK: Duration = Duration::from_millis(50);
 /// The start of 2026, in seconds since 1970.
 const EPOCHS_BEGIN_S: u64 = 1_767_225_600;
 
@@ -54,7 +54,9 @@ pub(super) async fn maintain(
             checked_at = Instant::now();
         }
         tokio::time::sleep(TICK).await;
-        _ = views.changed().await;
+        if !(has_epochs && has_moved) {
+            _ = views.changed().await;
+        }
     }
 }
 
