@@ -12,6 +12,7 @@ use crate::accounts::Accounts;
 use crate::brokers::Brokers;
 use crate::groups::Groups;
 use crate::options::KafkaOptions;
+use crate::pauses::ProcessPauses;
 use crate::tails::Tails;
 use crate::topics::Topics;
 
@@ -26,6 +27,7 @@ pub(crate) struct App {
     pub(crate) brokers: Arc<Brokers>,
     pub(crate) groups: Arc<Groups>,
     pub(crate) tails: Tails,
+    pub(crate) pauses: Arc<ProcessPauses>,
     /// Notified when a client is turned away because there are too many connections.
     pub(crate) crowded: Notify,
     /// Becomes true once the cluster's feature level permits the configured compression.
@@ -46,6 +48,7 @@ impl App {
             accounts: Accounts::new(client.clone(), &options),
             topics: Topics::start(client.clone()),
             groups: Groups::start(client.clone(), brokers.clone()),
+            pauses: ProcessPauses::start(),
             crowded: Notify::new(),
             may_compress: AtomicBool::new(false),
             has_producers: OnceCell::new(),

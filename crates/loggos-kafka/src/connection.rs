@@ -4,7 +4,8 @@
 //! Any other request waits for the earlier responses, and runs alone.
 //!
 //! A client that times out disconnects, and retries on another connection. Its old request could
-//! then undo newer ones, so no change begins once the end of its connection has arrived.
+//! then undo newer ones, so no change begins once the end of its connection has arrived. The end
+//! cannot arrive behind a full socket, so a backlog that built up during a pause is dropped too.
 
 mod frames;
 mod login;
@@ -38,6 +39,8 @@ const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SMALL_RESPONSE_BYTES_MAX: usize = 32 * 1024;
 /// Long enough for a client that has stopped reading to be disconnected first.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(6);
+/// Time for the end of a connection to arrive once its socket has room again.
+const END_DELAY_MAX: Duration = Duration::from_millis(100);
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves a connection until it ends, or until `stop` completes.
@@ -92,6 +95,7 @@ async fn run(
         checked_at,
         stale_since,
         refused,
+        pauses_seen: app.pauses.count(),
     };
     let receive = async {
         tokio::select! {
@@ -125,6 +129,8 @@ struct Connection {
     /// The arrival of a request that was too old for its epoch. So are those queued behind it.
     stale_since: Option<Instant>,
     refused: RefusedPartitions,
+    /// The count of the process's pauses at the previous Produce.
+    pauses_seen: u64,
 }
 
 impl Connection {
@@ -173,6 +179,9 @@ impl Connection {
         let (produce, out) = (Produce::decode(&mut request.body)?, request.response());
         let turn = self.responses.take_turn(produce.batch_count()).await;
         let wants_response = produce.wants_response;
+        if wants_response {
+            self.check_backlog_after_pause().await?;
+        }
         let start =
             produce.start(&self.caller, &mut self.first_batches, &mut self.refused, received_at);
         let mut started = tokio::select! {
@@ -191,6 +200,22 @@ impl Connection {
         // The next request is not read, and so takes no memory, until this one is paid for.
         throttle.wait_until_paid().await;
         Ok(())
+    }
+
+    /// Fails if a pause may have hidden the end of the connection. A client that is still there
+    /// sends the dropped requests again, in order.
+    async fn check_backlog_after_pause(&mut self) -> Result<(), Closed> {
+        let pauses = self.caller.app.pauses.count();
+        if std::mem::replace(&mut self.pauses_seen, pauses) == pauses {
+            return Ok(());
+        }
+        match timeout(END_DELAY_MAX, self.reader.closed()).await {
+            Ok(()) => Err(Closed::Disconnected),
+            Err(_) if self.reader.has_backlog() => {
+                Err(Closed::because("its requests may have expired while this process was paused"))
+            }
+            Err(_) => Ok(()),
+        }
     }
 
     async fn serve_alone(

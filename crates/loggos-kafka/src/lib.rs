@@ -25,6 +25,7 @@ pub mod leadership;
 pub mod metrics;
 mod options;
 mod pacer;
+mod pauses;
 pub mod records;
 mod server;
 mod settings;

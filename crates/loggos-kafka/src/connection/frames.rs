@@ -162,9 +162,14 @@ impl FrameReader {
         !self.buffer.is_empty()
     }
 
+    /// Whether more requests are waiting than [`FrameReader::closed`] reads ahead.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.buffer.len() >= SMALL_REQUEST_BYTES_MAX
+    }
+
     /// Completes if the client disconnects. Reads a little ahead to notice that.
     pub(super) async fn closed(&mut self) {
-        while self.buffer.len() < SMALL_REQUEST_BYTES_MAX {
+        while !self.has_backlog() {
             // A spent budget must not hide an end that has already arrived.
             if tokio::task::unconstrained(self.fill()).await.is_err() {
                 return;

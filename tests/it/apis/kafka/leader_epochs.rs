@@ -1,6 +1,7 @@
 //! An old request never takes effect after newer ones of its client.
 
 use std::net::Shutdown;
+use std::time::Duration;
 
 use loggos_client::{LogId, ProducerBatch, ReadLevel};
 use loggos_kafka::Code;
@@ -75,6 +76,22 @@ fn changes_of_a_client_that_has_left_are_dropped() {
     left.iter().for_each(|kafka| kafka.0.shutdown(Shutdown::Write).unwrap());
     cluster.nodes[0].go_on();
     assert_eq!(left.map(|mut kafka| kafka.receive().is_some()), [false; 2]);
+    assert_eq!(stored(&cluster), [b"kept"; 2]);
+}
+
+#[test]
+fn backlog_of_a_long_pause_is_dropped_because_it_may_hide_a_disconnection() {
+    let (cluster, brokers) = start(1, &[]);
+    let [mut busy, mut light] = [(); 2].map(|()| Kafka::connect(&brokers[0]));
+    busy.create_topic("t", 1);
+    assert_eq!(light.produce("t", 0, &plain("kept")), Ok(0));
+    cluster.nodes[0].stop_and_wait();
+    (0..6).for_each(|_| busy.send_produce(-1, "t", 0, &plain(&"old".repeat(1500))));
+    light.send_produce(-1, "t", 0, &plain("kept"));
+    std::thread::sleep(Duration::from_secs(2));
+    cluster.nodes[0].go_on();
+    assert!(busy.receive().is_none());
+    assert_eq!(light.produced(), Ok(1));
     assert_eq!(stored(&cluster), [b"kept"; 2]);
 }
 
