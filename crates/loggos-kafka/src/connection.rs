@@ -5,8 +5,9 @@
 //!
 //! A client that times out disconnects, and retries on another connection. Its old request could
 //! then undo newer ones, so no change begins once the end of its connection has arrived. The end
-//! cannot arrive behind a full socket, so a backlog that built up during a pause is dropped too.
+//! cannot arrive behind a full socket, so after a pause the connection is probed first.
 
+mod backlog;
 mod frames;
 mod login;
 mod responses;
@@ -22,11 +23,13 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::accounts::Usage;
-use crate::api::{Fetch, FirstBatches, Key, Produce, RefusedPartitions, Request, Rotation};
+use crate::api::{Fetch, FirstBatches, Key, Produce, Request, Rotation};
 use crate::app::App;
 use crate::budget::{Reservation, SHARE_BYTES};
 use crate::caller::Caller;
 use crate::metrics::METRICS;
+use crate::pauses::SETTLING_TIME;
+use backlog::Backlog;
 use frames::{Closed, FrameReader};
 use responses::{Response, Responses};
 
@@ -39,8 +42,8 @@ const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SMALL_RESPONSE_BYTES_MAX: usize = 32 * 1024;
 /// Long enough for a client that has stopped reading to be disconnected first.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(6);
-/// Time for the end of a connection to arrive once its socket has room again.
-const END_DELAY_MAX: Duration = Duration::from_millis(100);
+/// A Produce that takes this long passes its time of arrival on to the request behind it.
+const SLOW_REQUEST_TIME: Duration = Duration::from_millis(100);
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves a connection until it ends, or until `stop` completes.
@@ -84,7 +87,7 @@ async fn run(
         () = displaced => return Ok(()),
         () = &mut stop => return Ok(()),
     };
-    let (first_batches, rotation, checked_at, stale_since, refused) = Default::default();
+    let (first_batches, rotation, checked_at, backlog, probed_for) = Default::default();
     let (responses, queue) = Responses::new();
     let connection = Connection {
         reader,
@@ -93,9 +96,8 @@ async fn run(
         first_batches,
         rotation,
         checked_at,
-        stale_since,
-        refused,
-        pauses_seen: app.pauses.count(),
+        backlog,
+        probed_for,
     };
     let receive = async {
         tokio::select! {
@@ -126,11 +128,9 @@ struct Connection {
     rotation: Rotation,
     /// When the caller's token was last found valid.
     checked_at: Option<Instant>,
-    /// The arrival of a request that was too old for its epoch. So are those queued behind it.
-    stale_since: Option<Instant>,
-    refused: RefusedPartitions,
-    /// The count of the process's pauses at the previous Produce.
-    pauses_seen: u64,
+    backlog: Backlog,
+    /// The last pause after which the connection was probed.
+    probed_for: Option<Instant>,
 }
 
 impl Connection {
@@ -139,7 +139,7 @@ impl Connection {
             let frame = self.reader.next(&self.caller.account.budgets.requests);
             let (frame, memory) =
                 timeout(IDLE_TIME_MAX, frame).await.or(Err(Closed::Disconnected))??;
-            let received_at = self.stale_since.take().unwrap_or_else(Instant::now);
+            let received_at = *self.backlog.received_at.get_or_insert_with(Instant::now);
             let mut request = Request::parse(frame)?;
             METRICS.requests.get_or_create(&[("api", request.api.name)]).inc();
             self.caller.client_id = std::mem::take(&mut request.client_id);
@@ -149,11 +149,14 @@ impl Connection {
             if request.api.key == Key::Produce {
                 self.produce(request, memory, received_at).await?;
             } else {
-                if !self.reader.has_more() {
-                    self.refused.clear();
+                if request.api.key.may_undo_later_requests() {
+                    self.probe_after_pause(received_at).await;
                 }
                 self.responses.drained().await;
                 Box::pin(self.serve_alone(request, &memory)).await?;
+                // This reads what has arrived meanwhile.
+                self.reader.closed().now_or_never();
+                self.forget_drained_backlog();
             }
         }
     }
@@ -176,23 +179,32 @@ impl Connection {
         memory: Reservation,
         received_at: Instant,
     ) -> Result<(), Closed> {
+        let began_at = Instant::now();
         let (produce, out) = (Produce::decode(&mut request.body)?, request.response());
-        let turn = self.responses.take_turn(produce.batch_count()).await;
-        let wants_response = produce.wants_response;
+        let (wants_response, bytes) = (produce.wants_response, produce.bytes());
         if wants_response {
-            self.check_backlog_after_pause().await?;
+            if let Err(closed) = self.backlog.check(began_at, produce.timeout) {
+                // Closing a socket with unread requests resets it, which can discard responses.
+                self.responses.drained().await;
+                sleep(SETTLING_TIME).await;
+                return Err(closed);
+            }
+            self.probe_after_pause(received_at).await;
         }
-        let start =
-            produce.start(&self.caller, &mut self.first_batches, &mut self.refused, received_at);
+        let turn = self.responses.take_turn(produce.batch_count()).await;
+        let refused = &mut self.backlog.refused;
+        let start = produce.start(&self.caller, &mut self.first_batches, refused, received_at);
         let mut started = tokio::select! {
             biased;
             () = self.reader.closed(), if wants_response => return Err(Closed::Disconnected),
             started = start => started?,
         };
-        self.stale_since = (started.is_stale && self.reader.has_more()).then_some(received_at);
-        if !self.reader.has_more() {
-            self.refused.clear();
+        let now = Instant::now();
+        if !started.is_stale && now < began_at + SLOW_REQUEST_TIME {
+            self.backlog.received_at = None;
         }
+        self.backlog.on_produce(now, bytes, started.throttle.has_debt());
+        self.forget_drained_backlog();
         started.throttle.has_delayed_others = self.reader.has_more();
         let throttle = started.throttle;
         self.responses.push(Response::Produce(started), out, turn);
@@ -202,19 +214,19 @@ impl Connection {
         Ok(())
     }
 
-    /// Fails if a pause may have hidden the end of the connection. A client that is still there
-    /// sends the dropped requests again, in order.
-    async fn check_backlog_after_pause(&mut self) -> Result<(), Closed> {
-        let pauses = self.caller.app.pauses.count();
-        if std::mem::replace(&mut self.pauses_seen, pauses) == pauses {
-            return Ok(());
+    fn forget_drained_backlog(&mut self) {
+        if !self.reader.has_more() {
+            self.backlog = Backlog::default();
         }
-        match timeout(END_DELAY_MAX, self.reader.closed()).await {
-            Ok(()) => Err(Closed::Disconnected),
-            Err(_) if self.reader.has_backlog() => {
-                Err(Closed::because("its requests may have expired while this process was paused"))
-            }
-            Err(_) => Ok(()),
+    }
+
+    /// Makes an end visible that a pause has hidden: a closed socket answers any byte with a reset.
+    async fn probe_after_pause(&mut self, received_at: Instant) {
+        let settled_at = self.caller.app.pauses.settled_at();
+        if settled_at != self.probed_for && Some(received_at) < settled_at {
+            self.probed_for = settled_at;
+            self.responses.probe().await;
+            sleep(SETTLING_TIME).await;
         }
     }
 

@@ -38,5 +38,6 @@ pub mod wire;
 pub use api::check_request;
 pub use error::{Code, Failure};
 pub use options::{KafkaOptions, TlsOptions};
+pub use pauses::ProcessPauses;
 pub use server::KafkaGateway;
 pub use table::require_no_restore;

@@ -1,38 +1,44 @@
-//! Notices that the process has not run for a while, as after SIGSTOP or a frozen container.
+//! Notices that the process has not run for a while, as after SIGSTOP or in a frozen container.
+//!
+//! Clients may have given up on their requests meanwhile. If a socket is full, that news is still
+//! in the client's kernel, so all gateways give it time to arrive before they change anything.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-const TICK: Duration = Duration::from_millis(500);
+const TICK: Duration = Duration::from_millis(250);
 /// Clients rarely give up on a request sooner than this.
-const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// A few round trips to a distant client.
+pub(crate) const SETTLING_TIME: Duration = Duration::from_millis(500);
 
-/// When the process was last seen running, and how often it has paused.
+/// When the process was last seen running, and when its last pause ended.
 #[derive(Debug)]
-pub(crate) struct ProcessPauses(Mutex<(Instant, u64)>);
+pub struct ProcessPauses(Mutex<(Instant, Option<Instant>)>);
 
 impl ProcessPauses {
-    /// Keeps counting until the runtime ends.
-    pub(crate) fn start() -> Arc<ProcessPauses> {
-        let pauses = Arc::new(ProcessPauses(Mutex::new((Instant::now(), 0))));
+    /// Keeps watching until the runtime ends.
+    pub fn start() -> Arc<ProcessPauses> {
+        let pauses = Arc::new(ProcessPauses(Mutex::new((Instant::now(), None))));
         let watched = pauses.clone();
         tokio::spawn(async move {
             loop {
                 sleep(TICK).await;
-                watched.count();
+                watched.settled_at();
             }
         });
         pauses
     }
 
-    /// The number of pauses so far, including one that has only just ended.
-    pub(crate) fn count(&self) -> u64 {
-        let (seen_at, count) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Requests that are read before this time may have waited through the last pause.
+    pub fn settled_at(&self) -> Option<Instant> {
+        let (seen_at, woken_at) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        *count += u64::from(now >= *seen_at + PAUSE_MIN);
-        *seen_at = now;
-        *count
+        if now >= std::mem::replace(seen_at, now) + PAUSE_MIN {
+            *woken_at = Some(now);
+        }
+        woken_at.map(|at| at + SETTLING_TIME)
     }
 }

@@ -48,7 +48,7 @@ pub(crate) struct Produce {
     /// Why all of the request's batches are rejected.
     refusal: Option<Failure>,
     pub(crate) wants_response: bool,
-    timeout: Duration,
+    pub(crate) timeout: Duration,
     topics: ByPartition<Bytes>,
 }
 
@@ -83,6 +83,14 @@ impl Produce {
 
     pub(crate) fn batch_count(&self) -> usize {
         self.topics.iter().map(|(_, partitions)| partitions.len()).sum()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.topics
+            .iter()
+            .flat_map(|(_, partitions)| partitions)
+            .map(|(_, batch)| batch.len())
+            .sum()
     }
 
     /// Queues the batches in order. After an error, the connection must be closed.

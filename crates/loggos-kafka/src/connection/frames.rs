@@ -80,7 +80,7 @@ pub(super) async fn stalled(held: &Reservation, time_max: Duration) -> Closed {
 pub(super) fn split(socket: Box<dyn Socket>, tcp: SharedStream) -> (FrameReader, FrameWriter) {
     let (input, output) = tokio::io::split(socket);
     let reader = FrameReader { input, tcp, buffer: BytesMut::new(), returned: None };
-    (reader, FrameWriter { output, chunks: VecDeque::new() })
+    (reader, FrameWriter { output, chunks: VecDeque::new(), has_begun: false })
 }
 
 pub(super) struct FrameReader {
@@ -162,14 +162,9 @@ impl FrameReader {
         !self.buffer.is_empty()
     }
 
-    /// Whether more requests are waiting than [`FrameReader::closed`] reads ahead.
-    pub(super) fn has_backlog(&self) -> bool {
-        self.buffer.len() >= SMALL_REQUEST_BYTES_MAX
-    }
-
     /// Completes if the client disconnects. Reads a little ahead to notice that.
     pub(super) async fn closed(&mut self) {
-        while !self.has_backlog() {
+        while self.buffer.len() < SMALL_REQUEST_BYTES_MAX {
             // A spent budget must not hide an end that has already arrived.
             if tokio::task::unconstrained(self.fill()).await.is_err() {
                 return;
@@ -183,6 +178,8 @@ impl FrameReader {
 pub(super) struct FrameWriter {
     output: WriteHalf<Box<dyn Socket>>,
     chunks: VecDeque<Bytes>,
+    /// The first byte of the next message has already been buffered.
+    has_begun: bool,
 }
 
 impl FrameWriter {
@@ -190,16 +187,27 @@ impl FrameWriter {
         self.chunks.is_empty()
     }
 
+    /// Buffers the first byte of the next message's size, which is 0 below 16 MiB.
+    pub(super) fn begin_early(&mut self) {
+        if !std::mem::replace(&mut self.has_begun, true) {
+            self.chunks.push_back(Bytes::from_static(&[0]));
+        }
+    }
+
     /// Ends a message, and buffers it.
-    pub(super) fn push(&mut self, mut message: Writer) {
+    pub(super) fn push(&mut self, mut message: Writer) -> Result<(), Closed> {
         message.tags();
-        let (size, chunks) = (message.size() as u32, message.into_chunks());
-        self.chunks.push_back(Bytes::copy_from_slice(&size.to_be_bytes()));
+        let (size, chunks) = ((message.size() as u32).to_be_bytes(), message.into_chunks());
+        let sent: &[u8] = if std::mem::take(&mut self.has_begun) { &[0] } else { &[] };
+        let size =
+            size.strip_prefix(sent).ok_or_else(|| Closed::because("a response is too large"))?;
+        self.chunks.push_back(Bytes::copy_from_slice(size));
         self.chunks.extend(chunks.into_iter().filter(|chunk| !chunk.is_empty()));
+        Ok(())
     }
 
     pub(super) async fn send(&mut self, message: Writer, held: &Reservation) -> Result<(), Closed> {
-        self.push(message);
+        self.push(message)?;
         self.flush(held).await
     }
 

@@ -19,6 +19,8 @@ pub(super) enum Response {
     Ready(Reservation),
     /// The body is written once these batches have an outcome.
     Produce(StartedProduce),
+    /// Only the first byte of the next response.
+    Probe,
 }
 
 type Queued = (Response, Writer, OwnedSemaphorePermit);
@@ -45,6 +47,11 @@ impl Responses {
         drop(self.take_turn(UNANSWERED_MAX).await);
     }
 
+    /// Sends the first byte of the next response, once all earlier requests are answered.
+    pub(super) async fn probe(&self) {
+        self.push(Response::Probe, Writer::new(0, false), self.take_turn(UNANSWERED_MAX).await);
+    }
+
     pub(super) fn push(&self, response: Response, out: Writer, turn: OwnedSemaphorePermit) {
         // The receiver is dropped only together with the connection.
         _ = self.queue.send((response, out, turn));
@@ -60,9 +67,10 @@ pub(super) async fn send_all(
     while let Some((response, mut out, _turn)) = flush_before(&mut writer, queue.recv()).await? {
         match response {
             Response::Ready(memory) => writer.send(out, &memory).await?,
+            Response::Probe => writer.begin_early(),
             Response::Produce(started) => {
                 if flush_before(&mut writer, started.finish(&mut awaits_retry, &mut out)).await?? {
-                    writer.push(out);
+                    writer.push(out)?;
                 }
             }
         }

@@ -80,19 +80,20 @@ fn changes_of_a_client_that_has_left_are_dropped() {
 }
 
 #[test]
-fn backlog_of_a_long_pause_is_dropped_because_it_may_hide_a_disconnection() {
+fn disconnection_is_seen_behind_a_socket_that_filled_up_during_a_pause() {
     let (cluster, brokers) = start(1, &[]);
-    let [mut busy, mut light] = [(); 2].map(|()| Kafka::connect(&brokers[0]));
-    busy.create_topic("t", 1);
-    assert_eq!(light.produce("t", 0, &plain("kept")), Ok(0));
+    let [mut gone, mut patient] = [(); 2].map(|()| Kafka::connect(&brokers[0]));
+    gone.create_topic("t", 1);
+    assert_eq!(patient.produce("t", 0, &plain("kept")), Ok(0));
     cluster.nodes[0].stop_and_wait();
-    (0..6).for_each(|_| busy.send_produce(-1, "t", 0, &plain(&"old".repeat(1500))));
-    light.send_produce(-1, "t", 0, &plain("kept"));
-    std::thread::sleep(Duration::from_secs(2));
+    for (kafka, value) in [(&mut gone, "gone"), (&mut patient, "kept")] {
+        (0..40).for_each(|_| kafka.send_produce(-1, "t", 0, &plain(&value.repeat(2500))));
+    }
+    drop(gone);
+    std::thread::sleep(Duration::from_secs(1));
     cluster.nodes[0].go_on();
-    assert!(busy.receive().is_none());
-    assert_eq!(light.produced(), Ok(1));
-    assert_eq!(stored(&cluster), [b"kept"; 2]);
+    (1..=40).for_each(|offset| assert_eq!(patient.produced(), Ok(offset)));
+    assert!(stored(&cluster).iter().all(|value| value.starts_with(b"kept")));
 }
 
 #[test]

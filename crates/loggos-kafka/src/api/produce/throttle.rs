@@ -25,6 +25,10 @@ impl Throttle {
         time.as_millis().try_into().unwrap_or(i32::MAX)
     }
 
+    pub(crate) fn has_debt(self) -> bool {
+        self.paid_at.is_some()
+    }
+
     pub(crate) async fn wait_until_paid(self) {
         if let Some(paid_at) = self.paid_at {
             METRICS.throttles.inc();

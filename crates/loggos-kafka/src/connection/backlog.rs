@@ -1,0 +1,77 @@
+//! What a connection knows about the requests that wait behind the one that it serves.
+//!
+//! Those requests are older than they look when they are read. If they keep waiting, the connection
+//! is closed: its client then sends all unanswered batches again, in order and without duplicates.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::frames::Closed;
+use crate::api::RefusedPartitions;
+
+/// More than the socket buffers of both sides hold with Linux's defaults.
+const SOCKET_BYTES_MAX: usize = 16 << 20;
+/// How long the traffic of other partitions may keep a refused one from being accepted again.
+const REFUSAL_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// It is reset whenever no request is waiting.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// The arrival of a request that was slow, or too old for its epoch. The next one inherits it.
+    pub received_at: Option<Instant>,
+    pub refused: RefusedPartitions,
+    refused_since: Option<Instant>,
+    /// When a quota began to hold the requests back, and how many bytes have been served since.
+    throttled: Option<(Instant, usize)>,
+}
+
+impl Backlog {
+    /// Records a Produce of `bytes` that has been started.
+    pub(super) fn on_produce(&mut self, now: Instant, bytes: usize, is_throttled: bool) {
+        if !self.refused.is_empty() {
+            self.refused_since.get_or_insert(now);
+        }
+        let throttled = self.throttled.or(is_throttled.then_some((now, 0)));
+        self.throttled = throttled
+            .map(|(since, served)| (since, served + bytes))
+            .filter(|(_, served)| *served < SOCKET_BYTES_MAX);
+    }
+
+    /// Fails if a Produce with this timeout must not be started on this connection.
+    pub(super) fn check(&self, now: Instant, timeout: Duration) -> Result<(), Closed> {
+        if self.throttled.is_some_and(|(since, _)| now >= since + timeout) {
+            Err(Closed::because("its requests wait for its quota for longer than their timeout"))
+        } else if self.refused_since.is_some_and(|since| now >= since + REFUSAL_TIME_MAX) {
+            Err(Closed::because("it must send a refused batch again before its later ones"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// After how many seconds a client with one request in each is disconnected.
+    fn lasts(mut backlog: Backlog, bytes: usize, is_throttled: bool) -> Option<u64> {
+        let began = Instant::now();
+        (0..100).find(|second| {
+            let now = began + Duration::from_secs(*second);
+            backlog.on_produce(now, bytes, is_throttled);
+            backlog.check(now, TIMEOUT).is_err()
+        })
+    }
+
+    #[test]
+    fn only_a_backlog_that_does_not_move_ends_its_connection() {
+        assert_eq!(lasts(Backlog::default(), 1000, false), None);
+        assert_eq!(lasts(Backlog::default(), 1 << 20, true), None);
+        assert_eq!(lasts(Backlog::default(), 1000, true), Some(30));
+        let refused = [("orders".to_owned(), [0].into())].into();
+        assert_eq!(lasts(Backlog { refused, ..Backlog::default() }, 1 << 20, false), Some(5));
+    }
+}
