@@ -3,6 +3,7 @@
 //! A request may have waited in the socket of a paused gateway until its client gave up. The HTTP
 //! library notices the disconnection or reset behind it only while the handler waits. So the end
 //! of a body is reported one poll late, and such a request is dropped before it has any effect.
+//! Just after a pause, the body waits longer, because a full socket may have held the reset back.
 //!
 //! The body of an HTTP/2 request that was answered early is read to its end. Dropping it would
 //! reset the stream. That is legal, but curl 7 then reports a framing error instead of the
@@ -10,6 +11,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -17,6 +19,8 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::{Request, Version};
+use loggos_kafka::ProcessPauses;
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::limits::DISCARDED_BYTES_MAX;
 
@@ -27,12 +31,30 @@ pub(crate) struct RequestBody {
     body: Option<Incoming>,
     is_http2: bool,
     has_ended: bool,
+    pauses: Arc<ProcessPauses>,
+    settling: Option<Pin<Box<Sleep>>>,
 }
 
 impl RequestBody {
-    pub(crate) fn wrap(request: Request<Incoming>) -> Request<RequestBody> {
+    pub(crate) fn wrap(
+        request: Request<Incoming>,
+        pauses: Arc<ProcessPauses>,
+    ) -> Request<RequestBody> {
         let is_http2 = request.version() == Version::HTTP_2;
-        request.map(|body| RequestBody { body: Some(body), is_http2, has_ended: false })
+        request.map(|body| RequestBody {
+            body: Some(body),
+            is_http2,
+            has_ended: false,
+            pauses,
+            settling: None,
+        })
+    }
+
+    fn poll_settled(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        match self.pauses.settled_at().filter(|at| Instant::now() < *at) {
+            Some(at) => self.settling.insert(Box::pin(sleep_until(at))).as_mut().poll(context),
+            None => Poll::Ready(()),
+        }
     }
 }
 
@@ -44,6 +66,10 @@ impl Body for RequestBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        // HTTP/1.1 reads its socket only while the body is read.
+        if self.is_http2 || self.has_ended {
+            ready!(self.poll_settled(context));
+        }
         let RequestBody { body: Some(body), has_ended: false, .. } = &mut *self else {
             return Poll::Ready(None);
         };

@@ -15,6 +15,7 @@ use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use loggos_client::Compression;
+use loggos_kafka::ProcessPauses;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
@@ -163,7 +164,7 @@ async fn serve(
         }
         Api::Etcd => etcd::router(app.clone()),
     };
-    let connections = GracefulShutdown::new();
+    let (connections, pauses) = (GracefulShutdown::new(), ProcessPauses::start());
     let refusals = Refusals::new(&extra.allowed_origins);
     let mut replacement = pin!(replaced(app.clone()));
     loop {
@@ -176,9 +177,13 @@ async fn serve(
             }
         };
         match accepted {
-            Ok(stream) if open.make_room().await => {
-                open.taken.push(serve_connection(stream, &app, &router, &connections))
-            }
+            Ok(stream) if open.make_room().await => open.taken.push(serve_connection(
+                stream,
+                &app,
+                &router,
+                &connections,
+                pauses.clone(),
+            )),
             Ok(stream) => refusals.refuse(stream).await,
             Err(error) => {
                 tracing::warn!(%error, "the HTTP gateway cannot take a connection");
@@ -259,6 +264,7 @@ fn serve_connection(
     app: &Arc<App>,
     router: &Router,
     connections: &GracefulShutdown,
+    pauses: Arc<ProcessPauses>,
 ) -> Served {
     let (router, activity) = (TowerToHyperService::new(router.clone()), Activity::new());
     let (of_requests, of_task) = (activity.clone(), activity.clone());
@@ -273,7 +279,8 @@ fn serve_connection(
         let service = service_fn(move |mut request: hyper::Request<_>| {
             peer.describe(request.extensions_mut());
             let open = of_requests.begin_request();
-            router.call(RequestBody::wrap(request)).map_ok(|response| open.respond(response))
+            let request = RequestBody::wrap(request, pauses.clone());
+            router.call(request).map_ok(|response| open.respond(response))
         });
         let socket = TokioIo::new(Watched::new(socket, app.options.api));
         watcher

@@ -33,8 +33,9 @@ fn http1(request: &str, headers: &[(&str, &str)], body: &str) -> Vec<u8> {
     .into()
 }
 
-/// A request in HTTP/2, followed by the reset that a client sends at its deadline.
-fn cancelled_http2(request: &str, body: &str) -> Vec<u8> {
+/// A request in HTTP/2, then about `filler_kb` of other frames, and then the reset that a client
+/// sends at its deadline.
+fn cancelled_http2(request: &str, body: &str, filler_kb: usize) -> Vec<u8> {
     let (method, path) = request.split_once(' ').unwrap();
     let pseudo =
         [(":method", method), (":scheme", "http"), (":authority", "localhost"), (":path", path)];
@@ -51,11 +52,21 @@ fn cancelled_http2(request: &str, body: &str) -> Vec<u8> {
     };
     let (settings, headers) = (frame(4, 0, 0, &[]), frame(1, 4, 1, &fields));
     let (data, reset) = (frame(0, 1, 1, body.as_bytes()), frame(3, 0, 1, &[0, 0, 0, 8]));
-    [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), settings, headers, data, reset].concat()
+    let filler = frame(0xf0, 0, 0, &[0; 1000]).repeat(filler_kb);
+    [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), settings, headers, data, filler, reset].concat()
 }
 
 #[test]
 fn requests_that_were_abandoned_during_a_pause_have_no_effect() {
+    check_abandoned(0, Duration::ZERO);
+}
+
+#[test]
+fn resets_are_seen_behind_a_socket_that_filled_up_during_a_pause() {
+    check_abandoned(600, Duration::from_secs(1));
+}
+
+fn check_abandoned(filler_kb: usize, pause: Duration) {
     let Gateways { cluster, http, etcd } = &Gateways::start(&[]);
     let ask = |address, request, body: &str| {
         try_request(address, request, &HEADERS, body.as_bytes()).unwrap()
@@ -92,11 +103,12 @@ fn requests_that_were_abandoned_during_a_pause_have_no_effect() {
     for (address, request, body) in writes.into_iter().chain(deletions) {
         let closed = connect(address, &http1(request, &HEADERS, body));
         closed.shutdown(Shutdown::Write).unwrap();
-        streams.extend([closed, connect(address, &cancelled_http2(request, body))]);
+        streams.extend([closed, connect(address, &cancelled_http2(request, body, filler_kb))]);
     }
+    std::thread::sleep(pause);
     cluster.nodes[0].go_on();
     streams.iter_mut().for_each(|stream| _ = stream.read(&mut [0]));
-    std::thread::sleep(GRACE);
+    std::thread::sleep(GRACE + pause);
     assert_eq!(state(), before);
 }
 
