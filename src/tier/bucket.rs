@@ -38,6 +38,10 @@ fn cause(error: object_store::Error) -> io::Error {
     match error {
         object_store::Error::NotFound { .. } => io::Error::new(io::ErrorKind::NotFound, message),
         object_store::Error::AlreadyExists { .. } => io::ErrorKind::AlreadyExists.into(),
+        // Ceph and MinIO. The large clouds have no limit.
+        _ if ["QuotaExceeded", "StorageFull"].iter().any(|code| text.contains(code)) => {
+            io::Error::new(io::ErrorKind::StorageFull, message)
+        }
         object_store::Error::PermissionDenied { .. }
         | object_store::Error::Unauthenticated { .. } => {
             let text = format!("access is denied, check the node's credentials: {message}");

@@ -15,6 +15,7 @@ use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ pub(super) struct Folder(Arc<Root>);
 
 impl Folder {
     pub(super) fn at(path: PathBuf) -> Folder {
-        Folder(Arc::new(Root { path, marked: Mutex::new(None) }))
+        Folder(Arc::new(Root { path, marked: Mutex::new(None), is_in_memory: false.into() }))
     }
 
     fn blocking<T: Send + 'static>(
@@ -91,6 +92,10 @@ impl Store for Folder {
             fs::remove_file(directory.path().join(name))
         })
     }
+
+    fn is_in_memory(&self) -> bool {
+        self.0.is_in_memory.load(Ordering::Relaxed)
+    }
 }
 
 /// Tells the tier's directory from any other that its path may lead to.
@@ -98,6 +103,7 @@ struct Root {
     path: PathBuf,
     /// Where the last read of the mark found it.
     marked: Mutex<Option<DirectoryId>>,
+    is_in_memory: AtomicBool,
 }
 
 fn unmounted() -> io::Error {
@@ -133,9 +139,12 @@ impl Root {
             .and_then(|directory| Ok((read(&directory.path().join(OWNER), range)?, directory)));
         let (mark, directory) = found.inspect_err(|_| *self.marked() = None)?;
         let id = directory.id()?;
-        let is_new = self.marked().replace(id) != Some(id);
-        if is_new && let Some(risk) = directory.volatility() {
-            warn!(path = %self.path.display(), "the tier's directory {risk}");
+        if self.marked().replace(id) != Some(id) {
+            let risk = directory.volatility();
+            self.is_in_memory.store(risk == Some(Volatility::Memory), Ordering::Relaxed);
+            if let Some(risk) = risk {
+                warn!(path = %self.path.display(), "the tier's directory {risk}");
+            }
         }
         Ok(mark)
     }

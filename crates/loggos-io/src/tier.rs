@@ -215,6 +215,8 @@ pub enum TierErrorKind {
     Damaged,
     /// The store belongs to another cluster, or to another history of this one.
     NotOwned,
+    /// The store has no room for a write. Every member would find the same.
+    Full,
 }
 
 impl fmt::Display for TierError {

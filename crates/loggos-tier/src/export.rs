@@ -1,6 +1,8 @@
 //! Finds and decodes whole objects of records, for backups and restores that copy them out of
 //! the tier.
 
+mod newer;
+
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -9,6 +11,7 @@ use loggos_base::{ClusterId, GroupId};
 use loggos_io::tier::{
     CopiedLog, Lineage, ObjectId, RecordBlock, StoredLog, TierError, TierErrorKind, TierView,
 };
+use loggos_protocol::tier::is_catalog;
 
 use crate::format::Flaw;
 use crate::format::block::decode_block;
@@ -35,6 +38,8 @@ pub struct StoredGroup {
     pub copies: Vec<RecordBlock>,
     /// The reasons why this description may be incomplete.
     pub damage: Vec<String>,
+    /// How many objects are newer than the head, and have records that cannot be placed.
+    pub unplaced_objects: usize,
 }
 
 /// Reads everything that a restore needs besides the objects of records. Writes nothing.
@@ -60,7 +65,8 @@ async fn read_group(objects: &Objects) -> Result<StoredGroup, TierError> {
                 group.0
             ),
         })?;
-    if is_fork_marked(objects).await? {
+    let is_forked = is_fork_marked(objects).await?;
+    if is_forked {
         let group = group.0;
         damage.push(format!(
             "two copies of the cluster have used group {group}, and the head may be of either"
@@ -70,14 +76,20 @@ async fn read_group(objects: &Objects) -> Result<StoredGroup, TierError> {
     let (firsts, ends) = tiered.map(|log| ((log.log, log.first), log.tiered_end)).unzip();
     let lineage = Lineage::decode(&head.lineage);
     let view = TierView { version: 0, root: head.root, firsts, ends, lineage };
-    let mut copies = Vec::new();
+    let mut found = match rebuild::find_objects(objects, &view).await? {
+        Some(found) => found,
+        None => find_record_objects(store.clone(), url, *group, &view).await?,
+    };
+    let unplaced_objects = newer::extend(objects, &view, is_forked, &mut logs, &mut found).await?;
+    let (mut copies, mut copied) = (Vec::new(), Vec::new());
     if let Some(attachment) = head.copies {
         match read_attachment(objects, attachment, decode_copies).await {
             Err(error) if error.kind != TierErrorKind::Unavailable => {
                 damage.push(format!("{error}, so the catalogs of Kafka and S2 are left out"));
             }
-            found => {
-                for copy in found? {
+            attached => {
+                for copy in attached? {
+                    copied.push(copy.log);
                     if let Ok(index) = logs.binary_search_by_key(&copy.log, |log| log.log) {
                         copies.extend(add_copy(&mut logs[index], copy));
                     }
@@ -85,12 +97,17 @@ async fn read_group(objects: &Objects) -> Result<StoredGroup, TierError> {
             }
         }
     }
-    let objects = match rebuild::find_objects(objects, &view).await? {
-        Some(found) => found,
-        None => find_record_objects(store.clone(), url, *group, &view).await?,
-    };
+    for log in logs.iter().filter(|log| is_catalog(&log.config.name)) {
+        if damage.is_empty()
+            && log.first == log.tiered_end
+            && log.first < log.tail
+            && !copied.contains(&log.log)
+        {
+            damage.push(format!("the store has no copy of the internal log {:?}", log.config.name));
+        }
+    }
     let (cluster, group_count) = (head.cluster, head.group_count);
-    Ok(StoredGroup { cluster, group_count, logs, objects, copies, damage })
+    Ok(StoredGroup { cluster, group_count, logs, objects: found, copies, damage, unplaced_objects })
 }
 
 /// Extends a log by its copy, which may be older than its description. Returns the blocks to use.

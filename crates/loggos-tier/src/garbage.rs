@@ -90,6 +90,7 @@ pub(crate) async fn find(
             found.unknown.push(*object);
         }
     }
+    found.is_in_memory = objects.store.is_in_memory();
     let takes_version = has_undecided && !found.is_overtaken;
     found.root = (takes_version || pruned.0.len() < root.0.len()).then(|| pruned.encode());
     Ok(found)

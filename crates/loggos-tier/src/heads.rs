@@ -30,6 +30,8 @@ const FORK_MARK: &str = "fork";
 const FORK_TEXT: &[u8] = b"Two copies of one cluster use this tier. See `loggos tier status`.\n";
 /// Readers that have just listed the folder still find this many of the latest heads.
 const KEPT_HEADS: u64 = 4;
+/// The head that is being written, and its predecessor.
+const KEPT_HEADS_WHEN_FULL: u64 = 2;
 /// Nothing reads an attachment before a restore, so it is written again after this many heads.
 const REUSES_MAX: u64 = 120;
 /// Old heads are deleted in batches, so that most uploads do not wait for that.
@@ -263,9 +265,10 @@ impl<'a> Heads<'a> {
             match copies {
                 None => Ok(previous),
                 Some(copies) if copies.is_empty() => Ok(None),
-                Some(copies) => {
-                    attach(COPIES_PART, encode_copies(&copies), previous).await.map(Some)
-                }
+                Some(copies) => match attach(COPIES_PART, encode_copies(&copies), previous).await {
+                    Err(error) if error.kind == TierErrorKind::Full => Ok(previous),
+                    attached => attached.map(Some),
+                },
             }
         };
         let (logs, copies) = try_join(logs, copies).await?;
@@ -291,29 +294,58 @@ impl<'a> Heads<'a> {
         let (objects, object, mut content) = (self.objects, head_id(head.info.number), Vec::new());
         head.put(&mut content);
         let (name, bytes) = (name(objects, object), seal_single(object, &content));
-        writer.put(&name, &bytes, PutMode::Create).await?;
-        let owned = owner::check(objects, head.cluster);
-        let (stored, (listed, _), ()) = try_join3(writer.get(&name), list(objects), owned).await?;
+        match writer.put(&name, &bytes, PutMode::Create).await {
+            // Garbage is deleted only after a head, so a full store must have room for one.
+            Err(error) if error.kind == TierErrorKind::Full => {
+                self.delete_all(self.old(head, lineage, KEPT_HEADS_WHEN_FULL)).await;
+                writer.put(&name, &bytes, PutMode::Create).await?;
+            }
+            written => written?,
+        }
+        let owned = writer.check(|| owner::check(objects, head.cluster));
+        let (stored, (listed, _), ()) =
+            try_join3(writer.get(&name), writer.check(|| list(objects)), owned).await?;
         // After a long pause, the number may have been used and deleted again.
         if stored != bytes || head_numbers(&listed).any(|number| number > head.info.number) {
             return Err(self.overtaken());
         }
-        self.delete_old(head, lineage).await;
+        let old = self.old(head, lineage, KEPT_HEADS);
+        if old.len() >= DELETIONS_MIN {
+            self.delete_all(old).await;
+        }
         Ok(StoreState { head: Some(head.info), head_cluster: Some(head.cluster), ..self.state() })
     }
 
-    /// Failures are ignored, because the next head tries again.
-    async fn delete_old(&self, newest: &Head, lineage: &Lineage) {
-        let Some(previous) = &self.top else { return };
-        let numbers = lineage.inherited_head + 1..=newest.info.number.saturating_sub(KEPT_HEADS);
+    /// Adds a head that describes the same tier as the highest one.
+    pub(crate) async fn repeat(
+        writer: &Writer<'_>,
+        cluster: ClusterId,
+        lineage: &Lineage,
+        info: HeadInfo,
+    ) -> Result<(), TierError> {
+        let heads = Heads::read_own(writer.objects, cluster, lineage).await?;
+        let Some(top) = heads.top.clone().filter(|top| top.cluster == cluster) else {
+            return Ok(());
+        };
+        let head = Head { info: HeadInfo { number: heads.next_number, ..info }, ..top };
+        heads.advance(writer, &head, lineage).await.map(drop)
+    }
+
+    /// The names of the objects that are older than the `kept` heads up to the `newest`.
+    fn old(&self, newest: &Head, lineage: &Lineage, kept: u64) -> Vec<String> {
+        let Some(previous) = &self.top else { return Vec::new() };
+        let numbers = lineage.inherited_head + 1..=newest.info.number.saturating_sub(kept);
         let old = self.listed.iter().copied().filter(|object| {
             numbers.contains(&object.version)
+                && *object != head_id(previous.info.number)
                 && !newest.refers_to(*object)
                 && !previous.refers_to(*object)
         });
-        let names = Vec::from_iter(old.take(DELETIONS_MAX).map(|old| name(self.objects, old)));
-        if names.len() >= DELETIONS_MIN {
-            join_all(names.iter().map(|name| self.objects.delete(name))).await;
-        }
+        old.take(DELETIONS_MAX).map(|old| name(self.objects, old)).collect()
+    }
+
+    /// Failures are ignored, because the next head tries again.
+    async fn delete_all(&self, names: Vec<String>) {
+        join_all(names.iter().map(|name| self.objects.delete(name))).await;
     }
 }

@@ -73,6 +73,13 @@ pub(crate) async fn claim(objects: &Objects, cluster: ClusterId) -> Result<(), T
             written?;
         }
     }
+    if let Some(other) = owner.as_ref().filter(|owner| **owner != cluster.to_string()) {
+        let what = format!(
+            "names another cluster, {other}: each cluster needs its own prefix (`loggos restore \
+             --from-tier` recovers the records of that one)"
+        );
+        return Err(objects.error(TierErrorKind::NotOwned, NAME, what));
+    }
     compare(objects, cluster, owner)
 }
 

@@ -12,7 +12,7 @@
 //!   the status report as a loss. Only an operator can accept gaps.
 
 mod conflicts;
-mod footers;
+pub(crate) mod footers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

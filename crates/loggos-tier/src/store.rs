@@ -47,6 +47,11 @@ pub trait Store {
 
     /// A missing object may give [`io::ErrorKind::NotFound`].
     fn delete(&self, name: &str) -> Pending<'_, io::Result<()>>;
+
+    /// Whether earlier requests have shown that a reboot would lose the objects.
+    fn is_in_memory(&self) -> bool {
+        false
+    }
 }
 
 pub trait Environment {

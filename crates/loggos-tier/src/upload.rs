@@ -4,14 +4,19 @@
 //! to the cluster, and from feature level 7 on the highest head names that root. So the store alone
 //! can restore every record that leaves the disks. Until a chosen command carries the root, the
 //! group does not depend on the objects.
+//!
+//! Garbage is deleted only after a head, so an upload that finds the store full removes its objects
+//! at once. They would take the room that the heads need.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{try_join, try_join_all};
+use futures_util::future::{Either, join, join_all, select};
 use loggos_base::ClusterId;
 use loggos_io::tier::{
-    ManifestChange, ObjectId, RecordBlock, TierError, TierOutput, TierResult, TierView, Upload,
+    HeadInfo, Lineage, ManifestChange, ObjectId, RecordBlock, TierError, TierErrorKind, TierOutput,
+    TierResult, TierView, Upload,
 };
 
 use crate::format::head::Head;
@@ -21,12 +26,21 @@ use crate::rebuild::rebuild;
 use crate::writer::Writer;
 use crate::{manifest, owner};
 
-pub(crate) async fn upload(
+pub(crate) async fn upload(writer: &Writer<'_>, cluster: ClusterId, job: Upload) -> TierResult {
+    let result = try_upload(writer, cluster, job).await;
+    if result.as_ref().is_err_and(|error| error.kind == TierErrorKind::Full) {
+        writer.withdraw().await;
+    }
+    result
+}
+
+async fn try_upload(
     writer: &Writer<'_>,
     cluster: ClusterId,
     Upload { view, nonce, change, head }: Upload,
 ) -> TierResult {
-    let heads = Heads::read_own(writer.objects, cluster, &view.lineage).await?;
+    let read_heads = || Heads::read_own(writer.objects, cluster, &view.lineage);
+    let mut heads = read_heads().await?;
     let next_root = async {
         match change {
             ManifestChange::None => Ok(view.root.clone()),
@@ -40,13 +54,49 @@ pub(crate) async fn upload(
     };
     let Some(head) = head else {
         let root = next_root.await?;
-        owner::check(writer.objects, cluster).await?;
+        writer.check(|| owner::check(writer.objects, cluster)).await?;
         return Ok(TierOutput::Uploaded(root, heads.state()));
     };
-    let (root, head) = try_join(next_root, heads.prepare(writer, cluster, nonce, head)).await?;
+    let (root, was_slow) =
+        while_repeating_head(writer, cluster, &view.lineage, head.info, next_root).await?;
+    if was_slow {
+        heads = writer.check(read_heads).await?;
+    }
+    let head = heads.prepare(writer, cluster, nonce, head).await?;
     let head = Head { root, lineage: view.lineage.encode(), ..head };
     let state = heads.advance(writer, &head, &view.lineage).await?;
     Ok(TierOutput::Uploaded(head.root, state))
+}
+
+/// Awaits the root, and says whether that took longer than the interval between heads. The last
+/// head is repeated at that interval, so a busy cluster neither looks stopped nor misses a fork.
+async fn while_repeating_head(
+    writer: &Writer<'_>,
+    cluster: ClusterId,
+    lineage: &Lineage,
+    info: HeadInfo,
+    root: impl Future<Output = Result<Bytes, TierError>>,
+) -> Result<(Bytes, bool), TierError> {
+    let (mut root, mut was_slow) = (pin!(root), false);
+    loop {
+        let interval =
+            async { writer.environment.sleep(Duration::from_millis(info.interval_ms)).await };
+        if let Either::Left((root, _)) = select(&mut root, pin!(interval)).await {
+            return Ok((root?, was_slow));
+        }
+        was_slow = true;
+        match select(&mut root, pin!(Heads::repeat(writer, cluster, lineage, info))).await {
+            Either::Left((root, repeated)) => {
+                // If it were cancelled, it could still take the number of the next head.
+                _ = repeated.await;
+                return Ok((root?, was_slow));
+            }
+            Either::Right((Err(error), _)) if error.kind == TierErrorKind::NotOwned => {
+                return Err(error);
+            }
+            Either::Right(_) => {}
+        }
+    }
 }
 
 async fn add(
@@ -56,7 +106,7 @@ async fn add(
     blocks: Vec<RecordBlock>,
     spread: Duration,
 ) -> Result<Bytes, TierError> {
-    let Writer { objects, environment, limits } = *writer;
+    let Writer { objects, environment, limits, .. } = *writer;
     let store = async |object, bytes| writer.store(&objects.name(object), bytes).await;
     let id = |part: usize| ObjectId { version: view.version + 1, nonce, part: part as u32 };
     let mut bytes_left: usize = blocks.iter().map(|block| block.data.len()).sum();
@@ -85,6 +135,8 @@ async fn add(
         }
         part.await
     });
-    try_join(try_join_all(staggered), store(id(0), index)).await?;
+    // No write is cancelled, because it could take effect after the upload was withdrawn.
+    let (parts, index) = join(join_all(staggered), store(id(0), index)).await;
+    parts.into_iter().chain([index]).collect::<Result<(), _>>()?;
     Ok(root.encode())
 }

@@ -140,7 +140,8 @@ async fn run(
             Ok(TierOutput::Inspected(store))
         }
         TierTask::Upload(job) => {
-            upload::upload(&Writer { objects, environment, limits }, cluster, *job).await
+            let writer = Writer { objects, environment, limits, begun: RefCell::default() };
+            upload::upload(&writer, cluster, *job).await
         }
         TierTask::MarkFork(view) => {
             take_over::check(objects, cluster, &view).await?;

@@ -1,9 +1,11 @@
 //! Writes single objects and reads them back. Each request is retried with a growing pause, so a
 //! store that throttles or drops some requests does not fail a whole upload.
 
+use std::cell::RefCell;
 use std::io::{self, ErrorKind};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use loggos_io::tier::{TierError, TierErrorKind};
 
 use crate::limits::TierLimits;
@@ -17,11 +19,14 @@ pub(crate) struct Writer<'a> {
     pub objects: &'a Objects,
     pub environment: &'a dyn Environment,
     pub limits: &'a TierLimits,
+    /// The objects that [`Writer::store`] has begun to write.
+    pub begun: RefCell<Vec<String>>,
 }
 
 impl Writer<'_> {
     /// Writes an object under a name that nobody else uses, and compares the stored bytes.
     pub(crate) async fn store(&self, name: &str, bytes: Bytes) -> Result<(), TierError> {
+        self.begun.borrow_mut().push(name.to_owned());
         self.put(name, &bytes, PutMode::Unique).await?;
         let written = digest(&bytes);
         drop(bytes);
@@ -30,6 +35,11 @@ impl Writer<'_> {
             return Err(self.objects.error(TierErrorKind::Damaged, name, what));
         }
         Ok(())
+    }
+
+    /// Deletes the objects of an upload that has failed. What is left becomes garbage later.
+    pub(crate) async fn withdraw(&self) {
+        join_all(self.begun.take().iter().map(|name| self.objects.delete(name))).await;
     }
 
     /// Also succeeds if the object exists, since a failed attempt may have created it. The caller
@@ -41,6 +51,12 @@ impl Writer<'_> {
         mode: PutMode,
     ) -> Result<(), TierError> {
         match self.retry(name, || self.objects.request_put(name, bytes.clone(), mode)).await {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
+            {
+                let what = format!("cannot be written, because the store is full: {error}");
+                Err(self.objects.error(TierErrorKind::Full, name, what))
+            }
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
                 Err(self.objects.failed(name, "written", &error))
             }
@@ -58,6 +74,23 @@ impl Writer<'_> {
         name: &str,
         request: impl Fn() -> F,
     ) -> io::Result<T> {
+        self.retry_if(is_transient, name, request).await
+    }
+
+    /// Retries one of the checks after the objects of an upload, whose failure would waste them.
+    pub(crate) async fn check<T, F: Future<Output = Result<T, TierError>>>(
+        &self,
+        check: impl Fn() -> F,
+    ) -> Result<T, TierError> {
+        self.retry_if(|error: &TierError| error.kind == TierErrorKind::Unavailable, "", check).await
+    }
+
+    async fn retry_if<T, E, F: Future<Output = Result<T, E>>>(
+        &self,
+        is_transient: fn(&E) -> bool,
+        name: &str,
+        request: impl Fn() -> F,
+    ) -> Result<T, E> {
         for retry in 0..self.limits.retries_max {
             match request().await {
                 Err(error) if is_transient(&error) => {}

@@ -103,6 +103,11 @@ impl StoredTier {
         self.groups.iter().flat_map(|group| &group.damage).collect()
     }
 
+    /// How many objects are newer than the heads, and have records that are not restored.
+    pub(crate) fn unplaced_objects(&self) -> usize {
+        self.groups.iter().map(|group| group.unplaced_objects).sum()
+    }
+
     /// The gaps that the verification of a plan has found. From now on, any other gap is an error.
     pub(crate) fn freeze_gaps(&self) -> Vec<Gap> {
         self.are_gaps_frozen.set(true);
@@ -170,7 +175,7 @@ fn read_groups(
         let damage = vec![format!("all logs of group {group} are left out: {error}")];
         let ((cluster, group_count), (logs, objects, copies)) =
             (identity.ok_or(error)?, Default::default());
-        Ok(StoredGroup { cluster, group_count, logs, objects, copies, damage })
+        Ok(StoredGroup { cluster, group_count, logs, objects, copies, damage, unplaced_objects: 0 })
     };
     let results = results.into_iter().enumerate();
     results.map(|(group, result)| result.or_else(|error| lost(group, error))).collect()

@@ -4,7 +4,8 @@ mod server;
 
 use std::collections::BTreeMap;
 use std::process::Command;
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use loggos_base::rng::Rng;
@@ -135,4 +136,23 @@ fn a_throttled_upload_keeps_the_objects_that_succeeded() {
     node.cluster.wait_until_all_tiered("default");
     node.verify(20);
     assert!(node.server.record_bytes() < 21 * 800_000, "no record is stored twice");
+}
+
+#[test]
+fn heads_go_on_during_a_slow_upload() {
+    let (node, heads) = (WithBucket::start(), Arc::new(AtomicU32::new(0)));
+    node.cluster.set_quick_tier(format!("{TIER} --tier-grace-period 1s")).unwrap();
+    node.server.intercept(move |request| {
+        if request.method == "PUT" && request.key.ends_with(".head") {
+            heads.fetch_add(1, Ordering::Relaxed);
+        } else if request.method == "PUT" && request.key.ends_with(".records") {
+            let wanted = heads.load(Ordering::Relaxed) + 3;
+            wait_for("more heads arrive", || {
+                (heads.load(Ordering::Relaxed) >= wanted).then_some(())
+            });
+        }
+        None
+    });
+    node.tier(1);
+    node.verify(1);
 }

@@ -25,6 +25,9 @@ const UPLOAD_BITS: u32 = 24;
 pub struct WriterId(pub u64);
 
 impl WriterId {
+    /// No nonce has this id.
+    const NOBODY: WriterId = WriterId(1 << (u64::BITS - UPLOAD_BITS));
+
     pub fn of_nonce(nonce: u64) -> WriterId {
         WriterId(nonce >> UPLOAD_BITS)
     }
@@ -98,15 +101,18 @@ impl Lineage {
         self.head_values.contains(&head.value)
     }
 
-    /// Records the value of the next head. If the store's present head is the group's own, the
-    /// values before it are dropped, because no leader can put them on top any more.
-    pub fn choose_head(&mut self, value: u64, present: Option<&HeadInfo>) {
-        if let Some(head) = present
-            && let Some(index) = self.head_values.iter().position(|own| *own == head.value)
-        {
+    /// Records that the store has this head, if it is the group's own. The values before it are
+    /// dropped, because no leader can put them on top any more.
+    pub fn recognize(&mut self, head: &HeadInfo) {
+        if let Some(index) = self.head_values.iter().position(|own| *own == head.value) {
             self.head_values.drain(..index);
             self.head_number = self.head_number.max(head.number);
         }
+    }
+
+    /// Records the value of the head that is to follow the `present` one.
+    pub fn choose_head(&mut self, value: u64, present: Option<&HeadInfo>) {
+        present.into_iter().for_each(|head| self.recognize(head));
         if self.head_values.len() >= HEAD_VALUES_MAX {
             self.head_values.remove(1);
         }
@@ -130,6 +136,9 @@ impl Lineage {
         self.head_number = head.map_or(0, |head| head.number);
         self.inherited_head = self.head_number;
         self.head_values = Vec::from_iter(head.map(|head| head.value));
+        // A replica of the store may receive more objects of the old writer later.
+        self.writers.retain(|(first, _)| first < versions.start());
+        self.set_writer(*versions.start(), WriterId::NOBODY);
         self.set_aside.extend((!versions.is_empty()).then_some(versions));
         self.set_aside.drain(..self.set_aside.len().saturating_sub(SET_ASIDE_MAX));
     }
@@ -180,6 +189,16 @@ fn take_pairs<T>(from: &mut Reader<'_>, make: fn(u64, u64) -> T) -> Option<Vec<T
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn objects_that_arrive_after_a_take_over_are_foreign() {
+        let (mut lineage, writer) = (Lineage::default(), WriterId(5));
+        lineage.set_writer(1, writer);
+        lineage.inherit(None, 4..=6);
+        let origin =
+            |version| lineage.origin(ObjectId { version, nonce: writer.nonce(0), part: 1 });
+        assert_eq!([3, 6, 7].map(origin), [Origin::Own, Origin::Foreign, Origin::Foreign]);
+    }
 
     #[test]
     fn a_long_history_stays_small_and_keeps_the_last_recognized_head() {

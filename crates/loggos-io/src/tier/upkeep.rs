@@ -102,4 +102,6 @@ pub struct Inventory {
     pub loss: Option<String>,
     /// Somebody else has uploaded versions that are later than the view's.
     pub is_overtaken: bool,
+    /// A reboot would lose the store.
+    pub is_in_memory: bool,
 }

@@ -236,6 +236,7 @@ impl Tiering {
         let mut progress = self.progress.clone();
         progress.lag_ms = self.behind_since.map_or(0, |since| now.since(since).as_millis() as u64);
         self.upkeep.report(&mut progress);
+        progress.error = progress.error.or_else(|| self.copies.problem.clone());
         progress
     }
 
@@ -295,6 +296,7 @@ impl Tiering {
                     Proposed::Announcement(draft) => self.upload(now, *draft, at),
                     Proposed::Lineage => (Step::Idle, Some(now)),
                     Proposed::Commit => {
+                        self.upkeep.custody.on_committed();
                         self.note_success();
                         (Step::Idle, Some(now))
                     }
@@ -391,7 +393,11 @@ impl Tiering {
             && self.applied_bytes < self.options.round_bytes
             && !at.log.is_space_short();
         if due.is_empty() || waits_for_more {
-            return self.pause(now, at);
+            let Some(lineage) = self.upkeep.custody.record_upload(&view, at) else {
+                return self.pause(now, at);
+            };
+            let base = view.version;
+            return (Step::record(base, base + 1, &lineage, Proposed::Lineage), Some(now));
         }
         // A round that has already begun lacks the records that have become due since.
         self.drains_as_of = (due.len() <= logs_max && begun.is_none()).then_some(now);
@@ -488,6 +494,9 @@ impl Tiering {
     pub(crate) fn on_completed(&mut self, now: Instant, result: TierResult) {
         if let Step::Uploading { .. } = self.step {
             self.monitor.on_written(now, &result);
+        } else if self.upkeep.maintenance.stage().is_none() {
+            // A transfer would interrupt the operator's task.
+            self.monitor.on_inspected(now, &result);
         }
         if let Step::Uploading { is_rebuild: true, began_at, .. } = self.step {
             self.upkeep.garbage.on_rebuilt(began_at..now, result.as_ref().err());

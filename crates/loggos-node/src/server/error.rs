@@ -96,7 +96,7 @@ impl From<Rejection> for RequestError {
 impl From<TierError> for RequestError {
     fn from(TierError { kind, text }: TierError) -> RequestError {
         let code = match kind {
-            TierErrorKind::Unavailable => ErrorCode::Unavailable,
+            TierErrorKind::Unavailable | TierErrorKind::Full => ErrorCode::Unavailable,
             TierErrorKind::Missing | TierErrorKind::Damaged => ErrorCode::Corrupted,
             TierErrorKind::NotOwned => return RequestError::new(ErrorCode::BadRequest, text),
         };

@@ -52,7 +52,7 @@ pub(super) async fn candidates(
 }
 
 /// The entries of each object, from the newest object down. With a `writer`, requests are retried.
-pub(super) fn read(
+pub(crate) fn read(
     objects: &Objects,
     view: &TierView,
     candidates: Candidates,

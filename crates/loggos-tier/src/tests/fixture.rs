@@ -25,6 +25,8 @@ pub(super) struct Memory {
     pub truncates_writes: Cell<bool>,
     /// So many of the next writes are refused.
     pub throttled_writes: Cell<u32>,
+    /// The most objects that fit.
+    pub capacity: Cell<Option<usize>>,
     /// The object `owner` disappears with the next write.
     pub loses_owner: Cell<bool>,
     /// Pauses of less than a second, which end at once.
@@ -38,6 +40,9 @@ impl Store for Memory {
         }
         if mode != PutMode::Replace && self.objects.borrow().contains_key(name) {
             return Box::pin(ready(Err(ErrorKind::AlreadyExists.into())));
+        }
+        if self.capacity.get().is_some_and(|capacity| self.objects.borrow().len() >= capacity) {
+            return Box::pin(ready(Err(ErrorKind::StorageFull.into())));
         }
         if self.loses_owner.get() {
             self.objects.borrow_mut().remove("owner");
@@ -207,7 +212,8 @@ impl Fixture {
         self.lineage.cluster = Some(self.cluster);
         self.lineage.choose_head(value, None);
         self.lineage.set_writer(self.version + 1, self.writer);
-        let info = HeadInfo { value, writer: self.writer, ..HeadInfo::default() };
+        let info =
+            HeadInfo { value, writer: self.writer, interval_ms: 30_000, ..HeadInfo::default() };
         NewHead { info, group_count: 1, logs: Vec::new(), copies: None }
     }
 

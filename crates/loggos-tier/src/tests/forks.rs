@@ -82,3 +82,18 @@ fn a_tier_that_has_lost_its_owner_cannot_be_claimed() {
     tier.store.objects.borrow_mut().remove("owner");
     assert!(tier.run(TierTask::Claim).unwrap_err().text.contains("holds the tier of a cluster"));
 }
+
+#[test]
+fn a_full_store_keeps_room_for_heads_and_is_emptied_by_a_trim() {
+    let tier = &mut with_heads();
+    let before = tier.names();
+    tier.store.capacity.set(Some(tier.store.objects.borrow().len() + 1));
+    for _ in 0..5 {
+        assert_eq!(tier.upload(&[0], true).unwrap_err().kind, TierErrorKind::Full);
+        assert_eq!(tier.names(), before);
+        tier.change(ManifestChange::None, false).unwrap();
+    }
+    tier.logs.clear();
+    (0..2).for_each(|_| _ = tier.collect(tier.view()).unwrap());
+    tier.upload(&[1], true).unwrap();
+}

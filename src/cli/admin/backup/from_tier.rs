@@ -37,9 +37,15 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
     for why in &damage {
         note!("warning: {why}");
     }
+    if let count @ 1.. = tier.unplaced_objects() {
+        note!(
+            "warning: {count} newer objects have records that are left out, because they follow a \
+             gap, or belong to an unknown log or to another copy of the cluster"
+        );
+    }
     if (!gaps.is_empty() || !damage.is_empty()) && !args.allow_gaps {
-        let text = "objects of the tier are missing or damaged: bring them back, or add \
-                    --allow-gaps to restore all other records";
+        let text = "the warnings above need a decision: bring back any objects that are missing or \
+                    damaged, or add --allow-gaps to restore the tier as it is";
         return Err(CliError::new(Exit::Found, text));
     }
     let verb = if args.check { "would restore" } else { "restoring" };

@@ -133,3 +133,19 @@ fn an_original_without_heads_stops_the_deletions_of_a_finalized_copy() {
     outlast_grace_period(original.store.path());
     original.check_after_restart();
 }
+
+#[test]
+fn a_move_without_heads_is_recorded_only_after_its_mark() {
+    let mut original = Tiered::new(Cluster::start_at_level_0(1));
+    let mut copy = copy_of(&mut original.cluster, 0);
+    let (store, away) = (original.store.path(), copy.dir.path().join("away"));
+    std::fs::rename(store, &away).unwrap();
+    start_moved(&mut copy);
+    wait_for_problem(&copy, "owner");
+    let is_recorded = || copy.nodes[0].log().contains("are recorded");
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    assert!(!is_recorded());
+    std::fs::rename(&away, store).unwrap();
+    wait_for("it has moved", || is_recorded().then_some(()));
+    assert!(store.join("heads-0000/fork").exists());
+}

@@ -153,3 +153,17 @@ fn a_group_without_heads_does_not_keep_the_others_from_a_restore() {
     target.command(&format!("{restore} --allow-gaps")).unwrap();
     assert_eq!(target.command(&format!("read --log {name}")).unwrap().trim(), "kept");
 }
+
+#[test]
+fn a_restore_includes_the_objects_whose_heads_have_not_arrived() {
+    let (mut tiered, target) = (Tiered::new(Cluster::start(1)), Cluster::start(1));
+    let (heads, older) = (tiered.store.path().join("heads-0000"), target.dir.path().join("heads"));
+    tiered.cluster.kill_node(0);
+    copy_folder(&heads, &older);
+    tiered.cluster.start_node(0);
+    tiered.add(2);
+    tiered.cluster.kill_node(0);
+    copy_folder(&older, &heads);
+    target.command(&format!("restore --from-tier {}", tiered.store.path().display())).unwrap();
+    assert_eq!(target.command("read").unwrap().trim(), "0\n1\n2");
+}

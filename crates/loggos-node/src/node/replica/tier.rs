@@ -88,8 +88,14 @@ impl Node {
     /// New addresses are recorded only after the hold on the tier. Otherwise a restart in between
     /// would forget that this cluster may be a copy.
     pub(super) fn awaits_tier_hold(&self) -> bool {
-        let tier = self.machine().tier().filter(|_| self.runs_tiering() && self.has_tier_heads());
-        tier.is_some_and(|tier| unrecorded_hold(&self.options, tier).is_some())
+        let Some(tier) = self.machine().tier().filter(|_| self.runs_tiering()) else {
+            return false;
+        };
+        if self.has_tier_heads() {
+            unrecorded_hold(&self.options, tier).is_some()
+        } else {
+            !tier.root().is_empty() && !self.proposer.tiering.upkeep.is_restrained_by_store()
+        }
     }
 
     #[inline]

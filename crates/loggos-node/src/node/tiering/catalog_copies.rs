@@ -9,7 +9,6 @@ use loggos_base::limits::MIB;
 use loggos_base::{Instant, LogId, Position, Slot};
 use loggos_io::Io;
 use loggos_io::tier::CopiedLog;
-use tracing::warn;
 
 use super::round::Round;
 use super::scan::{Scan, ScanStep};
@@ -58,6 +57,8 @@ pub(super) struct CatalogCopies {
     /// When the last refresh began, and the last applied slot then.
     began: Option<(Instant, Slot)>,
     scan: Option<Scan>,
+    /// Names a catalog that was left out.
+    pub problem: Option<String>,
 }
 
 impl CatalogCopies {
@@ -73,9 +74,12 @@ impl CatalogCopies {
         logs.sort_by_key(|(_, split, _)| split.local_bytes);
         let mut old = std::mem::take(&mut self.catalogs);
         let old_slot = self.began.replace((now, at.machine.applied())).map(|(_, slot)| slot);
+        self.problem = None;
         for (log, split, tail) in logs {
             if split.local_bytes > room {
-                warn!(log = state.name(log), "the log is too large to be copied to the tier");
+                self.problem = state.name(log).map(|name| {
+                    format!("{name:?} is too large to be copied to it, and needs a local retention")
+                });
                 continue;
             }
             room -= split.local_bytes;

@@ -104,6 +104,8 @@ struct Knowledge {
     barrier: Option<Slot>,
     /// When the last upload or head succeeded.
     written_at: Option<Instant>,
+    /// An upload has been committed since the log last recorded a head.
+    has_unrecorded_upload: bool,
     /// Why the leader may not write, or may not delete.
     obstacle: Option<String>,
 }
@@ -240,7 +242,10 @@ impl Custody {
             self.set_obstacle(has_moved.then_some(MOVED_WITHOUT_HEADS).or(marked).map(Into::into));
             return None;
         };
-        let has_rival = store.has_other_owner || is_forked(store, view) || was_overtaken;
+        // A group that has never written cannot tell its rival's store from an unrelated one.
+        let has_written = !view.root.is_empty() || lineage.cluster.is_some();
+        let has_rival =
+            has_written && (store.has_other_owner || is_forked(store, view) || was_overtaken);
         if has_rival && !store.is_fork_marked && may_be_original(store, lineage, at.options) {
             if at.machine.applied() < *self.known.barrier.get_or_insert(at.next_slot) {
                 return Some(Action::Commit(view.root.clone()));
@@ -285,6 +290,25 @@ impl Custody {
         self.value = self.draw(now);
         lineage.choose_head(self.value, self.store().and_then(|store| store.head.as_ref()));
         Some(lineage)
+    }
+
+    pub(super) fn on_committed(&mut self) {
+        self.known.has_unrecorded_upload = true;
+    }
+
+    /// The lineage that records the head of the last upload, for a leader that announces no further
+    /// one soon. Until it is chosen, a copy of the store without that upload would be accepted.
+    pub(super) fn record_upload(
+        &mut self,
+        view: &TierView,
+        at: &TieringContext<'_>,
+    ) -> Option<Lineage> {
+        let is_due =
+            at.log.admits_appends() && std::mem::take(&mut self.known.has_unrecorded_upload);
+        let head = self.store()?.head.filter(|_| is_due)?;
+        let mut lineage = view.lineage.clone();
+        lineage.recognize(&head);
+        (lineage != view.lineage).then_some(lineage)
     }
 
     /// The head that was last announced. The worker gives it its number.

@@ -35,6 +35,9 @@ const GRACE_HEADS_MIN: u32 = 3;
 /// Each new leader waits again, so without this limit a period of months could never be corrected.
 const SHORTENING_DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
 
+const IN_MEMORY: &str = "its directory is in memory, so a reboot loses the tiered records: stop \
+    the nodes, and move its files to a disk that is mounted at the same path";
+
 /// The grace period in force. A shorter one applies only once the old one has passed, so that a
 /// copy of the cluster cannot take away the original's time to object.
 #[derive(Debug, Default)]
@@ -230,7 +233,7 @@ impl GarbageCollector {
         view: &TierView,
         found: Inventory,
     ) -> MaintenanceReport {
-        let Inventory { mut garbage, mut unknown, root, loss, is_overtaken } = found;
+        let Inventory { mut garbage, mut unknown, root, loss, is_overtaken, is_in_memory } = found;
         // Without heads, this is the only sign that another copy of the cluster needs the objects.
         if is_overtaken && view.lineage.cluster.is_none() {
             garbage.clear();
@@ -254,6 +257,7 @@ impl GarbageCollector {
         });
         let mut report = MaintenanceReport::default();
         (report.unknown_objects, report.loss) = (self.unknown_count, self.problem.clone());
+        self.problem = self.problem.take().or(is_in_memory.then(|| IN_MEMORY.to_owned()));
         report
     }
 }

@@ -63,6 +63,17 @@ impl StoreMonitor {
         self.written_at = now;
     }
 
+    /// The leader cannot upload either if it may not list the store, or sees an older copy of it.
+    pub(super) fn on_inspected(&mut self, now: Instant, result: &TierResult) {
+        let has_failed = match result {
+            Ok(output) => matches!(output, TierOutput::Inspected(store) if store.is_behind),
+            Err(error) => error.kind == TierErrorKind::Unavailable,
+        };
+        if has_failed {
+            (self.write_failures, self.written_at) = (self.write_failures + 1, now);
+        }
+    }
+
     /// A client's read or verification that began at this record has ended.
     pub(crate) fn on_read(&mut self, from: Record, result: &TierResult) {
         let is_suspect = match result {

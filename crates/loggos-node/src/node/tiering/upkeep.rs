@@ -45,6 +45,11 @@ impl Upkeep {
         progress.error = progress.error.take().or(self.custody.obstacle().cloned());
     }
 
+    /// Whether the store itself is known to keep this cluster from deleting.
+    pub(crate) fn is_restrained_by_store(&self) -> bool {
+        self.custody.store().is_some_and(|store| store.is_fork_marked || store.has_other_owner)
+    }
+
     /// Returns `None` if the leader may write to the store.
     pub(super) fn next_action(
         &mut self,
