@@ -185,6 +185,13 @@ fn space_reserve(checkpoint_bytes: u64, segment_bytes: u64) -> u64 {
     (checkpoint_bytes * 4).max(segment_bytes / 8)
 }
 
+/// How many spare segments a log of `used` segments keeps for segment compaction on a full disk.
+/// Its oldest segments may be entirely live, and their copies take a little more space than they
+/// free. A short log is never compacted.
+fn headroom(used: usize) -> u64 {
+    if used < 6 { 0 } else { 1 + used as u64 / 32 }
+}
+
 /// Knows since when the log is idle, as far as it was asked.
 #[derive(Clone, Copy, Debug, Default)]
 struct IdleDetector {
@@ -227,6 +234,8 @@ pub(crate) struct SegmentAllocator {
     last_possible: Option<u64>,
     /// The log is within [`FREE_SEGMENTS_MIN`] of that segment.
     is_near_end: bool,
+    /// See [`headroom`]. It is 0 until the disk is nearly full.
+    headroom: u64,
     retry: ResourceRetry,
     full_count: u64,
     unfilled_bytes: u64,
@@ -265,6 +274,7 @@ impl SegmentAllocator {
             is_full: has_hole,
             last_possible: None,
             is_near_end: false,
+            headroom: 0,
             retry: ResourceRetry::default(),
             full_count: 0,
             unfilled_bytes: 0,
@@ -289,6 +299,12 @@ impl SegmentAllocator {
     #[inline]
     pub(crate) fn is_nearly_full(&self) -> bool {
         self.is_full || self.is_near_end
+    }
+
+    /// How many spare segments appends must leave unused, besides the reserve for trims.
+    #[inline]
+    pub(crate) fn headroom(&self) -> u64 {
+        self.headroom
     }
 
     /// The highest segment that exists, or already has its disk space and soon will.
@@ -408,7 +424,9 @@ impl SegmentAllocator {
             last_segment + free_segments(activity.checkpoint_bytes, options, disk)
         };
         let end = *self.last_possible.get_or_insert_with(|| measure(&shared.options, disk));
-        self.is_near_end = shared.index.active().number + FREE_SEGMENTS_MIN > end;
+        let headroom = headroom(shared.index.segments().len());
+        self.is_near_end = shared.index.active().number + FREE_SEGMENTS_MIN + headroom > end;
+        self.headroom = if self.is_near_end { headroom } else { 0 };
         if self.in_flight || shared.hole.is_some() {
             return;
         }
@@ -527,7 +545,7 @@ impl SegmentAllocator {
             (options.preallocate_bytes / options.segment_bytes).min(PREALLOCATED_SEGMENTS_MAX);
         match self.last_segment.saturating_sub(active.number) {
             _ if is_missing || (none_left && (is_half_full || active.sealed)) => Demand::Urgent,
-            ahead if ahead < options.spare_segments as u64 => Demand::Spare,
+            ahead if ahead < options.spare_segments as u64 + self.headroom => Demand::Spare,
             ahead if ahead + 1 < reserve => Demand::IdleReserve,
             _ => Demand::None,
         }

@@ -10,6 +10,8 @@
 //! | all but a sixteenth | large values that were already proposed |
 //! | all of it | small values, such as trims |
 //!
+//! Before the reserve, a longer log has whole segments of *headroom* for segment compaction.
+//!
 //! Sizes are in the bytes of [`entry_cost`].
 
 use loggos_base::limits::{BLOCK_SIZE, KIB};
@@ -65,12 +67,19 @@ impl Log {
     /// left, or no space is left for checkpoints; true again when there is room.
     #[inline]
     pub fn has_room(&self) -> bool {
-        (!self.allocator.is_full() || self.has_more_than_reserve())
-            && !self.reserve.is_insufficient()
+        let is_ample = !self.allocator.is_full() && self.allocator.headroom() == 0;
+        (is_ample || self.has_more_than_reserve()) && !self.reserve.is_insufficient()
+    }
+
+    /// How many segments after the active one exist, or have space on the disk.
+    fn possible_spares(&self) -> u64 {
+        let active = self.shared.index.active().number;
+        self.whole_spares().max(self.allocator.last_possible_segment().saturating_sub(active))
     }
 
     fn has_more_than_reserve(&self) -> bool {
-        let (spares, size) = (self.whole_spares(), self.shared.options.entry_bytes_max);
+        let spares = self.possible_spares().saturating_sub(self.allocator.headroom());
+        let size = self.shared.options.entry_bytes_max;
         spares > 1 || (spares == 1 && self.shared.index.active_fits(size, layout_bytes_worst(size)))
     }
 
@@ -156,8 +165,9 @@ impl Log {
             _ => 0,
         };
         let bytes = (active + spares * gain).max(next);
-        let before_reserve = spares.checked_sub(1).map_or(0, |others| active + others * gain);
-        let segments = spares.max(self.allocator.last_possible_segment().saturating_sub(number));
+        let segments = self.possible_spares();
+        let usable = spares.min(segments.saturating_sub(self.allocator.headroom()));
+        let before_reserve = usable.checked_sub(1).map_or(0, |others| active + others * gain);
         Some(RoomLeft {
             bytes,
             kept_bytes: (options.segment_bytes / 16).min(gain),

@@ -8,7 +8,7 @@ use loggos_client::{LogConfig, Position, ReadLevel};
 
 use super::{OnSmallDisks, is_full};
 use crate::harness::segments::{check_records, record};
-use crate::harness::{Cluster, loggos, wait_for};
+use crate::harness::{Cluster, loggos, read_log, wait_for};
 
 fn start(sizes_mib: [u64; 3], program: impl Fn() -> Command) -> Option<OnSmallDisks> {
     let mut small = OnSmallDisks::formatted(&sizes_mib.map(|mib| mib << 20))?;
@@ -105,4 +105,19 @@ fn keys_stay_within_the_memory_of_a_quorum() {
     });
     assert!(refusal.contains("`key_memory`"), "{refusal}");
     assert!(cluster.command("status").expect("it leads").contains("danger: node 1: its keys"));
+}
+
+#[test]
+fn deleting_a_runaway_log_frees_the_segments_behind_older_records() {
+    let Some(small) = start([80, 88, 128], loggos) else { return };
+    let (cluster, client) = (&small.cluster, small.cluster.client());
+    let kept = client.of_log(client.create_log(&LogConfig::named("kept")).expect("it leads"));
+    // These fill several segments completely.
+    (0..120).for_each(|number| _ = kept.append(&[vec![number; 100_000]]).expect("there is room"));
+    flood(cluster);
+    wait_for("the trim is chosen", || client.trim_all(None).ok());
+    wait_for("all have room", || cluster.command("status --check healthy").ok());
+    client.append(&[record(0)]).expect("appends work");
+    let records = read_log(&cluster.nodes[0].address, kept.log());
+    assert!(records.into_iter().eq((0..120).map(|number| vec![number; 100_000])));
 }

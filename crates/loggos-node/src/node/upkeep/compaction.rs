@@ -91,6 +91,8 @@ pub(crate) struct Compaction {
     slack_bytes: u64,
     slack_bytes_min: u64,
     round_bytes: usize,
+    /// For a full disk. Only the end of a round frees slots, so all of it must fit the reserve.
+    short_round_bytes: usize,
     value_bytes_max: usize,
     /// How often the sizes are compared.
     interval: Duration,
@@ -125,6 +127,9 @@ impl Compaction {
             slack_bytes: options.compaction_slack_bytes.max(slack_bytes_min),
             slack_bytes_min,
             round_bytes: options.compaction_round_bytes,
+            short_round_bytes: options
+                .compaction_round_bytes
+                .min(options.log.segment_bytes as usize / 8),
             value_bytes_max: options.value_bytes_max(),
             interval: options.paxos.election_timeout,
             builder: BatchBuilder::new(options.pool.clone()),
@@ -227,7 +232,9 @@ impl Compaction {
         let slack = if log.is_space_short() { self.slack_bytes_min } else { self.slack_bytes };
         let has_overhead = live_bytes >= self.overhead_live_bytes_min;
         let needed = live_bytes + if has_overhead { self.overhead_bytes } else { 0 };
-        let allowed = ((needed / 4 + slack / 2).saturating_mul(excess) / 4).saturating_add(needed);
+        // While appends are refused, even a small gain is worth copying everything.
+        let share = if log.admits_appends() { needed / 4 } else { needed / 16 };
+        let allowed = ((share + slack / 2).saturating_mul(excess) / 4).saturating_add(needed);
         log.last_slot_beyond(allowed).max(self.abandoned.last().copied().unwrap_or_default())
     }
 
@@ -303,7 +310,9 @@ impl Compaction {
         gaps: Option<&Gaps>,
     ) -> CompactionStep {
         let now = io.now();
-        match round.scan(machine, log, self.round_bytes) {
+        let bytes_max =
+            if log.is_space_short() { self.short_round_bytes } else { self.round_bytes };
+        match round.scan(machine, log, bytes_max) {
             ScanStep::Continue => CompactionStep::Scanning(round),
             ScanStep::Done => self.end_scan(round),
             ScanStep::Read(slot) => match reader.read_own(io, log, slot) {
