@@ -14,13 +14,17 @@ pub(crate) enum BackupError {
     NewerVersion(String),
     #[error("the set belongs to a different cluster, {0}: begin a new set")]
     OtherCluster(String),
+    #[error(
+        "the log {0:?} does not continue the set's last point, so the disks were rolled back or a \
+         copy of the cluster has written to the set: begin a new set"
+    )]
+    OtherHistory(String),
     #[error("the set has no such point")]
     NoPoint,
-    #[error(
-        "the cluster has been used, see {0}: restore to a new one, or finish an interrupted \
-         restore with --resume"
-    )]
+    #[error("the cluster has been used, see {0}: restore to a new one")]
     Used(String),
+    #[error("the cluster has been used by a restore that is unfinished: finish it with --resume")]
+    Unfinished,
     #[error("the cluster has been used: it is the one that wrote this data; restore to a new one")]
     SameCluster,
     #[error(

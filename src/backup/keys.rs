@@ -1,7 +1,7 @@
 //! Saves and restores key spaces: their keys as of one revision, their leases and their settings.
 //!
 //! An object holds keys back to back, in the protocol's encoding. A point lists all objects of a
-//! key space. It reuses the previous point's objects if the revision is unchanged.
+//! key space. It reuses the previous point's objects if the revision and the keys are unchanged.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -133,8 +133,15 @@ pub(super) fn save_space(
     attempts: u32,
     on_copied: &mut impl FnMut(u64),
 ) -> Result<Option<SavedSpace>, BackupError> {
-    let (mut saved, keys) =
-        client.block_on(async |client| read_space(client, name, before, attempts).await)?;
+    let (mut saved, mut keys) =
+        client.block_on(async |client| read_space(client, name, attempts).await)?;
+    // After a rollback of the disks, the same revision can have other keys.
+    if let Some(same) = before.filter(|before| before.revision == saved.revision)
+        && same.read_keys(store).is_ok_and(|stored| stored == keys)
+    {
+        (saved.objects, saved.has_large_values) = (same.objects.clone(), same.has_large_values);
+        keys.clear();
+    }
     let group = GroupId::of_log_name(name, client.group_count()?).0;
     let mut keys = keys.into_iter().peekable();
     while keys.peek().is_some() {
@@ -151,22 +158,18 @@ pub(super) fn save_space(
     Ok(Some(saved).filter(|saved| *saved != SavedSpace::unused(name)))
 }
 
-/// Returns the key space, and the keys that are in none of its objects yet.
+/// Returns the key space without objects, and its keys.
 async fn read_space(
     client: &Client,
     name: &str,
-    before: Option<&SavedSpace>,
     attempts: u32,
 ) -> Result<(SavedSpace, Vec<KeyValue>), BackupError> {
     let space = KeySpace::open(client, name).await?;
     let status = space.status().await?;
     let Settings { quota_bytes, history_revisions } = status.value.settings;
-    let mut saved = SavedSpace { quota_bytes, history_revisions, ..SavedSpace::unused(name) };
-    let mut keys = Vec::new();
-    match before.filter(|before| before.revision == status.header.revision.0) {
-        Some(same) => saved = SavedSpace { quota_bytes, history_revisions, ..same.clone() },
-        None => (saved.revision, keys) = read_all_keys(&space, name, attempts).await?,
-    }
+    let (revision, keys) = read_all_keys(&space, name, attempts).await?;
+    let mut saved =
+        SavedSpace { revision, quota_bytes, history_revisions, ..SavedSpace::unused(name) };
     let leases = space.leases().await?.value.into_iter().map(|id| {
         let space = space.clone();
         async move { unless(Rejection::LeaseNotFound, space.lease(id, false).await) }
@@ -206,15 +209,23 @@ pub(super) async fn restore_space(
         Ok(()) => {}
         Err(ImportError::Request(error)) => return Err(error.into()),
         // An import is atomic, so a key space in use is either complete or somebody else's.
-        Err(_) => {
-            let revision = space.status().await?.header.revision.0;
-            if revision < saved.revision || !has_keys(&space, keys).await? {
-                return Err(BackupError::KeysDiffer(saved.name.clone()));
-            }
-        }
+        Err(_) => compare_space(client, saved, keys).await?,
     }
     let SavedSpace { quota_bytes, history_revisions, .. } = *saved;
     space.configure(Settings { quota_bytes, history_revisions }).await?;
+    Ok(())
+}
+
+/// Fails unless the key space is as a restore leaves it.
+pub(super) async fn compare_space(
+    client: &Client,
+    saved: &SavedSpace,
+    keys: &[KeyValue],
+) -> Result<(), BackupError> {
+    let space = KeySpace::open(client, &saved.name).await?;
+    if space.status().await?.header.revision.0 < saved.revision || !has_keys(&space, keys).await? {
+        return Err(BackupError::KeysDiffer(saved.name.clone()));
+    }
     Ok(())
 }
 

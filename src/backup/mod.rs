@@ -12,6 +12,7 @@
 #[cfg(feature = "object-storage")]
 mod bucket;
 mod error;
+mod history;
 mod keys;
 mod object;
 mod point;

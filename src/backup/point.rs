@@ -11,9 +11,12 @@
 //! A point is written after its objects and never replaced. A backup that is interrupted, or loses
 //! a race with another backup, leaves only objects that no point refers to.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use loggos_base::Checksum;
 use loggos_client::LogStatus;
+use loggos_protocol::internal_logs::RESTORE_MARKER;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +50,10 @@ pub(crate) struct Point {
     pub ended_ms: u64,
     /// Every log of that time.
     pub logs: Vec<LogStatus>,
+    /// By each log's number, the position and the timestamp of its last record in the set. Earlier
+    /// versions did not write this.
+    #[serde(default)]
+    pub(super) last_records: BTreeMap<u32, (u64, u64)>,
     pub(super) objects: Vec<Object>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) tiered: Vec<TieredObject>,
@@ -66,6 +73,9 @@ pub(super) struct LeftOut {
     pub audit_log: bool,
     /// The nodes could not list their key spaces, so only `default` was looked for.
     pub other_key_spaces: bool,
+    /// The backup's access token could not see the logs of S2, or the internal ones of Kafka.
+    #[serde(default)]
+    pub gateway_logs: bool,
 }
 
 fn name_of(number: usize) -> String {
@@ -87,7 +97,9 @@ impl Point {
     /// Sentences that name the state of the cluster that this point lacks.
     pub(crate) fn omissions(&self) -> Vec<String> {
         let number = self.number;
-        let Some(LeftOut { access_tokens, audit_log, other_key_spaces }) = self.left_out else {
+        let Some(LeftOut { access_tokens, audit_log, other_key_spaces, gateway_logs }) =
+            self.left_out
+        else {
             return vec![format!(
                 "point {number} was written by an earlier version, and has no keys, leases, \
                  access tokens, audit log, sessions or members; locks outside the key space \
@@ -96,6 +108,15 @@ impl Point {
             )];
         };
         let mut lines = Vec::new();
+        if self.logs.iter().any(|log| log.name == RESTORE_MARKER) {
+            lines.push(format!("point {number} is of a cluster that was only partly restored"));
+        }
+        if gateway_logs {
+            lines.push(format!(
+                "point {number} lacks any S2 streams or Kafka topic definitions and offsets, \
+                 because the access token could not see them: add 's2/*' and 'loggos/kafka/*'"
+            ));
+        }
         if other_key_spaces {
             lines.push(format!(
                 "point {number} has no key space other than `default`, because the nodes were \

@@ -1,14 +1,18 @@
 //! Takes a backup: copies the records that the set lacks ([`LogCopier`]), then the keys and the
 //! access tokens, and writes the point.
 
+use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;
 
 use loggos_base::GroupId;
 use loggos_client::blocking::Client;
 use loggos_client::copy::{Copied, CopyError, LogCopier};
+use loggos_client::{ClientError, ErrorCode, ReadLevel};
+use loggos_protocol::internal_logs::{KAFKA_TOPICS, S2_CATALOG};
 use loggos_protocol::tier;
 
 use super::error::BackupError;
+use super::history::check_history;
 use super::keys::{list_spaces, save_space};
 use super::object::{OBJECT_BYTES, Object};
 use super::point::{
@@ -36,6 +40,7 @@ pub(crate) fn take_point(
     if let Some(other) = last.as_ref().filter(|last| last.cluster_id != cluster_id) {
         return Err(BackupError::OtherCluster(other.cluster_id.clone()));
     }
+    last.iter().try_for_each(|last| check_history(client, last))?;
     let (number, ended_ms) = last.as_ref().map_or((1, 0), |last| (last.number + 1, last.ended_ms));
     let mut point = Point {
         format: FORMAT_OF_LOGS,
@@ -44,6 +49,7 @@ pub(crate) fn take_point(
         began_ms: now_ms(),
         ended_ms,
         logs: Vec::new(),
+        last_records: last.as_ref().map(|last| last.last_records.clone()).unwrap_or_default(),
         objects: Vec::new(),
         tiered: Vec::new(),
         key_spaces: Vec::new(),
@@ -56,6 +62,7 @@ pub(crate) fn take_point(
     {
         tier_copy.run(client, store, on_copied)?;
     }
+    point.last_records.extend(&tier_copy.last_records);
     let before = &tier_copy.logs();
     let mut copier = client.block_on(async |client| LogCopier::new(client, before, attempts));
     let mut writer = ObjectWriter::new(store, &mut point);
@@ -75,7 +82,9 @@ pub(crate) fn take_point(
         }
     };
     writer.flush()?;
-    tier_copy.last_timestamps().for_each(|ms| point.extend_to(ms, now_ms()));
+    tier_copy.last_records.values().for_each(|(_, ms)| point.extend_to(*ms, now_ms()));
+    let numbers = BTreeSet::from_iter(logs.iter().map(|log| log.log));
+    point.last_records.retain(|log, _| numbers.contains(log));
     (point.logs, point.tiered) = (logs, tier_copy.objects);
     // Keys come after logs: a lock's fencing token is a revision, so no fence that came from a lock
     // is above the saved revision of its key space.
@@ -97,11 +106,20 @@ pub(crate) fn take_point(
         access_tokens: if tokens.is_some() { 0 } else { status.security.tokens },
         audit_log: status.security.requires_token,
         other_key_spaces: !is_complete,
+        gateway_logs: [S2_CATALOG, KAFKA_TOPICS].iter().any(|name| is_hidden(client, name)),
     });
     point.access_tokens = tokens.unwrap_or_default();
     point.ended_ms = point.ended_ms.max(now_ms());
     point.write(store)?;
     Ok(point)
+}
+
+/// The pattern `*` of an access token does not cover the gateways' logs.
+fn is_hidden(client: &Client, log: &str) -> bool {
+    matches!(
+        client.find_log(log, ReadLevel::Local),
+        Err(ClientError::Server { code: ErrorCode::Denied, .. })
+    )
 }
 
 pub(super) fn now_ms() -> u64 {
@@ -129,6 +147,7 @@ impl<'a> ObjectWriter<'a> {
         }
         run.write(&mut self.bytes);
         self.records += u64::from(run.records);
+        self.point.last_records.insert(run.log, (run.end() - 1, run.timestamp_ms));
         self.point.extend_to(run.timestamp_ms, now_ms());
         if self.bytes.len() >= OBJECT_BYTES { self.flush() } else { Ok(()) }
     }

@@ -23,6 +23,6 @@ mod small_logs;
 mod snapshots;
 mod space;
 mod stored_data;
-mod tier;
+pub(crate) mod tier;
 mod trims;
 mod upgrade;

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use loggos_base::limits::RECORD_BYTES_MAX;
 use loggos_base::records::Records;
 use loggos_client::{LogConfig, LogStatus};
-use loggos_protocol::internal_logs::RESTORE_MARKER;
-use loggos_protocol::internal_logs::{KAFKA_BROKERS_PREFIX, fence_max, is_internal};
+use loggos_protocol::internal_logs::{
+    KAFKA_BROKERS_PREFIX, RESTORE_MARKER, fence_max, is_internal,
+};
 use serde::Serialize;
 
 use crate::backup::error::BackupError;

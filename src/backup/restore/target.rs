@@ -14,17 +14,18 @@ use loggos_client::blocking::Client;
 use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel, Token};
 use loggos_kafka::groups::rewind_offsets;
-use loggos_protocol::internal_logs::RESTORE_MARKER;
-use loggos_protocol::internal_logs::is_internal;
+use loggos_protocol::internal_logs::{RESTORE_MARKER, is_internal};
 use loggos_state::{Command, CommandKind};
 
 use super::plan::{Contents, RestorePlan};
 use super::read_back::ExpectedRecords;
-use super::vacancy::check_vacant;
+use super::vacancy::{Task, choose_task};
 use super::writer::GroupWriter;
 use super::{KAFKA_CATALOG, KAFKA_GROUPS_PREFIX};
 use crate::backup::error::BackupError;
-use crate::backup::keys::{advance_unused_default, restore_space, set_revision_floor};
+use crate::backup::keys::{
+    advance_unused_default, compare_space, restore_space, set_revision_floor,
+};
 use crate::backup::runs::{Run, is_misdated};
 use crate::backup::tokens::SavedToken;
 
@@ -49,7 +50,7 @@ fn can_keep_timestamps(client: &Client) -> Result<bool, BackupError> {
 pub(crate) struct RestoreTarget {
     client: Client,
     groups: Vec<GroupWriter>,
-    resumes: bool,
+    task: Task,
     stall_timeout: Duration,
 }
 
@@ -62,7 +63,7 @@ impl RestoreTarget {
         resumes: bool,
         stall_timeout: Duration,
     ) -> Result<RestoreTarget, BackupError> {
-        client.block_on(async |client| check_vacant(client, plan, resumes).await)?;
+        let task = client.block_on(async |client| choose_task(client, plan, resumes).await)?;
         if !resumes && !can_keep_timestamps(&client)? {
             // A new cluster stays at level 0 until it needs a feature.
             client.block_on(async |client| client.raise_to_founders_level().await)?;
@@ -70,7 +71,12 @@ impl RestoreTarget {
                 return Err(BackupError::TimestampsNeedUpgrade);
             }
         }
-        Ok(RestoreTarget { client, groups: Vec::new(), resumes, stall_timeout })
+        Ok(RestoreTarget { client, groups: Vec::new(), task, stall_timeout })
+    }
+
+    /// Whether there is no restore to resume, so that nothing will be written.
+    pub(crate) fn only_compares(&self) -> bool {
+        self.task == Task::Compare
     }
 
     /// Writes the plan. `contents`: what [`RestorePlan::verify`] has returned.
@@ -80,6 +86,9 @@ impl RestoreTarget {
         contents: &Contents,
         on_read: impl FnMut(u64),
     ) -> Result<(), BackupError> {
+        if self.only_compares() {
+            return self.compare(plan, contents, on_read);
+        }
         let logs = &contents.logs;
         self.client.block_on(async |to| to.raise_to_founders_level().await)?;
         let has_misdated = contents.misdated_records > 0;
@@ -90,7 +99,9 @@ impl RestoreTarget {
                 self.stall_timeout,
             )?);
         }
-        self.hold_gateways(logs)?;
+        // The marker keeps gateways away from their internal logs, and permits `--resume`.
+        self.push_creation(&LogConfig::named(RESTORE_MARKER))?;
+        self.groups.iter_mut().try_for_each(GroupWriter::send)?;
         self.prepare_existing_logs(logs)?;
         let made = match self.create_logs(logs) {
             Err(BackupError::NoRoom(_)) => {
@@ -137,21 +148,25 @@ impl RestoreTarget {
         Ok(())
     }
 
-    /// Creates the marker that keeps gateways away from the internal logs among `logs`.
-    fn hold_gateways(&mut self, logs: &[LogStatus]) -> Result<(), BackupError> {
-        let internal = Vec::from_iter(logs.iter().filter(|log| is_internal(&log.name)));
-        for log in &internal {
-            let found = self.client.find_log(&log.name, ReadLevel::ReadIndex)?;
-            // Either the marker exists, or a stray `--resume` would lock out working gateways.
-            if found.is_some_and(|found| found.tail > 0) {
-                return Ok(());
-            }
+    /// Succeeds if an earlier run has restored the plan's logs and keys.
+    fn compare(
+        mut self,
+        plan: &RestorePlan<'_>,
+        contents: &Contents,
+        on_read: impl FnMut(u64),
+    ) -> Result<(), BackupError> {
+        let found = self.flush_and_find(&contents.logs, BackupError::Differs)?;
+        let is_short =
+            |log: &&LogStatus| found[&log.log].tail < log.tail || found[&log.log].fence < log.fence;
+        if let Some(log) = contents.logs.iter().find(is_short) {
+            return Err(BackupError::Differs(log.name.clone()));
         }
-        if internal.is_empty() {
-            return Ok(());
-        }
-        self.push_creation(&LogConfig::named(RESTORE_MARKER))?;
-        self.groups.iter_mut().try_for_each(GroupWriter::send)
+        // No log lacks a record, so this only checks them.
+        self.write_records(plan, contents, &found, on_read)?;
+        plan.key_spaces.iter().try_for_each(|(space, store)| {
+            let keys = space.read_keys(store)?;
+            self.client.block_on(async |to| compare_space(to, space, &keys).await)
+        })
     }
 
     /// Appends the records that the logs in `made` lack, checks the logs, and returns them.
@@ -196,8 +211,9 @@ impl RestoreTarget {
         for log in logs {
             let found = &written[&log.log];
             // An earlier attempt may have appended rewound offsets.
-            let is_rewound =
-                self.resumes && log.name.starts_with(KAFKA_GROUPS_PREFIX) && found.tail > log.tail;
+            let is_rewound = self.task != Task::Begin
+                && log.name.starts_with(KAFKA_GROUPS_PREFIX)
+                && found.tail > log.tail;
             if found.tail != log.tail && !is_rewound {
                 return Err(BackupError::Differs(log.name.clone()));
             }

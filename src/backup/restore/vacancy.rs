@@ -7,14 +7,42 @@ use std::collections::BTreeSet;
 
 use loggos_client::kv::KeySpace;
 use loggos_client::{Client, ReadLevel};
+use loggos_protocol::internal_logs::RESTORE_MARKER;
 use loggos_protocol::tier::is_catalog;
 
 use super::plan::RestorePlan;
 use crate::backup::error::BackupError;
 use crate::backup::keys::list_spaces;
 
+/// What a restore may do with a cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Task {
+    Begin,
+    Resume,
+    /// The cluster has data but no unfinished restore, so it may be in service. Writing the plan
+    /// again would bring back deleted logs, old retentions and revoked tokens.
+    Compare,
+}
+
+pub(super) async fn choose_task(
+    client: &Client,
+    plan: &RestorePlan<'_>,
+    resumes: bool,
+) -> Result<Task, BackupError> {
+    let used = match check_vacant(client, plan, false).await {
+        Err(used @ BackupError::Used(_)) => used,
+        vacant => return vacant.map(|()| Task::Begin),
+    };
+    let is_unfinished = client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex).await?.is_some();
+    if !resumes {
+        return Err(if is_unfinished { BackupError::Unfinished } else { used });
+    }
+    check_vacant(client, plan, true).await?;
+    Ok(if is_unfinished { Task::Resume } else { Task::Compare })
+}
+
 /// With `resumes`, the cluster may hold a part of the plan.
-pub(super) async fn check_vacant(
+async fn check_vacant(
     client: &Client,
     plan: &RestorePlan<'_>,
     resumes: bool,

@@ -24,29 +24,30 @@ pub(in crate::backup) struct TierCopy {
     pub objects: Vec<TieredObject>,
     /// By number. Nothing below a log's `tail` is left to copy.
     logs: BTreeMap<u32, LogStatus>,
-    /// The last timestamp of each log in the objects.
-    newest_ms: BTreeMap<u32, u64>,
+    /// The position and the timestamp of each log's last record in the objects.
+    pub last_records: BTreeMap<u32, (u64, u64)>,
 }
 
 impl TierCopy {
     /// An empty copy for this point, whose predecessor lists the logs `before`.
     pub(in crate::backup) fn new(point: usize, before: &[LogStatus]) -> TierCopy {
         let logs = before.iter().map(|log| (log.log, log.clone())).collect();
-        TierCopy { point, objects: Vec::new(), logs, newest_ms: BTreeMap::new() }
+        TierCopy { point, objects: Vec::new(), logs, last_records: BTreeMap::new() }
     }
 
     pub(in crate::backup) fn logs(&self) -> Vec<LogStatus> {
         self.logs.values().cloned().collect()
     }
 
-    pub(in crate::backup) fn last_timestamps(&self) -> impl Iterator<Item = u64> {
-        self.newest_ms.values().copied()
-    }
-
     /// A restore merges the objects and all other runs by their timestamps. That keeps each log in
     /// order only if its timestamps never go back, which they do when a group's time is reset.
     pub(in crate::backup) fn check_order(&self, run: &Run) -> Result<(), BackupError> {
-        if self.newest_ms.get(&run.log).is_some_and(|ms| run.timestamp_ms < *ms) {
+        if self
+            .last_records
+            .get(&run.log)
+            .map(|(_, ms)| ms)
+            .is_some_and(|ms| run.timestamp_ms < *ms)
+        {
             return Err(BackupError::TierCopy(TIME_RESET.to_owned()));
         }
         Ok(())
@@ -123,7 +124,7 @@ impl TierCopy {
             if run.timestamp_ms > group_ms {
                 return Err(TIME_RESET.into());
             }
-            self.newest_ms.insert(run.log, run.timestamp_ms);
+            self.last_records.insert(run.log, (run.end() - 1, run.timestamp_ms));
             oldest_ms = oldest_ms.min(run.timestamp_ms);
             if let Some(log) = self.logs.get_mut(&run.log)
                 && (run.first..run.end()).contains(&log.tail)

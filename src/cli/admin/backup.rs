@@ -206,7 +206,14 @@ fn write_plan(
     }
     let mut output = Output::stdout();
     if let Some(target) = target {
+        let only_compares = target.only_compares();
+        if only_compares {
+            note!("the cluster has no unfinished restore, so it is only compared with {source}");
+        }
         target.restore(plan, contents, progress("restored", u64::MAX)).map_err(|error| {
+            if only_compares {
+                return CliError::unknown(format!("{error}; nothing was changed"));
+            }
             let advice = match error {
                 BackupError::NoRoom(_) | BackupError::TimestampsLost => "",
                 BackupError::Differs(_) => {

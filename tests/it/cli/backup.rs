@@ -4,6 +4,7 @@
 
 mod from_tier;
 mod gateways;
+mod histories;
 mod keys;
 mod targets;
 mod trims;

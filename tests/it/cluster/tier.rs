@@ -40,7 +40,7 @@ fn restart(cluster: &mut Cluster) {
 }
 
 /// Replaces the folder `to` with a copy of `from`.
-fn copy_folder(from: &Path, to: &Path) {
+pub(crate) fn copy_folder(from: &Path, to: &Path) {
     _ = fs::remove_dir_all(to);
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }

@@ -23,8 +23,8 @@ pub(super) async fn dangers(client: &Client) -> Vec<Danger> {
     // A request that fails or is denied says nothing about the log.
     let check_both = async {
         if let Ok(Some(marker)) = client.find_log(RESTORE_MARKER, ReadLevel::Local).await {
-            let text = "a restore is unfinished, so Kafka and S2 are unavailable: wait for it, or \
-                        run it again with --resume";
+            let text = "a restore is unfinished, so records are missing and Kafka and S2 are \
+                        unavailable: wait for it, or run it again with --resume";
             let GroupId(group) = LogId(marker.log).group();
             found.push(Danger { kind: DangerKind::Catalog, node: None, group, text: text.into() });
             return;
@@ -47,7 +47,7 @@ async fn check_kafka(client: &Client, found: &mut Vec<Danger>) -> Result<(), Cli
     for log in &logs {
         found.extend(check_log(client, log).await?);
     }
-    if !logs.is_empty() && logs.iter().all(|log| log.name != KAFKA_TOPICS) {
+    if !logs.is_empty() && logs.iter().all(|log| log.name != KAFKA_TOPICS || log.tail == 0) {
         let is_partition = |log: &LogStatus| log.name.ends_with("/0");
         if list(client, "kafka/", 1).await?.iter().any(is_partition) {
             found.extend(check_exists(client, KAFKA_TOPICS).await?);
@@ -61,9 +61,9 @@ async fn check_s2(client: &Client, found: &mut Vec<Danger>) -> Result<(), Client
     // The name of a stream's log ends with the stream's id.
     let is_stream = first.name.rsplit_once('.').is_some_and(|(_, id)| id.len() == 16);
     found.extend(match client.find_log(S2_CATALOG, ReadLevel::Local).await? {
-        Some(log) => check_log(client, &log).await?,
-        None if is_stream => check_exists(client, S2_CATALOG).await?,
-        None => None,
+        Some(log) if log.tail > 0 || !is_stream => check_log(client, &log).await?,
+        _ if is_stream => check_exists(client, S2_CATALOG).await?,
+        _ => None,
     });
     Ok(())
 }
@@ -71,7 +71,8 @@ async fn check_s2(client: &Client, found: &mut Vec<Danger>) -> Result<(), Client
 /// The read is linearizable, because the catalog may have been created a moment ago.
 async fn check_exists(client: &Client, name: &str) -> Result<Option<Danger>, ClientError> {
     let group = GroupId::of_log_name(name, client.group_count().await?);
-    let is_missing = client.find_log(name, ReadLevel::ReadIndex).await?.is_none();
+    let is_missing =
+        client.find_log(name, ReadLevel::ReadIndex).await?.is_none_or(|log| log.tail == 0);
     Ok(is_missing.then(|| danger(name, group, "is missing, although logs that it described exist")))
 }
 

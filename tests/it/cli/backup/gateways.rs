@@ -29,6 +29,7 @@ fn gateways_leave_the_catalogs_alone_until_an_interrupted_restore_has_ended() {
     let (target, http, broker) = with_gateways();
     let obstacle = create(&target.client(), "last");
     obstacle.fence(FenceToken(1)).unwrap();
+    create(&target.client(), MARKER);
     let mut kafka = Kafka::connect(&broker);
     kafka.fetch("clicks", 0).unwrap_err();
     assert_eq!(restore(&target, &folder(&source), &["--resume"]), Some(4));
