@@ -8,7 +8,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use axum::Router;
-use futures_util::TryFutureExt;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -19,7 +18,7 @@ use loggos_kafka::ProcessPauses;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::activity::Activity;
 use crate::app::{App, stopped};
@@ -279,8 +278,15 @@ fn serve_connection(
         let service = service_fn(move |mut request: hyper::Request<_>| {
             peer.describe(request.extensions_mut());
             let open = of_requests.begin_request();
-            let request = RequestBody::wrap(request, pauses.clone());
-            router.call(request).map_ok(|response| open.respond(response))
+            // Handlers that ignore the body would not wait in `request_body.rs`.
+            let settled_at = if request.method().is_safe() { None } else { pauses.settled_at() };
+            let response = router.call(RequestBody::wrap(request, pauses.clone()));
+            async move {
+                if let Some(at) = settled_at.filter(|at| Instant::now() < *at) {
+                    sleep_until(at).await;
+                }
+                response.await.map(|response| open.respond(response))
+            }
         });
         let socket = TokioIo::new(Watched::new(socket, app.options.api));
         watcher
