@@ -13,6 +13,7 @@ use loggos_io::tier::{
 };
 use loggos_protocol::tier::is_catalog;
 
+use self::newer::NewerObjects;
 use crate::format::Flaw;
 use crate::format::block::decode_block;
 use crate::format::entry::Entry;
@@ -43,17 +44,19 @@ pub struct StoredGroup {
 }
 
 /// Reads everything that a restore needs besides the objects of records. Writes nothing.
+/// With `allows_gaps`, objects that are newer than the head are used even if they follow a gap.
 pub async fn read_stored_group(
     store: Rc<dyn Store>,
     url: &str,
     group: GroupId,
+    allows_gaps: bool,
 ) -> Result<StoredGroup, TierError> {
     let objects = Objects { store, url: url.to_owned(), group, counters: Rc::default() };
     // A running cluster may replace the head meanwhile.
-    reread(|| read_group(&objects)).await
+    reread(|| read_group(&objects, allows_gaps)).await
 }
 
-async fn read_group(objects: &Objects) -> Result<StoredGroup, TierError> {
+async fn read_group(objects: &Objects, allows_gaps: bool) -> Result<StoredGroup, TierError> {
     let Objects { store, url, group, .. } = objects;
     let mut damage = Vec::new();
     let (head, mut logs) =
@@ -75,12 +78,13 @@ async fn read_group(objects: &Objects) -> Result<StoredGroup, TierError> {
     let tiered = logs.iter().filter(|log| log.first < log.tiered_end);
     let (firsts, ends) = tiered.map(|log| ((log.log, log.first), log.tiered_end)).unzip();
     let lineage = Lineage::decode(&head.lineage);
-    let view = TierView { version: 0, root: head.root, firsts, ends, lineage };
+    let view = TierView { version: head.version, root: head.root, firsts, ends, lineage };
     let mut found = match rebuild::find_objects(objects, &view).await? {
         Some(found) => found,
         None => find_record_objects(store.clone(), url, *group, &view).await?,
     };
-    let unplaced_objects = newer::extend(objects, &view, is_forked, &mut logs, &mut found).await?;
+    let newer = NewerObjects::read(objects, &view, is_forked).await?;
+    let unplaced_objects = newer.extend(&mut logs, &mut found, allows_gaps);
     let (mut copies, mut copied) = (Vec::new(), Vec::new());
     if let Some(attachment) = head.copies {
         match read_attachment(objects, attachment, decode_copies).await {

@@ -30,8 +30,6 @@ const FORK_MARK: &str = "fork";
 const FORK_TEXT: &[u8] = b"Two copies of one cluster use this tier. See `loggos tier status`.\n";
 /// Readers that have just listed the folder still find this many of the latest heads.
 const KEPT_HEADS: u64 = 4;
-/// The head that is being written, and its predecessor.
-const KEPT_HEADS_WHEN_FULL: u64 = 2;
 /// Nothing reads an attachment before a restore, so it is written again after this many heads.
 const REUSES_MAX: u64 = 120;
 /// Old heads are deleted in batches, so that most uploads do not wait for that.
@@ -228,7 +226,7 @@ impl<'a> Heads<'a> {
         self.objects.error(TierErrorKind::NotOwned, &self.objects.heads_folder(), what)
     }
 
-    /// Stores the attachments of the next head, and returns that head without root and lineage.
+    /// Stores the attachments of the next head, and returns that head without the tier's state.
     pub(crate) async fn prepare(
         &self,
         writer: &Writer<'_>,
@@ -265,14 +263,12 @@ impl<'a> Heads<'a> {
             match copies {
                 None => Ok(previous),
                 Some(copies) if copies.is_empty() => Ok(None),
-                Some(copies) => match attach(COPIES_PART, encode_copies(&copies), previous).await {
-                    Err(error) if error.kind == TierErrorKind::Full => Ok(previous),
-                    attached => attached.map(Some),
-                },
+                Some(copies) => {
+                    attach(COPIES_PART, encode_copies(&copies), previous).await.map(Some)
+                }
             }
         };
         let (logs, copies) = try_join(logs, copies).await?;
-        let info = HeadInfo { number: self.next_number, ..info };
         Ok(Head {
             info,
             cluster,
@@ -281,26 +277,36 @@ impl<'a> Heads<'a> {
             logs,
             copies,
             lineage: Bytes::new(),
+            version: 0,
         })
     }
 
-    /// Creates the head that [`Heads::prepare`] has returned, and checks the store's owner again.
+    /// Adds the head that [`Heads::prepare`] has returned, and deletes old ones.
     pub(crate) async fn advance(
         &self,
         writer: &Writer<'_>,
         head: &Head,
         lineage: &Lineage,
     ) -> Result<StoreState, TierError> {
+        let state = self.add(writer, head.clone()).await?;
+        let old = self.old(head, lineage, KEPT_HEADS);
+        if old.len() >= DELETIONS_MIN {
+            self.delete_all(old).await;
+        }
+        Ok(state)
+    }
+
+    /// Creates a head with the next number, and checks the store's owner again.
+    async fn add(&self, writer: &Writer<'_>, mut head: Head) -> Result<StoreState, TierError> {
+        head.info.number = self.next_number;
         let (objects, object, mut content) = (self.objects, head_id(head.info.number), Vec::new());
         head.put(&mut content);
         let (name, bytes) = (name(objects, object), seal_single(object, &content));
-        match writer.put(&name, &bytes, PutMode::Create).await {
-            // Garbage is deleted only after a head, so a full store must have room for one.
-            Err(error) if error.kind == TierErrorKind::Full => {
-                self.delete_all(self.old(head, lineage, KEPT_HEADS_WHEN_FULL)).await;
-                writer.put(&name, &bytes, PutMode::Create).await?;
+        if let Err(error) = writer.put(&name, &bytes, PutMode::Create).await {
+            // An earlier attempt may have filled the store. Its upload must not be withdrawn.
+            if error.kind != TierErrorKind::Full || objects.get_if_present(&name).await?.is_none() {
+                return Err(error);
             }
-            written => written?,
         }
         let owned = writer.check(|| owner::check(objects, head.cluster));
         let (stored, (listed, _), ()) =
@@ -309,32 +315,31 @@ impl<'a> Heads<'a> {
         if stored != bytes || head_numbers(&listed).any(|number| number > head.info.number) {
             return Err(self.overtaken());
         }
-        let old = self.old(head, lineage, KEPT_HEADS);
-        if old.len() >= DELETIONS_MIN {
-            self.delete_all(old).await;
-        }
         Ok(StoreState { head: Some(head.info), head_cluster: Some(head.cluster), ..self.state() })
     }
 
-    /// Adds a head that describes the same tier as the highest one.
+    /// Adds a head that describes the same tier as the highest one, if there is one.
     pub(crate) async fn repeat(
+        &self,
         writer: &Writer<'_>,
         cluster: ClusterId,
-        lineage: &Lineage,
         info: HeadInfo,
-    ) -> Result<(), TierError> {
-        let heads = Heads::read_own(writer.objects, cluster, lineage).await?;
-        let Some(top) = heads.top.clone().filter(|top| top.cluster == cluster) else {
-            return Ok(());
-        };
-        let head = Head { info: HeadInfo { number: heads.next_number, ..info }, ..top };
-        heads.advance(writer, &head, lineage).await.map(drop)
+    ) -> Result<Option<StoreState>, TierError> {
+        let Some(top) = self.top.clone() else { return Ok(None) };
+        self.add(writer, Head { info, cluster, ..top }).await.map(Some)
+    }
+
+    /// Deletes the heads below the highest one.
+    pub(crate) async fn make_room(&self, lineage: &Lineage) {
+        if let Some(top) = &self.top {
+            self.delete_all(self.old(top, lineage, 1)).await;
+        }
     }
 
     /// The names of the objects that are older than the `kept` heads up to the `newest`.
     fn old(&self, newest: &Head, lineage: &Lineage, kept: u64) -> Vec<String> {
         let Some(previous) = &self.top else { return Vec::new() };
-        let numbers = lineage.inherited_head + 1..=newest.info.number.saturating_sub(kept);
+        let numbers = lineage.inherited_head + 1..=self.next_number.saturating_sub(kept);
         let old = self.listed.iter().copied().filter(|object| {
             numbers.contains(&object.version)
                 && *object != head_id(previous.info.number)

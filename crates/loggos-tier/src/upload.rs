@@ -15,8 +15,8 @@ use bytes::Bytes;
 use futures_util::future::{Either, join, join_all, select};
 use loggos_base::ClusterId;
 use loggos_io::tier::{
-    HeadInfo, Lineage, ManifestChange, ObjectId, RecordBlock, TierError, TierErrorKind, TierOutput,
-    TierResult, TierView, Upload,
+    HeadInfo, ManifestChange, ObjectId, RecordBlock, StoreState, TierError, TierErrorKind,
+    TierOutput, TierResult, TierView, Upload,
 };
 
 use crate::format::head::Head;
@@ -27,11 +27,19 @@ use crate::writer::Writer;
 use crate::{manifest, owner};
 
 pub(crate) async fn upload(writer: &Writer<'_>, cluster: ClusterId, job: Upload) -> TierResult {
-    let result = try_upload(writer, cluster, job).await;
-    if result.as_ref().is_err_and(|error| error.kind == TierErrorKind::Full) {
-        writer.withdraw().await;
-    }
-    result
+    let head = job.head.as_ref().filter(|_| matches!(job.change, ManifestChange::None));
+    let (lone_head, view) = (head.map(|head| head.info), job.view.clone());
+    let full = match try_upload(writer, cluster, job).await {
+        Err(error) if error.kind == TierErrorKind::Full => error,
+        result => return result,
+    };
+    writer.withdraw().await;
+    let Some(info) = lone_head else { return Err(full) };
+    // A repeated head fits in place of an old one, and needs no new attachment.
+    let heads = Heads::read_own(writer.objects, cluster, &view.lineage).await?;
+    heads.make_room(&view.lineage).await;
+    let state = heads.repeat(writer, cluster, info).await?.ok_or(full)?;
+    Ok(TierOutput::Uploaded(view.root.clone(), StoreState { is_full: true, ..state }))
 }
 
 async fn try_upload(
@@ -57,39 +65,40 @@ async fn try_upload(
         writer.check(|| owner::check(writer.objects, cluster)).await?;
         return Ok(TierOutput::Uploaded(root, heads.state()));
     };
-    let (root, was_slow) =
-        while_repeating_head(writer, cluster, &view.lineage, head.info, next_root).await?;
+    let info = head.info;
+    let prepared = async {
+        let (root, head) = join(next_root, heads.prepare(writer, cluster, nonce, head)).await;
+        Ok(Head { root: root?, lineage: view.lineage.encode(), version: view.version, ..head? })
+    };
+    let repeat = || async { read_heads().await?.repeat(writer, cluster, info).await };
+    let (head, was_slow) = while_repeating(writer, info, repeat, prepared).await?;
     if was_slow {
         heads = writer.check(read_heads).await?;
     }
-    let head = heads.prepare(writer, cluster, nonce, head).await?;
-    let head = Head { root, lineage: view.lineage.encode(), ..head };
     let state = heads.advance(writer, &head, &view.lineage).await?;
     Ok(TierOutput::Uploaded(head.root, state))
 }
 
-/// Awaits the root, and says whether that took longer than the interval between heads. The last
-/// head is repeated at that interval, so a busy cluster neither looks stopped nor misses a fork.
-async fn while_repeating_head(
+/// Awaits the `next` head, and says whether that took longer than the interval between heads. The
+/// last one is repeated meanwhile, so that a busy cluster neither looks stopped nor misses a fork.
+async fn while_repeating<F: Future<Output = Result<Option<StoreState>, TierError>>>(
     writer: &Writer<'_>,
-    cluster: ClusterId,
-    lineage: &Lineage,
-    info: HeadInfo,
-    root: impl Future<Output = Result<Bytes, TierError>>,
-) -> Result<(Bytes, bool), TierError> {
-    let (mut root, mut was_slow) = (pin!(root), false);
+    HeadInfo { interval_ms, .. }: HeadInfo,
+    repeat: impl Fn() -> F,
+    next: impl Future<Output = Result<Head, TierError>>,
+) -> Result<(Head, bool), TierError> {
+    let (mut next, mut was_slow) = (pin!(next), false);
     loop {
-        let interval =
-            async { writer.environment.sleep(Duration::from_millis(info.interval_ms)).await };
-        if let Either::Left((root, _)) = select(&mut root, pin!(interval)).await {
-            return Ok((root?, was_slow));
+        let interval = writer.environment.sleep(Duration::from_millis(interval_ms));
+        if let Either::Left((next, _)) = select(&mut next, interval).await {
+            return Ok((next?, was_slow));
         }
         was_slow = true;
-        match select(&mut root, pin!(Heads::repeat(writer, cluster, lineage, info))).await {
-            Either::Left((root, repeated)) => {
+        match select(&mut next, pin!(repeat())).await {
+            Either::Left((next, repeated)) => {
                 // If it were cancelled, it could still take the number of the next head.
                 _ = repeated.await;
-                return Ok((root?, was_slow));
+                return Ok((next?, was_slow));
             }
             Either::Right((Err(error), _)) if error.kind == TierErrorKind::NotOwned => {
                 return Err(error);

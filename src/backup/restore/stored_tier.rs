@@ -47,14 +47,16 @@ pub(crate) struct StoredTier {
 
 impl StoredTier {
     /// Reads the description of every group.
-    pub(crate) fn open(url: &str) -> Result<StoredTier, BackupError> {
+    pub(crate) fn open(url: &str, allows_gaps: bool) -> Result<StoredTier, BackupError> {
         let failed = |source| BackupError::Store { name: url.to_owned(), source };
         let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
         let store = runtime.block_on(async { open_without_deadline(url) }).map_err(failed)?;
         // Once a directory's mark has been read, a lost mount is not mistaken for lost objects. The
         // restore itself does not need the mark.
         _ = runtime.block_on(store.get(OWNER, None));
-        let read = |group| runtime.block_on(read_stored_group(store.clone(), url, GroupId(group)));
+        let read = |group| {
+            runtime.block_on(read_stored_group(store.clone(), url, GroupId(group), allows_gaps))
+        };
         let mut groups = read_groups(read)?;
         // As in a backup, the new cluster starts its own audit log.
         for group in &mut groups {

@@ -25,6 +25,8 @@ pub struct StoreState {
     pub newest_version: u64,
     /// A cluster has found a fork, so nobody may delete.
     pub is_fork_marked: bool,
+    /// The head only repeats its predecessor, because a new description did not fit.
+    pub is_full: bool,
 }
 
 /// Writes the objects of the next version of the manifest, and then a head that names it.

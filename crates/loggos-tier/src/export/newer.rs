@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::TryStreamExt;
+use loggos_base::LogId;
 use loggos_io::tier::{ObjectId, Origin, StoredLog, TierError, TierView};
 
 use crate::format::entry::Entry;
@@ -14,40 +15,83 @@ use crate::manifest::Root;
 use crate::objects::Objects;
 use crate::rebuild::footers;
 
-/// Adds the objects that continue `logs` to `found`. Returns how many have other new records.
-pub(super) async fn extend(
-    objects: &Objects,
-    view: &TierView,
-    is_forked: bool,
-    logs: &mut [StoredLog],
-    found: &mut Vec<ObjectId>,
-) -> Result<usize, TierError> {
-    let (last_version, lineage) = (Root::decode(&view.root)?.last_version(), &view.lineage);
-    let has_one_history = !is_forked && lineage.inherited_head == 0 && lineage.set_aside.is_empty();
-    let newer = objects
-        .list()
-        .await?
-        .into_iter()
-        .filter(|object| object.part > 0 && object.version > last_version);
-    let (usable, mut unplaced): (BTreeSet<_>, _) =
-        newer.partition(|object| has_one_history || lineage.origin(*object) == Origin::Own);
-    let usable = usable.into_iter().map(|object| (object, false)).collect();
-    let footers: Vec<_> = footers::read(objects, view, usable, None).try_collect().await?;
-    // A restore reads the objects in this order, so a log must end at its first gap.
-    let mut ended = BTreeSet::new();
-    for Entry { start: (id, start), end: (_, end), at } in footers.into_iter().rev().flatten() {
-        match logs.binary_search_by_key(&id, |log| log.log).map(|index| &mut logs[index]) {
-            Ok(log) if end <= log.tiered_end => {}
-            Ok(log) if start <= log.tiered_end && !ended.contains(&id) => {
-                (log.tiered_end, log.tail) = (end, log.tail.max(end));
-                found.push(at.object);
-            }
-            _ => {
-                ended.insert(id);
-                unplaced.insert(at.object);
-            }
-        }
+pub(super) struct NewerObjects {
+    /// From the oldest object on. An unreadable footer is empty.
+    footers: Vec<Vec<Entry>>,
+    /// How many others may belong to another history.
+    doubtful: usize,
+}
+
+impl NewerObjects {
+    pub(super) async fn read(
+        objects: &Objects,
+        view: &TierView,
+        is_forked: bool,
+    ) -> Result<NewerObjects, TierError> {
+        let (version, lineage) =
+            (Root::decode(&view.root)?.last_version().max(view.version), &view.lineage);
+        let has_one_history =
+            !is_forked && lineage.inherited_head == 0 && lineage.set_aside.is_empty();
+        let is_usable = |object: &ObjectId| match lineage.origin(*object) {
+            Origin::Own => true,
+            // The head cannot know a later leader.
+            Origin::Foreign => has_one_history,
+            Origin::Unrecorded => false,
+        };
+        let mut newer = objects.list().await?;
+        newer.retain(|object| object.part > 0 && object.version > version);
+        let (usable, doubtful): (Vec<_>, _) = newer.into_iter().partition(is_usable);
+        let usable = usable.into_iter().map(|object| (object, false)).collect();
+        let mut footers: Vec<_> = footers::read(objects, view, usable, None).try_collect().await?;
+        footers.reverse();
+        Ok(NewerObjects { footers, doubtful: doubtful.len() })
     }
-    found.dedup();
-    Ok(unplaced.len())
+
+    /// Adds the objects that continue `logs` to `found`. Returns how many have other new records.
+    pub(super) fn extend(
+        &self,
+        logs: &mut [StoredLog],
+        found: &mut Vec<ObjectId>,
+        allows_gaps: bool,
+    ) -> usize {
+        // A restore reads the objects in order, so it cannot fill a gap afterwards.
+        let (mut ended, mut unplaced) = (BTreeSet::new(), self.doubtful);
+        for (index, footer) in self.footers.iter().enumerate() {
+            if self.was_retried(index, logs) {
+                continue;
+            }
+            let mut is_placed = !footer.is_empty();
+            for &Entry { start: (id, start), end: (_, end), at } in footer {
+                let Some(log) = index_of(logs, id).map(|index| &mut logs[index]) else {
+                    is_placed = false;
+                    continue;
+                };
+                log.tail = log.tail.max(end);
+                if ended.contains(&id) || start > log.tiered_end && !allows_gaps {
+                    ended.insert(id);
+                    is_placed = false;
+                } else if end > log.tiered_end {
+                    log.tiered_end = end;
+                    found.push(at.object);
+                }
+            }
+            unplaced += usize::from(!is_placed);
+        }
+        found.dedup();
+        unplaced
+    }
+
+    /// Whether this object follows a lost part of its upload, which a later upload has again.
+    fn was_retried(&self, index: usize, logs: &[StoredLog]) -> bool {
+        let Some(&Entry { start: (id, start), .. }) = self.footers[index].first() else {
+            return false;
+        };
+        let Some(next) = index_of(logs, id).map(|log| logs[log].tiered_end) else { return false };
+        let mut later = self.footers[index..].iter().flatten();
+        next < start && later.any(|entry| (entry.start..entry.end).contains(&(id, next)))
+    }
+}
+
+fn index_of(logs: &[StoredLog], id: LogId) -> Option<usize> {
+    logs.binary_search_by_key(&id, |log| log.log).ok()
 }

@@ -22,6 +22,8 @@ pub(crate) struct Head {
     pub copies: Option<Attachment>,
     /// Lets a restore choose among the objects if an index is lost.
     pub lineage: Bytes,
+    /// The tier's version when the head was announced, or 0 if the head does not have it.
+    pub version: u64,
 }
 
 /// Where a head keeps the list of its group's logs.
@@ -82,6 +84,7 @@ impl Encoded for Head {
         }
         self.copies.put(out);
         self.lineage.put(out);
+        self.version.put(out);
     }
 
     fn take(from: &mut Reader<'_>) -> Option<Head> {
@@ -100,6 +103,7 @@ impl Encoded for Head {
             },
             copies: Encoded::take(from)?,
             lineage: Encoded::take(from)?,
+            version: take(from).unwrap_or(0),
         })
     }
 }

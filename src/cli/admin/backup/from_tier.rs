@@ -21,7 +21,7 @@ struct LogReport<'a> {
 }
 
 pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
-    let tier = StoredTier::open(url).map_err(failed)?;
+    let tier = StoredTier::open(url, args.allow_gaps).map_err(failed)?;
     let plan = tier.plan();
     let target = connect_to_target(args)?.map(|client| {
         tier.check_foreign_to(&client).map_err(failed)?;
@@ -39,8 +39,8 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
     }
     if let count @ 1.. = tier.unplaced_objects() {
         note!(
-            "warning: {count} newer objects have records that are left out, because they follow a \
-             gap, or belong to an unknown log or to another copy of the cluster"
+            "warning: records in {count} newer objects are left out. They follow a gap (add \
+             --allow-gaps), are unreadable, or belong to an unknown log or another cluster"
         );
     }
     if (!gaps.is_empty() || !damage.is_empty()) && !args.allow_gaps {

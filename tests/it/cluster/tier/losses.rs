@@ -164,6 +164,14 @@ fn a_restore_includes_the_objects_whose_heads_have_not_arrived() {
     tiered.add(2);
     tiered.cluster.kill_node(0);
     copy_folder(&older, &heads);
-    target.command(&format!("restore --from-tier {}", tiered.store.path().display())).unwrap();
+    let restore = format!("restore --from-tier {}", tiered.store.path().display());
+    target.command(&restore).unwrap();
     assert_eq!(target.command("read").unwrap().trim(), "0\n1\n2");
+
+    fs::remove_file(&objects_of_kind(&tiered, "records")[1]).unwrap();
+    for (flags, tail) in [("", 1), (" --allow-gaps", 3)] {
+        let report = Cluster::start(1).command(&format!("{restore} --json{flags}")).unwrap();
+        let log = &serde_json::from_str::<serde_json::Value>(&report).unwrap()["logs"][0];
+        assert!(log["tail"] == tail && log["last_known_tail"] == 3, "{report}");
+    }
 }

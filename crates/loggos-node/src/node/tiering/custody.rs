@@ -207,7 +207,10 @@ impl Custody {
     /// Why the tier is read-only, if it is. [`Custody::prepare`] has returned `None`.
     pub(super) fn refusal(&self, view: &TierView, at: &TieringContext<'_>) -> Option<&str> {
         let store = self.store()?;
-        if view.lineage.cluster.is_some_and(|cluster| cluster != at.cluster()) {
+        // This comes first, because the take-over that the others advise would accept the loss.
+        if store.is_behind && store.head_cluster == view.lineage.cluster {
+            Some(BEHIND)
+        } else if view.lineage.cluster.is_some_and(|cluster| cluster != at.cluster()) {
             Some(RECOVERED)
         } else if view.lineage.is_held {
             Some(MOVED)

@@ -35,9 +35,6 @@ const GRACE_HEADS_MIN: u32 = 3;
 /// Each new leader waits again, so without this limit a period of months could never be corrected.
 const SHORTENING_DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
 
-const IN_MEMORY: &str = "its directory is in memory, so a reboot loses the tiered records: stop \
-    the nodes, and move its files to a disk that is mounted at the same path";
-
 /// The grace period in force. A shorter one applies only once the old one has passed, so that a
 /// copy of the cluster cannot take away the original's time to object.
 #[derive(Debug, Default)]
@@ -87,6 +84,8 @@ pub(crate) struct GarbageCollector {
     /// Why the last search failed, or which records the search found lost.
     problem: Option<String>,
     delete_error: Option<String>,
+    /// The last search has found that a reboot would lose the store.
+    pub(super) is_in_memory: bool,
 }
 
 impl GarbageCollector {
@@ -257,7 +256,7 @@ impl GarbageCollector {
         });
         let mut report = MaintenanceReport::default();
         (report.unknown_objects, report.loss) = (self.unknown_count, self.problem.clone());
-        self.problem = self.problem.take().or(is_in_memory.then(|| IN_MEMORY.to_owned()));
+        self.is_in_memory = is_in_memory;
         report
     }
 }

@@ -14,6 +14,10 @@ use super::garbage::{GarbageCollector, GracePeriod};
 use super::maintenance::{Maintenance, Stage};
 use crate::node::NodeOptions;
 
+const FULL: &str = "the store is full, so its description of the logs and catalogs is out of date";
+const IN_MEMORY: &str = "its directory is in memory, so a reboot loses the tiered records: stop \
+    the nodes, and move its files to a disk that is mounted at the same path";
+
 pub(crate) struct Upkeep {
     pub(super) custody: Custody,
     pub(crate) garbage: GarbageCollector,
@@ -42,7 +46,10 @@ impl Upkeep {
 
     pub(super) fn report(&self, progress: &mut TierProgress) {
         self.garbage.report(progress);
-        progress.error = progress.error.take().or(self.custody.obstacle().cloned());
+        let problem = (self.custody.obstacle().map(String::as_str))
+            .or(self.custody.store().is_some_and(|store| store.is_full).then_some(FULL))
+            .or(self.garbage.is_in_memory.then_some(IN_MEMORY));
+        progress.error = progress.error.take().or(problem.map(str::to_owned));
     }
 
     /// Whether the store itself is known to keep this cluster from deleting.
