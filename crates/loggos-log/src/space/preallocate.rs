@@ -234,7 +234,7 @@ pub(crate) struct SegmentAllocator {
     last_possible: Option<u64>,
     /// The log is within [`FREE_SEGMENTS_MIN`] of that segment.
     is_near_end: bool,
-    /// See [`headroom`]. It is 0 until the disk is nearly full.
+    /// See [`headroom`]. Its files always exist, because other groups and programs share the disk.
     headroom: u64,
     retry: ResourceRetry,
     full_count: u64,
@@ -424,9 +424,8 @@ impl SegmentAllocator {
             last_segment + free_segments(activity.checkpoint_bytes, options, disk)
         };
         let end = *self.last_possible.get_or_insert_with(|| measure(&shared.options, disk));
-        let headroom = headroom(shared.index.segments().len());
-        self.is_near_end = shared.index.active().number + FREE_SEGMENTS_MIN + headroom > end;
-        self.headroom = if self.is_near_end { headroom } else { 0 };
+        self.headroom = headroom(shared.index.segments().len());
+        self.is_near_end = shared.index.active().number + FREE_SEGMENTS_MIN + self.headroom > end;
         if self.in_flight || shared.hole.is_some() {
             return;
         }
