@@ -15,7 +15,7 @@ pub(crate) enum BackupError {
     #[error("the set belongs to a different cluster, {0}: begin a new set")]
     OtherCluster(String),
     #[error(
-        "the log {0:?} does not continue the set's last point, so the disks were rolled back or a \
+        "the log {0:?} does not continue the one in the set, so the disks were rolled back or a \
          copy of the cluster has written to the set: begin a new set"
     )]
     OtherHistory(String),
@@ -51,6 +51,8 @@ pub(crate) enum BackupError {
     KeysDiffer(String),
     #[error("the cluster has another access token named {0:?}: revoke it, or add --without-tokens")]
     TokenDiffers(String),
+    #[error("the cluster lacks the access token {0:?}")]
+    TokenMissing(String),
     #[error("the cluster has no room for the log {0:?}: restore to one with more groups")]
     NoRoom(String),
     #[error(

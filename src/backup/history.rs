@@ -4,7 +4,6 @@
 //! records. A backup copies only what follows the last point, so it would join two histories. If
 //! they differ in any record that the set has and the cluster retains, they differ in the newest.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use loggos_client::blocking::Client;
@@ -13,32 +12,44 @@ use loggos_client::{LOST_HEADER, LogId, Position, ReadLevel};
 use super::error::BackupError;
 use super::point::Point;
 
-/// How many logs of each group have their last saved record compared.
+/// How many logs of each group and point have their last saved record compared, and how many may be
+/// read for that.
 const COMPARED_MAX: usize = 3;
+const READS_MAX: usize = 6;
 
-pub(super) fn check_history(client: &Client, last: &Point) -> Result<(), BackupError> {
+/// Compares each log with the last point that has its number. That need not be the last of all: a
+/// rollback brings deleted logs back, and gives the numbers of newer ones away again.
+pub(super) fn check_history(client: &Client, points: &[Point]) -> Result<(), BackupError> {
     let present = client.list_logs(ReadLevel::ReadIndex)?;
-    let present = BTreeMap::from_iter(present.iter().map(|log| (log.log, log)));
-    let mut retained = Vec::new();
-    for (saved, log) in last.logs.iter().filter_map(|of| Some((of, *present.get(&of.log)?))) {
-        if log.name != saved.name || log.first < saved.first || log.tail < saved.tail {
-            return Err(BackupError::OtherHistory(saved.name.clone()));
+    let mut unchecked = BTreeMap::from_iter(present.iter().map(|log| (log.log, log)));
+    for point in points.iter().rev() {
+        let mut retained = Vec::new();
+        for saved in &point.logs {
+            let Some(log) = unchecked.remove(&saved.log) else { continue };
+            if log.name != saved.name || log.first < saved.first || log.tail < saved.tail {
+                return Err(BackupError::OtherHistory(log.name.clone()));
+            }
+            let record =
+                point.last_records.get(&log.log).filter(|(position, _)| *position >= log.first);
+            retained.extend(record.map(|record| (LogId(log.log), *record, &log.name)));
         }
-        let record = last.last_records.get(&log.log).filter(|(position, _)| *position >= log.first);
-        retained.extend(record.map(|record| (LogId(log.log), &log.name, *record)));
-    }
-    retained.sort_by_key(|(log, _, (_, timestamp_ms))| (log.group(), Reverse(*timestamp_ms)));
-    for of_group in retained.chunk_by(|one, next| one.0.group() == next.0.group()) {
-        for &(log, name, (position, timestamp_ms)) in of_group.iter().take(COMPARED_MAX) {
-            // A record that was just trimmed, or is in a tier that is down, must not stop backups.
-            let Ok(batch) = client.of_log(log).read(Position(position), Default::default()) else {
-                continue;
-            };
-            let record = batch.iter().next().filter(|of| of.headers.get(LOST_HEADER).is_none());
-            if record.is_some_and(|record| record.timestamp_ms != timestamp_ms) {
+        retained.sort_by_key(|(log, (_, timestamp_ms), _)| (log.group(), *timestamp_ms));
+        for of_group in retained.chunk_by(|one, next| one.0.group() == next.0.group()) {
+            let newest = of_group.iter().rev().take(READS_MAX);
+            let compared = newest.filter_map(|&(log, (position, saved_ms), name)| {
+                Some((name, read_timestamp(client, log, Position(position))? == saved_ms))
+            });
+            if let Some((name, _)) = compared.take(COMPARED_MAX).find(|(_, is_same)| !is_same) {
                 return Err(BackupError::OtherHistory(name.clone()));
             }
         }
     }
     Ok(())
+}
+
+/// A record that was just trimmed, was abandoned, or is in a tier that is down stops no backup.
+fn read_timestamp(client: &Client, log: LogId, position: Position) -> Option<u64> {
+    let batch = client.of_log(log).read(position, Default::default()).ok()?;
+    let record = batch.iter().next()?;
+    record.headers.get(LOST_HEADER).is_none().then_some(record.timestamp_ms)
 }

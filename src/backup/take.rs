@@ -36,11 +36,12 @@ pub(crate) fn take_point(
 ) -> Result<Point, BackupError> {
     let status = client.status()?;
     let cluster_id = status.cluster_id.unwrap_or_default();
-    let last = load_points(store, None)?.pop();
-    if let Some(other) = last.as_ref().filter(|last| last.cluster_id != cluster_id) {
+    let points = load_points(store, None)?;
+    if let Some(other) = points.last().filter(|last| last.cluster_id != cluster_id) {
         return Err(BackupError::OtherCluster(other.cluster_id.clone()));
     }
-    last.iter().try_for_each(|last| check_history(client, last))?;
+    check_history(client, &points)?;
+    let last = points.into_iter().next_back();
     let (number, ended_ms) = last.as_ref().map_or((1, 0), |last| (last.number + 1, last.ended_ms));
     let mut point = Point {
         format: FORMAT_OF_LOGS,

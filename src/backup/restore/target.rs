@@ -148,7 +148,7 @@ impl RestoreTarget {
         Ok(())
     }
 
-    /// Succeeds if an earlier run has restored the plan's logs and keys.
+    /// Succeeds if an earlier run has restored the plan.
     fn compare(
         mut self,
         plan: &RestorePlan<'_>,
@@ -156,11 +156,14 @@ impl RestoreTarget {
         on_read: impl FnMut(u64),
     ) -> Result<(), BackupError> {
         let found = self.flush_and_find(&contents.logs, BackupError::Differs)?;
-        let is_short =
-            |log: &&LogStatus| found[&log.log].tail < log.tail || found[&log.log].fence < log.fence;
-        if let Some(log) = contents.logs.iter().find(is_short) {
+        let differs = |log: &&LogStatus| {
+            let LogStatus { tail, fence, retention, .. } = found[&log.log];
+            tail < log.tail || fence < log.fence || retention != log.retention
+        };
+        if let Some(log) = contents.logs.iter().find(differs) {
             return Err(BackupError::Differs(log.name.clone()));
         }
+        self.check_tokens(plan.access_tokens, BackupError::TokenMissing)?;
         // No log lacks a record, so this only checks them.
         self.write_records(plan, contents, &found, on_read)?;
         plan.key_spaces.iter().try_for_each(|(space, store)| {
@@ -262,9 +265,21 @@ impl RestoreTarget {
             }
             group.send()?;
         }
+        self.check_tokens(tokens, BackupError::TokenDiffers)
+    }
+
+    /// `missing` makes the error for a token that the cluster does not have.
+    fn check_tokens(
+        &self,
+        tokens: &[SavedToken],
+        missing: fn(String) -> BackupError,
+    ) -> Result<(), BackupError> {
+        if tokens.is_empty() {
+            return Ok(());
+        }
         let found = self.client.block_on(async |client| client.export_tokens().await)?;
         match tokens.iter().find(|SavedToken(stored)| !found.contains(stored)) {
-            Some(SavedToken(other)) => Err(BackupError::TokenDiffers(other.token.name.clone())),
+            Some(SavedToken(other)) => Err(missing(other.token.name.clone())),
             None => Ok(()),
         }
     }

@@ -212,7 +212,10 @@ fn write_plan(
         }
         target.restore(plan, contents, progress("restored", u64::MAX)).map_err(|error| {
             if only_compares {
-                return CliError::unknown(format!("{error}; nothing was changed"));
+                return CliError::unknown(format!(
+                    "{error}; nothing was changed. A restore that an earlier version began must be \
+                     finished by that version"
+                ));
             }
             let advice = match error {
                 BackupError::NoRoom(_) | BackupError::TimestampsLost => "",

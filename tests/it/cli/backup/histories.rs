@@ -3,24 +3,39 @@
 use super::*;
 use crate::cluster::tier::copy_folder;
 
-#[test]
-fn a_set_is_not_continued_after_a_rollback_of_the_disks() {
+/// A cluster and its set, which has a record of this log that a rollback of the disk has undone.
+fn rolled_back(log: &str) -> (Cluster, String) {
     let mut cluster = Cluster::start(1);
     let (set, snapshot) = (folder(&cluster), cluster.dir.path().join("snapshot"));
     cluster.client().append(&["common"]).unwrap();
     cluster.kill_node(0);
     copy_folder(&cluster.nodes[0].data, &snapshot);
     cluster.start_node(0);
-    cluster.client().append(&["undone"]).unwrap();
+    create(&cluster.client(), log).append(&["undone"]).unwrap();
     // The second point copies nothing, and must still know the last record.
     (0..2).for_each(|_| _ = backup(&cluster, &set));
     cluster.kill_node(0);
     copy_folder(&snapshot, &cluster.nodes[0].data);
     cluster.start_node(0);
+    (cluster, set)
+}
+
+#[test]
+fn a_log_does_not_inherit_the_records_of_one_that_had_its_number() {
+    let (cluster, set) = rolled_back("payroll");
+    backup(&cluster, &set);
+    create(&cluster.client(), "public").append(&["a", "b"]).unwrap();
+    let refusal = messages(&command(&cluster, &["backup", "--to", &set]), 3);
+    assert!(refusal.contains("\"public\" does not continue"), "{refusal}");
+}
+
+#[test]
+fn a_set_is_not_continued_after_a_rollback_of_the_disks() {
+    let (cluster, set) = rolled_back("default");
     // The log is shorter than the saved one, then as long, and then longer.
     for _ in 0..3 {
         let refusal = messages(&command(&cluster, &["backup", "--to", &set]), 3);
-        assert!(refusal.contains("does not continue the set's last point"), "{refusal}");
+        assert!(refusal.contains("does not continue the one in the set"), "{refusal}");
         cluster.client().append(&["new"]).unwrap();
     }
 }
@@ -37,7 +52,9 @@ fn resume_changes_nothing_without_an_unfinished_restore() {
     assert_eq!(restore(&target, &set, &["--resume"]), Some(0));
     let refusal = messages(&command(&target, &["restore", "--from", &set]), 3);
     assert!(!refusal.contains("--resume"), "{refusal}");
-    for (change, code) in [("log set kept --retention-age 30d", 0), ("log delete deleted", 4)] {
+    for (change, code) in
+        [("status", 0), ("log set kept --retention-age 30d", 4), ("log delete deleted", 4)]
+    {
         target.command(change).unwrap();
         let before = contents(&target);
         assert_eq!(restore(&target, &set, &["--resume"]), Some(code));
