@@ -44,6 +44,9 @@ const SMALL_RESPONSE_BYTES_MAX: usize = 32 * 1024;
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(6);
 /// A Produce that takes this long passes its time of arrival on to the request behind it.
 const SLOW_REQUEST_TIME: Duration = Duration::from_millis(100);
+/// The least wait after a probe, if earlier responses have delayed it. It is well below the time
+/// after which clients retry, so that their refused batches stay together.
+const PROBE_TIME_MIN: Duration = Duration::from_millis(10);
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves a connection until it ends, or until `stop` completes.
@@ -107,7 +110,7 @@ async fn run(
         }
     };
     // Batches that were accepted are still answered after the last request.
-    tokio::try_join!(biased; receive.map(Ok), responses::send_all(queue, writer))?.0
+    tokio::try_join!(biased; receive.map(Ok), responses::send_all(queue, writer, &app.pauses))?.0
 }
 
 /// Counts a large response against the budget. The response already exists, so it cannot wait long.
@@ -136,10 +139,13 @@ struct Connection {
 impl Connection {
     async fn serve_requests(mut self) -> Result<(), Closed> {
         loop {
+            timeout(IDLE_TIME_MAX, self.reader.wait_for_frame())
+                .await
+                .or(Err(Closed::Disconnected))??;
+            let received_at = *self.backlog.received_at.get_or_insert_with(Instant::now);
             let frame = self.reader.next(&self.caller.account.budgets.requests);
             let (frame, memory) =
                 timeout(IDLE_TIME_MAX, frame).await.or(Err(Closed::Disconnected))??;
-            let received_at = *self.backlog.received_at.get_or_insert_with(Instant::now);
             let mut request = Request::parse(frame)?;
             METRICS.requests.get_or_create(&[("api", request.api.name)]).inc();
             self.caller.client_id = std::mem::take(&mut request.client_id);
@@ -150,7 +156,7 @@ impl Connection {
                 self.produce(request, memory, received_at).await?;
             } else {
                 if request.api.key.may_undo_later_requests() {
-                    self.probe_after_pause(received_at).await;
+                    self.probe_after_pause().await;
                 }
                 self.responses.drained().await;
                 Box::pin(self.serve_alone(request, &memory)).await?;
@@ -189,7 +195,9 @@ impl Connection {
                 sleep(SETTLING_TIME).await;
                 return Err(closed);
             }
-            self.probe_after_pause(received_at).await;
+            // A pause may also begin during this wait.
+            drop(self.responses.take_turn(produce.batch_count()).await);
+            self.probe_after_pause().await;
         }
         let turn = self.responses.take_turn(produce.batch_count()).await;
         let refused = &mut self.backlog.refused;
@@ -203,7 +211,11 @@ impl Connection {
         if !started.is_stale && now < began_at + SLOW_REQUEST_TIME {
             self.backlog.received_at = None;
         }
-        self.backlog.on_produce(now, bytes, started.throttle.has_debt());
+        self.backlog.on_produce(
+            now,
+            bytes,
+            started.throttle.has_debt() && self.reader.may_be_full(),
+        );
         self.forget_drained_backlog();
         started.throttle.has_delayed_others = self.reader.has_more();
         let throttle = started.throttle;
@@ -221,12 +233,13 @@ impl Connection {
     }
 
     /// Makes an end visible that a pause has hidden: a closed socket answers any byte with a reset.
-    async fn probe_after_pause(&mut self, received_at: Instant) {
+    async fn probe_after_pause(&mut self) {
         let settled_at = self.caller.app.pauses.settled_at();
-        if settled_at != self.probed_for && Some(received_at) < settled_at {
+        if settled_at != self.probed_for && Some(self.reader.drained_at) < settled_at {
             self.probed_for = settled_at;
+            let settling = sleep(SETTLING_TIME);
             self.responses.probe().await;
-            sleep(SETTLING_TIME).await;
+            tokio::join!(settling, sleep(PROBE_TIME_MIN));
         }
     }
 

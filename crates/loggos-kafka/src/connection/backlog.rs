@@ -27,7 +27,8 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// Records a Produce of `bytes` that has been started.
+    /// Records a Produce of `bytes` that has been started. `is_throttled` says that a quota holds
+    /// it back while the socket is full, so that the age of the requests behind it is unknown.
     pub(super) fn on_produce(&mut self, now: Instant, bytes: usize, is_throttled: bool) {
         if !self.refused.is_empty() {
             self.refused_since.get_or_insert(now);
@@ -41,7 +42,7 @@ impl Backlog {
     /// Fails if a Produce with this timeout must not be started on this connection.
     pub(super) fn check(&self, now: Instant, timeout: Duration) -> Result<(), Closed> {
         if self.throttled.is_some_and(|(since, _)| now >= since + timeout) {
-            Err(Closed::because("its requests wait for its quota for longer than their timeout"))
+            Err(Closed::because("it ignores its throttle time, so its requests may time out"))
         } else if self.refused_since.is_some_and(|since| now >= since + REFUSAL_TIME_MAX) {
             Err(Closed::because("it must send a refused batch again before its later ones"))
         } else {

@@ -7,6 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures_util::FutureExt;
 use loggos_client::ClientError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, sleep};
@@ -79,7 +80,13 @@ pub(super) async fn stalled(held: &Reservation, time_max: Duration) -> Closed {
 
 pub(super) fn split(socket: Box<dyn Socket>, tcp: SharedStream) -> (FrameReader, FrameWriter) {
     let (input, output) = tokio::io::split(socket);
-    let reader = FrameReader { input, tcp, buffer: BytesMut::new(), returned: None };
+    let reader = FrameReader {
+        input,
+        tcp,
+        buffer: BytesMut::new(),
+        returned: None,
+        drained_at: Instant::now(),
+    };
     (reader, FrameWriter { output, chunks: VecDeque::new(), has_begun: false })
 }
 
@@ -90,6 +97,9 @@ pub(super) struct FrameReader {
     buffer: BytesMut,
     /// A frame that was put back.
     returned: Option<Bytes>,
+    /// When the reader last stopped waiting at an empty socket. No unread request is older, unless
+    /// the process was paused.
+    pub(super) drained_at: Instant,
 }
 
 impl FrameReader {
@@ -100,6 +110,23 @@ impl FrameReader {
         } else {
             Ok(())
         }
+    }
+
+    /// Waits until the next frame begins to arrive.
+    pub(super) async fn wait_for_frame(&mut self) -> Result<(), Closed> {
+        if self.returned.is_some() || self.has_more() {
+            return Ok(());
+        }
+        if let Some(filled) = tokio::task::unconstrained(self.fill()).now_or_never() {
+            return filled;
+        }
+        self.fill().await?;
+        self.drained_at = Instant::now();
+        Ok(())
+    }
+
+    pub(super) fn may_be_full(&self) -> bool {
+        self.tcp.may_be_full()
     }
 
     async fn next_size(&mut self) -> Result<usize, Closed> {

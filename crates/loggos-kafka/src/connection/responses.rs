@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::{Instant, sleep_until};
 
 use super::frames::{Closed, FrameWriter};
 use crate::api::StartedProduce;
 use crate::budget::Reservation;
+use crate::pauses::ProcessPauses;
 use crate::wire::Writer;
 
 /// A connection is not read from while this many of its batches are unanswered.
@@ -62,6 +64,7 @@ impl Responses {
 pub(super) async fn send_all(
     mut queue: mpsc::UnboundedReceiver<Queued>,
     mut writer: FrameWriter,
+    pauses: &ProcessPauses,
 ) -> Result<(), Closed> {
     let mut awaits_retry = false;
     while let Some((response, mut out, _turn)) = flush_before(&mut writer, queue.recv()).await? {
@@ -70,6 +73,12 @@ pub(super) async fn send_all(
             Response::Probe => writer.begin_early(),
             Response::Produce(started) => {
                 if flush_before(&mut writer, started.finish(&mut awaits_retry, &mut out)).await?? {
+                    // The requests behind this one wait after a pause. An earlier refusal would
+                    // send the client's newer batches to the next leader, ahead of their retries.
+                    if let Some(at) = pauses.settled_at().filter(|at| Instant::now() < *at) {
+                        writer.begin_early();
+                        flush_before(&mut writer, sleep_until(at)).await?;
+                    }
                     writer.push(out)?;
                 }
             }

@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
+use rustix::io::ioctl_fionread;
+use rustix::net::sockopt::socket_recv_buffer_size;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::task::unconstrained;
@@ -23,6 +25,14 @@ impl SharedStream {
     pub(super) fn has_client_left(&self) -> bool {
         let ready = unconstrained(self.lock().ready(Interest::READABLE)).now_or_never();
         matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
+    }
+
+    /// Whether further requests may be waiting in the client's socket. The kernel counts its own
+    /// overhead against the buffer, so a full one holds much less than its size.
+    pub(super) fn may_be_full(&self) -> bool {
+        let stream = &*self.lock();
+        let sizes = ioctl_fionread(stream).ok().zip(socket_recv_buffer_size(stream).ok());
+        sizes.is_none_or(|(unread, size)| unread >= size as u64 / 3)
     }
 
     fn lock(&self) -> MutexGuard<'_, TcpStream> {
