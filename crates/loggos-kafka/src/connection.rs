@@ -47,6 +47,8 @@ const SLOW_REQUEST_TIME: Duration = Duration::from_millis(100);
 /// The least wait after a probe, if earlier responses have delayed it. It is well below the time
 /// after which clients retry, so that their refused batches stay together.
 const PROBE_TIME_MIN: Duration = Duration::from_millis(10);
+/// After a pause, a busy gateway may take this long to get to a connection for the first time.
+const WAKE_TIME_MAX: Duration = Duration::from_secs(10);
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves a connection until it ends, or until `stop` completes.
@@ -90,7 +92,8 @@ async fn run(
         () = displaced => return Ok(()),
         () = &mut stop => return Ok(()),
     };
-    let (first_batches, rotation, checked_at, backlog, probed_for) = Default::default();
+    let (first_batches, rotation, checked_at, backlog) = Default::default();
+    let probed_for = app.pauses.settled_at().filter(|at| *at < Instant::now());
     let (responses, queue) = Responses::new();
     let connection = Connection {
         reader,
@@ -132,7 +135,7 @@ struct Connection {
     /// When the caller's token was last found valid.
     checked_at: Option<Instant>,
     backlog: Backlog,
-    /// The last pause after which the connection was probed.
+    /// The last pause after which the connection was opened or probed.
     probed_for: Option<Instant>,
 }
 
@@ -235,7 +238,8 @@ impl Connection {
     /// Makes an end visible that a pause has hidden: a closed socket answers any byte with a reset.
     async fn probe_after_pause(&mut self) {
         let settled_at = self.caller.app.pauses.settled_at();
-        if settled_at != self.probed_for && Some(self.reader.drained_at) < settled_at {
+        let may_be_old = settled_at.is_some_and(|at| self.reader.drained_at < at + WAKE_TIME_MAX);
+        if may_be_old && settled_at != self.probed_for {
             self.probed_for = settled_at;
             let settling = sleep(SETTLING_TIME);
             self.responses.probe().await;
