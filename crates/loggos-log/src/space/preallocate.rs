@@ -61,6 +61,8 @@ const FILL_BYTES_URGENT: usize = MIB;
 const IDLE_AFTER: Duration = Duration::from_millis(250);
 /// How long the reserve does not grow after the disk had too little free space.
 const FREE_SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// How soon a log notices that others are filling the disk.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How many preallocated segments are kept open. The log moves on to the next one at once, and has
 /// the time of a whole segment until it needs the one that is opened then. Two, since a few large
@@ -234,8 +236,13 @@ pub(crate) struct SegmentAllocator {
     last_possible: Option<u64>,
     /// The log is within [`FREE_SEGMENTS_MIN`] of that segment.
     is_near_end: bool,
-    /// See [`headroom`]. Its files always exist, because other groups and programs share the disk.
+    /// See [`headroom`]. It is 0 until the disk is nearly full, because a start reads every spare.
     headroom: u64,
+    /// The headroom to allocate. It does not fall while a segment is being made: left unfinished,
+    /// that would keep its deadline due, and the disk would count as full for ever.
+    wanted_headroom: u64,
+    /// When the free space is measured again. Other groups and programs use it too.
+    measure_at: Instant,
     retry: ResourceRetry,
     full_count: u64,
     unfilled_bytes: u64,
@@ -275,6 +282,8 @@ impl SegmentAllocator {
             last_possible: None,
             is_near_end: false,
             headroom: 0,
+            wanted_headroom: 0,
+            measure_at: Instant::default(),
             retry: ResourceRetry::default(),
             full_count: 0,
             unfilled_bytes: 0,
@@ -423,9 +432,18 @@ impl SegmentAllocator {
         let measure = |options: &LogOptions, disk: &D| {
             last_segment + free_segments(activity.checkpoint_bytes, options, disk)
         };
+        let headroom = headroom(shared.index.segments().len());
+        // A segment that is being made would be missed, which matters only near the end.
+        let may_measure = !self.is_near_end || self.allocation.is_none();
+        if headroom > 0 && self.measure_at <= now && may_measure {
+            (self.last_possible, self.measure_at) = (None, now + MEASURE_INTERVAL);
+        }
         let end = *self.last_possible.get_or_insert_with(|| measure(&shared.options, disk));
-        self.headroom = headroom(shared.index.segments().len());
-        self.is_near_end = shared.index.active().number + FREE_SEGMENTS_MIN + self.headroom > end;
+        self.is_near_end = shared.index.active().number + FREE_SEGMENTS_MIN + headroom > end;
+        self.headroom = if self.is_near_end { headroom } else { 0 };
+        if self.headroom > self.wanted_headroom || self.allocation.is_none() {
+            self.wanted_headroom = self.headroom;
+        }
         if self.in_flight || shared.hole.is_some() {
             return;
         }
@@ -544,7 +562,7 @@ impl SegmentAllocator {
             (options.preallocate_bytes / options.segment_bytes).min(PREALLOCATED_SEGMENTS_MAX);
         match self.last_segment.saturating_sub(active.number) {
             _ if is_missing || (none_left && (is_half_full || active.sealed)) => Demand::Urgent,
-            ahead if ahead < options.spare_segments as u64 + self.headroom => Demand::Spare,
+            ahead if ahead < options.spare_segments as u64 + self.wanted_headroom => Demand::Spare,
             ahead if ahead + 1 < reserve => Demand::IdleReserve,
             _ => Demand::None,
         }

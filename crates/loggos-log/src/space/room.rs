@@ -67,8 +67,7 @@ impl Log {
     /// left, or no space is left for checkpoints; true again when there is room.
     #[inline]
     pub fn has_room(&self) -> bool {
-        let is_ample = !self.allocator.is_nearly_full()
-            || !self.allocator.is_full() && self.allocator.headroom() == 0;
+        let is_ample = !self.allocator.is_full() && self.allocator.headroom() == 0;
         (is_ample || self.has_more_than_reserve()) && !self.reserve.is_insufficient()
     }
 
