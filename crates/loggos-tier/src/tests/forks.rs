@@ -86,6 +86,7 @@ fn a_tier_that_has_lost_its_owner_cannot_be_claimed() {
 #[test]
 fn a_full_store_keeps_room_for_heads_and_is_emptied_by_a_trim() {
     let tier = &mut with_heads();
+    tier.upload(&[0], true).unwrap();
     let before = tier.names();
     tier.store.capacity.set(Some(tier.store.objects.borrow().len() + 1));
     for _ in 0..5 {
