@@ -416,6 +416,16 @@ impl SegmentAllocator {
 
     // ---- making new ones --------------------------------------------------------------------
 
+    /// Whether the headroom is in use, and a dead segment could refill it. A sparse or half-made
+    /// segment needs free blocks instead.
+    fn lacks_headroom(&self, shared: &Shared) -> bool {
+        let is_begun = |next: &Allocation| next.file.is_some();
+        self.headroom > 0
+            && self.last_segment <= shared.index.active().number + self.headroom
+            && shared.hole.is_none()
+            && !(self.is_full && self.allocation.as_ref().is_some_and(is_begun))
+    }
+
     /// Starts the next step, if it is time.
     pub(crate) fn advance<D: Disk>(
         &mut self,
@@ -444,6 +454,7 @@ impl SegmentAllocator {
         if self.headroom > self.wanted_headroom || self.allocation.is_none() {
             self.wanted_headroom = self.headroom;
         }
+        dead.is_one_needed = self.lacks_headroom(shared) && !activity.is_reserve_short;
         if self.in_flight || shared.hole.is_some() {
             return;
         }

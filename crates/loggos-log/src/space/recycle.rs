@@ -52,6 +52,9 @@ const WRITE_BYTES_MAX: usize = MIB;
 #[derive(Debug, Default)]
 pub(crate) struct DeadSegments {
     numbers: VecDeque<u64>,
+    /// One file is kept although space is short. A log that compacts a full disk needs each
+    /// segment that it frees, and another group or program would take the space of a removed one.
+    pub is_one_needed: bool,
     check_at: Instant,
     /// The bytes that had been appended at the last check.
     appended_bytes: u64,
@@ -64,7 +67,9 @@ impl DeadSegments {
 
     /// Keeps the file for now, unless space is short. Returns whether it does.
     pub(crate) fn keep<D: Disk>(&mut self, number: u64, options: &LogOptions, disk: &D) -> bool {
-        let has_room = options.recycle_bytes_max > 0 && has_free_space(options, disk);
+        let is_needed = self.is_one_needed && self.numbers.is_empty();
+        let has_room =
+            options.recycle_bytes_max > 0 && (is_needed || has_free_space(options, disk));
         self.numbers.extend(has_room.then_some(number));
         has_room
     }
@@ -97,7 +102,7 @@ impl DeadSegments {
         let excess = self.count().saturating_sub(options.recycle_bytes_max / options.segment_bytes);
         let parts = if grown >= PACED_BYTES_MIN { EXCESS_PARTS } else { 1 };
         let kept = if keeps { self.count() - excess.div_ceil(parts) } else { 0 };
-        self.numbers.split_off(kept as usize)
+        self.numbers.split_off(kept.max(self.count().min(self.is_one_needed.into())) as usize)
     }
 }
 
