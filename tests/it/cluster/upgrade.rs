@@ -119,5 +119,12 @@ fn old_replicas_and_readers_accept_large_appends() {
     restart(&mut cluster, 0, Old);
     let read = old_program().args(["read", "--target", &targets]).output().expect("it runs");
     assert_eq!(read.stdout.len(), RECORD_BYTES_MAX + 1_000_000 + 2);
-    assert!(client.append(&records).expect_err("an old leader rejects it").had_no_effect());
+    // The first release that takes such appends itself is the one with the tier.
+    let old_level = wait_for("it answers", || cluster.nodes[0].status()).feature_level_max;
+    let appended = client.append(&records);
+    if old_level >= loggos_protocol::tier::FEATURE_LEVEL {
+        appended.expect("an old leader accepts it");
+    } else {
+        assert!(appended.expect_err("an old leader rejects it").had_no_effect());
+    }
 }
