@@ -25,7 +25,7 @@ pub struct CoreCounters {
     pub rejected_disk_behind: u64,
     /// Values refused because too much was held above a missing slot.
     pub rejected_ahead: u64,
-    /// Times that a peer was not sent more: as many bytes as may be were unanswered.
+    /// Times that a peer was not sent more, because too many bytes were unanswered or unsent.
     pub blocked_full: u64,
     /// Times that a peer was not sent more: the slot was too far above its watermark.
     pub blocked_beyond: u64,

@@ -27,6 +27,7 @@ pub(super) struct Peer {
     priority: u8,
     fitness: Option<Fitness>,
     is_full: bool,
+    is_congested: bool,
     truncation: Option<PeerTruncation>,
 }
 
@@ -76,6 +77,11 @@ impl Peer {
     /// Whether it has only its reserve left, and declines values that do not fit.
     pub(super) fn is_full(&self) -> bool {
         self.is_full
+    }
+
+    /// Whether so much waits to be sent to it that no proposal may be added.
+    pub(super) fn is_congested(&self) -> bool {
+        self.is_congested
     }
 
     /// How long a write takes it, if it has reported that on this connection.
@@ -320,8 +326,12 @@ impl GroupView {
     /// A new connection to the peer stands. It may have restarted with less than it had reported.
     pub(super) fn connected(&mut self, peer: usize) {
         let known = &mut self.peers[peer];
-        (known.is_connected, known.fitness) = (true, None);
+        (known.is_connected, known.is_congested, known.fitness) = (true, false, None);
         (known.chosen, known.trimmed) = (Slot::NONE, Slot::NONE);
+    }
+
+    pub(super) fn set_congested(&mut self, peer: usize, is_congested: bool) {
+        self.peers[peer].is_congested = is_congested;
     }
 
     pub(super) fn disconnected(&mut self, peer: usize) {

@@ -347,6 +347,10 @@ impl<V: Value> Replication<V> {
                 return;
             }
         }
+        if view.peer(peer).is_congested() {
+            counters.blocked_full += 1;
+            return;
+        }
         let (last, ballot) = (self.last(), self.ballot);
         let progress = &mut self.progress[peer];
         let mut sent_count = 0;

@@ -1,6 +1,4 @@
-//! Two consecutive failures, with real processes: a follower stays down until it lacks more slots
-//! than any peer keeps for it, and the leader dies when it returns. Under continuous light traffic,
-//! the follower and the third node form a quorum immediately, before it has caught up.
+//! Followers that fall far behind, with real processes.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -88,6 +86,8 @@ impl Traffic {
     }
 }
 
+/// A follower stays down until it lacks more slots than any peer keeps for it, and the leader dies
+/// when it returns.
 #[test]
 fn a_follower_far_behind_and_the_third_node_are_a_quorum_at_once() {
     let rounds: u64 = harness::scaled("LOGGOS_LAGGING_ROUNDS", ROUNDS);
@@ -114,4 +114,20 @@ fn a_follower_far_behind_and_the_third_node_are_a_quorum_at_once() {
     let tail = client(&cluster).tail(ReadLevel::ReadIndex).expect("a quorum runs");
     // Appends are in sessions: none is there twice, whatever was sent again.
     assert_eq!(tail.0, records);
+}
+
+#[test]
+fn a_follower_that_reads_nothing_does_not_fill_the_leaders_memory() {
+    let cluster = Cluster::start(3);
+    let leader = cluster.wait_for_leader();
+    let client = client(&cluster);
+    cluster.nodes[(leader + 1) % 3].stop_and_wait();
+    let record = vec![7; 1_000_000];
+    for appended in 0..160 {
+        client.append(&[&record]).expect("a quorum runs");
+        let held = cluster.nodes[leader].status().expect("it runs").resources.block_bytes_live;
+        assert!(held < 100 << 20, "{held} bytes are held after {appended} appends");
+    }
+    cluster.nodes[(leader + 1) % 3].go_on();
+    cluster.wait_until_equal();
 }

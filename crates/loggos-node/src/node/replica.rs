@@ -215,7 +215,14 @@ impl Node {
         conn: ConnId,
         parts: Vec<SendPart>,
     ) -> Result<(), Vec<SendPart>> {
-        self.peers.on_sent(conn, parts)
+        self.peers.on_sent(conn, parts).map(|peer| self.report_congestion(peer))
+    }
+
+    /// Tells the core whether the peer's send queue holds more than the windows for proposals and
+    /// for catching up together.
+    fn report_congestion(&mut self, peer: NodeId) {
+        let limit = self.options.paxos.peer_bytes_max + self.options.limits.peer_queue_bytes_max;
+        self.core.set_congested(peer, self.peers.queued_memory_bytes(peer) > limit);
     }
 
     /// Whether a connected member runs on this host.
@@ -374,7 +381,12 @@ impl Node {
     fn carry_out(&mut self, now: Instant, effect: Effect<Batch>) {
         match effect {
             Effect::Persist { id, write, then } => self.persist(now, id, write, then),
-            Effect::Send(out) => self.peers.push(out.to, &out.message),
+            Effect::Send(out) => {
+                self.peers.push(out.to, &out.message);
+                if let Message::Accept { .. } = out.message {
+                    self.report_congestion(out.to);
+                }
+            }
             Effect::Chosen { slot, ballot, value } => {
                 if let Some(took) = self.latencies.on_chosen(slot, now) {
                     self.log.note_commit_latency(now, took);

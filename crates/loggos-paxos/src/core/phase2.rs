@@ -56,6 +56,16 @@ impl<V: Value> Core<V> {
         }
     }
 
+    /// Stops or resumes the stream of proposals to a peer, depending on the caller's send queue.
+    ///
+    /// [`crate::Config::peer_bytes_max`] does not bound that queue: a proposal stops counting when
+    /// it is rejected, overdue or no longer retained, although it may not have left yet.
+    pub fn set_congested(&mut self, id: NodeId, is_congested: bool) {
+        if let Some(peer) = self.replica.view.peer_index(id) {
+            self.replica.view.set_congested(peer, is_congested);
+        }
+    }
+
     /// While it leads: how many proposed slots the peer has not answered, if it lacks no earlier
     /// one and is free to promise.
     pub fn lag_of(&self, id: NodeId) -> Option<u64> {

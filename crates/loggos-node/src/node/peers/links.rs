@@ -367,16 +367,16 @@ impl Peers {
         }
     }
 
-    /// A send has completed. Gives the parts back if the connection is not a member's.
+    /// A send has completed. Returns the member, or the parts if the connection is not a member's.
     #[inline]
     pub(crate) fn on_sent(
         &mut self,
         conn: ConnId,
         parts: Vec<SendPart>,
-    ) -> Result<(), Vec<SendPart>> {
+    ) -> Result<NodeId, Vec<SendPart>> {
         let Some(peer) = self.owner_mut(conn) else { return Err(parts) };
         peer.on_sent(conn, parts);
-        Ok(())
+        Ok(peer.id())
     }
 
     /// Bytes have arrived on a connection that belongs here.
