@@ -34,6 +34,8 @@ pub(crate) enum BackupError {
     DiskFull(String),
     #[error("the log {0:?} is not what was restored: has another client written to the cluster?")]
     Differs(String),
+    #[error("the retention of the log {0:?} is not what was restored")]
+    RetentionDiffers(String),
     #[error("the log {0:?} has no record at position {1}, below its tail")]
     MissingRecord(String, u64),
     #[error(

@@ -84,7 +84,7 @@ async fn read_group(objects: &Objects, allows_gaps: bool) -> Result<StoredGroup,
         None => find_record_objects(store.clone(), url, *group, &view).await?,
     };
     let newer = NewerObjects::read(objects, &view, is_forked).await?;
-    let unplaced_objects = newer.extend(&mut logs, &mut found, allows_gaps);
+    let unplaced_objects = newer.extend(&mut logs, &mut found, allows_gaps, &mut damage);
     let (mut copies, mut copied) = (Vec::new(), Vec::new());
     if let Some(attachment) = head.copies {
         match read_attachment(objects, attachment, decode_copies).await {

@@ -156,12 +156,14 @@ impl RestoreTarget {
         on_read: impl FnMut(u64),
     ) -> Result<(), BackupError> {
         let found = self.flush_and_find(&contents.logs, BackupError::Differs)?;
-        let differs = |log: &&LogStatus| {
+        for log in &contents.logs {
             let LogStatus { tail, fence, retention, .. } = found[&log.log];
-            tail < log.tail || fence < log.fence || retention != log.retention
-        };
-        if let Some(log) = contents.logs.iter().find(differs) {
-            return Err(BackupError::Differs(log.name.clone()));
+            if tail < log.tail || fence < log.fence {
+                return Err(BackupError::Differs(log.name.clone()));
+            }
+            if retention != log.retention {
+                return Err(BackupError::RetentionDiffers(log.name.clone()));
+            }
         }
         self.check_tokens(plan.access_tokens, BackupError::TokenMissing)?;
         // No log lacks a record, so this only checks them.

@@ -213,8 +213,8 @@ fn write_plan(
         target.restore(plan, contents, progress("restored", u64::MAX)).map_err(|error| {
             if only_compares {
                 return CliError::unknown(format!(
-                    "{error}; nothing was changed. A restore that an earlier version began must be \
-                     finished by that version"
+                    "{error}; nothing was changed. Only if an earlier version began a restore here \
+                     and never finished it, finish it with that version"
                 ));
             }
             let advice = match error {

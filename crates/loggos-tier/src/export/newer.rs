@@ -48,14 +48,17 @@ impl NewerObjects {
     }
 
     /// Adds the objects that continue `logs` to `found`. Returns how many have other new records.
+    /// Adds to `damage` if more is left out than the rest of an interrupted upload.
     pub(super) fn extend(
         &self,
         logs: &mut [StoredLog],
         found: &mut Vec<ObjectId>,
         allows_gaps: bool,
+        damage: &mut Vec<String>,
     ) -> usize {
         // A restore reads the objects in order, so it cannot fill a gap afterwards.
         let (mut ended, mut unplaced) = (BTreeSet::new(), self.doubtful);
+        let mut after_gaps = BTreeSet::new();
         for (index, footer) in self.footers.iter().enumerate() {
             if self.was_retried(index, logs) {
                 continue;
@@ -69,6 +72,7 @@ impl NewerObjects {
                 log.tail = log.tail.max(end);
                 if ended.contains(&id) || start > log.tiered_end && !allows_gaps {
                     ended.insert(id);
+                    after_gaps.insert(at.object);
                     is_placed = false;
                 } else if end > log.tiered_end {
                     log.tiered_end = end;
@@ -76,6 +80,11 @@ impl NewerObjects {
                 }
             }
             unplaced += usize::from(!is_placed);
+        }
+        if let Some((first, last)) = after_gaps.first().zip(after_gaps.last())
+            && (first.part == 1 || first.version < last.version)
+        {
+            damage.push("an object is missing, and whole uploads follow it".to_owned());
         }
         found.dedup();
         unplaced

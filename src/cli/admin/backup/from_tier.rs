@@ -62,7 +62,12 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
     );
     let mut output = write_plan(target, &plan, &contents, "the tier")?;
     if args.json {
-        output.json(&json!({ "cluster_id": tier.cluster_id, "logs": logs, "gaps": gaps }))?;
+        output.json(&json!({
+            "cluster_id": tier.cluster_id,
+            "logs": logs,
+            "gaps": gaps,
+            "unplaced_objects": tier.unplaced_objects(),
+        }))?;
     } else {
         output.write(table(&logs).as_bytes())?;
     }

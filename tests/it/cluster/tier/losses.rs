@@ -169,9 +169,9 @@ fn a_restore_includes_the_objects_whose_heads_have_not_arrived() {
     assert_eq!(target.command("read").unwrap().trim(), "0\n1\n2");
 
     fs::remove_file(&objects_of_kind(&tiered, "records")[1]).unwrap();
-    for (flags, tail) in [("", 1), (" --allow-gaps", 3)] {
-        let report = Cluster::start(1).command(&format!("{restore} --json{flags}")).unwrap();
-        let log = &serde_json::from_str::<serde_json::Value>(&report).unwrap()["logs"][0];
-        assert!(log["tail"] == tail && log["last_known_tail"] == 3, "{report}");
-    }
+    let target = Cluster::start(1);
+    assert!(target.command(&restore).unwrap_err().contains("whole uploads follow it"));
+    let report = target.command(&format!("{restore} --json --allow-gaps")).unwrap();
+    let log = &serde_json::from_str::<serde_json::Value>(&report).unwrap()["logs"][0];
+    assert!(log["tail"] == 3 && log["last_known_tail"] == 3, "{report}");
 }
