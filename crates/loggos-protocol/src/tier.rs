@@ -165,6 +165,8 @@ pub enum TierMaintenance {
     Rebuild,
     /// Compares the store with the manifest. A take-over and a rebuild also end with that.
     Search,
+    /// Deletes the group's garbage without a grace period, if the store is too full for a write.
+    Purge,
 }
 
 /// The state of a [`TierMaintenance`] task.

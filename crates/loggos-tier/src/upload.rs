@@ -38,7 +38,13 @@ pub(crate) async fn upload(writer: &Writer<'_>, cluster: ClusterId, job: Upload)
     // A repeated head fits in place of an old one, and needs no new attachment.
     let heads = Heads::read_own(writer.objects, cluster, &view.lineage).await?;
     heads.make_room(&view.lineage).await;
-    let state = heads.repeat(writer, cluster, info).await?.ok_or(full)?;
+    let repeated = heads.repeat(writer, cluster, info).await.and_then(|state| state.ok_or(full));
+    let state = repeated.map_err(|mut error| {
+        if error.kind == TierErrorKind::Full {
+            error.text += "; trims free nothing until you add room or run `loggos tier purge`";
+        }
+        error
+    })?;
     Ok(TierOutput::Uploaded(view.root.clone(), StoreState { is_full: true, ..state }))
 }
 

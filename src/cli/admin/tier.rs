@@ -21,6 +21,7 @@ pub(crate) fn run(command: &TierCommand) -> Result<(), CliError> {
         TierCommand::Verify(args) => verify::run(args),
         TierCommand::Claim { target } => maintenance::take_over(&connect(target)?),
         TierCommand::Rebuild { target } => maintenance::rebuild(&connect(target)?),
+        TierCommand::Purge { yes, target } => maintenance::purge(&connect(target)?, *yes),
         TierCommand::Clean { delete, target } => maintenance::clean(&connect(target)?, *delete),
     }
 }

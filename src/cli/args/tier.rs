@@ -35,6 +35,14 @@ pub(crate) enum TierCommand {
         #[command(flatten)]
         target: TargetArgs,
     },
+    /// Deletes the objects of trimmed records at once, if the store is too full for any write
+    Purge {
+        /// Confirm that no other copy of this cluster uses the tier
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        target: TargetArgs,
+    },
     /// Lists the unused objects that are kept because this cluster has no record of creating them
     Clean {
         /// Delete the listed objects after the grace period. They may hold the last copy of records

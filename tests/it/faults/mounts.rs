@@ -1,12 +1,17 @@
 //! Directories of tiers and backups that are not where, or not what, they should be.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::symlink;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use loggos_client::Position;
+use loggos_io::tier::ObjectId;
 use loggos_sys::uring::host::filesystem_of;
 
-use crate::harness::{Cluster, loggos, run, skip};
+use crate::harness::loop_disk::LoopDisk;
+use crate::harness::{Cluster, loggos, run, skip, wait_for};
 
 #[test]
 fn a_tier_in_memory_is_refused_and_a_backup_there_warns() {
@@ -55,4 +60,44 @@ fn tiered_records_are_served_by_the_only_member_that_has_the_share() {
     assert_eq!(first.unwrap().bytes, "one");
     let report = cluster.command(&format!("backup --to {}/set", scratch.display())).unwrap();
     assert!(report.contains(" 2 new records"), "{report}");
+}
+
+#[test]
+fn a_purge_frees_only_the_garbage_of_a_share_that_takes_no_write() {
+    let share = match LoopDisk::new(16 << 20) {
+        Ok(share) => share,
+        Err(why) => return skip(&why),
+    };
+    let (cluster, tier) = (Cluster::start(1), share.mount().join("tier"));
+    fs::create_dir(&tier).unwrap();
+    cluster.set_quick_tier(tier.display()).unwrap();
+    let objects = || {
+        let any = ObjectId { version: 1, nonce: 0, part: 1 };
+        let any = tier.join(loggos_tier::object_name(Default::default(), any));
+        let files = fs::read_dir(any.parent().unwrap()).unwrap().map(|of| of.unwrap().path());
+        Vec::from_iter(files.filter(|path| path.extension() == any.extension()))
+    };
+    for record in ["trimmed", "kept"] {
+        cluster.client().append(&[record]).unwrap();
+        cluster.wait_until_all_tiered("default");
+    }
+    cluster.command("trim --before 1").unwrap();
+    assert!(cluster.command("tier purge").unwrap_err().contains("--yes"));
+    cluster.command("tier purge --yes").unwrap();
+    assert_eq!(objects().len(), 2, "a store with room keeps its grace period");
+
+    let mut neighbour = fs::File::create(share.mount().join("neighbour")).unwrap();
+    let (running, stop) = mpsc::channel::<()>();
+    let filler = std::thread::spawn(move || {
+        while stop.recv_timeout(Duration::from_micros(100)) == Err(RecvTimeoutError::Timeout) {
+            while neighbour.write_all(&[0; 1024]).is_ok() {}
+        }
+    });
+    wait_for("the garbage is deleted", || {
+        cluster.command("tier purge --yes").unwrap();
+        (objects().len() == 1).then_some(())
+    });
+    drop(running);
+    filler.join().unwrap();
+    assert_eq!(cluster.command("read").unwrap(), "kept\n");
 }

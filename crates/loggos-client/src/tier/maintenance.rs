@@ -59,6 +59,15 @@ impl Tier {
         self.maintain_all(TierMaintenance::Rebuild, &mut |_| {}).await
     }
 
+    /// Deletes the objects of trimmed records at once, in the groups that find the store full.
+    /// Another copy of the cluster cannot object in a full store, so make sure that there is none.
+    ///
+    /// # Errors
+    /// [`ClientError`], also when the tier is read-only or a fork is marked.
+    pub async fn purge(&self) -> Result<MaintenanceReport, ClientError> {
+        self.maintain_all(TierMaintenance::Purge, &mut |_| {}).await
+    }
+
     /// Searches the group's folder for unused objects that the cluster has no record of creating,
     /// and returns the names of up to 65,536 of them.
     ///

@@ -518,8 +518,8 @@ impl Tiering {
                 (Step::Idle, Some(now))
             }
             (_, Err(error)) => {
-                self.upkeep.on_failed(&error.text);
-                self.fail(now, error.text)
+                let purges = self.upkeep.on_failed(&error);
+                if purges { (Step::Idle, Some(now)) } else { self.fail(now, error.text) }
             }
         };
     }

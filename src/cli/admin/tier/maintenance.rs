@@ -1,4 +1,4 @@
-//! `loggos tier take-over`, `loggos tier rebuild` and `loggos tier clean`.
+//! `loggos tier take-over`, `loggos tier rebuild`, `loggos tier purge` and `loggos tier clean`.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use loggos_tier::{object_name, parse_object_name};
 
 use super::status::{describe_unknown, time};
 use super::{current_settings, no_tier};
+use crate::cli::client::confirm;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
@@ -42,6 +43,23 @@ pub(super) fn rebuild(client: &Client) -> Result<(), CliError> {
         return Err(CliError::failed(loss));
     }
     note!("The index is intact now, and lists every tiered record.");
+    Ok(())
+}
+
+pub(super) fn purge(client: &Client, is_confirmed: bool) -> Result<(), CliError> {
+    let risk = "a purge cannot notice another copy of this cluster that needs the trimmed records";
+    if !is_confirmed && !confirm::is_interactive() {
+        return Err(CliError::usage(format!("{risk}: add --yes if there is none")));
+    }
+    if !is_confirmed {
+        confirm::ask(&format!("{risk}. Is this the only copy?"))?;
+    }
+    let purged = client.block_on(async |client| client.tier().purge().await);
+    purged.map_err(|error| CliError::operation(&error))?;
+    note!(
+        "Groups that found the store full have deleted their garbage. Any others delete theirs \
+         after the grace period."
+    );
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! The task that an operator has given the leader: a take-over, a rebuild or a search of the store.
+//! The task that an operator has given the leader: a take-over, a rebuild, a search or a purge.
 //!
 //! A task may take minutes, so the client polls it by its id. A new leader does not know the id,
 //! and starts the task again.
@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use loggos_base::Instant;
+use loggos_io::tier::ObjectId;
 use loggos_protocol::tier::{MaintenanceReport, TierMaintenance};
 
 use super::take_over::Takeover;
@@ -19,6 +20,8 @@ pub(super) enum Stage {
     Starting(TierMaintenance),
     /// Waits for a search of the store to succeed, which may need a rebuild first.
     Searching(TierMaintenance),
+    /// The store has refused a write. Holds the garbage once it has been found.
+    Purging(Option<Vec<ObjectId>>),
     Ended(Result<MaintenanceReport, String>),
 }
 
@@ -67,7 +70,7 @@ impl Maintenance {
             Stage::TakingOver(take_over) => {
                 report.watch_ms = take_over.remaining.as_millis() as u64
             }
-            Stage::Starting(_) | Stage::Searching(_) => {}
+            Stage::Starting(_) | Stage::Searching(_) | Stage::Purging(_) => {}
             Stage::Ended(result) => {
                 let result = result.clone();
                 self.task.take_if(|task| task.id.is_none());
@@ -91,7 +94,7 @@ impl Maintenance {
                 take_over.is_watching() && task.polled_at.is_some_and(is_long_ago)
             }
             Stage::Ended(_) => task.polled_at.is_none_or(is_long_ago),
-            Stage::Starting(_) | Stage::Searching(_) => false,
+            Stage::Starting(_) | Stage::Searching(_) | Stage::Purging(_) => false,
         });
     }
 

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_base::Instant;
-use loggos_io::tier::{HeadInfo, ManifestChange, ObjectId, TierOutput, TierResult, TierView};
+use loggos_io::tier::{
+    HeadInfo, ManifestChange, ObjectId, TierError, TierErrorKind, TierOutput, TierResult, TierTask,
+    TierView,
+};
 use loggos_protocol::tier::{MaintenanceReport, TierMaintenance, TierProgress};
 
 use super::TieringContext;
@@ -77,7 +80,28 @@ impl Upkeep {
                 self.maintenance.end(Err(obstacle.clone()));
             }
         }
-        action
+        action.or_else(|| self.purge(view))
+    }
+
+    /// Finds and deletes garbage without a new head. The highest head is of this history, because
+    /// the leader may write, and the deletion checks that nobody else has added one.
+    fn purge(&mut self, view: &Arc<TierView>) -> Option<Action> {
+        let stage = self.maintenance.stage()?;
+        if matches!(stage, Stage::Searching(TierMaintenance::Purge))
+            && self.custody.store()?.is_full
+        {
+            *stage = Stage::Purging(None);
+        }
+        let Stage::Purging(garbage) = stage else { return None };
+        if let Some(obstacle) = self.custody.obstacle() {
+            self.maintenance.end(Err(obstacle.clone()));
+            return None;
+        }
+        let last_writer = self.custody.store()?.head.map_or(self.custody.writer, |of| of.writer);
+        Some(Action::Submit(match garbage {
+            None => TierTask::FindGarbage(view.clone(), self.custody.writer),
+            Some(garbage) => TierTask::Delete(std::mem::take(garbage), last_writer),
+        }))
     }
 
     fn take_over(
@@ -123,14 +147,32 @@ impl Upkeep {
             (TierOutput::TakenOver(versions), Some(Stage::TakingOver(take_over))) => {
                 take_over.on_checked(versions);
             }
+            (TierOutput::Inventory(found), Some(Stage::Purging(_))) if found.is_overtaken => {
+                self.maintenance.end(Err("another cluster has written to the tier".to_owned()));
+            }
+            (TierOutput::Inventory(found), Some(Stage::Purging(garbage))) => {
+                *garbage = Some(found.garbage);
+            }
+            (TierOutput::Done, Some(Stage::Purging(Some(_)))) => {
+                self.maintenance.end(Ok(MaintenanceReport::default()));
+            }
             _ => self.custody.forget_store(),
         }
     }
 
-    /// Such a job, an upload or a head has failed.
-    pub(super) fn on_failed(&mut self, error: &str) {
+    /// Such a job, an upload or a head has failed. Returns whether a purge begins because of that.
+    pub(super) fn on_failed(&mut self, error: &TierError) -> bool {
         self.custody.forget_store();
-        self.maintenance.end(Err(error.to_owned()));
+        if error.kind == TierErrorKind::Full
+            && let Some(stage) = self.maintenance.stage()
+            && let Stage::Starting(TierMaintenance::Purge)
+            | Stage::Searching(TierMaintenance::Purge) = stage
+        {
+            *stage = Stage::Purging(None);
+            return true;
+        }
+        self.maintenance.end(Err(error.text.clone()));
+        false
     }
 
     /// The head or the rebuild that must come before the next round. The leader may write.
@@ -144,8 +186,11 @@ impl Upkeep {
         {
             *stage = Stage::Searching(task);
             self.garbage.search_soon();
-            if task == TierMaintenance::Rebuild {
-                self.garbage.request_rebuild();
+            match task {
+                TierMaintenance::Rebuild => self.garbage.request_rebuild(),
+                // A head shows whether the store is full.
+                TierMaintenance::Purge => return Some(ManifestChange::None),
+                _ => {}
             }
         }
         if self.garbage.is_rebuild_due() {

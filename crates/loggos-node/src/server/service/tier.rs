@@ -141,6 +141,7 @@ impl Server {
             _ if !self.node.leading_tiering()?.upkeep.maintenance.would_start(id) => None,
             TierMaintenance::Takeover => Some("take-over-tier"),
             TierMaintenance::Rebuild => Some("rebuild-tier"),
+            TierMaintenance::Purge => Some("purge-tier"),
             _ => None,
         };
         if let Some(action) = action {
