@@ -44,6 +44,7 @@ use super::resource_retry::{RESOURCE_RETRY_INTERVAL, ResourceRetry};
 use super::sparse::marker_name;
 use crate::error::LogFailure;
 use crate::format::headers::{segment_name, segment_temporary};
+use crate::format::old_sectors::OldSectors;
 use crate::index::segment::Segment;
 use crate::options::{FREE_SEGMENTS_MIN, LogOptions, PREALLOCATE_PAUSE, PREALLOCATED_SEGMENTS_MAX};
 use crate::read::reads::Reader;
@@ -192,6 +193,13 @@ fn space_reserve(checkpoint_bytes: u64, segment_bytes: u64) -> u64 {
 /// free. A short log is never compacted.
 fn headroom(used: usize) -> u64 {
     if used < 6 { 0 } else { 1 + used as u64 / 32 }
+}
+
+/// Whether recycling a dead segment needs new blocks for its table. Without them, the whole file is
+/// filled with zeros instead: if it were removed, another program could take its space. It does not
+/// count as reserved, so that filling never ends early.
+fn has_no_table<D: Disk>(file: FileId, options: &LogOptions, disk: &mut D) -> bool {
+    disk.len(file).is_ok_and(|length| length == options.segment_bytes)
 }
 
 /// Knows since when the log is idle, as far as it was asked.
@@ -496,6 +504,7 @@ impl SegmentAllocator {
         }
         let has_stalled = self.is_full
             && !allocation.reserved
+            && allocation.recycling.is_none()
             && matches!(allocation.stage, AllocationStage::Reserve | AllocationStage::Fill);
         // A new file is ready sooner.
         let may_recycle = lacks_space || (needs_file && demand != Demand::Urgent);
@@ -686,7 +695,13 @@ impl SegmentAllocator {
             AllocationStage::Adopt => allocation.stage = AllocationStage::Open,
             AllocationStage::Open => {
                 allocation.file = Some(FileId(done));
+                let table_bytes = OldSectors::size(shared.options.segment_bytes) as u64;
+                let needs_zeros = |disk: &mut D| {
+                    disk.free_bytes().is_ok_and(|free| free < table_bytes)
+                        && has_no_table(FileId(done), &shared.options, disk)
+                };
                 allocation.stage = match allocation.recycling {
+                    Some(_) if needs_zeros(disk) => AllocationStage::Fill,
                     Some(_) => AllocationStage::Recycle,
                     None if allocation.is_sparse => AllocationStage::Mark,
                     None => AllocationStage::Reserve,
@@ -706,6 +721,7 @@ impl SegmentAllocator {
                     return Err(LogFailure::short(&doing(), done, allocation.chunk as u32));
                 }
                 allocation.filled += whole as u64;
+                self.is_full &= allocation.recycling.is_none();
                 self.pause_until = Some(now + allocation.pause);
                 if allocation.filled == shared.options.segment_bytes {
                     allocation.stage = AllocationStage::Flush;
@@ -744,6 +760,7 @@ impl SegmentAllocator {
         disk: &mut D,
     ) -> Result<(), LogFailure> {
         let allocation = self.allocation.as_mut().expect("a step belongs to an allocation");
+        let file = allocation.file.expect("it is being read or written");
         let recycling = allocation.recycling();
         let Some(step) = recycling.on_completion(offset, event, options)? else { return Ok(()) };
         (self.in_flight, self.is_full) = (false, false);
@@ -753,6 +770,11 @@ impl SegmentAllocator {
                 self.pause_until = Some(now + allocation.pause);
             }
             RecyclingStep::Done => allocation.stage = AllocationStage::Flush,
+            RecyclingStep::Unusable(_)
+                if recycling.lacks_space() && has_no_table(file, options, disk) =>
+            {
+                (allocation.stage, allocation.filled) = (AllocationStage::Fill, 0);
+            }
             RecyclingStep::Unusable(why) => {
                 warn!(segment = recycling.dead(), why, "cannot recycle a dead segment");
                 disk.close(allocation.file.take().expect("it was being read"));

@@ -167,6 +167,11 @@ pub(crate) struct Recycling {
 }
 
 impl Recycling {
+    /// Whether an unusable file could be read, and failed only when its table was written.
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.is_writing
+    }
+
     /// `has_damage`: the log has found some, so a value may differ from its checksums.
     pub(crate) fn new(dead: u64, has_damage: bool, options: &LogOptions) -> Recycling {
         Recycling {

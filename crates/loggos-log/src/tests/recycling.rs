@@ -130,3 +130,22 @@ fn idle_log_keeps_no_dead_segment() {
     let files = segment_numbers(&fixture.disk.list(&folder()).unwrap());
     assert_eq!(files.len() as u64, fixture.log().stats().segments);
 }
+
+#[test]
+fn dead_segment_is_kept_although_its_table_has_no_room() {
+    let mut fixture = recycling(1, SIZES[0]);
+    while fixture.log().stats().dead_segments == 0 {
+        churn(&mut fixture, SIZES[0], 1, u32::MAX);
+    }
+    // Another program has taken every free block, and takes each one that is freed.
+    fixture.disk.set_capacity(0);
+    let before = fixture.log().stats().recycled_segments;
+    for _ in 0..4 {
+        fixture.play(&[Append(SIZES[0]), Drain, Apply(1), Idle(110)], u32::MAX);
+    }
+    assert!(fixture.log().stats().recycled_segments > before);
+    fixture.disk.set_capacity(u64::MAX);
+    fixture.power_loss(&mut Rng::new(1));
+    assert_eq!(fixture.recover().unwrap().torn_bytes, 0);
+    assert_eq!(fixture.scrub(), None);
+}
