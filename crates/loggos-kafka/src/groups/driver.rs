@@ -27,7 +27,7 @@ pub(super) const JOBS_MAX: usize = 1024;
 const TICK: Duration = Duration::from_millis(100);
 /// The most time that one tick counts. Members cannot be heard while the log or this process
 /// stalls, so a stall must not use up their sessions.
-const TICK_MAX: Duration = Duration::from_millis(500);
+const TICK_MAX: Duration = Duration::from_millis(200);
 /// How often a gateway without requests checks whether it should take over.
 const STANDBY_INTERVAL: Duration = Duration::from_secs(1);
 
