@@ -132,6 +132,9 @@ fn a_disk_of_a_cluster_of_the_same_name_is_refused() {
     let mut old = Cluster::start(3);
     append(&old, "old", 50);
     old.wait_until_equal();
+    wait_for("its disk has caught up", || {
+        old.nodes[2].status().filter(|of| of.durable >= of.applied)
+    });
     (0..3).for_each(|index| old.kill_node(index));
     // The cluster is made again, with the same name and members; node 3's old disk is not wiped.
     let kept = format_again(&old, 2);
