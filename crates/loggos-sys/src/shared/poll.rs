@@ -6,39 +6,45 @@
 //! between two polls (`sched_yield`), so other threads run when there are fewer cores than threads:
 //! three replicas and a load generator on two cores also benefit.
 //!
-//! [`BusyPoll`] derives the polling time from recent waits. If a completion came within the longest
-//! time allowed, it doubles the time; if not, it halves it, down to zero. So an idle node sleeps,
-//! and a busy one hardly ever does. (KVM's halt polling works like this.) Used by
-//! [`crate::uring::Uring`] and `posix/`; it performs no I/O, so that the rule can be tested alone.
+//! Polling pays when a thread would otherwise sleep and wake without a break. Under light traffic
+//! it would cost a core and gain nothing, because each request finds the thread asleep anyway. So
+//! [`BusyPoll`] polls only while nearly all of the recent waiting time was spent in short waits.
+//! Used by [`crate::uring::Uring`] and `posix/`; it performs no I/O, so it can be tested alone.
 
 use std::time::Duration;
 
-/// The first time after none: less is not worth a poll.
-const BUDGET_MIN: Duration = Duration::from_micros(25);
+/// The time by which a wait exceeds the polling time counts this many times against polling.
+const OVERRUN_WEIGHT: u32 = 4;
+/// The credit that polling needs. This is also the most that one wait can cost, so that a single
+/// stall does not end polling.
+const CREDIT_MIN: Duration = Duration::from_millis(2);
+const CREDIT_MAX: Duration = Duration::from_millis(8);
 
 /// The polling time of one thread.
 #[derive(Clone, Debug)]
 pub(crate) struct BusyPoll {
     max: Duration,
-    budget: Duration,
+    /// Short waits add to it, and long ones take from it.
+    credit: Duration,
 }
 
 impl BusyPoll {
     /// Polls up to `max` before each sleep; zero: never.
     pub(crate) fn new(max: Duration) -> BusyPoll {
-        BusyPoll { max, budget: Duration::ZERO }
+        BusyPoll { max, credit: CREDIT_MIN }
     }
 
     /// How long to poll before the next sleep.
     pub(crate) fn budget(&self) -> Duration {
-        self.budget
+        if self.credit >= CREDIT_MIN { self.max } else { Duration::ZERO }
     }
 
     /// A wait has ended after `waited`, polling and sleeping together.
     pub(crate) fn learn(&mut self, waited: Duration) {
-        let next =
-            if waited <= self.max { (self.budget * 2).max(BUDGET_MIN) } else { self.budget / 2 };
-        self.budget = if next < BUDGET_MIN { Duration::ZERO } else { next.min(self.max) };
+        self.credit = match waited.checked_sub(self.max) {
+            None => (self.credit + waited).min(CREDIT_MAX),
+            Some(overrun) => self.credit.saturating_sub((overrun * OVERRUN_WEIGHT).min(CREDIT_MIN)),
+        };
     }
 }
 
@@ -46,50 +52,34 @@ impl BusyPoll {
 mod tests {
     use super::*;
 
-    const fn us(count: u64) -> Duration {
-        Duration::from_micros(count)
+    /// Repeats these waits, in microseconds. Returns how many of 100 further rounds poll.
+    fn polling_rounds(poll: &mut BusyPoll, waits: &[u64]) -> usize {
+        let mut wait = |us: &&u64| {
+            poll.learn(Duration::from_micros(**us));
+            !poll.budget().is_zero()
+        };
+        let polls = Vec::from_iter((0..200).map(|_| waits.iter().filter(&mut wait).count() > 0));
+        polls[100..].iter().filter(|has_polled| **has_polled).count()
     }
 
     #[test]
-    fn grows_up_to_its_maximum_on_short_waits() {
-        let mut poll = BusyPoll::new(us(200));
-        let mut budgets = Vec::new();
-        for _ in 0..5 {
-            poll.learn(us(150));
-            budgets.push(poll.budget());
-        }
-        assert_eq!(budgets, [us(25), us(50), us(100), us(200), us(200)]);
-    }
-
-    #[test]
-    fn idle_thread_stops_polling() {
-        let mut poll = BusyPoll::new(us(200));
-        (0..8).for_each(|_| poll.learn(us(10)));
-        let mut spent = Duration::ZERO;
-        for _ in 0..8 {
-            spent += poll.budget();
-            poll.learn(us(50_000));
-        }
-        assert_eq!((poll.budget(), spent), (Duration::ZERO, us(200 + 100 + 50 + 25)));
+    fn polls_under_continuous_load_but_not_under_light_traffic() {
+        let mut poll = BusyPoll::new(Duration::from_micros(200));
+        assert_eq!(polling_rounds(&mut poll, &[50_000]), 0);
+        assert_eq!(polling_rounds(&mut poll, &[60, 150, 40, 220]), 100);
+        assert_eq!(polling_rounds(&mut poll, &[650, 150, 100, 100]), 0);
     }
 
     #[test]
     fn one_long_wait_does_not_end_polling() {
-        // Requests that come alone: one long wait, then those for the disk, the peers, the client.
-        let mut poll = BusyPoll::new(us(200));
-        for _ in 0..10 {
-            poll.learn(us(5_000));
-            (0..3).for_each(|_| poll.learn(us(100)));
-        }
-        assert_eq!(poll.budget(), us(200));
+        let mut poll = BusyPoll::new(Duration::from_micros(200));
+        polling_rounds(&mut poll, &[100]);
+        poll.learn(Duration::from_secs(1));
+        assert_eq!(poll.budget(), Duration::from_micros(200));
     }
 
     #[test]
     fn never_polls_with_a_maximum_of_zero() {
-        let mut poll = BusyPoll::new(Duration::ZERO);
-        for waited in [0, 1, 1_000] {
-            poll.learn(us(waited));
-            assert_eq!(poll.budget(), Duration::ZERO);
-        }
+        assert_eq!(polling_rounds(&mut BusyPoll::new(Duration::ZERO), &[0, 1]), 0);
     }
 }
