@@ -1,6 +1,7 @@
 //! Merges the appends of several callers into a run, and gives each caller its own result.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -78,6 +79,8 @@ pub(crate) struct Callers {
     /// The records at the front of the run whose callers have timed out.
     abandoned_records: u32,
     abandoned_bytes: usize,
+    /// When the run was queued, and its place among the bytes of all queued runs.
+    pub(crate) queued: Option<(Instant, Range<u64>)>,
 }
 
 impl Callers {
@@ -104,7 +107,10 @@ impl Callers {
             reply,
         };
         let waiting = backlog.drain(..count).map(caller).collect();
-        Some((Callers { run, waiting, abandoned_records: 0, abandoned_bytes: 0 }, request))
+        Some((
+            Callers { run, waiting, abandoned_records: 0, abandoned_bytes: 0, queued: None },
+            request,
+        ))
     }
 
     pub(crate) fn run(&self) -> &Run {

@@ -22,6 +22,7 @@ use crate::error::{AppendError, ClientError, ProduceError};
 use crate::inbox;
 use crate::link::{Backoff, Link};
 use crate::runs::RunPlanner;
+use crate::send_window::SendWindow;
 use crate::session::{Back, NoAnswer, Operation, Reply, ReplyTo, Session, Submission};
 
 /// Appends that wait for a number, at most; the session's window is full meanwhile.
@@ -38,6 +39,11 @@ pub(crate) struct Driver {
     config: SessionConfig,
     queue: AppendQueue<Callers>,
     planner: RunPlanner,
+    window: SendWindow,
+    /// The bytes of all runs that were ever queued.
+    queued_bytes: u64,
+    /// Since when the node has asked for no retry. Older runs say nothing about its speed.
+    flowing_since: Instant,
     /// Appends that the queue has no room for yet. Their time is over in the order in which they
     /// came: all calls of a client have the same time.
     backlog: VecDeque<Job>,
@@ -68,6 +74,9 @@ impl Driver {
         withdraws_cancelled: Arc<AtomicBool>,
     ) -> Driver {
         Driver {
+            window: SendWindow::new(link.options.operation_timeout),
+            queued_bytes: 0,
+            flowing_since: Instant::now(),
             link,
             jobs,
             is_open: true,
@@ -140,21 +149,47 @@ impl Driver {
         }
     }
 
-    /// Merges the backlog into runs and numbers them, as far as the window has room.
+    /// Merges the backlog into runs and numbers them, as far as both windows have room.
     fn fill_queue(&mut self) {
-        if self.queue.has_room() && self.withdraws_cancelled.load(Ordering::Relaxed) {
+        if self.backlog.is_empty() || !self.has_room() {
+            return;
+        }
+        if self.withdraws_cancelled.load(Ordering::Relaxed) {
             self.backlog.retain(|job| !job.reply.is_closed());
         }
-        while self.queue.has_room()
+        let now = Instant::now();
+        self.fail_backlog_before(now + self.window.time_needed());
+        while self.has_room()
             && let Some(&Job { headers, .. }) = self.backlog.front()
-            && let Some((callers, request)) = Callers::take_run(&mut self.backlog, &self.planner)
+            && let Some((mut callers, request)) =
+                Callers::take_run(&mut self.backlog, &self.planner)
         {
+            let start = self.queued_bytes;
+            self.queued_bytes += request.block.len() as u64;
+            callers.queued = Some((now, start..self.queued_bytes));
             self.queue.push_batch(callers, request, headers);
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        let oldest = self.queue.oldest().and_then(|callers| callers.queued.as_ref());
+        let unanswered = oldest.map_or(0, |(_, bytes)| self.queued_bytes - bytes.start);
+        self.queue.has_room() && self.window.has_room(unanswered as usize)
+    }
+
+    /// Learns from a run that the cluster has accepted.
+    fn on_appended(&mut self, callers: &Callers) {
+        self.planner.on_appended(callers.run());
+        if let Some((at, bytes)) = &callers.queued {
+            let took = self.flowing_since.max(*at).elapsed();
+            let unanswered = (self.queued_bytes - bytes.start) as usize;
+            self.window.on_answer((bytes.end - bytes.start) as usize, took, unanswered);
         }
     }
 
     /// Gives up the appends that must not be sent after a delay, because nobody waits for them.
     fn give_up_stale(&mut self) {
+        self.flowing_since = Instant::now();
         self.give_up_late();
         if self.withdraws_cancelled.load(Ordering::Relaxed) {
             self.queue.retain(Callers::withdraw_cancelled);
@@ -341,7 +376,7 @@ impl Driver {
                         self.redirected = false;
                         if let Some(callers) = tag {
                             if result.is_ok() {
-                                self.planner.on_appended(callers.run());
+                                self.on_appended(&callers);
                             }
                             callers.finish(&result.map_err(|error| produce_error(error, &answer)));
                         }
@@ -397,7 +432,12 @@ impl Driver {
             let why = self.last_failure.clone();
             self.fail_oldest(AppendError::Unavailable(ClientError::Unavailable { why }));
         }
-        while self.backlog.front().is_some_and(|job| job.deadline <= now) {
+        self.fail_backlog_before(now);
+    }
+
+    /// Fails the appends that have no number yet, and time out by `until`.
+    fn fail_backlog_before(&mut self, until: Instant) {
+        while self.backlog.front().is_some_and(|job| job.deadline <= until) {
             let Some(job) = self.backlog.pop_front() else { return };
             let why = format!("too many queued appends: {}", self.last_failure);
             let error = AppendError::Unavailable(ClientError::Unavailable { why });

@@ -44,6 +44,7 @@ mod new_record;
 mod reused_buffer;
 #[doc(hidden)]
 pub mod runs;
+pub mod send_window;
 
 #[cfg(feature = "tokio")]
 mod addresses;

@@ -18,9 +18,12 @@
 mod blocks;
 mod shared;
 
+use std::time::Duration;
+
 use loggos_base::records::{FramedRecord, RECORD_PREFIX_SIZE, Records};
 use loggos_base::{GroupId, Position, SessionId};
 use loggos_client::runs::{AppendShape, Run, RunPlanner};
+use loggos_client::send_window::SendWindow;
 use loggos_client::{
     ClientConnection, ConnectionError, ErrorCode, Incoming, ReadRequest, Response, SubmitError,
 };
@@ -131,6 +134,9 @@ pub(crate) struct Link {
     retry: Vec<u32>,
     parked: Vec<u32>,
     sent_count: usize,
+    /// The bytes of the appends among them.
+    sent_bytes: usize,
+    window: SendWindow,
     /// The node does not lead: nothing more is sent to it, what is in flight is awaited.
     redirected: bool,
     /// Nothing is sent before the next tick (the node is overloaded).
@@ -189,6 +195,8 @@ impl Link {
             schedule,
             connection: None,
             sent_count: 0,
+            sent_bytes: 0,
+            window: SendWindow::new(Duration::from_nanos(OPERATION_TIMEOUT_NS)),
             redirected: false,
             paused: false,
             append_credit: 0,
@@ -246,7 +254,7 @@ impl Link {
     }
 
     fn can_send(&self) -> bool {
-        self.may_submit() && self.sequencer.is_ready()
+        self.may_submit() && self.sequencer.is_ready() && self.window.has_room(self.sent_bytes)
     }
 
     fn may_submit(&self) -> bool {
@@ -335,6 +343,7 @@ impl Link {
         self.sent_count += 1;
         let mut shape = None;
         if let What::Append { value } = flight.what {
+            self.sent_bytes += self.workload.block_bytes();
             let block = shared.blocks.advance();
             if self.workload.history {
                 fill_values(block, &self.workload, shared.worker, value);
@@ -469,6 +478,7 @@ impl Link {
             (Response::Appended { mut first, .. }, What::Append { .. }) => {
                 let records = self.workload.records_per_append as u64;
                 let bytes = records * self.workload.record_bytes as u64;
+                let unanswered = self.sent_bytes;
                 self.for_each_in_run(slot, |link, slot| {
                     let flight = &link.flights[slot as usize];
                     let What::Append { value } = flight.what else {
@@ -480,6 +490,8 @@ impl Link {
                     first = Position(first.0.saturating_add(records));
                 });
                 shared.saw_tail(flight.log, first.0);
+                let took = Duration::from_nanos(now.since(flight.sent));
+                self.window.on_answer(unanswered - self.sent_bytes, took, unanswered);
             }
             (Response::Records { first, records, tail, block, .. }, What::Read { from }) => {
                 let prefixes = u64::from(records) * RECORD_PREFIX_SIZE as u64;
@@ -562,6 +574,9 @@ impl Link {
         let flight = &mut self.flights[slot as usize];
         if flight.state == State::Sent {
             self.sent_count -= 1;
+            if let What::Append { .. } = flight.what {
+                self.sent_bytes -= self.workload.block_bytes();
+            }
         }
         flight.state = state;
         match state {
