@@ -11,6 +11,7 @@ mod fuzz_corpus;
 mod lagging;
 mod mounts;
 mod names;
+mod narrow_links;
 mod partitions;
 mod pauses;
 mod power_cuts;

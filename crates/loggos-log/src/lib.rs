@@ -405,6 +405,14 @@ impl Log {
         self.shared.note_submitted(now);
     }
 
+    /// Starts only the writes of entries. [`Log::submit`] must follow within a moment.
+    pub fn submit_entries<D: Disk>(&mut self, now: Instant, disk: &mut D) {
+        if self.failure.is_none() {
+            self.writer.start(&mut self.shared, disk);
+            self.shared.note_submitted(now);
+        }
+    }
+
     /// For how long the disk has had work of this log, and has completed none of it.
     pub fn disk_silence(&self, now: Instant) -> Duration {
         self.shared.silent_since().map_or(Duration::ZERO, |since| now.since(since))

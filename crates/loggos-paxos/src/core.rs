@@ -274,6 +274,11 @@ impl<V: Value> Core<V> {
         }
     }
 
+    /// Whether [`Input::EndOfTurn`] could have an effect.
+    pub fn needs_end_of_turn(&self) -> bool {
+        self.role.leading().is_some() || !self.replica.read_index.is_empty()
+    }
+
     // ---- reads ----
 
     /// The slot up to which a read at level `lease` that has arrived must be answered, if this
@@ -417,9 +422,10 @@ impl<V: Value> Core<V> {
             RoleState::Following if !self.replica.view.config().may_campaign => None,
             RoleState::Following => Some(campaign_at),
             RoleState::Campaigning(candidacy) => Some(candidacy.deadline(campaign_at)),
-            RoleState::Leading(leading) => Some(leading.heartbeat_at),
+            RoleState::Leading(leading) => Some(leading.deadline()),
         };
-        let reads = self.replica.read_index.deadline(self.replica.view.config());
+        let reads = Some(&self.replica.read_index).filter(|reads| !reads.is_empty());
+        let reads = reads.and_then(|reads| reads.deadline(self.config()));
         Instant::earliest([role, self.replica.catch_up.deadline(), reads])
     }
 

@@ -28,6 +28,7 @@ pub(super) struct Peer {
     fitness: Option<Fitness>,
     is_full: bool,
     is_congested: bool,
+    has_no_clients: bool,
     truncation: Option<PeerTruncation>,
 }
 
@@ -82,6 +83,11 @@ impl Peer {
     /// Whether so much waits to be sent to it that no proposal may be added.
     pub(super) fn is_congested(&self) -> bool {
         self.is_congested
+    }
+
+    /// Whether nobody could be waiting there for a slot to be chosen.
+    pub(super) fn has_no_clients(&self) -> bool {
+        self.has_no_clients
     }
 
     /// How long a write takes it, if it has reported that on this connection.
@@ -264,6 +270,12 @@ impl GroupView {
             peer.is_full = is_full(*id);
         }
         self.needs_reserves = are_needed;
+    }
+
+    pub(super) fn set_peers_without_clients(&mut self, has_no_clients: impl Fn(NodeId) -> bool) {
+        for (peer, id) in self.peers.iter_mut().zip(&self.config.members) {
+            peer.has_no_clients = has_no_clients(*id);
+        }
     }
 
     /// The members whose index satisfies the predicate.

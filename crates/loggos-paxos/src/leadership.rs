@@ -5,6 +5,7 @@
 //! Nothing here ends the leadership or moves the chosen watermark: `Core` does both.
 
 use std::hash::{Hash, Hasher};
+use std::time::Duration;
 
 use loggos_base::{Ballot, Instant, NodeId, Slot};
 
@@ -19,11 +20,17 @@ use super::replication::Replication;
 use super::transfer::{Transfer, TransferStage};
 use super::transfer_policy::TransferPolicy;
 
+/// How long the watermark for a peer without clients waits for the next proposal to carry it. A
+/// message of its own would wake the peer once more for each lone append.
+const WATERMARK_DELAY: Duration = Duration::from_millis(2);
+
 /// The state of a replica while it leads at one ballot.
 #[derive(Clone)]
 pub(super) struct Leadership<V> {
     pub(super) replication: Replication<V>,
     pub(super) heartbeat_at: Instant,
+    /// When the peers without clients are sent the watermark that they lack.
+    watermark_at: Option<Instant>,
     /// The greatest slot of an earlier ballot that was proposed again: nothing chosen by leaders
     /// before this one lies above.
     recovered_through: Slot,
@@ -45,6 +52,7 @@ impl<V: Value> Leadership<V> {
         Leadership {
             replication: Replication::new(ballot, chosen, view),
             heartbeat_at: view.now() + view.config().heartbeat_interval,
+            watermark_at: None,
             recovered_through: chosen,
             is_ending: false,
             answered: vec![0; view.member_count()],
@@ -232,15 +240,27 @@ impl<V: Value> Leadership<V> {
 
     /// Sends the watermark to those whom no accept will tell it: the pipe has run dry.
     pub(super) fn send_watermark(&mut self, replica: &Replica<V>, fx: &mut Effects<V>) {
-        let chosen = replica.chosen();
+        let (view, chosen, due_at) = (&replica.view, replica.chosen(), self.watermark_at.take());
         if chosen < self.replication.last() {
             return;
         }
-        for peer in replica.view.peer_indices() {
-            if self.replication.lacks_watermark(peer, chosen) {
-                self.replication.heartbeat(peer, chosen, (0, 0), &replica.view, fx);
+        let due_at = due_at.unwrap_or(view.now() + WATERMARK_DELAY);
+        let may_wait = view.now() < due_at && !self.is_ending && !replica.is_retiring;
+        for peer in view.peer_indices() {
+            if !self.replication.lacks_watermark(peer, chosen) {
+                continue;
+            }
+            if may_wait && view.peer(peer).has_no_clients() {
+                self.watermark_at = Some(due_at);
+            } else {
+                self.replication.heartbeat(peer, chosen, (0, 0), view, fx);
             }
         }
+    }
+
+    /// When a heartbeat or a watermark is due.
+    pub(super) fn deadline(&self) -> Instant {
+        self.watermark_at.map_or(self.heartbeat_at, |at| at.min(self.heartbeat_at))
     }
 
     /// Sends what has waited for the end of the turn.
@@ -422,6 +442,7 @@ impl<V: Hash + Value> StateFingerprint for Leadership<V> {
         let Leadership {
             replication,
             heartbeat_at: _,
+            watermark_at: _,
             recovered_through: _,
             is_ending: _,
             answered: _,

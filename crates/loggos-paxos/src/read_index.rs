@@ -245,6 +245,11 @@ impl ReadIndex {
         });
         asked.chain(oldest).min()
     }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
 }
 
 /// How many different numbers there are, those that are equal next to each other.

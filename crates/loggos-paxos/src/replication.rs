@@ -318,8 +318,8 @@ impl<V: Value> Replication<V> {
                 progress.stream_first = slot.next();
             }
         }
-        for peer in view.peer_indices() {
-            self.advance(peer, view.now());
+        if evicted_count > 0 {
+            view.peer_indices().for_each(|peer| self.advance(peer, view.now()));
         }
         evicted_count
     }
@@ -428,6 +428,10 @@ impl<V: Value> Replication<V> {
             (progress.is_probing, progress.is_blocked) = (true, false);
             progress.progress_at = view.now();
         }
+    }
+
+    pub(super) fn postpone_resend(&mut self, peer: usize, now: Instant) {
+        self.progress[peer].progress_at = now;
     }
 
     /// A new connection to the peer stands: what is unanswered may be lost.

@@ -1,4 +1,4 @@
-//! TCP proxies in front of the nodes, which can make connections fail silently.
+//! TCP proxies in front of the nodes, which can make connections slow, or fail silently.
 //!
 //! Each node listens on its own port but advertises its proxy's. A dead connection discards data in
 //! both directions without closing or reporting an error, while new connections work. This imitates
@@ -6,8 +6,9 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use loggos::wire::{FrameDecoder, HelloRole};
 use loggos_protocol::decode_routed_hello;
@@ -29,6 +30,8 @@ pub(crate) struct Proxies {
     /// Where each node listens.
     pub listen: Vec<String>,
     ignores_clients: Arc<AtomicBool>,
+    /// How long each byte takes from one node to another, in nanoseconds.
+    byte_ns: Arc<AtomicU32>,
     flows: Arc<Mutex<Vec<Flow>>>,
 }
 
@@ -62,6 +65,11 @@ impl Proxies {
     /// From now on, clients get no answer at the member addresses, as if they were outside a NAT.
     pub(crate) fn ignore_clients(&self) {
         self.ignores_clients.store(true, Ordering::Relaxed);
+    }
+
+    /// From now on, each connection between two nodes carries at most this much.
+    pub(crate) fn limit_peers(&self, bytes_per_s: u32) {
+        self.byte_ns.store(1_000_000_000 / bytes_per_s, Ordering::Relaxed);
     }
 
     /// The thread ends with the test's process.
@@ -106,9 +114,9 @@ impl Proxies {
         let back = (far.try_clone(), near.try_clone());
         if let (Ok(far), Ok(near)) = back {
             let dead = dead.clone();
-            std::thread::spawn(move || pump(far, near, &dead));
+            std::thread::spawn(move || pump(far, near, &dead, None));
         }
-        pump(near, far, &dead);
+        pump(near, far, &dead, from.map(|_| &*self.byte_ns));
     }
 
     /// Makes every flow between nodes that stands die, for which `which` holds: told who dialled,
@@ -122,10 +130,12 @@ impl Proxies {
 }
 
 /// Passes on what arrives, until either side ends; of a dead flow nothing, not even its end.
-fn pump(mut from: TcpStream, mut to: TcpStream, dead: &AtomicBool) {
+fn pump(mut from: TcpStream, mut to: TcpStream, dead: &AtomicBool, byte_ns: Option<&AtomicU32>) {
     let mut buffer = vec![0; 64 * 1024];
     loop {
         let count = from.read(&mut buffer).unwrap_or(0);
+        let byte_ns = byte_ns.map_or(0, |time| time.load(Ordering::Relaxed));
+        std::thread::sleep(Duration::from_nanos(count as u64) * byte_ns);
         let is_dead = dead.load(Ordering::Relaxed);
         if count == 0 {
             if is_dead {

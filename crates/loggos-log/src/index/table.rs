@@ -232,10 +232,8 @@ impl Index {
         value_size: u32,
         layout_bytes_max: u32,
     ) {
-        let replaced = match self.latest.get(&slot).copied() {
-            _ if slot == Slot::NONE || slot <= self.applied => None,
-            older => older,
-        };
+        let may_replace = self.applied < slot && slot <= self.slot_max;
+        let replaced = may_replace.then(|| self.latest.get(&slot).copied()).flatten();
         let state = match slot {
             Slot::NONE => EntryState::Replaced,
             _ if slot <= self.applied => EntryState::Replaced,
@@ -359,7 +357,8 @@ impl Index {
     /// are reserved for it.
     pub(crate) fn set_layout(&mut self, slot: Slot, layout: Rc<SlotLayout>) {
         assert_eq!(slot, self.applied.next(), "slots are applied in order");
-        let entry = self.latest.get(&slot).copied();
+        let last = self.latest.last_key_value().filter(|(last, _)| **last == slot);
+        let entry = last.map(|(_, entry)| entry).or_else(|| self.latest.get(&slot)).copied();
         let entry = entry.unwrap_or_else(|| panic!("slot {slot} is applied but not in the log"));
         self.applied = slot;
         self.add_next(slot, &layout);

@@ -5,3 +5,4 @@ pub(crate) mod pending_writes;
 pub(crate) mod read_index;
 pub(crate) mod stage_latency;
 pub(crate) mod transfers;
+pub(super) mod window;

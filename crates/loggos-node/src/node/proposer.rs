@@ -12,6 +12,7 @@ use loggos_paxos::Core;
 use loggos_state::{Command, CommandKind, StateMachine, Tick, TierChange};
 
 use super::commit::append_batcher::AppendBatcher;
+use super::commit::window::CommitWindow;
 use super::peers::member_clocks::MemberClocks;
 use super::tiering::{Tiering, commit_bytes_max};
 use super::upkeep::compaction::Compaction;
@@ -33,6 +34,7 @@ pub(super) struct BatchContext<'a> {
 pub(super) struct Proposer {
     /// The open batch, and the commands that wait for their slots to be applied.
     pub(super) appends: AppendBatcher,
+    pub(super) window: CommitWindow,
     pub(super) compaction: Compaction,
     pub(super) tiering: Tiering,
     /// Advances while this replica leads.
@@ -55,6 +57,7 @@ impl Proposer {
         let pool = options.pool.clone();
         Proposer {
             appends: AppendBatcher::new(pool, options.append_bytes_max, options.value_bytes_max()),
+            window: CommitWindow::default(),
             compaction: Compaction::new(options),
             tiering: Tiering::new(options),
             log_time: LogTime::begin(now, 0, options.paxos.election_timeout),
@@ -100,6 +103,7 @@ impl Proposer {
     }
 
     /// Whether to seal the open batch: the log can start a write, or is far behind the quorum.
+    #[inline]
     pub(super) fn is_batch_due(&self, now: Instant, core: &Core<Batch>, log: &Log) -> bool {
         !self.appends.is_empty()
             && (log.is_free_for(self.appends.open_bytes()) || self.open_deadline(core) <= now)
@@ -123,25 +127,19 @@ impl Proposer {
         (self.appends.seal(slot, self.log_time.ms(), timestamp_ms), opened_at)
     }
 
-    /// When the open batch, a step of the compaction or a tick is due.
-    pub(super) fn next_deadline(
-        &self,
-        core: &Core<Batch>,
-        log: &Log,
-        machine: &StateMachine,
-    ) -> Option<Instant> {
-        let open = (!self.appends.is_empty()).then(|| self.open_deadline(core));
+    /// When a step of the compaction or a tick is due.
+    pub(super) fn next_deadline(&self, log: &Log, machine: &StateMachine) -> Option<Instant> {
         let compaction = self.compaction.next_deadline(machine.applied());
         let tick = self.ticker.due_at_ms(machine.keys()).filter(|_| self.has_room_for_tick(log));
         let tick = tick.map(|due_at_ms| self.log_time.instant_of(due_at_ms));
-        Instant::earliest([open, compaction, tick])
+        Instant::earliest([compaction, tick])
     }
 
     /// When the open batch is proposed although the log is busy: once the accept quorum waits for
     /// it and the own disk is far behind the quorum's. The log may be busy with a write that the
     /// core does not know of. So the batch is proposed at the latest after half of the time in
     /// which a disk counts as stalled: that tells the core.
-    fn open_deadline(&self, core: &Core<Batch>) -> Instant {
+    pub(super) fn open_deadline(&self, core: &Core<Batch>) -> Instant {
         let open_since = self.appends.open_since();
         let latest = open_since + self.disk_stall_timeout / 2;
         core.overtakes_own_disk_at(open_since).map_or(latest, |at| at.min(latest))

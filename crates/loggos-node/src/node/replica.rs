@@ -19,6 +19,7 @@ mod kept_slots;
 mod probe;
 mod report;
 mod tier;
+mod turn;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -32,6 +33,7 @@ use super::commit::pending_writes::{OnDurable, PendingWrites};
 use super::commit::read_index::ReadIndexQueue;
 use super::commit::stage_latency::{CommitStage, StageLatencies};
 use super::commit::transfers::Transfers;
+use super::commit::window::CommitWindow;
 use super::membership::founding::{ClusterFounding, FOUNDING_SLOT, may_accept};
 use super::membership::member_file::MemberFile;
 use super::peers::links::Peers;
@@ -41,6 +43,7 @@ use super::room::QuorumRoom;
 use super::startup::{Opened, configure, core_state, find_gaps, identify, open_log};
 use super::tiering::TierLink;
 use super::upkeep::checkpoints::CheckpointSchedule;
+use super::upkeep::schedule::UpkeepSchedule;
 use super::{CommandFailure, NodeCounters, NodeFailure, NodeOptions, Reply, seam};
 use crate::wire::{FrameDecoder, Standing};
 use loggos_base::rng::Rng;
@@ -85,6 +88,7 @@ pub struct Node {
     /// The role last reported by the core.
     role: Role,
     checkpoints: CheckpointSchedule,
+    upkeep: UpkeepSchedule,
     /// When the leader next compares the members' addresses with [`NodeOptions::new_addresses`].
     compare_addresses_at: Instant,
     /// When a leader at feature level 0 next checks whether its log needs a paged index.
@@ -148,6 +152,7 @@ impl Node {
             latencies: StageLatencies::new(),
             counters: NodeCounters::default(),
             checkpoints: CheckpointSchedule::new(&options, checkpoint),
+            upkeep: UpkeepSchedule::default(),
             compare_addresses_at: Instant::default(),
             check_paging_at: Instant::default(),
             must_remove_truncation_record: false,
@@ -205,6 +210,9 @@ impl Node {
 
     /// Bytes have arrived on a connection of the node.
     pub(crate) fn on_received<I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &[u8]) {
+        if !self.peers.is_inbound(conn) {
+            self.upkeep.request();
+        }
         self.with_peer_events(io.now(), |peers, events| peers.on_received(io, conn, bytes, events));
     }
 
@@ -259,7 +267,12 @@ impl Node {
     }
 
     fn on_peer_event(&mut self, now: Instant, event: PeerEvent) {
+        if !event.is_routine() {
+            self.upkeep.request();
+        }
         let input = match event {
+            PeerEvent::Receiving(peer) => return self.core.note_receiving(now, peer),
+            PeerEvent::Sending(peer) => return self.core.note_sending(now, peer),
             PeerEvent::Connected(peer) => {
                 if let Some(hash) = self.applier.latest_state_hash() {
                     self.peers.push(peer, &state_hash(hash));
@@ -301,6 +314,10 @@ impl Node {
         let now = io.now();
         let mut events = std::mem::take(&mut self.log_events);
         let result = self.log.on_disk_event(now, io, event, &mut events);
+        match events[..] {
+            [LogEvent::Durable(_)] => self.upkeep.note_routine(),
+            _ => self.upkeep.request(),
+        }
         let mut damaged = None;
         for event in events.drain(..) {
             match event {
@@ -346,27 +363,46 @@ impl Node {
 
     // ---- the core ---------------------------------------------------------------------------
 
+    #[inline]
     fn step(&mut self, now: Instant, input: Input<Batch>) {
-        self.inputs.push_back(input);
-        while let Some(input) = self.inputs.pop_front() {
-            if self.applier.is_halted() {
-                // The core knows more slots chosen than are applied. A read that it permits now
-                // would miss them.
-                self.inputs.clear();
-                return;
-            }
-            let mut effects = std::mem::take(&mut self.effects);
-            for input in seam::inputs(&self.core, input) {
-                self.core.step(now, input, &mut effects);
-            }
-            seam::effects(&mut effects);
-            for effect in effects.drain(..) {
-                if !self.applier.is_halted() {
-                    self.carry_out(now, effect);
-                }
-            }
-            self.effects = effects;
+        if self.inputs.is_empty() {
+            self.step_once(now, input);
+        } else {
+            self.inputs.push_back(input);
         }
+        if !self.inputs.is_empty() {
+            self.step_queued(now);
+        }
+    }
+
+    #[cold]
+    fn step_queued(&mut self, now: Instant) {
+        while let Some(input) = self.inputs.pop_front() {
+            self.step_once(now, input);
+        }
+    }
+
+    fn step_once(&mut self, now: Instant, input: Input<Batch>) {
+        if self.applier.is_halted() {
+            // The core knows more slots chosen than are applied. A read that it permits now would
+            // miss them.
+            return;
+        }
+        seam::step(&mut self.core, now, input, &mut self.effects);
+        if !self.effects.is_empty() {
+            self.carry_out_all(now);
+        }
+    }
+
+    #[inline(never)]
+    fn carry_out_all(&mut self, now: Instant) {
+        let mut effects = std::mem::take(&mut self.effects);
+        for effect in effects.drain(..) {
+            if !self.applier.is_halted() {
+                self.carry_out(now, effect);
+            }
+        }
+        self.effects = effects;
     }
 
     /// Whether the node may go on. To be asked before anything is sent that was made in a turn.
@@ -374,8 +410,9 @@ impl Node {
     /// # Errors
     /// When a chosen slot needs a newer version, or the state differs from a majority's: the
     /// process must end without replying to anything more.
+    #[inline]
     pub fn check(&self) -> Result<(), NodeFailure> {
-        self.applier.check()
+        if self.applier.is_halted() { self.applier.check() } else { Ok(()) }
     }
 
     fn carry_out(&mut self, now: Instant, effect: Effect<Batch>) {
@@ -391,6 +428,8 @@ impl Node {
                 if let Some(took) = self.latencies.on_chosen(slot, now) {
                     self.log.note_commit_latency(now, took);
                 }
+                self.proposer.window.on_chosen(now, slot);
+                self.upkeep.note_routine();
                 self.apply(slot, ballot, value);
             }
             Effect::SendChosen { to, first, last } => {
@@ -483,6 +522,7 @@ impl Node {
         let epoch = self.machine().epoch();
         match write {
             Write::Promise(ballot) => {
+                self.upkeep.request();
                 let write = self.log.promise(ballot);
                 self.writes.push_promise(write, OnDurable { persist, replies, since: now, epoch });
             }
@@ -526,6 +566,7 @@ impl Node {
 
     fn change_role(&mut self, now: Instant, role: Role) {
         info!(?role, ballot = %self.core.promised(), chosen = %self.core.chosen(), "role");
+        self.upkeep.request();
         let hint = match role {
             Role::Follower { leader } => leader,
             Role::Candidate | Role::Leader => None,
@@ -538,6 +579,7 @@ impl Node {
         let leads = role == Role::Leader;
         if led && !leads {
             self.latencies.on_leadership_lost();
+            self.proposer.window = CommitWindow::default();
             self.proposer.compaction.stop();
             self.proposer.tiering.stop(&mut self.log_reader);
         }
@@ -584,6 +626,7 @@ impl Node {
     /// When the record may still be there: the process must end.
     pub(crate) fn forget_cut<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
         if std::mem::take(&mut self.must_remove_truncation_record) {
+            self.upkeep.request();
             let had_vote = self.core.has_vote();
             self.log.clear_truncation(io)?;
             self.step(io.now(), Input::TruncationRecordRemoved);
@@ -607,6 +650,7 @@ impl Node {
         let (proposer, context) = self.proposer_with_context();
         let (batch, opened_at) = proposer.seal(now, slot, &context);
         self.latencies.on_sealed(slot, opened_at, now);
+        self.proposer.window.on_proposed(now, slot, batch.value_size());
         self.step(now, Input::Propose(batch));
     }
 
@@ -636,124 +680,6 @@ impl Node {
             self.step(now, Input::Propose(value));
         }
         may_propose
-    }
-
-    // ---- the turn ---------------------------------------------------------------------------
-
-    /// Brings the limits of admission up to date with the members' resources.
-    #[inline]
-    pub(crate) fn update_room(&mut self, now: Instant) {
-        if self.room.needs_update(&self.log) {
-            let first_needed = self.machine().first_needed_slot();
-            self.room.update(now, first_needed, &mut self.core, &mut self.log, &mut self.peers);
-        }
-    }
-
-    /// Ends the turn: seals the open batch if the log can start a write (or is far behind the
-    /// quorum), lets the core send what waits, and starts every write and send.
-    ///
-    /// # Errors
-    /// As [`Node::check`]; nothing has been sent then.
-    pub fn end_turn<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
-        let now = io.now();
-        self.proposer.step_log_time(now);
-        self.proposer.time_of_day.watch(now, self.peers.clocks(), &self.options.identity);
-        // A node that stays blank refuses every client, so it must leave the lead to another.
-        let is_full = !self.log.has_room() || self.founding.lacks_room();
-        let is_silent = self.log.disk_silence(now) >= self.core.config().disk_stall_timeout;
-        self.core.set_disk_full(now, is_full);
-        self.core.set_disk_hung(is_silent && (is_full || !self.log.takes_any_entry()));
-        self.update_room(now);
-        if self.core.next_deadline().is_some_and(|deadline| deadline <= now) {
-            self.step(now, Input::Tick);
-        }
-        if self.transfers.awaits_successor() && self.core.is_pre_voting() {
-            // Its campaign for the next epoch has failed: the clients must look for a leader.
-            self.change_role(now, Role::Candidate);
-        }
-        self.remove_abandoned(now);
-        self.record_new_addresses(now);
-        if now >= self.check_paging_at {
-            self.raise_level_for_paging(now);
-        }
-        self.write_members(io)?;
-        let extent = self.log.extent(self.peers.durability().initial().life);
-        self.peers.advance(extent, self.kept_slots().holdings());
-        let keep_from = self.snapshots.keep_from(self.kept_slots().keep_from());
-        self.log.set_needs(keep_from, self.kept_slots().covered_elsewhere());
-        self.log.set_state_bytes(self.machine().encoded_bytes_estimate());
-        self.advance_snapshots(now, io);
-        self.peers.tick(io);
-        if self.may_propose() {
-            let (proposer, context) = self.proposer_with_context();
-            proposer.add_due_commands(now, &context);
-            if self.proposer.is_batch_due(now, &self.core, &self.log) {
-                self.propose(now);
-            }
-        }
-        self.log_reader.poll(io, &mut self.log, &mut self.replies);
-        if self.has_tier_work() {
-            self.advance_tier(io);
-        }
-        if self.may_propose() {
-            self.compact(io);
-        }
-        self.step(now, Input::EndOfTurn);
-        self.check()?;
-        self.log_reader.pump(io, &mut self.log, self.applier.slots(), &mut self.peers);
-        // Peers first: their path to the disk is the longer one.
-        self.peers.flush(io);
-        self.log.submit(now, io);
-        // The log may just have found its disk full, which must limit the next turn's writes.
-        self.update_room(now);
-        if self.snapshots.has_requests() {
-            let founding = self.options.identity.founding.as_ref();
-            self.snapshots.answer(now, &mut self.applier, founding, &self.log, &mut self.peers);
-            self.peers.flush(io);
-        }
-        Ok(())
-    }
-
-    /// When the node has work to do even if nothing happens.
-    pub fn next_deadline(&self) -> Option<Instant> {
-        let proposal = || self.proposer.next_deadline(&self.core, &self.log, self.machine());
-        let deadlines = [
-            self.may_propose().then(proposal).flatten(),
-            self.leads().then(|| self.proposer.log_time_deadline()),
-            self.runs_tiering().then(|| self.proposer.tiering.next_deadline()).flatten(),
-            self.core.next_deadline(),
-            self.log.next_deadline(),
-            self.peers.next_deadline(),
-            self.founding.next_deadline(),
-            self.snapshots.next_deadline(),
-        ];
-        Instant::earliest(deadlines)
-    }
-
-    // ---- checkpoints ------------------------------------------------------------------------
-
-    /// To be called first in a turn, before its events: encodes a slice of a checkpoint if it is
-    /// time for one. Returns whether it was. `time_of_day_ms`: see [`loggos_io::Clock`].
-    pub fn begin_turn(&mut self, time_of_day_ms: u64) -> bool {
-        self.proposer.time_of_day.set_own(time_of_day_ms);
-        let is_due = self.is_checkpoint_due();
-        if is_due {
-            self.checkpoints.advance(&mut self.log, &mut self.applier);
-        }
-        is_due
-    }
-
-    /// Whether the next turn works on a checkpoint, and so must not wait for an event.
-    pub(crate) fn is_checkpoint_due(&self) -> bool {
-        let is_fetching = self.snapshots.backfill().is_busy();
-        !self.founding.is_unwritten()
-            && self.checkpoints.is_due(&self.log, &self.applier, is_fetching)
-    }
-
-    /// The node is asked to stop. Returns whether to wait for [`Log::has_unfinished_checkpoint`].
-    pub(crate) fn prepare_stop(&mut self) -> bool {
-        !self.founding.is_unwritten()
-            && self.checkpoints.prepare_stop(&mut self.log, &mut self.applier)
     }
 }
 

@@ -31,6 +31,7 @@ pub(super) struct QuorumRoom {
     lacks_own_key_memory: bool,
     lacks_key_memory: bool,
     lacks_store: bool,
+    has_no_clients: bool,
 }
 
 impl QuorumRoom {
@@ -41,6 +42,11 @@ impl QuorumRoom {
     #[inline]
     pub(super) fn set_lacks_own_key_memory(&mut self, lacks: bool) {
         self.needs_update |= std::mem::replace(&mut self.lacks_own_key_memory, lacks) != lacks;
+    }
+
+    #[inline]
+    pub(super) fn set_has_no_clients(&mut self, has_none: bool) {
+        self.needs_update |= std::mem::replace(&mut self.has_no_clients, has_none) != has_none;
     }
 
     /// Returns whether that is a change.
@@ -82,6 +88,7 @@ impl QuorumRoom {
             append_bytes: left.map(|left| left.append_bytes).filter(|bytes| *bytes < ample),
             lacks_key_memory: self.lacks_own_key_memory,
             lacks_store: self.lacks_store,
+            has_no_clients: self.has_no_clients,
             first_needed,
         };
         peers.set_own_resources(now, own);
@@ -106,6 +113,7 @@ impl QuorumRoom {
         let has_any_full = has_full_member || config.members.iter().any(|id| is_full(*id));
         let needs_reserves = has_any_full && !core.is_accept_quorum(has_room);
         core.set_full_peers(is_full, needs_reserves);
+        core.set_peers_without_clients(|id| self.find(id).is_some_and(|of| of.has_no_clients));
         core.set_disk_room(left.map(|left| DiskRoom {
             cost,
             bytes: left.bytes,

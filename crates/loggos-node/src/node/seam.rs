@@ -9,10 +9,10 @@ mod decorated;
 #[cfg(feature = "mutants")]
 pub use decorated::{Decorators, decorate};
 #[cfg(feature = "mutants")]
-pub(super) use decorated::{applied, effects, inputs, start};
+pub(super) use decorated::{applied, start, step};
 
 #[cfg(not(feature = "mutants"))]
-pub(super) use plain::{applied, effects, inputs, start};
+pub(super) use plain::{applied, start, step};
 
 #[cfg(not(feature = "mutants"))]
 mod plain {
@@ -24,15 +24,16 @@ mod plain {
     /// What the core starts with.
     pub(in crate::node) fn start(_: &mut Config, _: &mut Recovered<Batch>, _: &mut Instant) {}
 
-    /// What the core is told.
+    /// What the core is told, and what it asks for.
     #[inline(always)]
-    pub(in crate::node) fn inputs(_: &Core<Batch>, input: Input<Batch>) -> [Input<Batch>; 1] {
-        [input]
+    pub(in crate::node) fn step(
+        core: &mut Core<Batch>,
+        now: Instant,
+        input: Input<Batch>,
+        effects: &mut Effects<Batch>,
+    ) {
+        core.step(now, input, effects);
     }
-
-    /// What the core asks for.
-    #[inline(always)]
-    pub(in crate::node) fn effects(_: &mut Effects<Batch>) {}
 
     /// What the state machine applies.
     #[inline(always)]

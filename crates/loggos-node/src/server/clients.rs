@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use loggos_base::records::Codecs;
 use loggos_base::{Ballot, GroupId, IdMap, Instant, LogId, Quota};
@@ -28,6 +29,9 @@ use crate::wire::status::SecurityStatus;
 use crate::wire::{
     ErrorCode, FrameDecoder, FrameEncoder, HelloReply, RefuseReason, RequestId, Response,
 };
+
+/// A client counts as light again once it has sent no bulk data for this long.
+const BULK_TIME: Duration = Duration::from_millis(200);
 
 /// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,12 +104,14 @@ struct Client {
     /// So many of those bytes are decoded already.
     backlog_decoded: usize,
     is_paused: bool,
+    /// When it last sent bulk data. At first this is when it connected, since nothing is known yet.
+    bulk_at: Instant,
     /// The connection is listed in [`Clients::dirty`].
     is_dirty: bool,
 }
 
 impl Client {
-    fn new(from: SocketAddr, handshake_deadline: Instant) -> Client {
+    fn new(from: SocketAddr, now: Instant, handshake_deadline: Instant) -> Client {
         let mut decoder = FrameDecoder::new();
         // A handshake has no payload. So nobody can make the node allocate memory for one.
         decoder.limit_payload(0);
@@ -125,6 +131,7 @@ impl Client {
             backlog: Vec::new(),
             backlog_decoded: 0,
             is_paused: false,
+            bulk_at: now,
             is_dirty: false,
         }
     }
@@ -163,6 +170,8 @@ pub(super) struct Clients {
     buffers: ReplyBuffers,
     /// The most bytes that have waited for a client while its input was decoded.
     bytes_at_request_max: usize,
+    /// Until then, some client counts as a sender of bulk data.
+    bulk_until: Instant,
 }
 
 impl Clients {
@@ -181,6 +190,7 @@ impl Clients {
             failures: Default::default(),
             dirty: Vec::new(),
             bytes_at_request_max: 0,
+            bulk_until: Instant::default(),
         }
     }
 
@@ -261,7 +271,7 @@ impl Clients {
             self.reject(io, oldest, "too many handshakes are pending, and it is the oldest");
         }
         let deadline = io.now() + HANDSHAKE_TIMEOUT;
-        self.conns.insert(conn, Client::new(from, deadline));
+        self.conns.insert(conn, Client::new(from, io.now(), deadline));
         self.admission.add(deadline, conn);
     }
 
@@ -421,6 +431,20 @@ impl Clients {
             }
         }
         if is_migrating { Input::Done } else { Input::Decode }
+    }
+
+    /// The connection has delivered a lot at once, or has a backlog.
+    pub(super) fn note_bulk(&mut self, now: Instant, conn: ConnId) {
+        if let Some(client) = self.conns.get_mut(&conn) {
+            (client.bulk_at, self.bulk_until) = (now, now + BULK_TIME);
+        }
+    }
+
+    /// Whether others have lately sent bulk data, and this connection has not.
+    #[inline]
+    pub(super) fn is_light_beside_bulk(&self, now: Instant, conn: ConnId) -> bool {
+        now < self.bulk_until
+            && self.conns.get(&conn).is_some_and(|of| of.bulk_at + BULK_TIME < now)
     }
 
     /// Takes the decoder out, because the frames borrow it. `None`: the connection has ended.
@@ -591,6 +615,12 @@ impl Clients {
         if let Some(client) = self.conns.get_mut(&conn) {
             client.mark_dirty(conn, &mut self.dirty);
         }
+    }
+
+    /// Whether [`Clients::flush`] has anything to do.
+    #[inline]
+    pub(super) fn has_replies(&self) -> bool {
+        !self.dirty.is_empty()
     }
 
     /// Starts the sends of every connection with replies. Returns the connections that were closed

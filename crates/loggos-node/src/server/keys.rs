@@ -202,6 +202,12 @@ impl KeyService {
         !self.woken.is_empty()
     }
 
+    /// Whether any query waits for a change, or for its answer.
+    #[inline]
+    pub(super) fn has_queries(&self) -> bool {
+        !self.spaces.is_empty() || self.has_work()
+    }
+
     /// The connection has ended.
     pub(super) fn drop_conn(&mut self, conn: ConnId) {
         for (space, polls) in &mut self.spaces {

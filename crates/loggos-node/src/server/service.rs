@@ -53,6 +53,8 @@ pub struct Server {
     backpressured: FairQueue<Principal, ConnId>,
     /// Some of them wait for room in the node, so new input must not pass them.
     is_contended: bool,
+    /// The bytes of small requests that have passed them since one of them had its turn.
+    passed_bytes: usize,
     /// Connections that are migrated to other groups' threads at the end of the turn.
     migrating: Vec<ConnId>,
     /// A change of the members was handled after the node had ended its turn.
@@ -116,6 +118,7 @@ impl Server {
             pool,
             backpressured: FairQueue::default(),
             is_contended: false,
+            passed_bytes: 0,
             migrating: Vec::new(),
             needs_turn: false,
             started: now,
@@ -202,7 +205,7 @@ impl Server {
             || self.keys.has_work()
             || self.node.is_checkpoint_due()
             || self.shutdown.is_stage_done(now, &self.node)
-            || self.backpressured.iter().any(|conn| self.may_read(*conn))
+            || (!self.backpressured.is_empty() && self.may_resume())
         {
             return Wait::No;
         }
@@ -262,6 +265,9 @@ impl Server {
 
     /// Handles one event. Replies are sent at the end of the turn.
     fn on_event<I: Io>(&mut self, io: &mut I, event: Event<I::Chunk>) -> Result<(), NodeFailure> {
+        if !matches!(event, Event::Disk(_) | Event::Received { .. } | Event::Sent { .. }) {
+            self.node.request_upkeep();
+        }
         match event {
             Event::Disk(event) => self.node.on_disk_event(io, event)?,
             Event::Accepted { conn, from } => self.clients.accept(io, conn, from),
@@ -361,8 +367,11 @@ impl Server {
         }
         self.answer_delayed(io);
         self.clients.expire_handshakes(io);
+        self.node.set_client_count(self.clients.admission().clients());
         self.node.update_room(io.now());
-        self.resume_backpressured(io);
+        if !self.backpressured.is_empty() {
+            self.resume_backpressured(io);
+        }
         // Clients first: they wait, while peers only learn what is not urgent.
         self.node.check()?;
         self.send_replies(io);
@@ -376,8 +385,23 @@ impl Server {
     }
 
     /// Queues the replies to everything that is decided, and starts the sends.
+    #[inline]
     fn send_replies<I: Io>(&mut self, io: &mut I) {
         self.close_invalid(io);
+        if self.node.has_results() || self.reads.next_deadline().is_some_and(|at| at <= io.now()) {
+            self.serve_results(io);
+        }
+        if self.keys.has_queries() {
+            let (keys, mut at) = self.keys();
+            keys.serve_changes(&mut at, io.now());
+        }
+        if self.clients.has_replies() {
+            self.clients.flush(io).into_iter().for_each(|conn| self.drop_reads(conn));
+        }
+    }
+
+    #[inline(never)]
+    fn serve_results<I: Io>(&mut self, io: &mut I) {
         let mut replies = std::mem::take(&mut self.replies);
         self.node.take_replies(&mut replies);
         for reply in replies.drain(..) {
@@ -386,10 +410,5 @@ impl Server {
         self.replies = replies;
         let (reads, mut at) = self.reads(io);
         reads.serve_changed_logs(&mut at);
-        let (keys, mut at) = self.keys();
-        keys.serve_changes(&mut at, io.now());
-        for conn in self.clients.flush(io) {
-            self.drop_reads(conn);
-        }
     }
 }

@@ -301,8 +301,7 @@ pub struct Alive {
     pub held: Epoch,
     /// The sender's time of day, in milliseconds since 1970.
     pub time_of_day_ms: u64,
-    /// Left out while neither side is short of anything, and for peers whose handshake shows that
-    /// they do not know feature level 7.
+    /// Left out for peers whose handshake shows that they do not know feature level 7.
     pub resources: Option<Resources>,
 }
 
@@ -316,6 +315,8 @@ pub struct Resources {
     pub lacks_key_memory: bool,
     /// It cannot use the tier's store.
     pub lacks_store: bool,
+    /// No client is connected to it, so it is in no hurry to learn what is chosen.
+    pub has_no_clients: bool,
     /// The first slot with a record that its state retains.
     pub first_needed: Slot,
 }
@@ -324,10 +325,12 @@ impl Resources {
     pub(crate) const FEATURE_LEVEL: u16 = 7;
     const LACKS_KEY_MEMORY: u8 = 1;
     const LACKS_STORE: u8 = 2;
+    const NO_CLIENTS: u8 = 4;
 
     #[inline]
     pub(crate) fn are_short(&self) -> bool {
-        self.differs_urgently(&Resources::default())
+        let has_no_clients = self.has_no_clients;
+        self.differs_urgently(&Resources { has_no_clients, ..Resources::default() })
     }
 
     /// Whether the leader must learn of the change before it admits more.
@@ -338,7 +341,9 @@ impl Resources {
     fn write(&self, out: &mut Vec<u8>) {
         out.put_u8(self.level as u8);
         let memory = if self.lacks_key_memory { Resources::LACKS_KEY_MEMORY } else { 0 };
-        out.put_u8(memory | if self.lacks_store { Resources::LACKS_STORE } else { 0 });
+        let store = if self.lacks_store { Resources::LACKS_STORE } else { 0 };
+        let clients = if self.has_no_clients { Resources::NO_CLIENTS } else { 0 };
+        out.put_u8(memory | store | clients);
         out.put_u64(self.append_bytes.unwrap_or(u64::MAX));
         out.put_u64(self.first_needed.0);
     }
@@ -357,6 +362,7 @@ impl Resources {
             level,
             lacks_key_memory: flags & Resources::LACKS_KEY_MEMORY != 0,
             lacks_store: flags & Resources::LACKS_STORE != 0,
+            has_no_clients: flags & Resources::NO_CLIENTS != 0,
             append_bytes: Some(fields.u64()?).filter(|bytes| *bytes != u64::MAX),
             first_needed: fields.slot()?,
         })

@@ -4,7 +4,7 @@
 //! the leader), when the leader says so and its value is held at that ballot, or when a peer sends
 //! the chosen value.
 
-use loggos_base::{Ballot, NodeId, Slot};
+use loggos_base::{Ballot, Instant, NodeId, Slot};
 
 use super::{Core, RoleState};
 use crate::Value;
@@ -63,6 +63,37 @@ impl<V: Value> Core<V> {
     pub fn set_congested(&mut self, id: NodeId, is_congested: bool) {
         if let Some(peer) = self.replica.view.peer_index(id) {
             self.replica.view.set_congested(peer, is_congested);
+        }
+    }
+
+    /// Reports which peers have no clients. They may learn a little later that a slot is chosen.
+    pub fn set_peers_without_clients(&mut self, has_no_clients: impl Fn(NodeId) -> bool) {
+        self.replica.view.set_peers_without_clients(has_no_clients);
+    }
+
+    /// A part of a value has arrived from the peer. On a narrow link a large value holds up the
+    /// leader's heartbeats for longer than an election timeout, so it counts as one of them.
+    pub fn note_receiving(&mut self, now: Instant, from: NodeId) {
+        if self.leader() == Some(from) && matches!(self.role, RoleState::Following) {
+            self.replica.view.advance_clock(now);
+            self.replica.election.note_leader_heard(now);
+            self.replica.election.postpone(now);
+        }
+    }
+
+    /// The peer reports that it has received many bytes. If it has answered no heartbeat meanwhile,
+    /// a large value is on its way. The leader then neither steps down nor sends that value again.
+    pub fn note_sending(&mut self, now: Instant, to: NodeId) {
+        let view = &mut self.replica.view;
+        let (RoleState::Leading(leading), Some(peer)) = (&mut self.role, view.peer_index(to))
+        else {
+            return;
+        };
+        let silence = view.peer(peer).last_contact().map(|last| now.since(last));
+        if silence.is_some_and(|silence| silence > view.config().heartbeat_interval * 2) {
+            view.advance_clock(now);
+            view.note_answer(peer);
+            leading.replication.postpone_resend(peer, now);
         }
     }
 

@@ -338,6 +338,11 @@ impl Applier {
         logs.append(&mut self.changed_logs);
     }
 
+    #[inline]
+    pub(crate) fn has_changed_logs(&self) -> bool {
+        !self.changed_logs.is_empty()
+    }
+
     pub(crate) fn audit(&self) -> &Audit {
         &self.audit
     }

@@ -172,6 +172,11 @@ pub(crate) struct LogReader {
 }
 
 impl LogReader {
+    /// Whether nothing is being read or sent.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.readers.is_empty() && self.streams.is_empty() && self.scan.is_empty()
+    }
+
     pub(crate) fn new(limits: NodeLimits) -> LogReader {
         LogReader { limits, ..LogReader::default() }
     }

@@ -34,8 +34,8 @@ pub(crate) struct OwnReport<'a> {
     pub(crate) group: GroupId,
     pub(crate) durability: &'a PeerDurability,
     pub(crate) holdings: Holdings,
-    /// This node's and the peer's. `None` for a peer that could not decode them.
-    pub(crate) resources: Option<(&'a Resources, &'a Resources)>,
+    /// `None` for a peer that could not decode them.
+    pub(crate) resources: Option<&'a Resources>,
 }
 
 /// The timeouts of the connections to peers.
@@ -174,15 +174,16 @@ impl PeerConnection {
         self.queue.on_sent(parts);
     }
 
-    /// The peer reports what it has received. Returns whether this connection makes progress.
-    pub(crate) fn on_alive(&mut self, now: Instant, alive: &Alive) -> bool {
+    /// The peer reports what it has received. Returns by how many bytes that has grown.
+    pub(crate) fn on_alive(&mut self, now: Instant, alive: &Alive) -> u64 {
+        let before = self.received_bytes;
         let has_grown = alive.heard_line == self.id.0 && alive.heard_bytes > self.received_bytes;
         if has_grown {
             self.received_bytes = alive.heard_bytes;
             self.progress_at = now;
         }
         self.no_progress_at = (!has_grown).then_some(now);
-        has_grown
+        self.received_bytes - before
     }
 
     /// When this connection counts as silent, if nothing changes. `heard_at`: when anything has
@@ -229,9 +230,7 @@ impl PeerConnection {
         }
         let Received { conn: heard_line, bytes: heard_bytes } = received;
         let OwnReport { group, durability, holdings: Holdings { covered, held }, .. } = *report;
-        let resources = report
-            .resources
-            .and_then(|(own, theirs)| (own.are_short() || theirs.are_short()).then_some(*own));
+        let resources = report.resources.copied();
         let extents = durability.report();
         let line = self.id.0;
         let alive = Alive {

@@ -530,13 +530,15 @@ impl Outbound {
         }
     }
 
-    /// The member reports what it has received on the connection from here.
-    pub(crate) fn on_alive(&mut self, now: Instant, alive: &Alive) {
-        let Some(current) = &mut self.current else { return };
-        if current.on_alive(now, alive) {
+    /// The member reports what it has received on the connection from here. Returns by how many
+    /// bytes that has grown.
+    pub(crate) fn on_alive(&mut self, now: Instant, alive: &Alive) -> u64 {
+        let bytes = self.current.as_mut().map_or(0, |current| current.on_alive(now, alive));
+        if bytes > 0 {
             self.backoff = REDIAL_MIN;
             self.silence_logged = false;
         }
+        bytes
     }
 }
 

@@ -30,6 +30,9 @@ use crate::wire::{
     decode_message,
 };
 
+/// More than the heartbeats between two keepalives take.
+const VALUE_PART_BYTES_MIN: u64 = 1024;
+
 /// A connection that a member dialled.
 #[derive(Debug)]
 struct Inbound {
@@ -97,9 +100,15 @@ impl Peers {
 
     /// Whether events of this connection belong here.
     pub(crate) fn owns(&self, conn: ConnId) -> bool {
-        self.inbound.contains_key(&conn)
+        self.is_inbound(conn)
             || self.outbound.iter().any(|peer| peer.owns(conn))
             || self.closing.contains(&conn)
+    }
+
+    /// Whether a member has dialled this connection, and sends its messages on it.
+    #[inline]
+    pub(crate) fn is_inbound(&self, conn: ConnId) -> bool {
+        self.inbound.contains_key(&conn)
     }
 
     /// Takes over the members of these options. Returns those that are not connected any more.
@@ -294,9 +303,7 @@ impl Peers {
         for peer in &mut self.outbound {
             let from = inbound.values().find(|inbound| inbound.node == peer.id());
             let received = from.map(|inbound| inbound.received).unwrap_or_default();
-            let resources = from
-                .and_then(|from| from.resources.as_ref())
-                .map(|theirs| (&*own_resources, theirs));
+            let resources = from.and_then(|from| from.resources).map(|_| &*own_resources);
             let report =
                 OwnReport { group: *group, durability, holdings: coverage.own(), resources };
             peer.tick(io, *timing, received, &report, rng);
@@ -387,7 +394,7 @@ impl Peers {
         bytes: &[u8],
         events: &mut Vec<PeerEvent>,
     ) {
-        if self.inbound.contains_key(&conn) {
+        if self.is_inbound(conn) {
             self.on_messages(io, conn, bytes, events);
         } else {
             let Peers { outbound, identity, pool, rng, durability, .. } = self;
@@ -429,7 +436,9 @@ impl Peers {
         let peer = self.peer_mut(node);
         peer.on_heard(now);
         if let Some(alive) = alive {
-            peer.on_alive(now, &alive);
+            if peer.on_alive(now, &alive) >= VALUE_PART_BYTES_MIN {
+                events.push(PeerEvent::Sending(node));
+            }
             // Only a member that this node reaches counts: where that fails, another member's disk
             // may be at the address.
             let is_reached = peer.is_open();
@@ -506,6 +515,9 @@ impl Inbound {
             let Standing { cluster, incarnation, .. } = self.standing;
             let origin = PeerOrigin { incarnation, is_founded: cluster.is_some() };
             events.push(PeerEvent::Message(self.node, origin, message));
+        }
+        if bytes.len() as u64 >= VALUE_PART_BYTES_MIN && self.decoder.is_inside_frame() {
+            events.push(PeerEvent::Receiving(self.node));
         }
         Ok(())
     }

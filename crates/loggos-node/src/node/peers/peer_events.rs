@@ -17,6 +17,10 @@ pub(crate) enum PeerEvent {
     Lost(NodeId),
     /// A keepalive has arrived, which may have changed what is known of the peer's resources.
     Reported,
+    /// A part of a value has arrived from the member.
+    Receiving(NodeId),
+    /// The member reports that values, or parts of one, have arrived there.
+    Sending(NodeId),
     /// A peer says that this node was removed from the cluster.
     Removed,
     /// A message has arrived.
@@ -41,4 +45,19 @@ pub(crate) enum PeerState<'a> {
     Refused(&'a str),
     /// Connected: what the member said of itself, and the founding that it has accepted.
     Open(Standing, Option<&'a Founding>),
+}
+
+impl PeerEvent {
+    /// Whether it is part of an ordinary commit, and so calls for no upkeep.
+    #[inline]
+    pub(crate) fn is_routine(&self) -> bool {
+        use Message::{Accept, Accepted, Heartbeat, HeartbeatReply};
+        match self {
+            PeerEvent::Message(_, _, message) => matches!(
+                message,
+                Accept { .. } | Accepted { .. } | Heartbeat { .. } | HeartbeatReply { .. }
+            ),
+            other => matches!(other, PeerEvent::Receiving(_)),
+        }
+    }
 }

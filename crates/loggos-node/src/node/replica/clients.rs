@@ -56,6 +56,43 @@ impl Node {
                 && !self.room.must_wait(&self.core, &self.log, open_bytes))
     }
 
+    /// The bytes of the clients' commands that are admitted and not yet chosen.
+    #[inline]
+    pub(crate) fn admitted_bytes(&self) -> usize {
+        self.proposer.window.inflight_bytes() + self.proposer.appends.open_bytes()
+    }
+
+    /// Beyond this many admitted bytes, more would only make every commit take longer.
+    #[inline]
+    pub(crate) fn admitted_bytes_max(&self) -> usize {
+        self.proposer.window.limit()
+    }
+
+    /// Gives up a little throughput for latency, because a light client waits behind bulk data.
+    pub(crate) fn keep_queue_short(&mut self, now: Instant) {
+        self.proposer.window.keep_short(now);
+    }
+
+    /// Proposes the open batch if it has its share of the window.
+    pub(crate) fn propose_if_large(&mut self, now: Instant) {
+        let is_large = self.proposer.appends.open_bytes() >= self.proposer.window.batch_bytes();
+        if is_large && self.may_propose() {
+            self.propose(now);
+        }
+    }
+
+    /// Reports how many clients are connected.
+    #[inline]
+    pub(crate) fn set_client_count(&mut self, count: usize) {
+        self.room.set_has_no_clients(count == 0 && !self.leads());
+    }
+
+    /// Whether [`Node::take_replies`] or [`Node::take_changed_logs`] would return anything.
+    #[inline]
+    pub(crate) fn has_results(&self) -> bool {
+        !self.replies.is_empty() || self.applier.has_changed_logs()
+    }
+
     /// The rejection of a command for which there is no disk space. Clients retry if only this
     /// leader is full, because it is about to transfer its leadership.
     #[cold]
@@ -301,6 +338,7 @@ impl Node {
         handle: RequestHandle,
         wanted: Span,
     ) -> Result<(), Rejection> {
+        self.upkeep.request();
         let read = self.log_reader.begin_client_read(handle);
         self.log.read_records(io, read, wanted).map_err(|error| {
             self.log_reader.abort(read);

@@ -295,6 +295,7 @@ impl Node {
 
     /// Another configuration is in force.
     pub(super) fn on_configured(&mut self) {
+        self.upkeep.request();
         let Some(configuration) = self.applier.machine().configuration().cloned() else { return };
         self.log.set_feature_level(configuration.feature_level);
         if configuration.has_removed(self.core.id()) {

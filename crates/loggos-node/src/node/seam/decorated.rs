@@ -37,14 +37,26 @@ pub(in crate::node) fn start(
     }
 }
 
-pub(in crate::node) fn inputs(core: &Core<Batch>, input: Input<Batch>) -> Vec<Input<Batch>> {
+pub(in crate::node) fn step(
+    core: &mut Core<Batch>,
+    now: Instant,
+    input: Input<Batch>,
+    fx: &mut Effects<Batch>,
+) {
+    for input in inputs(core, input) {
+        core.step(now, input, fx);
+    }
+    effects(fx);
+}
+
+fn inputs(core: &Core<Batch>, input: Input<Batch>) -> Vec<Input<Batch>> {
     match DECORATORS.get() {
         Some(decorators) => (decorators.inputs)(core, input),
         None => vec![input],
     }
 }
 
-pub(in crate::node) fn effects(effects: &mut Effects<Batch>) {
+fn effects(effects: &mut Effects<Batch>) {
     if let Some(decorators) = DECORATORS.get() {
         (decorators.effects)(effects);
     }

@@ -180,6 +180,10 @@ impl Compaction {
         (!waits).then_some(self.resume_at)
     }
 
+    pub(crate) fn is_idle(&self) -> bool {
+        matches!(self.step, CompactionStep::Idle)
+    }
+
     /// Takes one step, if it is time. To be called while this replica may propose: the returned
     /// value must be proposed for `next_slot`. `lost`: the gaps that no member can fill.
     pub(crate) fn advance<I: Io>(

@@ -4,7 +4,8 @@
 //! Part of the [`Server`]. Back-pressure: while the node accepts no appends, or a client does not
 //! read its replies, the client's input is held back and its socket is not read. So nothing is
 //! queued without a bound. Waiting principals take turns and get an equal number of bytes, however
-//! many connections they have.
+//! many connections they have. The connections of one principal take turns too. A small request
+//! on a connection without a backlog goes first, so light traffic does not wait behind bulk data.
 
 use loggos_base::limits::{KIB, LARGE_APPEND_BYTES_MAX};
 use loggos_base::{GroupId, NodeId, Quota};
@@ -23,6 +24,8 @@ use crate::wire::{
 
 /// The input that one principal has decoded in its turn, while others wait.
 const QUANTUM_BYTES: usize = 64 * KIB;
+/// Input up to this size may pass the connections that wait, up to a quantum in all.
+const SMALL_INPUT_BYTES_MAX: usize = 8 * KIB;
 /// The largest payload of a request, in bytes.
 const CLIENT_PAYLOAD_MAX: usize =
     LARGE_APPEND_BYTES_MAX + FenceGuard::ENCODED_SIZE + ProducerBatch::ENCODED_SIZE;
@@ -38,30 +41,59 @@ enum HandshakeOutcome {
 }
 
 impl Server {
-    /// Whether the connection's input may be decoded now: the node takes appends, and the client
-    /// takes its replies. Handshakes are never held back: one may be of the peer whose acceptances
-    /// would make room.
-    pub(super) fn may_read(&self, conn: ConnId) -> bool {
-        self.clients.phase(conn) != Some(Phase::Client)
-            || (self.node.has_append_room() && self.clients.takes_replies(conn, &self.limits))
+    /// Whether some input that was held back can be decoded or dropped now.
+    pub(super) fn may_resume(&self) -> bool {
+        let has_room = self.has_room();
+        self.backpressured.iter().any(|conn| {
+            !self.is_client(*conn) || (has_room && self.clients.takes_replies(*conn, &self.limits))
+        })
+    }
+
+    fn has_room(&self) -> bool {
+        self.node.has_append_room() && self.node.admitted_bytes() < self.node.admitted_bytes_max()
     }
 
     /// Bytes have arrived on a connection that is not a peer's.
     pub(super) fn on_received<I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &[u8]) {
         self.close_invalid(io);
         let may_migrate = self.node.identity().group_count > 1;
+        let (admitted, limit) = (self.node.admitted_bytes(), self.node.admitted_bytes_max());
         let rest = match self.clients.on_received(conn, bytes, may_migrate) {
-            Input::Decode if self.is_contended && self.is_client(conn) => bytes,
-            Input::Decode => self.decode(io, conn, bytes),
+            Input::Decode if self.is_contended || admitted >= limit => {
+                self.decode_out_of_turn(io, conn, bytes)
+            }
+            Input::Decode => self.decode(io, conn, bytes, limit),
             Input::TooMuch => {
                 return self.clients.reject(io, conn, "it sends too much with its handshake");
             }
             Input::Done => return self.relays.on_received(io, conn, bytes),
         };
+        if bytes.len() > SMALL_INPUT_BYTES_MAX {
+            self.clients.note_bulk(io.now(), conn);
+        } else if self.clients.is_light_beside_bulk(io.now(), conn)
+            && (!rest.is_empty() || self.node.admitted_bytes() > admitted)
+        {
+            self.node.keep_queue_short(io.now());
+        }
         if !rest.is_empty() {
             self.clients.pause(io, conn, rest);
             self.hold_back(conn);
         }
+    }
+
+    /// Decodes small input although others wait. Handshakes are never held back: one may be of the
+    /// peer whose acceptances would make room.
+    fn decode_out_of_turn<'b, I: Io>(
+        &mut self,
+        io: &mut I,
+        conn: ConnId,
+        bytes: &'b [u8],
+    ) -> &'b [u8] {
+        let may_pass = bytes.len() <= SMALL_INPUT_BYTES_MAX && self.passed_bytes < QUANTUM_BYTES;
+        let before = self.node.admitted_bytes();
+        let rest = self.decode(io, conn, bytes, if may_pass { usize::MAX } else { 0 });
+        self.passed_bytes += self.node.admitted_bytes().saturating_sub(before);
+        rest
     }
 
     fn is_client(&self, conn: ConnId) -> bool {
@@ -80,32 +112,45 @@ impl Server {
         let is_shared = self.clients.accounts().principals().len() > 1;
         let mut blocked = Vec::new();
         // It ends: each round sets a connection aside, or decodes some of its input.
-        while self.node.has_append_room()
+        while self.has_room()
             && let Some(conn) = self.backpressured.pop()
         {
-            if !self.may_read(conn) {
+            if !self.clients.takes_replies(conn, &self.limits) {
                 blocked.push(conn);
                 continue;
             }
             let (backlog, start) = self.clients.take_backlog(conn);
             let end =
                 if is_shared { backlog.len().min(start + QUANTUM_BYTES) } else { backlog.len() };
-            let decoded = end - self.decode(io, conn, &backlog[start..end]).len();
+            if backlog.len() > SMALL_INPUT_BYTES_MAX {
+                self.clients.note_bulk(io.now(), conn);
+            }
+            let limit = self.node.admitted_bytes() + QUANTUM_BYTES;
+            let decoded = end - self.decode(io, conn, &backlog[start..end], limit).len();
+            self.passed_bytes = 0;
+            self.node.propose_if_large(io.now());
             if self.clients.return_backlog(io, conn, (backlog, decoded)) && self.is_client(conn) {
                 self.hold_back(conn);
             }
         }
-        self.is_contended = is_shared && !self.backpressured.is_empty();
+        self.is_contended = !self.backpressured.is_empty();
         blocked.into_iter().for_each(|conn| self.hold_back(conn));
     }
 
-    /// Decodes frames until the bytes end, or there is no room for what they ask. Returns the bytes
-    /// that must wait for room.
-    fn decode<'b, I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &'b [u8]) -> &'b [u8] {
+    /// Decodes frames until the bytes end, there is no room for what they ask, or the node has
+    /// admitted `limit` bytes. Returns the bytes that must wait.
+    fn decode<'b, I: Io>(
+        &mut self,
+        io: &mut I,
+        conn: ConnId,
+        bytes: &'b [u8],
+        limit: usize,
+    ) -> &'b [u8] {
         let Some(mut decoder) = self.clients.take_decoder(conn) else { return &[] };
         let mut rest = bytes;
         while !rest.is_empty() {
-            let next = self.clients.next_frame(conn, self.node.has_append_room(), &self.limits);
+            let has_room = self.node.admitted_bytes() < limit && self.node.has_append_room();
+            let next = self.clients.next_frame(conn, has_room, &self.limits);
             match next {
                 NextFrame::Handshake | NextFrame::Request { .. } => {}
                 NextFrame::Ignored => {
@@ -176,6 +221,7 @@ impl Server {
         conn: ConnId,
         frame: &Frame<'_>,
     ) -> HandshakeOutcome {
+        self.node.request_upkeep();
         let (hello, codecs, routing) = match decode_routed_hello(frame) {
             Ok(decoded) => decoded,
             Err(error) => {

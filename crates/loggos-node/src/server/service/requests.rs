@@ -75,6 +75,9 @@ impl Server {
         request: Request<'_>,
     ) -> Result<(), WireError> {
         let Caller { handle: RequestHandle { conn, .. }, principal, now } = caller;
+        if !matches!(request, Request::Append { .. } | Request::Credit { .. }) {
+            self.node.request_upkeep();
+        }
         let id = request.id();
         let checked = self.check(&request);
         if checked.is_ok()
@@ -685,6 +688,7 @@ impl Server {
     }
 
     fn on_read_index<I: Io>(&mut self, io: &mut I, handle: RequestHandle, confirmed: bool) {
+        self.node.request_upkeep();
         let waiting = self.read_index.take(handle.request);
         if confirmed {
             return self.serve_read(io, waiting);

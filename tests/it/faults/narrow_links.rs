@@ -1,0 +1,71 @@
+//! Writers that offer far more than the links between the nodes carry.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use loggos_client::blocking::Client;
+use loggos_client::{AppendError, ClientOptions};
+
+use crate::harness::proxy::Proxies;
+use crate::harness::{Cluster, secure};
+
+/// With these flags, a busy test machine does not cause elections.
+const PATIENT: [&str; 2] = ["--election-timeout", "1000"];
+
+fn narrow_cluster(bytes_per_s: u32) -> Cluster {
+    let (cluster, proxies) = Proxies::start_cluster(3, &PATIENT);
+    cluster.client().append(&["first"]).unwrap();
+    proxies.limit_peers(bytes_per_s);
+    cluster
+}
+
+#[test]
+fn overload_fails_appends_cleanly() {
+    let cluster = narrow_cluster(1_000_000);
+    let options = ClientOptions { operation_timeout: Duration::from_secs(8), ..secure::options() };
+    let (client, records) =
+        (Client::connect(cluster.addresses(), options).unwrap(), [vec![7; 65_536]]);
+    let results =
+        client.block_on(async |client| join_all((0..400).map(|_| client.append(&records))).await);
+    let appended = results.iter().flatten().count();
+    assert!((1..400).contains(&appended), "{appended}");
+    for result in results.iter().filter(|result| result.is_err()) {
+        assert!(matches!(result, Err(AppendError::Unavailable(_))), "{result:?}");
+    }
+    assert_eq!(cluster.client().append(&["last"]).unwrap().first.0, 1 + appended as u64);
+}
+
+#[test]
+fn a_light_writer_overtakes_the_backlog_of_a_bulk_writer() {
+    let cluster = narrow_cluster(4_000_000);
+    let (records, answered) = ([vec![7; 65_536]], Cell::new(0));
+    let (_, overtook_at) = cluster.client().block_on(async |bulk| {
+        let light =
+            loggos_client::Client::connect(cluster.addresses(), secure::options()).await.unwrap();
+        light.append(&["opens its session"]).await.unwrap();
+        let append_bulk = async |_| {
+            bulk.append(&records).await.unwrap();
+            answered.set(answered.get() + 1);
+        };
+        let append_light = async {
+            // By now, the bulk writer has sent nearly all of its records.
+            while answered.get() < 100 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            light.append(&["light"]).await.unwrap().first.0
+        };
+        join(join_all((0..200).map(append_bulk)), append_light).await
+    });
+    assert!(overtook_at < 150, "it is at position {overtook_at}");
+}
+
+#[test]
+fn a_value_that_travels_for_several_election_timeouts_causes_no_election() {
+    let cluster = narrow_cluster(350_000);
+    let ballots = || Vec::from_iter(cluster.nodes.iter().map(|node| node.status().unwrap().ballot));
+    cluster.wait_until_equal();
+    let before = ballots();
+    cluster.client().append(&[vec![7; 1_000_000]]).unwrap();
+    assert_eq!(ballots(), before);
+}
