@@ -165,6 +165,11 @@ impl<V: Value> Replication<V> {
             && self.inflight_bytes < view.config().window_bytes_max
     }
 
+    /// Whether every proposal has been sent to an accept quorum.
+    pub(super) fn is_all_sent(&self, view: &GroupView) -> bool {
+        view.has_accept_quorum(|peer| self.progress[peer].next > self.last())
+    }
+
     /// Proposes `value` in the next slot; [`Replication::stream`] sends it.
     pub(super) fn propose(&mut self, value: V, now: Instant) -> Slot {
         self.inflight_bytes += value.size();

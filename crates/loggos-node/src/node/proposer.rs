@@ -102,11 +102,12 @@ impl Proposer {
         self.commit_upload(now, context.log);
     }
 
-    /// Whether to seal the open batch: the log can start a write, or is far behind the quorum.
+    /// Whether to seal the open batch: it can be written and sent, or has waited long enough.
     #[inline]
     pub(super) fn is_batch_due(&self, now: Instant, core: &Core<Batch>, log: &Log) -> bool {
-        !self.appends.is_empty()
-            && (log.is_free_for(self.appends.open_bytes()) || self.open_deadline(core) <= now)
+        let can_start =
+            || log.is_free_for(self.appends.open_bytes()) && !core.has_unsent_proposals();
+        !self.appends.is_empty() && (can_start() || self.open_deadline(core) <= now)
     }
 
     /// Seals the open batch for `slot`. Returns it with the time at which it was opened.

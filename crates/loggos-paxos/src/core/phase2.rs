@@ -49,6 +49,13 @@ impl<V: Value> Core<V> {
         self.role.leading().is_some_and(|leading| leading.can_propose(&self.replica))
     }
 
+    /// Whether a new value would only queue behind others that the accept quorum has no room for.
+    pub fn has_unsent_proposals(&self) -> bool {
+        self.role.leading().is_some_and(|Leadership { replication, .. }| {
+            self.chosen() < replication.last() && !replication.is_all_sent(&self.replica.view)
+        })
+    }
+
     pub(super) fn propose(&mut self, value: V, fx: &mut Effects<V>) {
         assert!(self.can_propose(), "a value is proposed only while can_propose");
         if let RoleState::Leading(leading) = &mut self.role {
