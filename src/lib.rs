@@ -17,6 +17,7 @@ pub mod cli;
 #[deprecated(note = "use the crate `loggos-client`; see docs/upgrading.md")]
 pub mod client;
 mod directory;
+pub mod embedded;
 mod migrate;
 mod tier;
 

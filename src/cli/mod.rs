@@ -13,7 +13,7 @@ pub(crate) mod error;
 mod kafka_port;
 mod lints;
 mod logging;
-mod node;
+pub(crate) mod node;
 pub(crate) mod options;
 mod output;
 mod process;

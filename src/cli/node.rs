@@ -9,7 +9,6 @@ pub(crate) mod gateway;
 pub(crate) mod inspect;
 mod kafka;
 pub(crate) mod listen;
-pub(crate) mod memory;
 mod ownership;
 pub(crate) mod recover;
 pub(crate) mod resources;

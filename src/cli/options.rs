@@ -40,6 +40,8 @@ impl ValueEnum for LogSyncFlag {
 
 /// The default size of a log segment in bytes.
 pub(crate) const SEGMENT_BYTES_DEFAULT: u64 = 64 * MIB as u64;
+/// The default of `--held-bytes`.
+pub(crate) const HELD_BYTES_DEFAULT: u64 = 1 << 30;
 /// The smallest segment in bytes: the largest batch fits it.
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 4 * MIB as u64;
 /// The largest segment in bytes.
@@ -51,6 +53,11 @@ const _: () = assert!(SEGMENT_BYTES_MIN >= segment_bytes_min(BUFFER_BYTES_MAX));
 /// take at most an eighth of the free space.
 pub(crate) fn preallocate_bytes_default(free_bytes: u64, nodes: u64) -> u64 {
     PREALLOCATE_BYTES_DEFAULT.min(free_bytes / 8 / nodes)
+}
+
+/// Many groups get smaller segments, so that their first ones fit the default preallocation.
+pub(crate) fn segment_bytes_default(groups: u16) -> u64 {
+    SEGMENT_BYTES_DEFAULT.min(PREALLOCATE_BYTES_DEFAULT / u64::from(groups).next_power_of_two())
 }
 
 /// Longest name of a cluster in bytes.

@@ -1,9 +1,11 @@
-//! The threads that run a group's tier jobs: one for clients' requests, and one for uploads and
-//! garbage collection, so that a read never waits while a round is compressed.
+//! The threads that run tier jobs. Each serving thread has two, which its groups share: one for
+//! clients' requests, and one for uploads and garbage collection, so that a read never waits while
+//! a round is compressed.
 //!
-//! Each starts with its first job, so a node without a tier has none. The group's thread bounds the
-//! number of jobs, and never blocks on them.
+//! Each starts with its first job, so a node without a tier has none. A group bounds the number of
+//! its jobs, and never blocks on them.
 
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
@@ -17,11 +19,19 @@ use loggos_tier::{TierLimits, Worker};
 use rustix::process::getpid;
 use rustix::thread::{sched_getaffinity, sched_setaffinity};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::{LocalSet, spawn_local};
 
 use super::Host;
 
 /// The most threads of each worker for calls to a shared directory.
 const BLOCKING_THREADS_MAX: usize = 16;
+
+type NewWorker = (TierLimits, UnboundedReceiver<TierJob>, Outlet);
+
+thread_local! {
+    /// This serving thread's helpers for requests and for upkeep. They end with it.
+    static THREADS: RefCell<[Option<UnboundedSender<NewWorker>>; 2]> = RefCell::default();
+}
 
 /// Where a worker reports.
 #[derive(Clone)]
@@ -49,7 +59,8 @@ pub(crate) struct TierThreads {
 
 impl TierThreads {
     /// `waker` is that of the group's thread.
-    pub(crate) fn new(limits: TierLimits, waker: Waker) -> TierThreads {
+    pub(crate) fn new(cache_bytes: usize, waker: Waker) -> TierThreads {
+        let limits = TierLimits { cache_bytes, ..TierLimits::default() };
         let (sender, results) = mpsc::channel();
         let outlet = Outlet { results: sender, waker, counters: Arc::default() };
         TierThreads { limits, workers: [None, None], outlet, results }
@@ -85,19 +96,36 @@ impl TierPort for TierThreads {
     }
 }
 
+/// Starts a group's worker, and its thread if that is not running yet.
 fn start(
     is_upkeep: bool,
     limits: TierLimits,
     outlet: Outlet,
 ) -> io::Result<UnboundedSender<TierJob>> {
+    THREADS.with_borrow_mut(|threads| {
+        let thread = match &mut threads[usize::from(is_upkeep)] {
+            Some(thread) => thread,
+            none => none.insert(start_thread(is_upkeep)?),
+        };
+        let (sender, jobs) = unbounded_channel();
+        thread.send((limits, jobs, outlet)).map_err(|_| io::Error::other("it has ended"))?;
+        Ok(sender)
+    })
+}
+
+fn start_thread(is_upkeep: bool) -> io::Result<UnboundedSender<NewWorker>> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().max_blocking_threads(BLOCKING_THREADS_MAX).build()?;
-    let (sender, jobs) = unbounded_channel();
+    let (sender, mut workers) = unbounded_channel();
     let name = if is_upkeep { "loggos-upload" } else { "loggos-download" };
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        // It has inherited the core of a pinned group. A failure only costs speed.
+        // It has inherited the core of a pinned thread. A failure only costs speed.
         _ = sched_getaffinity(Some(getpid())).and_then(|cores| sched_setaffinity(None, &cores));
-        runtime.block_on(work(Worker::new(Rc::new(Host), limits), jobs, is_upkeep, &outlet));
+        LocalSet::new().block_on(&runtime, async {
+            while let Some((limits, jobs, outlet)) = workers.recv().await {
+                spawn_local(work(Worker::new(Rc::new(Host), limits), jobs, is_upkeep, outlet));
+            }
+        });
     })?;
     Ok(sender)
 }
@@ -107,7 +135,7 @@ async fn work(
     mut worker: Worker,
     mut jobs: UnboundedReceiver<TierJob>,
     is_upkeep: bool,
-    outlet: &Outlet,
+    outlet: Outlet,
 ) {
     poll_fn(|context| {
         loop {

@@ -27,11 +27,9 @@ pub use disk::{Disk, DiskEvent, FileId, FileOptions, Storage, Sync, Token, Write
 pub use disk::{DiskError, LogSync, check_name, check_rename, is_full, is_out_of_files};
 /// For the expansion of [`delegate_storage!`].
 #[doc(hidden)]
-pub use loggos_base::BlockBuf;
+pub use loggos_base::{BlockBuf, Instant};
 pub use net::{Channel, Net};
 pub use net::{CloseReason, ConnId, LookupId, MIGRATION_BYTES_MAX, SendPart, Source};
-
-use loggos_base::Instant;
 
 /// The node's clock: monotonic, and running while the host is suspended.
 pub trait Clock {

@@ -284,6 +284,11 @@ impl Log {
         }
     }
 
+    /// Preallocates no spare segments while the log is almost empty.
+    pub fn defer_spare_segments(&mut self) {
+        self.allocator.defers_spares = true;
+    }
+
     /// Lets the log build record indexes. To be called before the first [`Log::submit`].
     pub fn set_record_parser(&mut self, parser: RecordParser) {
         self.scrubber.indexer.parser = Some(parser);

@@ -14,5 +14,6 @@
 extern crate loggos_mutants;
 
 pub mod node;
+pub mod scheduler;
 pub mod server;
 pub mod wire;

@@ -1,4 +1,4 @@
-//! The TLS layer of one thread. It turns socket events into plaintext events, for connections that
+//! The TLS layer of one group. It turns socket events into plaintext events, for connections that
 //! use TLS or have not yet revealed whether they do.
 //!
 //! Driven by [`super::Secured`]. The first byte of an accepted connection tells whether it speaks
@@ -6,9 +6,11 @@
 //! of pending handshakes apply here too. Guarantee: an unauthenticated connection causes no
 //! cryptographic work before its turn. Turns are limited, and are given to addresses round-robin.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Deref;
+use std::rc::Rc;
 use std::time::Duration;
 use std::{io, mem};
 
@@ -64,14 +66,14 @@ enum State {
     Ended(Channel),
 }
 
-/// The state of TLS in one thread; `C` is the sockets' chunk. Connections in plain text have none.
+/// The state of TLS in one group; `C` is the sockets' chunk. Connections in plain text have none.
 pub struct TlsLayer<C> {
     options: Option<TlsOptions>,
     states: BTreeMap<ConnId, State>,
     /// Some of them may have ended since. They leave when their turn comes.
     waiting: FairQueue<Source, ConnId>,
-    /// The handshakes so far have used up their time until then.
-    busy_until: Instant,
+    /// The handshakes so far have used up their time until then. A thread's groups share it.
+    busy_until: Rc<Cell<Instant>>,
     /// Those that are `Migrating` or `Ended`.
     leaving: Vec<ConnId>,
     spare: SpareBuffers,
@@ -88,11 +90,18 @@ impl<C: Deref<Target = [u8]>> TlsLayer<C> {
             options,
             states: BTreeMap::new(),
             waiting: FairQueue::default(),
-            busy_until: Instant::default(),
+            busy_until: Rc::default(),
             leaving: Vec::new(),
             spare: SpareBuffers::default(),
             socket_events: Vec::new(),
         }
+    }
+
+    /// The layer of another group on the same thread.
+    pub fn for_group(&self, group: GroupId) -> TlsLayer<C> {
+        let options = self.options.clone().map(|options| TlsOptions { group, ..options });
+        let (busy_until, spare) = (self.busy_until.clone(), self.spare.clone());
+        TlsLayer { busy_until, spare, ..TlsLayer::new(options) }
     }
 
     /// The connections that it keeps something of.
@@ -142,7 +151,7 @@ impl<C: Deref<Target = [u8]>> TlsLayer<C> {
     // ---- the turn -------------------------------------------------------------------------------
 
     fn next_handshake_in(&self, now: Instant) -> Duration {
-        self.busy_until.since(now).saturating_sub(HANDSHAKE_INTERVAL * HANDSHAKE_BURST)
+        self.busy_until.get().since(now).saturating_sub(HANDSHAKE_INTERVAL * HANDSHAKE_BURST)
     }
 
     pub(super) fn begin_turn(&mut self) {
@@ -202,7 +211,7 @@ impl<C: Deref<Target = [u8]>> TlsLayer<C> {
             && let Some(conn) = self.waiting.pop()
         {
             if matches!(self.states.get(&conn), Some(State::Waiting { .. })) {
-                self.busy_until = self.busy_until.max(now) + HANDSHAKE_INTERVAL;
+                self.busy_until.set(self.busy_until.get().max(now) + HANDSHAKE_INTERVAL);
                 return self.answer_hello(net, conn, out);
             }
         }

@@ -6,10 +6,9 @@
 use std::io;
 use std::net::SocketAddr;
 
-use loggos_base::{BlockBuf, GroupId, Instant, NodeId};
+use loggos_base::{GroupId, NodeId};
 use loggos_io::{
-    Channel, Clock, ConnId, Disk, Event, FileId, FileOptions, Io, LookupId, Net, SendPart, Sync,
-    Token, Wait, WritePart, delegate_storage,
+    Channel, ConnId, Event, Io, LookupId, Net, SendPart, Wait, delegate_disk_and_clock,
 };
 
 use super::connection::Chunk;
@@ -111,69 +110,4 @@ impl<I: Io> Net for Secured<'_, I> {
     }
 }
 
-delegate_storage!(impl[I: Io] Secured<'_, I>, |own| *own.io);
-
-impl<I: Io> Disk for Secured<'_, I> {
-    const WRITE_PARTS_MAX: usize = I::WRITE_PARTS_MAX;
-
-    fn read(&mut self, token: Token, file: FileId, offset: u64, buffer: BlockBuf, length: usize) {
-        self.io.read(token, file, offset, buffer, length);
-    }
-
-    fn write(
-        &mut self,
-        token: Token,
-        file: FileId,
-        offset: u64,
-        parts: Vec<WritePart>,
-        sync: Sync,
-    ) {
-        self.io.write(token, file, offset, parts, sync);
-    }
-
-    fn allocate(&mut self, token: Token, file: FileId, length: u64) {
-        self.io.allocate(token, file, length);
-    }
-
-    fn allocate_ahead(&mut self, token: Token, file: FileId, length: u64) {
-        self.io.allocate_ahead(token, file, length);
-    }
-
-    fn flush(&mut self, token: Token, file: FileId) {
-        self.io.flush(token, file);
-    }
-
-    fn open_async(&mut self, token: Token, name: &str, options: FileOptions) {
-        self.io.open_async(token, name, options);
-    }
-
-    fn rename_async(&mut self, token: Token, from: &str, to: &str) {
-        self.io.rename_async(token, from, to);
-    }
-
-    fn remove_async(&mut self, token: Token, name: &str) {
-        self.io.remove_async(token, name);
-    }
-
-    fn sync_folder_async(&mut self, token: Token, folder: &str) {
-        self.io.sync_folder_async(token, folder);
-    }
-
-    fn free_bytes(&self) -> io::Result<u64> {
-        self.io.free_bytes()
-    }
-}
-
-impl<I: Io> Clock for Secured<'_, I> {
-    fn now(&self) -> Instant {
-        self.io.now()
-    }
-
-    fn measure(&self) -> Instant {
-        self.io.measure()
-    }
-
-    fn time_of_day_ms(&self) -> u64 {
-        self.io.time_of_day_ms()
-    }
-}
+delegate_disk_and_clock!(Secured);

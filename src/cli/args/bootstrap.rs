@@ -8,7 +8,7 @@ use loggos_base::limits::GROUPS_MAX;
 
 use crate::cli::admin::members::MemberList;
 use crate::cli::error::CliError;
-use crate::cli::options::{FormatOptions, SEGMENT_BYTES_DEFAULT};
+use crate::cli::options::{FormatOptions, segment_bytes_default};
 
 const HEADING: &str = "First start";
 
@@ -49,7 +49,7 @@ impl BootstrapArgs {
             node: NodeId(node),
             members,
             groups: self.format_groups.unwrap_or(1),
-            segment_bytes: SEGMENT_BYTES_DEFAULT,
+            segment_bytes: segment_bytes_default(self.format_groups.unwrap_or(1)),
             preallocate_bytes: 0,
         };
         let options = options.validate().map_err(|error| error.to_string());

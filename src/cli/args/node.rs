@@ -15,19 +15,19 @@ use loggos_mutants::Mutant;
 use loggos_node::node::{CLOCK_JUMP_HOLD, COMPACTION_SLACK_BYTES};
 use loggos_node::wire::status::MemberRole;
 use loggos_protocol::Compression;
+use loggos_reactor::MEMORY_BYTES_MIN;
 use loggos_sys::uring::UringOptions;
 
 use super::super::error::CliError;
 use super::super::options::{
-    FormatOptions, GatewayAddresses, JoinOptions, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX,
-    SEGMENT_BYTES_MIN, ServeOptions,
+    FormatOptions, GatewayAddresses, HELD_BYTES_DEFAULT, JoinOptions, SEGMENT_BYTES_MAX,
+    SEGMENT_BYTES_MIN, ServeOptions, segment_bytes_default,
 };
 use super::PREALLOCATE_BYTES_MAX;
 use super::target::TargetParser;
 use super::units::{bytes_in, milliseconds};
 use crate::cli::admin::members::{HostPort, MemberList};
 use crate::cli::node::backend::{IoFlag, NetworkCardOptions};
-use crate::cli::node::memory::MEMORY_BYTES_MIN;
 use crate::cli::options::LogSyncFlag;
 
 const FORMAT_EXAMPLES: &str = "Example, for the first of three nodes:
@@ -63,14 +63,15 @@ pub(crate) struct FormatArgs {
     #[arg(long, value_name = "HOST:PORT", requires = "join", conflicts_with = "members")]
     pub address: Option<HostPort>,
     /// The number of groups, up to 64. It must be the same on every node and cannot be changed
-    /// later. Each group has its own replicated log, leader and thread, and holds some of the logs
+    /// later. Each group has its own replicated log and leader, and holds some of the logs
     #[arg(long, value_name = "G", default_value_t = 1,
           value_parser = clap::value_parser!(u16).range(1..=GROUPS_MAX as i64))]
     pub groups: u16,
-    /// Size of a log segment in bytes, a multiple of 4096
-    #[arg(long, value_name = "BYTES", default_value_t = SEGMENT_BYTES_DEFAULT,
+    /// Size of a log segment in bytes, a multiple of 4096 [default: 64 MiB; 32 MiB with more than
+    /// 16 groups, and 16 MiB with more than 32]
+    #[arg(long, value_name = "BYTES",
           value_parser = bytes_in(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX))]
-    pub segment_bytes: u64,
+    pub segment_bytes: Option<u64>,
     /// Preallocate this many bytes of log, as whole zero-filled segments. Large writes get the
     /// disk's full bandwidth until that space is used up
     #[arg(long, value_name = "BYTES", default_value_t = 0,
@@ -99,7 +100,7 @@ impl FormatArgs {
             node,
             members,
             groups,
-            segment_bytes,
+            segment_bytes: segment_bytes.unwrap_or(segment_bytes_default(groups)),
             preallocate_bytes,
         };
         options.validate().map_err(CliError::usage)
@@ -228,7 +229,7 @@ pub(crate) struct ServeArgs {
     pub preallocate_bytes: Option<u64>,
     /// Keep at most this many bytes of otherwise unneeded log, across all groups, so that offline
     /// members can catch up. A member that falls further behind receives a snapshot
-    #[arg(long, value_name = "BYTES", default_value_t = 1 << 30,
+    #[arg(long, value_name = "BYTES", default_value_t = HELD_BYTES_DEFAULT,
           value_parser = bytes_in(0..=u64::MAX))]
     pub held_bytes: u64,
     /// The memory that caches, uploads to the tier and key spaces share, at least 8M [default: the
@@ -247,7 +248,8 @@ pub(crate) struct ServeArgs {
     pub busy_poll: u32,
     #[command(flatten)]
     pub network_card: NetworkCardOptions,
-    /// Pin the group threads to these cores, round-robin; the first core is 0 [default: not pinned]
+    /// Serve the groups on these cores, with one pinned thread on each; the first core is 0
+    /// [default: a thread for each core, not pinned]
     #[arg(long, value_name = "CORE,…", value_delimiter = ',',
           value_parser = item::<usize>)]
     pub pin: Vec<usize>,
@@ -367,6 +369,6 @@ mod tests {
         let Ok(Command::Format(args)) = parse(line) else { panic!() };
         let options = args.options().unwrap();
         assert_eq!(options.members.to_string(), "1=a:1,2=b:1");
-        assert_eq!(options.segment_bytes, SEGMENT_BYTES_DEFAULT);
+        assert_eq!(options.segment_bytes, 64 << 20);
     }
 }

@@ -11,13 +11,9 @@ use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use loggos_flags::{MICROSECOND, time_in};
 use loggos_node::wire::status::IoBackend;
-use loggos_reactor::Reactor;
 use loggos_sys::posix::{Posix, PosixOptions};
-use loggos_sys::shared::{DirLock, DrainStatus, MigrationEndpoint, Resolver, Waker};
 use loggos_sys::uring::baseline::{self, BaselineError, HardwareBaseline};
 use loggos_sys::uring::{Uring, UringError, UringOptions, try_ring};
-
-use crate::cli::error::CliError;
 
 /// What it costs to do without io_uring.
 pub(crate) const POSIX_COST: &str = "a commit takes longer and throughput is lower";
@@ -92,118 +88,6 @@ pub(crate) struct NetworkCardOptions {
     #[arg(long, value_name = "US", default_value_t = 0,
           value_parser = time_in::<u32>(MICROSECOND, 0..=10_000))]
     pub napi_poll: u32,
-}
-
-/// What a group's thread is given for its backend.
-#[derive(Clone, Debug)]
-pub(crate) struct BackendOptions {
-    /// How long a turn may look for news before it sleeps, at most.
-    pub busy_poll_max: Duration,
-    /// The most connections at once.
-    pub connections_max: usize,
-    /// Resolves the names of peers.
-    pub resolver: Resolver,
-    pub network_card: NetworkCardOptions,
-}
-
-/// What `serve` needs of a backend besides its loop. The methods do what those of [`Uring`] of the
-/// same names do.
-pub(crate) trait Backend: Reactor {
-    /// Its name in `status`.
-    const NAME: IoBackend;
-
-    /// Sets it up for the calling thread, with its files in `data`.
-    ///
-    /// # Errors
-    /// Exit 2 when the host or the directory does not permit it.
-    fn start(data: &Path, options: BackendOptions) -> Result<Self, CliError>;
-    /// Holds the lock until its last operation is over.
-    ///
-    /// # Errors
-    /// When the kernel refuses it.
-    fn hold_lock(&mut self, lock: &DirLock) -> Result<(), CliError>;
-    /// Connects this thread with the others of its process.
-    fn set_migration_endpoint(&mut self, endpoint: MigrationEndpoint);
-    /// This thread serves its group from now on.
-    fn start_serving(&mut self);
-    /// Wakes this loop from other threads.
-    fn waker(&self) -> Waker;
-    /// Tells what it waits for while it is dropped.
-    fn drain_status(&self) -> DrainStatus;
-}
-
-impl Backend for Uring {
-    const NAME: IoBackend = IoBackend::Uring;
-
-    fn start(data: &Path, options: BackendOptions) -> Result<Uring, CliError> {
-        let BackendOptions { busy_poll_max, connections_max, resolver, network_card } = options;
-        let rest = UringOptions::default();
-        let options = UringOptions { busy_poll_max, connections_max, resolver, ..rest };
-        let mut uring = Uring::new(Some(data), options).map_err(CliError::usage)?;
-        if network_card.zero_copy_send {
-            uring.enable_zero_copy_send();
-        }
-        if network_card.napi_poll > 0 {
-            uring.enable_napi_polling(network_card.napi_poll).map_err(|error| {
-                CliError::usage(format!("--napi-poll needs Linux 6.9 with busy polling: {error}"))
-            })?;
-        }
-        Ok(uring)
-    }
-
-    fn hold_lock(&mut self, lock: &DirLock) -> Result<(), CliError> {
-        Uring::hold_lock(self, lock).map_err(CliError::usage)
-    }
-
-    fn set_migration_endpoint(&mut self, endpoint: MigrationEndpoint) {
-        Uring::set_migration_endpoint(self, endpoint);
-    }
-
-    fn start_serving(&mut self) {
-        Uring::start_serving(self);
-    }
-
-    fn waker(&self) -> Waker {
-        Uring::waker(self)
-    }
-
-    fn drain_status(&self) -> DrainStatus {
-        Uring::drain_status(self)
-    }
-}
-
-impl Backend for Posix {
-    const NAME: IoBackend = IoBackend::Posix;
-
-    fn start(data: &Path, options: BackendOptions) -> Result<Posix, CliError> {
-        let BackendOptions { busy_poll_max, connections_max, resolver, network_card } = options;
-        if network_card != NetworkCardOptions::default() {
-            tracing::warn!("--zero-copy-send and --napi-poll have no effect without io_uring");
-        }
-        let rest = PosixOptions::default();
-        let options = PosixOptions { busy_poll_max, connections_max, resolver, ..rest };
-        Posix::new(Some(data), options).map_err(CliError::usage)
-    }
-
-    fn hold_lock(&mut self, lock: &DirLock) -> Result<(), CliError> {
-        Posix::hold_lock(self, lock).map_err(CliError::usage)
-    }
-
-    fn set_migration_endpoint(&mut self, endpoint: MigrationEndpoint) {
-        Posix::set_migration_endpoint(self, endpoint);
-    }
-
-    fn start_serving(&mut self) {
-        Posix::start_serving(self);
-    }
-
-    fn waker(&self) -> Waker {
-        Posix::waker(self)
-    }
-
-    fn drain_status(&self) -> DrainStatus {
-        Posix::drain_status(self)
-    }
 }
 
 #[cfg(test)]

@@ -6,12 +6,12 @@ use std::time::Duration;
 use loggos_base::limits::BLOCK_SIZE;
 use loggos_loadgen::report::bytes;
 use loggos_node::wire::status::IoBackend;
+use loggos_reactor::files_wanted;
 use loggos_sys::uring::baseline::HardwareBaseline;
 use loggos_sys::uring::host::{Filesystem, HostReport, probe};
 use serde::Serialize;
 
 use super::backend::{self, POSIX_COST};
-use super::serve::files_wanted;
 use crate::cli::args::DoctorArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;

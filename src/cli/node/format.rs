@@ -128,7 +128,7 @@ pub(super) fn make_for_owner(
 }
 
 /// Makes the directory if it is not there, and the member in it.
-pub(super) fn make(options: &FormatOptions, founding: Option<Founding>) -> Result<(), CliError> {
+pub(crate) fn make(options: &FormatOptions, founding: Option<Founding>) -> Result<(), CliError> {
     let data = options.data.display();
     let cannot = |error: &dyn std::fmt::Display| CliError::usage(format!("{data}: {error}"));
     make_folder(&options.data).map_err(|error| cannot(&error))?;

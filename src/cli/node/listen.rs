@@ -10,8 +10,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use loggos_io::Net;
 use loggos_log::Identity;
+use loggos_reactor::Bind;
 use tracing::warn;
 
 use crate::cli::admin::members::HostPort;
@@ -89,15 +89,15 @@ impl ListenAddress {
     ///
     /// # Errors
     /// When no address will do.
-    pub(crate) fn start<N: Net>(&self, net: &mut N) -> Result<SocketAddr, CliError> {
+    pub(crate) fn start(&self, bind: &mut Bind<'_>) -> Result<SocketAddr, CliError> {
         match self {
-            ListenAddress::Fixed(_, addresses) => first_free(net, addresses),
+            ListenAddress::Fixed(_, addresses) => first_free(bind, addresses),
             ListenAddress::Named(name) => match look_up(name) {
-                Ok(addresses) => match first_bindable(net, &addresses) {
+                Ok(addresses) => match first_bindable(bind, &addresses) {
                     Some(listening) => listening,
-                    None => everywhere(net, name, "means no address of this host"),
+                    None => everywhere(bind, name, "means no address of this host"),
                 },
-                Err(why) => everywhere(net, name, &format!("cannot be resolved ({why})")),
+                Err(why) => everywhere(bind, name, &format!("cannot be resolved ({why})")),
             },
         }
     }
@@ -127,11 +127,11 @@ fn look_up(name: &HostPort) -> Result<Vec<SocketAddr>, String> {
 }
 
 /// Listens at the first address that is one of this host's; `None`: there is none.
-fn first_bindable<N: Net>(
-    net: &mut N,
+fn first_bindable(
+    bind: &mut Bind<'_>,
     addresses: &[SocketAddr],
 ) -> Option<Result<SocketAddr, CliError>> {
-    let attempts = addresses.iter().map(|address| listen(net, *address));
+    let attempts = addresses.iter().map(|address| listen(bind, *address));
     attempts.into_iter().find_map(|attempt| match attempt {
         Err((_, error)) if error.kind() == ErrorKind::AddrNotAvailable => None,
         Err((address, error)) => Some(Err(refused(address, &error))),
@@ -139,10 +139,10 @@ fn first_bindable<N: Net>(
     })
 }
 
-fn first_free<N: Net>(net: &mut N, addresses: &[SocketAddr]) -> Result<SocketAddr, CliError> {
+fn first_free(bind: &mut Bind<'_>, addresses: &[SocketAddr]) -> Result<SocketAddr, CliError> {
     let mut last = Err(CliError::usage("there is no address to listen on"));
     for address in addresses {
-        match listen(net, *address) {
+        match listen(bind, *address) {
             Ok(listening) => return Ok(listening),
             Err((address, error)) => last = Err(refused(address, &error)),
         }
@@ -150,7 +150,7 @@ fn first_free<N: Net>(net: &mut N, addresses: &[SocketAddr]) -> Result<SocketAdd
     last
 }
 
-fn everywhere<N: Net>(net: &mut N, name: &HostPort, why: &str) -> Result<SocketAddr, CliError> {
+fn everywhere(bind: &mut Bind<'_>, name: &HostPort, why: &str) -> Result<SocketAddr, CliError> {
     let port = name.port();
     warn!(
         "this node's own name {name} {why}: listening on port {port} of all addresses; --listen \
@@ -158,7 +158,7 @@ fn everywhere<N: Net>(net: &mut N, name: &HostPort, why: &str) -> Result<SocketA
     );
     let addresses: [SocketAddr; 2] =
         [(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()];
-    first_free(net, &addresses)
+    first_free(bind, &addresses)
 }
 
 fn refused(address: SocketAddr, error: &std::io::Error) -> CliError {
@@ -169,14 +169,14 @@ fn refused(address: SocketAddr, error: &std::io::Error) -> CliError {
 
 /// Listens on `address`. One in use is tried again for a while: the kernel takes a killed
 /// process's ring down, and with it the listening socket, some time after the process is gone.
-fn listen<N: Net>(
-    net: &mut N,
+fn listen(
+    bind: &mut Bind<'_>,
     address: SocketAddr,
 ) -> Result<SocketAddr, (SocketAddr, std::io::Error)> {
     let started = Instant::now();
     let mut told = false;
     loop {
-        match net.listen(address) {
+        match bind(address) {
             Err(error)
                 if error.kind() == ErrorKind::AddrInUse && started.elapsed() < IN_USE_MAX =>
             {
@@ -203,8 +203,9 @@ mod tests {
 
     use super::*;
 
-    fn net() -> Posix {
-        Posix::new(None, PosixOptions::default()).expect("it works everywhere")
+    fn net() -> impl FnMut(SocketAddr) -> std::io::Result<SocketAddr> {
+        let mut net = Posix::new(None, PosixOptions::default()).expect("it works everywhere");
+        move |address| loggos_io::Net::listen(&mut net, address)
     }
 
     /// Below those that the kernel gives out: a look-up may take seconds, and other tests connect

@@ -5,11 +5,9 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use loggos_loadgen::local::rss_bytes_max;
-use loggos_node::wire::status::ResourceStatus;
+use loggos_node::wire::status::{IoBackend, ResourceStatus};
 use loggos_security::certificate_status;
 use loggos_tls::Certificates;
-
-use super::backend::Backend;
 
 const DISK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -37,14 +35,22 @@ pub(crate) fn watch_disk(data: PathBuf) -> std::io::Result<()> {
     std::thread::Builder::new().name("loggos-space".to_owned()).spawn(watch).map(drop)
 }
 
+/// The function that reports the resources of a node on this backend.
+pub(crate) fn reporter(io: IoBackend) -> fn() -> ResourceStatus {
+    match io {
+        IoBackend::Posix => || status(IoBackend::Posix),
+        _ => || status(IoBackend::Uring),
+    }
+}
+
 /// What this process has used so far.
-pub(crate) fn status<B: Backend>() -> ResourceStatus {
+fn status(io: IoBackend) -> ResourceStatus {
     let cpu = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let (disk_free_bytes, disk_bytes) =
         DISK_BYTES.lock().unwrap_or_else(PoisonError::into_inner).unzip();
     ResourceStatus {
-        io: Some(B::NAME),
+        io: Some(io),
         process_id: std::process::id(),
         cpu_us: cpu.tv_sec as u64 * 1_000_000 + cpu.tv_nsec as u64 / 1_000,
         rss_bytes_max: rss_bytes_max(&status).unwrap_or(0),

@@ -1,64 +1,33 @@
 //! `loggos serve`: runs a node from a formatted data directory.
 //!
-//! Each group has a thread that owns its backend, node and server. The main thread only waits for a
-//! signal, or for one of those threads to exit.
+//! `loggos-reactor` runs the groups. The main thread only waits for a signal, or for their end.
 
 use std::io::ErrorKind;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::net::SocketAddr;
 
-use loggos_base::limits::MIB;
-use loggos_base::{BlockPool, ClusterId, Founding, GroupId};
-use loggos_io::Clock;
-use loggos_log::{
-    DataDir, Identity as DiskIdentity, IdentityError, LogError, RECYCLE_BYTES_MAX,
-    SCRUB_BYTES_PER_S,
-};
-use loggos_node::node::{Node, NodeFailure, NodeOptions, TieringOptions};
-use loggos_node::server::{CONNECTIONS_MAX, ConnectionLimits, KeyMemory, Server};
-use loggos_node::wire::status::IoBackend;
-use loggos_security::{Reloader, Secured, TlsLayer};
-use loggos_sys::posix::Posix;
-use loggos_sys::shared::{
-    DirLock, DirectStorage, DrainStatus, FILES_MAX, MigrationEndpoint, Resolver, Waker,
-    lock_data_dir, migration_endpoints, random_u128,
-};
-use loggos_sys::uring::Uring;
+use loggos_base::GroupId;
+use loggos_io::tier::TierPort;
+use loggos_log::{DataDir, Identity as DiskIdentity, IdentityError, LogError};
+use loggos_node::node::{Node, NodeFailure, NodeOptions};
+use loggos_reactor::{BackendOptions, Bind, FileBudget, Host, NodePlan, RunError, RunningNode};
+use loggos_security::Reloader;
+use loggos_sys::shared::{DirectStorage, Waker, lock_data_dir};
 use loggos_sys::uring::host::require_real_disk;
-use loggos_tier::TierLimits;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
-use super::backend::{self, Backend, BackendOptions};
 use super::kafka::KafkaPort;
-use super::memory::MemoryBudget;
 use super::ownership::OwnerGuard;
 use super::security::NodeSecurity;
-use super::{bootstrap, format, gateway, listen, resources};
+use super::{backend, bootstrap, format, gateway, listen, resources};
 use crate::cli::admin::membership;
 use crate::cli::args::NodeSecurityArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::options::{ServeOptions, preallocate_bytes_default};
 use crate::cli::output::Output;
 use crate::tier::TierThreads;
-
-/// Returned buffers kept for reuse, in bytes, by all groups together.
-const POOL_IDLE_BYTES_MAX: usize = 32 * MIB;
-
-/// Files of a process that are not a connection's or a log's: rings, events, standard streams.
-const FILES_BESIDES: u64 = 64;
-
-/// Files that a group's log cannot do without: the promise file, a few segments, a checkpoint.
-const FILES_OF_LOG_LEAST: usize = 16;
-
-/// How long a node that was asked to stop waits for what it has in flight: far longer than a disk
-/// takes for its writes that is slow and does not hang.
-const STOP_MAX: Duration = Duration::from_secs(5);
 
 /// Prints the settings, if a node could start with them. It changes nothing, so one may be running.
 pub(crate) fn check(
@@ -136,16 +105,10 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
     let kafka = KafkaPort::bind(&options.kafka, Some((identity.node, own)))?;
     let io = backend::choose(options.io, |why| warn!("{why}"));
 
-    let group_count = identity.group_count;
-    let preallocate_bytes_default = preallocate_bytes_default(free_bytes, 1);
-    let preallocate_bytes = options.preallocate_bytes.unwrap_or(preallocate_bytes_default);
-    let options = options.clone();
-    let (connections_max, http_connections_max) = permit_connections(
-        usize::from(group_count),
-        identity.members.len(),
-        !http.is_empty(),
-        kafka.as_ref().map_or(0, |port| port.connections_max),
-    )?;
+    let of_kafka = kafka.as_ref().map_or(0, |port| port.connections_max);
+    let of_http = if http.is_empty() { 0 } else { loggos_gateway::CONNECTIONS_MAX };
+    let files = FileBudget::claim(&identity, of_http as u64 + of_kafka).map_err(CliError::usage)?;
+    let http_connections_max = of_http.min(gateway::connections_within(files.files));
     let others =
         identity.members.iter().filter(|member| member.node != identity.node).map(|other| {
             options
@@ -172,228 +135,67 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
     if let Some(file) = &options.init_file {
         bootstrap::found_in_background(file, &identity, security.credentials().client_options())?;
     }
-    let memory = MemoryBudget::new(options.memory_bytes, group_count);
-    let shared = Arc::new(Shared {
-        memory,
-        key_memory: KeyMemory::new(memory.key_bytes, group_count),
-        options,
-        preallocate_bytes,
-        lock,
+    let scheme = if security.https().is_some() { "https" } else { "http" };
+    let plan = NodePlan {
+        data: options.data.clone(),
+        tls: security.tls(GroupId(0), identity.group_count),
         identity,
-        listen,
-        security,
-        resolver: Resolver::default(),
-        connections_max,
-        fresh_cluster: ClusterId(random_u128().map_err(CliError::failed)?),
-        founded: Founded::default(),
-    });
-    let (progress, reports) = mpsc::channel();
-    let migration_endpoints = migration_endpoints(group_count, connections_max);
-    for (group, endpoint) in (0..group_count).map(GroupId).zip(migration_endpoints) {
-        let (shared, progress) = (shared.clone(), progress.clone());
-        let run = match io {
-            IoBackend::Posix => run_group::<Posix>,
-            _ => run_group::<Uring>,
-        };
-        std::thread::Builder::new()
-            .name(format!("loggos-group-{group}"))
-            .spawn(move || run(&shared, group, endpoint, &progress))
-            .map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))?;
-    }
-    let watch = || watch_signals(progress.clone(), gateways.stopper(), reloader);
-    supervise(&reports, usize::from(group_count), STOP_MAX, watch)?;
+        lock,
+        io,
+        backend: BackendOptions {
+            busy_poll_max: options.busy_poll,
+            zero_copy_send: options.network_card.zero_copy_send,
+            napi_poll_us: options.network_card.napi_poll,
+            ..BackendOptions::default()
+        },
+        pin: options.pin.clone(),
+        memory_bytes: options.memory_bytes,
+        preallocate_bytes: options
+            .preallocate_bytes
+            .unwrap_or(preallocate_bytes_default(free_bytes, 1)),
+        held_bytes: options.held_bytes,
+        compaction_slack_bytes: options.compaction_slack_bytes,
+        group_connections_max: files.connections_per_group(http_connections_max as u64 + of_kafka),
+        access: security.access(),
+        resources: resources::reporter(io),
+        host: Box::new(Process { options: options.clone(), listen, scheme }),
+    };
+    supervise(plan, gateways.stopper(), reloader)?;
     // They were asked to end together with the groups, and answer what they have taken.
     gateways.wait();
     Ok(())
 }
 
-/// Permits this process the files that `groups` groups of `members` members can use, as far as the
-/// host does. Returns how many connections each may hold, so that they leave their logs the files
-/// that those need: a log that cannot open its next segment appends nothing more. And how many the
-/// HTTP gateway may hold, if there is one.
-///
-/// # Errors
-/// Exit 2 when that is too few to serve at all.
-fn permit_connections(
-    groups: usize,
-    members: usize,
-    has_gateway: bool,
-    kafka_connections: u64,
-) -> Result<(usize, usize), CliError> {
-    let limit = getrlimit(Resource::Nofile);
-    let of_gateway = if has_gateway { loggos_gateway::CONNECTIONS_MAX } else { 0 };
-    let wanted = files_wanted(groups) + of_gateway as u64 + kafka_connections;
-    let mut files = limit.current.unwrap_or(u64::MAX);
-    if files < wanted {
-        let raised = wanted.min(limit.maximum.unwrap_or(u64::MAX));
-        match setrlimit(Resource::Nofile, Rlimit { current: Some(raised), ..limit }) {
-            Ok(()) => files = raised,
-            Err(error) => warn!(%error, "the limit of open files stays as it is"),
-        }
-    }
-    let least = files_least(groups, members);
-    if files < least {
-        return Err(CliError::usage(format!(
-            "{files} files may be open at most (ulimit -n), and this node needs {least} or more: \
-             raise the hard limit (ulimit -Hn, or LimitNOFILE= of the service)"
-        )));
-    }
-    let of_gateway = of_gateway.min(gateway::connections_within(files));
-    let files_left = files.saturating_sub(FILES_BESIDES + of_gateway as u64 + kafka_connections);
-    let connections_max = connections_within(files_left, groups);
-    if connections_max < CONNECTIONS_MAX {
-        let ConnectionLimits { clients_max, .. } =
-            ConnectionLimits::within(connections_max, members);
-        warn!(
-            files,
-            wanted,
-            clients_max,
-            "few files may be open, so each group takes few clients: raise the hard limit \
-             (ulimit -Hn)"
-        );
-    }
-    Ok((connections_max, of_gateway))
-}
-
-/// The fewest open files with which a node of `groups` groups and so many members serves a client:
-/// each group needs two connections to each peer, one to a client, and its log's files.
-fn files_least(groups: usize, members: usize) -> u64 {
-    let connections = 2 * members;
-    ((connections + FILES_OF_LOG_LEAST.max(connections)) * groups) as u64 + FILES_BESIDES
-}
-
-/// The open files that a node with so many groups can use.
-pub(crate) fn files_wanted(groups: usize) -> u64 {
-    ((CONNECTIONS_MAX + FILES_MAX) * groups) as u64 + FILES_BESIDES
-}
-
-/// Of so many files for `groups` groups: the connections of each. Its log gets what it can use, or
-/// half of the group's share.
-fn connections_within(files: u64, groups: usize) -> usize {
-    let share = usize::try_from(files).unwrap_or(usize::MAX) / groups;
-    (share - FILES_MAX.min(share / 2)).min(CONNECTIONS_MAX)
-}
-
-/// What the threads of all groups are started with.
-struct Shared {
-    options: ServeOptions,
-    /// Of all groups together.
-    preallocate_bytes: u64,
-    memory: MemoryBudget,
-    key_memory: KeyMemory,
-    lock: DirLock,
-    identity: DiskIdentity,
-    listen: listen::ListenAddress,
-    security: NodeSecurity,
-    resolver: Resolver,
-    /// Connections that each group takes.
-    connections_max: usize,
-    /// Drawn for the cluster that this node may found.
-    fresh_cluster: ClusterId,
-    founded: Founded,
-}
-
-/// What group 0 learns of the founding, for the groups that wait for it.
-#[derive(Default)]
-struct Founded {
-    founding: Mutex<Option<Founding>>,
-    known: Condvar,
-}
-
-impl Founded {
-    fn set(&self, founding: &Founding) {
-        *self.founding.lock().unwrap_or_else(PoisonError::into_inner) = Some(founding.clone());
-        self.known.notify_all();
-    }
-
-    fn wait(&self) -> Founding {
-        let mut founding = self.founding.lock().unwrap_or_else(PoisonError::into_inner);
-        loop {
-            match &*founding {
-                Some(known) => return known.clone(),
-                None => {
-                    founding = self.known.wait(founding).unwrap_or_else(PoisonError::into_inner);
-                }
-            }
-        }
-    }
-}
-
-/// What the main thread is told.
-enum Progress {
-    /// A group's thread serves.
-    Running(Running),
-    /// A signal asks the process to stop.
-    StopAsked,
-    /// A group's thread has ended.
-    Ended(GroupId, Result<(), CliError>),
-}
-
-/// A group that serves.
-struct Running {
-    group: GroupId,
-    waker: Waker,
-    /// What its thread waits for once it has left its loop.
-    drain_status: DrainStatus,
-}
-
-/// Waits for the threads of the groups, and hands them a signal to stop. Whatever ends one of them
-/// by itself ends all: the process is one node, and a node is there as a whole or not at all.
-///
-/// A thread that still opens its log when the signal comes is not waited for: it may read for
-/// minutes, or hang on its disk, and ends with the process. That is as good as a kill at that
-/// moment, which opening must stand anyway, and which a signal is that comes before any group
-/// serves.
-///
-/// Nor is one waited for, longer than `stop_max`, that does not end: a write may hang in the kernel
-/// for as long as its disk does. What had been acknowledged is durable, so that is as good as a
-/// kill, too.
+/// Starts the node, and waits for its end. Until a group serves, a signal kills the process, which
+/// opening a log must survive anyway.
 fn supervise(
-    reports: &mpsc::Receiver<Progress>,
-    threads: usize,
-    stop_max: Duration,
-    watch_signals: impl FnOnce() -> Result<(), CliError>,
+    plan: NodePlan,
+    stop_gateways: impl Fn() + Send + 'static,
+    reloader: Option<Reloader>,
 ) -> Result<(), CliError> {
-    let mut watch_signals = Some(watch_signals);
-    // Those that serve, or have not ended since.
-    let mut running: Vec<Running> = Vec::new();
-    let (mut ended, mut stop_at) = (0, None);
-    loop {
-        let Some(report) = next_report(reports, stop_at) else { return Err(hung(&running)) };
-        match report {
-            Progress::Running(group) => {
-                if let Some(watch) = watch_signals.take() {
-                    watch()?;
-                }
-                // It listens now. Waiting for a quorum would keep a first node from ever starting.
-                if group.group == GroupId(0) {
-                    notify_systemd(NotifyState::Ready);
-                }
-                if stop_at.is_some() {
-                    group.waker.wake();
-                }
-                running.push(group);
-            }
-            Progress::StopAsked => {
-                notify_systemd(NotifyState::Stopping);
-                stop_at.get_or_insert_with(|| Instant::now() + stop_max);
-                running.iter().for_each(|group| group.waker.wake());
-            }
-            // The other threads end with the process, as if it had been killed: at once.
-            Progress::Ended(_, Err(error)) => return Err(error),
-            Progress::Ended(group, Ok(())) => {
-                running.retain(|other| other.group != group);
-                ended += 1;
-            }
-        }
-        let opening = threads - ended - running.len();
-        if ended == threads || (stop_at.is_some() && running.is_empty()) {
-            if opening > 0 {
-                info!(opening, "some groups still open their logs: they end with the process");
-            }
-            return Ok(());
+    let data = plan.data.display().to_string();
+    let explain = |error| match &error {
+        RunError::Setup(_) => CliError::usage(error),
+        RunError::Group(_, why) => CliError::new(describe(why).exit, format!("{data}, {error}")),
+        RunError::Thread(_) | RunError::Panicked(_) => CliError::failed(error),
+        RunError::Hung(_) => CliError::new(Exit::Hung, error),
+    };
+    let mut node = RunningNode::start(plan).map_err(explain)?;
+    let stopper = node.stopper();
+    let stop = move || {
+        notify_systemd(NotifyState::Stopping);
+        stop_gateways();
+        stopper.stop();
+    };
+    let mut watch = Some(|| watch_signals(stop, reloader));
+    while let Some(address) = node.supervise().map_err(explain)? {
+        watch.take().map_or(Ok(()), |watch| watch())?;
+        // It listens now. Waiting for a quorum would keep a first node from ever starting.
+        if address.is_some() {
+            notify_systemd(NotifyState::Ready);
         }
     }
+    Ok(())
 }
 
 /// Does nothing unless systemd has started the process, with `Type=notify`.
@@ -403,37 +205,8 @@ fn notify_systemd(state: NotifyState<'_>) {
     }
 }
 
-/// The next report; `None` when there was none until then.
-fn next_report(reports: &mpsc::Receiver<Progress>, until: Option<Instant>) -> Option<Progress> {
-    let report = match until {
-        None => reports.recv().map_err(RecvTimeoutError::from),
-        Some(until) => reports.recv_timeout(until.saturating_duration_since(Instant::now())),
-    };
-    match report {
-        Ok(report) => Some(report),
-        Err(RecvTimeoutError::Timeout) => None,
-        Err(RecvTimeoutError::Disconnected) => panic!("the caller holds a sender"),
-    }
-}
-
-/// The groups that did not end when they were asked to, and why.
-fn hung(running: &[Running]) -> CliError {
-    let tell = |Running { group, drain_status, .. }: &Running| match drain_status.in_flight() {
-        Some(in_flight) => format!("group {group}: {in_flight}"),
-        None => format!("group {group}: its thread does not answer"),
-    };
-    let left: Vec<String> = running.iter().map(tell).collect();
-    let text = format!(
-        "asked to stop, ended without what hangs in the kernel ({}): what was acknowledged is \
-         durable; check the disk",
-        left.join("; ")
-    );
-    CliError::new(Exit::Hung, text)
-}
-
 fn watch_signals(
-    progress: mpsc::Sender<Progress>,
-    stop_gateways: impl Fn() + Send + 'static,
+    stop: impl Fn() + Send + 'static,
     reloader: Option<Reloader>,
 ) -> Result<(), CliError> {
     let cannot = |error| CliError::failed(format!("cannot watch for signals: {error}"));
@@ -452,170 +225,56 @@ fn watch_signals(
                     continue;
                 }
                 info!(signal, "asked to stop");
-                stop_gateways();
-                if progress.send(Progress::StopAsked).is_err() {
-                    return; // the process is ending
-                }
+                stop();
             }
         })
         .map_err(cannot)?;
     Ok(())
 }
 
-/// The thread of a group, which tells how it goes.
-fn run_group<B: Backend>(
-    shared: &Arc<Shared>,
-    group: GroupId,
-    endpoint: MigrationEndpoint,
-    progress: &mpsc::Sender<Progress>,
-) {
-    #[cfg(feature = "mutants")]
-    loggos_mutants::plant(shared.options.mutant);
-    let serve = AssertUnwindSafe(|| serve_group::<B>(shared, group, endpoint, progress));
-    let result = catch_unwind(serve).unwrap_or_else(|_| {
-        let text = format!("the thread of group {group} panicked: see above");
-        Err(CliError::new(Exit::Failed, text))
-    });
-    // Nobody listens any more only when the process is ending anyway.
-    drop(progress.send(Progress::Ended(group, result)));
+/// What the flags of `serve` mean for the node.
+struct Process {
+    options: ServeOptions,
+    listen: listen::ListenAddress,
+    /// Of the gateways' URLs.
+    scheme: &'static str,
 }
 
-/// Starts the backend and opens the log of a group, then serves.
-fn serve_group<B: Backend>(
-    shared: &Arc<Shared>,
-    group: GroupId,
-    endpoint: MigrationEndpoint,
-    progress: &mpsc::Sender<Progress>,
-) -> Result<(), CliError> {
-    let Shared { options, lock, connections_max, resolver, .. } = &**shared;
-    pin(&options.pin, group);
-    let backend = BackendOptions {
-        busy_poll_max: options.busy_poll,
-        network_card: options.network_card,
-        connections_max: *connections_max,
-        resolver: resolver.clone(),
-    };
-    let mut io = B::start(&options.data, backend)?;
-    io.hold_lock(lock)?;
-    io.set_migration_endpoint(endpoint);
-    let mut tls = TlsLayer::new(shared.security.tls(group, shared.identity.group_count));
-    let result =
-        serve_on(&mut Secured::new(&mut io, &mut tls), shared, group, progress).map_err(|error| {
-            let data = options.data.display();
-            CliError::new(error.exit, format!("{data}, group {group}: {error}"))
-        });
-    if let Err(error) = &result {
-        // Told before the backend is dropped, which waits for what is in flight: a disk that hangs
-        // would keep the node half alive meanwhile, the other groups serving and this one's peers
-        // and clients held by connections that nobody answers.
-        drop(progress.send(Progress::Ended(group, Err(error.clone()))));
-    }
-    result
-}
-
-/// Opens the log of a group on the thread's backend, then serves.
-fn serve_on<B: Backend>(
-    io: &mut Secured<'_, B>,
-    shared: &Arc<Shared>,
-    group: GroupId,
-    progress: &mpsc::Sender<Progress>,
-) -> Result<(), CliError> {
-    let Shared { options, identity, listen, connections_max, memory, .. } = &**shared;
-    let pool = BlockPool::new(POOL_IDLE_BYTES_MAX / usize::from(identity.group_count));
-    let mut node_options = node_options(options, group, identity, pool.clone());
-    node_options.log.preallocate_bytes = shared.preallocate_bytes / u64::from(identity.group_count);
-    node_options.log.preallocate_pause *= identity.group_count.into();
-    let scheme = if shared.security.https().is_some() { "https" } else { "http" };
-    node_options.etcd_url = options.etcd_advertised.as_ref().map(|at| format!("{scheme}://{at}"));
-    node_options.cache_bytes_max = memory.slot_cache_bytes;
-    node_options.fresh_cluster = shared.fresh_cluster;
-    if group != GroupId(0) && identity.founding.is_none() {
-        // Until then nobody is let in to this group, and its log is blank. A stop does not wait for
-        // a thread that has not opened its log.
-        node_options.identity.founding = Some(shared.founded.wait());
-    }
-    let (cluster, id) = (node_options.identity.cluster_name.clone(), node_options.identity.node);
-    let mut node = Node::open(io, node_options).map_err(|failure| describe(&failure))?;
-    node.set_index_cache_bytes(memory.index_cache_bytes);
-    let limits = TierLimits { cache_bytes: memory.tier_cache_bytes, ..TierLimits::default() };
-    let tiering =
-        TieringOptions { round_bytes: memory.tier_round_bytes, ..TieringOptions::default() };
-    node.connect_tier(Box::new(TierThreads::new(limits, io.backend().waker())), tiering);
-    for moved in options.addresses.iter().filter(|_| group == GroupId(0)) {
-        if node.identity().members.iter().all(|(member, _)| *member != moved.node) {
-            warning!("--addresses names node {}, which is not a known member", moved.node);
+impl Host for Process {
+    fn listen(&self, node: &Node, bind: &mut Bind<'_>) -> Result<SocketAddr, RunError> {
+        for moved in &self.options.addresses {
+            if node.identity().members.iter().all(|(member, _)| *member != moved.node) {
+                warning!("--addresses names node {}, which is not a known member", moved.node);
+            }
         }
+        self.listen.start(bind).map_err(RunError::setup)
     }
-    // One port: the first group's thread accepts, and migrates what is for the others. It listens
-    // once its log is open: until then whoever connects is refused at once, and asks another node,
-    // where a connection that the kernel took would lie unanswered.
-    let listening = match group {
-        GroupId(0) => listen.start(io)?.to_string(),
-        _ => listen.to_string(),
-    };
-    let now = io.now();
-    let mut server =
-        Server::new(node, pool, now, resources::status::<B>).with_access(shared.security.access());
-    if group == GroupId(0) {
-        let shared = shared.clone();
-        server.when_founded(move |founding| shared.founded.set(founding));
+
+    fn tier_port(&self, cache_bytes: usize, waker: Waker) -> Box<dyn TierPort> {
+        Box::new(TierThreads::new(cache_bytes, waker))
     }
-    server.limit_keys(shared.key_memory.clone());
-    server.limit_connections(ConnectionLimits::within(*connections_max, identity.members.len()));
-    io.backend().start_serving();
-    info!(%cluster, node = %id, %group, %listening, io = B::NAME.name(), "serving");
-    // The receiver lives until the process ends.
-    let running =
-        Running { group, waker: io.backend().waker(), drain_status: io.backend().drain_status() };
-    drop(progress.send(Progress::Running(running)));
-    B::serve(io, &mut server).map_err(|failure| {
-        error!(
-            %group, %failure,
-            "the node stops; what it had not answered is unknown to its clients"
-        );
-        describe(&failure)
-    })
-}
 
-fn node_options(
-    options: &ServeOptions,
-    group: GroupId,
-    disk: &DiskIdentity,
-    pool: BlockPool,
-) -> NodeOptions {
-    let seed = seed() ^ u64::from(group.0).rotate_left(56);
-    let mut node = NodeOptions::of_disk(disk, group, pool, seed);
-    node.paxos.election_timeout = options.election_timeout;
-    node.paxos.heartbeat_interval = options.heartbeat_interval;
-    node.paxos.clock_drift_ppm_max = options.clock_drift_ppm;
-    node.clock_jump_hold = options.clock_jump_hold;
-    let moved = options.addresses.iter().map(|member| (member.node, member.address.to_string()));
-    node.new_addresses = moved.collect();
-    node.paxos.priority = options.priority.unwrap_or(0);
-    node.spreads_leaders = options.priority.is_none() && disk.group_count > 1;
-    node.log.verify_at_start = options.verify_at_start;
-    node.log.scrub_interval = options.scrub_interval;
-    node.log.held_bytes_max = options.held_bytes / u64::from(disk.group_count);
-    node.compaction_slack_bytes = options.compaction_slack_bytes / u64::from(disk.group_count);
-    node.log.recycle_bytes_max = RECYCLE_BYTES_MAX / u64::from(disk.group_count);
-    node.log.reads.scan_bytes_per_s = options.scan_bytes_per_s;
-    node.log.scrub_bytes_per_s = SCRUB_BYTES_PER_S / u64::from(disk.group_count);
-    node.log.log_sync = options.log_sync;
-    node
-}
+    fn configure(&self, node: &mut NodeOptions) {
+        let Process { options, scheme, .. } = self;
+        node.paxos.election_timeout = options.election_timeout;
+        node.paxos.heartbeat_interval = options.heartbeat_interval;
+        node.paxos.clock_drift_ppm_max = options.clock_drift_ppm;
+        node.paxos.priority = options.priority.unwrap_or(0);
+        node.spreads_leaders &= options.priority.is_none();
+        node.clock_jump_hold = options.clock_jump_hold;
+        let moved =
+            options.addresses.iter().map(|member| (member.node, member.address.to_string()));
+        node.new_addresses = moved.collect();
+        node.etcd_url = options.etcd_advertised.as_ref().map(|at| format!("{scheme}://{at}"));
+        node.log.verify_at_start = options.verify_at_start;
+        node.log.scrub_interval = options.scrub_interval;
+        node.log.reads.scan_bytes_per_s = options.scan_bytes_per_s;
+        node.log.log_sync = options.log_sync;
+    }
 
-/// Election jitter only needs to differ between nodes and runs.
-fn seed() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    now.as_nanos() as u64 ^ u64::from(std::process::id()).rotate_left(40)
-}
-
-fn pin(cores: &[usize], group: GroupId) {
-    let Some(core) = cores.iter().cycle().nth(usize::from(group.0) % cores.len().max(1)) else {
-        return;
-    };
-    if !core_affinity::set_for_current(core_affinity::CoreId { id: *core }) {
-        warn!(core, %group, "cannot pin the group's thread: it runs on any core");
+    #[cfg(feature = "mutants")]
+    fn on_thread_start(&self) {
+        loggos_mutants::plant(self.options.mutant);
     }
 }
 
@@ -678,89 +337,5 @@ mod tests {
         assert_eq!(identity_exit(&IdentityError::Damaged("a bit".to_owned())), Exit::Corrupt);
         assert_eq!(identity_exit(&IdentityError::Unformatted), Exit::Usage);
         assert_eq!(identity_exit(&IdentityError::OtherVersion { found: 1 }), Exit::Usage);
-    }
-
-    #[test]
-    fn connections_leave_the_logs_their_files() {
-        assert_eq!(connections_within(u64::MAX, 1), CONNECTIONS_MAX);
-        let enough = (CONNECTIONS_MAX + FILES_MAX) as u64;
-        for groups in [1, 3, 64] {
-            let files = enough * groups as u64;
-            assert_eq!(connections_within(files, groups), CONNECTIONS_MAX);
-            assert_eq!(connections_within(files - 1, groups), CONNECTIONS_MAX - 1);
-            assert_eq!(connections_within(200 * groups as u64, groups), 100);
-        }
-    }
-
-    /// What [`supervise`] makes of these reports of two threads. It must come to an end with them:
-    /// the sender is gone behind the last one.
-    fn supervised(reports: Vec<Progress>) -> (Result<(), CliError>, u32) {
-        let (progress, receiver) = mpsc::channel();
-        reports.into_iter().for_each(|report| progress.send(report).expect("there is a receiver"));
-        drop(progress);
-        let mut watched = 0;
-        let result = supervise(&receiver, 2, STOP_MAX, || {
-            watched += 1;
-            Ok(())
-        });
-        (result, watched)
-    }
-
-    fn backend() -> Posix {
-        let options = loggos_sys::posix::PosixOptions::default();
-        Posix::new(None, options).expect("it works everywhere")
-    }
-
-    fn running(io: &Posix, group: u16) -> Progress {
-        let (waker, drain_status) = (io.waker(), io.drain_status());
-        Progress::Running(Running { group: GroupId(group), waker, drain_status })
-    }
-
-    fn ended(group: u16) -> Progress {
-        Progress::Ended(GroupId(group), Ok(()))
-    }
-
-    #[test]
-    fn a_signal_waits_for_the_groups_that_serve_and_not_for_those_that_open() {
-        let io = backend();
-        let running = |group| running(&io, group);
-        // One opens for good.
-        let (result, watched) = supervised(vec![running(0), Progress::StopAsked, ended(0)]);
-        assert_eq!((result, watched), (Ok(()), 1));
-        // It serves while the other one stops: it is stopped, too, and waited for.
-        let late = vec![running(1), Progress::StopAsked, running(0), ended(1), ended(0)];
-        assert_eq!(supervised(late), (Ok(()), 1));
-        // A failure ends all at once, and says why; the second word on it is not heard.
-        let error = || CliError::new(Exit::Disk, "no space");
-        let failed = || Progress::Ended(GroupId(1), Err(error()));
-        let (result, _) = supervised(vec![running(0), running(1), failed(), failed()]);
-        assert_eq!(result, Err(error()));
-    }
-
-    #[test]
-    #[should_panic(expected = "the caller holds a sender")]
-    fn a_group_that_serves_is_waited_for() {
-        let io = backend();
-        let (first, second) = (running(&io, 0), running(&io, 1));
-        drop(supervised(vec![first, second, Progress::StopAsked, ended(0)]));
-    }
-
-    #[test]
-    fn a_group_that_does_not_end_is_not_waited_for_longer_than_is_said() {
-        let (io, leaving) = (backend(), backend());
-        let (progress, receiver) = mpsc::channel();
-        let reports = [running(&io, 0), running(&io, 1), running(&leaving, 2)];
-        leaving.drain_status().set(Some("2 x write".to_owned()));
-        for report in reports.into_iter().chain([Progress::StopAsked, ended(1)]) {
-            progress.send(report).expect("there is a receiver");
-        }
-        // The sender stays: without a bound this would wait for ever.
-        let result = supervise(&receiver, 3, Duration::from_millis(20), || Ok(()));
-        let error = result.expect_err("two groups have not ended");
-        assert_eq!(error.exit, Exit::Hung);
-        assert!(error.message.contains("group 0: its thread does not answer"), "{error}");
-        assert!(error.message.contains("group 2: 2 x write"), "{error}");
-        assert!(!error.message.contains("group 1"), "{error}");
-        drop(progress);
     }
 }

@@ -10,9 +10,10 @@ use std::process::{Command, Stdio};
 use crate::harness::Cluster;
 
 /// Each program, with something that it must say.
-const EXAMPLES: [(&str, &str); 8] = [
+const EXAMPLES: [(&str, &str); 9] = [
     ("append_and_read", "second"),
     ("conditional_append", "incremented 20 times"),
+    ("embedded", "start 2: the log ends at 2"),
     ("fencing", "the old primary is shut out by token 2"),
     ("follow", "event 19"),
     ("lock", "two visits are 1 apart"),

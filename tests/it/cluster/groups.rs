@@ -283,3 +283,22 @@ fn client_finds_a_group_after_its_target_died() {
     cluster.kill_node(0);
     assert_eq!(a_log_each(&client).len(), usize::from(GROUPS));
 }
+
+#[test]
+fn many_groups_share_a_thread_and_take_one_segment_each() {
+    let mut cluster = Cluster::formatted_with(1, &["--groups", "12"]);
+    cluster.start_node_with(0, &["--pin", "0"]);
+    let (client, node) = (cluster.client(), &cluster.nodes[0]);
+    for number in 0..60 {
+        let name = format!("log-{number}");
+        let log = client.create_log(&LogConfig::named(&name)).unwrap();
+        client.of_log(log).append(&[&name]).unwrap();
+        assert_eq!(read_log(&node.address, log), [name.as_bytes()]);
+    }
+    let threads = std::fs::read_dir(format!("/proc/{}/task", node.process_id())).unwrap();
+    let names = threads.flat_map(|thread| std::fs::read_to_string(thread?.path().join("comm")));
+    assert_eq!(names.filter(|name| name.starts_with("loggos-group")).count(), 1);
+    let files = std::fs::read_dir(node.data.join("group-0005")).unwrap();
+    let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+    assert_eq!(names.filter(|name| name.starts_with("segment-")).count(), 1);
+}

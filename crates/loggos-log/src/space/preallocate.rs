@@ -262,6 +262,8 @@ pub(crate) struct SegmentAllocator {
     no_space_until: Option<Instant>,
     /// The disk cannot tell its free space, so there is no reserve.
     no_reserve: bool,
+    /// An almost empty log needs no spares: the rest of its first segment is its reserve.
+    pub defers_spares: bool,
 }
 
 impl SegmentAllocator {
@@ -300,6 +302,7 @@ impl SegmentAllocator {
             reserve_at: None,
             no_space_until: None,
             no_reserve: false,
+            defers_spares: false,
         }
     }
 
@@ -580,9 +583,12 @@ impl SegmentAllocator {
         // As `format` counts them: the active one is included.
         let reserve =
             (options.preallocate_bytes / options.segment_bytes).min(PREALLOCATED_SEGMENTS_MAX);
+        let is_almost_empty = active.number == 1 && active.tail * 8 < options.segment_bytes;
+        let defers = self.defers_spares && is_almost_empty && !self.is_nearly_full();
+        let spares = if defers { 0 } else { options.spare_segments as u64 + self.wanted_headroom };
         match self.last_segment.saturating_sub(active.number) {
             _ if is_missing || (none_left && (is_half_full || active.sealed)) => Demand::Urgent,
-            ahead if ahead < options.spare_segments as u64 + self.wanted_headroom => Demand::Spare,
+            ahead if ahead < spares => Demand::Spare,
             ahead if ahead + 1 < reserve => Demand::IdleReserve,
             _ => Demand::None,
         }

@@ -48,7 +48,7 @@ use super::{CommandFailure, NodeCounters, NodeFailure, NodeOptions, Reply, seam}
 use crate::wire::{FrameDecoder, Standing};
 use loggos_base::rng::Rng;
 use loggos_base::{Ballot, Batch, Epoch, Instant, NodeId, Slot};
-use loggos_io::{CloseReason, ConnId, DiskEvent, Io, LookupId, Net, SendPart};
+use loggos_io::{Clock, CloseReason, ConnId, DiskEvent, Io, LookupId, Net, SendPart, Storage};
 use loggos_log::{COMMAND_BYTES_MIN, Entry, Log, LogError, LogEvent, layout_bytes_max};
 use loggos_paxos::{
     Core, Effect, Effects, Input, Message, Outgoing, PersistId, Role, SnapshotMessage, Write,
@@ -111,7 +111,10 @@ impl Node {
     ///
     /// # Errors
     /// When the log is damaged, a chosen slot needs a newer version, or the options cannot work.
-    pub fn open<I: Io>(io: &mut I, mut options: NodeOptions) -> Result<Node, NodeFailure> {
+    pub fn open<I: Storage + Clock>(
+        io: &mut I,
+        mut options: NodeOptions,
+    ) -> Result<Node, NodeFailure> {
         options.validate()?;
         let mut opened = open_log(io, &options)?;
         identify(&mut options, &opened)?;

@@ -4,7 +4,7 @@
 //! Called by [`super::Node::open`]. Blocks: nothing is served meanwhile.
 
 use loggos_base::{Founding, GroupId, Slot};
-use loggos_io::Io;
+use loggos_io::Storage;
 use loggos_log::{Log, LogError, LogRecovered, TruncationKind, TruncationRecord};
 use loggos_paxos::{Config, Membership, Recovered, Truncation, membership_of};
 use tracing::{info, warn};
@@ -29,7 +29,10 @@ pub(super) struct Opened {
 ///
 /// # Errors
 /// When the log is damaged, or a chosen slot needs a newer version.
-pub(super) fn open_log<I: Io>(io: &mut I, options: &NodeOptions) -> Result<Opened, NodeFailure> {
+pub(super) fn open_log<I: Storage>(
+    io: &mut I,
+    options: &NodeOptions,
+) -> Result<Opened, NodeFailure> {
     let mut applier = Applier::new(options);
     let mut restore = |slot: Slot, state: &[u8]| applier.restore(slot, state);
     let (mut log, mut recovered) =
@@ -74,7 +77,7 @@ pub(super) fn open_log<I: Io>(io: &mut I, options: &NodeOptions) -> Result<Opene
 
 /// Works out which records the log lacks, if the members that had them may be gone: after `loggos
 /// recover`, or where this node is the only member.
-pub(super) fn find_gaps<I: Io>(
+pub(super) fn find_gaps<I: Storage>(
     io: &mut I,
     options: &NodeOptions,
     Opened { log, applier, .. }: &mut Opened,

@@ -220,6 +220,11 @@ impl Server {
         Wait::AtMost(deadline.map_or(SLEEP_MAX, |deadline| deadline.since(now).min(SLEEP_MAX)))
     }
 
+    /// Whether another thread may end the loop's sleep with a result, and without an event.
+    pub fn awaits_threads(&self) -> bool {
+        self.node.has_tier_jobs()
+    }
+
     /// One turn: waits as told, handles what has happened, and submits what follows from it.
     /// `events` is memory for reuse; it is empty before and after.
     ///

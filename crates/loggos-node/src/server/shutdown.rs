@@ -14,8 +14,8 @@ use tracing::info;
 
 use crate::node::Node;
 
-/// The longest that a shutdown waits for another member to take over the leadership. Each group has
-/// a thread of its own, so this bounds all groups together.
+/// The longest that a shutdown waits for another member to take over the leadership. All groups
+/// wait at the same time.
 const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The longest that a shutdown waits for a checkpoint to be written.
 const CHECKPOINT_WAIT_MAX: Duration = Duration::from_millis(500);

@@ -260,7 +260,8 @@ impl SimNode {
                 let serve = |(node, pool)| process::serve(node, pool, plan, now, &self.clock);
                 let groups = nodes.into_iter().map(serve).collect();
                 self.disk_health.end_start(&io.disk);
-                self.process = Some(Process::new(groups, io));
+                let threads = 1 + (plan.seed ^ u64::from(self.host.0)) as usize % plan.groups;
+                self.process = Some(Process::new(groups, io, threads));
                 Ok(())
             }
             Err(reason) => {

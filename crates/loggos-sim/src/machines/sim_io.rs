@@ -31,8 +31,10 @@ pub(crate) struct SimIo {
     pub inbox: Vec<Event<Chunk>>,
     /// Groups that get [`Event::Woken`] in their next turn.
     pub woken: BTreeSet<GroupId>,
-    /// The group whose turn it is.
+    /// The first group of the thread whose turn it is.
     pub group: GroupId,
+    /// Groups whose numbers are equal modulo this share a thread.
+    pub threads: u16,
     /// How many connections have migrated from one group to another. The owner resets it.
     pub migrated: u64,
     /// The connections that do not belong to the first group, closed ones included: commands for
@@ -55,6 +57,7 @@ impl SimIo {
             inbox,
             woken,
             group,
+            threads: u16::MAX,
             migrated,
             owners,
             now,
@@ -79,7 +82,7 @@ impl SimIo {
 
     fn owner_of(&self, event: &Event<Chunk>) -> GroupId {
         match event {
-            Event::Disk(event) => group_of_token(event.token),
+            Event::Disk(event) => GroupId(group_of_token(event.token).0 % self.threads),
             Event::Accepted { conn, .. }
             | Event::Migrated { conn, .. }
             | Event::Connected { conn }

@@ -13,9 +13,9 @@ use std::thread::JoinHandle;
 use super::jobs::{Context, Job, JobResult};
 use crate::shared::Waker;
 
-/// The threads of one loop.
-const THREADS: usize = 6;
-/// The most of them that do anything but durable writes: two log writes may be in flight.
+/// The most threads of one loop.
+const THREADS_MAX: usize = 20;
+/// The most of them that do anything but durable writes. Each log adds two for its writes.
 const OTHERS_MAX: usize = 4;
 
 /// Names an operation in flight.
@@ -63,11 +63,11 @@ impl DiskThreads {
     ///
     /// # Errors
     /// When a thread cannot be made.
-    pub(crate) fn new(waker: Waker, context: &Context) -> io::Result<DiskThreads> {
+    pub(crate) fn new(waker: Waker, context: &Context, logs: usize) -> io::Result<DiskThreads> {
         let (queue, finished) = (Mutex::default(), Mutex::default());
         let shared = Arc::new(Shared { queue, work: Condvar::new(), finished, waker });
         let mut disk = DiskThreads { shared, threads: Vec::new(), requested: Vec::new() };
-        for _ in 0..THREADS {
+        for _ in 0..(OTHERS_MAX + 2 * logs).min(THREADS_MAX) {
             let (shared, context) = (disk.shared.clone(), context.clone());
             let thread = std::thread::Builder::new().name("loggos-disk".to_owned());
             // Those that run already end with `disk`.

@@ -77,6 +77,8 @@ pub struct PosixOptions {
     pub busy_poll_max: Duration,
     /// Resolves names. All threads of a process share one.
     pub resolver: Resolver,
+    /// How many logs write through it.
+    pub log_count: usize,
 }
 
 impl Default for PosixOptions {
@@ -91,6 +93,7 @@ impl Default for PosixOptions {
             log_sync: same.log_sync,
             busy_poll_max: same.busy_poll_max,
             resolver: same.resolver,
+            log_count: 1,
         }
     }
 }
@@ -174,7 +177,7 @@ impl Posix {
                     path: path.display().to_string(),
                     source,
                 })?;
-                let disk = DiskThreads::new(waker.clone(), &context);
+                let disk = DiskThreads::new(waker.clone(), &context, options.log_count);
                 (storage, Some(disk.map_err(setup("cannot start the disk threads"))?))
             }
         };
@@ -220,6 +223,11 @@ impl Posix {
         let file = lock.fd().try_clone_to_owned().map_err(setup("cannot hold the lock"))?;
         self.lock = Some(file);
         Ok(())
+    }
+
+    /// Takes over the files of a log that another thread has opened.
+    pub fn adopt_files(&mut self, files: DirectStorage) {
+        self.storage.adopt_all(files);
     }
 
     /// A handle that wakes this loop from other threads.

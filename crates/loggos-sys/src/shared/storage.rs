@@ -8,22 +8,27 @@
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use loggos_base::BlockBuf;
 use loggos_base::limits::BLOCK_SIZE;
-use loggos_io::{FileId, FileOptions, Storage, check_name, check_rename};
+use loggos_base::{BlockBuf, Instant};
+use loggos_io::{Clock, FileId, FileOptions, Storage, check_name, check_rename};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
+use super::clock::{read_clock, read_time_of_day_ms};
 use super::kernel::direct_io_alignment;
 
-/// The most files open at once.
+/// The most files open at once, for each log.
 pub const FILES_MAX: usize = 1024;
 
 /// Access rights of files: the owner writes, the group may read.
 const FILE_MODE: u32 = 0o640;
 /// Access rights of folders.
 const FOLDER_MODE: u32 = 0o750;
+
+/// Ids are unique in the process, so that open files can move to another thread's storage.
+static NEXT_ID: AtomicU32 = AtomicU32::new(0);
 
 struct OpenFile {
     id: u32,
@@ -39,7 +44,8 @@ pub struct DirectStorage {
     root: Option<(PathBuf, OwnedFd)>,
     /// Sorted by id, since ids only grow. Few files are open at a time.
     files: Vec<OpenFile>,
-    next_id: u32,
+    /// How many logs have brought their files here.
+    adopted_logs: usize,
 }
 
 impl DirectStorage {
@@ -52,12 +58,12 @@ impl DirectStorage {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let folder = rustix::fs::open(data_dir, flags, Mode::empty())?;
         let root = Some((data_dir.to_path_buf(), folder));
-        Ok(DirectStorage { root, files: Vec::new(), next_id: 0 })
+        Ok(DirectStorage { root, files: Vec::new(), adopted_logs: 0 })
     }
 
     /// Storage of a process without a data directory.
     pub fn none() -> DirectStorage {
-        DirectStorage { root: None, files: Vec::new(), next_id: 0 }
+        DirectStorage { root: None, files: Vec::new(), adopted_logs: 0 }
     }
 
     pub fn root(&self) -> io::Result<BorrowedFd<'_>> {
@@ -106,15 +112,23 @@ impl DirectStorage {
     /// afterwards. A file that was created, and then closed for lack of room, would make the next
     /// attempt to create it fail. So files that are being opened may exceed [`FILES_MAX`].
     pub(crate) fn check_file_limit(&self) -> io::Result<()> {
-        if self.files.len() < FILES_MAX { Ok(()) } else { Err(Errno::MFILE.into()) }
+        let files_max = FILES_MAX * self.adopted_logs.max(1);
+        if self.files.len() < files_max { Ok(()) } else { Err(Errno::MFILE.into()) }
     }
 
     /// Registers a file that is open.
     pub(crate) fn adopt(&mut self, fd: OwnedFd, name: &str) -> FileId {
-        let id = self.next_id;
-        self.next_id = id.checked_add(1).expect("file numbers do not run out");
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        assert!(id < u32::MAX, "file numbers do not run out");
         self.files.push(OpenFile { id, fd, name: name.to_owned(), inflight: 0 });
         FileId(id)
+    }
+
+    /// Takes over the open files of a log, under the same ids.
+    pub(crate) fn adopt_all(&mut self, other: DirectStorage) {
+        self.adopted_logs += 1;
+        self.files.extend(other.files);
+        self.files.sort_by_key(|open| open.id);
     }
 
     /// A file was renamed: if it is open, messages about it use the new name. A file that it has
@@ -185,6 +199,21 @@ pub(crate) fn assert_aligned(offset: u64, address: *const u8, length: usize) {
 
 fn retry<T>(mut call: impl FnMut() -> Result<T, Errno>) -> io::Result<T> {
     rustix::io::retry_on_intr(&mut call).map_err(io::Error::from)
+}
+
+/// For opening a log, which happens outside any turn.
+impl Clock for DirectStorage {
+    fn now(&self) -> Instant {
+        read_clock()
+    }
+
+    fn measure(&self) -> Instant {
+        read_clock()
+    }
+
+    fn time_of_day_ms(&self) -> u64 {
+        read_time_of_day_ms()
+    }
 }
 
 impl Storage for DirectStorage {

@@ -201,6 +201,20 @@ impl Uring {
         self.ring.submitter().register_napi(&mut Napi::new().set_busy_poll_timeout(poll_us))
     }
 
+    /// Takes over the files of a log that another thread has opened.
+    pub fn adopt_files(&mut self, files: DirectStorage) {
+        self.storage.adopt_all(files);
+    }
+
+    /// Permits the kernel enough worker threads for so many logs, so that one log's slow operation
+    /// does not hold up the writes of another.
+    ///
+    /// # Errors
+    /// When the kernel refuses the limit.
+    pub fn set_log_count(&mut self, logs: usize) -> Result<(), UringError> {
+        ring::limit_workers(&self.ring.submitter(), logs)
+    }
+
     /// A handle that wakes this loop from other threads.
     pub fn waker(&self) -> Waker {
         self.waker.clone()

@@ -35,7 +35,7 @@ const SUBMIT_RETRIES_MAX: usize = 10_000;
 pub(super) const MEMORY_RETRIES_MAX: usize = 20;
 const MEMORY_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The most kernel worker threads of a ring, of each kind (bounded, unbounded).
+/// The most kernel worker threads for each log of a ring, of each kind (bounded, unbounded).
 const WORKERS_MAX: u32 = 2;
 
 /// A completion as the kernel posted it.
@@ -90,12 +90,7 @@ impl Ring {
             let names: Vec<_> = missing.iter().map(|op| op.1).collect();
             return Err(UringError::OpcodesMissing { names: names.join(", ") });
         }
-        // There are often fewer cores than busy threads: more workers would only compete for them.
-        let mut workers = [WORKERS_MAX, WORKERS_MAX];
-        ring.submitter()
-            .register_iowq_max_workers(&mut workers)
-            .map_err(UringError::setup("limiting its workers"))?;
-
+        limit_workers(&ring.submitter(), 1)?;
         let mut wait_flags = EnterFlags::GETEVENTS | EnterFlags::EXT_ARG;
         if ring.params().is_feature_no_iowait() {
             wait_flags |= EnterFlags::NO_IOWAIT;
@@ -272,6 +267,12 @@ impl Ring {
         }));
         stats.completions += (out.len() - before) as u64;
     }
+}
+
+/// There are often fewer cores than busy threads: more workers would only compete for them.
+pub(super) fn limit_workers(ring: &io_uring::Submitter<'_>, logs: usize) -> Result<(), UringError> {
+    let mut workers = [WORKERS_MAX * logs as u32, WORKERS_MAX];
+    ring.register_iowq_max_workers(&mut workers).map_err(UringError::setup("limiting its workers"))
 }
 
 /// Flags that some supported kernels lack. They all have the others.

@@ -417,6 +417,11 @@ impl Node {
         self.log.set_index_cache_bytes(bytes);
     }
 
+    /// Preallocates no spare segments while the log is almost empty.
+    pub fn defer_spare_segments(&mut self) {
+        self.log.defer_spare_segments();
+    }
+
     /// The state after the last applied slot.
     pub fn machine(&self) -> &StateMachine {
         self.applier.machine()

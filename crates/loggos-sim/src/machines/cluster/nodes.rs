@@ -504,7 +504,7 @@ impl Cluster {
 
     fn group_of(&self, node: usize, conn: loggos_io::ConnId) -> usize {
         let process = self.nodes[node].process().expect("only a running node sends");
-        let GroupId(group) = process.io().owner(conn);
+        let GroupId(group) = process.owner(conn);
         usize::from(group)
     }
 

@@ -4,12 +4,14 @@
 //! [`super::SimNode`] starts it, gives it turns and ends it. [`GroupServer`] remembers what was
 //! last observed of its server, so that every change is counted and checked once.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use loggos_base::{BlockPool, GroupId, Slot};
-use loggos_io::{Event, Io, Wait};
+use loggos_io::{Clock, ConnId, Event, Wait};
 use loggos_log::LogStats;
 use loggos_node::node::{Holdings, Node, NodeFailure};
+use loggos_node::scheduler::{Scheduler, ThreadLayout};
 use loggos_node::server::{Gauges, Server, StopStage, Turn};
 use loggos_node::wire::status::{ResourceStatus, SessionsStatus};
 use loggos_paxos::Role;
@@ -35,12 +37,29 @@ pub(crate) struct StopRequest {
 pub(crate) struct Process {
     pub(super) groups: Vec<GroupServer>,
     pub(super) io: SimIo,
+    layout: ThreadLayout,
+    /// One for each thread.
+    schedulers: Vec<Scheduler<Chunk>>,
+    /// The connections that do not belong to the first group, closed ones included.
+    owners: BTreeMap<ConnId, GroupId>,
     stop: Option<StopRequest>,
 }
 
 impl Process {
-    pub(super) fn new(groups: Vec<GroupServer>, io: SimIo) -> Process {
-        Process { groups, io, stop: None }
+    pub(super) fn new(groups: Vec<GroupServer>, mut io: SimIo, threads: usize) -> Process {
+        let layout = ThreadLayout::new(groups.len() as u16, threads);
+        io.threads = layout.threads();
+        let start = |thread| {
+            let mut scheduler = Scheduler::new(layout.clone(), thread);
+            layout.groups_of(thread).for_each(|group| scheduler.start(group));
+            scheduler
+        };
+        let schedulers = (0..layout.threads()).map(start).collect();
+        Process { groups, io, layout, schedulers, owners: BTreeMap::new(), stop: None }
+    }
+
+    pub(crate) fn owner(&self, conn: ConnId) -> GroupId {
+        self.owners.get(&conn).copied().unwrap_or_default()
     }
 
     pub(crate) fn groups(&self) -> &[GroupServer] {
@@ -93,7 +112,7 @@ impl Process {
     }
 
     fn wake_groups(&mut self) {
-        self.io.woken.extend((0..self.groups.len()).map(|group| GroupId(group as u16)));
+        self.io.woken.extend((0..self.layout.threads()).map(GroupId));
     }
 
     /// Whether every group has left its loop after a stop request.
@@ -101,7 +120,7 @@ impl Process {
         self.groups.iter().all(GroupServer::has_left)
     }
 
-    /// Gives each group one turn, beginning with the group `first`.
+    /// Lets each thread run its groups once, beginning with the thread `first`.
     pub(super) fn turn(
         &mut self,
         now: Time,
@@ -110,20 +129,31 @@ impl Process {
         events: &mut Vec<Event<Chunk>>,
     ) -> Result<(), NodeFailure> {
         self.io.begin_turn(now, clock.read(now));
-        let count = self.groups.len();
-        for group in (0..count).map(|step| (first + step) % count) {
-            let _span = tracing::info_span!("group", id = group).entered();
-            self.io.group = GroupId(group as u16);
-            let served = &mut self.groups[group];
-            if served.has_left() {
-                // Its thread has ended, so what arrives for it is lost.
-                self.io.turn(Wait::No, events).map_err(NodeFailure::Ring)?;
-                events.clear();
-                continue;
+        let count = self.schedulers.len();
+        for thread in (0..count).map(|step| (first + step) % count) {
+            let Process { groups, io, schedulers, owners, .. } = self;
+            let (scheduler, local_now) = (&mut schedulers[thread], io.now());
+            io.group = GroupId(thread as u16);
+            scheduler.collect(io).map_err(NodeFailure::Ring)?;
+            while let Some(group) = scheduler.next_ready(local_now) {
+                let _span = tracing::info_span!("group", id = group.0).entered();
+                if group != GroupId(0) {
+                    owners.extend(scheduler.connections(group).map(|conn| (conn, group)));
+                }
+                let served = &mut groups[usize::from(group.0)];
+                let (applied, server) = (served.node().watermarks().applied, &mut served.server);
+                let turn = server.turn(&mut scheduler.io_of(group, io), Wait::No, events)?;
+                scheduler.schedule(
+                    group,
+                    local_now,
+                    server.wait(local_now),
+                    server.awaits_threads(),
+                );
+                served.observe_stop(turn, applied);
+                if turn == Turn::Stop {
+                    scheduler.stop(group);
+                }
             }
-            let applied = served.node().watermarks().applied;
-            let turn = served.server.turn(&mut self.io, Wait::No, events)?;
-            served.observe_stop(turn, applied);
         }
         self.share_founding();
         self.io.end_turn(now);
@@ -138,8 +168,11 @@ impl Process {
         let Some(founding) = self.groups[0].node().identity().founding.clone() else { return };
         for (group, served) in (0..).map(GroupId).zip(&mut self.groups) {
             if served.node().identity().is_blank() && !served.has_left() {
-                self.io.group = group;
-                served.server.node_mut().adopt_founding(&mut self.io, founding.clone());
+                self.io.group = GroupId(self.layout.thread_of(group));
+                let scheduler = &mut self.schedulers[usize::from(self.io.group.0)];
+                let io = &mut scheduler.io_of(group, &mut self.io);
+                served.server.node_mut().adopt_founding(io, founding.clone());
+                scheduler.start(group);
             }
         }
     }
@@ -147,8 +180,7 @@ impl Process {
     /// When the next turn is due although nothing arrives.
     pub(super) fn next_turn_at(&self, now: Time, clock: &NodeClock) -> Time {
         let disk = self.io.disk.next_completion_at().map(|at| Time(at.0));
-        let serving = self.groups.iter().filter(|group| !group.has_left());
-        let waits = serving.map(|group| group.server.wait(clock.read(now)));
+        let waits = self.schedulers.iter().map(|thread| thread.wait(clock.read(now)));
         let due = waits.map(|wait| match wait {
             Wait::No => now,
             Wait::AtMost(span) => now + clock.true_time(span),
@@ -504,6 +536,9 @@ pub(super) fn serve(
     now: Time,
     clock: &NodeClock,
 ) -> GroupServer {
+    if plan.groups > 2 {
+        node.defer_spare_segments();
+    }
     let tier_worker = TierWorker::connect(&mut node, &plan.tier);
     let limits = mutants::options::server(plan.environment.limits.server);
     let server = Server::new(node, pool, clock.read(now), ResourceStatus::default);

@@ -9,7 +9,7 @@ use std::path::Path;
 use loggos_base::limits::MIB;
 
 /// A smaller budget is more likely a size without its unit.
-pub(crate) const MEMORY_BYTES_MIN: u64 = 8 * MIB as u64;
+pub const MEMORY_BYTES_MIN: u64 = 8 * MIB as u64;
 /// A round is in memory twice while it is encoded or read back, and the next one is collected then.
 const ROUND_COPIES: usize = 3;
 /// Ten bytes of keys take this much memory while a checkpoint is written.

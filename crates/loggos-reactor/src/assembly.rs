@@ -1,0 +1,184 @@
+//! Puts a group's server together from the node's settings, with its share of each budget.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use loggos_base::limits::MIB;
+use loggos_base::{BlockPool, ClusterId, Founding, GroupId, Instant};
+use loggos_io::tier::TierPort;
+use loggos_log::{Identity, RECYCLE_BYTES_MAX, SCRUB_BYTES_PER_S};
+use loggos_node::node::{Node, NodeOptions, TieringOptions};
+use loggos_node::scheduler::ThreadLayout;
+use loggos_node::server::{AccessOptions, ConnectionLimits, KeyMemory, Server};
+use loggos_node::wire::status::{IoBackend, ResourceStatus};
+use loggos_security::TlsOptions;
+use loggos_sys::shared::{DirLock, DirectStorage, Waker, random_u128};
+use loggos_sys::uring::UringOptions;
+
+use crate::memory::MemoryBudget;
+use crate::{BackendOptions, RunError};
+
+/// Returned buffers kept for reuse, in bytes, by all groups together.
+const POOL_IDLE_BYTES_MAX: usize = 32 * MIB;
+/// With more groups than this, an almost empty log has no spare segments.
+const GROUPS_WITH_SPARES_MAX: u16 = 4;
+
+/// Starts to listen at an address, and returns the address that was bound.
+pub type Bind<'a> = dyn FnMut(SocketAddr) -> io::Result<SocketAddr> + 'a;
+
+/// What a node leaves to the program that runs it.
+pub trait Host: Send + Sync {
+    /// Opens the node's port. `node` is the replica of group 0.
+    ///
+    /// # Errors
+    /// When no address can be bound.
+    fn listen(&self, node: &Node, bind: &mut Bind<'_>) -> Result<SocketAddr, RunError>;
+
+    /// Connects a group to the workers of its tier. It is called on the group's thread.
+    fn tier_port(&self, cache_bytes: usize, waker: Waker) -> Box<dyn TierPort>;
+
+    /// Changes the options of a replica before it opens.
+    fn configure(&self, _options: &mut NodeOptions) {}
+
+    /// Called first on each thread that opens or serves a group.
+    fn on_thread_start(&self) {}
+}
+
+/// Everything that a node starts with. Sizes are for all of its groups together.
+pub struct NodePlan {
+    pub data: PathBuf,
+    pub identity: Identity,
+    pub lock: DirLock,
+    pub io: IoBackend,
+    pub backend: BackendOptions,
+    /// The cores of the serving threads. If it is empty, there is an unpinned thread for each core.
+    pub pin: Vec<usize>,
+    /// `None`: what the process may use.
+    pub memory_bytes: Option<u64>,
+    pub preallocate_bytes: u64,
+    /// The most that the logs keep for members that are away.
+    pub held_bytes: u64,
+    pub compaction_slack_bytes: u64,
+    /// The connections that each group may hold.
+    pub group_connections_max: usize,
+    pub access: AccessOptions,
+    /// The options of group 0. The other groups get a copy.
+    pub tls: Option<TlsOptions>,
+    pub resources: fn() -> ResourceStatus,
+    pub host: Box<dyn Host>,
+}
+
+/// A replica whose log is open, and the files of that log.
+pub(crate) type Opened = Result<(Node, DirectStorage), RunError>;
+
+/// What the threads of a node share.
+pub(crate) struct Assembly {
+    pub plan: NodePlan,
+    pub layout: ThreadLayout,
+    /// One for each serving thread.
+    pub wakers: Vec<OnceLock<Waker>>,
+    memory: MemoryBudget,
+    key_memory: KeyMemory,
+    /// Drawn for the cluster that this node may found.
+    fresh_cluster: ClusterId,
+    founding: OnceLock<Founding>,
+    has_failed: AtomicBool,
+}
+
+impl Assembly {
+    pub(crate) fn new(mut plan: NodePlan) -> Result<Assembly, RunError> {
+        let (group_count, founding) = (plan.identity.group_count, plan.identity.founding.clone());
+        let cores = match plan.pin.len() {
+            0 => std::thread::available_parallelism().map_or(1, usize::from),
+            pinned => pinned,
+        };
+        let layout = ThreadLayout::new(group_count, cores);
+        let share_of_thread = UringOptions::CONNECTIONS_LIMIT / layout.groups_of(0).len();
+        plan.group_connections_max = plan.group_connections_max.min(share_of_thread);
+        let memory = MemoryBudget::new(plan.memory_bytes, group_count);
+        Ok(Assembly {
+            plan,
+            wakers: vec![OnceLock::new(); layout.threads().into()],
+            layout,
+            memory,
+            key_memory: KeyMemory::new(memory.key_bytes, group_count),
+            fresh_cluster: ClusterId(random_u128().map_err(RunError::setup)?),
+            founding: founding.map(OnceLock::from).unwrap_or_default(),
+            has_failed: AtomicBool::new(false),
+        })
+    }
+
+    /// Ends all threads at once: a node is there as a whole or not at all.
+    pub(crate) fn fail(&self) {
+        self.has_failed.store(true, Ordering::Release);
+        self.nudge_threads();
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Acquire)
+    }
+
+    fn nudge_threads(&self) {
+        self.wakers.iter().filter_map(OnceLock::get).for_each(Waker::nudge);
+    }
+
+    /// Group 0 founds the cluster, and the other groups wait for that.
+    pub(crate) fn may_open(&self, group: GroupId) -> bool {
+        group == GroupId(0) || self.founding.get().is_some()
+    }
+
+    /// Opens the group's log, which may block for minutes.
+    pub(crate) fn open(&self, group: GroupId) -> Opened {
+        self.plan.host.on_thread_start();
+        let mut files = DirectStorage::new(&self.plan.data).map_err(RunError::setup)?;
+        let node = Node::open(&mut files, self.options(group)?);
+        Ok((node.map_err(|failure| RunError::Group(group, failure))?, files))
+    }
+
+    fn options(&self, group: GroupId) -> Result<NodeOptions, RunError> {
+        let (plan, groups) = (&self.plan, self.plan.identity.group_count);
+        let share = |bytes: u64| bytes / u64::from(groups);
+        let pool = BlockPool::new(POOL_IDLE_BYTES_MAX / usize::from(groups));
+        let seed = random_u128().map_err(RunError::setup)? as u64;
+        let mut options = NodeOptions::of_disk(&plan.identity, group, pool, seed);
+        options.identity.founding = self.founding.get().cloned();
+        options.fresh_cluster = self.fresh_cluster;
+        options.spreads_leaders = groups > 1;
+        options.cache_bytes_max = self.memory.slot_cache_bytes;
+        options.compaction_slack_bytes = share(plan.compaction_slack_bytes);
+        options.log.held_bytes_max = share(plan.held_bytes);
+        options.log.preallocate_bytes = share(plan.preallocate_bytes);
+        options.log.preallocate_pause *= groups.into();
+        options.log.recycle_bytes_max = share(RECYCLE_BYTES_MAX);
+        options.log.scrub_bytes_per_s = share(SCRUB_BYTES_PER_S);
+        plan.host.configure(&mut options);
+        Ok(options)
+    }
+
+    /// Makes the server of an opened replica, on the thread that `waker` belongs to.
+    pub(crate) fn server(self: &Arc<Self>, mut node: Node, now: Instant, waker: Waker) -> Server {
+        let (plan, memory) = (&self.plan, self.memory);
+        node.set_index_cache_bytes(memory.index_cache_bytes);
+        if plan.identity.group_count > GROUPS_WITH_SPARES_MAX {
+            node.defer_spare_segments();
+        }
+        let tiering = TieringOptions { round_bytes: memory.tier_round_bytes, ..Default::default() };
+        node.connect_tier(plan.host.tier_port(memory.tier_cache_bytes, waker), tiering);
+        let pool = node.options().pool.clone();
+        let mut server =
+            Server::new(node, pool, now, plan.resources).with_access(plan.access.clone());
+        let assembly = self.clone();
+        server.when_founded(move |founding| {
+            if assembly.founding.set(founding.clone()).is_ok() {
+                assembly.nudge_threads();
+            }
+        });
+        server.limit_keys(self.key_memory.clone());
+        let members = plan.identity.members.len();
+        server.limit_connections(ConnectionLimits::within(plan.group_connections_max, members));
+        server
+    }
+}

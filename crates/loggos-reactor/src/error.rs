@@ -1,0 +1,28 @@
+//! Why a node has not started, or has ended.
+
+use loggos_base::GroupId;
+use loggos_node::node::NodeFailure;
+
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// The host does not permit what the node needs.
+    #[error("{0}")]
+    Setup(String),
+    #[error("group {0}: {1}")]
+    Group(GroupId, NodeFailure),
+    #[error("cannot start a thread: {0}")]
+    Thread(std::io::Error),
+    #[error("the thread of group {0} panicked: see above")]
+    Panicked(GroupId),
+    #[error(
+        "asked to stop, ended without what hangs in the kernel ({0}): what was acknowledged is \
+         durable; check the disk"
+    )]
+    Hung(String),
+}
+
+impl RunError {
+    pub fn setup(why: impl ToString) -> RunError {
+        RunError::Setup(why.to_string())
+    }
+}

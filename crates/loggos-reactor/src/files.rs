@@ -1,0 +1,106 @@
+//! Divides the open files that a process may have among its groups. Connections must leave each log
+//! its files: a log that cannot open its next segment appends nothing more.
+
+use loggos_log::Identity;
+use loggos_node::server::{CONNECTIONS_MAX, ConnectionLimits};
+use loggos_sys::shared::FILES_MAX;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tracing::warn;
+
+use crate::RunError;
+
+/// Files of a process that are not a connection's or a log's: rings, events, standard streams.
+const FILES_BESIDES: u64 = 64;
+
+/// Files that a group's log cannot do without: the promise file, a few segments, a checkpoint.
+const FILES_OF_LOG_LEAST: usize = 16;
+
+pub struct FileBudget {
+    /// The limit that is in force.
+    pub files: u64,
+    wanted: u64,
+    groups: usize,
+    members: usize,
+}
+
+impl FileBudget {
+    /// Raises the process's limit to what the node and its gateways can use, if the host permits.
+    ///
+    /// # Errors
+    /// When there are too few files to serve at all.
+    pub fn claim(node: &Identity, of_gateways: u64) -> Result<FileBudget, RunError> {
+        let (groups, members) = (usize::from(node.group_count), node.members.len());
+        let (limit, wanted) = (getrlimit(Resource::Nofile), files_wanted(groups) + of_gateways);
+        let mut files = limit.current.unwrap_or(u64::MAX);
+        if files < wanted {
+            let raised = wanted.min(limit.maximum.unwrap_or(u64::MAX));
+            match setrlimit(Resource::Nofile, Rlimit { current: Some(raised), ..limit }) {
+                Ok(()) => files = raised,
+                Err(error) => warn!(%error, "the limit of open files stays as it is"),
+            }
+        }
+        let least = files_least(groups, members);
+        if files < least {
+            return Err(RunError::Setup(format!(
+                "{files} files may be open at most (ulimit -n), and this node needs {least} or \
+                 more: raise the hard limit (ulimit -Hn, or LimitNOFILE= of the service)"
+            )));
+        }
+        Ok(FileBudget { files, wanted, groups, members })
+    }
+
+    /// How many connections each group may hold, if the gateways take so many files.
+    pub fn connections_per_group(&self, of_gateways: u64) -> usize {
+        let FileBudget { files, wanted, groups, members } = *self;
+        let files_left = files.saturating_sub(FILES_BESIDES + of_gateways);
+        let connections_max = connections_within(files_left, groups);
+        if connections_max < CONNECTIONS_MAX {
+            let ConnectionLimits { clients_max, .. } =
+                ConnectionLimits::within(connections_max, members);
+            warn!(
+                files,
+                wanted,
+                clients_max,
+                "few files may be open, so each group takes few clients: raise the hard limit \
+                 (ulimit -Hn)"
+            );
+        }
+        connections_max
+    }
+}
+
+/// The fewest open files with which a node of `groups` groups and so many members serves a client:
+/// each group needs two connections to each peer, one to a client, and its log's files.
+fn files_least(groups: usize, members: usize) -> u64 {
+    let connections = 2 * members;
+    ((connections + FILES_OF_LOG_LEAST.max(connections)) * groups) as u64 + FILES_BESIDES
+}
+
+/// The open files that a node with so many groups can use.
+pub fn files_wanted(groups: usize) -> u64 {
+    ((CONNECTIONS_MAX + FILES_MAX) * groups) as u64 + FILES_BESIDES
+}
+
+/// Of so many files for `groups` groups: the connections of each. Its log gets what it can use, or
+/// half of the group's share.
+fn connections_within(files: u64, groups: usize) -> usize {
+    let share = usize::try_from(files).unwrap_or(usize::MAX) / groups;
+    (share - FILES_MAX.min(share / 2)).min(CONNECTIONS_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_leave_the_logs_their_files() {
+        assert_eq!(connections_within(u64::MAX, 1), CONNECTIONS_MAX);
+        let enough = (CONNECTIONS_MAX + FILES_MAX) as u64;
+        for groups in [1, 3, 64] {
+            let files = enough * groups as u64;
+            assert_eq!(connections_within(files, groups), CONNECTIONS_MAX);
+            assert_eq!(connections_within(files - 1, groups), CONNECTIONS_MAX - 1);
+            assert_eq!(connections_within(200 * groups as u64, groups), 100);
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! A serving thread. It has the logs of its groups opened elsewhere, and then runs their servers.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+
+use loggos_base::GroupId;
+use loggos_io::{Net, Wait};
+use loggos_node::node::NodeFailure;
+use loggos_node::scheduler::Scheduler;
+use loggos_node::server::{Server, Turn};
+use loggos_security::{Secured, TlsLayer};
+use loggos_sys::shared::{DrainStatus, MigrationEndpoint, Offloaded, Waker};
+use tracing::{error, info, warn};
+
+use crate::RunError;
+use crate::assembly::{Assembly, Opened};
+use crate::backend::{Backend, BackendSetup};
+
+/// How many logs of one thread are opened at a time.
+const OPENING_MAX: usize = 4;
+
+/// What the supervisor is told.
+pub(crate) enum Progress {
+    Running(Running),
+    /// A group has begun to serve. Group 0 also listens at this address.
+    Serving(Option<SocketAddr>),
+    StopAsked,
+    /// The thread with this index has ended.
+    Ended(u16, Result<(), RunError>),
+}
+
+/// A thread whose backend has started.
+pub(crate) struct Running {
+    pub thread: u16,
+    pub waker: Waker,
+    /// What it waits for once it has left its loop.
+    pub drain_status: DrainStatus,
+}
+
+/// The whole life of the thread with this index. Nobody listens to `progress` once the node has
+/// failed, so errors of sending are ignored.
+pub(crate) fn run<B: Backend>(
+    assembly: Arc<Assembly>,
+    thread: u16,
+    endpoint: MigrationEndpoint,
+    progress: &Sender<Progress>,
+) {
+    let mut worker = None;
+    let serve =
+        || worker.insert(Worker::<B>::start(&assembly, thread, endpoint, progress)?).serve();
+    let result =
+        catch_unwind(AssertUnwindSafe(serve)).unwrap_or(Err(RunError::Panicked(GroupId(thread))));
+    // A stop does not wait for logs that are still being opened: that may take minutes.
+    let _opening = worker.as_mut().map(|worker| std::mem::take(&mut worker.opening));
+    // Dropping the backend waits for the disk. A failure is reported first, in case that hangs.
+    if result.is_ok() {
+        drop(worker.take());
+    } else {
+        assembly.fail();
+    }
+    drop(assembly);
+    drop(progress.send(Progress::Ended(thread, result)));
+}
+
+struct Worker<'a, B: Backend> {
+    assembly: Arc<Assembly>,
+    progress: &'a Sender<Progress>,
+    thread: u16,
+    scheduler: Scheduler<B::Chunk>,
+    /// By each group's index on this thread.
+    groups: Vec<(Option<Box<Server>>, TlsLayer<B::Chunk>)>,
+    unopened: VecDeque<GroupId>,
+    opening: Vec<Offloaded<Opened>>,
+    waker: Waker,
+    io: B,
+}
+
+impl<'a, B: Backend> Worker<'a, B> {
+    fn start(
+        assembly: &Arc<Assembly>,
+        thread: u16,
+        endpoint: MigrationEndpoint,
+        progress: &'a Sender<Progress>,
+    ) -> Result<Self, RunError> {
+        let Assembly { plan, layout, wakers, .. } = &**assembly;
+        plan.host.on_thread_start();
+        if let Some(&core) = plan.pin.get(usize::from(thread))
+            && !core_affinity::set_for_current(core_affinity::CoreId { id: core })
+        {
+            warn!(core, thread, "cannot pin a thread: it runs on any core");
+        }
+        let unopened = VecDeque::from_iter(layout.groups_of(thread));
+        let (io, waker, drain_status) = B::start(BackendSetup {
+            data: &plan.data,
+            lock: &plan.lock,
+            options: plan.backend.clone(),
+            groups: unopened.len(),
+            connections_max: plan.group_connections_max * unopened.len(),
+            endpoint,
+        })?;
+        wakers[usize::from(thread)].get_or_init(|| waker.clone());
+        drop(progress.send(Progress::Running(Running {
+            thread,
+            waker: waker.clone(),
+            drain_status,
+        })));
+        let tls = TlsLayer::new(plan.tls.clone());
+        Ok(Worker {
+            assembly: assembly.clone(),
+            progress,
+            thread,
+            scheduler: Scheduler::new(layout.clone(), thread),
+            groups: unopened.iter().map(|group| (None, tls.for_group(*group))).collect(),
+            unopened,
+            opening: Vec::new(),
+            waker,
+            io,
+        })
+    }
+
+    /// Serves until every group has shut down, or the node fails.
+    fn serve(&mut self) -> Result<(), RunError> {
+        let mut events = Vec::new();
+        while !self.scheduler.has_stopped() && !self.assembly.has_failed() {
+            if self.unopened.len() + self.opening.len() > 0 && !self.scheduler.is_stopping() {
+                self.open_groups()?;
+            }
+            let Worker { assembly, scheduler, groups, io, thread, .. } = self;
+            scheduler
+                .collect(io)
+                .map_err(|why| failed(GroupId(*thread), NodeFailure::Ring(why)))?;
+            let now = io.now();
+            while let Some(group) = scheduler.next_ready(now) {
+                let (server, tls) = &mut groups[assembly.layout.index_of(group)];
+                let server = server.as_mut().expect("a group is started with its server");
+                let mut own = scheduler.io_of(group, io);
+                let turn = server.turn(&mut Secured::new(&mut own, tls), Wait::No, &mut events);
+                if turn.map_err(|failure| failed(group, failure))? == Turn::Stop {
+                    info!(%group, "stopping");
+                    scheduler.stop(group);
+                    scheduler.connections(group).for_each(|conn| Net::close(io, conn));
+                } else {
+                    let wait = tls.limit_wait(now, server.wait(now));
+                    scheduler.schedule(group, now, wait, server.awaits_threads());
+                }
+            }
+        }
+        match self.unopened.len() + self.opening.len() {
+            0 => {}
+            opening => {
+                info!(opening, "some groups still open their logs: they end with the process")
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the groups whose logs are open, and begins to open the next ones.
+    #[cold]
+    fn open_groups(&mut self) -> Result<(), RunError> {
+        while let Some(at) = self.opening.iter().position(Offloaded::is_done) {
+            let opened = self.opening.remove(at).join();
+            self.start_group(opened)?;
+        }
+        while self.opening.len() < OPENING_MAX
+            && let Some(&group) = self.unopened.front()
+            && self.assembly.may_open(group)
+        {
+            self.unopened.pop_front();
+            let (name, assembly) = (format!("loggos-open-{group}"), self.assembly.clone());
+            let opening = Offloaded::start(name, self.waker.clone(), move || assembly.open(group));
+            self.opening.push(opening.map_err(RunError::Thread)?);
+        }
+        Ok(())
+    }
+
+    fn start_group(&mut self, opened: Opened) -> Result<(), RunError> {
+        let ((node, files), plan) = (opened?, &self.assembly.plan);
+        let group = node.options().group;
+        self.io.adopt_files(files);
+        // Until now, whoever connected was refused at once and could ask another node.
+        let listen = || plan.host.listen(&node, &mut |address| self.io.listen(address));
+        let address = (group == GroupId(0)).then(listen).transpose()?;
+        let server = self.assembly.server(node, self.io.measure(), self.waker.clone());
+        self.groups[self.assembly.layout.index_of(group)].0 = Some(Box::new(server));
+        self.scheduler.start(group);
+        let (cluster, node) = (&plan.identity.cluster, plan.identity.node);
+        let listening = address.map(tracing::field::display);
+        info!(%cluster, %node, %group, listening, io = plan.io.name(), "serving");
+        drop(self.progress.send(Progress::Serving(address)));
+        Ok(())
+    }
+}
+
+#[cold]
+fn failed(group: GroupId, failure: NodeFailure) -> RunError {
+    error!(%group, %failure, "the node stops; what it had not answered is unknown to its clients");
+    RunError::Group(group, failure)
+}

@@ -1,0 +1,180 @@
+//! Runs a node inside your own process. `examples/embedded.rs` is a complete program.
+//!
+//! The node has the defaults of `loggos serve` and uses the same data directory. It has no TLS and
+//! no gateways, so keep it on loopback or a trusted network. Talk to it with `loggos-client`.
+
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::PathBuf;
+use std::{fmt, io};
+
+use loggos_base::NodeId;
+use loggos_io::tier::TierPort;
+use loggos_log::DataDir;
+use loggos_node::node::{COMPACTION_SLACK_BYTES, Node};
+use loggos_reactor::{Bind, FileBudget, Host, NodePlan, RunError, RunningNode};
+use loggos_sys::shared::{DirectStorage, Waker, lock_data_dir};
+use loggos_sys::uring::host::require_real_disk;
+
+use crate::cli::node::{backend, bootstrap, format, resources};
+use crate::cli::options::{
+    FormatOptions, HELD_BYTES_DEFAULT, preallocate_bytes_default, segment_bytes_default,
+};
+use crate::tier::TierThreads;
+
+/// The settings of an [`EmbeddedNode`]. The cluster, node, members and groups are used only to
+/// format an empty directory.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct EmbeddedOptions {
+    /// The data directory, on a real disk.
+    pub data: PathBuf,
+    /// The name that all members share.
+    pub cluster: String,
+    /// This node's id among the members.
+    pub node: u16,
+    /// All founding members, such as `1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400`.
+    pub members: String,
+    /// The number of groups.
+    pub groups: u16,
+    /// Where to listen. The default is this member's own address.
+    pub listen: Option<SocketAddr>,
+    /// The budget for caches and key spaces. The default is what the process may use.
+    pub memory_bytes: Option<u64>,
+    /// How much log to preallocate while idle. The default is up to 1 GiB.
+    pub preallocate_bytes: Option<u64>,
+}
+
+impl EmbeddedOptions {
+    /// The settings of a cluster with a single node at `address`.
+    pub fn new(data: impl Into<PathBuf>, address: &str) -> EmbeddedOptions {
+        EmbeddedOptions {
+            data: data.into(),
+            cluster: "embedded".to_owned(),
+            node: 1,
+            members: format!("1={address}"),
+            groups: 1,
+            listen: None,
+            memory_bytes: None,
+            preallocate_bytes: None,
+        }
+    }
+
+    fn format(&self) -> Result<(), RunError> {
+        let options = FormatOptions {
+            data: self.data.clone(),
+            cluster: self.cluster.clone(),
+            node: NodeId(self.node),
+            members: self.members.parse().map_err(RunError::setup)?,
+            groups: self.groups,
+            segment_bytes: segment_bytes_default(self.groups),
+            preallocate_bytes: 0,
+        };
+        format::make(&options.validate().map_err(RunError::setup)?, None).map_err(RunError::setup)
+    }
+
+    fn plan(&self) -> Result<NodePlan, RunError> {
+        if bootstrap::is_unformatted(&self.data) {
+            self.format()?;
+        }
+        let free_bytes = require_real_disk(&self.data).map_err(RunError::setup)?.free_bytes;
+        let lock = lock_data_dir(&self.data).map_err(RunError::setup)?;
+        let mut storage = DirectStorage::new(&self.data).map_err(RunError::setup)?;
+        let identity = DataDir::open(&mut storage).map_err(RunError::setup)?;
+        let io = backend::choose(None, |why| tracing::warn!("{why}"));
+        Ok(NodePlan {
+            data: self.data.clone(),
+            group_connections_max: FileBudget::claim(&identity, 0)?.connections_per_group(0),
+            identity,
+            lock,
+            io,
+            backend: Default::default(),
+            pin: Vec::new(),
+            memory_bytes: self.memory_bytes,
+            preallocate_bytes: self
+                .preallocate_bytes
+                .unwrap_or(preallocate_bytes_default(free_bytes, 1)),
+            held_bytes: HELD_BYTES_DEFAULT,
+            compaction_slack_bytes: COMPACTION_SLACK_BYTES,
+            access: Default::default(),
+            tls: None,
+            resources: resources::reporter(io),
+            host: Box::new(Embedder { listen: self.listen }),
+        })
+    }
+}
+
+struct Embedder {
+    listen: Option<SocketAddr>,
+}
+
+impl Host for Embedder {
+    fn listen(&self, node: &Node, bind: &mut Bind<'_>) -> Result<SocketAddr, RunError> {
+        let own = node.identity().members.iter().find(|(id, _)| *id == node.identity().node);
+        let wanted = self.listen.map(|address| address.to_string());
+        let wanted = wanted.or(own.map(|(_, address)| address.clone())).unwrap_or_default();
+        let first =
+            |mut found: std::vec::IntoIter<_>| bind(found.next().ok_or(io::ErrorKind::NotFound)?);
+        let bound = wanted.to_socket_addrs().and_then(first);
+        bound.map_err(|error| RunError::Setup(format!("cannot listen on {wanted}: {error}")))
+    }
+
+    fn tier_port(&self, cache_bytes: usize, waker: Waker) -> Box<dyn TierPort> {
+        Box::new(TierThreads::new(cache_bytes, waker))
+    }
+}
+
+/// A node that runs on threads of its own. Dropping it stops the node.
+pub struct EmbeddedNode {
+    running: RunningNode,
+    address: SocketAddr,
+}
+
+impl EmbeddedNode {
+    /// Formats the directory if it is empty, and blocks until the node listens. A new cluster must
+    /// then be founded once, as with `loggos init`.
+    ///
+    /// # Errors
+    /// When the options are invalid, the directory or the port is in use, or the log is damaged.
+    pub fn start(options: &EmbeddedOptions) -> io::Result<EmbeddedNode> {
+        let mut running = options.plan().and_then(RunningNode::start).map_err(io::Error::other)?;
+        loop {
+            let serving = running.supervise().map_err(io::Error::other)?;
+            if let Some(address) = serving.expect("nobody has asked it to stop") {
+                return Ok(EmbeddedNode { running, address });
+            }
+        }
+    }
+
+    /// The address at which the node listens.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Transfers the node's leaderships, and blocks for up to five seconds until it has stopped.
+    ///
+    /// # Errors
+    /// When the node had already ended with a failure, or its disk hangs.
+    pub fn stop(mut self) -> io::Result<()> {
+        self.shut_down().map_err(io::Error::other)
+    }
+
+    fn shut_down(&mut self) -> Result<(), RunError> {
+        self.running.stopper().stop();
+        while self.running.supervise()?.is_some() {}
+        Ok(())
+    }
+}
+
+impl Drop for EmbeddedNode {
+    fn drop(&mut self) {
+        if let Err(error) = self.shut_down() {
+            tracing::error!(%error, "the embedded node has failed");
+        }
+    }
+}
+
+impl fmt::Debug for EmbeddedNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EmbeddedNode").field("address", &self.address).finish_non_exhaustive()
+    }
+}
