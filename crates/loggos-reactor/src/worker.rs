@@ -65,13 +65,16 @@ pub(crate) fn run<B: Backend>(
     drop(progress.send(Progress::Ended(thread, result)));
 }
 
+/// A group's server, once its log is open, and the encryption of its connections.
+type Group<C> = (Option<Box<Server>>, TlsLayer<C>);
+
 struct Worker<'a, B: Backend> {
     assembly: Arc<Assembly>,
     progress: &'a Sender<Progress>,
     thread: u16,
     scheduler: Scheduler<B::Chunk>,
     /// By each group's index on this thread.
-    groups: Vec<(Option<Box<Server>>, TlsLayer<B::Chunk>)>,
+    groups: Vec<Group<B::Chunk>>,
     unopened: VecDeque<GroupId>,
     opening: Vec<Offloaded<Opened>>,
     waker: Waker,
