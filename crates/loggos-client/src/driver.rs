@@ -180,6 +180,7 @@ impl Driver {
     /// Learns from a run that the cluster has accepted.
     fn on_appended(&mut self, callers: &Callers) {
         self.planner.on_appended(callers.run());
+        "the cluster answers, but too slowly".clone_into(&mut self.last_failure);
         if let Some((at, bytes)) = &callers.queued {
             let took = self.flowing_since.max(*at).elapsed();
             let unanswered = (self.queued_bytes - bytes.start) as usize;

@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-const LIMIT_INITIAL: usize = 256 << 10;
+/// Many clients may start at once, so each begins with a single run.
+const LIMIT_INITIAL: usize = crate::runs::RUN_BYTES_MAX;
 const LIMIT_MIN: usize = 16 << 10;
 /// Answers should arrive within this fraction of the timeout.
 const TIMEOUT_DIVISOR: u32 = 8;
@@ -46,7 +47,7 @@ impl SendWindow {
 
     /// An append that has waited for room should not be sent with less time left than this.
     pub fn time_needed(&self) -> Duration {
-        self.last_answer.min(self.target) * 3
+        self.last_answer.min(self.target) * 2
     }
 }
 
